@@ -1,4 +1,4 @@
-"""`keeper bond` on a real chain: a bond from its first coin to its last."""
+"""`keeper bond` on a real chain: posting, increasing and withdrawing a bond."""
 
 import json
 from functools import partial
@@ -80,7 +80,7 @@ class Desk:
         return str(result.exception)
 
 
-async def test_a_bond_from_its_first_coin_to_its_last(anvil_binary: Path, tmp_path: Path) -> None:
+async def test_a_bond_is_posted_and_withdrawn(anvil_binary: Path, tmp_path: Path) -> None:
     async with chain_of(anvil_binary, HUB) as anvil:
         spec = await deployed(anvil)
         desk = Desk(anvil, tmp_path, spec)
@@ -108,7 +108,7 @@ async def test_a_bond_from_its_first_coin_to_its_last(anvil_binary: Path, tmp_pa
         assert "reverted" in await desk.refused("claim", "--to", payee)
 
 
-async def test_what_is_not_mined_yet_is_not_sent_twice(
+async def test_a_pending_transaction_is_not_sent_twice(
     anvil_binary: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A slow chain and a person who tries again: the bond is posted once."""

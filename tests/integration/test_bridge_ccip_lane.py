@@ -1,4 +1,4 @@
-"""A token over CCIP 2.0's real pools: out and back, at its limits, cursed, and set up otherwise."""
+"""A token over CCIP 2.0's real pools: both directions, rate limits, curses and misconfiguration."""
 
 import json
 from collections.abc import Awaitable, Callable
@@ -105,7 +105,7 @@ async def mint(world: Pooled, amount: int) -> None:
     await home.parts["token"].tx("mint", amount, sender=person(home, ALICE)[0])
 
 
-async def test_keepers_carry_a_token_out_and_back(anvil_binary: Path) -> None:
+async def test_keepers_relay_a_token_in_both_directions(anvil_binary: Path) -> None:
     async with pooled(anvil_binary) as world:
         home, away = world.ends[HOME], world.ends[AWAY]
         (alice, _), (bob, raw) = person(home, ALICE), person(home, BOB)
@@ -165,7 +165,7 @@ async def test_a_proof_is_of_this_transfer_and_no_other(anvil_binary: Path) -> N
         assert await stage(world, second) is Stage.SENT, "signatures of one open no other"
 
 
-async def test_the_quote_takes_what_the_real_pools_take_and_not_a_unit_more(
+async def test_the_quoted_capacity_equals_that_of_the_real_pools(
     anvil_binary: Path,
 ) -> None:
     async with pooled(anvil_binary) as world:
@@ -246,7 +246,7 @@ async def test_a_cursed_lane_sends_nothing_and_the_next_plan_goes_elsewhere(
         await move(world, 0, 100 * ONE)
 
 
-async def test_a_lane_that_is_set_up_otherwise_is_cursed(anvil_binary: Path) -> None:
+async def test_a_misconfigured_lane_is_cursed(anvil_binary: Path) -> None:
     async with pooled(anvil_binary) as world:
         await mint(world, 100 * ONE)
         await deliver(world, await move(world, 0, 50 * ONE))
@@ -328,7 +328,7 @@ def _changes(world: Pooled) -> list[tuple[Callable[[], Awaitable[Any]], str, boo
     ]  # fmt: skip
 
 
-async def test_what_an_operator_got_wrong_is_found(anvil_binary: Path) -> None:
+async def test_configuration_errors_are_reported(anvil_binary: Path) -> None:
     async with pooled(anvil_binary) as world:
         route, out = world.route, world.route.crossings()[0]
         here, there = route.ends

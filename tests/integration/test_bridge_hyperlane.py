@@ -142,7 +142,7 @@ async def arrival(world: Bridged, transfer: Transfer) -> None:
             await trio.lowlevel.checkpoint()
 
 
-async def test_keepers_carry_a_warp_transfer_out_and_back(anvil_binary: Path) -> None:
+async def test_keepers_relay_a_warp_transfer_in_both_directions(anvil_binary: Path) -> None:
     async with bridged(anvil_binary) as world, bridge_relayers(world, frozenset({1})):
         shop = world.sites[HOME].shop
         await world.token.tx("mint", 250_000 * 10**6, sender=shop.people[ALICE])
@@ -157,7 +157,7 @@ async def test_keepers_carry_a_warp_transfer_out_and_back(anvil_binary: Path) ->
         assert (await world.terms(1)).capacity == 150_000 * 10**6
 
 
-async def test_below_the_threshold_nothing_arrives_and_strangers_messages_are_not_signed(
+async def test_delivery_needs_the_threshold_and_foreign_messages_are_not_signed(
     anvil_binary: Path,
 ) -> None:
     async with bridged(anvil_binary) as world:
@@ -177,7 +177,7 @@ async def test_below_the_threshold_nothing_arrives_and_strangers_messages_are_no
             await arrival(world, transfer)
 
 
-async def test_lanes_are_what_contracts_say_and_what_was_seen(anvil_binary: Path) -> None:
+async def test_lanes_combine_contract_state_and_observed_transfers(anvil_binary: Path) -> None:
     async with bridged(anvil_binary) as world:
         await world.token.tx("mint", 10**12, sender=world.sites[HOME].shop.people[ALICE])
         await send(world, 0, 10**9, ALICE, BOB)
@@ -197,7 +197,7 @@ async def test_lanes_are_what_contracts_say_and_what_was_seen(anvil_binary: Path
         assert (first.cursed, second.cursed) == (False, True)
 
 
-async def test_a_route_that_is_set_up_otherwise_is_cursed(anvil_binary: Path) -> None:
+async def test_a_misconfigured_route_is_cursed(anvil_binary: Path) -> None:
     async with bridged(anvil_binary) as world:
         site = world.sites[AWAY]
         good = await world.terms(0)

@@ -1,4 +1,4 @@
-"""Four keepers as nodes compose them: real libp2p, real executors, Hyperlane's real contracts."""
+"""Four keepers wired as nodes: real libp2p, real executors and Hyperlane's real contracts."""
 
 import json
 from contextlib import AsyncExitStack
@@ -86,7 +86,7 @@ async def test_keepers_over_gossip_deliver_a_transfer_once(anvil_binary: Path) -
         assert sum(counts) == 1, "one keeper paid for the delivery"
 
 
-async def test_a_keeper_that_is_no_validator_carries_nothing(anvil_binary: Path) -> None:
+async def test_a_keeper_that_is_not_a_validator_relays_nothing(anvil_binary: Path) -> None:
     async with bridged(anvil_binary) as world:
         said: list[bytes] = []
         network = SimpleNamespace(publish=lambda _topic, frame: said.append(frame))

@@ -1,4 +1,4 @@
-"""Our adapter against real chains."""
+"""The EVM chain adapter against anvil."""
 
 from pathlib import Path
 
@@ -37,7 +37,7 @@ async def test_reads_agree_with_the_chain(anvil_binary: Path) -> None:
             await chain.aclose()
 
 
-async def test_evm_revert_notifies_nobody_and_is_seen(anvil_binary: Path) -> None:
+async def test_a_reorg_without_a_notification_is_detected(anvil_binary: Path) -> None:
     async with chain_of(anvil_binary, no_mining=True) as anvil, trio.open_nursery() as nursery:
         chain = EvmChain(ChainId(31501), [anvil.url], DepthFinality(20), poll_s=0.02)
         watcher = Watcher()

@@ -1,4 +1,4 @@
-"""Endpoints that die, stall, dawdle and lie: three anvils with byte-identical blocks."""
+"""RPC endpoints that fail, stall, lag or return false data, on three anvils with equal blocks."""
 
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager
@@ -78,7 +78,7 @@ async def lie(anvil: Anvil) -> None:
     await anvil.rpc.call("anvil_setBalance", ["0x" + RICH.hex(), hex(10**30)])
 
 
-async def test_two_of_three_outvote_a_liar(anvil_binary: Path) -> None:
+async def test_two_of_three_outvote_a_faulty_endpoint(anvil_binary: Path) -> None:
     async with twins(anvil_binary, 3) as anvils, chain_over(anvils, quorum=2) as chain:
         head = await chain.head()
         for liar in range(3):
@@ -135,7 +135,7 @@ async def test_heads_may_differ_but_not_the_agreed_block(anvil_binary: Path) -> 
         assert head.timestamp == GENESIS + 3
 
 
-async def test_death_and_stall_of_an_endpoint(anvil_binary: Path) -> None:
+async def test_reads_survive_a_failed_or_stalled_endpoint(anvil_binary: Path) -> None:
     async with (
         twins(anvil_binary, 3) as anvils,
         chain_over(anvils, quorum=2) as chain,

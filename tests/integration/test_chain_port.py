@@ -117,7 +117,7 @@ async def test_nodes_refuse_what_cannot_be_mined(knobs: Open) -> None:
             assert caught.value.reason is Reason.TX_REFUSED
 
 
-async def test_a_retracted_block_answers_nothing(knobs: Open) -> None:
+async def test_reads_at_a_retracted_block_fail(knobs: Open) -> None:
     async with knobs() as at:
         chain = at.chain
         with fail_after(10):
@@ -138,7 +138,7 @@ async def test_a_retracted_block_answers_nothing(knobs: Open) -> None:
                 assert caught.value.reason is Reason.MISSING_BLOCK
 
 
-async def test_events_tell_one_linear_story(knobs: Open) -> None:
+async def test_events_form_one_linear_history(knobs: Open) -> None:
     async with knobs(depth=6) as at, trio.open_nursery() as nursery:
         watcher = Watcher()
         with fail_after(20):

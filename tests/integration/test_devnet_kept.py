@@ -1,4 +1,4 @@
-"""A devnet that is kept: one more keeper joins, is seated, and a member that lies is slashed."""
+"""A kept devnet: another keeper joins and gets a seat, and a Byzantine member is slashed."""
 
 import json
 import os

@@ -1,4 +1,4 @@
-"""Today's Aave v3 and Uniswap v3 as a local chain runs them: unmodified, compiled here."""
+"""Unmodified Aave v3.6 and Uniswap v3, compiled and deployed on a local chain."""
 
 from pathlib import Path
 
@@ -12,7 +12,7 @@ pytestmark = [pytest.mark.anvil, pytest.mark.npm]
 __all__ = ["anvil_binary"]
 
 
-async def test_a_borrower_who_falls_can_be_liquidated_and_his_collateral_sold(
+async def test_an_unhealthy_borrower_is_liquidated_and_the_collateral_sold(
     anvil_binary: Path,
 ) -> None:
     async with lending(anvil_binary) as made:

@@ -59,7 +59,7 @@ def ended(fd: int, seconds: float = 30) -> bool:
     return bool(select.select([fd], [], [], seconds)[0])
 
 
-def test_what_a_killed_devnet_started_ends() -> None:
+def test_the_children_of_a_killed_devnet_end() -> None:
     with parent("await trio.sleep_forever()", SLEEPER, SLEEPER, SLEEPER) as (process, held):
         stranger, *guarded = held
         assert not any(ended(fd, 0) for fd in held)
@@ -68,7 +68,7 @@ def test_what_a_killed_devnet_started_ends() -> None:
         assert not ended(stranger, 0), "nobody named it"
 
 
-def test_who_does_not_listen_is_killed() -> None:
+def test_a_process_that_ignores_sigterm_is_killed() -> None:
     with subprocess.Popen(DEAF, stdin=-1, stdout=-1) as deaf:
         assert deaf.stdout is not None
         assert deaf.stdout.readline() == b"deaf\n"
@@ -76,7 +76,7 @@ def test_who_does_not_listen_is_killed() -> None:
         assert deaf.wait(timeout=30) == -signal.SIGKILL
 
 
-def test_an_orderly_end_waits_for_nobody() -> None:
+def test_a_clean_shutdown_does_not_wait() -> None:
     end = "sys.stdin.read(); [(child.kill(), child.wait()) for child in children]"
     with parent(end, SLEEPER, SLEEPER) as (process, held):
         assert process.stdin is not None

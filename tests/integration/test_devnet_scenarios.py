@@ -1,4 +1,4 @@
-"""The main job end to end: real chains, real processes, the very commands an operator types."""
+"""The devnet scenarios end to end, with real chains, real processes and public commands."""
 
 import json
 import os
@@ -153,7 +153,7 @@ def test_collateral_moves_by_flows_over_three_chains(tmp_path: Path) -> None:
     assert left_behind(tmp_path / "net") == []
 
 
-def test_one_keeper_alone_saves_an_account_and_earns_behind_providers(tmp_path: Path) -> None:
+def test_a_standalone_keeper_saves_an_account_and_earns_behind_providers(tmp_path: Path) -> None:
     status, report = up(tmp_path / "net", "--scenario", "guard", "--weather", "mainnet")
     assert (status, report["failed"]) == (0, [])
     assert (report["guarded_saved"], report["guarded_liquidated"]) == (1, 0)
@@ -162,7 +162,7 @@ def test_one_keeper_alone_saves_an_account_and_earns_behind_providers(tmp_path: 
 
 
 @pytest.mark.long
-def test_another_vault_takes_over_and_nobody_loses_a_unit(tmp_path: Path) -> None:
+def test_a_vault_upgrade_preserves_every_balance(tmp_path: Path) -> None:
     status, report = up(tmp_path / "net", "--scenario", "upgrade")
     assert (status, report["failed"]) == (0, [])
     assert report["owned_otherwise"] == report["left_in_old_vaults"] == 0

@@ -1,4 +1,4 @@
-"""The executor against real chains: one effect each, whatever happens between."""
+"""The executor against real chains: each request takes effect once, despite faults."""
 
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
@@ -155,7 +155,7 @@ def lane_of(executor: Executor) -> SenderWorker:
     return executor._workers[CHAIN, SenderRole.URGENT]
 
 
-async def test_a_lane_survives_its_endpoints(anvil_binary: Path) -> None:
+async def test_a_sender_survives_an_outage_of_its_endpoints(anvil_binary: Path) -> None:
     """A quorum that is gone for a while delays a task, and nothing is sent twice."""
     store = Store(":memory:")
     async with (

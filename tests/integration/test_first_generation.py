@@ -1,4 +1,4 @@
-"""A network of release 0.1.0, its own contracts and its own keeper's home, under today's keeper.
+"""The current keeper runs a network with the contracts and the home of release 0.1.0.
 
 Its owners take out all that they own, to the last unit. What is left belongs to the house: nobody
 can sign for it, and contracts of that release hand over to nobody (docs/reference/contracts.md).

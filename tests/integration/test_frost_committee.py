@@ -1,4 +1,4 @@
-"""`keeper committee` between processes over libp2p: one key, or the name of who is missing."""
+"""`keeper committee` between processes over libp2p: one key, or the missing member's name."""
 
 import json
 import os
@@ -75,7 +75,7 @@ def address(place: Path) -> str:
 
 
 @pytest.mark.libp2p
-def test_operators_make_one_key_and_never_another_over_it(homes: list[Path]) -> None:
+def test_operators_generate_one_key_and_never_overwrite_it(homes: list[Path]) -> None:
     folder = homes[0].parent
     cards = [folder / f"card{i}.json" for i in range(3)]
     for place, card in zip(homes, cards, strict=True):
@@ -178,7 +178,7 @@ def test_a_card_is_bound_to_both_keys(homes: list[Path], tmp_path: Path) -> None
             Card.load(path)
 
 
-def test_a_plan_is_what_its_hash_says(homes: list[Path], tmp_path: Path) -> None:
+def test_a_plan_must_match_its_hash(homes: list[Path], tmp_path: Path) -> None:
     cards = cards_of(homes)
     plan = CeremonyPlan(NETWORK.id, 1, NETWORK.digest(), cards)
     path = tmp_path / "committee.json"

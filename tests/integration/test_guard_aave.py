@@ -1,4 +1,4 @@
-"""The guard on today's Aave v3: repaid from own funds, brought over Across, unwound at the last.
+"""The guard on Aave v3.6: repayment from local funds, bridging over Across, and unwinding.
 
 Across is its own SpokePools, and the test is the relayer: it reads deposits and fills them.
 """
@@ -40,7 +40,9 @@ pytestmark = [pytest.mark.anvil, pytest.mark.npm]
 OWNER, RELAYER = 1, 5
 
 
-async def test_repaid_from_here_then_unwound(anvil_binary: Path, tmp_path: Path) -> None:
+async def test_a_loan_is_repaid_from_local_funds_then_unwound(
+    anvil_binary: Path, tmp_path: Path
+) -> None:
     async with lending(anvil_binary) as world, trio.open_nursery() as nursery:
         anvil = world.shop.anvil
         owner, keeper = world.shop.people[OWNER], world.shop.people[KEEPER]
@@ -85,7 +87,7 @@ async def test_repaid_from_here_then_unwound(anvil_binary: Path, tmp_path: Path)
     await closed(chains)
 
 
-async def test_a_loop_in_an_emode_is_unwound_whole_where_a_stranger_gave_it_a_speck(
+async def test_an_emode_loop_is_unwound_despite_donated_dust_collateral(
     anvil_binary: Path, tmp_path: Path
 ) -> None:
     """Its category's terms count; what was planted lets the pool give nothing else out."""
@@ -152,7 +154,7 @@ async def test_a_loop_in_an_emode_is_unwound_whole_where_a_stranger_gave_it_a_sp
     await closed(chains)
 
 
-async def test_brought_and_repaid_within_the_fill(anvil_binary: Path, tmp_path: Path) -> None:
+async def test_a_bridged_rescue_repays_within_the_fill(anvil_binary: Path, tmp_path: Path) -> None:
     async with (
         lending(anvil_binary) as world,
         chain_of(anvil_binary, 31502) as other,

@@ -1,4 +1,4 @@
-"""`keeper guard` on a chain with a real Aave: what it says, and what it says of wrong input."""
+"""`keeper guard` on a chain with real Aave: its output, and its errors for invalid input."""
 
 import json
 from pathlib import Path
@@ -158,7 +158,7 @@ async def test_an_account_is_guarded_and_explained(anvil_binary: Path, tmp_path:
         assert "no account is guarded" in await run("list")
 
 
-async def test_a_lone_keeper_decides_in_shadow(
+async def test_a_standalone_keeper_decides_in_shadow_mode(
     anvil_binary: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """`init`, a venue's section, `run`: then it says what it would do, and sends nothing."""

@@ -1,4 +1,4 @@
-"""`keeper network`: one file, real chains, and what cannot work there is named first."""
+"""`keeper network` deploys from one plan file, and rejects a plan that cannot work."""
 
 import json
 from dataclasses import replace
@@ -89,7 +89,7 @@ async def found_by_record(hub, spec, found, monkeypatch):
     assert "already has the first key" in await invoke(*found, code=1)
 
 
-async def test_a_network_is_made_of_one_file(
+async def test_a_network_is_deployed_from_one_file(
     anvil_binary: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     file, key = tmp_path / "mine.toml", tmp_path / "key"

@@ -1,4 +1,4 @@
-"""The README's way to a first decision, word for word, with Aave where the table has it."""
+"""The README's commands lead to a first decision, with Aave at its known addresses."""
 
 import re
 from pathlib import Path

@@ -1,4 +1,4 @@
-"""An operator's mistake is one paragraph: what, where, what to do; status 1, nothing torn."""
+"""An operator's mistake gives exit status 1 and one message with the cause and the remedy."""
 
 import contextlib
 import dataclasses
@@ -153,7 +153,7 @@ def readiness(port: int) -> dict[str, Any]:
             time.sleep(0.05)  # the process is not up yet; its own timeout ends a hopeless wait
 
 
-def test_a_keeper_waits_for_its_chains_and_its_home_is_nobody_elses(tmp_path: Path) -> None:
+def test_a_keeper_waits_for_its_chains_and_locks_its_home(tmp_path: Path) -> None:
     port = free_port()
     home = make_home(tmp_path, f"http://127.0.0.1:{free_port()}/v2/SECRET", http_port=port)
     first = subprocess.Popen(

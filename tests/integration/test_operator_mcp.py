@@ -22,7 +22,7 @@ from tests.support.page import Shop
 from tests.unit.node.test_backup import FILE
 
 
-def test_a_time_is_what_people_write() -> None:
+def test_common_time_formats_are_accepted() -> None:
     now = datetime(2026, 3, 1, 15, 0, tzinfo=UTC)
     assert moment("14:02", now) == datetime(2026, 3, 1, 14, 2, 59, tzinfo=UTC)
     assert moment("16:30", now) == datetime(2026, 2, 28, 16, 30, 59, tzinfo=UTC)

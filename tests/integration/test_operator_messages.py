@@ -63,7 +63,7 @@ async def test_a_fault_brings_one_message_and_its_end_another(
     )
 
 
-def test_the_test_message_says_who_took_it(tmp_path: Path, receiver: Receiver) -> None:
+def test_the_test_notification_names_its_receivers(tmp_path: Path, receiver: Receiver) -> None:
     base = '[node]\nmode = "off"\n[p2p]\nlisten = "/ip4/127.0.0.1/tcp/1"\n[http]\nport = 1\n'
     base += '[chains.1]\nrpc = ["http://127.0.0.1:1"]\n'
     (tmp_path / "keeper.toml").write_text(base + f'[notify]\nurls = ["{receiver.url}"]\n')

@@ -1,4 +1,4 @@
-"""A real Prometheus takes the rules as they stand, fires them, and answers every panel."""
+"""A real Prometheus loads the alert rules, fires them, and answers every panel's query."""
 
 import json
 import shutil
@@ -32,14 +32,14 @@ DIRECT = urllib.request.build_opener(urllib.request.ProxyHandler({}))
 
 
 @pytest.mark.parametrize("name", GENERATED)
-def test_a_file_is_what_the_code_says(name: str, request: pytest.FixtureRequest) -> None:
+def test_a_generated_file_is_current(name: str, request: pytest.FixtureRequest) -> None:
     path, text = DEPLOY / name, json.dumps(GENERATED[name](), indent=1, ensure_ascii=False) + "\n"
     if request.config.getoption("--update"):
         path.write_text(text)
     assert path.read_text() == text, "run pytest with --update"
 
 
-def test_every_panel_asks_for_a_metric_that_there_is() -> None:
+def test_every_panel_queries_an_existing_metric() -> None:
     known = {"keeper_log_lost_lines", *declared()}
     for _, _, _, query, _ in monitoring.PANELS:
         names = {word for word in known if word in query}

@@ -1,4 +1,4 @@
-"""`keeper policy`: each verb as an operator types it."""
+"""`keeper policy`: each subcommand as an operator types it."""
 
 import json
 import subprocess
@@ -51,7 +51,7 @@ def record(tmp_path_factory: pytest.TempPathFactory) -> Path:
     return folder / "a.fkrec"
 
 
-def test_every_verb_has_help() -> None:
+def test_every_subcommand_has_help() -> None:
     listed = CliRunner().invoke(app, ["--help"]).stdout
     for verb in ("new", "list", "schema", "check", "backtest", "shadow", "explain", "promote"):
         assert verb in listed
@@ -158,7 +158,7 @@ def node_record(tmp_path_factory: pytest.TempPathFactory) -> tuple[Path, Act]:
     return path, act
 
 
-def test_explain_tells_the_story_and_replays_it(node_record: tuple[Path, Act]) -> None:
+def test_explain_shows_a_tasks_history_and_replays_it(node_record: tuple[Path, Act]) -> None:
     path, act = node_record
     found = run("explain", act.task.hex()[:12], str(path), "--policy", "liquidation")
     assert found["decisions"][0]["why"] == act.why
@@ -180,7 +180,7 @@ def test_replay_compares_byte_for_byte(node_record: tuple[Path, Act]) -> None:
     assert change["now"].startswith("left it: observing")
 
 
-def test_a_records_tasks_are_listed_and_told_in_sentences(
+def test_a_records_tasks_are_listed_and_described(
     node_record: tuple[Path, Act], record: Path
 ) -> None:
     path, act = node_record
@@ -249,7 +249,7 @@ def home_of(folder: Path, mode: str) -> Path:
     return folder
 
 
-def test_promote_climbs_one_rung_at_a_time(tmp_path: Path) -> None:
+def test_promote_raises_the_mode_one_step_at_a_time(tmp_path: Path) -> None:
     home = home_of(tmp_path / "home", "off")
     before = (home / "keeper.toml").read_text()
     done = CliRunner().invoke(app, ["promote", "closer", "--home", str(home), "--to", "dry"])
@@ -269,7 +269,7 @@ def test_promote_climbs_one_rung_at_a_time(tmp_path: Path) -> None:
     assert configs.load(home).policies == {"liquidation": "closer", "routing": "routing"}
 
 
-def test_a_policy_that_fails_its_checks_stays_in_the_shadow(
+def test_a_policy_that_fails_its_checks_stays_in_shadow_mode(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     home = home_of(tmp_path / "home", "shadow")
@@ -293,7 +293,7 @@ def test_a_policy_that_fails_its_checks_stays_in_the_shadow(
     assert configs.load(home).node.mode == "shadow"
 
 
-def test_a_policy_that_never_ran_begins_in_the_shadow(tmp_path: Path) -> None:
+def test_a_new_policy_begins_in_shadow_mode(tmp_path: Path) -> None:
     home = home_of(tmp_path / "home", "live")
     done = CliRunner().invoke(app, ["promote", "liquidation", "--home", str(home), "--to", "live"])
     assert "liquidation never ran here" in str(done.exception)
@@ -305,7 +305,7 @@ def test_a_policy_that_never_ran_begins_in_the_shadow(tmp_path: Path) -> None:
     assert "restart" in found["next"]
 
 
-def test_unknown_names_say_what_is_known() -> None:
+def test_an_unknown_name_lists_the_known_ones() -> None:
     done = CliRunner().invoke(app, ["check", "nobody"])
     assert "liquidation" in str(done.exception)
     assert PolicySpec("x", "y").hash_seed == 0

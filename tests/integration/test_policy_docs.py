@@ -52,7 +52,7 @@ def test_the_pages_commands_run(tmp_path: Path) -> None:
     assert mine[1] > 1.2 * built_in[1]
 
 
-def test_every_built_in_check_and_verb_is_on_the_page() -> None:
+def test_every_built_in_check_and_subcommand_is_on_the_page() -> None:
     from policies.authoring.check import check_policy
     from policies.sandbox.discovery import installed
 

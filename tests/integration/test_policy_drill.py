@@ -83,7 +83,7 @@ async def kept(spec: NetworkSpec, urls: Mapping[ChainId, str], file: Path) -> Sn
     return found
 
 
-async def test_a_policy_that_skips_leaves_everybody_and_the_report_says_so(
+async def test_the_report_lists_accounts_that_the_policy_skipped(
     anvil_binary: Path, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     monkeypatch.setattr("keeper.devnet.drill.network.DOWN", 12)

@@ -24,7 +24,7 @@ from keeper.transactions.ledger import TransactionLedger
 from keeper.transactions.request import Mode, SenderRole
 from policies import api
 from policies.sandbox.process import PolicySpec
-from tests.integration.test_policy_own import WAIT_S, setting_of
+from tests.integration.test_policy_deleverage import WAIT_S, setting_of
 from tests.support.anvil import CACHE, anvil_binary, chain_of
 from tests.support.policy_network import (
     ETH,

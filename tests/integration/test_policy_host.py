@@ -1,4 +1,4 @@
-"""A policy may do anything to itself and nothing to the node."""
+"""A faulty policy cannot harm the node that hosts it."""
 
 import math
 import os
@@ -41,7 +41,7 @@ async def running(name: str, **wish: int) -> AsyncIterator[PolicyHost]:
 
 
 @pytest.mark.parametrize(("name", "wish", "cause"), SINS, ids=[sin[0] for sin in SINS])
-async def test_a_sin_is_caught_and_named_and_the_node_unharmed(
+async def test_a_violation_is_reported_and_the_node_is_unharmed(
     name: str, wish: dict[str, int], cause: str
 ) -> None:
     view = market_view()
@@ -61,7 +61,7 @@ async def test_a_sin_is_caught_and_named_and_the_node_unharmed(
             assert (await host.outcome(view)).fault == ""
 
 
-async def test_what_a_busy_machine_took_is_not_the_policys_fault(
+async def test_time_lost_to_machine_load_is_not_a_policy_fault(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(Child, "_waited_s", lambda _: trio.current_time())

@@ -1,4 +1,4 @@
-"""The node's trader on snapshots of real chains: what it bids, reveals, wins, and writes down."""
+"""The auction runner on snapshots of real chains: its bids, reveals, awards and records."""
 
 from collections.abc import Callable
 from dataclasses import dataclass, field

@@ -1,4 +1,4 @@
-"""The desk on unmodified Aave v3, Perpetual Protocol v2 and Uniswap v3, on real chains."""
+"""The venue runner on unmodified Aave v3, Perpetual Protocol v2 and Uniswap v3."""
 
 import json
 from collections.abc import AsyncIterator, Callable, Sequence
@@ -227,7 +227,7 @@ async def crash_between_liquidation_and_sale(bench: Bench, made: Lending, user: 
     assert (await made.aave.pool.call("getUserAccountData", user))[5] >= ETHER
 
 
-async def test_a_strangers_policy_cannot_spend_beyond_the_task(anvil_binary: Path) -> None:
+async def test_an_untrusted_policy_cannot_spend_beyond_the_task(anvil_binary: Path) -> None:
     async with bench_of(anvil_binary) as bench:
         made = await lending(bench.shop)
         await borrow(made, bench.shop.people[4], 15_000)

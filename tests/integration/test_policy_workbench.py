@@ -84,7 +84,7 @@ def test_a_sweep_has_the_same_bytes_however_it_was_made(
     assert not (tmp_path / "again.csv.part").exists()
 
 
-def test_choices_are_lists_ranges_and_chances() -> None:
+def test_choices_are_lists_ranges_and_distributions() -> None:
     assert choice_of("a=1,true,x") == SettingRange("a", (1, True, "x"))
     assert combinations([choice_of("a=1..5..2"), choice_of("b=x")], 0, 1) == [
         {"a": 1, "b": "x"}, {"a": 3, "b": "x"}, {"a": 5, "b": "x"}
@@ -107,7 +107,7 @@ def test_kinds_without_a_common_market_are_refused() -> None:
         kind_of(["routing", "liquidation"])
 
 
-def test_the_made_day_needs_no_file(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_synthetic_day_needs_no_file(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)
     (tmp_path / "sample").mkdir()
     with as_record("sample", opening=Opening(1, 1, 3_600)) as record:
@@ -152,7 +152,7 @@ def test_a_real_day_without_its_file_says_where_it_is(tmp_path: Path) -> None:
     ],
     ids=range(7),
 )
-def test_what_cannot_run_says_so_at_once(
+def test_an_impossible_run_is_refused_at_once(
     series: Path, monkeypatch: pytest.MonkeyPatch, words: list[str], why: str
 ) -> None:
     monkeypatch.chdir(series.parent)

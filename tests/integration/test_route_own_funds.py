@@ -1,4 +1,4 @@
-"""A keeper's process fills a place that runs short over the real warp route, killed on the way.
+"""A keeper process rebalances its funds over a real warp route, and is killed meanwhile.
 
 three keepers carry messages        the fourth carries too, and its routing policy moves its funds
 SIGKILL after its transfer is sent, before it is mined ─▶ started again ─▶ arrived, once
@@ -92,7 +92,7 @@ async def mining(world: Bridged) -> None:
         await trio.sleep(0.05)
 
 
-async def test_a_keepers_own_policy_fills_a_place_once_over_a_kill(
+async def test_a_routing_policy_transfers_once_across_a_kill(
     anvil_binary: Path, tmp_path: Path
 ) -> None:
     async with bridged(anvil_binary) as world, AsyncExitStack() as stack:

@@ -1,4 +1,4 @@
-"""`keeper vault` on a real chain: from the first vote to the last unit, and what is refused."""
+"""`keeper vault` on a real chain: votes, migration of all funds, and refusals."""
 
 import json
 from functools import partial
@@ -72,7 +72,7 @@ class Member:
         return json.loads(await self.says(*words, "--json"))
 
 
-async def test_a_vault_hands_over_from_the_shell(
+async def test_a_vault_is_migrated_by_commands(
     anvil_binary: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(cli_sender, "POLL_S", 0.05)

@@ -1,4 +1,4 @@
-"""Price auctions on today's Aave v3: a bid stands right behind its price, or nothing happened."""
+"""Oracle auctions on Aave v3.6: a bid executes right after its price update, or not at all."""
 
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
@@ -72,7 +72,7 @@ async def borrower(keeper: Keeper) -> str:
     return user
 
 
-async def test_bids_are_told_in_shadow_and_won_or_lost_live(
+async def test_bids_are_reported_in_shadow_mode_and_won_or_lost_live(
     anvil_binary: Path, tmp_path: Path
 ) -> None:
     async with keeper_at(anvil_binary, extra=("--order", "fifo")) as keeper, mev_share() as node:

@@ -1,4 +1,4 @@
-"""The desk on today's Aave v3 and on Morpho Blue, unmodified: what it takes, earns and refuses."""
+"""The venue runner on unmodified Aave v3.6 and Morpho Blue: liquidations, profits and refusals."""
 
 from dataclasses import replace
 from pathlib import Path
@@ -97,7 +97,7 @@ async def test_a_loop_in_an_emode_earns_what_was_predicted_at_60_gwei(anvil_bina
         assert await made.aave.health(user) > ETHER
 
 
-async def test_the_debt_that_can_be_repaid_is_chosen_and_a_pause_is_told(
+async def test_a_repayable_debt_is_chosen_and_a_pause_is_reported(
     anvil_binary: Path,
 ) -> None:
     async with keeper_at(anvil_binary) as keeper:
@@ -180,7 +180,7 @@ async def test_a_claim_on_what_is_lent_out_is_taken_if_wanted_and_sold_later(
         assert await made.weth.call("balanceOf", me) == 0
 
 
-async def test_after_a_restart_the_way_to_sell_is_found_again(anvil_binary: Path) -> None:
+async def test_the_sale_route_is_found_again_after_a_restart(anvil_binary: Path) -> None:
     """Nobody is ill any more then, and still what was seized is sold."""
     async with keeper_at(anvil_binary) as keeper:
         made, shop, store = keeper.made, keeper.made.shop, Store(":memory:")
@@ -238,7 +238,7 @@ async def test_a_crash_while_the_one_call_is_under_way_costs_nothing(anvil_binar
         assert store.read("SELECT count(*) FROM desk_acts") == [(0,)]
 
 
-async def test_a_mode_that_sends_nothing_rehearses_with_a_helper_that_is_not_there(
+async def test_shadow_mode_simulates_with_an_undeployed_helper(
     anvil_binary: Path,
 ) -> None:
     """A newcomer without funds sees what he would earn; endpoints that cannot tell are named."""

@@ -1,4 +1,4 @@
-"""SparkLend is a pool of Aave v3.0 under another name: its section of the table, and the guard.
+"""SparkLend is a fork of Aave v3.0: its entry in the deployments table, and the guard on it.
 
 npm has no package of it. Its liquidations, and what we read of it, are those of `@aave/core-v3`
 1.19.3, from which it is forked (sparkdotfi/sparklend-v1-core); so these contracts stand in for it.
@@ -113,7 +113,7 @@ async def share_of(keeper: Keeper, token: Any) -> Contract:
     return Workshop(made.shop.anvil).at(AAVE, path, where)
 
 
-async def test_the_guard_repays_and_unwinds_there(anvil_binary: Path, tmp_path: Path) -> None:
+async def test_the_guard_repays_and_unwinds_on_spark(anvil_binary: Path, tmp_path: Path) -> None:
     async with spark(anvil_binary) as keeper, trio.open_nursery() as nursery:
         made: Any = keeper.made
         staked, ether, shop = made.tokens["wstETH"], made.tokens["WETH"], made.shop
@@ -145,7 +145,7 @@ async def test_the_guard_repays_and_unwinds_there(anvil_binary: Path, tmp_path: 
     await closed(chains)
 
 
-async def test_its_section_liquidates_by_the_rules_it_kept(anvil_binary: Path) -> None:
+async def test_spark_is_liquidated_by_the_rules_of_aave_v3_0(anvil_binary: Path) -> None:
     async with spark(anvil_binary) as keeper:
         made: Any = keeper.made
         await keeper.helper()

@@ -24,7 +24,7 @@ window.ethereum = { request: async ({ method, params }) => {
 """
 
 
-def test_a_wallet_signs_and_the_program_hears_it(
+def test_the_command_receives_the_wallets_signature(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     typed, port, found = typed_data(CLAIM, SECRET), free_port(), list[bytes]()

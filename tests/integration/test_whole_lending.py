@@ -1,4 +1,4 @@
-"""A lender over two real chains: its dollars on one, the house that takes them on the other."""
+"""A liquidity provider with collateral on one real chain and the pool on another."""
 
 from pathlib import Path
 

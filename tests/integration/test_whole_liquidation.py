@@ -115,7 +115,7 @@ async def told(net: TwoChains, transaction: str, gas_used: int) -> None:
     assert abs(spent - gas_used) < gas_used // 50
 
 
-async def test_a_silent_winner_pays_half_to_who_stepped_in(anvil_binary: Path) -> None:
+async def test_an_absent_winner_pays_half_to_its_substitute(anvil_binary: Path) -> None:
     async with opened(anvil_binary, 4) as (net, alice):
         award = await awarded(net, alice)
         ranks = award.fields[6]

@@ -1,4 +1,4 @@
-"""The two implementations of the chain port behind one set of knobs, for tests that run on both.
+"""The two implementations of the chain port behind one set of controls, to test both.
 
 `ECHO` is one contract on both: it emits its call data under the topic of the first word, stores
 that word in slot 0, returns the call data, and reverts when called without data.

@@ -1,4 +1,4 @@
-"""One lending market on a local chain, for tests: WETH and USDC at today's Aave and at Uniswap."""
+"""One lending market on a local chain: WETH and USDC on Aave v3.6 and Uniswap v3."""
 
 from collections.abc import AsyncIterator, Iterator, Mapping
 from contextlib import asynccontextmanager, contextmanager

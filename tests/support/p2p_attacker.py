@@ -1,4 +1,4 @@
-"""A hostile peer: stock libp2p as a toolbox, without any of our manners.
+"""A hostile peer built on stock libp2p, without the hardening.
 
 `Attacker` dials with an identity of its own and hands out raw streams, or the raw secured
 connection under the muxer, so a test can say anything at any layer.

@@ -1,4 +1,4 @@
-"""The arena of hostile tests: victim, twin and honest processes, and an attacker in ours.
+"""The test bed for hostile peers: victim, twin and honest processes, and an attacker.
 
 Bounds: p99 of honest traffic with the victim at most twice that with the twin at the same time (a
 p99 below 10 ms counts as 10 ms: below that the scheduler of a shared machine decides), nothing

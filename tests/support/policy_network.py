@@ -1,4 +1,4 @@
-"""A hub and a venue on real chains whose committees take every seal, as a drill's copies do."""
+"""A hub and a venue on real chains whose committees accept every seal, as in a drill."""
 
 from collections.abc import Mapping, Sequence
 

@@ -1,4 +1,4 @@
-"""A warp route between two chains in memory, as its contracts behave, and what may go wrong there.
+"""An in-memory model of a warp route between two chains, with injectable faults.
 
 HOME  collateral: token.approve, router.transferRemote ─▶ Dispatch
 AWAY  minted: mailbox.process(…, message) ─▶ ProcessId, ReceivedTransferRemote

@@ -1,4 +1,4 @@
-"""Native coins as collateral, end to end: two daemons, two chains, keepers that come and change."""
+"""Bitcoin as collateral, end to end: two daemons, two chains and a committee change."""
 
 from pathlib import Path
 
@@ -12,7 +12,7 @@ from tests.support.coins import require_litecoind
 pytestmark = [pytest.mark.anvil, pytest.mark.libp2p, pytest.mark.long]
 
 
-def test_coins_secure_a_position_pay_its_loss_and_go_home(
+def test_bitcoin_secures_a_position_pays_its_loss_and_is_withdrawn(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     require_litecoind()

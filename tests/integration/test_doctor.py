@@ -1,4 +1,4 @@
-"""`keeper doctor` before a real chain with real contracts: what it says, and what it misses not."""
+"""`keeper doctor` against a real chain with real contracts."""
 
 import json
 import os
@@ -39,9 +39,7 @@ def worst(found: list[Finding]) -> dict[str, Grade]:
     return grades
 
 
-async def test_the_preflight_follows_what_becomes_of_a_keeper(
-    anvil_binary: Path, tmp_path: Path
-) -> None:
+async def test_the_doctor_follows_a_keepers_state(anvil_binary: Path, tmp_path: Path) -> None:
     network, parameters = os.urandom(32), Parameters.devnet([A])
     async with chain_of(anvil_binary, A) as anvil:
         wallet = BatchSender(anvil.rpc, A, anvil.key(0))

@@ -1,4 +1,4 @@
-"""A node reduces its own position before others may liquidate it, once, and nobody else's."""
+"""A node reduces only its own position, once, before it becomes liquidatable."""
 
 from pathlib import Path
 
@@ -74,7 +74,7 @@ def setting_of(spec: NetworkSpec) -> Setting:
     return Setting(spec, parameters, b"d" * 32, 1, b"c" * 32, (b"m" * 20,), 0, 1, rules)
 
 
-async def test_an_own_position_is_reduced_once_and_before_it_is_ill(
+async def test_an_own_position_is_reduced_once_before_it_is_liquidatable(
     anvil_binary: Path, tmp_path: Path
 ) -> None:
     async with chain_of(anvil_binary, HUB) as hub, chain_of(anvil_binary, VENUE) as venue:

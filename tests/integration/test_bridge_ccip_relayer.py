@@ -1,4 +1,4 @@
-"""Keepers carry a token over CCIP's real contracts: as couriers, and as nodes compose them."""
+"""Keepers relay a token over CCIP's real contracts, as bare relayers and as complete nodes."""
 
 from contextlib import AbstractAsyncContextManager
 from dataclasses import replace
@@ -82,7 +82,7 @@ def bridge_relayers(
     return running(world.route, KEYS, sites_of(world), silent)
 
 
-async def test_keepers_carry_a_token_out_and_back(anvil_binary: Path) -> None:
+async def test_keepers_relay_a_token_in_both_directions(anvil_binary: Path) -> None:
     async with pooled(anvil_binary) as world, bridge_relayers(world, frozenset({1})):
         alice = await mint(world, 900 * ONE)
         await arrival(world, await send(world, 0, 700 * ONE))
@@ -92,7 +92,7 @@ async def test_keepers_carry_a_token_out_and_back(anvil_binary: Path) -> None:
         assert await world.balance(HOME, alice) == 400 * ONE
 
 
-async def test_below_the_threshold_nothing_arrives_and_strangers_messages_are_not_signed(
+async def test_delivery_needs_the_threshold_and_foreign_messages_are_not_signed(
     anvil_binary: Path,
 ) -> None:
     async with pooled(anvil_binary) as world:
@@ -125,7 +125,7 @@ def _with_data(world: Pooled, recipient: bytes, amount: int, value: int) -> Brid
     return ccip_send(here.chain, here.router, there.selector, message, value)
 
 
-async def test_a_transfer_above_the_rate_limit_there_arrives_when_it_is_let_in(
+async def test_a_rate_limited_transfer_arrives_when_the_limit_refills(
     anvil_binary: Path,
 ) -> None:
     async with pooled(anvil_binary) as world:

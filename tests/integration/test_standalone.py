@@ -1,4 +1,4 @@
-"""A keeper without a network: made in one command, ready when its chain answers, joining later."""
+"""A standalone keeper: created by one command, ready when its chain responds, and able to join."""
 
 import json
 import os
@@ -56,7 +56,7 @@ async def headed(node: StandaloneNode) -> None:
 
 
 @pytest.mark.anvil
-async def test_it_runs_on_its_chains_and_says_so(
+async def test_a_standalone_keeper_reports_its_chains(
     anvil_binary: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("KEEPER_PASSWORD", "alone")
@@ -100,7 +100,7 @@ async def test_it_runs_on_its_chains_and_says_so(
 
 
 @pytest.mark.anvil
-async def test_its_key_may_be_elsewhere(
+async def test_the_key_can_be_in_a_remote_signer(
     anvil_binary: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("KEEPER_PASSWORD", "alone")
@@ -140,7 +140,7 @@ def examined(home: Path) -> list[Finding]:
     return list(examine(home, offline=False))
 
 
-def test_what_cannot_be_is_refused_before_anything_is_written(tmp_path: Path) -> None:
+def test_invalid_options_are_refused_before_anything_is_written(tmp_path: Path) -> None:
     home, good = tmp_path / "home", "--rpc=1=http://127.0.0.1:1"
     for more, said in (
         ([good, "--mode=lively"], "lively"),
@@ -169,7 +169,7 @@ def test_a_tilde_is_the_users_home(tmp_path: Path, monkeypatch: pytest.MonkeyPat
     assert settings.endpoints == {8453: ("http://127.0.0.1:1", "https://127.0.0.1:2/a,b")}
 
 
-def test_it_joins_a_network_with_the_same_home(tmp_path: Path) -> None:
+def test_a_standalone_home_can_join_a_network(tmp_path: Path) -> None:
     home = tmp_path / "home"
     made = init(home, "--rpc=1=http://127.0.0.1:1")
     spec = NetworkSpec(

@@ -9,7 +9,7 @@ from keeper.chain.bitcoin.ledger import NewKey, WithdrawalRequest
 from keeper.chain.bitcoin.networks import NETWORKS
 from keeper.chain.bitcoin.payments import MAX_RAISES, rate_of
 from keeper.snapshot.bitcoin import fee_reserve, has_unmoved_coins
-from tests.simulation import test_coin_clearing as clearing
+from tests.simulation import test_bitcoin_clearing as clearing
 from tests.support.bitcoin_model import COIN, KEYS, CoinWorld
 from tests.support.clearing_model import E8, ETH, INSURANCE, USD, B
 

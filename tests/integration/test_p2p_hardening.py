@@ -1,4 +1,4 @@
-"""Every hole of stock py-libp2p 0.8.1 that we know, held open for stock and found shut for us.
+"""Each known weakness of py-libp2p 0.8.1 affects the stock host and not the hardened one.
 
 Each test attacks both. If stock survived one day, its guard could go; if ours does not, it went.
 """
@@ -115,7 +115,7 @@ async def handler_bug(attacker: Attacker) -> None:
     ("attack", "name"),
     [(garbage, "garbage_gossip"), (bad_key, "bad_key_gossip"), (handler_bug, "handler_raises")],
 )
-async def test_1_what_a_peer_sends_never_ends_the_process(
+async def test_1_peer_input_never_ends_the_process(
     attack: Callable[[Attacker], Awaitable[None]], name: str
 ) -> None:
     async with ours() as (network, attacker):
@@ -150,14 +150,14 @@ async def dial_in_plaintext(address: str, victim: bytes) -> bool:
         return True
 
 
-async def test_2_only_noise_is_spoken() -> None:
+async def test_2_only_noise_is_negotiated() -> None:
     async with stock() as (_, address, _pubsub):
         assert await dial_in_plaintext(address, id_of(0)), "stock takes unencrypted peers"
     async with ours() as (network, _):
         assert not await dial_in_plaintext(network.addresses[0], id_of(VICTIM))
 
 
-async def test_3_a_place_is_free_again_when_a_connection_ends() -> None:
+async def test_3_a_slot_is_released_when_a_connection_ends() -> None:
     limits = Limits(connections=8, connects_burst=100.0)
     async with ours(limits) as (network, attacker):
         for _ in range(12):
@@ -193,7 +193,7 @@ class Ended:
         return ("127.0.0.1", 1)
 
 
-async def test_3_an_ended_socket_is_believed_at_once(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_3_a_closed_socket_is_detected_at_once(monkeypatch: pytest.MonkeyPatch) -> None:
     address, receive, reads = Multiaddr("/ip4/127.0.0.1/tcp/1"), Socket._receive, []
 
     async def counted(self: Socket) -> None:
@@ -323,7 +323,9 @@ async def test_5_connections_of_a_peer_are_bounded() -> None:
         await eventually(lambda: len(attacker.connections()) == limit)
 
 
-async def test_5_who_was_cut_off_meanwhile_does_not_get_in(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_5_a_peer_banned_during_its_handshake_is_refused(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     async with ours() as (network, attacker):
         monkeypatch.setattr(network.gate, "may_connect", lambda _peer: None)  # an earlier answer
         network.allow(ids(VICTIM), frozenset())
@@ -335,7 +337,7 @@ async def test_5_who_was_cut_off_meanwhile_does_not_get_in(monkeypatch: pytest.M
         assert await attacker.cut_off()
 
 
-async def test_5_half_open_places_are_bounded_and_fair() -> None:
+async def test_5_half_open_connections_are_bounded_and_fair() -> None:
     half_open = HalfOpen(lambda: 0.0)
     honest = half_open.enter("honest")
     scopes = [half_open.enter("busy") for _ in range(HANDSHAKES_AT_ONCE + 10)]
@@ -345,7 +347,7 @@ async def test_5_half_open_places_are_bounded_and_fair() -> None:
     assert scopes[-1].deadline < trio.current_time() + 10
 
 
-async def test_5_strangers_give_way_before_keepers() -> None:
+async def test_5_untrusted_peers_are_evicted_before_keepers() -> None:
     half_open = HalfOpen(lambda: 0.0, lambda source: source == "keeper")
     keepers = [half_open.enter("keeper") for _ in range(3)]
     for number in range(10 * HANDSHAKES_AT_ONCE):
@@ -432,7 +434,7 @@ async def test_8_a_failed_dial_is_tried_again_at_once() -> None:
         nursery.cancel_scope.cancel()
 
 
-def test_9_the_traps_of_gossip_are_off() -> None:
+def test_9_unsafe_gossip_defaults_are_off() -> None:
     network = Libp2pNetwork(seed_of(0), "/ip4/127.0.0.1/tcp/0")
     lean, plain = LeanGossipSub(network.gate), GossipSub([TProtocol(MESHSUB)], 4, 3, 6)
     assert (plain.spam_protection_enabled, lean.spam_protection_enabled) == (True, False)
@@ -447,7 +449,7 @@ def test_9_the_traps_of_gossip_are_off() -> None:
     assert len(lean.equivocation_detection) == 0
 
 
-async def test_9_the_router_says_no_more_than_it_must(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_9_the_router_sends_no_needless_messages(monkeypatch: pytest.MonkeyPatch) -> None:
     network = Libp2pNetwork(seed_of(0), "/ip4/127.0.0.1/tcp/0")
     lean, told = LeanGossipSub(network.gate), []
     monkeypatch.setattr(GossipSub, "send_rpc", lambda _self, _peer, sent, _first: told.append(sent))
@@ -490,7 +492,7 @@ async def test_9_a_burst_of_gossip_arrives_whole() -> None:
         nursery.cancel_scope.cancel()
 
 
-async def test_10_dialling_does_not_wait_for_nothing(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_10_dialling_has_no_needless_delay(monkeypatch: pytest.MonkeyPatch) -> None:
     async with ours() as (network, _):
         host = new_host(key_pair=create_new_key_pair(seed_of(ATTACKER)))
         peer = PeerInfo(ID(id_of(VICTIM)), [Multiaddr(network.addresses[0])])
@@ -514,7 +516,7 @@ async def test_10_dialling_does_not_wait_for_nothing(monkeypatch: pytest.MonkeyP
             nursery.cancel_scope.cancel()
 
 
-async def test_11_identify_is_answered_but_never_believed() -> None:
+async def test_11_identify_is_answered_but_never_trusted() -> None:
     async with ours() as (network, attacker):
         await attacker.connect()
         with pytest.raises(NETWORK_FAULTS):
@@ -552,7 +554,7 @@ async def comes_back_while_closed(
     return len(swarm.get_connections(ID(attacker.me)))
 
 
-async def test_12_who_comes_back_while_we_hang_up_is_not_forgotten() -> None:
+async def test_12_a_peer_that_reconnects_during_a_disconnect_is_kept() -> None:
     peer = id_of(ATTACKER)
     async with ours() as (network, attacker):
         assert network._host is not None
@@ -593,7 +595,7 @@ async def hears_of(attacker: Attacker, where: str) -> None:
     await stream.write(rpc(flood))  # refused, after what came before was handled
 
 
-async def test_13_nobody_is_dialled_because_a_stranger_says_so() -> None:
+async def test_13_addresses_from_untrusted_peers_are_not_dialled() -> None:
     dialled = trio.Event()
 
     async def trap(stream: trio.SocketStream) -> None:
@@ -627,7 +629,7 @@ async def prunes(attacker: Attacker, topics: int) -> None:
         await stream.write(rpc(said))
 
 
-async def test_14_what_a_stranger_invents_is_not_remembered() -> None:
+async def test_14_data_from_untrusted_peers_is_not_stored() -> None:
     async with ours() as (network, attacker):
         await prunes(attacker, 50)
         await eventually(lambda: network.gate.traffic(attacker.me).received_bytes > 50 * 20)

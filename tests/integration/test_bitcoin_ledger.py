@@ -1,4 +1,4 @@
-"""A vault of coins on a real daemon: deposits, payments, dearer ones."""
+"""A Bitcoin vault on a real daemon: deposits, payments and fee increases."""
 
 from dataclasses import replace
 from pathlib import Path
@@ -47,7 +47,7 @@ def coins(table: Table, account: bytes):
     return decode_coins(table.get(at, COINS_RECORD, account) or b"")
 
 
-async def test_the_life_of_a_vault(tmp_path: Path) -> None:
+async def test_deposits_payments_and_fee_increases_are_recorded(tmp_path: Path) -> None:
     hub, store = Hub(), Store(tmp_path / "node.db")
     group, shares = deal(3, 4)
     owner, account, winner = PrivateKey(), b"\xaa" * 32, b"\xbb" * 32

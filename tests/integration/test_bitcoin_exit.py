@@ -1,4 +1,4 @@
-"""Every keeper is gone: an owner takes its coins out with a line, its key and any daemon."""
+"""Without keepers, an owner withdraws from the Bitcoin vault with its key and any daemon."""
 
 import json
 import subprocess
@@ -41,7 +41,7 @@ async def pass_days(daemon: Litecoind, until: int) -> None:
     await daemon.mine(MEDIAN_OF)
 
 
-async def test_the_owner_leaves_alone_after_90_days(tmp_path: Path) -> None:
+async def test_the_owner_exits_without_keepers_after_90_days(tmp_path: Path) -> None:
     made = await keeper("key", str(tmp_path / "owner.key"), "--json")
     public = bytes.fromhex(json.loads(made.stdout)["public"].removeprefix("0x"))
     again = await keeper("key", str(tmp_path / "owner.key"))
