@@ -3,6 +3,10 @@
 When an item becomes ready, the first keeper submits it immediately, and each further keeper waits
 one more turn. After a failed attempt, a keeper waits a full round, with optional exponential
 backoff. One honest keeper with gas funds is enough, and usually only one pays.
+
+An item's turns can grow with the backlog that it joins. With fixed turns, every keeper would repeat
+the work of the others as soon as a backlog takes longer than one turn, and make that backlog
+longer.
 """
 
 from collections.abc import Hashable, Iterable
@@ -29,27 +33,38 @@ class RoundRobin(Generic[Name]):
         patience: the length of a turn.
         doublings: how often the backoff after a failed attempt doubles, for items that may never
             succeed.
+        batch: how many items one keeper submits within `patience`; 0 for turns of fixed length.
     """
 
-    def __init__(self, size: int, patience: float = TURN_S, doublings: int = 0) -> None:
-        self._round, self._turn_length, self._doublings = size * patience, patience, doublings
-        self._ready_at: dict[Name, float] = {}
+    def __init__(
+        self, size: int, patience: float = TURN_S, doublings: int = 0, batch: int = 0
+    ) -> None:
+        self._round, self._patience, self._doublings = size * patience, patience, doublings
+        self._capacity = size * batch
+        self._ready: dict[Name, tuple[float, float]] = {}
+        """Per item, the time at which it became ready and the length of its turns."""
+        self.turn_length = patience
+        """The time in which the keepers can submit their own shares of the ready items."""
         self._tries: dict[Name, tuple[int, float]] = {}
         """Per item, the number of this keeper's attempts and the time of its next one."""
 
     def keep(self, ready: Iterable[Name], now: float) -> None:
         """Record the items that are ready now, and drop all others."""
-        self._ready_at = {name: self._ready_at.get(name, now) for name in ready}
-        self._tries = {name: tried for name, tried in self._tries.items() if name in self._ready_at}
+        names = list(ready)
+        batches = len(names) // self._capacity if self._capacity else 0
+        self.turn_length = self._patience * (1 + batches)
+        self._ready = {name: self._ready.get(name, (now, self.turn_length)) for name in names}
+        self._tries = {name: tried for name, tried in self._tries.items() if name in self._ready}
 
     def at(self, name: Name, turn: int) -> float:
         """Return when this keeper may submit the item, if `turn` others go before it."""
         if name in self._tries:
             return self._tries[name][1]
-        return self._ready_at[name] + turn * self._turn_length
+        since, length = self._ready[name]
+        return since + turn * length
 
-    def tried(self, name: Name, now: float) -> None:
-        """Record an attempt, and delay the next one until all others have had their turns."""
+    def tried(self, name: Name, now: float, pause: float = 0.0) -> None:
+        """Record an attempt. The next one waits for the others' turns, and at least for `pause`."""
         tries, _ = self._tries.get(name, (0, now))
-        again = now + self._round * 2 ** min(tries, self._doublings)
+        again = now + max(pause, self._round * 2 ** min(tries, self._doublings))
         self._tries[name] = tries + 1, again

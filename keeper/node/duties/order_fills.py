@@ -31,6 +31,7 @@ from keeper.contracts.records.perps import FILLED, ORDERED, lines
 from keeper.flows.fill_fee import fill_fee
 from keeper.settings.network import ChainSpec, NetworkSpec
 from keeper.transactions.executor import Executor
+from keeper.transactions.lifecycle import MAX_IN_FLIGHT
 from keeper.transactions.profiles import TRADE
 
 log = structlog.get_logger(__name__)
@@ -44,7 +45,7 @@ order after a pause is filled up to this much later, at the same price.
 READ_AGAIN_S = 600.0
 """The interval for rereading orders from finalized blocks, since a reorg may have removed some."""
 AT_ONCE = 64
-"""Orders simulated per batch, least recently checked first."""
+"""Orders simulated per batch: this member's own and the least recently checked first."""
 
 Order = tuple[bytes, int]
 """An account, and the number of its oldest pending order."""
@@ -98,12 +99,17 @@ class _Venue:
             self.until = until
         self.lines = waiting(self.lines)
         oldest = [(account, over + 1) for account, (over, _) in self.lines.items()]
-        self.looked = {one: self.looked.get(one, (0.0, False)) for one in oldest}
+        self.looked = {one: self.looked.get(one, (now - LOOK_S, False)) for one in oldest}
         return bool(oldest)
 
-    async def judge(self, purse: bytes, now: float) -> None:
-        """Simulate fills to find the orders that would pay their fee now."""
-        chosen = sorted(self.looked, key=lambda one: (self.looked[one][0], one))[:AT_ONCE]
+    async def judge(self, purse: bytes, now: float, turns: Mapping[Order, int]) -> None:
+        """Simulate fills to find the orders that would pay their fee now.
+
+        `turns` has the candidates, each with the number of members that go before this one.
+        """
+        length = self.turns.turn_length
+        chosen = sorted(turns, key=lambda one: (self.looked[one][0] + turns[one] * length, one))
+        del chosen[AT_ONCE:]
         calls = [
             Call(self.address, encode_call("Perps", "fill", account, purse))
             for account, _ in chosen
@@ -136,7 +142,7 @@ class TradeFiller:
         self._executor, self._fee_account, self._clock = executor, purse, clock
         self._me, self._size = me, size
         self._venues = [
-            _Venue(spec, watchers[spec.id], address, RoundRobin(size))
+            _Venue(spec, watchers[spec.id], address, RoundRobin(size, batch=MAX_IN_FLIGHT))
             for spec in network.chains
             for address in (spec.contract("Perps"),)
             if address is not None
@@ -167,7 +173,8 @@ class TradeFiller:
         now = self._clock()
         if not await venue.read(now):
             return
-        await venue.judge(self._fee_account, now)
+        free = (one for one in venue.looked if (venue.spec.id, one) not in self._busy)
+        await venue.judge(self._fee_account, now, {one: self._turn(one) for one in free})
         for order, (_, pays) in venue.looked.items():
             busy = (venue.spec.id, order) in self._busy
             if pays and not busy and now >= venue.turns.at(order, self._turn(order)):

@@ -10,7 +10,8 @@ simulation fails. A header is posted to every chain periodically, so that light 
 third-party contracts always find a recent one.
 
 After a price shock, hundreds of decisions are outstanding at once. Each sealed view is therefore
-read once for all its decisions, an unsealed decision costs one lookup, and concurrency is limited.
+read once for all its decisions, an unsealed decision costs one lookup, concurrency is limited, and
+turns grow with the backlog.
 """
 
 import math
@@ -36,6 +37,7 @@ from keeper.snapshot.decisions import Decision
 from keeper.snapshot.derive import Snapshot
 from keeper.snapshot.seals import SealedView
 from keeper.transactions.executor import Executor
+from keeper.transactions.lifecycle import MAX_IN_FLIGHT
 from keeper.transactions.profiles import SETTLE
 from keeper.transactions.request import Intent, TaskOutcome
 
@@ -47,6 +49,10 @@ AT_ONCE = 32
 """Decisions simulated, signed and sent concurrently: about as many as fit into a block."""
 LOOKED_AT = 64
 """Decisions checked before yielding to other tasks. Each check is one query by key."""
+MAX_PAUSE_S = 300.0
+"""A member pauses for half of a decision's age between attempts, up to this long. A decision that
+another member relayed stays outstanding until it is final, and every attempt costs RPC calls.
+"""
 CARRIED = frozenset(
     {
         *("Credit", "Release", "Transfer", "Penalty", "Attestation", "BreakerChange"),
@@ -60,6 +66,7 @@ CARRIED = frozenset(
 @dataclass(slots=True)
 class _Item:
     decision: Decision
+    since: float
     busy: bool = False
 
 
@@ -105,7 +112,7 @@ class DecisionRelayer:
         self._authorizations = warrants
         self._me, self._size, self._clock = me, size, clock
         self._items: dict[bytes, _Item] = {}
-        self._turns = RoundRobin[bytes](size)
+        self._turns = RoundRobin[bytes](size, batch=MAX_IN_FLIGHT)
         self._slots = trio.CapacityLimiter(AT_ONCE)
         self._wake = trio.Event()
         self._mine = 0
@@ -127,10 +134,11 @@ class DecisionRelayer:
             for d in snapshot.book.outstanding
             if d.kind in CARRIED and not self._network.chain(d.chain).ledger
         }
+        now = self._clock()
         self._items = {
-            leaf: self._items.get(leaf) or _Item(decision) for leaf, decision in current.items()
+            leaf: self._items.get(leaf) or _Item(one, now) for leaf, one in current.items()
         }
-        self._turns.keep(self._items, self._clock())
+        self._turns.keep(self._items, now)
         self._waiting.set(len(self._items))
         self._wake.set()
 
@@ -162,7 +170,8 @@ class DecisionRelayer:
                     self._slots.release_on_behalf_of(leaf)
                     continue
                 item.busy = True
-                self._turns.tried(leaf, self._clock())
+                now = self._clock()
+                self._turns.tried(leaf, now, min((now - item.since) / 2, MAX_PAUSE_S))
                 nursery.start_soon(self._carry, item, view)
             elif number % LOOKED_AT == 0:
                 await trio.lowlevel.checkpoint()

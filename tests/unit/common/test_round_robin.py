@@ -43,3 +43,12 @@ def test_items_that_are_no_longer_ready_are_dropped() -> None:
     turns.keep([b"n"], 1.0)
     turns.keep([b"m", b"n"], 2.0)
     assert (turns.at(b"m", 0), turns.at(b"n", 0)) == (2.0, 0.0), "one is new again"
+
+
+def test_an_items_turns_grow_with_the_backlog_that_it_joins():
+    turns = RoundRobin[int](4, 5.0, batch=16)
+    turns.keep(range(63), 100.0)
+    turns.keep(range(640), 100.0)
+    turns.keep((0, 639, 640), 100.0)
+    assert [turns.at(item, 1) for item in (0, 639, 640)] == [105.0, 155.0, 105.0]
+    assert turns.at(639, 0) == 100.0

@@ -198,3 +198,61 @@ async def test_a_decision_that_needs_votes_is_resent_under_a_stored_root(
     stored = voted.certify(decision.leaf)
     assert stored.seal[5] == 0
     assert (intents[-1].data == bring(decision, stored.seal, stored.proof).data) == (sent == 3)
+
+
+def member_of_four(archive, me, submit):
+    chain = SimpleNamespace(submit=submit)
+    authorizations = Authorizations(SPEC, archive, MemoryLog(), {}, chain)
+    return DecisionRelayer(SPEC, authorizations, chain, me, 4, Metrics(), trio.current_time)
+
+
+@pytest.mark.parametrize("running", [4, 3])
+async def test_members_do_not_repeat_each_others_work_in_a_backlog(autojump_clock, running):
+    """Each member gets 16 decisions mined in 2 s, so 500 take far longer than one plain turn."""
+    archive, snapshots = world(5, 100)
+    for view in range(1, 6):
+        archive.add_seal(view, (1, 2, 3), 0)
+    last, submitted = snapshots[-1], Counter()
+    left = {keccak(one.leaf + last.root): one for one in last.book.outstanding}
+
+    def sender():
+        slots = trio.Semaphore(16)
+
+        async def submit(intent, *, settled=True):
+            submitted[intent.key] += 1
+            async with slots:
+                await trio.sleep(2)
+            left.pop(intent.key, None)
+            return TaskOutcome(intent.key, Status.SUCCEEDED)
+
+        return submit
+
+    members = [member_of_four(archive, me, sender()) for me in range(running)]
+    with trio.fail_after(60):
+        async with trio.open_nursery() as nursery:
+            for member in members:
+                nursery.start_soon(member.run)
+            while left:
+                book = replace(last.book, outstanding=tuple(left.values()))
+                for member in members:
+                    member.on_final(replace(last, book=book))
+                await trio.sleep(1)
+            nursery.cancel_scope.cancel()
+    assert submitted.total() == 500
+
+
+async def test_a_decision_that_awaits_slow_finality_is_simulated_only_a_few_times(autojump_clock):
+    archive, (snapshot,) = world(1, 1)
+    archive.add_seal(1, (1, 2, 3), 0)
+    attempts = []
+
+    async def submit(intent, *, settled=True):
+        attempts.append(trio.current_time())
+        return TaskOutcome(intent.key, Status.REFUSED, detail="vault: decision used")
+
+    relayer = member_of_four(archive, 0, submit)
+    relayer.on_final(snapshot)
+    with trio.move_on_after(1_200):
+        await relayer.run()
+    assert attempts[1] - attempts[0] <= 17
+    assert 8 <= len(attempts) <= 13
