@@ -106,3 +106,14 @@ async def test_an_unreachable_chain_is_counted_and_the_other_sums_are_checked() 
     net.view()
     found, _ = await checked(net, down=True)
     assert found
+
+
+async def test_balances_are_read_again_only_at_a_new_cut():
+    net = world()
+    tokens = Tokens(net)
+    work = Conservation(net.setting.network, {A: tokens, B: tokens}, Metrics())
+    tables = {chain: model.table for chain, model in net.chains.items()}
+    assert await work.check(net.snapshot, tables) == ()
+    tokens.stolen = 1
+    assert await work.check(net.view(mine=False), tables) == ()
+    assert await work.check(net.view(), tables) != ()

@@ -54,7 +54,9 @@ DECIMALS = keccak(b"decimals()")[:4]
 AUDIT_S = 10.0
 """The interval between audit batches. A proof of 256 slots is an expensive request."""
 AGAIN_S = 60.0
-"""The audit interval while the index is fully proven and unchanged, to detect withheld events."""
+"""The audit interval while the index is fully proven and unchanged, to detect withheld events.
+It is also the pause after a failed audit, since an endpoint may have pruned every final state.
+"""
 _FAR = 8 * WINDOW
 """A lag of more blocks than this skips most of them. It exceeds any rollup's finality lag."""
 _WANTED_AT_ONCE = 10
@@ -381,14 +383,16 @@ class Watcher:
             too_soon = newest.hash == proven_at or trio.current_time() < asked + AGAIN_S
             if self._auditor.has_proven(newest.table) and too_soon:
                 continue
+            if self.unproven and trio.current_time() < asked + AGAIN_S:
+                continue
             asked = trio.current_time()
             try:
                 header = await self._header(newest.hash)
                 wrong = await self._auditor.check(newest.table, header)
             except RemoteFault as fault:
-                if self.unproven != str(fault):
-                    self.unproven = str(fault)
-                    log.warning("index_unproven", chain=self.spec.id, error=self.unproven)
+                if not self.unproven:  # the text may name a new block every time
+                    log.warning("index_unproven", chain=self.spec.id, error=str(fault))
+                self.unproven = str(fault)
                 continue
             self.unproven, proven_at = "", newest.hash
             if wrong:

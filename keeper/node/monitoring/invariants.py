@@ -44,6 +44,8 @@ class Conservation:
         self, network: NetworkSpec, chains: Mapping[ChainId, Reads], metrics: Metrics
     ) -> None:
         self._network, self._chains = network, chains
+        self._read: dict[tuple[ChainId, bytes], tuple[BlockRef, int]] = {}
+        """The last balance read of each token, with its block. A cut may stay for many minutes."""
         self._faults = metrics.gauge(
             "keeper_clearing_faults", "Sums that do not add up in the newest checked view."
         )
@@ -80,6 +82,10 @@ class Conservation:
             owners = [vault.vault for vault in vaults(spec, tables[chain])]
             at = BlockRef(chain, BlockNumber(ref.number), ref.hash)
             for token in spec.tokens if owners else ():
+                known = self._read.get((chain, token.address))
+                if known is not None and known[0] == at:
+                    found[chain, token.address] = known[1]
+                    continue
                 asked = [(token.address, balance_of(vault), at) for vault in owners]
                 try:
                     answers = [await self._chains[chain].call(*one) for one in asked]
@@ -87,5 +93,5 @@ class Conservation:
                     self._unread.labels(str(chain)).inc()
                     continue
                 held = sum(int.from_bytes(answer[:32], "big") for answer in answers)
-                found[chain, token.address] = held
+                found[chain, token.address], self._read[chain, token.address] = held, (at, held)
         return found

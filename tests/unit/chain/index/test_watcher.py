@@ -9,6 +9,7 @@ from typing import Any
 import pytest
 import trio
 import trio.testing
+from structlog.testing import capture_logs
 
 from keeper.chain.finality import DepthFinality
 from keeper.chain.index.observation import ObservationBody, SeenHead, SeenPrice, decode
@@ -290,3 +291,19 @@ async def test_a_sampled_chain_gives_the_same_index_with_few_headers(
         sparse.reorg(5, blocks=100)
         await trio.sleep(1)
         assert "broke its finality" in watcher.trouble
+
+
+async def test_an_endpoint_without_old_state_is_audited_once_a_minute(autojump_clock, monkeypatch):
+    asked = []
+
+    async def check(*_):
+        asked.append(trio.current_time())
+        raise RemoteFault("endpoint", Reason.RPC_ERROR, f"pruned at attempt {len(asked)}")
+
+    monkeypatch.setattr("keeper.chain.index.audit.Auditor.check", check)
+    watcher = Watcher(SPEC, Chain())
+    with capture_logs() as logged, trio.move_on_after(200):
+        await watcher.run()
+    assert asked == [10, 70, 130, 190]
+    assert "attempt 4" in watcher.unproven
+    assert [line["event"] for line in logged].count("index_unproven") == 1
