@@ -41,6 +41,8 @@ ORDERED_S = 20
 """Minimum remaining lifetime of a credit. One from an earlier round may be about to expire."""
 FILLED_S = 90
 """Time for an order's price to arrive (at most 40 s) and for every member to have its turn."""
+POLLED = 32
+"""Accounts per poll. Polling hundreds twice a second would leave a local chain no time to mine."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -185,15 +187,25 @@ class TraderActions:
         )
 
     async def credited(self) -> int:
-        """Return how many traders have their credit, or 0 until the liquidity pool has its own."""
-        accounts = [self._house, *(trader.account for trader in self.traders)]
+        """Return how many traders have their credit, or 0 until the liquidity pool has its own.
+
+        Counting stops after the first batch in which a credit is missing.
+        """
+        count = 0
+        for at in range(0, len(self.traders), POLLED):
+            if count == at:
+                count += await self._credited(self.traders[at : at + POLLED])
+        return count
+
+    async def _credited(self, traders: Sequence[Trader]) -> int:
+        accounts = [self._house, *(trader.account for trader in traders)]
         (lent, *_), *given = await self._ask("credit", accounts)
         rpc = self.cluster.chains[self.venue.id].rpc
         block = await rpc.call("eth_getBlockByNumber", ["latest", False])
         last = int(block["timestamp"], 16) + ORDERED_S
         return sum(
             lent > 0 and limit >= one.credit and expiry >= last
-            for (limit, _, expiry, *_), one in zip(given, self.traders, strict=True)
+            for (limit, _, expiry, *_), one in zip(given, traders, strict=True)
         )
 
     async def open(self) -> int:
@@ -219,12 +231,16 @@ class TraderActions:
         await self._each(self.venue.id, [(trader, [order(trader)]) for trader in traders])
         self.cluster.price_wanted = True
         rpc = self.cluster.chains[self.venue.id].rpc
+        left = [trader.account for trader in traders]
         with trio.move_on_after(patient(FILLED_S)):
             while True:
-                number = await rpc.call("eth_blockNumber")
-                if not any(await self._ask("waiting", [trader.account for trader in traders])):
-                    return int(number, 16)
-                await trio.sleep(0.5)
+                asked, left = left[:POLLED], left[POLLED:]
+                answers = await self._ask("waiting", asked)
+                waiting = [one for one, waits in zip(asked, answers, strict=True) if waits]
+                left = waiting + left
+                if not left:
+                    return int(await rpc.call("eth_blockNumber"), 16)
+                await trio.sleep(0.5 if waiting else 0)
         raise LocalError(f"keepers did not fill {len(traders)} orders in {FILLED_S} s")
 
     async def _ask(self, function: str, accounts: Sequence[bytes]) -> list[Any]:
