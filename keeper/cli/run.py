@@ -2,6 +2,7 @@
 
 import contextlib
 import ctypes
+import gc
 import itertools
 import logging
 import signal
@@ -28,6 +29,8 @@ from p2p.frost.keyfile import QUICK, SAFE
 
 app = typer.Typer()
 
+_COLLECT_AFTER = 20_000
+"""Net new objects between two collections: a few megabytes."""
 _M_ARENA_MAX, _HEAPS = -8, 2
 
 
@@ -38,6 +41,16 @@ def share_heaps() -> None:
     """
     with contextlib.suppress(AttributeError):
         ctypes.CDLL(None).mallopt(_M_ARENA_MAX, _HEAPS)
+
+
+def collect_garbage_rarely() -> None:
+    """Exempt the imported modules from garbage collection, and collect less often.
+
+    A view allocates thousands of short-lived objects, which reference counting frees. With the
+    default threshold of 700 they trigger collections that traverse every account again and again.
+    """
+    gc.freeze()
+    gc.set_threshold(_COLLECT_AFTER)
 
 
 def start_logging(level: str, *, as_json: bool, into: LogWriter) -> None:
@@ -87,6 +100,7 @@ def run(
 ) -> None:
     """Run the keeper. Stop it with Ctrl-C or SIGTERM; it resumes from its database."""
     share_heaps()
+    collect_garbage_rarely()
     with contextlib.ExitStack() as stack:
         lines = stack.enter_context(LogWriter(sys.stderr.fileno()))
         start_logging(log_level, as_json=log_json, into=lines)

@@ -77,10 +77,16 @@ class Codec(Generic[T]):
         self._name, self._blank = getattr(kind, "__name__", str(kind)), blank
         self._pack, self._read, shape = _Compiler().functions(kind)
         self._decoder = msgspec.msgpack.Decoder(shape)
+        self._encoded = b""
+        """The latest result of `encode`, which is canonical without a check. Each view decodes the
+        states that its parent has just encoded.
+        """
 
     def encode(self, value: T) -> bytes:
         """Return the canonical bytes."""
-        return b"" if value == self._blank else msgspec.msgpack.encode(self._pack(value))
+        raw = b"" if value == self._blank else msgspec.msgpack.encode(self._pack(value))
+        self._encoded = raw
+        return raw
 
     def decode(self, raw: bytes) -> T:
         """Decode canonical bytes.
@@ -92,7 +98,7 @@ class Codec(Generic[T]):
             return self._blank
         try:
             value: T = self._read(self._decoder.decode(raw))
-            exact = self.encode(value) == raw
+            exact = raw is self._encoded or self.encode(value) == raw
         except (ValueError, OverflowError, RecursionError) as error:
             raise ValueError(f"malformed {self._name}: {error}") from error
         if not exact:
@@ -166,6 +172,12 @@ def _raw(pack: _Function) -> _Function:
     return lambda value: msgspec.Raw(msgspec.msgpack.encode(pack(value)))
 
 
+def _converter(shape: Any) -> _Function:
+    """Return `msgspec.convert` for one type. Only for a struct does msgspec cache its analysis."""
+    holder = msgspec.defstruct("Holder", [("value", shape)], array_like=True)
+    return lambda packed: msgspec.convert([packed], holder).value  # type: ignore[attr-defined]
+
+
 class _Compiler:
     """Generates expressions and holds the objects that they refer to."""
 
@@ -235,10 +247,10 @@ class _Compiler:
     def _optional(self, kind: Any) -> _Form:
         """Return the form of an optional value, which is an empty list for None."""
         form = self._form(kind)
-        whole = self._function(form.read("v"))
+        whole, convert = self._function(form.read("v")), _converter(form.shape)
 
         def read(packed_value: Any) -> Any:
-            return None if packed_value == [] else whole(msgspec.convert(packed_value, form.shape))
+            return None if packed_value == [] else whole(convert(packed_value))
 
         name = self._name(read)
         return _Form(
@@ -251,14 +263,21 @@ class _Compiler:
             (get_origin(_split_markers(kind)[0]) or _split_markers(kind)[0], *self.functions(kind))
             for kind in kinds
         ]
+        readers = [(read, _converter(shape)) for _, _, read, shape in markers]
+        packers = {kind: pack for kind, pack, _, _ in reversed(markers)}
+        scalars = {shape: read for _, _, read, shape in reversed(markers) if shape in (bytes, str)}
 
         def pack(value: Any) -> Any:
+            if exact := packers.get(type(value)):
+                return exact(value)
             return next(pack(value) for kind, pack, _, _ in markers if isinstance(value, kind))
 
         def read(packed_value: Any) -> Any:
-            for _, _, read, shape in markers:
+            if exact := scalars.get(type(packed_value)):
+                return exact(packed_value)
+            for read, convert in readers:
                 with suppress(msgspec.ValidationError):
-                    return read(msgspec.convert(packed_value, shape))
+                    return read(convert(packed_value))
             raise ValueError(f"{type(packed_value).__name__} not expected")
 
         return _Form(Any, (self._name(pack) + "({})").format, (self._name(read) + "({})").format)
@@ -314,7 +333,7 @@ class _Compiler:
     def _truncated(self, form: _Form, later: Sequence[_Item], required: int) -> _Form:
         """Return the form of a list whose last items may be left out."""
         defaults = [self.functions(item.kind)[0](item.default) for item in later]
-        whole = self._function(form.read("v"))
+        whole, convert = self._function(form.read("v")), _converter(form.shape)
 
         def pack(row: list[Any]) -> list[Any]:
             while len(row) > required and row[-1] == defaults[len(row) - required - 1]:
@@ -322,7 +341,7 @@ class _Compiler:
             return row
 
         def read(row: list[Any]) -> Any:
-            return whole(msgspec.convert([*row, *defaults[len(row) - required :]], form.shape))
+            return whole(convert([*row, *defaults[len(row) - required :]]))
 
         name = self._name(pack)
         return _Form(

@@ -13,16 +13,15 @@ block. By the Cauchy-Schwarz inequality, opening positions cannot raise the comb
 sum of the depths. All arithmetic is in integers, rounded so that the depth is never overstated.
 """
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 
 import numpy as np
 
 from keeper.common.legs import Leg, LegKind
 from keeper.common.units import ceil_div
 from keeper.margin import stress
-from keeper.margin.batch import exposures
 from keeper.margin.columns import Margins
-from keeper.margin.engine import HEALTH_LIMIT, AccountMargin, Row
+from keeper.margin.engine import HEALTH_LIMIT, AccountMargin
 from keeper.margin.marks import Marks, RateKey
 from keeper.margin.positions import Positions
 from keeper.margin.readings import CascadeReading
@@ -81,9 +80,9 @@ def sum_of_depths(parameters: MarginParameters) -> int:
     return max(1, sum(u.depth for u in parameters.underlyings))
 
 
-def margins_of(accounts: Iterable[tuple[AccountMargin, list[Row]]], count: int) -> Margins:
-    """Convert evaluated accounts to the arrays from which a curve is built."""
-    found = [(margin, *exposures(rows)) for margin, rows in accounts]
+def margins_of(found: Sequence[tuple[AccountMargin, int, int]]) -> Margins:
+    """Convert margins, each with its `batch.exposures`, to the arrays of a curve."""
+    count = len(found)
     whole = [
         (
             *(m.equity, m.initial_equity, m.imr, m.mmr, m.requirement, m.initial_requirement),

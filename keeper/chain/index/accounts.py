@@ -15,6 +15,7 @@ goes into `wanted`. The watcher then fetches the header.
 from collections import OrderedDict
 from collections.abc import Iterable
 from dataclasses import dataclass, field, replace
+from itertools import islice
 
 from keeper.chain.index.observation import HEADS_PER_CHAIN, SeenHead
 from keeper.chain.index.table import IndexedLog, Table, first_table
@@ -135,7 +136,8 @@ class AccountIndex:
 
     def recent(self) -> tuple[SeenHead, ...]:
         """Return the newest blocks as an observation names them, oldest first."""
-        blocks = [] if self.distrusted else list(self._blocks.values())[-HEADS_PER_CHAIN:]
+        count = 0 if self.distrusted else HEADS_PER_CHAIN
+        blocks = list(islice(reversed(self._blocks.values()), count))[::-1]
         return tuple(
             SeenHead(self.chain, block.number, block.hash, block.root, block.timestamp)
             for block in blocks

@@ -60,8 +60,8 @@ HEARTBEAT_S = 1.5
 """The heartbeat interval of an idle member."""
 SKIP_S = 3.5
 """A member counts as inactive once one heartbeat is lost and the next is half a second late."""
-BOOKS_S = 1.0
-"""The interval for flushing the journal."""
+JOURNAL_S = 3.0
+"""The interval for flushing the journal. Each flush costs a transaction and a thread switch."""
 HEADS_S = 5.0
 """The interval for refreshing the heads in heartbeats, which are informational only."""
 LINGER_S = 5.0
@@ -338,7 +338,7 @@ class Session:
                         logged.add(view)
                         self._tell(Noted(view, "state missing", detail=why))
                         log.warning("state_missing", view=view, why=why)
-                await rest(BOOKS_S)
+                await rest(JOURNAL_S)
                 if self._journal.holds:
                     await trio.to_thread.run_sync(self._journal.flush)
         finally:

@@ -15,6 +15,7 @@ from keeper.common.units import PPM, ChainId
 from keeper.contracts.records.events import rows, unsigned
 from keeper.contracts.records.positions import SystemAccount, system_account, system_accounts
 from keeper.margin import cascade
+from keeper.margin.batch import exposures
 from keeper.margin.breaker import (
     EVERYWHERE,
     Board,
@@ -190,10 +191,8 @@ def cascade_of(context: Context) -> CascadeReading:
     """Return whether liquidations would cascade, and whether insurance covers the shortfall."""
     engine, apart = context.engine, system_accounts(context.network)
     traders = [account for account in context.stakes if account not in apart]
-    margins = cascade.margins_of(
-        ((context.margins[account], engine.rows(context.legs[account])) for account in traders),
-        len(traders),
-    )
+    exposed = _exposures(context)
+    margins = cascade.margins_of([(context.margins[one], *exposed[one]) for one in traders])
     sizes = cascade.sizes(leg for account in traders for leg in context.legs[account])
     return cascade.reading(
         cascade.curves(margins),
@@ -201,6 +200,22 @@ def cascade_of(context: Context) -> CascadeReading:
         context.parameters.breakers,
         _insurance(context),
     )
+
+
+def _exposures(context: Context) -> Mapping[bytes, tuple[int, int]]:
+    """Return the exposures of `stakes`. Only accounts that changed are evaluated again."""
+
+    def renew(
+        known: Mapping[bytes, tuple[int, int]], changed: frozenset[bytes]
+    ) -> Mapping[bytes, tuple[int, int]]:
+        return {
+            account: known[account]
+            if account in known and account not in changed
+            else exposures(context.engine.rows(context.legs[account]))
+            for account in context.stakes
+        }
+
+    return context.live.once("exposures", (), lambda: renew({}, frozenset()), renew)
 
 
 def _insurance(context: Context) -> int:

@@ -9,7 +9,7 @@ import pytest
 from keeper.common.legs import Leg, LegKind
 from keeper.common.units import PPM, ChainId, symbol
 from keeper.margin import cascade, positions, stress
-from keeper.margin.batch import available
+from keeper.margin.batch import available, exposures
 from keeper.margin.columns import Margins
 from keeper.margin.engine import Engine
 from keeper.margin.marks import Marks, RateKey
@@ -75,11 +75,11 @@ def test_legs_and_books_give_the_same_reading(engine: str, extreme: float) -> No
     rows = support.accounts(300, 17, extreme)
     book, marks = positions.build(rows), support.marks(17, local=False)
     model = Engine(marks)
-    accounts = [(model.margin(r), r) for _, _, _, legs in rows for r in (model.rows(legs),)]
+    accounts = [(model.margin(r), *exposures(r)) for *_, legs in rows for r in (model.rows(legs),)]
     sizes = cascade.sizes(leg for _, _, _, legs in rows for leg in legs)
     assert cascade.book_sizes(book) == sizes
     deep = cascade.market_depth(sizes, marks)
-    both = cascade.curves(cascade.margins_of(accounts, len(accounts)))
+    both = cascade.curves(cascade.margins_of(accounts))
     reading = cascade.reading(both, deep, PARAMETERS.breakers, 5)
     shown = report(book, marks, PARAMETERS.breakers, engine=engine)
     assert (shown.depth, shown.multiplier_ppm) == (deep, reading.multiplier_ppm)
