@@ -198,6 +198,22 @@ async def _guard_pair(stage: BasisStage, home: Path) -> None:
     await command(home, *words, "--until", str(typed["until"]), *signatures)
 
 
+async def _healths(keeper: KeeperProcess) -> list[str]:
+    return [row["health"] for row in (await keeper.status() or {}).get("guards", ())]
+
+
+async def _hold_price(stage: BasisStage, keeper: KeeperProcess, before: list[str]) -> None:
+    """Wait for one step, and on a busy machine until both health factors show the new price."""
+    earliest = trio.current_time() + STEP_S
+    with trio.move_on_after(patient(STEP_S)):
+        while True:
+            await trio.sleep(STEP_S / 10)
+            await stage.delta()
+            now = await _healths(keeper) if trio.current_time() >= earliest else []
+            if now and all(new != old for new, old in zip(now, before, strict=False)):
+                return
+
+
 async def _settled(stage: BasisStage, keeper: KeeperProcess) -> float:
     """Wait until the guard has read both legs and is idle; return the open delta then."""
     with trio.move_on_after(patient(STEP_LIMIT_S)):
@@ -223,6 +239,7 @@ async def play(
             if not await keeper.status():
                 raise LocalError("the keeper did not start", where=str(keeper.home))
             for dollars in PRICES:
+                before = await _healths(keeper)
                 await stage.lending.price(dollars)
                 with stage.lock:
                     stage.exchange.set_mark("ETH", Decimal(dollars))
@@ -230,9 +247,7 @@ async def play(
                     health = await stage.lending.aave.health(stage.lending.shop.people[person])
                     if health < ETHER or stage.exchange.traders[stage.address(person)].liquidations:
                         lost.add(person)
-                for _ in range(10):
-                    await trio.sleep(patient(STEP_S) / 10)
-                    await stage.delta()
+                await _hold_price(stage, keeper, before)
                 deltas.append(await _settled(stage, keeper))
                 long, short = await stage.sizes()
                 say(f"ether at ${dollars:,}: long {long:.2f}, short {short:.2f}")
