@@ -1,6 +1,6 @@
 """The profit of the built-in policies on real market days, with three simulations each.
 
-The table in docs/how-to/backtest.md comes from this output.
+The table in docs/reference/benchmarks.md comes from this output.
 """
 
 import sys
