@@ -43,6 +43,15 @@ CLOCKS = frozenset(
         "os.urandom", "uuid.uuid4", "uuid.uuid1", "secrets.token_bytes", "secrets.randbelow",
     }
 )  # fmt: skip
+NUMBERS = {
+    "liquidate": ("size",),
+    "reduce": ("size",),
+    "open": ("size",),
+    "swap": ("amount", "least_out"),
+    "bridge": ("amount", "destination", "least_out"),
+}
+"""The numbers that each kind of step needs."""
+NO_ACTS = "the policy never acted, so its steps are untested; try another --config or --record"
 Progress = Callable[[str, int, int], None]
 
 
@@ -110,7 +119,8 @@ async def _serve(
                     answers.append(answer)
                     step()
             except trio.TooSlowError:
-                fault = PolicyFault("slow", f"no answer to a view in {TIMEOUT_S:g} s")
+                late = views[len(answers)].view
+                fault = PolicyFault("slow", f"no answer to view {late} in {TIMEOUT_S:g} s")
             except PolicyFault as found:
                 fault = found
             await child.let_go()
@@ -243,8 +253,21 @@ def impossible(view: api.MarketView, answer: api.Answer, kind: api.Kind) -> str:
             wrong = f"has a size of {int(act.size)}"
         elif not act.steps:
             wrong = "has no steps: nothing would be sent"
+        elif kind is api.Kind.ROUTING and act.ttl_ms <= 0:
+            wrong = f"has a ttl_ms of {act.ttl_ms}, in which no transfer arrives"
+        else:
+            wrong = _missing_number(act.steps)
         if wrong:
             return f"view {view.view}: the act on {act.task.hex()[:12]} {wrong}"
+    return ""
+
+
+def _missing_number(steps: Sequence[api.PlanStep]) -> str:
+    for step in steps:
+        given = [name for name, _ in step.numbers]
+        for name in NUMBERS.get(step.kind, ()):
+            if name not in given:
+                return f"lacks the number {name!r} in step {step.id!r}, which has {given}"
     return ""
 
 
@@ -395,7 +418,9 @@ async def check_policy(
     await checker.judge("extremes", hard, "survives empty, priceless, huge and zero views")
     await checker.judge("schema", described, "every field has a range, a default, a description")
     await checker.judge("budget", quick, "p99 is within the budget")
-    await checker.judge("acts", possible, "every act could be carried out")
+    answers = reference[0].answers if reference else ()
+    acted = any(isinstance(one, api.Act) for answer in answers for one in answer.decisions)
+    await checker.judge("acts", possible, "every act could be carried out" if acted else NO_ACTS)
     boot_ms = reference[0].boot_ms if reference else 0.0
     return CheckReport(
         spec.name,

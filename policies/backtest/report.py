@@ -144,6 +144,13 @@ def _of_place(seeds: Sequence[Score], place: str) -> str:
 def hints(scores: Sequence[Sequence[Score]], settings: Settings | None) -> list[str]:
     """Return a sentence for each policy whose acts were refused, or that won nothing, and why."""
     found: list[str] = []
+    if settings is not None and settings.kind is Kind.ROUTING:
+        return [
+            f"{first.policy} moved no funds. The simulator has its own chain ids and balances,"
+            " so a policy with fixed ones needs other settings"
+            for first, *_ in scores
+            if not first.executed and first.policy != "observer"
+        ]
     if _rows_of(settings) is not ROWS:
         return found
     for first, *_ in scores:

@@ -140,10 +140,9 @@ class _Player:
     def ask(self, view: MarketView) -> tuple[api.Decision, ...] | api.Fault:
         """Return the decisions on a view, or the policy's fault."""
         try:
-            decisions, state = self._policy.decide(view, self._state)
-            self._state = bytes(state)
+            decisions, self._state = worker.decide(self._policy, view, self._state)
             if decisions:
-                answer = api.Answer(view.view, tuple(decisions), b"")
+                answer = api.Answer(view.view, decisions, b"")
                 try:
                     reply = self._encode(answer)
                 except (TypeError, OverflowError, ValueError) as error:
@@ -155,10 +154,10 @@ class _Player:
                 if why := self._too_much(reply, decisions):
                     return api.Fault("oversize", why)
         except BaseException as error:  # noqa: BLE001  a plug-in's call may raise anything
-            return worker.refused(self._wire) or worker.describe_fault(error, view.view)
+            return worker.refused(self._wire, view.view) or worker.describe_fault(error, view.view)
         if len(self._state) > api.MAX_STATE_BYTES:
             return api.Fault("oversize", f"state of {len(self._state)} bytes")
-        return worker.refused(self._wire) or tuple(decisions)
+        return worker.refused(self._wire, view.view) or decisions
 
     def _wrong_type(self, view: int, reply: bytes, error: Exception) -> api.Fault:
         """Return the fault for the first decision that has a field of the wrong type."""

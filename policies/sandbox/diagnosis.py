@@ -1,10 +1,13 @@
 """Name the view, task and field of a decision that does not fit the policy API."""
 
+import re
 from collections.abc import Iterable, Iterator
 
 import msgspec
 
 from policies import api
+
+_STEP_FIELD = re.compile(r"(\$\.steps\[\d+\])\[([0-7])\]")
 
 
 def invalid_field(view: int, decisions: Iterable[object]) -> str:
@@ -25,7 +28,12 @@ def rejected(view: int, decision: msgspec.Raw, error: Exception) -> str:
         task = msgspec.msgpack.decode(decision, type=_Addressed).task
     except (msgspec.DecodeError, RecursionError):
         task = None
-    return f"{_place(view, task)}: {error}"
+    return f"{_place(view, task)}: {_STEP_FIELD.sub(_step_field, str(error))}"
+
+
+def _step_field(found: re.Match[str]) -> str:
+    """Name a step's field. Steps are encoded as arrays, so the decoder reports a position."""
+    return f"{found[1]}.{api.PlanStep.__struct_fields__[int(found[2])]}"
 
 
 def _place(view: int, task: object) -> str:

@@ -15,7 +15,7 @@ import resource
 import signal
 import sys
 from importlib.machinery import ModuleSpec, PathFinder
-from types import ModuleType
+from types import FrameType, ModuleType
 from typing import Any
 
 import msgspec
@@ -81,9 +81,27 @@ class TripWire:
 
     def _refuse(self, cause: str, what: str) -> None:
         if self.seen is None:
-            hint = "; a policy may import numpy and plain Python" if self.loading else ""
-            self.seen = (cause, what[:MAX_DETAIL] + hint)
+            line, importing = _caller()
+            if self.loading:
+                hint = "; a policy may import numpy and plain Python"
+            else:
+                hint = "; import modules at the top of the file" if importing else ""
+            self.seen = (cause, what[:MAX_DETAIL] + line + hint)
         raise PermissionError(f"a policy may not use this: {what[:MAX_DETAIL]}")
+
+
+def _caller() -> tuple[str, bool]:
+    """Return the innermost line of plug-in code on the stack, and whether it is an import."""
+    frame: FrameType | None = sys._getframe(1)
+    importing = False
+    while frame is not None:
+        file = frame.f_code.co_filename
+        package = str(frame.f_globals.get("__name__")).partition(".")[0]
+        if file != __file__ and package not in sys.stdlib_module_names:
+            return f" ({os.path.basename(file)}:{frame.f_lineno})", importing
+        importing |= file.startswith("<frozen importlib")
+        frame = frame.f_back
+    return "", importing
 
 
 class NumpyFinder:
@@ -199,7 +217,8 @@ def describe_fault(error: BaseException, view: int | None = None) -> api.Fault:
         trace = trace.tb_next
     where = ""
     if trace is not None and not isinstance(error, SyntaxError):  # it has its own location
-        where = f" ({os.path.basename(trace.tb_frame.f_code.co_filename)}:{trace.tb_lineno})"
+        file = trace.tb_frame.f_code.co_filename
+        where = "" if file == __file__ else f" ({os.path.basename(file)}:{trace.tb_lineno})"
     if view is not None:
         where += f" in view {view}"
     return api.Fault(cause, f"{type(error).__name__}: {error}"[:MAX_DETAIL] + where)
@@ -211,9 +230,29 @@ def encoding_fault(error: Exception, answer: api.Answer) -> api.Fault:
     return api.Fault("schema", detail[:MAX_DETAIL])
 
 
-def refused(wire: TripWire) -> api.Fault | None:
+def refused(wire: TripWire, view: int | None = None) -> api.Fault | None:
     """Return the first call that the audit hook refused, if any."""
-    return None if wire.seen is None else api.Fault(*wire.seen)
+    if wire.seen is None:
+        return None
+    cause, detail = wire.seen
+    return api.Fault(cause, detail if view is None else f"view {view}: {detail}")
+
+
+def decide(policy: Any, view: api.MarketView, state: bytes) -> tuple[tuple[Any, ...], bytes]:
+    """Call a policy, and return its decisions and its next state.
+
+    Raises:
+        TypeError: the policy returned something else.
+    """
+    result = policy.decide(view, state)
+    try:
+        decisions, state = result
+        state, each = bytes(state), iter(decisions)
+    except (TypeError, ValueError):
+        raise TypeError(
+            f"decide must return (a list of decisions, state as bytes), not {result!r:.80}"
+        ) from None
+    return tuple(each), state
 
 
 def start(pipe: Pipe, target: str, raw: bytes, wire: TripWire) -> Any:
@@ -239,11 +278,10 @@ def _answer(policy: Any, body: bytearray, decode: Any, wire: TripWire) -> api.Re
     try:
         request: api.Request = decode(body)
         view = request.view.view
-        decisions, state = policy.decide(request.view, request.state)
-        reply: api.Reply = api.Answer(request.view.view, tuple(decisions), bytes(state))
+        reply: api.Reply = api.Answer(view, *decide(policy, request.view, request.state))
     except BaseException as error:  # noqa: BLE001  a plug-in's call may raise anything
         reply = describe_fault(error, view)
-    return refused(wire) or reply
+    return refused(wire, view) or reply
 
 
 def main(target: str, raw: bytes, memory_bytes: int, alarm_s: float) -> None:

@@ -8,7 +8,7 @@ import pytest
 import trio
 
 from policies.api import Act, Answer, Kind, PlanStep, Wide
-from policies.authoring.check import _serve, check_policy, clocks_in, impossible
+from policies.authoring.check import NO_ACTS, _serve, check_policy, clocks_in, impossible
 from policies.authoring.sample_views import crash
 from policies.sandbox.discovery import describe, installed
 from policies.sandbox.host import PolicyHost, PolicySpec
@@ -101,11 +101,13 @@ def test_a_coarse_clock_is_found_in_the_source() -> None:
 
 def test_an_act_must_be_possible() -> None:
     view = market_view(1)
-    steps = (PlanStep("x", 1, "liquidate", bytes(20)),)
+    steps = (PlanStep("x", 1, "liquidate", bytes(20), (("size", Wide(1)),)),)
+    misspelt = (PlanStep("x", 1, "liquidate", bytes(20), (("sise", Wide(1)),)),)
     fine = Act(view.tasks[0].task, 5, Wide(1), 9, "x", 0, steps)
     for change, why in (
         ({}, ""),
         ({"steps": ()}, "has no steps"),
+        ({"steps": misspelt}, "lacks the number 'size' in step 'x', which has ['sise']"),
         ({"price": -5}, "bids -5"),
         ({"size": Wide(0)}, "has a size of 0"),
         ({"task": bytes(32)}, "not open"),
@@ -114,6 +116,42 @@ def test_an_act_must_be_possible() -> None:
         said = impossible(view, answer, Kind.LIQUIDATION)
         assert why in said
         assert bool(why) == bool(said)
+
+
+def test_a_transfer_needs_time_to_arrive() -> None:
+    numbers = tuple((name, Wide(1)) for name in ("amount", "destination", "least_out"))
+    act = Act(b"", 0, Wide(1), 0, "x", 0, (PlanStep("x", 1, "bridge", bytes(20), numbers),))
+    assert "ttl_ms of 0" in impossible(market_view(1), Answer(1, (act,), b""), Kind.ROUTING)
+
+
+async def test_a_policy_that_never_acts_is_reported() -> None:
+    spec = PolicySpec("it", "policies.observer:Observer", budget_ms=5_000)
+    report = await check_policy(spec, VIEWS[:2])
+    assert (report.ok, report.findings[-1].detail) == (True, NO_ACTS)
+
+
+@pytest.mark.parametrize(
+    ("line", "expected"),
+    [
+        ("import unknown", "view 1: os.listdir (it.py:5); import modules at the top of the file"),
+        ("open('notes.txt')", "view 1: open 'notes.txt' mode 'r' (it.py:5)"),
+        ("return []", "(a list of decisions, state as bytes), not [] in view 1"),
+        (
+            "return [Act(b'', 0, 1, 1, '', 0, (PlanStep('', 1, 'fill', 'text'),))], state",
+            "got `str` - at `$.steps[0].venue`",
+        ),
+    ],
+)
+async def test_a_mistake_is_located(tmp_path: Path, line: str, expected: str) -> None:
+    (tmp_path / "it.py").write_text(
+        "from policies.api import Act, PlanStep\n"
+        "from policies.observer import Observer\n"
+        "class It(Observer):\n"
+        "    def decide(self, view, state):\n"
+        f"        {line}\n"
+    )
+    report = await check_policy(PolicySpec("it", f"{tmp_path / 'it.py'}:It"), VIEWS[:2])
+    assert report.findings[0].detail.endswith(expected)
 
 
 async def test_numpy_may_be_used_and_prints_are_kept(tmp_path: Path) -> None:

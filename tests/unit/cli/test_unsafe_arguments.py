@@ -68,5 +68,5 @@ def test_copies_of_a_policy_are_named_by_their_files():
         )
     words = ["policy", "backtest", "p.csv", "--policy", "a.py:It", "--vs", "b.py:It"]
     output = CliRunner().invoke(app, words).output
-    assert "a.py:it decided" in output
+    assert "a.py:it moved no funds" in output
     assert "b.py:it decided" in output
