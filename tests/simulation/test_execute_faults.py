@@ -1,4 +1,4 @@
-"""A simulation that cannot be read delays its task, and is counted as a fault."""
+"""What a sender counts: unreadable simulations, and closed tasks."""
 
 import trio
 
@@ -29,3 +29,14 @@ async def test_a_waiting_task_survives_a_simulation_that_cannot_be_read(monkeypa
         assert (at.state(wanted), faults) == (TaskState.PLANNED, {Reason.NO_QUORUM.value})
         await at.block(4)
         assert (await at.executor.wait(wanted.key)).succeeded
+
+
+async def test_a_task_is_counted_as_closed_once():
+    async with rig() as at, trio.open_nursery() as nursery:
+        wanted = intent(2)
+        nursery.start_soon(at.executor.submit, wanted)
+        while at.state(wanted) is not TaskState.FINAL:
+            await at.block()
+        (counter,) = at.executor._workers[CHAIN, SenderRole.URGENT].tally.closed.collect()
+        totals = [one for one in counter.samples if one.name.endswith("_total")]
+        assert {one.labels["status"]: one.value for one in totals} == {"succeeded": 1}

@@ -2,7 +2,7 @@
 
 import re
 from dataclasses import replace
-from itertools import combinations
+from itertools import combinations, product
 from types import SimpleNamespace
 from xml.etree import ElementTree
 
@@ -18,6 +18,7 @@ from keeper.margin.engine import compare_risk
 from keeper.margin.latency import time_to_act
 from keeper.margin.liquidation import close_to_target
 from keeper.margin.marks import Marks
+from keeper.margin.portfolio import Scenarios
 from keeper.margin.report import STRESSES
 from keeper.margin.stress import concentration
 from keeper.margin.tick import Screen
@@ -112,3 +113,10 @@ def test_a_book_returns_each_accounts_id():
     rows = margin_books.accounts(3)
     book = positions.build(rows)
     assert [book.account(at) for at in range(3)] == [row[0] for row in rows]
+
+
+@pytest.mark.parametrize("deltas", list(product((-7 * PPM, 0, 3 * PPM + 1), repeat=3)))
+def test_the_worst_loss_is_that_of_the_worst_scenario_for_any_signs(deltas):
+    shocks = margin_books.parameters().scenarios
+    worst = min(sum(map(int.__mul__, deltas, row)) for row in shocks)
+    assert Scenarios(shocks).worst_loss(deltas) == -(worst // PPM)

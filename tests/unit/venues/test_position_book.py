@@ -78,8 +78,9 @@ def test_bad_debt_and_dust_are_counted_and_never_read():
     assert (selection.rows, selection.dust) == ([2], 2)
 
 
-def test_replaced_legs_never_take_more_than_half_of_the_arrays():
-    book = PositionBook()
-    for amount in range(1, 100):
+def test_the_arrays_are_compacted_when_more_than_half_of_their_legs_were_replaced():
+    book, used = PositionBook(), []
+    for amount in range(1, 6):
         book.load([(b"key", pack([(0, amount), (1, 1)]))])
-        assert book._used <= 4
+        used.append(book._used)
+    assert used == [2, 4, 2, 4, 2]

@@ -8,8 +8,9 @@ import pytest
 from keeper.common.legs import Leg, LegKind
 from keeper.common.units import symbol
 from keeper.settings.parameters import Parameters
-from keeper.snapshot.clearing import backoff, conservation
+from keeper.snapshot.clearing import backoff, conservation, readings
 from keeper.snapshot.clearing.write_off import still_payable
+from keeper.snapshot.decisions import DecisionRule
 from tests.support.clearing_model import (
     E8,
     ETH,
@@ -151,3 +152,43 @@ def test_a_credit_that_is_being_revoked_is_not_also_renewed_in_the_same_view():
     world.chains[B].credit_nonce[ALICE] = 1
     world.request_credit(ALICE, 100 * USD)
     assert [(one.kind, one.fields[1]) for one in world.view().decisions] == [("Credit", 0)]
+
+
+def test_the_exposure_to_bridges_is_the_collateral_and_not_the_positions():
+    seen = []
+
+    class Reader(DecisionRule):
+        name = "reader"
+
+        def derive(self, context, state):
+            seen.append(sum(readings._exposure(context)))
+            return b"", ()
+
+    world = World(rules=(*World().rules, Reader()))
+    world.deposit(BOB, B, 10**18, WETH)
+    opened(world, ALICE, 1_000, 1)
+    world.view()
+    assert seen[-1] == 3_000 * USD
+
+
+def test_collateral_that_secures_an_unused_credit_cannot_be_lent():
+    world = World()
+    world.deposit(ALICE, A, 1_000 * USD)
+    world.request_credit(ALICE, 400 * USD)
+    run(world, 2)
+    world.wish(ALICE, lend=900 * USD)
+    run(world, 14)
+    assert wealth(world, ALICE) == 1_000 * USD
+
+
+def test_an_account_cannot_lend_what_it_still_owes_for_a_closed_position():
+    world = World()
+    world.deposit(ALICE, A, 1_000 * USD)
+    world.chains[B].log("Perps", "Funding(bytes32,int256)", [ETH], ["int256"], 0)
+    world.chains[B].add_realised(ALICE, -300 * USD)
+    world.chains[B].add_realised(HOUSE, 300 * USD)
+    world.wish(ALICE, lend=900 * USD)
+    for chain in world.chains.values():
+        chain.elapse(10)  # the loss and the request are first seen in one netting window
+    run(world, 14)
+    assert wealth(world, ALICE) == 700 * USD
