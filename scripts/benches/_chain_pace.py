@@ -10,7 +10,7 @@ import trio
 from trio.testing import MockClock
 
 from keeper.chain.evm.client import EvmChain
-from keeper.chain.index.watcher import DECIMALS, Watcher
+from keeper.chain.index.watcher import Watcher
 from keeper.chain.port import Fees
 from keeper.chain.rpc import Request
 from keeper.common.units import ChainId, Wei
@@ -81,19 +81,7 @@ class Endpoint:
         if method == "eth_getBlockByNumber":
             tags = {"latest": self.head, "finalized": self.final}
             return self.blocks[tags[params[0]] if params[0] in tags else int(params[0], 16)]
-        if method == "eth_call":
-            return self._call(params[0]["data"], aggregated=len(params) > 2)
-        if method == "eth_feeHistory":
-            return {"baseFeePerGas": ["0x1"], "reward": []}
         return []
-
-    def _call(self, data: str, *, aggregated: bool) -> str:
-        """Answer a feed's two views, and the aggregated read of one account's balance."""
-        if aggregated:
-            words = (self.head, 0, 1, 30_000_000)
-            rows = "01" + "00" * 7 + "0100000000000020" + f"{10**18:064x}"
-            return "0x" + "".join(f"{word:064x}" for word in words) + rows
-        return "0x" + f"{8:064x}" * (1 if data == "0x" + DECIMALS.hex() else 5)
 
 
 async def _follow(block_s: float, final_s: int, step: int) -> tuple[int, float, float]:
