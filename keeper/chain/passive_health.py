@@ -40,7 +40,7 @@ class PassiveChainHealth:
         return self.chain.latest.number
 
     @property
-    def trouble(self) -> str:
+    def last_error(self) -> str:
         """Return why the chain cannot be used, or an empty string."""
         latest, now = self.chain.latest, trio.current_time()
         if latest.number is None:

@@ -24,9 +24,9 @@ from keeper.common.errors import ConfigError
 from keeper.common.units import PPM, QUOTE_DECIMALS, ChainId
 from keeper.contracts import encode_call
 from keeper.contracts.records import perps
-from keeper.contracts.records.house import Lender, PoolShares
 from keeper.contracts.records.ledger import decode
-from keeper.contracts.records.positions import LEDGER_STATE, accounts, house_account
+from keeper.contracts.records.pool import Lender, PoolShares
+from keeper.contracts.records.positions import LEDGER_STATE, accounts, pool_account
 from keeper.flows.certified_state import account_id, load_state
 from keeper.margin.incremental import IncrementalMargins
 from keeper.settings import config, network
@@ -68,9 +68,9 @@ def show(name: Name = "", home: Home = Path(), index: Index = 0, as_json: JsonFl
         book = found.get(spec.id)
         if book is None:
             continue
-        value = None if book.unknown else worth(book, ledger, house_account(state.spec, spec.id))
+        value = None if book.unknown else worth(book, ledger, pool_account(state.spec, spec.id))
         shares, records = ledger.houses.get(spec.id, PoolShares()), state.tables[spec.id]
-        lent = perps.credit_limit(spec, records, house_account(state.spec, spec.id))
+        lent = perps.credit_limit(spec, records, pool_account(state.spec, spec.id))
         rows.append(
             {
                 "chain": spec.id,

@@ -24,26 +24,26 @@ def turn_of(me: int, size: int, first: int) -> int:
 
 
 class RoundRobin(Generic[Name]):
-    """Schedules one keeper's attempts for each ready item. Times are in the unit of `patience`.
+    """Schedules one keeper's attempts for each ready item. Times are in the unit of `turn_s`.
 
     Invariant: only items that are currently ready are stored.
 
     Args:
         size: the number of keepers that take turns.
-        patience: the length of a turn.
+        turn_s: the length of a turn.
         doublings: how often the backoff after a failed attempt doubles, for items that may never
             succeed.
-        batch: how many items one keeper submits within `patience`; 0 for turns of fixed length.
+        batch: how many items one keeper submits within `turn_s`; 0 for turns of fixed length.
     """
 
     def __init__(
-        self, size: int, patience: float = TURN_S, doublings: int = 0, batch: int = 0
+        self, size: int, turn_s: float = TURN_S, doublings: int = 0, batch: int = 0
     ) -> None:
-        self._round, self._patience, self._doublings = size * patience, patience, doublings
+        self._round, self._patience, self._doublings = size * turn_s, turn_s, doublings
         self._capacity = size * batch
         self._ready: dict[Name, tuple[float, float]] = {}
         """Per item, the time at which it became ready and the length of its turns."""
-        self.turn_length = patience
+        self.turn_length = turn_s
         """The time in which the keepers can submit their own shares of the ready items."""
         self._tries: dict[Name, tuple[int, float]] = {}
         """Per item, the number of this keeper's attempts and the time of its next one."""

@@ -18,7 +18,7 @@ from keeper.common.abi import word
 from keeper.common.errors import LocalError
 from keeper.common.units import ChainId
 from keeper.contracts import artifact, decode_result, deploy_data, encode_call
-from keeper.contracts.records.positions import house_account
+from keeper.contracts.records.positions import pool_account
 from keeper.devnet.cctp_attester import CctpAttester
 from keeper.devnet.chains import free_port
 from keeper.devnet.cluster import Cluster, patient
@@ -147,7 +147,7 @@ async def fund(cluster: Cluster) -> None:
                 for call in keeper_calls(cluster.spec, chain, wallet.address, operator)
             ]
             if chain in venues:
-                pool = house_account(cluster.spec, chain.id)
+                pool = pool_account(cluster.spec, chain.id)
                 calls += deposit_calls(chain, wallet.address, pool, POOL_TOKENS)
             nursery.start_soon(wallet.send, *calls)
     with trio.move_on_after(patient(POOL_CREDIT_S)):
@@ -163,7 +163,7 @@ async def fund(cluster: Cluster) -> None:
 
 
 async def _pool_credit(cluster: Cluster, chain: ChainSpec) -> int:
-    data = encode_call("Perps", "credit", house_account(cluster.spec, chain.id))
+    data = encode_call("Perps", "credit", pool_account(cluster.spec, chain.id))
     call = {"to": "0x" + (chain.contract("Perps") or b"").hex(), "data": "0x" + data.hex()}
     raw = await cluster.chains[chain.id].rpc.call("eth_call", [call, "latest"])
     return int(decode_result("Perps", "credit", bytes.fromhex(raw[2:]))[0][0])

@@ -27,7 +27,7 @@ GAS = 1_000_000
 """A fixed limit: a deposit cannot be estimated before its approval is mined."""
 FIRST_ACCOUNT = 10
 """Lower mnemonic accounts belong to the deployer or are spare."""
-HOUSE_FUNDS, HOUSE_FUNDS_EACH = 3_000_000 * USD, 50_000 * USD
+POOL_FUNDS, POOL_FUNDS_EACH = 3_000_000 * USD, 50_000 * USD
 """The liquidity pool's minimum funds, and its funds per trader. On two chains together, the
 latter exceeds half of the largest position.
 """
@@ -109,7 +109,7 @@ class TraderActions:
         self.venue = venue or venue_chain(cluster)
 
     @property
-    def _house(self) -> bytes:
+    def _pool_account(self) -> bytes:
         return self.cluster.spec.account(_contract(self.venue, "Perps"))
 
     def _wallet(self, trader: Trader, chain: ChainId) -> BatchSender:
@@ -130,7 +130,7 @@ class TraderActions:
         await gather([partial(self._fund_on, chain) for chain in self.cluster.contracts])
 
     async def _fund_on(self, chain: ChainSpec) -> None:
-        funds = max(HOUSE_FUNDS, len(self.traders) * HOUSE_FUNDS_EACH)
+        funds = max(POOL_FUNDS, len(self.traders) * POOL_FUNDS_EACH)
         wallet, token, vault = self._money(chain)
         sends = [
             BatchCall(token, encode_call("DevToken", "mint", trader.owner, amount), gas=200_000)
@@ -141,7 +141,7 @@ class TraderActions:
         sends += [
             BatchCall(token, encode_call("DevToken", "mint", wallet.address, funds)),
             BatchCall(token, encode_call("DevToken", "approve", vault, funds)),
-            BatchCall(vault, encode_call("Vault", "deposit_for", self._house, token, funds)),
+            BatchCall(vault, encode_call("Vault", "deposit_for", self._pool_account, token, funds)),
         ]
         await wallet.send(*sends)
 
@@ -198,7 +198,7 @@ class TraderActions:
         return count
 
     async def _credited(self, traders: Sequence[Trader]) -> int:
-        accounts = [self._house, *(trader.account for trader in traders)]
+        accounts = [self._pool_account, *(trader.account for trader in traders)]
         (lent, *_), *given = await self._ask("credit", accounts)
         rpc = self.cluster.chains[self.venue.id].rpc
         block = await rpc.call("eth_getBlockByNumber", ["latest", False])

@@ -154,9 +154,9 @@ class StandaloneNode(BaseNode):
     def health(self) -> Health:
         """Return the readiness: every chain is followed, and every venue runs and has gas."""
         chains = [
-            ("chain", f"chain {chain}: {trouble}")
+            ("chain", f"chain {chain}: {last_error}")
             for chain in self.chains
-            if (trouble := self._trouble(chain))
+            if (last_error := self._last_error(chain))
         ]
         venue_statuses = [
             ("venue", f"{row['venue']}: {row['trouble']}")
@@ -166,9 +166,9 @@ class StandaloneNode(BaseNode):
         gas = [("gas", why) for why in self.owner.out_of_gas()]
         return Health((*chains, *venue_statuses, *gas, *not_ready(self.guard.statuses())))
 
-    def _trouble(self, chain: ChainId) -> str:
+    def _last_error(self, chain: ChainId) -> str:
         client = self.light_clients.get(chain)
-        return self.followed[chain].trouble or (client.trouble if client else "")
+        return self.followed[chain].last_error or (client.last_error if client else "")
 
     def _unreached(self, chain: ChainId, why: str) -> None:
         """Record why a chain cannot be followed yet; empty once it can."""
@@ -181,7 +181,7 @@ class StandaloneNode(BaseNode):
             "head": follower.head,
             "final": follower.final.number if follower.final else None,
             "age_s": max(int(time.time()) - timestamp, 0) if timestamp else None,
-            "trouble": self._trouble(chain),
+            "trouble": self._last_error(chain),
             "warnings": follower.chain.endpoints.warnings(),
             "calls_a_day": follower.chain.calls_a_day,
         }

@@ -96,7 +96,9 @@ class Executor:
 
     def unsigned(self) -> dict[bytes, str]:
         """Return the accounts that cannot sign now, and why."""
-        return {signer.address: signer.trouble for signer in self._signers() if signer.trouble}
+        return {
+            signer.address: signer.last_error for signer in self._signers() if signer.last_error
+        }
 
     async def run(self) -> None:
         """Recover what was open and work until cancelled."""

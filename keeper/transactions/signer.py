@@ -34,7 +34,7 @@ class UnsignedTransaction:
 class Sender:
     """An account that signs transactions, wherever its key is; its repr shows the address only."""
 
-    trouble = ""
+    last_error = ""
     """Why it cannot sign now; empty while it can."""
 
     def __init__(self, address: bytes) -> None:

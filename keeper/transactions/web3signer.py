@@ -73,7 +73,7 @@ class RemoteSigner(Sender):
     async def look(self) -> None:
         """Check that the service has the key and, after a failure, that it can sign."""
         with suppress(NotSigned):  # which is noted
-            if self.trouble:
+            if self.last_error:
                 await self.check()
             else:
                 await self._find()
@@ -111,7 +111,7 @@ class RemoteSigner(Sender):
                     f"its signature is not that of {self._who}",
                     "it must sign the hash of what it is sent, as web3signer does in mode eth1",
                 )
-        self.trouble = ""
+        self.last_error = ""
         return seal
 
     async def _find(self) -> str:
@@ -154,7 +154,7 @@ class RemoteSigner(Sender):
         try:
             yield
         except NotSigned as fault:
-            self.trouble = f"{fault.culprit}: {fault.detail}"
+            self.last_error = f"{fault.culprit}: {fault.detail}"
             raise
 
     def _fault(self, why: str, remedy: str) -> NotSigned:

@@ -104,7 +104,7 @@ class SenderWorker:
         self.ledger, self.journal, self.tally, self.poll_s = ledger, journal, tally, poll_s
         self.preparer = Preparer(chain, signer.address)
         self.hints: dict[bytes, Hints] = {}
-        self.wake, self.rounds, self.trouble = trio.Event(), 0, ""
+        self.wake, self.rounds, self.last_error = trio.Event(), 0, ""
         self._observer = SenderObserver(chain, signer.address)
         self._reading: trio.CancelScope | None = None
         self._interrupted, self._busy, self._settling = False, True, False
@@ -131,7 +131,7 @@ class SenderWorker:
                 self.wake = trio.Event()
                 try:
                     await self._round()
-                    self.trouble = ""
+                    self.last_error = ""
                 except RemoteFault as fault:
                     self._fault(fault)
                 self.rounds += 1
@@ -148,15 +148,17 @@ class SenderWorker:
     def _fault(self, fault: RemoteFault) -> None:
         """Count every fault, and log it unless it repeats the previous one."""
         self.tally.faults.labels(fault.reason.value).inc()
-        if self.trouble != str(fault):
-            self.trouble = str(fault)
-            log.warning("lane_waits", chain=self.chain.id, lane=self.lane.value, error=self.trouble)
+        if self.last_error != str(fault):
+            self.last_error = str(fault)
+            log.warning(
+                "lane_waits", chain=self.chain.id, lane=self.lane.value, error=self.last_error
+            )
 
     def _refused(self, fault: RemoteFault) -> None:
         """Count a failed broadcast, and log its cause once. A lack of gas can last for days."""
         cause = re.sub(r"0x\w+|\d+", "", str(fault))
         if cause == self._refusal:
-            self.trouble = str(fault)
+            self.last_error = str(fault)
         self._refusal = cause
         self._fault(fault)
 

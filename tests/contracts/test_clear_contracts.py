@@ -16,7 +16,7 @@ from keeper.contracts import leaves
 from keeper.contracts.calls import BY_VOTES, NEEDS_VOTES, bring, bring_by_votes, execute
 from keeper.contracts.port import Call
 from keeper.contracts.records.bonds import bonds
-from keeper.contracts.records.positions import house_account
+from keeper.contracts.records.positions import pool_account
 from keeper.contracts.records.vault import withdraw_requests
 from keeper.margin.liquidation import bonus_ppm
 from keeper.settings.network import SECONDS, ChainSpec, Feed, NetworkSpec, Token
@@ -215,7 +215,7 @@ def opened() -> Net:
     net = Net()
     alice = account_id(net.world.actor("alice"))
     fund(net, alice, 1_000 * USD)
-    fund(net, house_account(net.network, net.chain), 5_000 * USD)
+    fund(net, pool_account(net.network, net.chain), 5_000 * USD)
     net.call("Perps", "request_credit", 0, 410 * USD, sender="alice")
     for _ in range(net.setting.parameters.clearing.netting_ticks):
         for credit in net.view().decisions:  # for alice and for the liquidity pool

@@ -5,7 +5,7 @@ from dataclasses import dataclass, replace
 import pytest
 
 from keeper.common.units import ChainId
-from keeper.contracts.records.positions import SystemAccount, house_account, system_account
+from keeper.contracts.records.positions import SystemAccount, pool_account, system_account
 from keeper.snapshot.clearing.exit_challenge import ExitChallengeRule
 from tests.contracts.test_clear_contracts import Net, fund
 from tests.support.contracts import (
@@ -61,7 +61,7 @@ def opened(**how: bool) -> ExitNet:
     """Return a chain on which alice is long 4 ETH, and has paid her fee."""
     net = ExitNet(**how)
     fund(net, account_id(net.world.actor("alice")), 1_000 * USD)
-    fund(net, house_account(net.network, net.chain), 5_000 * USD)
+    fund(net, pool_account(net.network, net.chain), 5_000 * USD)
     fund(net, system_account(net.network, SystemAccount.INSURANCE), 1_000 * USD)
     net.call("Perps", "request_credit", 0, 410 * USD, sender="alice")
     net.live(net.setting.parameters.clearing.netting_ticks)  # the pool now has credit too

@@ -24,8 +24,8 @@ from keeper.common.units import ChainId, symbol
 from keeper.contracts.order import OnchainOrder, Order
 from keeper.contracts.port import Call
 from keeper.contracts.records.escrow import Flow
-from keeper.contracts.records.house import Lender, PoolShares, pool_requests
 from keeper.contracts.records.ledger import LossLedger
+from keeper.contracts.records.pool import Lender, PoolShares, pool_requests
 from keeper.flows import certified_state
 from keeper.flows.client.connection import Connection, MinedTransaction
 from keeper.flows.terms import read_flow

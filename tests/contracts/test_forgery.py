@@ -7,7 +7,7 @@ import pytest
 
 from keeper.common.hashing import keccak
 from keeper.contracts import leaves
-from keeper.contracts.records.positions import SystemAccount, house_account, system_account
+from keeper.contracts.records.positions import SystemAccount, pool_account, system_account
 from keeper.snapshot import forgery
 from tests.contracts.test_clear_contracts import Net, fund
 from tests.support.contracts import (
@@ -44,7 +44,7 @@ def net() -> Net:
     made = Net()
     for who in ("rich", "friend"):
         fund(made, account_id(made.world.actor(who)), 1_000 * USD)
-    fund(made, house_account(made.network, made.chain), 5_000 * USD)
+    fund(made, pool_account(made.network, made.chain), 5_000 * USD)
     made.view()
     return made
 

@@ -5,7 +5,7 @@ from dataclasses import replace
 import pytest
 
 from keeper.contracts import leaves
-from keeper.contracts.records.positions import house_account
+from keeper.contracts.records.positions import pool_account
 from keeper.contracts.records.vault import queued_leaves
 from tests.contracts.test_clear_contracts import fund
 from tests.contracts.test_clear_exit import ExitNet
@@ -23,7 +23,7 @@ def test_a_gain_in_the_queue_counts_for_the_winner(rule_set, counts):
     net = network(rule_set)  # transfers above 100,000 dollars an hour are queued
     world, alice = net.world, account_id(net.world.actor("alice"))
     fund(net, alice, 220_000 * USD)
-    fund(net, house_account(net.network, net.chain), 5_000_000 * USD)
+    fund(net, pool_account(net.network, net.chain), 5_000_000 * USD)
     net.call("Perps", "request_credit", 0, 105_000 * USD, sender="alice")
     net.live(4)
     trade(world, "alice", 500 * E8, call=net.call)

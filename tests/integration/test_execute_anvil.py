@@ -171,7 +171,7 @@ async def test_a_sender_survives_an_outage_of_its_endpoints(anvil_binary: Path) 
                 while lane_of(executor).rounds < rounds + 2:
                     executor.poke(CHAIN)
                     await trio.sleep(0.01)
-                assert "no_quorum" in lane_of(executor).trouble
+                assert "no_quorum" in lane_of(executor).last_error
                 nursery.start_soon(executor.submit, intent(2))
                 await trio.testing.wait_all_tasks_blocked()
             await executor.submit(intent(2), settled=False)

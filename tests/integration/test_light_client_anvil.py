@@ -88,7 +88,7 @@ async def _line(binary: Path, size: int = 32, blocks: int = 20) -> AsyncIterator
         book = TrustStore(Store(":memory:"), CHAIN, beacon.spec, root)
         line.service = LightClientService(CHAIN, BeaconRest(url), beacon.spec, root, line.now, book)
         await line.service.step(_no_header)
-        assert line.service.trouble == ""
+        assert line.service.last_error == ""
         yield line
         nursery.cancel_scope.cancel()
 
@@ -121,7 +121,7 @@ async def test_from_the_committee_of_512_to_an_account(anvil_binary: Path) -> No
         await _send(line.anvil, ECHO, b"\x2a" * 32)
         await line.mine(1)
         await line.mine(12)
-        assert line.service.trouble == ""
+        assert line.service.last_error == ""
         final = line.final()
         chain = EvmChain(CHAIN, [line.anvil.url], line.service.finality, poll_s=0.02)
         proof = await chain.proof(ECHO, [0, 1], final)
@@ -162,7 +162,7 @@ async def test_the_beacon_follows_block_by_block(anvil_binary: Path) -> None:
             for _ in range(4):
                 await line.mine(1)
             assert len(line.beacon.blocks) == count + 4
-            assert line.service.trouble == ""
+            assert line.service.last_error == ""
         assert line.final().ref.number >= anchor + 20
 
 
@@ -171,7 +171,7 @@ async def test_the_beacon_follows_a_reorg(anvil_binary: Path) -> None:
         gone = line.beacon.blocks[-1].execution.block_hash
         await line.anvil.rpc.call("anvil_reorg", [2, []])
         await line.mine(12)
-        assert line.service.trouble == ""
+        assert line.service.last_error == ""
         hashes = [each.execution.block_hash for each in line.beacon.blocks]
         assert gone not in hashes
         for each in line.beacon.blocks:
@@ -228,7 +228,7 @@ async def test_the_process_and_its_faults_over_rest(anvil_binary: Path) -> None:
             book = TrustStore(Store(":memory:"), CHAIN, spec, root)
             service = LightClientService(CHAIN, source, spec, root, lambda: now, book)
             await service.step(_no_header)
-            assert service.trouble == ""
+            assert service.last_error == ""
             before = service.anchor()
             assert before is not None
             shown = await get_json("127.0.0.1", port, "/devnet/faults?participation=60")
@@ -249,7 +249,7 @@ async def test_the_process_and_its_faults_over_rest(anvil_binary: Path) -> None:
                 return service.anchor() != before
 
             await _wait(moved)
-            assert service.trouble == ""
+            assert service.last_error == ""
         finally:
             process.kill()
             await process.wait()

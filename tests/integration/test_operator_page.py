@@ -23,7 +23,7 @@ HEDGED = {"coin": "ETH", "says": "ETH is 8,000.00 USD long of at most 18,000.00:
 def shop(tmp_path: Path) -> Shop:
     """Return a keeper that has liquidated somebody and whose neighbour is slow."""
     shop = Shop(tmp_path)
-    shop.status.desks = lambda: [DESK]
+    shop.status.venue_statuses = lambda: [DESK]
     shop.work.hedger = SimpleNamespace(status=lambda: {"coins": [HEDGED]})
     shop.report()
     shop.look()

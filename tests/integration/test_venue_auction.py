@@ -56,9 +56,9 @@ async def floor_at(
         nursery.start_soon(executor.run)
         nursery.start_soon(floor.run)
         await keeper.mine_until(
-            lambda: bool(floor.desks and floor.desks[0].near and node.listeners)
+            lambda: bool(floor.runners and floor.runners[0].near and node.listeners)
         )
-        yield floor.desks[0]
+        yield floor.runners[0]
         nursery.cancel_scope.cancel()
 
 

@@ -16,7 +16,7 @@ from keeper.common.errors import LocalError
 from keeper.common.hashing import keccak
 from keeper.common.units import ChainId
 from keeper.contracts import encode_call
-from keeper.contracts.records.positions import house_account
+from keeper.contracts.records.positions import pool_account
 from keeper.snapshot.competition.false_heads import contradicted
 from keeper.snapshot.decisions import Decision
 from keeper.transactions.batch_sender import BatchCall
@@ -44,7 +44,7 @@ async def opened(binary: Path, keepers: int) -> AsyncIterator[tuple[TwoChains, b
         owner = net.wallet(VENUE, secret).address
         alice = net.network.account(owner)
         await net.deposit(HUB, alice, 1_000 * USD)
-        await net.deposit(HUB, house_account(net.network, VENUE), 5_000 * USD)
+        await net.deposit(HUB, pool_account(net.network, VENUE), 5_000 * USD)
         await net.transact(VENUE, "Perps", "request_credit", 0, 420 * USD, secret=secret)
         for _ in range(net.parameters.clearing.netting_ticks):
             for credit in (await net.view()).decisions:  # alice's, and that of the house
@@ -154,7 +154,7 @@ async def test_with_all_keepers_gone_an_ordinary_account_liquidates(anvil_binary
         with pytest.raises(LocalError, match="reverted"):  # within its credit
             await net.send(VENUE, passer_by, flag)
         await net.set_price(FALLEN)
-        house = house_account(net.network, VENUE)
+        house = pool_account(net.network, VENUE)
         await net.wait_for(VENUE, (await net.ask(VENUE, "Perps", "credit", house))[2] + 1)
         await net.set_price(FALLEN)
         await net.send(VENUE, passer_by, flag)

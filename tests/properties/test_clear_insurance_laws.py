@@ -14,7 +14,7 @@ import pytest
 
 from keeper.common.units import ChainId
 from keeper.contracts.records.ledger import decode
-from keeper.contracts.records.positions import house_account
+from keeper.contracts.records.positions import pool_account
 from keeper.snapshot.clearing import write_off
 from keeper.snapshot.clearing.transfer import Clearing
 from keeper.snapshot.decisions import Decision
@@ -22,7 +22,7 @@ from tests.properties.test_clear_conservation import HARMLESS, ROUNDING, attempt
 from tests.support.clearing_model import E8, ETH, INSURANCE, NETWORK, UNIT, USD, A, B, World, trader
 
 GAMBLERS = tuple(trader(number) for number in range(1, 5))
-HOUSES = tuple(house_account(NETWORK, chain) for chain in (A, B))
+HOUSES = tuple(pool_account(NETWORK, chain) for chain in (A, B))
 
 
 class Table:

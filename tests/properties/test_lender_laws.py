@@ -12,7 +12,7 @@ import pytest
 
 from keeper.chain.index.observation import SeenHead
 from keeper.chain.index.table import Table
-from keeper.contracts.records.house import PoolRequest, pool_requests
+from keeper.contracts.records.pool import PoolRequest, pool_requests
 from keeper.settings.network import ChainSpec
 from keeper.snapshot.clearing.lenders import Lenders
 from tests.support.clearing_model import (

@@ -88,7 +88,7 @@ async def test_a_watcher_indexes_a_utxo_chain_like_any_other(
             await watcher.moved.wait()
         newest = watcher.index.newest
         assert balance(SPEC, newest.table, ACCOUNT, LTC.address) > 1.99 * COIN
-        assert watcher.trouble == ""
+        assert watcher.last_error == ""
         nursery.cancel_scope.cancel()
     # another process reads the same state from disk, and so does a restarted node
     assert table_at(store, SPEC, 12).root == newest.table.root

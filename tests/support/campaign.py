@@ -23,7 +23,7 @@ from keeper.contracts.calls import BY_VOTES, SealTuple, bring, bring_by_votes
 from keeper.contracts.order import ORDER, Order
 from keeper.contracts.port import Call
 from keeper.contracts.records.events import leaf_used, rows, unsigned
-from keeper.contracts.records.positions import SystemAccount, house_account, system_account
+from keeper.contracts.records.positions import SystemAccount, pool_account, system_account
 from keeper.contracts.records.vault import queued_leaves
 from keeper.devnet.litecoind import LTC, with_coins
 from keeper.devnet.network_plan import BlockTiming, main_set
@@ -124,7 +124,7 @@ class Campaign:
         self.orders = Orders(self)
         self.insurance = system_account(self.network, SystemAccount.INSURANCE)
         for at, chain in enumerate(self.chains):
-            for account in (house_account(self.network, chain.spec.id), self.insurance):
+            for account in (pool_account(self.network, chain.spec.id), self.insurance):
                 self.fund(at, account, FUND)
             for who in (*self.traders, *SAVERS, *LENDERS):
                 self.deposit(at, who, self.random.randint(100, 5_000) * USD)

@@ -6,10 +6,10 @@ withdrawals, or a chain has halted.
 
 from typing import TYPE_CHECKING
 
-from keeper.contracts.records.house import Lender, PoolShares
 from keeper.contracts.records.ledger import decode
 from keeper.contracts.records.perps import at_risk
-from keeper.contracts.records.positions import LEDGER_STATE, house_account
+from keeper.contracts.records.pool import Lender, PoolShares
+from keeper.contracts.records.positions import LEDGER_STATE, pool_account
 from tests.support.campaign_invariants import require
 
 if TYPE_CHECKING:
@@ -52,7 +52,7 @@ class Lenders:
                 del self.leaving[at, who]
                 self.held_until.pop((at, who), None)
                 run.counts["left"] += 1
-            elif 2 * at_risk(spec, table) > run.balance(at, house_account(run.network, spec.id)):
+            elif 2 * at_risk(spec, table) > run.balance(at, pool_account(run.network, spec.id)):
                 self.held_until[at, who] = run.now
             else:
                 waited = run.now - max(since, run.calm_since, self.held_until.get((at, who), 0))

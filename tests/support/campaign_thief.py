@@ -14,7 +14,7 @@ from keeper.contracts.calls import bring, execute
 from keeper.contracts.order import filled_event, unfilled_event
 from keeper.contracts.records.events import unsigned
 from keeper.contracts.records.intents import orders
-from keeper.contracts.records.positions import house_account
+from keeper.contracts.records.positions import pool_account
 from keeper.contracts.records.vault import exits, queued_leaves
 from keeper.snapshot.breaker_levels import GRADED
 from keeper.snapshot.clearing.veto import STOP
@@ -119,7 +119,7 @@ class Thief:
         world, thief = chain.world, run.id("thief")
         if name == "nonce":
             return self._next_nonce(at, kind, earlier)
-        pools = [house_account(run.network, chain.spec.id), run.insurance]
+        pools = [pool_account(run.network, chain.spec.id), run.insurance]
         victims = [*pools, *map(run.id, run.traders)]
         choices: dict[str, list[Any]] = {
             "account": [thief, *victims],

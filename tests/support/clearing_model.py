@@ -24,7 +24,7 @@ from keeper.common.hashing import keccak, type_hash
 from keeper.common.units import ChainId, ceil_div, symbol
 from keeper.contracts.records.positions import (
     SystemAccount,
-    house_account,
+    pool_account,
     pot_account,
     system_account,
 )
@@ -89,7 +89,7 @@ NETWORK = NetworkSpec(
 )
 FIRST_NETWORK = replace(NETWORK, generation=network.BLOCKS)
 """The same with contracts of the first release, which count blocks."""
-HOUSE = house_account(NETWORK, B)
+HOUSE = pool_account(NETWORK, B)
 INSURANCE = system_account(NETWORK, SystemAccount.INSURANCE)
 
 
@@ -440,7 +440,7 @@ class World:
         share = quote * part // held
         profit = self.value(market, part) + share
         model.set_position(account, market, held - part, quote - share)
-        house = house_account(NETWORK, chain)
+        house = pool_account(NETWORK, chain)
         model.add_realised(account, profit - bonus)
         model.add_realised(house, -profit)
         if keeper is not None:

@@ -68,7 +68,7 @@ class Watched:
         self.chain, self.index = SimpleNamespace(calls_a_day=0, progress=""), None
 
     @property
-    def trouble(self) -> str:
+    def last_error(self) -> str:
         return self._troubles.get(self._at, "")
 
 

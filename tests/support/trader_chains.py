@@ -13,7 +13,7 @@ from keeper.chain.port import Log
 from keeper.common.units import ChainId, symbol
 from keeper.contracts import encode_call, leaves, topic
 from keeper.contracts.records.events import address_at, unsigned
-from keeper.contracts.records.positions import house_account
+from keeper.contracts.records.positions import pool_account
 from keeper.devnet import playground
 from keeper.devnet.chains import mnemonic_key
 from keeper.devnet.deploy import NewMarket, account_id, deploy_chain, install_committee
@@ -119,7 +119,7 @@ class ApprovingKeeper:
 
     def fund_pools(self) -> None:
         for chain in self.link.venues:
-            pool = house_account(self.link.spec, chain.id)
+            pool = pool_account(self.link.spec, chain.id)
             self._decide(chain, "Perps", leaves.CREDIT, pool, 10**6 * USD, 1, life_s=3_600)
 
     def publish(self, chain_id: ChainId, dollars: int) -> None:

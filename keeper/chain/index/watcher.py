@@ -126,7 +126,7 @@ class Watcher:
         return self._health.head
 
     @property
-    def trouble(self) -> str:
+    def last_error(self) -> str:
         """The current error for the operator, or an empty string."""
         return (
             self._wrong

@@ -164,7 +164,7 @@ class LightClientService:
         )
 
     @property
-    def trouble(self) -> str:
+    def last_error(self) -> str:
         """The current error for the operator, or an empty string."""
         verdict = self.health()
         return f"{verdict.reason.value}: {verdict.detail}" if verdict.reason else ""
@@ -189,7 +189,7 @@ class LightClientService:
 
     async def step(self, fetch_header: FetchHeader) -> None:
         """Poll the beacon node once, and fetch the finalized execution header if necessary."""
-        before, self.fault = self.trouble, UpdateVerdict()
+        before, self.fault = self.last_error, UpdateVerdict()
         try:
             with trio.fail_after(ANSWER_S):
                 await self._advance()
@@ -198,8 +198,8 @@ class LightClientService:
         except trio.TooSlowError:
             self.fault = UpdateVerdict(Reason.ENDPOINT_DOWN, f"{self._source.name} does not answer")
         await self._fetch_anchor(fetch_header)
-        if self.trouble != before:
-            log.warning("light_client", chain=self.chain, trouble=self.trouble)
+        if self.last_error != before:
+            log.warning("light_client", chain=self.chain, trouble=self.last_error)
 
     async def _fetch_anchor(self, fetch_header: FetchHeader) -> None:
         """Fetch the header of a finalized block whose hash alone is proven.

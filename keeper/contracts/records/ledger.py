@@ -21,7 +21,7 @@ from keeper.common.codec import Codec, Later, Spread, Wide
 from keeper.common.units import ChainId
 from keeper.contracts.port import Tables
 from keeper.contracts.records.events import leaf_used
-from keeper.contracts.records.house import PoolShares
+from keeper.contracts.records.pool import PoolShares
 from keeper.contracts.records.vault import FINISHED, STOPPED, queued_leaves
 
 Key = tuple[ChainId, bytes, bytes]

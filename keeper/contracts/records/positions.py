@@ -42,7 +42,7 @@ def system_account(network: NetworkSpec, which: SystemAccount) -> bytes:
     return network.account(int(which).to_bytes(20, "big"))
 
 
-def house_account(network: NetworkSpec, chain: ChainId) -> bytes:
+def pool_account(network: NetworkSpec, chain: ChainId) -> bytes:
     """Return the liquidity pool's account, the counterparty of all PnL at a chain's venue.
 
     Raises:
@@ -66,7 +66,7 @@ def system_accounts(network: NetworkSpec) -> frozenset[bytes]:
     for spec in network.chains:
         venue = spec.contract("Perps")
         if venue is not None:
-            found |= {house_account(network, spec.id), pot_account(network, venue)}
+            found |= {pool_account(network, spec.id), pot_account(network, venue)}
     return frozenset(found)
 
 

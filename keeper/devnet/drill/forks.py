@@ -94,7 +94,7 @@ class ChainFork:
                 await self.watcher.moved.wait()
         raise LocalError(
             f"the copy of chain {self.spec.id} was not read within {INDEX_S:g} s",
-            where=self.watcher.trouble or self.anvil.url,
+            where=self.watcher.last_error or self.anvil.url,
             remedy="check that the endpoint that was copied still answers",
         )
 

@@ -26,7 +26,7 @@ from keeper.contracts import encode_call
 from keeper.contracts.records.committee import installed
 from keeper.contracts.records.events import signed
 from keeper.contracts.records.perps import POSITION
-from keeper.contracts.records.positions import house_account
+from keeper.contracts.records.positions import pool_account
 from keeper.contracts.records.vault import balance
 from keeper.devnet.chains import free_port
 from keeper.devnet.cluster import Cluster, KeeperProcess
@@ -92,7 +92,7 @@ class _Play:
         made = make_trader(cluster, 0, worth, LEVERAGE_PPM, feeds.prices[MARKET])
         self.trader: Trader = replace(made, on_hub=0)
         self.exit_key = PrivateKey().public_key.format()[1:]
-        self.pool = house_account(cluster.spec, venue_chain(cluster).id)
+        self.pool = pool_account(cluster.spec, venue_chain(cluster).id)
         self.members, self.begin = list(cluster.keepers), 0
 
     async def play(self) -> dict[str, Any]:

@@ -331,22 +331,22 @@ class Connection:
         """
         began, next_report = time.monotonic(), 0.4  # a result that comes at once needs no report
         while True:
-            trouble = ""
+            last_error = ""
             try:
                 result = poll()
                 if result is not None:
                     return result
             except UnreachableError as error:
-                trouble = f"; {error.what}"
+                last_error = f"; {error.what}"
             elapsed = time.monotonic() - began
             if elapsed >= self.timeout_s + extra_s:
                 raise StillPendingError(
-                    f"timed out after {elapsed:.0f} s while waiting for {what}{trouble}",
+                    f"timed out after {elapsed:.0f} s while waiting for {what}{last_error}",
                     remedy=remedy,
                 )
             if elapsed >= next_report:
                 since = f" ({elapsed:.0f} s so far)" if elapsed >= _REPORT_S else ""
-                self.progress(f"waiting for {what}{since}{trouble}")
+                self.progress(f"waiting for {what}{since}{last_error}")
                 next_report = elapsed + max(_REPORT_S, elapsed / 4)
             time.sleep(min(_MAX_POLL_S, max(0.5, elapsed / 20)))
 

@@ -8,7 +8,7 @@ from keeper.common.amounts import dollars, figure, units_of
 from keeper.common.errors import ConfigError, UnreachableError
 from keeper.common.units import PPM, ceil_div, ppm_ceil, symbol, symbol_text
 from keeper.contracts.order import Order
-from keeper.contracts.records.positions import house_account
+from keeper.contracts.records.positions import pool_account
 from keeper.flows.client import account, perps, settler, vault
 from keeper.flows.client.connection import LOG_SPAN, Connection, find_token, hex_of
 from keeper.flows.client.errors import RefusedError
@@ -264,7 +264,7 @@ class Planner:
             raise RefusedError("the wallet has no gas there")
         account.read_venue(connection, chain, "funding_index", name)  # reverts on a stale price
         if market.fill_fee is not None:
-            pool = house_account(connection.spec, chain.id)
+            pool = pool_account(connection.spec, chain.id)
             ((limit, _, expiry, _),) = account.read_venue(connection, chain, "credit", pool)
             (at_risk,) = account.read_venue(connection, chain, "at_risk")
             added = ppm_ceil(market.notional(size), market.gap_ppm)

@@ -38,22 +38,24 @@ def monitor(connection: Connection, step: IntentStep, report: Callable[[str], No
     step.state = "sent"
     while True:
         try:
-            trouble = _round(connection, step, report)
+            last_error = _round(connection, step, report)
         except FlowkeeperError as error:
-            trouble = str(error)
+            last_error = str(error)
         summary = (
             f"deposited {dollars(result['deposited_uusd'])}; reductions: {result['reductions']}"
         )
-        if trouble:
+        if last_error:
             result["unprotected_checks"] += 1
         elif result["unprotected_checks"]:
             summary += f"; unprotected at {result['unprotected_checks']} earlier checks"
         report(
-            f"NOT PROTECTED: {trouble}" if trouble else f"the health is above the level; {summary}"
+            f"NOT PROTECTED: {last_error}"
+            if last_error
+            else f"the health is above the level; {summary}"
         )
         if time.time() >= result["until"]:
-            if trouble:
-                raise RefusedError(f"{trouble}; {summary}")
+            if last_error:
+                raise RefusedError(f"{last_error}; {summary}")
             return summary
         time.sleep(min(POLL_S, max(0.0, result["until"] - time.time())))
 

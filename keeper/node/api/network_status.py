@@ -60,10 +60,10 @@ class NetworkStatus:
         needed = work.session.committee.quorum - 1 if isinstance(work, MemberWork) else 0
         held_back = outdated(self._parts.network, self._epochs)
         if work and not held_back:
-            held_back = (work.session if isinstance(work, MemberWork) else work.state).trouble
+            held_back = (work.session if isinstance(work, MemberWork) else work.state).last_error
         health = status.judge(
             self._epochs.phase,
-            {chain: self.trouble(chain) for chain in self._parts.watchers},
+            {chain: self.last_error(chain) for chain in self._parts.watchers},
             status.now(),
             work.state.final_at if work else None,
             work.state.sealed_at if work else None,
@@ -88,10 +88,10 @@ class NetworkStatus:
             self._parts.network, newest.book, self._parts.keys.address, int(time.time())
         )
 
-    def trouble(self, chain: ChainId) -> str:
+    def last_error(self, chain: ChainId) -> str:
         """Return a chain's catch-up progress and its endpoint or light-client error, if any."""
         watcher, client = self._parts.watchers[chain], self._light_clients.get(chain)
-        error = watcher.trouble or (client.trouble if client else "")
+        error = watcher.last_error or (client.last_error if client else "")
         return "; ".join(filter(None, (watcher.chain.progress, error)))
 
     def status(self) -> dict[str, Any]:
@@ -130,7 +130,7 @@ class NetworkStatus:
         return {
             "final": newest.number if newest else None,
             "records": len(newest.table) if newest else 0,
-            "trouble": self.trouble(chain),
+            "trouble": self.last_error(chain),
             "unproven": watcher.unproven,
             "calls_a_day": watcher.chain.calls_a_day,
         }

@@ -167,7 +167,9 @@ def judge(
         held_back: why this keeper cannot or must not take part now; empty if it can.
     """
     reasons = [
-        ("chain", f"chain {chain}: {trouble}") for chain, trouble in chains.items() if trouble
+        ("chain", f"chain {chain}: {last_error}")
+        for chain, last_error in chains.items()
+        if last_error
     ]
     if phase == "outdated":
         return Health((*reasons, (phase, held_back)))

@@ -197,12 +197,15 @@ class NetworkDashboard:
         return (after - before) / (new - old) if new > old else None
 
     def _chain(self, chain: ChainId) -> dict[str, Any]:
-        newest, trouble = self._parts.watchers[chain].index.newest, self._status.trouble(chain)
+        newest, last_error = (
+            self._parts.watchers[chain].index.newest,
+            self._status.last_error(chain),
+        )
         return {
             "id": str(chain),
             "name": title(chain_name(chain)),
-            "state": Urgency.ACT if trouble else Urgency.FINE,
-            "standing": "silent" if trouble else "read",
+            "state": Urgency.ACT if last_error else Urgency.FINE,
+            "standing": "silent" if last_error else "read",
             "final": newest.number if newest else None,
             "age_s": max(0, int(time.time()) - newest.timestamp) if newest else None,
         }

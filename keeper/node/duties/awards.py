@@ -54,14 +54,14 @@ class AwardRunner:
     def __init__(
         self,
         network: NetworkSpec,
-        warrants: Authorizations,
+        authorizations: Authorizations,
         executor: Executor,
         watchers: Mapping[ChainId, Watcher],
         address: bytes,
         metrics: Metrics,
         told: Callable[[OpenAward, int, TaskOutcome], Awaitable[None]],
     ) -> None:
-        self._authorizations, self._executor = warrants, executor
+        self._authorizations, self._executor = authorizations, executor
         self._watchers, self._address = watchers, address
         self._clock = network.clock
         self._account, self._on_outcome = network.account(address), told

@@ -102,7 +102,7 @@ class _Venue:
         self.looked = {one: self.looked.get(one, (now - LOOK_S, False)) for one in oldest}
         return bool(oldest)
 
-    async def judge(self, purse: bytes, now: float, turns: Mapping[Order, int]) -> None:
+    async def judge(self, fee_account: bytes, now: float, turns: Mapping[Order, int]) -> None:
         """Simulate fills to find the orders that would pay their fee now.
 
         `turns` has the candidates, each with the number of members that go before this one.
@@ -111,7 +111,7 @@ class _Venue:
         chosen = sorted(turns, key=lambda one: (self.looked[one][0] + turns[one] * length, one))
         del chosen[AT_ONCE:]
         calls = [
-            Call(self.address, encode_call("Perps", "fill", account, purse))
+            Call(self.address, encode_call("Perps", "fill", account, fee_account))
             for account, _ in chosen
         ]
         head = await self.watcher.chain.head()
@@ -123,14 +123,14 @@ class _Venue:
 
 
 class TradeFiller:
-    """Fills as member `me` of `size`; the fees go to the margin account `purse`."""
+    """Fills as member `me` of `size`; the fees go to the margin account `fee_account`."""
 
     def __init__(
         self,
         network: NetworkSpec,
         watchers: Mapping[ChainId, Watcher],
         executor: Executor,
-        purse: bytes,
+        fee_account: bytes,
         me: int,
         size: int,
         metrics: Metrics,
@@ -139,7 +139,7 @@ class TradeFiller:
     ) -> None:
         """`earned(key=, uusd=)` records the fee of a mined fill."""
         self._earned = earned
-        self._executor, self._fee_account, self._clock = executor, purse, clock
+        self._executor, self._fee_account, self._clock = executor, fee_account, clock
         self._me, self._size = me, size
         self._venues = [
             _Venue(spec, watchers[spec.id], address, RoundRobin(size, batch=MAX_IN_FLIGHT))

@@ -100,7 +100,7 @@ class DecisionRelayer:
     def __init__(
         self,
         network: NetworkSpec,
-        warrants: Authorizations,
+        authorizations: Authorizations,
         executor: Executor,
         me: int,
         size: int,
@@ -109,7 +109,7 @@ class DecisionRelayer:
         headers: HeaderLog | None = None,
     ) -> None:
         self._network, self._executor = network, executor
-        self._authorizations = warrants
+        self._authorizations = authorizations
         self._me, self._size, self._clock = me, size, clock
         self._items: dict[bytes, _Item] = {}
         self._turns = RoundRobin[bytes](size, batch=MAX_IN_FLIGHT)

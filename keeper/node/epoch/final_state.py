@@ -231,7 +231,7 @@ class FinalState:
             waited = frozenset(self.application.missing)
 
     @property
-    def trouble(self) -> str:
+    def last_error(self) -> str:
         """The missing states that block this keeper, with the peers asked; or empty."""
         return "; ".join(self.missing[view] for view in sorted(self.missing))
 

@@ -236,11 +236,11 @@ class Session:
         )
 
     @property
-    def trouble(self) -> str:
+    def last_error(self) -> str:
         """Why this member cannot take part, and for how long; empty if it can."""
         view = self.core.forgotten
         if not view:
-            return self.state.trouble
+            return self.state.last_error
         return (
             f"this keeper's key voted in view {view}, and its database does not know: another"
             " keeper runs with this home's keys, or the home is an old backup. It watches, and"

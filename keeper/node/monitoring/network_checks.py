@@ -68,9 +68,9 @@ class NetworkFaults:
         """Yield the current alerts."""
         yield from machine(self._parts.home)
         for chain in self._parts.watchers:
-            trouble = self._status.trouble(chain)
-            if trouble:
-                yield unread(chain, trouble)
+            last_error = self._status.last_error(chain)
+            if last_error:
+                yield unread(chain, last_error)
         yield from unworked(self._status.venue_statuses())
         yield from self._bond()
         network = self._parts.network
@@ -229,14 +229,14 @@ def machine(home: Path) -> Iterator[Alert]:
 def unworked(venue_statuses: Iterable[Mapping[str, Any]]) -> Iterator[Alert]:
     """Yield an alert for each venue with an error."""
     for venue_status in venue_statuses:
-        if trouble := venue_status["trouble"]:
+        if last_error := venue_status["trouble"]:
             step = Remedy("See the venue's status:", "keeper status")
-            why = f"{venue_status['venue']}: {trouble}"[:200]
+            why = f"{venue_status['venue']}: {last_error}"[:200]
             yield Alert("venue", str(venue_status["venue"]), why, (step,))
 
 
-def unread(chain: ChainId, trouble: str) -> Alert:
+def unread(chain: ChainId, last_error: str) -> Alert:
     """Return the alert for an unreadable chain, with API keys removed from its URLs."""
-    trouble = re.sub(r"\w+://\S+", lambda found: shown(found[0]), trouble)
+    last_error = re.sub(r"\w+://\S+", lambda found: shown(found[0]), last_error)
     step = Remedy("Check its endpoints:", "keeper doctor")
-    return Alert("chain", str(chain), f"{chain_name(chain)}: {trouble}"[:200], (step,))
+    return Alert("chain", str(chain), f"{chain_name(chain)}: {last_error}"[:200], (step,))

@@ -97,7 +97,7 @@ class VenueManager:
             for spec in self._specs
             if (auction := auction_of(spec)) is not None
         }
-        self.venue_statuses: list[VenueRunner] = []
+        self.runners: list[VenueRunner] = []
 
     def _signer(self, config: Config, spec: VenueSpec, auction: Auction) -> Signer | None:
         """Return the account that bids for a venue; its key is read in live mode only."""
@@ -145,11 +145,11 @@ class VenueManager:
             spec.name, venue, spec.first_block, self._policy, self._tools, bidder, spec.poll_s
         )
         self._errors.pop(spec.name, None)
-        self.venue_statuses.append(runner)
+        self.runners.append(runner)
         try:
             await runner.run()
         finally:
-            self.venue_statuses.remove(runner)
+            self.runners.remove(runner)
 
     def _ahead(self, spec: VenueSpec, venue: Venue) -> OracleAuctionBidder | None:
         """Return the bidder for the venue's oracle auction, if one is configured."""
@@ -167,7 +167,7 @@ class VenueManager:
     def status(self) -> list[dict[str, Any]]:
         """Return the /status rows of running venues and of those that are not open."""
         waiting = [{"venue": name, "trouble": why} for name, why in self._errors.items()]
-        return [desk.status() for desk in self.venue_statuses] + waiting
+        return [runner.status() for runner in self.runners] + waiting
 
 
 def _cause(error: BaseException) -> str:

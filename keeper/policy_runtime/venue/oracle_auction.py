@@ -99,7 +99,7 @@ class OracleAuctionBidder:
         self._relay = None if signer is None else relay_of(auction.relay, signer)
         self._send, self._updates = trio.open_memory_channel[PriceUpdate](WAITING)
         self._feeds = frozenset(auction.feeds.values())
-        self.trouble: dict[str, str] = {}
+        self.last_error: dict[str, str] = {}
         self.ended: Counter[str] = Counter()
         self.updates = self.realised = 0
 
@@ -124,12 +124,12 @@ class OracleAuctionBidder:
         except (RemoteFault, ValueError, trio.TooSlowError) as fault:
             self._wait(what, str(fault) or "no answer in time")
         else:
-            self.trouble.pop(what, None)
+            self.last_error.pop(what, None)
 
     def _wait(self, what: str, why: str) -> None:
-        if self.trouble.get(what) != why:
+        if self.last_error.get(what) != why:
             log.warning("auction_waits", what=what, error=why)
-        self.trouble[what] = why
+        self.last_error[what] = why
 
     async def _listen(self) -> None:
         while True:
@@ -142,7 +142,7 @@ class OracleAuctionBidder:
             await trio.sleep(SETTLE_S)
 
     def _opened(self) -> None:
-        self.trouble.pop("stream", None)
+        self.last_error.pop("stream", None)
 
     def _take(self, event: bytes) -> None:
         update = update_of(event, self._feeds)

@@ -191,7 +191,7 @@ class VenueRunner:
         """Return this venue's row of /status. Amounts are µUSD since the node's start."""
         errors = [*self._errors.values(), self.acts.overdue, self.venue.refused]
         if self.ahead is not None:
-            errors += [f"auction: {error}" for error in self.ahead.trouble.values()]
+            errors += [f"auction: {error}" for error in self.ahead.last_error.values()]
         row = {
             "venue": self.name,
             "chain": self.venue.chain.id,

@@ -20,9 +20,9 @@ from functools import cached_property
 from keeper.common.legs import LegKind
 from keeper.contracts.port import Records
 from keeper.contracts.records import perps
-from keeper.contracts.records.house import PoolRequest, PoolShares, pool_requests
 from keeper.contracts.records.ledger import Key, LossLedger
-from keeper.contracts.records.positions import house_account
+from keeper.contracts.records.pool import PoolRequest, PoolShares, pool_requests
+from keeper.contracts.records.positions import pool_account
 from keeper.contracts.records.vault import withdraw_requests
 from keeper.margin.breaker import RestrictedAction
 from keeper.settings.network import ChainSpec
@@ -175,7 +175,7 @@ class Lenders:
 
     def _book(self, spec: ChainSpec, ledger: LossLedger, booked: Counter[bytes]) -> LossLedger:
         """Book what each account now owes the pool; a negative amount is owed to the account."""
-        venue, pool = spec.contract("Perps"), house_account(self.context.network, spec.id)
+        venue, pool = spec.contract("Perps"), pool_account(self.context.network, spec.id)
         assert venue is not None, f"chain {spec.id} has no venue"
         entries: list[tuple[Key, int]] = []
         for account, amount in booked.items():

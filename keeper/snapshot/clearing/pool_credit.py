@@ -13,10 +13,10 @@ from keeper.common.units import PPM, ChainId
 from keeper.contracts.leaves import CREDIT
 from keeper.contracts.port import Records
 from keeper.contracts.records import perps
-from keeper.contracts.records.house import PoolShares
 from keeper.contracts.records.ledger import LossLedger
 from keeper.contracts.records.perps import CreditLimit
-from keeper.contracts.records.positions import house_account
+from keeper.contracts.records.pool import PoolShares
+from keeper.contracts.records.positions import pool_account
 from keeper.settings.network import SECONDS, ChainSpec
 from keeper.snapshot import clock
 from keeper.snapshot.bounds import MAX_PER_ACCOUNT, free_slots
@@ -60,7 +60,7 @@ def lend(
                 made += _credit(context, spec, _credits(context, spec, records), 0)
             continue
         unsure = _in_doubt(context, holdings.held)
-        value = worth(holdings, ledger, house_account(network, spec.id)).without(unsure)
+        value = worth(holdings, ledger, pool_account(network, spec.id)).without(unsure)
         doubt, given = _in_doubt(context, holdings.priced), _credits(context, spec, records)
         if not doubt:
             now = clock.at_cut(context, spec.id)
@@ -102,7 +102,7 @@ def _in_doubt(context: Context, values: Mapping[bytes, int]) -> int:
 
 def _credits(context: Context, spec: ChainSpec, records: Records) -> list[CreditLimit]:
     """Return a pool's current credit and newer ones in flight."""
-    pool = house_account(context.network, spec.id)
+    pool = pool_account(context.network, spec.id)
     given = perps.credit_limit(spec, records, pool)
     in_flight = (
         CreditLimit(

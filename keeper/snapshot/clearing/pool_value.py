@@ -13,9 +13,9 @@ from dataclasses import dataclass, field
 
 from keeper.common.legs import Leg, LegKind
 from keeper.common.units import ChainId, ceil_div
-from keeper.contracts.records.house import PoolShares
 from keeper.contracts.records.ledger import LossLedger
-from keeper.contracts.records.positions import house_account, system_accounts
+from keeper.contracts.records.pool import PoolShares
+from keeper.contracts.records.positions import pool_account, system_accounts
 from keeper.margin.engine import FUNDING_UNIT, Engine
 from keeper.margin.incremental import IncrementalMargins
 from keeper.margin.marks import Unpriced
@@ -77,7 +77,7 @@ def pool_holdings(
         if spec.contract("Perps") is not None
     }
     for chain, holdings in found.items():
-        for leg in live.legs.get(house_account(network, chain), ()):
+        for leg in live.legs.get(pool_account(network, chain), ()):
             _own(holdings, parameters, engine, leg)
     system = system_accounts(network)
     for account in live.holders:

@@ -25,7 +25,7 @@ from keeper.contracts.records.ledger import Key, LossLedger, PendingTransfer, de
 from keeper.contracts.records.positions import (
     LEDGER_STATE,
     SystemAccount,
-    house_account,
+    pool_account,
     pot_account,
     system_account,
     system_accounts,
@@ -127,7 +127,7 @@ class Clearing:
         self.context, self.spec, self.ledger, self.balances = context, spec, ledger, balances
         self.capacity, self.worth = capacity, worth
         self.limits = active_limits(context, context.outstanding)
-        self.pool = house_account(context.network, spec.id)
+        self.pool = pool_account(context.network, spec.id)
         self.insurance = system_account(context.network, SystemAccount.INSURANCE)
 
     def clear(self) -> tuple[list[Decision], LossLedger]:

@@ -82,7 +82,7 @@ async def test_half_a_million_blocks_over_a_restart(
 
             async def work(watcher: Watcher = watcher) -> None:
                 while not await watcher._indexed(ref):
-                    assert "too many requests" in watcher.trouble
+                    assert "too many requests" in watcher.last_error
                     await trio.sleep(0.5)
 
             async with trio.open_nursery() as nursery:

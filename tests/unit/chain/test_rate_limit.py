@@ -110,16 +110,16 @@ async def test_passive_health_is_cheap_and_reports_an_outage(autojump_clock):
     async with trio.open_nursery() as nursery:
         nursery.start_soon(health.run)
         await trio.sleep(3000)
-        assert health.trouble == ""
+        assert health.last_error == ""
         assert counted.meter.billed <= 5
         counted.down = True
         with pytest.raises(RemoteFault):
             await read(chain, [])
         await trio.sleep(11)
-        assert "503" in health.trouble
+        assert "503" in health.last_error
         counted.down = False
         await trio.sleep(5)
-        assert health.trouble == ""
+        assert health.last_error == ""
         nursery.cancel_scope.cancel()
 
 

@@ -39,7 +39,7 @@ async def test_it_signs_what_the_key_itself_would(service: Web3Signer) -> None:
 async def refused(signer: RemoteSigner) -> NotSigned:
     with pytest.raises(NotSigned) as caught:
         await signer.signed(ENVELOPE)
-    assert caught.value.detail in signer.trouble
+    assert caught.value.detail in signer.last_error
     assert caught.value.remedy
     return caught.value
 
@@ -56,7 +56,7 @@ async def test_every_refusal_says_what_to_do(
     assert "status 500: Internal Web3Signer" in (await refused(signer)).detail
     service.status = 200
     await signer.check()
-    assert signer.trouble == ""
+    assert signer.last_error == ""
 
     service.load(OTHER)
     assert "any more" in (await refused(signer)).detail
@@ -91,9 +91,11 @@ async def test_a_look_finds_trouble_and_its_end(service: Web3Signer) -> None:
     signer = RemoteSigner(service.url, ME)
     service.load(OTHER)
     await signer.look()
-    assert "it has no key" in signer.trouble
+    assert "it has no key" in signer.last_error
     service.load(SECRET)
     await signer.look()
-    assert (signer.trouble, len(service.asked)) == ("", 1), "it is over once something was signed"
+    assert (signer.last_error, len(service.asked)) == ("", 1), (
+        "it is over once something was signed"
+    )
     await signer.look()
     assert len(service.asked) == 1, "a KMS wants money for each signature"

@@ -107,7 +107,7 @@ async def test_the_last_prices_are_kept_while_the_chain_is_unreadable() -> None:
         chain.broken = RemoteFault("endpoints", Reason.NO_QUORUM, "two against one")
         await watcher.refresh()
         assert watcher.prices == (price(3_000, 1_700_000_000),)
-        assert "two against one" in watcher.trouble
+        assert "two against one" in watcher.last_error
 
 
 async def test_an_invalid_feed_is_reported_and_retried() -> None:
@@ -116,7 +116,7 @@ async def test_an_invalid_feed_is_reported_and_retried() -> None:
     async with watched(chain) as watcher:
         await watcher.refresh()
         assert watcher.prices == ()
-        assert "no decimals" in watcher.trouble
+        assert "no decimals" in watcher.last_error
         chain.decimals = 6
         await watcher.refresh()
         assert watcher.prices == (price(3_000 * 100, 1_700_000_000),)
@@ -153,10 +153,10 @@ async def test_a_finality_violation_is_reported_and_stops_indexing(
         chain.mine(4)
         await until(lambda: watcher.index.recent()[-1].number == 12)
         before = watcher.index.recent()
-        assert watcher.trouble == ""
+        assert watcher.last_error == ""
         chain.reorg(4)
         chain.mine(3)
-        await until(lambda: "broke its finality" in watcher.trouble)
+        await until(lambda: "broke its finality" in watcher.last_error)
         after = watcher.index.recent()
         assert [head.number for head in after] == [11, 12], "block 10 is as it was"
         assert {head.hash for head in after}.isdisjoint({head.hash for head in before})
@@ -164,7 +164,7 @@ async def test_a_finality_violation_is_reported_and_stops_indexing(
         chain.mine(5)
         await trio.sleep(5)
         assert watcher.index.recent() == after, "until a person has looked"
-        assert "broke its finality" in watcher.trouble
+        assert "broke its finality" in watcher.last_error
 
 
 async def test_a_final_block_that_vanishes_does_not_stop_the_watcher(
@@ -182,11 +182,11 @@ async def test_a_final_block_that_vanishes_does_not_stop_the_watcher(
         await until(lambda: watcher.index.newest is not None)
         ahead = chain.mine(1)
         hidden.add(chain._blocks[ahead.number - 2].header.ref.hash)
-        await until(lambda: "missing_block" in watcher.trouble)
+        await until(lambda: "missing_block" in watcher.last_error)
         hidden.clear()
         ahead = chain.mine(3)
         await until(lambda: watcher.index.recent()[-1].number == ahead.number - 2)
-        assert watcher.trouble == ""
+        assert watcher.last_error == ""
 
 
 async def indexed(watcher: Watcher, last: int) -> list[int]:
@@ -290,7 +290,7 @@ async def test_a_sampled_chain_gives_the_same_index_with_few_headers(
         assert watcher.index.at(50, bytes(32), named[1]) is None
         sparse.reorg(5, blocks=100)
         await trio.sleep(1)
-        assert "broke its finality" in watcher.trouble
+        assert "broke its finality" in watcher.last_error
 
 
 async def test_an_endpoint_without_old_state_is_audited_once_a_minute(autojump_clock, monkeypatch):

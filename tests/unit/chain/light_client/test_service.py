@@ -44,7 +44,7 @@ async def test_it_follows_over_periods_and_anchors_the_newest_final_block(world:
     assert service.anchor() is None
     for _ in range(20):
         await service.step(world.header)
-        assert service.trouble == ""
+        assert service.last_error == ""
         anchor, final = service.finality.anchor(), world.final().execution
         assert anchor == header(CHAIN, world.blocks[final.block_hash]), "the whole header is proven"
         world.grow(7)
@@ -55,7 +55,7 @@ async def test_it_catches_up_after_a_long_absence(world: World) -> None:
     await service.step(world.header)
     world.grow(64 * 5 + 20)
     await service.step(world.header)
-    assert service.trouble == ""
+    assert service.last_error == ""
     assert service.client is not None
     assert service.client.finalized.beacon.root() == world.final().root
 
@@ -68,10 +68,10 @@ async def test_an_update_ahead_of_the_local_clock_is_retried(world: World) -> No
         world.grow(16)
         world.now -= 1
         await service.step(world.header)
-        assert "too_far_ahead" in service.trouble
+        assert "too_far_ahead" in service.last_error
         world.now += 1
         await service.step(world.header)
-        assert service.trouble == ""
+        assert service.last_error == ""
         assert service.client is not None
         assert service.client.finalized.beacon.root() == world.final().root
 
@@ -95,7 +95,7 @@ async def test_a_stalled_chain_is_reported_until_it_finalizes_again(world: World
     world.beacon.faults.stalled = False
     world.grow(40)
     await service.step(world.header)
-    assert service.trouble == ""
+    assert service.last_error == ""
     assert service.anchor() != anchor
 
 
@@ -142,13 +142,13 @@ async def test_a_dead_node_is_reported_until_it_answers_again(world: World) -> N
     await service.step(world.header)
     dead = _service(world, source=Dead())
     await dead.step(world.header)
-    assert dead.trouble == "endpoint_down: dead: connection refused"
+    assert dead.last_error == "endpoint_down: dead: connection refused"
     service._source = Dead()
     await service.step(world.header)
     assert service.health().reason is Reason.ENDPOINT_DOWN
     service._source = world
     await service.step(world.header)
-    assert service.trouble == ""
+    assert service.last_error == ""
 
 
 async def test_a_restart_goes_on_where_it_was(world: World) -> None:
@@ -165,7 +165,7 @@ async def test_a_restart_goes_on_where_it_was(world: World) -> None:
     again._source = world
     world.grow(5)
     await again.step(world.header)
-    assert again.trouble == ""
+    assert again.last_error == ""
     assert again.client is not None
     assert again.client.finalized.beacon.root() == world.final().root
 
@@ -217,7 +217,7 @@ async def test_a_corrupt_row_is_discarded(world: World, column: str) -> None:
         rows.execute(f"UPDATE light_client SET {column} = x'00'")
     again = _service(world, root, store=store)
     await again.step(world.header)
-    assert again.trouble == ""
+    assert again.last_error == ""
     assert again.anchor() == service.anchor(), "proven again from the root"
 
 
@@ -262,9 +262,9 @@ async def test_a_withheld_execution_header_keeps_the_old_anchor_and_is_reported(
     for fetch in (missing, another):
         await service.step(fetch)
         assert service.anchor() == anchor
-        assert f"finalized block 0x{world.final().execution.block_hash.hex()}" in service.trouble
+        assert f"finalized block 0x{world.final().execution.block_hash.hex()}" in service.last_error
     await service.step(world.header)
-    assert service.trouble == ""
+    assert service.last_error == ""
     assert service.anchor().ref.hash == world.final().execution.block_hash
 
 
@@ -277,5 +277,5 @@ async def test_gloas_data_without_the_setting_names_the_setting() -> None:
     anchor = service.anchor()
     world.grow(20)
     await service.step(world.header)
-    assert "set `gloas_epoch`" in service.trouble
+    assert "set `gloas_epoch`" in service.last_error
     assert service.anchor() == anchor

@@ -58,7 +58,7 @@ def test_a_status_has_no_raw_amounts_and_no_nested_names(
 
 async def test_readyz_says_until_when_a_keeper_is_held_back(tmp_path: Path) -> None:
     shop = Shop(tmp_path)
-    shop.work.session = SimpleNamespace(committee=shop.committee, trouble="")
+    shop.work.session = SimpleNamespace(committee=shop.committee, last_error="")
     assert "behind" not in dict(shop.status.health().notes)
     state = AwardState(missed=(Missed(ME, 2, int(time.time()), 100),))
     book = replace(EMPTY_STATE, rules={"award": state.encode()})

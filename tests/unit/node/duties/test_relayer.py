@@ -13,7 +13,7 @@ from keeper.common.hashing import keccak
 from keeper.common.metrics import Metrics
 from keeper.common.store import Store
 from keeper.contracts.calls import NEEDS_VOTES, bring
-from keeper.node.duties import authorization as warrants
+from keeper.node.duties import authorization
 from keeper.node.duties.authorization import Authorizations
 from keeper.node.duties.relayer import AT_ONCE, DecisionRelayer
 from keeper.snapshot.archive import Archive, Archived
@@ -80,8 +80,8 @@ def world(views: int, each: int) -> tuple[CountingArchive, list[Snapshot]]:
 
 
 def carrier(archive: Archive, chain: Any) -> DecisionRelayer:
-    warrants = Authorizations(SPEC, archive, MemoryLog(), {}, chain)
-    return DecisionRelayer(SPEC, warrants, chain, 0, 1, Metrics(), trio.current_time)
+    authorizations = Authorizations(SPEC, archive, MemoryLog(), {}, chain)
+    return DecisionRelayer(SPEC, authorizations, chain, 0, 1, Metrics(), trio.current_time)
 
 
 async def test_hundreds_of_decisions_read_each_sealed_view_once(autojump_clock: object) -> None:
@@ -127,9 +127,9 @@ async def test_decisions_go_on_by_votes_when_a_stolen_key_is_revoked(
     archive.add_seal(1, (1, 2, 3), 0)
     votes = (1, 1, b"r" * 32, 0, b"p" * 32, 5, b"b" * 32, 1, [(b"1" * 32, b"2" * 32)])
     shut = set[int]()
-    monkeypatch.setattr(warrants, "revoked", lambda *_: frozenset(shut))
+    monkeypatch.setattr(authorization, "revoked", lambda *_: frozenset(shut))
     monkeypatch.setattr(
-        warrants, "voted_view", lambda *_: SealedView(SPEC.id, archive.get(1), votes)
+        authorization, "voted_view", lambda *_: SealedView(SPEC.id, archive.get(1), votes)
     )
     contracts = (("Vault", VAULT), ("Snapshots", b"\x44" * 20))
     spec = replace(SPEC, chains=(replace(SPEC.chains[0], contracts=contracts),))
@@ -178,7 +178,7 @@ async def test_a_decision_that_needs_votes_is_resent_under_a_stored_root(
     archive.add_seal(1, (1, 2, 3), 0)
     votes = (1, 1, b"r" * 32, 0, b"p" * 32, 5, b"b" * 32, 1, [(b"1" * 32, b"2" * 32)])
     voted = SealedView(SPEC.id, archive.get(1), votes)
-    monkeypatch.setattr(warrants, "voted_view", lambda *_: voted)
+    monkeypatch.setattr(authorization, "voted_view", lambda *_: voted)
     contracts = (("Vault", VAULT), ("Snapshots", b"\x44" * 20))
     spec = replace(SPEC, chains=(replace(SPEC.chains[0], contracts=contracts),))
     intents = []

@@ -5,7 +5,7 @@ from typing import cast
 
 import pytest
 
-from keeper.contracts.records.positions import house_account
+from keeper.contracts.records.positions import pool_account
 from keeper.snapshot.bounds import IN_FLIGHT, MAX_PER_ACCOUNT
 from keeper.snapshot.clearing import backoff
 from keeper.snapshot.decisions import Decision
@@ -89,7 +89,7 @@ def test_a_busy_account_does_not_starve_the_settlement_of_others(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setitem(cast(dict[str, int], IN_FLIGHT), "Transfer", 1)
-    world, venue = World(), house_account(NETWORK, B)
+    world, venue = World(), pool_account(NETWORK, B)
     first = b"\0" + ALICE[1:]
     results = {first: -2 * USD, ALICE: -USD, BOB: 3 * USD}
     for account in (*results, venue):

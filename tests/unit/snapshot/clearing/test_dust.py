@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 
-from keeper.contracts.records.positions import house_account
+from keeper.contracts.records.positions import pool_account
 from keeper.margin.engine import Engine
 from keeper.snapshot.registry import whole_tree
 from tests.support.clearing_model import ETH, NETWORK, UNIT, USD, WETH, A, B, World, trader
@@ -15,7 +15,7 @@ DUST = 500
 
 def test_dust_is_not_evaluated_when_a_price_moves(monkeypatch: pytest.MonkeyPatch) -> None:
     world, alice = World(), trader(1)
-    world.deposit(house_account(NETWORK, B), A, 100_000 * USD)
+    world.deposit(pool_account(NETWORK, B), A, 100_000 * USD)
     world.deposit(alice, A, 1_000 * USD)
     world.request_credit(alice, 400 * USD)
     for _ in range(2):

@@ -3,12 +3,12 @@
 import pytest
 
 from keeper.contracts.records.ledger import decode
-from keeper.contracts.records.positions import LEDGER_STATE, house_account
+from keeper.contracts.records.positions import LEDGER_STATE, pool_account
 from keeper.snapshot.decisions import Decision
 from tests.support.clearing_model import ETH, INSURANCE, NETWORK, UNIT, USD, A, B, World, trader
 
 ALICE = trader(1)
-HOUSE_A, HOUSE_B = house_account(NETWORK, A), house_account(NETWORK, B)
+HOUSE_A, HOUSE_B = pool_account(NETWORK, A), pool_account(NETWORK, B)
 FUND = 5_000 * USD
 
 

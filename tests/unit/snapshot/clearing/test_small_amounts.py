@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import pytest
 
-from keeper.contracts.records.house import Lender, PoolShares
+from keeper.contracts.records.pool import Lender, PoolShares
 from keeper.margin.breaker import TripRule
 from keeper.node.epoch.member import rules
 from keeper.settings.parameters import Parameters
