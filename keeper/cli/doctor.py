@@ -14,13 +14,12 @@ from keeper.chain.rpc import Rpc
 from keeper.cli.common.output import JsonFlag, console, print_json
 from keeper.cli.common.reload import is_running
 from keeper.cli.status import fetch
-from keeper.common.endpoint_url import shown
-from keeper.common.errors import RemoteFault, UnreachableError
-from keeper.common.reasons import Reason
+from keeper.common.errors import UnreachableError
 from keeper.common.units import ChainId
 from keeper.node.doctor import chains, guard, home, light_clients, machine, peers, signer
-from keeper.node.doctor.chains import ASK_S, ChainFindings
+from keeper.node.doctor.chains import ChainFindings
 from keeper.node.doctor.finding import Finding, Grade, bad, fine, fit, odd
+from keeper.node.doctor.retry import call_with_retry
 from keeper.settings.config import Config, policy_modes_text
 from keeper.settings.keys import Keys
 from keeper.settings.network import NetworkSpec
@@ -176,9 +175,7 @@ async def _chains(
     open_: dict[str, Rpc] = {url: connect(url) for url in urls}
 
     async def ask(url: str, method: str, params: Sequence[Any]) -> Any:
-        with trio.move_on_after(ASK_S):
-            return await open_[url].call(method, params)
-        raise RemoteFault(shown(url), Reason.UNREACHABLE, f"no answer in {ASK_S:g} s")
+        return await call_with_retry(open_[url], method, params)
 
     try:
         async with trio.open_nursery() as nursery:

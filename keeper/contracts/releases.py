@@ -8,7 +8,7 @@ changed, its `fingerprint` must be added to that file.
 """
 
 import json
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from functools import cache
 from importlib.resources import files
@@ -119,6 +119,16 @@ def release_of(name: str, code: bytes) -> int | None:
 def defects(versions: Mapping[str, int]) -> list[Defect]:
     """Return the known defects of a deployment, given contract name → version."""
     return [one for one in DEFECTS if versions.get(one.contract, CURRENT) < one.fixed_in]
+
+
+def describe_versions(versions: Iterable[int]) -> str:
+    """Return the version of a deployment, given that of each of its contracts.
+
+    A contract that a release left unchanged counts as the newer version, so the oldest decides.
+    """
+    oldest = min(versions, default=CURRENT)
+    age = "the current one" if oldest == CURRENT else f"the current one is {CURRENT}"
+    return f"contract version {oldest} ({age})"
 
 
 def describe(found: list[Defect]) -> str:

@@ -20,6 +20,8 @@ from eth_utils.address import to_checksum_address
 
 from keeper.bridges.known import chain_name
 from keeper.chain.evm import codec
+from keeper.chain.provider_limits import RESTS
+from keeper.chain.rpc import RpcError
 from keeper.common.endpoint_url import shown
 from keeper.common.errors import FlowkeeperError, RemoteFault
 from keeper.common.units import ChainId
@@ -39,8 +41,6 @@ from keeper.settings.parameters import Parameters
 from keeper.transactions.accounts import ACCOUNT_NAMES, account_of
 from keeper.transactions.request import SenderRole
 
-ASK_S = 10.0
-"""Timeout for one response of an endpoint."""
 SLOW_S = 1.0
 """Two ticks: an endpoint this slow makes every observation late."""
 MOST_LAG = 5
@@ -260,8 +260,17 @@ async def _chain(
         seen.found += await _contents(spec, chain, mine, lanes, live, running, call)
     except (FlowkeeperError, DecodingError, ArithmeticError, *_MALFORMED) as error:
         text = f"{shown(best)} returned a malformed response: {type(error).__name__} {error}"
-        seen.found.append(bad(f"chain_{chain.id}", text, "use another endpoint"))
+        remedy = "use another endpoint"
+        if _is_provider_limit(error):
+            text = f"the remaining checks were skipped, because a provider refuses: {error}"
+            remedy = "check the provider's plan and key, or use another endpoint"
+        seen.found.append(bad(f"chain_{chain.id}", text, remedy))
     return seen
+
+
+def _is_provider_limit(error: Exception) -> bool:
+    """Return whether an error concerns the provider's plan, and not the request."""
+    return isinstance(error, RpcError) and error.refusal in RESTS
 
 
 async def _sample(url: str, ask: Ask) -> Sample:
@@ -314,6 +323,8 @@ async def _history(chain: ChainSpec, works: Sequence[Sample], ask: Ask) -> list[
         try:
             await ask(work.url, "eth_getLogs", (query,))
         except RemoteFault as fault:
+            if _is_provider_limit(fault):
+                raise
             text = (
                 f"{shown(work.url)} has block {work.number}, and no logs of block"
                 f" {chain.start_block}, where the contracts begin: {fault}"

@@ -5,8 +5,8 @@ import trio
 from keeper.chain.light_client.rest import BeaconRest, ScheduledFork
 from keeper.common.errors import ConfigError, RemoteFault
 from keeper.common.units import ChainId
-from keeper.node.doctor.chains import ASK_S
 from keeper.node.doctor.finding import Finding, bad, fine, odd
+from keeper.node.doctor.retry import ASK_S
 from keeper.settings.sections import LightClientConfig
 
 

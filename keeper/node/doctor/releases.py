@@ -3,8 +3,8 @@
 from collections.abc import Iterator, Mapping
 
 from keeper.common.units import ChainId
-from keeper.contracts.releases import defects, describe, release_of
-from keeper.node.doctor.finding import Finding, odd
+from keeper.contracts.releases import defects, describe, describe_versions, release_of
+from keeper.node.doctor.finding import Finding, fine, odd
 
 AMSTERDAM_FIELD = "blockAccessListHash"
 """A header field that the Amsterdam fork adds (EIP-7928)."""
@@ -16,7 +16,7 @@ _AMSTERDAM_SAFE = 3
 def check_releases(
     chain: ChainId, codes: Mapping[str, bytes], amsterdam: bool
 ) -> Iterator[Finding]:
-    """Report unknown code, known defects, and vaults that Amsterdam gas prices can break.
+    """Report the version, unknown code, known defects, and vaults that Amsterdam can break.
 
     Args:
         chain: the chain's id.
@@ -31,8 +31,11 @@ def check_releases(
             f"the code of {', '.join(unknown)} belongs to no known release",
             "check network.json with the network's founders, or install a newer release",
         )
+    check, version = f"chain_{chain}_release", describe_versions(versions.values())
     if known := defects(versions):
-        yield odd(f"chain_{chain}_release", describe(known), f"see {_PAGE}")
+        yield odd(check, f"{version}: {describe(known)}", f"see {_PAGE}")
+    elif versions and not unknown:
+        yield fine(check, f"{version}: no known defects, but not audited")
     vault = versions.get("Vault", _AMSTERDAM_SAFE)
     if vault < _AMSTERDAM_SAFE:
         when = "since this chain activated" if amsterdam else "once this chain activates"

@@ -14,7 +14,7 @@ Read = Callable[..., Awaitable[tuple[Any, ...]]]
 
 
 async def seat_cost(spec: NetworkSpec, read: Read) -> list[Finding]:
-    """Price a third of the seats by the members' current bonds; nothing before the first epoch.
+    """Price a third of the seats by the members' current bonds, or else by the minimum bond.
 
     The number of seats and the rule set are those of the descriptor.
     """
@@ -26,14 +26,19 @@ async def seat_cost(spec: NetworkSpec, read: Read) -> list[Finding]:
     (members,) = await read(committee, "Committee", "members", epoch)
     stakes = [(await read(bonds, "Bonds", "stake", member))[0] for member in members]
     amounts = [amount for amount, *_, status in stakes if BondStatus(status).stays]
-    if not amounts:
-        return []
     min_bond = (await read(bonds, "Bonds", "parameters"))[0]
     seats = max(Parameters.decode(spec.parameters).rotation.seats, spec.committee_size)
+    members_have = f"the {len(amounts)} members have {sum(amounts) / 10**18:g}"
+    if not amounts:
+        amounts = [min_bond] * spec.committee_size
+        members_have = (
+            f"there are no bonded members yet, so this assumes {len(amounts)} with the minimum"
+            f" of {min_bond / 10**18:g}"
+        )
     cost = takeover_cost(amounts, seats, min_bond, spec.rule_set)
     text = (
         f"a third of the seats costs an outsider {cost / 10**18:g} in bonds under rule set"
-        f" {spec.rule_set}; the {len(amounts)} members have {sum(amounts) / 10**18:g}"
+        f" {spec.rule_set}; {members_have}"
     )
     newest = takeover_cost(amounts, seats, min_bond, RULE_SETS[-1])
     if newest <= cost:

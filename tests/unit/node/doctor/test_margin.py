@@ -378,7 +378,7 @@ async def examined(
 async def test_a_sound_chain_passes(folder: Path, spec: NetworkSpec) -> None:
     found = await examined(folder, spec, lambda _: None)
     grades = {check.removeprefix(f"chain_{A}"): one.grade for check, one in found.items()}
-    fine = dict.fromkeys(("", "_contracts", "_breaker", "_gas", "_final", "bond"), FINE)
+    fine = dict.fromkeys(("", "_contracts", "_release", "_breaker", "_gas", "_final", "bond"), FINE)
     assert grades == fine | {"_agreement": ODD}  # one endpoint alone
 
 
@@ -404,10 +404,31 @@ async def test_released_contracts_are_reported_with_their_defects(folder, with_v
             endpoint.codes[at] = released_code(name, version)
 
     found = await examined(folder, spec, released)
+    assert f"contract version {version} (the current one is 3)" in found[f"chain_{A}_release"].says
     assert "must not hold real money" in found[f"chain_{A}_release"].says
     assert ("its own committee" in found[f"chain_{A}_release"].says) == (version == 1)
     assert ("keeper vault new" in found[f"chain_{A}_amsterdam"].remedy) == (version == 2)
     assert f"chain_{A}_code" not in found
+
+
+async def test_current_contracts_are_reported_with_their_version(folder, with_vault):
+    found = (await examined(folder, with_vault, lambda _: None))[f"chain_{A}_release"]
+    assert (found.grade, "contract version 3 (the current one)" in found.says) == (FINE, True)
+
+
+async def test_a_lasting_rate_limit_is_not_reported_as_missing_logs(folder, spec):
+    settings = config.load(folder)
+    endpoint = Endpoint(spec, keys.load(settings.keys, settings.password()))
+
+    async def ask(url, method, params):
+        if method == "eth_getLogs":
+            raise RpcError(url, 429, "HTTP status", status=429)
+        return endpoint.answer(method, params)
+
+    seen = await chains.examine(settings, spec, None, False, ask)
+    (failed,) = [one for one in seen.found if one.grade is BAD]
+    assert "checks were skipped" in failed.says
+    assert "too many requests" in failed.says
 
 
 async def test_a_migrated_vault_ends_the_amsterdam_warning(folder, with_vault):

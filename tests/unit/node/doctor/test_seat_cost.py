@@ -25,3 +25,16 @@ async def test_the_cost_follows_the_members_bonds_and_the_rule_set(rule_set, eth
     spec = replace(NETWORK, parameters=Parameters.devnet([A, B]).encode(), rule_set=rule_set)
     (finding,) = await seat_cost(spec, read)
     assert (finding.grade, f"outsider {ether} in bonds" in finding.says) == (grade, True)
+
+
+async def test_without_bonded_members_the_cost_assumes_minimum_bonds():
+    world = build_world()
+
+    async def read(address, name, function, *args):
+        return world.call(name, function, *args).values
+
+    spec = replace(NETWORK, parameters=Parameters.devnet([A, B]).encode(), rule_set=2)
+    (finding,) = await seat_cost(spec, read)
+    minimum = world.call("Bonds", "parameters").values[0] / ETHER
+    assert f"outsider {2 * minimum:g} in bonds" in finding.says
+    assert "no bonded members yet" in finding.says
