@@ -409,7 +409,9 @@ class Endpoints:
         """
         answers = await self.poll(action, enough)
         if not answers:
-            raise RemoteFault("endpoints", Reason.ENDPOINT_DOWN, f"nobody answers: {self.said}")
+            raise RemoteFault(
+                "endpoints", Reason.ENDPOINT_DOWN, f"no endpoint answers: {self.said}"
+            )
         return answers
 
     @property

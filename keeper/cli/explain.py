@@ -158,5 +158,5 @@ def run(
     for kind, proof in held.items():
         console().print(f"{kind.name.lower()} certificate: members {list(proof.signers)}")
     if story.absent:
-        console().print(f"Not in it: members {list(story.absent)}")
+        console().print(f"Did not sign: members {list(story.absent)}")
     print_table(("time (UTC)", "what this keeper saw"), story.lines)

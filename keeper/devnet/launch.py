@@ -133,7 +133,7 @@ async def run_cluster(
                 beacon = run_beacon(anvil.url, folder / f"beacon-{chain}.log", guard)
                 cluster.light_clients[chain] = await stack.enter_async_context(beacon)
         stack.push_async_callback(_stop_all, cluster)
-        say(f"making {keepers} keepers and their bonds")
+        say(f"creating {keepers} keepers and posting their bonds")
         await _make_keepers(cluster, keepers)
         async with trio.open_nursery() as nursery:
             for keeper in cluster.keepers:

@@ -1,4 +1,4 @@
-"""Track an asset's net outflow over a window, as an immutable value for the agreed state."""
+"""The outflow rate limit: an asset's net outflow over a window, as immutable agreed state."""
 
 from dataclasses import dataclass, replace
 

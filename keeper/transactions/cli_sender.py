@@ -152,7 +152,7 @@ class CliSender:
 
     async def _send_noted(self, raw: bytes, name: str) -> None:
         if await self.chain.receipt(keccak(raw)) is not None:
-            self.say(f"mined since before, and not sent again: 0x{keccak(raw).hex()}")
+            self.say(f"already mined, so not sent again: 0x{keccak(raw).hex()}")
             return
         try:
             await self._submit(raw, name)
@@ -160,7 +160,7 @@ class CliSender:
             if fault.reason is Reason.TX_REFUSED:
                 self.say("the earlier transaction is refused; repeat for another one")
             raise
-        self.say(f"under way since before: 0x{keccak(raw).hex()}")
+        self.say(f"already pending: 0x{keccak(raw).hex()}")
 
     async def _send_new(self, send: BatchCall, name: str, earlier: Sequence[bytes]) -> bytes:
         """Estimate, sign and send a call. If it depends on the earlier ones, wait for them."""

@@ -12,7 +12,7 @@
      },
      "annotations": {
       "summary": "Your keeper is silent.",
-      "description": "{{ $labels.instance }} does not answer. See whether it runs: keeper status"
+      "description": "{{ $labels.instance }} does not answer. Check that it is running: keeper status"
      }
     },
     {
@@ -24,7 +24,7 @@
      },
      "annotations": {
       "summary": "Your bond was slashed.",
-      "description": "{{ $labels.instance }} {{ $labels.about }}. Its page says why and what to do; in a terminal: keeper top"
+      "description": "{{ $labels.instance }} {{ $labels.about }}. Its dashboard shows the cause and the remedy; in a terminal: keeper top"
      }
     },
     {
@@ -36,7 +36,7 @@
      },
      "annotations": {
       "summary": "The disk is full.",
-      "description": "{{ $labels.instance }} {{ $labels.about }}. Its page says why and what to do; in a terminal: keeper top"
+      "description": "{{ $labels.instance }} {{ $labels.about }}. Its dashboard shows the cause and the remedy; in a terminal: keeper top"
      }
     },
     {
@@ -48,7 +48,7 @@
      },
      "annotations": {
       "summary": "Database writes fail.",
-      "description": "{{ $labels.instance }} {{ $labels.about }}. Its page says why and what to do; in a terminal: keeper top"
+      "description": "{{ $labels.instance }} {{ $labels.about }}. Its dashboard shows the cause and the remedy; in a terminal: keeper top"
      }
     },
     {
@@ -60,7 +60,7 @@
      },
      "annotations": {
       "summary": "The group key is stolen.",
-      "description": "{{ $labels.instance }} {{ $labels.about }}. Its page says why and what to do; in a terminal: keeper top"
+      "description": "{{ $labels.instance }} {{ $labels.about }}. Its dashboard shows the cause and the remedy; in a terminal: keeper top"
      }
     },
     {
@@ -72,7 +72,7 @@
      },
      "annotations": {
       "summary": "A decision rule fails.",
-      "description": "{{ $labels.instance }} {{ $labels.about }}. Its page says why and what to do; in a terminal: keeper top"
+      "description": "{{ $labels.instance }} {{ $labels.about }}. Its dashboard shows the cause and the remedy; in a terminal: keeper top"
      }
     },
     {
@@ -84,7 +84,7 @@
      },
      "annotations": {
       "summary": "Consensus has no quorum.",
-      "description": "{{ $labels.instance }} {{ $labels.about }}. Its page says why and what to do; in a terminal: keeper top"
+      "description": "{{ $labels.instance }} {{ $labels.about }}. Its dashboard shows the cause and the remedy; in a terminal: keeper top"
      }
     },
     {
@@ -96,7 +96,7 @@
      },
      "annotations": {
       "summary": "A chain cannot be read.",
-      "description": "{{ $labels.instance }} {{ $labels.about }}. Its page says why and what to do; in a terminal: keeper top"
+      "description": "{{ $labels.instance }} {{ $labels.about }}. Its dashboard shows the cause and the remedy; in a terminal: keeper top"
      }
     },
     {
@@ -108,7 +108,7 @@
      },
      "annotations": {
       "summary": "Your keeper lacks gas.",
-      "description": "{{ $labels.instance }} {{ $labels.about }}. Its page says why and what to do; in a terminal: keeper top"
+      "description": "{{ $labels.instance }} {{ $labels.about }}. Its dashboard shows the cause and the remedy; in a terminal: keeper top"
      }
     },
     {
@@ -120,7 +120,7 @@
      },
      "annotations": {
       "summary": "The signer is failing.",
-      "description": "{{ $labels.instance }} {{ $labels.about }}. Its page says why and what to do; in a terminal: keeper top"
+      "description": "{{ $labels.instance }} {{ $labels.about }}. Its dashboard shows the cause and the remedy; in a terminal: keeper top"
      }
     },
     {
@@ -132,7 +132,7 @@
      },
      "annotations": {
       "summary": "A guard lacks funds.",
-      "description": "{{ $labels.instance }} {{ $labels.about }}. Its page says why and what to do; in a terminal: keeper top"
+      "description": "{{ $labels.instance }} {{ $labels.about }}. Its dashboard shows the cause and the remedy; in a terminal: keeper top"
      }
     },
     {
@@ -144,7 +144,7 @@
      },
      "annotations": {
       "summary": "An account is in danger.",
-      "description": "{{ $labels.instance }} {{ $labels.about }}. Its page says why and what to do; in a terminal: keeper top"
+      "description": "{{ $labels.instance }} {{ $labels.about }}. Its dashboard shows the cause and the remedy; in a terminal: keeper top"
      }
     },
     {
@@ -156,7 +156,7 @@
      },
      "annotations": {
       "summary": "A rescue is overdue.",
-      "description": "{{ $labels.instance }} {{ $labels.about }}. Its page says why and what to do; in a terminal: keeper top"
+      "description": "{{ $labels.instance }} {{ $labels.about }}. Its dashboard shows the cause and the remedy; in a terminal: keeper top"
      }
     },
     {
@@ -168,7 +168,7 @@
      },
      "annotations": {
       "summary": "A pair has an open delta.",
-      "description": "{{ $labels.instance }} {{ $labels.about }}. Its page says why and what to do; in a terminal: keeper top"
+      "description": "{{ $labels.instance }} {{ $labels.about }}. Its dashboard shows the cause and the remedy; in a terminal: keeper top"
      }
     },
     {
@@ -180,7 +180,7 @@
      },
      "annotations": {
       "summary": "A daily limit is used up.",
-      "description": "{{ $labels.instance }} {{ $labels.about }}. Its page says why and what to do; in a terminal: keeper top"
+      "description": "{{ $labels.instance }} {{ $labels.about }}. Its dashboard shows the cause and the remedy; in a terminal: keeper top"
      }
     },
     {
@@ -192,7 +192,7 @@
      },
      "annotations": {
       "summary": "An account cannot be read.",
-      "description": "{{ $labels.instance }} {{ $labels.about }}. Its page says why and what to do; in a terminal: keeper top"
+      "description": "{{ $labels.instance }} {{ $labels.about }}. Its dashboard shows the cause and the remedy; in a terminal: keeper top"
      }
     },
     {
@@ -204,7 +204,7 @@
      },
      "annotations": {
       "summary": "A rescue is under way.",
-      "description": "{{ $labels.instance }} {{ $labels.about }}. Its page says why and what to do; in a terminal: keeper top"
+      "description": "{{ $labels.instance }} {{ $labels.about }}. Its dashboard shows the cause and the remedy; in a terminal: keeper top"
      }
     },
     {
@@ -216,7 +216,7 @@
      },
      "annotations": {
       "summary": "An account is unprotected.",
-      "description": "{{ $labels.instance }} {{ $labels.about }}. Its page says why and what to do; in a terminal: keeper top"
+      "description": "{{ $labels.instance }} {{ $labels.about }}. Its dashboard shows the cause and the remedy; in a terminal: keeper top"
      }
     },
     {
@@ -228,7 +228,7 @@
      },
      "annotations": {
       "summary": "Protection is reduced.",
-      "description": "{{ $labels.instance }} {{ $labels.about }}. Its page says why and what to do; in a terminal: keeper top"
+      "description": "{{ $labels.instance }} {{ $labels.about }}. Its dashboard shows the cause and the remedy; in a terminal: keeper top"
      }
     },
     {
@@ -240,7 +240,7 @@
      },
      "annotations": {
       "summary": "Your keeper is behind.",
-      "description": "{{ $labels.instance }} {{ $labels.about }}. Its page says why and what to do; in a terminal: keeper top"
+      "description": "{{ $labels.instance }} {{ $labels.about }}. Its dashboard shows the cause and the remedy; in a terminal: keeper top"
      }
     },
     {
@@ -252,7 +252,7 @@
      },
      "annotations": {
       "summary": "No views are sealed.",
-      "description": "{{ $labels.instance }} {{ $labels.about }}. Its page says why and what to do; in a terminal: keeper top"
+      "description": "{{ $labels.instance }} {{ $labels.about }}. Its dashboard shows the cause and the remedy; in a terminal: keeper top"
      }
     },
     {
@@ -264,7 +264,7 @@
      },
      "annotations": {
       "summary": "Sealing falls behind.",
-      "description": "{{ $labels.instance }} {{ $labels.about }}. Its page says why and what to do; in a terminal: keeper top"
+      "description": "{{ $labels.instance }} {{ $labels.about }}. Its dashboard shows the cause and the remedy; in a terminal: keeper top"
      }
     },
     {
@@ -276,7 +276,7 @@
      },
      "annotations": {
       "summary": "Your bids come too late.",
-      "description": "{{ $labels.instance }} {{ $labels.about }}. Its page says why and what to do; in a terminal: keeper top"
+      "description": "{{ $labels.instance }} {{ $labels.about }}. Its dashboard shows the cause and the remedy; in a terminal: keeper top"
      }
     },
     {
@@ -288,7 +288,7 @@
      },
      "annotations": {
       "summary": "Your keeper is barred.",
-      "description": "{{ $labels.instance }} {{ $labels.about }}. Its page says why and what to do; in a terminal: keeper top"
+      "description": "{{ $labels.instance }} {{ $labels.about }}. Its dashboard shows the cause and the remedy; in a terminal: keeper top"
      }
     },
     {
@@ -300,7 +300,7 @@
      },
      "annotations": {
       "summary": "A key ceremony is stuck.",
-      "description": "{{ $labels.instance }} {{ $labels.about }}. Its page says why and what to do; in a terminal: keeper top"
+      "description": "{{ $labels.instance }} {{ $labels.about }}. Its dashboard shows the cause and the remedy; in a terminal: keeper top"
      }
     },
     {
@@ -312,7 +312,7 @@
      },
      "annotations": {
       "summary": "Your address has changed.",
-      "description": "{{ $labels.instance }} {{ $labels.about }}. Its page says why and what to do; in a terminal: keeper top"
+      "description": "{{ $labels.instance }} {{ $labels.about }}. Its dashboard shows the cause and the remedy; in a terminal: keeper top"
      }
     },
     {
@@ -324,7 +324,7 @@
      },
      "annotations": {
       "summary": "Your keeper ranks last.",
-      "description": "{{ $labels.instance }} {{ $labels.about }}. Its page says why and what to do; in a terminal: keeper top"
+      "description": "{{ $labels.instance }} {{ $labels.about }}. Its dashboard shows the cause and the remedy; in a terminal: keeper top"
      }
     },
     {
@@ -336,7 +336,7 @@
      },
      "annotations": {
       "summary": "A new release is needed.",
-      "description": "{{ $labels.instance }} {{ $labels.about }}. Its page says why and what to do; in a terminal: keeper top"
+      "description": "{{ $labels.instance }} {{ $labels.about }}. Its dashboard shows the cause and the remedy; in a terminal: keeper top"
      }
     },
     {
@@ -348,7 +348,7 @@
      },
      "annotations": {
       "summary": "Your keeper is too slow.",
-      "description": "{{ $labels.instance }} {{ $labels.about }}. Its page says why and what to do; in a terminal: keeper top"
+      "description": "{{ $labels.instance }} {{ $labels.about }}. Its dashboard shows the cause and the remedy; in a terminal: keeper top"
      }
     },
     {
@@ -360,7 +360,7 @@
      },
      "annotations": {
       "summary": "Your keeper is leaving.",
-      "description": "{{ $labels.instance }} {{ $labels.about }}. Its page says why and what to do; in a terminal: keeper top"
+      "description": "{{ $labels.instance }} {{ $labels.about }}. Its dashboard shows the cause and the remedy; in a terminal: keeper top"
      }
     },
     {
@@ -372,7 +372,7 @@
      },
      "annotations": {
       "summary": "Your clock is wrong.",
-      "description": "{{ $labels.instance }} {{ $labels.about }}. Its page says why and what to do; in a terminal: keeper top"
+      "description": "{{ $labels.instance }} {{ $labels.about }}. Its dashboard shows the cause and the remedy; in a terminal: keeper top"
      }
     },
     {
@@ -384,7 +384,7 @@
      },
      "annotations": {
       "summary": "Gas runs low.",
-      "description": "{{ $labels.instance }} {{ $labels.about }}. Its page says why and what to do; in a terminal: keeper top"
+      "description": "{{ $labels.instance }} {{ $labels.about }}. Its dashboard shows the cause and the remedy; in a terminal: keeper top"
      }
     },
     {
@@ -396,7 +396,7 @@
      },
      "annotations": {
       "summary": "Disk space is low.",
-      "description": "{{ $labels.instance }} {{ $labels.about }}. Its page says why and what to do; in a terminal: keeper top"
+      "description": "{{ $labels.instance }} {{ $labels.about }}. Its dashboard shows the cause and the remedy; in a terminal: keeper top"
      }
     },
     {
@@ -408,7 +408,7 @@
      },
      "annotations": {
       "summary": "An RPC endpoint fails.",
-      "description": "{{ $labels.instance }} {{ $labels.about }}. Its page says why and what to do; in a terminal: keeper top"
+      "description": "{{ $labels.instance }} {{ $labels.about }}. Its dashboard shows the cause and the remedy; in a terminal: keeper top"
      }
     },
     {
@@ -420,7 +420,7 @@
      },
      "annotations": {
       "summary": "A venue has an error.",
-      "description": "{{ $labels.instance }} {{ $labels.about }}. Its page says why and what to do; in a terminal: keeper top"
+      "description": "{{ $labels.instance }} {{ $labels.about }}. Its dashboard shows the cause and the remedy; in a terminal: keeper top"
      }
     },
     {
@@ -432,7 +432,7 @@
      },
      "annotations": {
       "summary": "A breaker has tripped.",
-      "description": "{{ $labels.instance }} {{ $labels.about }}. Its page says why and what to do; in a terminal: keeper top"
+      "description": "{{ $labels.instance }} {{ $labels.about }}. Its dashboard shows the cause and the remedy; in a terminal: keeper top"
      }
     },
     {
@@ -444,7 +444,7 @@
      },
      "annotations": {
       "summary": "A policy fails.",
-      "description": "{{ $labels.instance }} {{ $labels.about }}. Its page says why and what to do; in a terminal: keeper top"
+      "description": "{{ $labels.instance }} {{ $labels.about }}. Its dashboard shows the cause and the remedy; in a terminal: keeper top"
      }
     }
    ]

@@ -343,7 +343,7 @@ class _Stage:
         flow = await self._flow(legs, GRIEF_ARM_S, GRIEF_LOCK_S)
         await self.floor.enter(flow, "pledge")
         await self.floor.enter(flow, "prepare", [near])
-        self.say("somebody has the cheapest maker lock all it has, and does not lock")
+        self.say("a user makes the cheapest maker lock all its funds, then abandons the flow")
         return Played("that nobody completes", flow, ABORT, 1, None, 0)
 
     async def _curse(self, maker: Party) -> None:

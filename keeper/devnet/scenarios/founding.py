@@ -127,7 +127,7 @@ class Founding:
     async def found(self, cluster: Cluster, say: Say) -> int:
         """Bring the first committee to its first seal; return the number of commands typed."""
         first, *others = members = self.operators[:MEMBERS]
-        say("four operators make their homes, bond and run")
+        say("four operators create homes, post bonds and start their keepers")
         await self.prepare(first)
         await first.launch(JOIN)
         await _each(others, self.prepare)

@@ -178,7 +178,7 @@ async def _settle_down(cluster: Cluster, options: Options, story: RunStory, say:
         await trio.sleep(2.0)
         await victim.start()
         story = replace(story, restarts=story.restarts + 1)
-        say(f"keeper {victim.index} is started again; work went on")
+        say(f"keeper {victim.index} restarts; the others continued")
     # an account with credit may still gain, so bad debt is shared only when the credit expires
     await quiet(cluster, "liquidations and claims", options.patience(180))
     return story

@@ -43,7 +43,7 @@ async def _play(cluster: Cluster, feeds: Feeds, say: Say) -> dict[str, Any]:
     await trio.sleep(SILENCE_S)
     after = await cluster.wait("the rest to answer", bool, 20, left)
     ready = [await keeper.ready() for keeper in left]
-    say("nothing was sealed; they return")
+    say("nothing was sealed; restarting the stopped keepers")
     for keeper in down:
         await keeper.start()
     top = max(value["sealed_view"] for value in after.values())

@@ -73,7 +73,7 @@ async def _play(cluster: Cluster, feeds: Feeds, options: Options, say: Say) -> d
     saver = make_trader(cluster, len(traders), SAVINGS, 0, price)
     actions, everybody = TraderActions(cluster, traders), TraderActions(cluster, [*traders, saver])
     await liquidation.take_positions(cluster, actions, everybody, options, say)
-    say("a big withdrawal begins to wait, and one that positions need is refused")
+    say("a large withdrawal is queued, and one that would leave too little margin is refused")
     await everybody.ask_back([saver], ASKED_PPM)
     await everybody.ask_back(traders[:1], PPM)
     await until("a queued withdrawal", partial(_waits, cluster), 60)

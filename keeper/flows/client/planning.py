@@ -285,7 +285,9 @@ class Planner:
         if not PPM < floor_ppm < target_ppm:
             raise ConfigError("the health level must be above 1, and the target above the level")
         if not budget_uusd and not reduce:
-            raise ConfigError("nothing may be done", remedy="give --budget, --reduce or both")
+            raise ConfigError(
+                "no protective action is allowed", remedy="give --budget, --reduce or both"
+            )
         state = account.read_account(self.connection).state
         actions = [f"deposit from the wallet, at most {dollars(budget_uusd)} in total"] * bool(
             budget_uusd

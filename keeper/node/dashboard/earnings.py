@@ -66,7 +66,7 @@ class Earnings:
         if flow:
             flow.append({"id": "sum", "what": "After costs", "times": None, "uusd": total})
             what = "Earned" if total >= 0 else "Spent"
-            say = f"{what} {dollars(abs(total))} after costs since the home was made."
+            say = f"{what} {dollars(abs(total))} after costs since the home was created."
         return {"say": say, "flow": flow, "funds": self._funds()}
 
     def _gas(self) -> list[dict[str, Any]]:

@@ -83,7 +83,7 @@ class LiquidationHistory:
     def answer(self) -> dict[str, Any]:
         """Return the answer for the requested time."""
         if not self._sealed_ms or self._at_ms - self._sealed_ms > LATELY_MS:
-            return {"answer": "This keeper wrote nothing down then."}
+            return {"answer": "This keeper has no record of that time."}
         won = [
             {"winner": short(one.ranks[0]), "price_uusd": one.price, "view": one.view}
             for at, one in self._awards

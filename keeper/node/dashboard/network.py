@@ -179,7 +179,7 @@ class NetworkDashboard:
             )
             spare = agree - committee.quorum
             if spare == 0 and committee.size > 1:
-                say += " If one more is lost, nothing is decided."
+                say += " If one more fails, consensus loses its quorum."
         return {
             "title": "Network",
             "say": say,

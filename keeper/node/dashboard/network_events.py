@@ -116,7 +116,7 @@ class NetworkEvents:
                 f"penalty {decision.leaf.hex()}",
                 Urgency.SOON,
                 "Your keeper was penalized",
-                "It had won a task or committed to a bid and did not follow in time. "
+                "It did not execute an award or reveal a committed bid in time. "
                 "If this repeats, look at the latency of your keeper.",
                 uusd=-cost or None,
                 facts=(
@@ -152,7 +152,7 @@ class NetworkEvents:
                 else f"Your keeper tried to liquidate {target_name}, and failed",
                 "It closed the position, took the bonus and paid for the right and for gas."
                 if done
-                else "The transaction was mined and reverted: nothing happened, the gas is paid.",
+                else "The transaction reverted, so its only effect was the gas cost.",
                 uusd=entry.realised,
                 account="0x" + target.account.hex() if target else None,
                 facts=(

@@ -39,8 +39,8 @@ async def daemons(chain: ChainSpec, urls: Sequence[str], ask: Ask) -> list[Findi
             text = f"{name} serves another ledger than {network.name}"
             found.append(bad(check, text, "give the address of a daemon of this ledger"))
         elif behind > 1:
-            text = f"{name} is still reading {behind} blocks"
-            found.append(bad(check, text, "wait until it has them"))
+            text = f"{name} is still syncing {behind} blocks"
+            found.append(bad(check, text, "wait until it has synced"))
         elif start != pin:
             text = f"{name} has {start} as block {chain.start_block}, but the pin is {pin}"
             found.append(bad(check, text, "compare the pin in network.json with a block explorer"))

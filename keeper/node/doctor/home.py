@@ -109,7 +109,7 @@ def database(settings: Config) -> Finding:
                 f"{settings.store_file.name} is gone, but this keeper has voted ({voted[-1].name})",
                 "restore it from a backup: without it this keeper could contradict its own votes",
             )
-        return fine("database", "will be made at the first start")
+        return fine("database", "will be created at the first start")
     try:
         Store(settings.store_file, read_only=True).close()
     except StoreError as error:
@@ -159,7 +159,7 @@ def port(check: str, host: str, number: int, running: bool) -> Finding:
     return bad(
         check,
         f"cannot listen on {host}:{number}: {error.strerror}",
-        "stop what listens there, or choose another port in keeper.toml",
+        "stop the program that uses the port, or choose another port in keeper.toml",
     )
 
 

@@ -1,4 +1,4 @@
-"""Submit proof of equivocation to the Bonds contract, which slashes the member's bond.
+"""Slashing: submit proof of equivocation to the Bonds contract, which takes the member's bond.
 
     Evidence (two signed votes) ─▶ hub, slash_conflict ─▶ tombstoned
 

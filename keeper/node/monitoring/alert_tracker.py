@@ -119,5 +119,7 @@ def judge(standing: Sequence[Alert], fine: str, advice: Remedy | None = None) ->
     if len(grave) > 1:
         why += f" {count(len(grave) - 1, 'more thing needs', 'more things need')} a look."
     steps = dict.fromkeys(step for alert in grave for step in alert.todo)
-    todo = tuple(steps)[:MAX_REMEDIES] or (Remedy("There is nothing to do: it passes by itself."),)
+    todo = tuple(steps)[:MAX_REMEDIES] or (
+        Remedy("There is nothing to do: it resolves automatically."),
+    )
     return AlertVerdict(worst.means.state, worst.means.title, why, todo)

@@ -128,7 +128,7 @@ class GasBalanceMonitor:
             where = chain_name(chain)
             enough = count(lowest.pays, "transaction") if lowest.pays else "no transaction"
             why = f"the {name} account has {gas(lowest.wei, chain)} on {where}, enough for {enough}"
-            step = Remedy(f"Send coins on {where} to", "0x" + lowest.address.hex())
+            step = Remedy(f"Send gas on {where} to", "0x" + lowest.address.hex())
             found.append(Alert("little_gas" if lowest.pays else "gas", str(chain), why, (step,)))
         ahead = max(self._ahead.values(), default=0)
         if ahead > AHEAD_S:

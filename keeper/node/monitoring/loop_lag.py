@@ -97,8 +97,8 @@ class LoopLagMonitor(trio.abc.Instrument):
             worst_ms = round(self._worst * 1000)
             log.warning("loop_held", times=self._times, worst_ms=worst_ms, task=self._by)
         why = {
-            WORK: "its own work is too much for one processor",
-            MACHINE: "other programs, or a slow disk, keep it from working",
+            WORK: "its own work saturates one CPU core",
+            MACHINE: "other programs or a slow disk delay it",
         }
         share = sum(self._held.values()) / passed
         self.why = f"{why[cause]}: {share:.0%} of the last minute" if share > MAX_BLOCKED else ""

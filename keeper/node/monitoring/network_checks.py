@@ -97,7 +97,7 @@ class NetworkFaults:
         known, last = self._faults
         self._faults = faults, now if faults > known else last  # each epoch counts from zero
         if now - self._faults[1] < FAULT_S:
-            step = Remedy("See what it does:", "keeper policy check")
+            step = Remedy("Test the policy:", "keeper policy check")
             why = f"it failed {count(faults, 'time')} in this epoch"
             why += f"; the last: {work.trader.seat.host.last_fault}"
             yield Alert("policy", "", why[:400], (step,))
@@ -128,10 +128,13 @@ class NetworkFaults:
             case BondStatus.TOMBSTONED:
                 why = "it signed two conflicting votes and is permanently banned"
                 yield Alert(
-                    "tombstoned", "", why, (Remedy("See what is left:", "keeper bond status"),)
+                    "tombstoned",
+                    "",
+                    why,
+                    (Remedy("Check the remaining bond:", "keeper bond status"),),
                 )
             case BondStatus.LEAVING:
-                step = Remedy("See when the bond is free:", "keeper bond status")
+                step = Remedy("Check when the bond can be withdrawn:", "keeper bond status")
                 yield Alert("leaving", "", "its bond is unbonding", (step,))
             case _:
                 pass

@@ -43,7 +43,7 @@ def text_of(name: str, change: AlertRaised | AlertResolved) -> tuple[str, str]:
     if isinstance(change, AlertResolved):
         return f"{name}: {alert.means.over}", "There is nothing to do."
     steps = [f"{step.text} {step.command}".rstrip() for step in alert.todo]
-    todo = "\n".join(steps) or "There is nothing to do: it passes by itself."
+    todo = "\n".join(steps) or "There is nothing to do: it resolves automatically."
     return f"{name}: {alert.means.title.removesuffix('.')}", f"{sentence(alert.why)}\n{todo}"
 
 

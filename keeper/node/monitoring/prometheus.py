@@ -14,15 +14,15 @@ DOWN_S = 15
 
 PANELS = (
     # title, Grafana unit, width out of 24, query, legend
-    ("What is wrong", "short", 24, "keeper_trouble", "{{instance}} {{kind}} {{about}}"),
-    ("Views a minute", "short", 8, "rate(keeper_final_view[5m]) * 60", "{{instance}}"),
+    ("Active alerts", "short", 24, "keeper_trouble", "{{instance}} {{kind}} {{about}}"),
+    ("Views per minute", "short", 8, "rate(keeper_final_view[5m]) * 60", "{{instance}}"),
     ("Sealed behind final", "short", 8, "keeper_final_view - keeper_sealed_view", "{{instance}}"),
     ("Round trip", "s", 8, "keeper_p2p_round_trip_seconds", "{{instance}} {{peer}}"),
     ("Votes late", "s", 8, "keeper_p2p_lateness_seconds", "{{instance}} {{peer}}"),
     ("Age of a chain's state", "s", 8, "keeper_risk_state_age_seconds", "chain {{chain}}"),
-    ("Bids an hour", "short", 8, "rate(keeper_bids_total[1h]) * 3600", "{{instance}}"),
+    ("Bids per hour", "short", 8, "rate(keeper_bids_total[1h]) * 3600", "{{instance}}"),
     (
-        "Transactions an hour",
+        "Transactions per hour",
         "short",
         8,
         "sum by (instance, status) (rate(keeper_transactions_closed_total[1h])) * 3600",
@@ -37,14 +37,14 @@ PANELS = (
     ),
     ("Liquidated if prices fell", "currencyUSD", 8, "keeper_risk_liquidated_usd", "by {{fall}}"),
     (
-        "Messages refused an hour",
+        "Peer messages dropped per hour",
         "short",
         8,
         "sum by (instance, reason) (rate(keeper_p2p_dropped_total[1h])) * 3600",
         "{{instance}} {{reason}}",
     ),
-    ("Messages to you", "short", 8, "increase(keeper_messages_total[1d])", "{{outcome}}"),
-    ("Lines of the log lost", "short", 8, "keeper_log_lost_lines", "{{instance}}"),
+    ("Notifications", "short", 8, "increase(keeper_messages_total[1d])", "{{outcome}}"),
+    ("Log lines dropped", "short", 8, "keeper_log_lost_lines", "{{instance}}"),
 )
 
 
@@ -58,7 +58,7 @@ def rules() -> dict[str, Any]:
             "labels": {"severity": "critical"},
             "annotations": {
                 "summary": "Your keeper is silent.",
-                "description": "{{ $labels.instance }} does not answer. See whether it runs: "
+                "description": "{{ $labels.instance }} does not answer. Check that it is running: "
                 "keeper status",
             },
         }
@@ -75,7 +75,7 @@ def rules() -> dict[str, Any]:
                     "annotations": {
                         "summary": kind.title,
                         "description": "{{ $labels.instance }} {{ $labels.about }}. "
-                        "Its page says why and what to do; in a terminal: keeper top",
+                        "Its dashboard shows the cause and the remedy; in a terminal: keeper top",
                     },
                 }
             )

@@ -28,7 +28,7 @@ async function sign(data) {
     const permit = data.permit ? await ask("eth_signTypedData_v4", data.owner, JSON.stringify(data.permit)) : "0x";
     const signature = await ask("eth_signTypedData_v4", data.owner, JSON.stringify(data.order));
     const answer = await fetch("signed?" + new URLSearchParams({ signature, permit }));
-    show(answer.ok ? "Signed. The terminal shows whether the order was accepted." : "The command did not take the signatures.");
+    show(answer.ok ? "Signed. The terminal shows whether the order was accepted." : "The command rejected the signatures.");
   } catch (error) {
     show(error.message || "The wallet did not sign.");
   }

@@ -15,7 +15,7 @@ async function sign(data) {
       params: [account, JSON.stringify(data)],
     });
     const answer = await fetch("signed?" + new URLSearchParams({ signature }));
-    say(answer.ok ? "Signed. You can close this page." : "The program did not take the signature.");
+    say(answer.ok ? "Signed. You can close this page." : "The program rejected the signature.");
   } catch (error) {
     say(error.message || "The wallet did not sign.");
   }

@@ -91,7 +91,7 @@ async def test_all_down_says_so(autojump_clock: trio.testing.MockClock) -> None:
         await endpoints.agree(value)
     assert caught.value.reason is Reason.NO_QUORUM
     assert await endpoints.poll(value) == []
-    with pytest.raises(RemoteFault, match=r"nobody answers: .*refused") as caught:
+    with pytest.raises(RemoteFault, match=r"no endpoint answers: .*refused") as caught:
         await endpoints.hear(value)
     assert caught.value.reason is Reason.ENDPOINT_DOWN
     found = await endpoints.tell("eth_sendRawTransaction", ["0x"])

@@ -44,4 +44,6 @@ def test_a_time_shows_the_last_record_before_it(tmp_path: Path, max_bytes: int) 
 
 def test_a_gap_in_the_records_is_not_shown_as_quiet(tmp_path: Path) -> None:
     for folder, at_ms in ((tmp_path / "none", 5), (written(tmp_path), 500_000)):
-        assert liquidations_at(folder, at_ms) == {"answer": "This keeper wrote nothing down then."}
+        assert liquidations_at(folder, at_ms) == {
+            "answer": "This keeper has no record of that time."
+        }

@@ -63,7 +63,7 @@ def test_what_liquidations_brought_is_booked_and_told() -> None:
         owner.hear(entry)
         owner.hear(entry)  # as after a restart
     money = owner.parts(0.0)["money"]
-    assert money["say"] == "Earned $85.00 after costs since the home was made."
+    assert money["say"] == "Earned $85.00 after costs since the home was created."
     (told,) = diary.newest(9)
     assert (told["text"], told["uusd"]) == ("Your keeper liquidated a borrower on Base", 85_000_000)
 

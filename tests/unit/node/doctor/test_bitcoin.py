@@ -21,7 +21,7 @@ FIRST = NETWORK.genesis_id[::-1].hex()
     ("first", "state", "grade", "said"),
     [
         (FIRST, {"headers": 9, "blocks": 9}, Grade.FINE, "block 9"),
-        (FIRST, {"headers": 900, "blocks": 9}, Grade.BAD, "reading 891 blocks"),
+        (FIRST, {"headers": 900, "blocks": 9}, Grade.BAD, "syncing 891 blocks"),
         ("00" * 32, {"headers": 9, "blocks": 9}, Grade.BAD, "another ledger"),
         (FIRST, SYNCED | {"pruned": False}, Grade.FINE, "block 9"),
         (FIRST, SYNCED | {"pruned": True, "pruneheight": 0}, Grade.ODD, "prunes blocks"),
