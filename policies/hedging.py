@@ -38,7 +38,7 @@ USD = 10**6
 HOUR_MS, DAY_MS = 3_600_000, 86_400_000
 BASIS = 4
 """A long and a short form a basis trade if neither exceeds the other by more than this factor."""
-MOST_TRADES = 4
+MAX_TRADES = 4
 """Trades in one decision. Any remainder waits for the next view."""
 Place = tuple[bytes, int, bytes, bytes]
 """(account, chain, venue, market)."""
@@ -208,13 +208,13 @@ class Hedging:
         choices, faults = self._choices(books, held, venues, side, need)
         steps: list[PlanStep] = []
         words: list[str] = []
-        for choice in choices[:MOST_TRADES]:
+        for choice in choices[:MAX_TRADES]:
             worth = min(need, choice.most)
             step = _step(len(steps), choice, held, worth, side)
             if step is not None:
                 need -= worth
                 steps.append(step)
-                words.append(_said(choice, worth, side))
+                words.append(_trade_text(choice, worth, side))
             if need <= 0:
                 break
         if not steps:
@@ -325,7 +325,7 @@ def _step(
     )
 
 
-def _said(choice: HedgeOption, worth: int, side: int) -> str:
+def _trade_text(choice: HedgeOption, worth: int, side: int) -> str:
     """Describe a trade and the parts of its cost."""
     venue = choice.venue
     does = "close" if choice.closes else "open"

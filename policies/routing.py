@@ -38,7 +38,7 @@ from policies.lib.inventory_levels import Demand, Levels, Stock, levels, order, 
 Key = tuple[int, bytes]
 IN_USE_MS = 7 * 86_400_000
 """How long a place keeps its reserve after funds were last spent there."""
-_MOST = (1 << 126) - 1
+_MAX_WIDE = (1 << 126) - 1
 
 
 class RoutingConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -122,7 +122,7 @@ class Routing:
         for key in sorted(holdings):
             wanted = order(_stock(holdings[key]), rules[key])
             if wanted > 0:
-                lasts_ms = _lasts_ms(holdings[key], demand[key]) if key in used else _MOST
+                lasts_ms = _lasts_ms(holdings[key], demand[key]) if key in used else _MAX_WIDE
                 decisions.append(self._fill(key, wanted, lasts_ms, view, left))
         return decisions, _pack(view, demand, used, holdings, decisions)
 
@@ -278,7 +278,7 @@ def _pack(
 
 def _kept(rate: int) -> Wide:
     """Clamp a rate to what the state can hold. Larger values are not realistic amounts."""
-    return Wide(max(min(rate, _MOST), -_MOST))
+    return Wide(max(min(rate, _MAX_WIDE), -_MAX_WIDE))
 
 
 def _stock(row: Holding) -> Stock:

@@ -22,9 +22,9 @@ from keeper.settings.sections import RoutingLimits
 
 USD = 10**6
 """µUSD in a dollar."""
-MOST_DECIDED = 256
+MAX_DECIDED = 256
 """Shipments per window, whatever their outcome. This bounds the stored history."""
-MOST_TASK = 64
+MAX_TASK_BYTES = 64
 """Bytes of a policy's task ID, which is usually a hash."""
 ARGS = {"amount", "asset", "destination", "least_out", "recipient"}
 
@@ -146,7 +146,7 @@ def permit(board: Board, task: bytes, steps: Sequence[Step], ttl_ms: int, why: s
 
 def _lane(board: Board, task: bytes, steps: Sequence[Step]) -> tuple[Step, Crossing, Quoted, int]:
     """Return the one step, and the lane it names."""
-    if len(task) > MOST_TASK:
+    if len(task) > MAX_TASK_BYTES:
         raise ValueError(f"a task of {len(task)} bytes")
     if len(steps) != 1:
         raise ValueError(f"{len(steps)} steps are not one transfer")
@@ -194,7 +194,7 @@ def _checked(board: Board, quoted: Quoted) -> AssetPrice:
     if sum(shipment.open for shipment in board.known) >= limits.transfers:
         raise ValueError(f"{limits.transfers} transfers are under way")
     count, _ = shipments.sent_since(board.known, board.now_ms - limits.window_s * 1000)
-    if count >= MOST_DECIDED:
+    if count >= MAX_DECIDED:
         raise ValueError(f"{count} transfers were tried within {limits.window_s} s")
     price = board.prices.get(crossing.asset)
     if price is None or price.price <= 0:

@@ -24,7 +24,7 @@ from keeper.chain.rpc import Request, Rpc, RpcError, down
 from keeper.common.metrics import Metrics
 from keeper.common.units import ChainId
 
-MOST = 100
+MAX_BATCH = 100
 """The initial batch size, which most providers accept over HTTP."""
 _LEARNED_S = 3600.0
 """A permanent size limit costs one refused batch in this period."""
@@ -43,7 +43,7 @@ class AdaptiveBatcher:
     """An endpoint whose batch size and rate limit are learned from its errors."""
 
     def __init__(self, rpc: Rpc) -> None:
-        self.inner, self.name, self.most = rpc, rpc.name, MOST
+        self.inner, self.name, self.most = rpc, rpc.name, MAX_BATCH
         self.limiter = RateLimiter()
         self.calls: Counter[str] = Counter()
         """Calls sent, by method."""
@@ -79,7 +79,7 @@ class AdaptiveBatcher:
         Raises:
             RemoteFault: the endpoint does not answer, or refuses even a single call.
         """
-        if self.most < MOST and trio.current_time() >= self._learned + _LEARNED_S:
+        if self.most < MAX_BATCH and trio.current_time() >= self._learned + _LEARNED_S:
             self._learn(2 * self.most)
         known = size = self.most
         while True:
@@ -98,7 +98,7 @@ class AdaptiveBatcher:
                 self._learn(min(size, self.most))
 
     def _learn(self, most: int) -> None:
-        self.most, self._learned = min(most, MOST), trio.current_time()
+        self.most, self._learned = min(most, MAX_BATCH), trio.current_time()
 
     async def _paced(
         self,

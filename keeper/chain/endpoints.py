@@ -419,7 +419,7 @@ class Endpoints:
         """The last error of each endpoint."""
         return "; ".join(each.last_error for each in self.health if each.last_error)
 
-    async def tell(self, method: str, params: Sequence[Any]) -> list[Any]:
+    async def broadcast(self, method: str, params: Sequence[Any]) -> list[Any]:
         """Send a call to every endpoint; return each one's result or fault.
 
         After the first acceptance, the others get the same short time as in `poll`. The request has

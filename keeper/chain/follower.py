@@ -28,7 +28,7 @@ from keeper.common.units import ChainId
 
 _STRIDE = 64
 """Blocks taken at once when catching up."""
-_LEAST_S = 0.1
+_MIN_POLL_S = 0.1
 """The minimum time between polls, so that one endpoint's false head notifications cannot cause
 unlimited requests to the others.
 """
@@ -174,7 +174,7 @@ class ChainFollower:
                 continue
             with trio.move_on_after(self._pause()):
                 await self._hint.wait()
-                await trio.sleep_until(began + _LEAST_S)
+                await trio.sleep_until(began + _MIN_POLL_S)
 
     def _seen(self, before: Header | None) -> None:
         """Update the block time estimate from a new head.

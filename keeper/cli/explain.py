@@ -49,7 +49,7 @@ class Explanation:
     absent: tuple[int, ...]
 
 
-def tell(
+def explain_view(
     committee: Committee | None,
     entries: tuple[JournalEntry, ...],
     certificates: dict[Kind, Certificate],
@@ -129,34 +129,38 @@ def run(
             (committee for committee in journal.committees() if committee.epoch == epoch), None
         )
         entries = journal.of(epoch, view)
-        held = {kind: proof for kind in Kind if (proof := log.certificate(epoch, kind, view))}
+        certificates = {
+            kind: proof for kind in Kind if (proof := log.certificate(epoch, kind, view))
+        }
         final = any(final.view == view for final in log.finals(epoch, view - 1, 1))
     finally:
         store.close()
-    if not entries and not held and not final:
+    if not entries and not certificates and not final:
         raise ConfigError(
             f"this node has no record of view {view} of epoch {epoch}",
             remedy="it was not running then, or the view is older than its journal",
         )
-    story = tell(committee, entries, held, final, view)
+    explanation = explain_view(committee, entries, certificates, final, view)
     if as_json:
         print_json(
             {
                 "epoch": epoch,
                 "view": view,
-                "verdict": story.verdict,
-                "leader": story.leader,
-                "signers": {kind.name.lower(): proof.signers for kind, proof in held.items()},
-                "did_not_sign": story.absent,
-                "events": story.lines,
+                "verdict": explanation.verdict,
+                "leader": explanation.leader,
+                "signers": {
+                    kind.name.lower(): proof.signers for kind, proof in certificates.items()
+                },
+                "did_not_sign": explanation.absent,
+                "events": explanation.lines,
             }
         )
         return
-    console().print(f"View {view} of epoch {epoch}: {story.verdict}")
-    if story.leader is not None:
-        console().print(f"Leader: member {story.leader}")
-    for kind, proof in held.items():
+    console().print(f"View {view} of epoch {epoch}: {explanation.verdict}")
+    if explanation.leader is not None:
+        console().print(f"Leader: member {explanation.leader}")
+    for kind, proof in certificates.items():
         console().print(f"{kind.name.lower()} certificate: members {list(proof.signers)}")
-    if story.absent:
-        console().print(f"Did not sign: members {list(story.absent)}")
-    print_table(("time (UTC)", "what this keeper saw"), story.lines)
+    if explanation.absent:
+        console().print(f"Did not sign: members {list(explanation.absent)}")
+    print_table(("time (UTC)", "what this keeper saw"), explanation.lines)

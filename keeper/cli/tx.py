@@ -184,7 +184,7 @@ def explain(name: Name, home: Home = Path(), as_json: JsonFlag = False) -> None:
     store, ledger = _ledger(home)
     try:
         task = _find(ledger, name)
-        story = ledger.story(task.intent.key)
+        history = ledger.history(task.intent.key)
     finally:
         store.close()
     if as_json:
@@ -192,7 +192,7 @@ def explain(name: Name, home: Home = Path(), as_json: JsonFlag = False) -> None:
             {
                 "task": task.intent.key,
                 "story": [
-                    {"at": event.at, "state": event.state, "text": event.text} for event in story
+                    {"at": event.at, "state": event.state, "text": event.text} for event in history
                 ],
                 "advice": advice(task),
             }
@@ -200,7 +200,7 @@ def explain(name: Name, home: Home = Path(), as_json: JsonFlag = False) -> None:
         return
     out = console()
     out.print(f"Task {task.intent.key.hex()}: {task.intent.why or 'no reason given'}")
-    for event in story:
+    for event in history:
         out.print(_line(event))
     out.print(advice(task))
 

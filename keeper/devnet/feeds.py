@@ -109,7 +109,7 @@ def markets_of(cluster: Cluster) -> dict[str, int]:
 
 
 @asynccontextmanager
-async def telling(cluster: Cluster) -> AsyncIterator[tuple[Feeds, trio.Nursery]]:
+async def publishing_prices(cluster: Cluster) -> AsyncIterator[tuple[Feeds, trio.Nursery]]:
     """Publish prices inside the context. Other tasks may use the yielded nursery."""
     feeds = Feeds(cluster, markets_of(cluster))
     async with trio.open_nursery() as nursery:

@@ -142,12 +142,12 @@ async def run_litecoind(
         UnreachableError: it is not installed, or does not come up.
     """
     binary, port, password = find_litecoind(), free_port(), secrets.token_hex(16)
-    links = free_port()
+    p2p_port = free_port()
     other = "0" if beside is None else f"127.0.0.1:{beside.port}"
     await trio.Path(folder).mkdir(parents=True, exist_ok=True)
     command = [
         str(binary), "-regtest", f"-datadir={folder}", "-server", "-listen=1",
-        f"-bind=127.0.0.1:{links}", f"-connect={other}", "-listenonion=0",
+        f"-bind=127.0.0.1:{p2p_port}", f"-connect={other}", "-listenonion=0",
         "-dnsseed=0", "-discover=0", "-upnp=0", "-rpcbind=127.0.0.1", "-rpcallowip=127.0.0.1",
         f"-rpcport={port}", "-rpcuser=devnet", f"-rpcpassword={password}", "-printtoconsole=0",
         "-fallbackfee=0.0001", "-acceptnonstdtxn=0", "-rpcthreads=8", "-rpcworkqueue=128",
@@ -157,15 +157,15 @@ async def run_litecoind(
         command, stdin=subprocess.DEVNULL, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL
     )
     url = f"http://devnet:{password}@127.0.0.1:{port}"
-    daemon = Litecoind(url, process, HttpRpc(url), links)
+    daemon = Litecoind(url, process, HttpRpc(url), p2p_port)
     try:
         if guard is not None:
             await guard(process.pid)
-        await _answers(daemon)
+        await _wait_until_ready(daemon)
         if beside is not None:
-            await _follows(daemon, beside)
+            await _wait_until_synced(daemon, beside)
         elif await daemon.ask("getblockcount") == 0:
-            await _begin(daemon)
+            await _mine_initial_blocks(daemon)
         yield daemon
     finally:
         with trio.CancelScope(shield=True):
@@ -173,7 +173,7 @@ async def run_litecoind(
             await daemon.stop()
 
 
-async def _answers(daemon: Litecoind) -> None:
+async def _wait_until_ready(daemon: Litecoind) -> None:
     with trio.move_on_after(_START_S):
         while daemon.process.poll() is None:
             try:
@@ -185,7 +185,7 @@ async def _answers(daemon: Litecoind) -> None:
     raise UnreachableError("litecoind does not answer", where=daemon.rpc.name)
 
 
-async def _follows(daemon: Litecoind, other: Litecoind) -> None:
+async def _wait_until_synced(daemon: Litecoind, other: Litecoind) -> None:
     with trio.move_on_after(_START_S):
         wanted = await other.ask("getblockcount")
         await daemon.ask("waitforblockheight", wanted, int(1000 * _START_S))
@@ -193,7 +193,7 @@ async def _follows(daemon: Litecoind, other: Litecoind) -> None:
     raise UnreachableError("a second litecoind does not follow the first", where=daemon.rpc.name)
 
 
-async def _begin(daemon: Litecoind) -> None:
+async def _mine_initial_blocks(daemon: Litecoind) -> None:
     """Mine past coinbase maturity and the extension block, with timestamps some hours ago."""
     await daemon.ask("createwallet", "devnet")
     daemon.wallet = await daemon.ask("getnewaddress")

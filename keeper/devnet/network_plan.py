@@ -311,7 +311,7 @@ async def measure(chain: EvmChain, feeds: Sequence[bytes] = ()) -> BlockTiming:
     span = min(_SPAN, int(head.ref.number))
     (old,) = await chain.by_number([head.ref.number - span])
     block_ms = 1000 * (head.timestamp - old.timestamp) // max(1, span)
-    tells = await _tells_blocks(chain, int(old.ref.number), old.ref.hash)
+    tells = await _reports_block_hashes(chain, int(old.ref.number), old.ref.hash)
     reads = [Call(feed, view) for feed in feeds for view in (LATEST_ROUND, DECIMALS)]
     answers = await chain.calls(reads, head.ref) if feeds else ()
     rounds, scales = answers[::2], answers[1::2]
@@ -331,7 +331,7 @@ async def measure(chain: EvmChain, feeds: Sequence[bytes] = ()) -> BlockTiming:
     return BlockTiming(max(1, block_ms), head.timestamp - final.timestamp, tells, silent_s, prices)
 
 
-async def _tells_blocks(chain: EvmChain, number: int, block_hash: bytes) -> bool:
+async def _reports_block_hashes(chain: EvmChain, number: int, block_hash: bytes) -> bool:
     """Return whether contracts on the chain read the same block hash that keepers see."""
     ask = chain.endpoints.call
     if await ask("eth_getCode", [_HISTORY, "latest"]) == "0x":

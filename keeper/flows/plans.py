@@ -131,7 +131,9 @@ def check_plan(
     except (KeyError, ValueError) as error:
         return Checked((*faults, f"the plan cannot be paid: {error}"), ())
     lacking = Counter(map(_bare, due)) - Counter(map(_bare, legs))
-    faults += [f"the flow lacks a payment of the plan: {_said(leg)}" for leg in lacking.elements()]
+    faults += [
+        f"the flow lacks a payment of the plan: {_leg_text(leg)}" for leg in lacking.elements()
+    ]
     rest = Counter(map(_bare, due))
     beyond = []
     for leg in legs:
@@ -168,7 +170,7 @@ def _bare(leg: FlowLeg) -> FlowLeg:
     return replace(leg, deposit=0, index=0)
 
 
-def _said(leg: FlowLeg) -> str:
+def _leg_text(leg: FlowLeg) -> str:
     return f"{leg.amount} on chain {leg.chain} by 0x{leg.payer.hex()} for 0x{leg.receiver.hex()}"
 
 

@@ -217,7 +217,7 @@ class Node(BaseNode):
             async with trio.open_nursery() as nursery:
                 await nursery.start(server.run)
                 on_unreached = {
-                    chain: one.tell_unreached
+                    chain: one.report_unreachable
                     for chain, one in self.watchers.items()
                     if not one.spec.ledger
                 }

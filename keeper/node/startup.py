@@ -28,7 +28,7 @@ TIMEOUT_S = 3.0
 
 async def reach(
     endpoints: Mapping[ChainId, Sequence[str]],
-    tell: Mapping[ChainId, Callable[[str], None]],
+    report_wait: Mapping[ChainId, Callable[[str], None]],
     nursery: trio.Nursery,
     *,
     failover: bool = False,
@@ -38,29 +38,33 @@ async def reach(
     Raises:
         ConfigError: an endpoint serves another chain. It may be raised later, in the nursery.
     """
-    waiting, done = set(tell), trio.Event()
+    waiting, done = set(report_wait), trio.Event()
 
     async def one(chain: ChainId) -> None:
-        await until_reached(chain, endpoints[chain], tell[chain], failover=failover)
+        await until_reached(chain, endpoints[chain], report_wait[chain], failover=failover)
         waiting.discard(chain)
         if not waiting:
             done.set()
 
-    for chain in tell:
+    for chain in report_wait:
         nursery.start_soon(one, chain)
-    with trio.move_on_after(TIMEOUT_S if tell else 0):
+    with trio.move_on_after(TIMEOUT_S if report_wait else 0):
         await done.wait()
 
 
 async def until_reached(
-    chain: ChainId, urls: Sequence[str], tell: Callable[[str], None], *, failover: bool = False
+    chain: ChainId,
+    urls: Sequence[str],
+    report_wait: Callable[[str], None],
+    *,
+    failover: bool = False,
 ) -> None:
     """Return once a quorum of a chain's endpoints responds.
 
     Args:
         chain: the expected chain id.
         urls: the endpoints.
-        tell: receives the reason for waiting, and an empty text at the end.
+        report_wait: receives the reason for waiting, and an empty text at the end.
         failover: one endpoint is enough.
 
     Raises:
@@ -97,9 +101,9 @@ async def until_reached(
                     )
                 if len(answers) >= (1 if failover else endpoints.quorum):
                     break
-                tell(f"{len(answers)} of {len(urls)} endpoints answer: {last_error}")
+                report_wait(f"{len(answers)} of {len(urls)} endpoints answer: {last_error}")
                 await trio.sleep(PAUSE_S)
             nursery.cancel_scope.cancel()
     finally:
         await endpoints.aclose()
-    tell("")
+    report_wait("")

@@ -14,7 +14,7 @@ import trio
 
 from keeper.common.errors import LocalError
 from keeper.transactions.ledger import (
-    ASKED_S,
+    LOOKUP_INTERVAL_S,
     Change,
     LedgerTask,
     NonceReleased,
@@ -39,7 +39,7 @@ class GroupCommit:
         self._gathered: list[_Write] = []
         self._work = trio.Event()
         self._limit = trio.CapacityLimiter(1)
-        self._news: dict[bytes, trio.Event] = {}
+        self._waiters: dict[bytes, trio.Event] = {}
 
     async def run(self) -> None:
         """Write until cancelled."""
@@ -52,7 +52,7 @@ class GroupCommit:
                 done.set()
                 for change in changes:
                     if isinstance(change, StateChange | NonceReleased):
-                        self._tell(change.key)
+                        self._wake_waiters(change.key)
 
     def _commit(self, batch: Sequence[_Write]) -> None:
         now = int(self._clock())
@@ -85,7 +85,11 @@ class GroupCommit:
     async def look(self, key: bytes) -> LedgerTask | None:
         """Return a task as it is on disk, and postpone its pruning."""
         task = await self.task(key)
-        if task is not None and not task.open and self._clock() - task.told >= ASKED_S:
+        if (
+            task is not None
+            and not task.open
+            and self._clock() - task.updated_at >= LOOKUP_INTERVAL_S
+        ):
             await self.write(Planned(task.intent))
         return task
 
@@ -96,17 +100,17 @@ class GroupCommit:
             LocalError: there is no such task.
         """
         while True:
-            moved = self._news.setdefault(key, trio.Event())
+            moved = self._waiters.setdefault(key, trio.Event())
             task = await self.task(key)
             if task is None or holds(task):
-                self._tell(key)
+                self._wake_waiters(key)
                 if task is None:
                     raise LocalError("no such task", where=key.hex())
                 return task
             await moved.wait()
 
-    def _tell(self, key: bytes) -> None:
+    def _wake_waiters(self, key: bytes) -> None:
         """Wake all waiters of a task, so that each checks its own predicate."""
-        event = self._news.pop(key, None)
+        event = self._waiters.pop(key, None)
         if event is not None:
             event.set()

@@ -29,7 +29,7 @@ from keeper.common.units import ChainId, Wei
 from keeper.transactions.fees import FeeOffer
 from keeper.transactions.request import (
     CLOSED,
-    FIRST_TIME,
+    MIN_TIMESTAMP,
     Effect,
     Intent,
     SenderRole,
@@ -65,15 +65,15 @@ _TABLES = (
     _PAID,
 )
 
-KEPT_S = 2 * 24 * 3600
+RETENTION_S = 2 * 24 * 3600
 """How long a closed task can be looked up: long enough to investigate after a weekend."""
-ASKED_S = KEPT_S // 2
+LOOKUP_INTERVAL_S = RETENTION_S // 2
 """How often a lookup of a closed task is recorded, which postpones its pruning."""
-SETTLED_S = 3600
+PRUNE_DELAY_S = 3600
 """Nothing is pruned for this long after a start, so that callers can look up their tasks first."""
-FORGOTTEN_AT_ONCE = 4
+PRUNE_BATCH = 4
 """Tasks pruned per new task: enough to shrink an old ledger, and too few to delay a write."""
-_FORGETTABLE = """
+_PRUNABLE = """
     SELECT DISTINCT task.key FROM (SELECT * FROM tx_event ORDER BY id LIMIT 1000) old
     JOIN tx_task task ON task.key = old.key
     WHERE old.at < :before AND task.state IN ('final', 'dropped', 'superseded')
@@ -89,7 +89,7 @@ _GWEI = "(CAST(fee AS INTEGER) + 999999999) / 1000000000"
 """A task's fee in gwei, rounded up."""
 
 _PENDING = (TaskState.SIGNED, TaskState.SENT)
-_ARROWS: dict[TaskState | None, frozenset[TaskState]] = {
+_TRANSITIONS: dict[TaskState | None, frozenset[TaskState]] = {
     None: frozenset({TaskState.PLANNED}),
     TaskState.PLANNED: frozenset({TaskState.SIGNED, TaskState.DROPPED, TaskState.SUPERSEDED}),
     TaskState.SIGNED: frozenset(
@@ -168,7 +168,7 @@ class LedgerTask:
     nonce: int | None
     attempts: tuple[Attempt, ...]
     outcome: TaskOutcome
-    told: int = 0
+    updated_at: int = 0
     """Unix seconds of the newest entry in its history."""
 
     @property
@@ -207,7 +207,7 @@ class TransactionLedger:
 
     def __init__(self, store: Store) -> None:
         self._store = store
-        self._began: int | None = None
+        self._first_write_at: int | None = None
         """The time of this process's first write."""
         steps = {(1, 2): lambda rows: rows.execute(_PAID)}
         store.table("execution", _VERSION, *_TABLES, steps=steps)
@@ -248,16 +248,16 @@ class TransactionLedger:
             ),
         )
         if added.rowcount == 1:
-            self._tell(rows, intent.key, at, TaskState.PLANNED, intent.why)
-            self._began = at if self._began is None else self._began
-            if at >= self._began + SETTLED_S:
-                self._forget(rows, at - KEPT_S)
+            self._record_event(rows, intent.key, at, TaskState.PLANNED, intent.why)
+            self._first_write_at = at if self._first_write_at is None else self._first_write_at
+            if at >= self._first_write_at + PRUNE_DELAY_S:
+                self._prune(rows, at - RETENTION_S)
             return
         rows.execute(
             "INSERT INTO tx_event (key, at, state, text)"
             " SELECT key, ?1, state, 'still asked for' FROM tx_task WHERE key = ?2"
             " AND NOT EXISTS (SELECT 1 FROM tx_event WHERE key = ?2 AND at > ?1 - ?3)",
-            (at, intent.key, ASKED_S),
+            (at, intent.key, LOOKUP_INTERVAL_S),
         )
         found = rows.execute("SELECT digest FROM tx_task WHERE key = ?", (intent.key,)).fetchone()
         if found[0] != intent.digest:
@@ -268,9 +268,9 @@ class TransactionLedger:
             )
 
     @staticmethod
-    def _forget(rows: sqlite3.Connection, before: int) -> None:
-        asked = {"before": before, "first_time": FIRST_TIME, "most": FORGOTTEN_AT_ONCE}
-        found = rows.execute(_FORGETTABLE, asked).fetchall()
+    def _prune(rows: sqlite3.Connection, before: int) -> None:
+        asked = {"before": before, "first_time": MIN_TIMESTAMP, "most": PRUNE_BATCH}
+        found = rows.execute(_PRUNABLE, asked).fetchall()
         rows.executemany(
             f"INSERT INTO tx_paid SELECT chain, 1, {_GWEI} FROM tx_task"  # noqa: S608 constant text
             " WHERE key = ? AND fee IS NOT NULL ON CONFLICT (chain) DO UPDATE"
@@ -302,7 +302,7 @@ class TransactionLedger:
             f"{what}{attempt.hash.hex()} nonce {change.nonce} tip {attempt.offer.tip}"
             f" max fee {attempt.offer.max_fee} at block {attempt.block}"
         )
-        self._tell(rows, change.key, at, TaskState.SIGNED, text)
+        self._record_event(rows, change.key, at, TaskState.SIGNED, text)
 
     def _release(self, rows: sqlite3.Connection, change: NonceReleased, at: int) -> None:
         detail = f"it would now revert, and its nonce is released: {change.detail}"
@@ -332,18 +332,20 @@ class TransactionLedger:
         if seen is not None:
             how = "succeeded" if seen.succeeded else "reverted"
             text = f"{seen.transaction.hex()} {how} in {seen.block} fee {seen.fee} {text}".strip()
-        self._tell(rows, change.key, at, change.state, text)
+        self._record_event(rows, change.key, at, change.state, text)
 
     @staticmethod
     def _check(rows: sqlite3.Connection, key: bytes, state: TaskState) -> None:
         found = rows.execute("SELECT state FROM tx_task WHERE key = ?", (key,)).fetchone()
-        if found is None or state not in _ARROWS[TaskState(found[0])]:
+        if found is None or state not in _TRANSITIONS[TaskState(found[0])]:
             raise LocalError(
                 f"a task cannot go from {found and found[0]} to {state.value}", where=key.hex()
             )
 
     @staticmethod
-    def _tell(rows: sqlite3.Connection, key: bytes, at: int, state: TaskState, text: str) -> None:
+    def _record_event(
+        rows: sqlite3.Connection, key: bytes, at: int, state: TaskState, text: str
+    ) -> None:
         rows.execute(
             "INSERT INTO tx_event (key, at, state, text) VALUES (?,?,?,?)",
             (key, at, state.value, text),
@@ -403,7 +405,7 @@ class TransactionLedger:
         )
         return {ChainId(chain): (count, gwei) for chain, count, gwei in rows}
 
-    def story(self, key: bytes) -> list[Event]:
+    def history(self, key: bytes) -> list[Event]:
         """Return a task's history, oldest first."""
         rows = self._store.read(
             "SELECT at, state, text FROM tx_event WHERE key = ? ORDER BY id", (key,)
@@ -452,8 +454,8 @@ class TransactionLedger:
             int(str(fee or 0)),
             str(detail or ""),
         )
-        attempts, told = self._attempts(intent.key), values[22]
-        return LedgerTask(intent, state, sender, nonce, attempts, outcome, told)  # type: ignore[arg-type]
+        attempts, updated_at = self._attempts(intent.key), values[22]
+        return LedgerTask(intent, state, sender, nonce, attempts, outcome, updated_at)  # type: ignore[arg-type]
 
 
 def _status(state: TaskState, success: object, reason: object) -> Status:

@@ -13,7 +13,7 @@ from keeper.common.hashing import keccak
 from keeper.common.reasons import Reason
 from keeper.common.units import ChainId, Wei
 
-FIRST_TIME = 1 << 30
+MIN_TIMESTAMP = 1 << 30
 """Deadlines from this value (a date in 2004) are unix times, and smaller ones are block numbers.
 Block numbers occur in ledgers of the first release, and where a contract counts in blocks.
 """
@@ -21,7 +21,7 @@ Block numbers occur in ledgers of the first release, and where a contract counts
 
 def passed(deadline: int, number: int, timestamp: int) -> bool:
     """Return whether a block's number or time has reached a deadline."""
-    return (timestamp if deadline >= FIRST_TIME else number) >= deadline
+    return (timestamp if deadline >= MIN_TIMESTAMP else number) >= deadline
 
 
 class SenderRole(StrEnum):
@@ -67,7 +67,7 @@ class Intent:
         to: contract, 20 bytes.
         data: call data.
         deadline: the block time, in unix seconds, after which it must not be mined. It never
-            changes. A value below `FIRST_TIME` is a block number.
+            changes. A value below `MIN_TIMESTAMP` is a block number.
         fee_cap: the maximum gas cost, derived from the task's value.
         value: native token sent along.
         why: one sentence for the operator.

@@ -32,7 +32,7 @@ LOOK_S = 12.0
 TEXT = "Flowkeeper asks whether this key signs."
 _SHOWN = 3
 """The maximum number of other accounts listed in an error."""
-_MOST_SAID = 200
+_MAX_ERROR_CHARS = 200
 """The maximum bytes of the service's response quoted in an error."""
 _LOAD = "load that key there, or name an account that it has in [signer] of keeper.toml"
 
@@ -161,7 +161,9 @@ class RemoteSigner(Sender):
         return NotSigned(self._at.name, why, remedy)
 
     def _refusal(self, status: int, answer: bytes) -> NotSigned:
-        said = printable(self._at.hide(answer.decode("utf-8", "replace").strip())[:_MOST_SAID])
+        said = printable(
+            self._at.hide(answer.decode("utf-8", "replace").strip())[:_MAX_ERROR_CHARS]
+        )
         remedy = "its own log says why"
         if status in (401, 403):
             remedy = "give what it asks for in url: https://HOST#Authorization=Bearer KEY"

@@ -88,32 +88,32 @@ def parse(section: AuctionSection) -> Auction:
     return Auction(section.stream, section.relay, feeds, section.share_ppm, section.key)
 
 
-class _Sent(msgspec.Struct, rename={"data": "callData"}):
+class _PendingTransaction(msgspec.Struct, rename={"data": "callData"}):
     data: str | None = None
 
 
 class _Event(msgspec.Struct):
     hash: str
-    txs: list[_Sent] | None = None
+    txs: list[_PendingTransaction] | None = None
 
 
 def update_of(event: bytes, feeds: Container[bytes]) -> PriceUpdate | None:
     """Return the new answers of these feeds in an event, or None if it has none."""
     try:
-        told = msgspec.json.decode(event, type=_Event)
-        behind = bytes.fromhex(told.hash.removeprefix("0x"))
+        decoded = msgspec.json.decode(event, type=_Event)
+        behind = bytes.fromhex(decoded.hash.removeprefix("0x"))
     except (ValueError, RecursionError):
         return None
     found = dict[bytes, int]()
-    for sent in (told.txs or [])[:MAX_CALLS]:
+    for sent in (decoded.txs or [])[:MAX_CALLS]:
         try:
-            found.update(_answer(sent.data or "", feeds))
+            found.update(_prices_of(sent.data or "", feeds))
         except ValueError:
             continue  # a forwarded call of another kind
     return PriceUpdate(behind, found) if found and len(behind) == 32 else None
 
 
-def _answer(text: str, feeds: Container[bytes]) -> dict[bytes, int]:
+def _prices_of(text: str, feeds: Container[bytes]) -> dict[bytes, int]:
     """Return feed → new answer of one call; ValueError where it is something else."""
     if len(text) > 2 * MAX_CALL or not text.startswith("0x" + FORWARD.hex()):
         return {}

@@ -80,14 +80,14 @@ class SealService:
     ) -> None:
         self._signer, self._suite, self._lock, self._transport = signer, suite, lock, transport
         self._on_seal, self._on_fault = on_seal, on_fault
-        self._put, self._take = trio.open_memory_channel[MemberFrame | FinalView](2 * INBOX)
+        self._inbox, self._receiver = trio.open_memory_channel[MemberFrame | FinalView](2 * INBOX)
 
     def offer(self, item: MemberFrame | FinalView) -> bool:
         """Hand over a frame or a final view; False when the inbox is full and it was dropped."""
-        if isinstance(item, MemberFrame) and self._put.statistics().current_buffer_used >= INBOX:
+        if isinstance(item, MemberFrame) and self._inbox.statistics().current_buffer_used >= INBOX:
             return False
         try:
-            self._put.send_nowait(item)
+            self._inbox.send_nowait(item)
         except trio.WouldBlock:
             return False
         return True
@@ -98,9 +98,9 @@ class SealService:
         while True:
             deadline = self._signer.deadline
             with trio.move_on_at(math.inf if deadline is None else deadline) as scope:
-                item = await self._take.receive()
-            late = scope.cancelled_caught
-            await self._perform(self._signer.tick(_now()) if late else self._handle(item))
+                item = await self._receiver.receive()
+            timed_out = scope.cancelled_caught
+            await self._perform(self._signer.tick(_now()) if timed_out else self._handle(item))
 
     def _handle(self, item: MemberFrame | FinalView) -> tuple[Effect, ...]:
         match item:

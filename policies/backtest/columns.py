@@ -17,9 +17,9 @@ from keeper.common.units import PPM
 from policies.api import DEBT, PERP, Leg
 
 LIMB, LIMBS = 10**5, 5
-MOST_QUICK = 9 * 10**12
+MAX_INT64_UUSD = 9 * 10**12
 """µUSD whose product with ppm fits 64 bits."""
-MOST_WORTH = 10**16
+MAX_LEG_UUSD = 10**16
 """µUSD of a leg: ten billion dollars, so that sums over accounts fit too."""
 NEAR_PPM = 200_000
 """Watched: equity below requirement + 20 % of requirement and debt, as the watch tree's 1.2."""
@@ -35,7 +35,7 @@ class Columns:
 
     A size is held as five limbs of base 10**5 (18 decimals, and the two that prices have more than
     µUSD), because size · price does not fit 64 bits. Ceilings are floors of the negative. Amounts
-    are exact up to `MOST_WORTH` a leg, prices up to 900,000 USD.
+    are exact up to `MAX_LEG_UUSD` a leg, prices up to 900,000 USD.
 
     Invariant: an account that is not among `accounts` is not near its limit at any prices between
     `low` and `high`.
@@ -119,7 +119,7 @@ def _parts(table: Ints, prices: Ints) -> Ints:
 
 def _part(values: Ints, ppm: Ints) -> Ints:
     """Return values · ppm, floored; large ones in two parts, as their product exceeds 64 bits."""
-    if not len(values) or max(values.max(), -values.min()) < MOST_QUICK:
+    if not len(values) or max(values.max(), -values.min()) < MAX_INT64_UUSD:
         return values * ppm // PPM
     whole, rest = np.divmod(values, PPM)
     found: Ints = whole * ppm + rest * ppm // PPM

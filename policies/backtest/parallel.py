@@ -76,7 +76,7 @@ async def play(
     fault: list[Exception] = []
 
     async def whole(place: int, run: Run) -> None:
-        told = partial(_told, progress, place)
+        told = partial(_report_progress, progress, place)
         score = await run_policy(run.policy, record, run.settings, ticks, told, decisions=decisions)
         found(place, score)
 
@@ -104,7 +104,7 @@ async def play(
         raise fault[0]
 
 
-def _told(progress: Progress, place: int, _name: str, done: int) -> None:
+def _report_progress(progress: Progress, place: int, _name: str, done: int) -> None:
     progress(place, done)
 
 

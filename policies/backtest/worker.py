@@ -109,7 +109,7 @@ def simulator_for(name: str, start: MarketView, settings: Settings) -> Simulator
             return Trial(name, start, settings)
 
 
-def _said(view: MarketView, decision: api.Decision) -> ReportedDecision:
+def _reported_decision(view: MarketView, decision: api.Decision) -> ReportedDecision:
     row = (view.now_ms, view.view, decision.task.hex())
     match decision:
         case Act():
@@ -247,7 +247,7 @@ def _play(
         digest.update(decisions_bytes(answer))
         simulator.award(view, answer)
         if job.decisions:
-            said.extend(_said(view, one) for one in answer)
+            said.extend(_reported_decision(view, one) for one in answer)
         sampled = count % every == 1 or every == 1
         if sampled:
             simulator.sample()

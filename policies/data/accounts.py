@@ -16,7 +16,7 @@ from msgspec.structs import replace
 
 from keeper.common.units import symbol_text
 from policies.api import DEBT, PERP, Account, Leg, MarketView, legs_of, pack_legs
-from policies.backtest.columns import MOST_WORTH
+from policies.backtest.columns import MAX_LEG_UUSD
 from policies.backtest.simulators.market import MarketSimulator
 from policies.data.holdings import COIN_DECIMALS, AccountHolding, decimals_of, market_of, written
 from policies.data.initial_state import (
@@ -100,10 +100,10 @@ def book_with(
         quote = holding.quote
         if quote is None:
             quote = -size * price // 10 ** (COIN_DECIMALS + 2) if holding.kind == PERP else 0
-        if abs(size) * price // 10 ** (decimals_of(holding.market) + 2) > MOST_WORTH:
+        if abs(size) * price // 10 ** (decimals_of(holding.market) + 2) > MAX_LEG_UUSD:
             raise ValueError(
                 f"{own.name}: {name_of(holding.account)} has {symbol_text(holding.market)} worth"
-                f" more than {MOST_WORTH // 10**6:,} USD; is it in the asset's smallest unit?"
+                f" more than {MAX_LEG_UUSD // 10**6:,} USD; is it in the asset's smallest unit?"
             )
         venue = (
             POOL

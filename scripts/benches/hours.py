@@ -22,7 +22,7 @@ import trio
 from keeper.cli.devnet import CACHE
 from keeper.common.errors import LocalError
 from keeper.devnet.cluster import Cluster, KeeperProcess
-from keeper.devnet.feeds import Feeds, telling
+from keeper.devnet.feeds import Feeds, publishing_prices
 from keeper.devnet.launch import run_cluster
 from keeper.devnet.scenarios.liquidation import (
     MARKET,
@@ -138,7 +138,7 @@ async def _both(seconds: float) -> tuple[Taken, Taken, int]:
             run_cluster(
                 Path(folder), CACHE, keepers=4, chains=2, say=say, accounts=OPTIONS.traders + 20
             ) as cluster,
-            telling(cluster) as (feeds, _),
+            publishing_prices(cluster) as (feeds, _),
         ):
             await cluster.wait("a sealed view", all_sealed, 60)
             traders = make_traders(cluster, OPTIONS.seed, OPTIONS.traders, feeds.prices[MARKET])

@@ -35,7 +35,7 @@ import trio
 
 from keeper.cli.devnet import CACHE
 from keeper.devnet.cluster import Cluster, KeeperProcess, keeper_command
-from keeper.devnet.feeds import telling
+from keeper.devnet.feeds import publishing_prices
 from keeper.devnet.launch import run_cluster
 from keeper.devnet.scenarios import liquidation
 from keeper.devnet.scenarios.report import UNEXPLAINED
@@ -210,7 +210,7 @@ async def _restarted(processes: int) -> tuple[int, int]:
     with tempfile.TemporaryDirectory() as folder:
         async with (
             run_cluster(Path(folder), CACHE, keepers=4, chains=2, say=say) as cluster,
-            telling(cluster) as (feeds, _),
+            publishing_prices(cluster) as (feeds, _),
         ):
             await cluster.wait("a sealed view", liquidation.all_sealed, 60)
             options, price = liquidation.Options(), feeds.prices[liquidation.MARKET]

@@ -45,7 +45,7 @@ ALONE = 60
 """Runs on one core, before and again after those on all."""
 EVENING = Settings(first=1_260, ticks=240)
 """Of a day of minutes: its fall, and what comes before and after."""
-MOST_RECOVERIES = 7.1
+MAX_RECOVERIES = 7.1
 """CPU of one tick over 1,000 accounts: a third of the 21.4 that 0.1.0 took on the same day."""
 
 
@@ -213,7 +213,7 @@ async def day(folder: Path) -> None:
     at_most("policy_backtest_day_1000_accounts_one_core", taken, "s", 40)
     figure("policy_backtest_tick_accounts", ticks * 1_000 / taken, "a second")
     per_tick = taken / ticks * 1e6 / yardstick
-    at_most("policy_backtest_tick", per_tick, "ECDSA recoveries", MOST_RECOVERIES)
+    at_most("policy_backtest_tick", per_tick, "ECDSA recoveries", MAX_RECOVERIES)
     at_most("policy_backtest_memory_of_4_times_the_ticks", large / small, "times", 1.15)
 
 

@@ -137,7 +137,7 @@ async def test_after_any_kind_of_reorg_each_effect_happens_once(
             while len(outcomes) < count:
                 await trio.lowlevel.checkpoint()
         assert {outcome.status for outcome in outcomes} == {Status.SUCCEEDED}
-        retracted = [key for key in keys if "retracted" in str(ledger.story(key))]
+        retracted = [key for key in keys if "retracted" in str(ledger.history(key))]
         assert retracted, "the reorg took something back"
         balances = await anvil.rpc.batch(
             [("eth_getBalance", [f"0x{0x1000 + n:040x}", "latest"]) for n in range(count)]

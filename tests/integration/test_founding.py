@@ -11,7 +11,7 @@ from typer.testing import CliRunner
 
 from keeper.cli.devnet import CACHE
 from keeper.cli.network import app
-from keeper.devnet.feeds import telling
+from keeper.devnet.feeds import publishing_prices
 from keeper.devnet.scenarios import founding
 from keeper.devnet.scenarios.founding import DOCTOR, INIT, JOIN, LEAVE, POST, STATUS
 from tests.support.shared import ROOT
@@ -28,7 +28,7 @@ def commands(name):
 async def test_the_commands_of_both_guides_found_a_network(tmp_path):
     async with founding.prepared(tmp_path, CACHE, founding.Hosts()) as story:
         cluster = await story.deploy()
-        async with telling(cluster):
+        async with publishing_prices(cluster):
             assert await story.found(cluster, lambda _: None) == 14
             typed = {line for one in (story.founder, *story.operators) for line in one.typed}
             assert typed == set(commands("deploy-a-network.md"))

@@ -19,12 +19,12 @@ from keeper.node.epoch.ceremony import (
     KeyCeremony,
     Made,
     ceremony_frame,
+    fetch_committee,
     held_share,
     keep_share,
     record_of,
     recovered,
     terms_of,
-    told,
 )
 from keeper.settings.keys import Keys
 from p2p.consensus.chain import Start
@@ -317,7 +317,7 @@ def test_a_new_node_learns_the_committee_from_the_recovery_record(tmp_path: Path
         for config, known in ((SECOND.config, SECOND), (bytes(32), None)):
             epoch = Epoch(2, 1, config, seated)
             asked = [id_of(index) for index in (2, 1, 0)]
-            assert await told(spec, epoch, asked, hall.networks[4]) == known
+            assert await fetch_committee(spec, epoch, asked, hall.networks[4]) == known
 
     run(play)
 

@@ -111,7 +111,7 @@ async def test_a_task_submitted_many_times_is_executed_once() -> None:
         assert (await at.executor.submit(intent(1))).succeeded
         with pytest.raises(LocalError, match="another intent"):
             await at.executor.submit(intent(1, data=b"other"))
-        assert at.executor._journal._news == {}, "waiters are cleaned up"
+        assert at.executor._journal._waiters == {}, "waiters are cleaned up"
 
 
 async def test_stuck_housekeeping_transactions_do_not_delay_an_urgent_one() -> None:
@@ -232,7 +232,7 @@ async def test_after_a_reorg_the_same_transaction_is_broadcast_again() -> None:
         assert task is not None
         assert len(task.attempts) == 1
         assert await at.chain.nonce(SIGNERS[SenderRole.SETTLEMENT].address) == 1
-        states = [event.state for event in at.ledger.story(wanted.key)]
+        states = [event.state for event in at.ledger.history(wanted.key)]
         assert states == ["planned", "signed", "sent", "mined", "sent", "mined", "final"]
 
 

@@ -36,7 +36,7 @@ _LANE_OUT = "(address,uint64,uint8,bool,uint16,uint16,uint32,address,address[],a
 _OFF_RAMP = "(uint64,uint16,address,address,uint32)"
 _LANE_IN = "(address,bool,bytes[],address[],address[])"
 """Router, enabled, on-ramps, verifiers by default, verifiers every message needs."""
-MOST_ANSWER = 8192
+MAX_RESPONSE_BYTES = 8192
 """Bytes of a sound answer, 200 signers included. Lists of bytes may point to the same bytes again
 and again: a megabyte can be made to unpack to gigabytes."""
 _ODD = "its contracts do not answer as CCIP 2.0's do"
@@ -93,7 +93,7 @@ class Fact:
 
     def judge(self, answer: bytes) -> str:
         """Return the fault, or nothing."""
-        if len(answer) > MOST_ANSWER:
+        if len(answer) > MAX_RESPONSE_BYTES:
             return _ODD
         try:
             told = answers(self.kinds, answer)

@@ -54,16 +54,16 @@ class Broadcaster:
     async def submit_publicly(self, raw: bytes) -> bytes:
         """Send a transaction to the relays, if any, and to every endpoint; return its hash."""
         if self._relays is not None:
-            await self._relays.tell("eth_sendRawTransaction", [codec.to_hex(raw)])
+            await self._relays.broadcast("eth_sendRawTransaction", [codec.to_hex(raw)])
         return await self._submit(raw, self._endpoints)
 
-    async def _submit(self, raw: bytes, told: Endpoints) -> bytes:
+    async def _submit(self, raw: bytes, targets: Endpoints) -> bytes:
         transaction = keccak(raw)
-        answers = await told.tell("eth_sendRawTransaction", [codec.to_hex(raw)])
+        answers = await targets.broadcast("eth_sendRawTransaction", [codec.to_hex(raw)])
         refusals: list[str] = []
         for answer in answers:
             if not isinstance(answer, RemoteFault):
-                if told is self._relays:
+                if targets is self._relays:
                     self._hand(transaction)
                 return transaction
             text = answer.detail.lower()
@@ -73,7 +73,7 @@ class Broadcaster:
                 refusals.append(answer.detail)
         if (await self.known([transaction]))[0]:
             return transaction
-        if len(refusals) < len(told.health):
+        if len(refusals) < len(targets.health):
             raise RemoteFault("endpoints", Reason.ENDPOINT_DOWN, f"broadcast: {answers}")
         raise RemoteFault("endpoints", Reason.TX_REFUSED, refusals[0])
 

@@ -138,7 +138,7 @@ class Watcher:
             or ("" if self.index.newest else "no final block is read yet")
         )
 
-    def tell_unreached(self, why: str) -> None:
+    def report_unreachable(self, why: str) -> None:
         """Record why the chain cannot be followed yet. An empty string clears the error."""
         self._health.stopped = why
 

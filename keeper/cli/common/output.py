@@ -17,7 +17,7 @@ from rich.text import Text
 from keeper.common.errors import ConfigError
 from keeper.common.hex_input import read_address
 from keeper.common.text import printable
-from keeper.transactions.request import FIRST_TIME
+from keeper.transactions.request import MIN_TIMESTAMP
 
 Home = Annotated[Path, typer.Option(help="The node's home.")]
 Index = Annotated[int, typer.Option(min=0, help="Index of the owner's margin account.")]
@@ -66,12 +66,12 @@ def print_json(value: Any) -> None:
 
 def moment(at: int) -> str:
     """Format a decision's expiry: a time, or a block number if its contracts count blocks."""
-    return f"block {at}" if at < FIRST_TIME else datetime.fromtimestamp(at, UTC).isoformat(" ")
+    return f"block {at}" if at < MIN_TIMESTAMP else datetime.fromtimestamp(at, UTC).isoformat(" ")
 
 
 def until(at: int) -> dict[str, Any]:
     """Return a decision's expiry as a JSON field."""
-    return {"until_block" if at < FIRST_TIME else "until": at}
+    return {"until_block" if at < MIN_TIMESTAMP else "until": at}
 
 
 def _text(value: object) -> Text:

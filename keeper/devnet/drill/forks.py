@@ -24,7 +24,7 @@ from keeper.contracts import encode_call
 from keeper.devnet.chains import Anvil, AnvilSpec, ensure_anvil, run_anvil
 from keeper.settings.network import ChainSpec, NetworkSpec
 from keeper.transactions.batch_sender import BatchCall, BatchSender
-from keeper.transactions.request import FIRST_TIME, passed
+from keeper.transactions.request import MIN_TIMESTAMP, passed
 
 FUNDS_WEI = 10**26
 BOND_WEI = 10**25
@@ -75,7 +75,7 @@ class ChainFork:
         head = await self.chain.head()
         if passed(moment, head.ref.number, head.timestamp):
             return
-        if moment < FIRST_TIME:
+        if moment < MIN_TIMESTAMP:
             await self.anvil.mine(moment - head.ref.number)
         else:
             await self.anvil.rpc.call("evm_setNextBlockTimestamp", [moment])

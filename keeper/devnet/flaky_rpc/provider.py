@@ -20,7 +20,7 @@ from keeper.common.errors import RemoteFault
 from keeper.devnet.flaky_rpc.meter import Meter
 from keeper.devnet.flaky_rpc.profile import Profile
 
-_MOST = 8 << 20
+_MAX_BODY = 8 << 20
 """Bytes of one request."""
 
 
@@ -182,7 +182,7 @@ async def _exchange(
             connection.receive_data(await stream.receive_some(65536))
         elif isinstance(event, h11.Data):
             body += event.data
-            if len(body) > _MOST:
+            if len(body) > _MAX_BODY:
                 return False
         elif isinstance(event, h11.EndOfMessage):
             break

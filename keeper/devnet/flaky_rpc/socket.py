@@ -55,7 +55,7 @@ async def _talk(provider: Provider, request: trio_websocket.WebSocketRequest) ->
 async def _answer(provider: Provider, connection: Any, nursery: trio.Nursery, body: Any) -> None:
     if isinstance(body, dict) and body.get("method") == "eth_subscribe":
         answer: Any = {"jsonrpc": "2.0", "id": body["id"], "result": _SUBSCRIPTION}
-        nursery.start_soon(_tell_heads, provider, connection)
+        nursery.start_soon(_push_heads, provider, connection)
     else:
         _, answer = await provider.answer(body)
         if answer is None:  # a websocket has no error page, so disconnect instead
@@ -66,7 +66,7 @@ async def _answer(provider: Provider, connection: Any, nursery: trio.Nursery, bo
     await connection.send_message(json.dumps(answer))
 
 
-async def _tell_heads(provider: Provider, connection: Any) -> None:
+async def _push_heads(provider: Provider, connection: Any) -> None:
     known = None
     while True:
         try:

@@ -30,7 +30,7 @@ from keeper.contracts.records.positions import pool_account
 from keeper.contracts.records.vault import balance
 from keeper.devnet.chains import free_port
 from keeper.devnet.cluster import Cluster, KeeperProcess
-from keeper.devnet.feeds import Feeds, telling
+from keeper.devnet.feeds import Feeds, publishing_prices
 from keeper.devnet.launch import address_of_peer, fund, join, make_home
 from keeper.devnet.litecoind import COIN, FIRST_PRICE, LEDGER
 from keeper.devnet.results import ChainFacts, executions, read_chains, read_store
@@ -69,7 +69,7 @@ class VaultMovements:
 
 async def run(cluster: Cluster, say: Say) -> dict[str, Any]:
     """Run the scenario on a cluster with a UTXO chain and return its report."""
-    async with telling(cluster) as (feeds, nursery):
+    async with publishing_prices(cluster) as (feeds, nursery):
         nursery.start_soon(_mine, cluster)
         return await _Play(cluster, feeds, say).play()
 

@@ -23,7 +23,7 @@ from keeper.contracts.order import resolve
 from keeper.contracts.records.escrow import Flow, FlowLeg, FlowTerms
 from keeper.contracts.records.positions import accounts, funding
 from keeper.devnet.cluster import Cluster
-from keeper.devnet.feeds import Feeds, telling
+from keeper.devnet.feeds import Feeds, publishing_prices
 from keeper.devnet.flow_actors import GAS, FlowActors, Party
 from keeper.devnet.results import ChainFacts, read_chains, read_store
 from keeper.devnet.scenarios.flows_report import FlowStory, Ordered, Played, make_report
@@ -68,7 +68,7 @@ Say = Callable[[str], None]
 
 async def run(cluster: Cluster, say: Say) -> dict[str, Any]:
     """Play the scenario on a running cluster of three chains and return its report."""
-    async with telling(cluster) as (feeds, _):
+    async with publishing_prices(cluster) as (feeds, _):
         return await _Stage(cluster, feeds, say).play()
 
 

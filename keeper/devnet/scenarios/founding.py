@@ -23,7 +23,7 @@ from keeper.common.units import ChainId
 from keeper.contracts import deploy_data
 from keeper.devnet.chains import Anvil, AnvilSpec, ensure_anvil, free_port, run_anvil
 from keeper.devnet.cluster import Cluster
-from keeper.devnet.feeds import telling
+from keeper.devnet.feeds import publishing_prices
 from keeper.devnet.launch import FIRST_CHAIN
 from keeper.devnet.operators import Machine, Operator
 from keeper.devnet.reaper import run_reaper
@@ -191,7 +191,7 @@ async def run(folder: Path, cache: Path, say: Say, hosts: Hosts | None = None) -
         say("the founder writes the plan and deploys it")
         cluster = await story.deploy()
         report: dict[str, Any] = {}
-        async with telling(cluster) as (feeds, _):
+        async with publishing_prices(cluster) as (feeds, _):
             report["founding_commands"] = await story.found(cluster, say)
             *members, fifth = story.operators
             say("a fifth keeper joins with a bond that is too small for a seat")

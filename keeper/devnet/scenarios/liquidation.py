@@ -14,7 +14,7 @@ import trio
 from keeper.common.errors import LocalError
 from keeper.common.units import PPM, symbol
 from keeper.devnet.cluster import Cluster, patient
-from keeper.devnet.feeds import Feeds, telling
+from keeper.devnet.feeds import Feeds, publishing_prices
 from keeper.devnet.results import read_chains, read_store
 from keeper.devnet.scenarios.report import RunStory, make_report, unhealthy
 from keeper.devnet.traders import Trader, TraderActions, make_traders
@@ -56,7 +56,7 @@ class Options:
 
 async def run(cluster: Cluster, options: Options, say: Say) -> dict[str, Any]:
     """Play the scenario on a running cluster and return its report."""
-    async with telling(cluster) as (feeds, _):
+    async with publishing_prices(cluster) as (feeds, _):
         return await _play(cluster, feeds, options, say)
 
 

@@ -14,7 +14,7 @@ import trio
 from keeper.common.units import PPM, ChainId, symbol
 from keeper.contracts import decode_result, encode_call
 from keeper.devnet.cluster import Cluster
-from keeper.devnet.feeds import Feeds, telling
+from keeper.devnet.feeds import Feeds, publishing_prices
 from keeper.devnet.scenarios.liquidation import MARKET, all_sealed, until
 from keeper.devnet.traders import FIRST_ACCOUNT, USD, Trader, TraderActions
 from keeper.settings.network import ChainSpec
@@ -82,7 +82,7 @@ class Watch:
 
 async def run(cluster: Cluster, say: Say) -> dict[str, Any]:
     """Play the scenario on a running cluster and return its report."""
-    async with telling(cluster) as (feeds, nursery):
+    async with publishing_prices(cluster) as (feeds, nursery):
         return await _play(cluster, feeds, say, nursery)
 
 

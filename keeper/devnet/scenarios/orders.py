@@ -25,7 +25,7 @@ from keeper.contracts.records.events import unsigned
 from keeper.contracts.records.intents import CLOSED, FILLED, OPEN
 from keeper.devnet import playground
 from keeper.devnet.cluster import Cluster, patient
-from keeper.devnet.feeds import telling
+from keeper.devnet.feeds import publishing_prices
 from keeper.devnet.operators import Operator
 from keeper.devnet.results import read_chains, read_store
 from keeper.devnet.scenarios.liquidation import MARKET, Say, all_sealed, until
@@ -209,7 +209,7 @@ async def run(cluster: Cluster, say: Say) -> dict[str, Any]:
     story = OrdersScenario(cluster, say)
     urls = {str(chain): anvil.url for chain, anvil in cluster.chains.items()}
     try:
-        async with telling(cluster):
+        async with publishing_prices(cluster):
             await cluster.wait("a sealed view", all_sealed, 60)
             say("a keeper joins with a custom policy; fillers and users get funds")
             async with trio.open_nursery() as nursery:

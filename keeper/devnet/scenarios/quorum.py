@@ -9,7 +9,7 @@ from typing import Any
 import trio
 
 from keeper.devnet.cluster import Cluster
-from keeper.devnet.feeds import Feeds, telling
+from keeper.devnet.feeds import Feeds, publishing_prices
 from keeper.devnet.results import executions, read_chains
 from keeper.devnet.scenarios.liquidation import MARKET, all_sealed
 from p2p.consensus.quorum import quorum
@@ -22,7 +22,7 @@ Say = Callable[[str], None]
 
 async def run(cluster: Cluster, say: Say) -> dict[str, Any]:
     """Play the scenario on a running cluster and return its report."""
-    async with telling(cluster) as (feeds, _):
+    async with publishing_prices(cluster) as (feeds, _):
         return await _play(cluster, feeds, say)
 
 

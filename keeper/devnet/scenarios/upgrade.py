@@ -24,7 +24,7 @@ from keeper.contracts import encode_call
 from keeper.contracts.records.vault import balances, queued_leaves
 from keeper.devnet.cluster import Cluster, KeeperProcess, keeper_command
 from keeper.devnet.deploy import Delays, VaultRules, deploy_vault
-from keeper.devnet.feeds import Feeds, telling
+from keeper.devnet.feeds import Feeds, publishing_prices
 from keeper.devnet.results import read_chains, read_store
 from keeper.devnet.scenarios import liquidation
 from keeper.devnet.scenarios.liquidation import MARKET, Options, Say, until
@@ -62,7 +62,7 @@ class Owned:
 
 async def run(cluster: Cluster, options: Options, say: Say) -> dict[str, Any]:
     """Play the scenario on a running cluster and return its report."""
-    async with telling(cluster) as (feeds, _):
+    async with publishing_prices(cluster) as (feeds, _):
         return await _play(cluster, feeds, options, say)
 
 

@@ -145,7 +145,7 @@ class EventLog:
 
     # announced alerts
 
-    def told(self) -> list[Alert]:
+    def announced_alerts(self) -> list[Alert]:
         """Return the announced alerts that are not resolved yet."""
         found = []
         for (raw,) in self._store.read("SELECT trouble FROM told ORDER BY key"):

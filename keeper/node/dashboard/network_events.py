@@ -12,7 +12,7 @@ from keeper.common.units import ChainId, ceil_div
 from keeper.node.dashboard.accounts import NetworkAccounts
 from keeper.node.dashboard.event_log import DashboardEvent, EarningKind, EventLog
 from keeper.node.dashboard.formatting import chain_name, dollars, gas, health, short, title
-from keeper.node.dashboard.receipts import book, tell_act
+from keeper.node.dashboard.receipts import book, record_liquidation
 from keeper.node.monitoring.alerts import Urgency
 from keeper.snapshot.archive import Archive, Archived
 from keeper.snapshot.competition.task import Target
@@ -137,7 +137,7 @@ class NetworkEvents:
             return
         if entry.step != "execute":
             book(self._event_log, entry, EarningKind.OTHER_WORK)
-            tell_act(self._event_log, entry)
+            record_liquidation(self._event_log, entry)
             return
         book(self._event_log, entry)
         target = self._targets.get(entry.task)

@@ -102,16 +102,16 @@ class Overview:
         self._gauge = (metrics or Metrics()).gauge(
             "keeper_trouble", "1 for each active alert.", ("kind", "about")
         )
-        self._tracker = AlertTracker(event_log.told())
+        self._tracker = AlertTracker(event_log.announced_alerts())
         self._looked = trio.Event()
         self._readers = 0
         self._parts: dict[str, bytes] = {}
 
     async def run(self) -> None:
         """Poll until cancelled."""
-        told = self._event_log.told()
-        self._tracker = AlertTracker(told, trio.current_time())
-        for alert in told:
+        announced = self._event_log.announced_alerts()
+        self._tracker = AlertTracker(announced, trio.current_time())
+        for alert in announced:
             self._gauge.labels(alert.kind, alert.about).set(1)
         async with trio.open_nursery() as nursery:
             if self._notifier is not None:
@@ -166,7 +166,7 @@ class Overview:
         else:
             self._gauge.remove(*labels)
         if self._notifier is not None:
-            self._notifier.tell(self._name(), change)
+            self._notifier.notify(self._name(), change)
 
     def verdict(self, now: float) -> AlertVerdict:
         """Return the overall status."""

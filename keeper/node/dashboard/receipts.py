@@ -22,7 +22,7 @@ def book(
     event_log.earn(entry.hash, what, entry.realised, entry.chain, paid)
 
 
-def tell_act(event_log: EventLog, entry: Received) -> None:
+def record_liquidation(event_log: EventLog, entry: Received) -> None:
     """Log a liquidation at a venue. Receipts of its preparatory steps are ignored."""
     if not entry.predicted and not entry.realised:
         return

@@ -11,7 +11,7 @@ from keeper.guard.wiring import liquidator_chains
 from keeper.node.dashboard.earnings import Earnings
 from keeper.node.dashboard.event_log import EventLog
 from keeper.node.dashboard.formatting import chain_name, count, dollars, sentence, short, title
-from keeper.node.dashboard.receipts import book, tell_act
+from keeper.node.dashboard.receipts import book, record_liquidation
 from keeper.node.dashboard.venues import bids_say, venue_rows
 from keeper.node.monitoring.alerts import Alert, Remedy, Urgency
 from keeper.node.monitoring.gas_balance import CLOCK_EVERY_S, LIQUIDATOR_EVERY_S, GasBalanceMonitor
@@ -83,7 +83,7 @@ class StandaloneDashboard:
         """Log a record entry if it is a receipt, and record its earnings."""
         if isinstance(entry, Received):
             book(self._event_log, entry)
-            tell_act(self._event_log, entry)
+            record_liquidation(self._event_log, entry)
 
     def name(self) -> str:
         """Return this keeper's name and mode."""

@@ -273,7 +273,7 @@ async def recovered(committee: Committee, keys: Keys, network: Network) -> Made 
     return None
 
 
-async def told(
+async def fetch_committee(
     spec: NetworkSpec, epoch: Epoch, peers: Iterable[bytes], network: Network
 ) -> Committee | None:
     """Ask peers for the members of a registered committee; None if no peer knows them.

@@ -29,11 +29,11 @@ from keeper.node.epoch.ceremony import (
     KeyCeremony,
     Made,
     ceremony_frame,
+    fetch_committee,
     held_share,
     keep_share,
     make_key,
     recovered,
-    told,
 )
 from keeper.node.epoch.committee_files import Files
 from keeper.node.epoch.follower import FollowerWork
@@ -269,11 +269,11 @@ class EpochManager:
 
     # one epoch
 
-    async def _told(self, epoch: Epoch) -> Committee | None:
+    async def _fetch_committee(self, epoch: Epoch) -> Committee | None:
         """Fetch a committee from peers, because a member has changed its peer id since."""
         for _ in range(RECORD_TRIES):
             peers = sorted(self.registry.bonded_peers())
-            committee = await told(self.parts.network, epoch, peers, self.parts.p2p)
+            committee = await fetch_committee(self.parts.network, epoch, peers, self.parts.p2p)
             if committee is not None:
                 Journal(self.parts.store).remember(committee)
                 return committee
@@ -281,7 +281,7 @@ class EpochManager:
         return None
 
     async def _work_in(self, epoch: Epoch) -> None:
-        committee = self.registry.committee(epoch) or await self._told(epoch)
+        committee = self.registry.committee(epoch) or await self._fetch_committee(epoch)
         if committee is None:
             raise ConfigError(
                 "the registered committee has another config than this node computes",

@@ -189,7 +189,7 @@ class Session:
             self.core,
             parts.p2p,
             self._log,
-            self._tell,
+            self._on_effect,
             lambda signed: self.application.check_observation(signed) is None,
             {**listeners.takes, Channel.SEALING: self._take_seal_frame},
         )
@@ -257,7 +257,7 @@ class Session:
         self.state.resume(self.committee.epoch)
         # A crash may have occurred after a finalized block was logged and before it was applied.
         for block in finalized_since(self._log, self.committee.epoch, self.state.view):
-            self._tell(block)
+            self._on_effect(block)
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._seals.run)
             await nursery.start(self.consensus.run)
@@ -336,7 +336,7 @@ class Session:
                 for view, why in self.state.missing.items():
                     if view not in logged:
                         logged.add(view)
-                        self._tell(Noted(view, "state missing", detail=why))
+                        self._on_effect(Noted(view, "state missing", detail=why))
                         log.warning("state_missing", view=view, why=why)
                 await rest(JOURNAL_S)
                 if self._journal.holds:
@@ -372,7 +372,7 @@ class Session:
 
     # consensus effects
 
-    def _tell(self, effect: Effect) -> None:
+    def _on_effect(self, effect: Effect) -> None:
         match effect:
             case Finalized(view=view, root=root):
                 self._seals.offer(FinalView(view, root))

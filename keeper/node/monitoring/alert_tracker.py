@@ -39,7 +39,7 @@ class _TrackedAlert:
     alert: Alert
     first: float
     last: float
-    told: bool = False
+    announced: bool = False
     away: bool = False
     calm_s: float = CALM_S
 
@@ -48,12 +48,14 @@ class AlertTracker:
     """Tracks the alerts of one keeper.
 
     Args:
-        told: the alerts that an earlier run announced and did not resolve.
+        announced: the alerts that an earlier run announced and did not resolve.
         now: the start time of this run.
     """
 
-    def __init__(self, told: Iterable[Alert] = (), now: float = 0.0) -> None:
-        self._held = {alert.key: _TrackedAlert(alert, now, now, told=True) for alert in told}
+    def __init__(self, announced: Iterable[Alert] = (), now: float = 0.0) -> None:
+        self._held = {
+            alert.key: _TrackedAlert(alert, now, now, announced=True) for alert in announced
+        }
 
     def step(self, now: float, alerts: Iterable[Alert]) -> tuple[AlertRaised | AlertResolved, ...]:
         """Take the current alerts, and return those that were raised or resolved."""
@@ -65,17 +67,17 @@ class AlertTracker:
                 held = self._held[key] = _TrackedAlert(alert, now, now)
             elif held.away:
                 held.calm_s = min(held.calm_s * 2, alert.means.quiet_s)
-                if not held.told:
+                if not held.announced:
                     held.first = now
             held.alert, held.last, held.away = alert, now, False
-            if not held.told and now - held.first >= alert.means.settle_s:
-                held.told = True
+            if not held.announced and now - held.first >= alert.means.settle_s:
+                held.announced = True
                 changes.append(AlertRaised(alert))
         for key in self._held.keys() - seen.keys():
             held = self._held[key]
             held.away = True
-            if held.told and now - held.last >= held.calm_s:
-                held.told = False
+            if held.announced and now - held.last >= held.calm_s:
+                held.announced = False
                 changes.append(AlertResolved(held.alert))
             elif now - held.last >= held.alert.means.quiet_s:
                 del self._held[key]  # a later occurrence counts as a new alert

@@ -68,7 +68,7 @@ class Notifier:
             ("outcome",),
         )
 
-    def tell(self, name: str, change: AlertRaised | AlertResolved) -> None:
+    def notify(self, name: str, change: AlertRaised | AlertResolved) -> None:
         """Queue a message about a change that is urgent enough."""
         state = change.alert.means.state
         level = "success" if isinstance(change, AlertResolved) else LEVELS.get(state, "info")

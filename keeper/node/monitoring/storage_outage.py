@@ -34,14 +34,14 @@ class StorageOutage:
         self._messenger = Notifier(config.notify, Metrics())
         steps = (Remedy(f"{error.remedy[:1].upper()}{error.remedy[1:]}."),) if error.remedy else ()
         self._alert = Alert("unwritten", "", error.what, steps)
-        self._watch = AlertTracker(self._told(), trio.current_time())
+        self._watch = AlertTracker(self._announced_alerts(), trio.current_time())
         self._new: list[Alert] = []
 
-    def _told(self) -> Sequence[Alert]:
+    def _announced_alerts(self) -> Sequence[Alert]:
         """Return the alerts that the node has already announced. Reading needs no disk space."""
         try:
             with closing(Store(self._file, read_only=True)) as store:
-                return EventLog(store).told()
+                return EventLog(store).announced_alerts()
         except StoreError:
             return ()
 
@@ -55,7 +55,7 @@ class StorageOutage:
         for change in self._watch.step(trio.current_time(), full or [self._alert]):
             if isinstance(change, AlertRaised):
                 self._new.append(change.alert)
-                self._messenger.tell(self._name, change)
+                self._messenger.notify(self._name, change)
 
     def keep(self, store: Store) -> None:
         """Store the announced alerts, so that their resolution is announced too."""

@@ -12,7 +12,7 @@ from keeper.contracts.port import Call
 from keeper.venues import close_contract
 from keeper.venues.aave_v3.calls import number
 from keeper.venues.aave_v3.pool_state import Borrower, PoolState
-from keeper.venues.aave_v3.rules import LEAST_LEFT
+from keeper.venues.aave_v3.rules import MIN_LEFTOVER
 from keeper.venues.block_reader import BlockReader
 from keeper.venues.collateral_sales import Pair, Sales
 from keeper.venues.tokens import balance_read
@@ -44,7 +44,7 @@ class DeferredSales:
             return False
         lent_out = [
             (cash := state.market.reserve(asset).cash) < borrower.size(LegKind.COLLATERAL, asset)
-            and state.worth(asset, cash) < LEAST_LEFT
+            and state.worth(asset, cash) < MIN_LEFTOVER
             for asset in borrower.terms
         ]
         own = any(leg.kind is LegKind.DEBT and state.funds.get(leg.market) for leg in borrower.legs)

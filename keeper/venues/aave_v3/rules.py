@@ -17,7 +17,7 @@ FULL_CLOSE_HEALTH_PPM = 950_000
 HALF = PPM // 2
 SMALL = 2_000 * 10**8
 """A debt or a collateral below this may be closed completely at any health factor below 1."""
-LEAST_LEFT = 1_010 * 10**8
+MIN_LEFTOVER = 1_010 * 10**8
 """The pool requires $1,000 of both to remain. The margin covers price moves until mining."""
 
 

@@ -7,7 +7,7 @@ from keeper.common.units import PPM, symbol_text
 from keeper.venues.aave_v3.calls import AaveReserve
 from keeper.venues.aave_v3.deferred_sales import DeferredSales
 from keeper.venues.aave_v3.pool_state import Borrower, PoolState
-from keeper.venues.aave_v3.rules import LEAST_LEFT, most_value
+from keeper.venues.aave_v3.rules import MIN_LEFTOVER, most_value
 from keeper.venues.port import account_of
 from policies.api import Task, Term, Wide
 
@@ -119,7 +119,7 @@ class TaskBuilder:
         price = self.state.prices.get(reserve.asset)
         if not (self.state.market.rules.dust and price):
             return 0
-        return int(LEAST_LEFT * 10**reserve.decimals // price)
+        return int(MIN_LEFTOVER * 10**reserve.decimals // price)
 
     def amount_to_ask(self, borrower: Borrower, debt: bytes, collateral: bytes, size: int) -> int:
         """Return the amount to pass to the pool: a little more than all, if all is meant."""

@@ -19,7 +19,7 @@ from keeper.common.units import PPM, ceil_div
 WAD = 10**18
 PRICE_SCALE = 10**36
 VIRTUAL_SHARES, VIRTUAL_ASSETS = 10**6, 1
-CURSOR, MOST_BONUS = 3 * 10**17, 115 * 10**16
+CURSOR, MAX_BONUS = 3 * 10**17, 115 * 10**16
 BORROW = type_hash("Borrow(bytes32,address,address,address,uint256,uint256)")
 _PARAMS = ("address", "address", "address", "address", "uint256")
 _STATE = ("uint128",) * 6
@@ -45,7 +45,7 @@ class MorphoMarketParams:
     def bonus_ppm(self) -> int:
         """The liquidation bonus."""
         factor = WAD * WAD // (WAD - CURSOR * (WAD - self.lltv) // WAD)
-        return (min(MOST_BONUS, factor) - WAD) * PPM // WAD
+        return (min(MAX_BONUS, factor) - WAD) * PPM // WAD
 
 
 @dataclass(frozen=True, slots=True)

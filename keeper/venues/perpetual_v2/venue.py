@@ -30,7 +30,7 @@ from keeper.venues.port import (
 from policies import api
 from policies.api import Account, MarketView, Task, Term, Wide
 
-MOST = 64
+MAX_READS = 64
 """Traders read in full per block; liquidatable ones with the largest requirement come first."""
 
 
@@ -111,7 +111,7 @@ class PerpVenue:
         self.near = tuple(
             Near(health, user, trader.requirement) for _, _, user, trader, health in near
         )
-        for _, _, user, trader, health in sorted(near, key=lambda one: one[:3])[:MOST]:
+        for _, _, user, trader, health in sorted(near, key=lambda one: one[:3])[:MAX_READS]:
             rows.append(self._row(user, trader, health))
             if trader.is_liquidatable:
                 task = await self._task(user, trader, terms, at)

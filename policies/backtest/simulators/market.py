@@ -21,7 +21,7 @@ import numpy as np
 from keeper.common.units import PPM, ceil_div
 from policies import api
 from policies.api import COLLATERAL, DEBT, PERP, Account, Leg, MarketView, Price, Task, Wide
-from policies.backtest.columns import MOST_QUICK, Columns, Ints, is_near
+from policies.backtest.columns import MAX_INT64_UUSD, Columns, Ints, is_near
 from policies.backtest.costs import ChainCosts, Conditions
 from policies.lib import sizing
 
@@ -59,7 +59,7 @@ def _health(equity: Ints, need: Ints, debt: Ints) -> list[int]:
     """Return equity over requirement, or weighted collateral over debt, in ppm."""
     above = np.where(need > 0, equity, equity + debt)
     below = np.where(need > 0, need, debt)
-    if not len(above) or np.abs(above).max() < MOST_QUICK:
+    if not len(above) or np.abs(above).max() < MAX_INT64_UUSD:
         safe = np.where(below > 0, above * PPM // np.maximum(below, 1), PPM * PPM)
         return list(safe.tolist())
     pairs = zip(above.tolist(), below.tolist(), strict=True)

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from keeper.bridges.limits import MOST_DECIDED, AssetPrice, Board, Permit, Quoted, permit, room
+from keeper.bridges.limits import MAX_DECIDED, AssetPrice, Board, Permit, Quoted, permit, room
 from keeper.bridges.port import Crossing, LaneTerms
 from keeper.bridges.shipments import REST_MS, Shipment, ShipmentState
 from keeper.bridges.statistics import lane_now, seen_of
@@ -124,9 +124,9 @@ def test_what_is_within_all_limits_is_sent() -> None:
             "came to nothing; next in 1 ms",
         ),
         (
-            board(known=[shipment(1, 0, state=ShipmentState.ARRIVED)] * MOST_DECIDED),
+            board(known=[shipment(1, 0, state=ShipmentState.ARRIVED)] * MAX_DECIDED),
             (),
-            f"{MOST_DECIDED} transfers were tried",
+            f"{MAX_DECIDED} transfers were tried",
         ),
     ],
 )

@@ -94,7 +94,7 @@ async def test_all_down_says_so(autojump_clock: trio.testing.MockClock) -> None:
     with pytest.raises(RemoteFault, match=r"no endpoint answers: .*refused") as caught:
         await endpoints.hear(value)
     assert caught.value.reason is Reason.ENDPOINT_DOWN
-    found = await endpoints.tell("eth_sendRawTransaction", ["0x"])
+    found = await endpoints.broadcast("eth_sendRawTransaction", ["0x"])
     assert all(isinstance(each, RemoteFault) for each in found)
 
 

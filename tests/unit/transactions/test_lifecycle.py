@@ -20,8 +20,8 @@ from keeper.transactions.fees import FeeOffer, Schedule
 from keeper.transactions.group_commit import GroupCommit
 from keeper.transactions.ledger import (
     _TABLES,
-    ASKED_S,
-    KEPT_S,
+    LOOKUP_INTERVAL_S,
+    RETENTION_S,
     Attempt,
     LedgerTask,
     Planned,
@@ -139,7 +139,7 @@ def test_a_ledger_forgets_what_is_long_over() -> None:
     assert ledger.task(distant) is not None, "the same intent again would be done again"
     for table in ("tx_task", "tx_attempt", "tx_event"):
         (count,) = store.read(f"SELECT COUNT(DISTINCT key) FROM {table}")[0]
-        assert count <= KEPT_S // 3600 + 4
+        assert count <= RETENTION_S // 3600 + 4
     assert ledger.next_nonce(CHAIN, SENDER) == 400
 
 
@@ -158,7 +158,7 @@ def test_a_ledger_forgets_by_the_clock_too_and_knows_what_all_of_it_cost() -> No
     ledger = TransactionLedger(store)
     hourly(ledger, 0, 400)
     (held,) = store.read("SELECT COUNT(*) FROM tx_task")[0]
-    assert held <= KEPT_S // 3600 + 4
+    assert held <= RETENTION_S // 3600 + 4
     paid = -(-receipt().fee // GWEI)
     assert ledger.fees() == {CHAIN: (400, 400 * paid)}
 
@@ -177,7 +177,7 @@ def test_a_task_that_somebody_asks_for_is_not_forgotten() -> None:
     again = ledger.task(asked.intent.key)
     assert again is not None
     assert (again.state, again.outcome) == (asked.state, asked.outcome)
-    assert len(ledger.story(asked.intent.key)) <= 4 + 100 * 3600 // ASKED_S
+    assert len(ledger.history(asked.intent.key)) <= 4 + 100 * 3600 // LOOKUP_INTERVAL_S
     later = TransactionLedger(store)  # after a week's rest others are quicker to begin
     hourly(later, 300, 310)
     assert later.task(asked.intent.key) is None, "the control: nobody asked in the first hour"
@@ -197,13 +197,13 @@ def test_looking_at_a_task_is_asking_for_it() -> None:
         ledger = TransactionLedger(Store(":memory:"))
         hourly(ledger, 0, 1)
         key, stories = (0).to_bytes(4, "big"), []
-        for later in (ASKED_S - 1, ASKED_S, ASKED_S + 1):
+        for later in (LOOKUP_INTERVAL_S - 1, LOOKUP_INTERVAL_S, LOOKUP_INTERVAL_S + 1):
             journal = GroupCommit(ledger, lambda later=later: NOW + later)  # type: ignore[misc]
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(journal.run)
                 assert await journal.look(key) is not None
                 nursery.cancel_scope.cancel()
-            stories.append(len(ledger.story(key)))
+            stories.append(len(ledger.history(key)))
         assert stories == [4, 5, 5]
 
     trio.run(main)
@@ -220,7 +220,7 @@ def test_a_ledger_of_before_is_taken_over() -> None:
 def test_a_ledger_that_rests_keeps_its_newest_nonce() -> None:
     ledger = TransactionLedger(Store(":memory:"))
     last = finished(ledger, 9, 0, deadline=5)
-    ledger.apply([Planned(INTENT)], 10 * KEPT_S)
+    ledger.apply([Planned(INTENT)], 10 * RETENTION_S)
     assert ledger.task(last) is not None
     assert ledger.next_nonce(CHAIN, SENDER) == 10
 

@@ -35,7 +35,7 @@ async def test_a_receiver_that_fails_neither_holds_up_nor_repeats_what_others_ge
     async with trio.open_nursery() as nursery:
         nursery.start_soon(messenger.run)
         for kind in ("disk", "gas"):
-            messenger.tell("K", AlertRaised(Alert(kind, "", "it is so")))
+            messenger.notify("K", AlertRaised(Alert(kind, "", "it is so")))
         await trio.sleep(1)
         good = ["K: The disk is full", "K: Your keeper lacks gas"]
         assert told["good://"] == good

@@ -21,7 +21,7 @@ LOCKED = StoreBlockedError("database is locked", remedy="stop the program that w
 async def told(settings: Any, store: Store) -> list[str]:
     """Return the messages of half a minute in which nothing can be written."""
     one, titles = StorageOutage(settings, "Keeper 0", LOCKED), list[str]()
-    one._messenger.tell = lambda _, change: titles.append(change.alert.means.title)  # type: ignore
+    one._messenger.notify = lambda _, change: titles.append(change.alert.means.title)  # type: ignore
     for _ in range(15):
         one.look()
         await trio.sleep(2)
@@ -35,7 +35,7 @@ async def test_it_is_reported_once_and_not_again_after_a_restart(
     settings: Any = Settings(tmp_path, 0)
     with closing(Store(settings.store_file)) as store:
         assert await told(settings, store) == ["Database writes fail."]
-        assert [one.kind for one in EventLog(store).told()] == ["unwritten"]
+        assert [one.kind for one in EventLog(store).announced_alerts()] == ["unwritten"]
         assert await told(settings, store) == []
         free = namedtuple("Free", "free")(0)
         monkeypatch.setattr(network_checks.shutil, "disk_usage", lambda _: free)
