@@ -147,7 +147,7 @@ async def _measure(cluster: Cluster, node: Node, providers: dict[ChainId, Provid
         provider.meter.reset()
     await trio.sleep(MEASURED_S)
     views, sent = status()["sealed_view"] - view, _relayed(node) - sent
-    troubles = [watcher.trouble for watcher in node.watchers.values() if watcher.trouble]
+    troubles = [watcher.last_error for watcher in node.watchers.values() if watcher.last_error]
     if troubles or views < 0.9 * MEASURED_S * 1000 / TICK_MS or sent < 2:
         raise SystemExit(f"the member does not work: {views} views, {sent} sent, {troubles}")
     calls = {

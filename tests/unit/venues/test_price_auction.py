@@ -10,6 +10,7 @@ from eth_utils.address import to_checksum_address
 from keeper.chain.rpc import RpcError
 from keeper.chain.sse import MAX_EVENT, EventReader, EventStream
 from keeper.common.errors import ConfigError, RemoteFault
+from keeper.common.sections import section_of
 from keeper.common.store import Store
 from keeper.common.units import ChainId, symbol
 from keeper.policy_runtime.venue.oracle_auction import bidder_of
@@ -18,7 +19,7 @@ from keeper.transactions.executor import Executor
 from keeper.transactions.ledger import TransactionLedger
 from keeper.transactions.request import Mode, SenderRole
 from keeper.transactions.signer import Signer
-from keeper.venues.price_auction import MAX_CALL, parse, update_of
+from keeper.venues.price_auction import MAX_CALL, AuctionSection, parse, update_of
 from tests.support.mev_share import MevShare, mev_share, update
 
 FEED = "0x" + "5a" * 20
@@ -133,21 +134,21 @@ def test_bids_are_kept_until_it_is_known_how_they_ended() -> None:
 
 
 def test_the_section_is_read_and_a_wrong_one_says_what_is_wrong() -> None:
-    read = parse(ROW)
+    read = parse(section_of(ROW, AuctionSection))
     assert (read.feeds, read.share_ppm) == ({symbol("WETH"): bytes.fromhex(FEED[2:])}, 900_000)
     for changes, why in (
         ({"feeds": {}}, "names no feeds"),
         ({"feeds": {"WETH": "0x12"}}, "is not an address"),
-        ({"share_ppm": 0}, "share of 0"),
-        ({"share_ppm": "90%"}, "share of '90%'"),
+        ({"share_ppm": 0}, "share_ppm: at least 1"),
+        ({"share_ppm": "90%"}, "share_ppm: expected `int`"),
         ({"feed": 1}, "unknown key 'feed'"),
     ):
         with pytest.raises(ValueError, match=why):
-            parse({**ROW, **changes})
+            parse(section_of({**ROW, **changes}, AuctionSection))
     with pytest.raises(ConfigError, match="http"):
-        parse({**ROW, "stream": "ws://127.0.0.1"})
-    with pytest.raises(KeyError):
-        parse({"stream": ROW["stream"], "feeds": ROW["feeds"]})
+        parse(section_of({**ROW, "stream": "ws://127.0.0.1"}, AuctionSection))
+    with pytest.raises(ValueError, match="relay is missing"):
+        section_of({"stream": ROW["stream"], "feeds": ROW["feeds"]}, AuctionSection)
 
 
 def test_who_bids_sends_nothing_else_and_has_a_key_in_live_mode_only() -> None:
