@@ -1,11 +1,11 @@
-"""The chain port in memory: a small deterministic EVM-like chain with knobs for its faults.
+"""An in-memory `Chain`: a small deterministic EVM-like chain with fault injection.
 
-    mempool ──mine()──▶ block ──▶ block ──▶ block        reorg(2): two blocks are taken back and
+    mempool ──mine()──▶ block ──▶ block ──▶ block        reorg(2): two blocks are removed and
                           └──▶ block' ──▶ block'         replaced, dropped transactions are gone
 
 Signed type 2 transactions, nonces, fees, replacement by 10 %, reverts, logs and receipts behave as
-on a node; contracts are Python functions. Same tests as `evm/client.py`. Time is trio's, so a test
-may run it on a mock clock; blocks come from `mine`, never by themselves.
+on a node; contracts are Python functions. It passes the tests of `evm/client.py`. It uses trio's
+clock, which a test can mock. Only `mine` and `reorg` produce blocks.
 """
 
 from collections.abc import Callable, Sequence
@@ -175,10 +175,10 @@ class SimulatedChain:
         return self._blocks[-1].header.ref
 
     def reorg(self, depth: int, *, keep: bool = False, blocks: int | None = None) -> None:
-        """Replace the last `depth` blocks by as many, or `blocks`, others.
+        """Replace the last `depth` blocks with a new branch, by default of the same length.
 
         Args:
-            depth: blocks taken back.
+            depth: the number of blocks to remove.
             keep: put their transactions back into the mempool; a real reorg may lose them.
             blocks: length of the new branch; 0 is a rollback.
         """

@@ -38,7 +38,7 @@ def deposit_of(state: CertifiedState, spec: ChainSpec, account: bytes) -> Deposi
             "the Bitcoin ledger has no key of this account's owner yet",
             where="0x" + account.hex(),
             remedy="`keeper coins register`, then wait for a few blocks: "
-            "coins that come before would not count",
+            "an earlier deposit would not be credited",
         )
     rules = NETWORKS[spec.ledger]
     found = home(rules, committee[:32], account, owner)

@@ -20,7 +20,7 @@ from keeper.settings.network import NetworkSpec
 from keeper.snapshot.dust import DustFilter
 
 Legs = Mapping[bytes, tuple[Leg, ...]]
-MOVING = frozenset({vault.BALANCE, perps.POSITION, perps.REALISED})
+LEG_EVENTS = frozenset({vault.BALANCE, perps.POSITION, perps.REALISED})
 """Events that legs are made of; their first argument is the account."""
 MAX_LEG = 2**127 - 1
 """A state leaf packs sizes and quotes into 128 bits. A token that mints more counts as this."""
@@ -39,7 +39,7 @@ class AccountRecords:
 
     def records(self, address: bytes, topic: bytes) -> Iterator[Row]:
         """Yield (indexed topics after the first, data) of one event of one contract, sorted."""
-        if topic not in MOVING:
+        if topic not in LEG_EVENTS:
             yield from self.table.records(address, topic)
             return
         for account in sorted(self.accounts):
@@ -130,7 +130,7 @@ def _touched(network: NetworkSpec, now: LegSources, before: LegSources) -> set[b
                 continue
             if event[20:] == vault.SUCCEEDED:
                 return None
-            if event[20:] in MOVING:
+            if event[20:] in LEG_EVENTS:
                 touched |= {topics[0] for topics in rows.changed(was) if topics}
         spec = network.chain(chain)
         if perps.markets(spec, table)[:1] != perps.markets(spec, known)[:1]:

@@ -2,7 +2,7 @@
 
     coordinator                              signers
        │ ◀───── Offer(a nonce for each digest) ─┤ made now, in RAM, promised to this attempt
-       │ Call(all nonces of t signers) ────────▶ │ consumed before they are used
+       │ ShareRequest(t signers' nonces) ──────▶ │ consumed before they are used
        │ ◀───────── Shares(one for each digest) ─┤
        ▼ Signed
 
@@ -105,7 +105,7 @@ class BatchSigner:
     """One member's side of signing under derived keys.
 
     Invariants: a nonce gives at most one share; a share is given only for a job that is wanted
-    here; a coordinator holds the nonces of one attempt a job.
+    here; a coordinator holds the nonces of one attempt per job.
     """
 
     def __init__(self, share: KeyShare, epoch: int, random_bytes: RandomBytes) -> None:

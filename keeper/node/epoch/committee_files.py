@@ -148,7 +148,7 @@ class CeremonyPlan:
         if self.epoch < 1:
             raise ConfigError(f"epoch {self.epoch} is below 1", where="--epoch")
         if any(card.network != self.network for card in self.cards):
-            raise ConfigError("a card is of another network", remedy="ask for it again")
+            raise ConfigError("a card belongs to another network", remedy="ask for it again")
         for name, values in (
             ("operator", [card.address for card in self.cards]),
             ("peer", [card.peer_id for card in self.cards]),
@@ -220,7 +220,7 @@ class CeremonyPlan:
         except (KeyError, TypeError, ValueError) as error:
             raise ConfigError(f"not a committee file: {error}", where=str(path)) from error
         if config != plan.config:
-            raise ConfigError("the config hash is not that of the members", where=str(path))
+            raise ConfigError("the config hash does not match the members", where=str(path))
         return plan
 
 
