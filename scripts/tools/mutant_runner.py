@@ -20,7 +20,7 @@ import tempfile
 import threading
 import time
 from collections import defaultdict
-from collections.abc import Callable, Generator, Iterable, Sequence
+from collections.abc import Callable, Generator, Iterable
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import cache
@@ -264,7 +264,6 @@ def run(path: str, code: str, cpu_s: dict[str, float]) -> tuple[int, str]:
         signal.setitimer(signal.ITIMER_PROF, 120)  # until the first test starts
         # Cosmic Ray disables an `except` clause by naming this class in it.
         vars(builtins)["CosmicRayTestingException"] = type("NeverRaised", (Exception,), {})
-        os.environ["NUMBA_OPT"] = "0"  # compiles faster
         sys.meta_path.insert(0, _MutantLoader(path, code, folder))
         importlib.import_module(module_of(path))
         selection = _Selection(cpu_s, 120 if "njit" in code else 10, folder)  # Numba compiles
@@ -276,13 +275,6 @@ def run(path: str, code: str, cpu_s: dict[str, float]) -> tuple[int, str]:
     if module_of(path) in sys.modules:
         sys.exit(f"error: {path} was imported before it could be mutated")
     return _forked(work)
-
-
-def passes_unmutated(cpu_s: dict[str, float]) -> tuple[bool, str]:
-    """Return whether tests pass as `run` runs them but without a mutation, and the last one."""
-    files = sorted({test.partition("::")[0] for test in cpu_s})
-    status, last = _forked(lambda to: _pytest(_Selection(cpu_s, 120, to), to, "-x", *files))
-    return status == 0, last
 
 
 class Index:
@@ -304,28 +296,34 @@ class Index:
                 for key in keys:
                     self.by_statement[key].append(test)
 
-    def _quickest_first(self, keys: Iterable[str]) -> list[str]:
-        tests = {test for key in keys for test in self.by_statement.get(key, ())}
-        return sorted(tests, key=lambda test: (self.cpu_s[test], test))
+    def _executing(self, found: Iterable[Statement]) -> set[str]:
+        return {test for one in found for test in self.by_statement.get(one.key, ())}
 
-    def tests_of(self, statement: Statement) -> Sequence[str]:
+    def tests_of(self, statement: Statement) -> list[str]:
         """Return the tests that may notice a change of a statement, the quickest first.
 
-        For a constant, these are the tests of the statements that name it. For any other statement
-        that coverage cannot attribute, they are the tests of its file.
+        If coverage cannot attribute it, these are the tests of the statements that name it as a
+        constant, or else of its file, and the tests in files named after its module.
         """
         if statement.traced:
-            return self._quickest_first([statement.key])
-        own = statements(statement.path)
-        if constant := re.match(r"_?[A-Z][A-Z_0-9]*\b", statement.text):
-            name = re.compile(rf"\b{constant[0]}\b")
-            users = [
-                statements(str(path))[number]
-                for folder in PACKAGES.values()
-                for path in Path(folder).rglob("*.py")
-                for number, line in enumerate(path.read_text().splitlines(), 1)
-                if name.search(line) and number in statements(str(path))
-            ]
-            if tests := self._quickest_first(one.key for one in users):
-                return tests
-        return self._quickest_first(one.key for one in own.values())
+            tests = self._executing([statement])
+        else:
+            own = statements(statement.path).values()
+            tests = self._executing(_users_of_constant(statement)) or self._executing(own)
+            named = f"/test_{Path(statement.path).name}::"
+            tests |= {test for test in self.cpu_s if named in test}
+        return sorted(tests, key=lambda test: (self.cpu_s[test], test))
+
+
+def _users_of_constant(statement: Statement) -> list[Statement]:
+    """Return the statements that name the constant which a statement defines, if it defines one."""
+    if not (constant := re.match(r"_?[A-Z][A-Z_0-9]*\b", statement.text)):
+        return []
+    name = re.compile(rf"\b{constant[0]}\b")
+    return [
+        statements(str(path))[number]
+        for folder in PACKAGES.values()
+        for path in Path(folder).rglob("*.py")
+        for number, line in enumerate(path.read_text().splitlines(), 1)
+        if name.search(line) and number in statements(str(path))
+    ]

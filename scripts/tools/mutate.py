@@ -10,14 +10,14 @@ import itertools
 import json
 import signal
 import sys
-from collections import Counter
+from collections import Counter, defaultdict
 from pathlib import Path
 
 import pytest
 
 from scripts.benches._figure import at_least, at_most, figure
 from scripts.tools import mutants
-from scripts.tools.mutant_runner import EXIT_IDLE, PACKAGES, Index, digest, passes_unmutated, run
+from scripts.tools.mutant_runner import EXIT_IDLE, PACKAGES, Index, digest, run
 from scripts.tools.mutants import Mutant
 
 GOAL_PERCENT = 90
@@ -28,7 +28,7 @@ class Judge:
 
     def __init__(self, folder: Path, budget_s: float) -> None:
         self.folder, self.budget_s, self.index = folder, budget_s, Index(folder)
-        self.catchers: set[str] = set()
+        self.catchers: dict[str, set[str]] = defaultdict(set)
 
     def _versioned(self, test: str) -> str:
         """Return a key that changes with the test's file."""
@@ -72,7 +72,7 @@ class Judge:
         found = []
         for mutant in tested:
             if catcher := self.catcher(mutant):
-                self.catchers.add(catcher)
+                self.catchers[mutant.path].add(catcher)
                 print(f"caught {mutant.name} {mutant.path} by {catcher}", flush=True)
                 continue
             found.append(mutant)
@@ -83,11 +83,15 @@ class Judge:
         return found
 
     def verify(self) -> None:
-        """Exit unless the tests that caught mutants pass without a mutation."""
-        tests = {test: self.index.cpu_s[test] for test in sorted(self.catchers - {"import"})}
-        passed, last = passes_unmutated(tests) if tests else (True, "")
-        if not passed:
-            sys.exit(f"error: {last or 'a test file'} also fails without a mutation; fix it")
+        """Exit unless the tests that caught mutants pass when their file is loaded unchanged."""
+        for path, catchers in self.catchers.items():
+            code = Path(path).read_text()
+            tests = {test: self.index.cpu_s[test] for test in sorted(catchers - {"import"})}
+            done = self.folder / f"control-{digest(code + ''.join(tests))}.json"
+            status, last = (0, "") if done.exists() else run(path, code, tests)
+            if status:
+                sys.exit(f"error: {last or 'an import'} also fails without a mutation of {path}")
+            done.touch()
 
 
 def report(sample: list[Mutant], survivors: list[Mutant]) -> bool:

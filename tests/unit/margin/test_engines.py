@@ -78,6 +78,6 @@ def test_a_quote_or_funding_index_beyond_the_fast_range_stays_exact(engine):
 @pytest.mark.parametrize("engine", FAST)
 def test_a_quote_on_a_collateral_leg_has_no_value(engine):
     leg = Leg(support.CHAINS[0], support.VENUES[0], symbol("USDC"), LegKind.COLLATERAL, 10**9)
-    rows = [(bytes([n]) * 32, 0, 0, [replace(leg, quote=n * 10**12)]) for n in (0, 1)]
+    rows = [(bytes([n]) * 32, 0, 0, [replace(leg, quote=n * 10**6)]) for n in (0, 1)]
     margins = evaluate_book(positions.build(rows), support.marks(), engine)
     assert margins.row(0) == margins.row(1)

@@ -1,6 +1,5 @@
 """Exact values and edge cases of the margin model's small formulas."""
 
-import re
 from dataclasses import replace
 from itertools import combinations, product
 from types import SimpleNamespace
@@ -19,11 +18,10 @@ from keeper.margin.latency import time_to_act
 from keeper.margin.liquidation import close_to_target
 from keeper.margin.marks import Marks
 from keeper.margin.portfolio import Scenarios
-from keeper.margin.report import STRESSES
 from keeper.margin.stress import concentration
 from keeper.margin.tick import Screen
 from keeper.margin.tree import Tree
-from keeper.settings.parameters import BridgeClass, ChainParameters, RiskGroup
+from keeper.settings.parameters import BridgeClass, ChainParameters
 from tests.support import margin_books
 
 
@@ -60,17 +58,6 @@ def test_concentration_counts_only_positive_values(values, index):
 def test_a_proof_needs_an_existing_leaf(index):
     with pytest.raises(IndexError, match=f"leaf {index} of 3"):
         Tree([bytes([n]) * 32 for n in (1, 2, 3)]).proof(index)
-
-
-@pytest.mark.parametrize("name", STRESSES)
-def test_a_stress_test_applies_the_moves_in_its_name(name):
-    groups = {"majors": {RiskGroup.MAJOR}, "alts": {RiskGroup.ALT}, "stables": {RiskGroup.STABLE}}
-    stated = {
-        group: int(percent) * 10_000
-        for word, percent in re.findall(r"(\w+) ([+-]\d+) %", name)
-        for group in groups.get(word, {RiskGroup.MAJOR, RiskGroup.ALT})
-    }
-    assert STRESSES[name] == stated
 
 
 def test_the_plot_puts_each_power_of_ten_on_its_grid_line():

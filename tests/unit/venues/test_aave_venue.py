@@ -166,7 +166,9 @@ async def test_a_view_holds_the_borrowers_near_liquidation_and_a_task_for_each_u
     assert depth.points[-1][1] == pytest.approx(2_000, abs=1)
 
 
-async def test_the_whole_debt_may_be_repaid_at_a_health_factor_of_95_percent(aave):
+@pytest.mark.parametrize("deficit", [0, None], ids=["3.3", "3.2"])
+async def test_the_whole_debt_may_be_repaid_at_a_health_factor_of_95_percent(aave, deficit):
+    aave.chain.on(POOL, "getReserveDeficit(address)", deficit)
     assert [rules.close_ppm(health) for health in (950_000, 950_001)] == [1_000_000, 500_000]
     aave.borrow(ALICE, 10, 17_000)
     aave.chain.tokens[USDC_TOKEN].price = 100_000_007
