@@ -15,10 +15,15 @@
     outlives a call, and it pulls tokens only from the caller.
 
     Callers may grant this contract allowances, so it never makes an arbitrary call. A sale other
-    than a Uniswap path runs in the caller's sandbox, which is a minimal proxy of this code at an
-    address of its own. The sandbox receives only the seized collateral.
+    than a Uniswap path runs in the caller's sandbox (`with_swaps`), which receives only the seized
+    collateral.
 """
 from ethereum.ercs import IERC20
+
+from keeper.contracts import sandbox
+
+initializes: sandbox
+exports: (sandbox.with_swaps, sandbox.load_swaps, sandbox.run_swaps)
 
 interface Pool:
     def flashLoanSimple(receiver: address, asset: address, amount: uint256, data: Bytes[1], referral: uint16): nonpayable
@@ -31,10 +36,6 @@ interface Morpho:
 
 interface PreLiquidation:
     def preLiquidate(borrower: address, seized: uint256, shares: uint256, data: Bytes[1]) -> (uint256, uint256): nonpayable
-
-interface Sandbox:
-    def load_swaps(owner: address, swaps: DynArray[Swap, MAX_SWAPS]): nonpayable
-    def run_swaps(debt: address): nonpayable
 
 interface Router:  # Uniswap's SwapRouter
     def exactInput(sale: Sale) -> uint256: payable
@@ -74,20 +75,7 @@ struct Job:
     collateral: address
     cover: uint256  # the most to repay: the pool takes less if less is owed or allowed
 
-struct Swap:
-    token: address  # what this step spends
-    spender: address  # may take the token during the call
-    target: address
-    amount_at: uint256  # offset in `data` that is overwritten with the token balance; 0 for none
-    data: Bytes[MAX_DATA]
-
 version: public(constant(uint256)) = 2
-
-MAX_SWAPS: constant(uint256) = 3
-MAX_DATA: constant(uint256) = 12288
-# The creation code of `create_minimal_proxy_to`, before and after the address (EIP-1167).
-PROXY_HEAD: constant(bytes19) = 0x602d3d8160093d39f3363d3d373d3d3d363d73
-PROXY_TAIL: constant(bytes15) = 0x5af43d82803e903d91602b57fd5bf3
 
 OWN: constant(uint256) = 0
 POOL: constant(uint256) = 1
@@ -96,12 +84,6 @@ MORPHO: constant(uint256) = 2
 lender: transient(address)  # the only address that may call back now
 job: transient(Job)
 exit: transient(Exit)
-sandbox: transient(address)  # sells instead of the router, inside `with_swaps`
-
-# These are set only in a sandbox.
-parent: transient(address)
-owner: transient(address)
-swaps: transient(DynArray[Swap, MAX_SWAPS])
 
 
 @external
@@ -179,67 +161,6 @@ def close_pre_liquidation(job: Job, exit: Exit, least: uint256) -> uint256:
 
 
 @external
-@payable
-def with_swaps(swaps: DynArray[Swap, MAX_SWAPS], action: Bytes[1024]) -> uint256:
-    """
-    @notice Run another function of this contract, and sell through the caller's sandbox.
-    @param swaps The calls that turn the collateral into the debt's token.
-    @param action The call data of `close`, `close_morpho`, `close_pre_liquidation` or `redeem`.
-    @return What that function returns.
-    """
-    assert self.sandbox == empty(address), "close: swaps are already running"
-    sandbox: address = self._sandbox_of(self, msg.sender)
-    if not sandbox.is_contract:
-        sandbox = create_minimal_proxy_to(self, salt=convert(msg.sender, bytes32))
-    extcall Sandbox(sandbox).load_swaps(msg.sender, swaps)
-    self.sandbox = sandbox
-    result: Bytes[32] = raw_call(self, action, max_outsize=32, is_delegate_call=True)
-    self.sandbox = empty(address)
-    return convert(result, uint256)
-
-
-@external
-@nonreentrant
-def load_swaps(owner: address, swaps: DynArray[Swap, MAX_SWAPS]):
-    """
-    @notice Store swaps for this transaction. Only a sandbox accepts them, and only from its creator.
-    """
-    assert self == self._sandbox_of(msg.sender, owner), "close: not the caller's sandbox"
-    self.parent = msg.sender
-    self.owner = owner
-    self.swaps = swaps
-
-
-@external
-@nonreentrant
-def run_swaps(debt: address):
-    """
-    @notice Run the stored swaps once. The proceeds go to the creator, and unsold tokens to the owner.
-    """
-    assert msg.sender == self.parent, "close: not the caller's sandbox"
-    self.parent = empty(address)
-    for swap: Swap in self.swaps:
-        amount: uint256 = staticcall IERC20(swap.token).balanceOf(self)
-        self._allow(swap.token, swap.spender, amount)
-        if swap.amount_at == 0:
-            raw_call(swap.target, swap.data)
-        else:
-            end: uint256 = swap.amount_at + 32
-            raw_call(
-                swap.target,
-                concat(
-                    slice(swap.data, 0, swap.amount_at),
-                    convert(amount, bytes32),
-                    slice(swap.data, end, len(swap.data) - end),
-                ),
-            )
-        self._allow(swap.token, swap.spender, 0)
-        if swap.token != debt:
-            self._sweep(swap.token, self.owner)
-    self._sweep(debt, msg.sender)
-
-
-@external
 @nonreentrant
 def redeem(job: Job, share: address, exit: Exit, least: uint256) -> uint256:
     """
@@ -265,7 +186,7 @@ def executeOperation(asset: address, amount: uint256, premium: uint256, initiato
     self._called()
     self._liquidate()
     self._sell(self.job.collateral, self.job.debt)
-    self._allow(self.job.debt, msg.sender, amount + premium)
+    sandbox._allow(self.job.debt, msg.sender, amount + premium)
     return True
 
 
@@ -277,7 +198,7 @@ def onMorphoFlashLoan(amount: uint256, data: Bytes[1]):
     self._called()
     self._liquidate()
     self._sell(self.job.collateral, self.job.debt)
-    self._allow(self.job.debt, msg.sender, amount)
+    sandbox._allow(self.job.debt, msg.sender, amount)
 
 
 @external
@@ -287,7 +208,7 @@ def onMorphoLiquidate(repaid: uint256, data: Bytes[1]):
     """
     self._called()
     self._sell(self.job.collateral, self.job.debt)
-    self._allow(self.job.debt, msg.sender, repaid)
+    sandbox._allow(self.job.debt, msg.sender, repaid)
 
 
 @external
@@ -297,23 +218,7 @@ def onPreLiquidate(repaid: uint256, data: Bytes[1]):
     """
     self._called()
     self._sell(self.job.collateral, self.job.debt)
-    self._allow(self.job.debt, msg.sender, repaid)
-
-
-@internal
-@pure
-def _sandbox_of(parent: address, owner: address) -> address:
-    # EIP-1014
-    code: bytes32 = keccak256(concat(PROXY_HEAD, convert(parent, bytes20), PROXY_TAIL))
-    digest: bytes32 = keccak256(concat(0xff, convert(parent, bytes20), convert(owner, bytes32), code))
-    return convert(convert(digest, uint256) & (2**160 - 1), address)
-
-
-@internal
-def _sweep(token: address, to: address):
-    amount: uint256 = staticcall IERC20(token).balanceOf(self)
-    if amount != 0:
-        assert extcall IERC20(token).transfer(to, amount, default_return_value=True)
+    sandbox._allow(self.job.debt, msg.sender, repaid)
 
 
 @internal
@@ -326,29 +231,27 @@ def _called():
 @internal
 def _end(debt: address, lender: address):
     assert self.lender == empty(address), "close: the lender never called"
-    self._allow(debt, lender, 0)
+    sandbox._allow(debt, lender, 0)
 
 
 @internal
 def _liquidate():
     job: Job = self.job
-    self._allow(job.debt, job.pool, job.cover)
+    sandbox._allow(job.debt, job.pool, job.cover)
     extcall Pool(job.pool).liquidationCall(job.collateral, job.debt, job.borrower, job.cover, False)
-    self._allow(job.debt, job.pool, 0)
+    sandbox._allow(job.debt, job.pool, 0)
 
 
 @internal
 def _sell(collateral: address, debt: address):
     if collateral == debt:
         return
-    sandbox: address = self.sandbox
-    if sandbox != empty(address):
-        self._sweep(collateral, sandbox)
-        extcall Sandbox(sandbox).run_swaps(debt)
+    if sandbox.active != empty(address):
+        sandbox._sell(collateral, debt, sandbox.caller)
         return
     exit: Exit = self.exit
     amount: uint256 = staticcall IERC20(collateral).balanceOf(self)
-    self._allow(collateral, exit.router, amount)
+    sandbox._allow(collateral, exit.router, amount)
     if exit.newer:
         extcall Router02(exit.router).exactInput(
             Sale02(path=exit.path, recipient=self, amount=amount, least=0)
@@ -357,16 +260,7 @@ def _sell(collateral: address, debt: address):
         extcall Router(exit.router).exactInput(
             Sale(path=exit.path, recipient=self, deadline=block.timestamp, amount=amount, least=0)
         )
-    self._allow(collateral, exit.router, 0)
-
-
-@internal
-def _allow(token: address, spender: address, amount: uint256):
-    # USDT refuses to change a non-zero allowance, and returns no value.
-    if staticcall IERC20(token).allowance(self, spender) != 0:
-        assert extcall IERC20(token).approve(spender, 0, default_return_value=True)
-    if amount != 0:
-        assert extcall IERC20(token).approve(spender, amount, default_return_value=True)
+    sandbox._allow(collateral, exit.router, 0)
 
 
 @internal
@@ -375,7 +269,7 @@ def _pay(debt: address, back: uint256, least: uint256) -> uint256:
     amount: uint256 = staticcall IERC20(debt).balanceOf(self)
     assert amount >= back + least, "close: too little profit"
     assert extcall IERC20(debt).transfer(msg.sender, amount, default_return_value=True)
-    self._sweep(self.job.collateral, msg.sender)  # a pool without enough liquidity leaves some
+    sandbox._sweep(self.job.collateral, msg.sender)  # a pool without enough liquidity leaves some
     if msg.value != 0:
         raw_call(block.coinbase, b"", value=msg.value)
     return amount - back

@@ -8,7 +8,11 @@
     flash swap:  swap pool pays the debt token ─▶ repay ─▶ take aTokens ─▶ withdraw ─▶ pay the swap pool
     flash loan:  Aave lends the debt token     ─▶ repay ─▶ take aTokens ─▶ withdraw ─▶ router ─▶ return the loan
 
-    For any swap pool, router or path, the owner pays at most `slip` above Aave's oracle price, the health factor
+    Inside `with_swaps`, the caller's sandbox replaces the router. This contract holds the owners' allowances, so it
+    makes no arbitrary call itself. The sandbox receives the collateral that `slip` allows and must return the flash
+    loan. Further proceeds and unsold tokens go to the owner.
+
+    For any pool, router, path or swaps, the owner pays at most `slip` above Aave's oracle price, the health factor
     rises, and all uses of the order together repay at most `maxAmount`. The order is kept in transient storage so
     that a callee cannot change it. The contract has no owner, keeps no tokens and leaves no allowance.
 
@@ -18,6 +22,11 @@
     An order is valid while its nonce is at least the owner's. Using an order cancels those with a lower nonce.
 """
 from ethereum.ercs import IERC20
+
+from keeper.contracts import sandbox
+
+initializes: sandbox
+exports: (sandbox.with_swaps, sandbox.load_swaps, sandbox.run_swaps)
 
 interface Aave:
     def repay(asset: address, amount: uint256, mode: uint256, owner: address) -> uint256: nonpayable
@@ -191,6 +200,7 @@ def unwind(order: Order, signature: Bytes[2048], amount: uint256, route: Route, 
     @notice Repay `amount` of the owner's debt, or all of it if it is less, with the owner's collateral.
     @param amount With a hedge order, the part that exceeds the debt is paid to the owner. The maximum means the debt.
     @param signature The owner's (EIP-712, or ERC-1271 for a contract). It is not read if the owner calls.
+    @param route It is not used inside `with_swaps`.
     @param permit Empty, or the encoded arguments of the aToken's `permit`.
     @return The debt repaid and the collateral sold.
     """
@@ -219,7 +229,7 @@ def unwind(order: Order, signature: Bytes[2048], amount: uint256, route: Route, 
     self.order = order
     self.route = route
     self.max_sold = self._at_oracle_price(order, self.amount) * (BPS + order.slip) // BPS
-    if len(route.path) == 0:
+    if len(route.path) == 0 and sandbox.active == empty(address):
         self.lender = route.venue
         down: bool = convert(order.collateral, uint160) < convert(order.debt, uint160)
         extcall SwapPool(route.venue).swap(
@@ -255,7 +265,7 @@ def uniswapV3SwapCallback(amount0: int256, amount1: int256, data: Bytes[1]):
     """
     @notice Repay with the tokens that the swap pool has sent, and pay the pool in collateral.
     """
-    assert len(self.route.path) == 0, "unwind: unexpected callback"
+    assert msg.sender != POOL, "unwind: unexpected callback"
     self._repay()
     price: uint256 = convert(max(amount0, amount1), uint256)
     # Aave can credit one unit less than is transferred, so take two more and return what is left.
@@ -270,23 +280,36 @@ def executeOperation(asset: address, amount: uint256, premium: uint256, initiato
     """
     @notice Repay with Aave's flash loan, and buy the loan back with collateral.
     """
-    assert initiator == self and len(self.route.path) != 0, "unwind: unexpected callback"
+    assert msg.sender == POOL and initiator == self, "unwind: unexpected callback"
     self._repay()
-    route: Route = self.route
-    collateral: address = self.order.collateral
     due: uint256 = self.amount + premium
     available: uint256 = self._withdraw(self.max_sold)
-    self._approve(collateral, route.venue, available)
+    if sandbox.active == empty(address):
+        self._buy(due, available)
+    else:
+        debt: IERC20 = IERC20(self.order.debt)
+        sandbox._sell(self.order.collateral, debt.address, self.order.owner)
+        proceeds: uint256 = staticcall debt.balanceOf(self)
+        assert proceeds >= due, "unwind: slippage exceeded"
+        if proceeds > due:
+            assert extcall debt.transfer(self.order.owner, proceeds - due, default_return_value=True)
+    self._refund()
+    sandbox._allow(self.order.debt, POOL, due)
+    return True
+
+
+@internal
+def _buy(due: uint256, available: uint256):
+    route: Route = self.route
+    collateral: address = self.order.collateral
+    sandbox._allow(collateral, route.venue, available)
     if route.router02:
         extcall Router02(route.venue).exactOutput(Purchase(path=route.path, to=self, amount=due, max_input=available))
     else:
         extcall Router(route.venue).exactOutput(
             TimedPurchase(path=route.path, to=self, deadline=block.timestamp, amount=due, max_input=available)
         )
-    self._approve(collateral, route.venue, 0)
-    self._refund()
-    self._approve(self.order.debt, POOL, due)
-    return True
+    sandbox._allow(collateral, route.venue, 0)
 
 
 @internal
@@ -295,7 +318,7 @@ def _repay():
     self.lender = empty(address)
     owed: uint256 = self.amount - self.surplus
     if owed != 0:
-        self._approve(self.order.debt, POOL, owed)
+        sandbox._allow(self.order.debt, POOL, owed)
         assert extcall Aave(POOL).repay(self.order.debt, owed, VARIABLE, self.order.owner) == owed
     if self.surplus != 0:
         assert extcall IERC20(self.order.debt).transfer(self.order.owner, self.surplus, default_return_value=True)
@@ -316,15 +339,6 @@ def _refund():
     if rest != 0:
         self.sold -= min(rest, self.sold)
         assert extcall IERC20(self.order.collateral).transfer(self.order.owner, rest, default_return_value=True)
-
-
-@internal
-def _approve(token: address, spender: address, amount: uint256):
-    # USDT accepts a new allowance only if the old one is 0, and returns no value.
-    if staticcall IERC20(token).allowance(self, spender) != 0:
-        assert extcall IERC20(token).approve(spender, 0, default_return_value=True)
-    if amount != 0:
-        assert extcall IERC20(token).approve(spender, amount, default_return_value=True)
 
 
 @internal

@@ -5,13 +5,15 @@ transfer, all at the same block.
 """
 
 from collections import defaultdict, deque
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
+from functools import partial
 from itertools import islice
 
 import trio
 
 from keeper.bridges.known import chain_name
+from keeper.chain.concurrent import gather
 from keeper.chain.port import Call
 from keeper.common.abi import calldata
 from keeper.common.errors import RemoteFault
@@ -312,8 +314,9 @@ class LendingChain:
         }
 
     async def prepare(self, drafts: Sequence[Rescue]) -> list[Rescue | str]:
-        """Add the transactions. Only a transfer needs requests: its route is checked again."""
+        """Add the transactions. Only a transfer's check and an aggregator's quote make requests."""
         free = await self._free_units(drafts)
+        unwinds = await self._unwinds(drafts)
         prepared: list[Rescue | str] = []
         for draft in drafts:
             market, position = self._positions[draft.account]
@@ -321,7 +324,9 @@ class LendingChain:
                 if draft.method is RescueMethod.REPAY:
                     rescue = self._repayment(draft, market, position, free)
                 elif draft.method is RescueMethod.UNWIND:
-                    rescue = self._unwind(draft, position)
+                    if isinstance(unwind := next(unwinds), str):
+                        raise ValueError(unwind)
+                    rescue = unwind
                 else:
                     route = self._services.routes.by_id[draft.source]
                     below = draft.below_ppm if self.conditional else None
@@ -400,14 +405,26 @@ class LendingChain:
         own = any(other.account == draft.account for other in others)
         return own and all(other.id in self._reverted for other in others)
 
-    def _unwind(self, draft: Rescue, position: Position) -> Rescue:
+    async def _unwinds(self, drafts: Sequence[Rescue]) -> Iterator[Rescue | str]:
+        """Prepare the unwinds concurrently, so that a slow route costs one timeout in all."""
+
+        async def one(draft: Rescue) -> Rescue | str:
+            try:
+                return await self._unwind(draft, self._positions[draft.account][1])
+            except ValueError as error:
+                return str(error)
+
+        jobs = [partial(one, draft) for draft in drafts if draft.method is RescueMethod.UNWIND]
+        return iter(await gather(jobs) if jobs else ())
+
+    async def _unwind(self, draft: Rescue, position: Position) -> Rescue:
         quote = self._services.order_quotes.use(draft.account)
         debt = quote.debt_of(position) if quote else None
         if quote is None or debt is None or quote.reason:
             raise ValueError(quote.reason if quote else "the order was withdrawn")
         whole = debt.amount if draft.amount >= debt.value else 0
         units = max(whole, min(debt.units(draft.amount), quote.max_repay(position)))
-        sends = quote.calls(position, units)
+        sends = await quote.calls(position, units)
         if not sends:
             raise ValueError("the order allows no sale at this health factor")
         return draft.changed(sends=sends, amount=debt.value_of(units))

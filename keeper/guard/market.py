@@ -4,8 +4,8 @@ An adapter does not read positions itself. It lists its reads and decodes their 
 markets of a chain, the keeper's balances and the bridge arrivals share one RPC call.
 """
 
-from collections.abc import Sequence
-from typing import Protocol
+from collections.abc import Mapping, Sequence
+from typing import Any, Protocol
 
 from keeper.bridges.port import BridgeCall
 from keeper.chain.port import Call, Chain, Log
@@ -30,6 +30,11 @@ class LendingMarket(Protocol):
     @property
     def dex(self) -> Dex | None:
         """Where collateral can be sold, if unwinding is possible."""
+        ...
+
+    @property
+    def routes(self) -> Mapping[str, Any]:
+        """The venue's table of optional sale routes."""
         ...
 
     @property

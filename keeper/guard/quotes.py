@@ -179,7 +179,7 @@ class OrderQuotes:
             market, position = order.market, order.position
             order.used = False
             quote = await self._quote(
-                market.chain, order.signed, position, market.dex, self._sender
+                market.chain, order.signed, position, market.dex, self._sender, market.routes
             )
             # A reading during the request may have found collateral that changes the sale.
             order.quote = quote if order.position.first_out == position.first_out else None

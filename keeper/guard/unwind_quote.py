@@ -1,13 +1,14 @@
-"""Find out how much debt an unwind order can really repay, and over which Uniswap v3 route.
+"""Find out how much debt an unwind order can really repay, and over which route.
 
-    order, allowance ─▶ pools that exist ─▶ quotes at several sizes ─▶ simulation of the unwind
+    order, allowance ─▶ pools and routes ─▶ quotes at several sizes ─▶ simulation of the unwind
 
 The simulation is sent from the owner with the health factor limits lifted, so it exercises the
 pool, the permit and the route while the position is still healthy.
 """
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
+from typing import Any
 
 from keeper.bridges import known
 from keeper.bridges.port import BridgeCall
@@ -26,7 +27,11 @@ from keeper.guard.unwind_order import (
     permit_call,
     unwind_call,
 )
+from keeper.guard.unwind_routes import SaleOffer, SandboxSale
+from keeper.venues.block_reader import BlockReader
+from keeper.venues.collateral_sales import Sales
 from keeper.venues.port import outputs
+from keeper.venues.routes.port import RouteSource
 from keeper.venues.tokens import name_of, name_read
 from keeper.venues.uniswap_v3 import Dex, candidates, quoted, router_read
 
@@ -40,6 +45,7 @@ _HEALTH_MARGIN_PPM = 2_000
 _HOP = 23
 """Bytes that each pool adds to a path: a fee and a token."""
 _MAX_PATH = 20 + 3 * _HOP
+_GONE = "the position no longer has the order's debt and collateral"
 _REFUSALS = {
     "too late": "the order has expired",
     "expired": "the order has expired",
@@ -48,16 +54,6 @@ _REFUSALS = {
     "GS0": "the contract does not accept the order's signature",  # the error codes of a Safe
     "invalid signature": "the contract does not accept the order's signature",
 }
-
-
-@dataclass(frozen=True, slots=True)
-class SaleOffer:
-    """The cheapest route for one amount of debt. An empty path means a flash swap in `venue`."""
-
-    amount: int
-    cost_ppm: int
-    venue: bytes
-    path: bytes
 
 
 @dataclass(frozen=True, slots=True)
@@ -74,6 +70,8 @@ class UnwindQuote:
         whole_only: the venue releases the collateral only if the whole debt is repaid.
         warning: a limitation that leaves the order usable.
         proceeds: the debt token with an amount of zero, for a hedge order of a repaid loan.
+        sale: makes the calls of offers that sell in the sandbox.
+        sender: the account that sends the unwind.
     """
 
     chain: ChainId
@@ -86,6 +84,8 @@ class UnwindQuote:
     whole_only: bool = False
     warning: str = ""
     proceeds: TokenPosition | None = None
+    sale: SandboxSale | None = None
+    sender: bytes = b""
 
     @property
     def capacity(self) -> int:
@@ -120,9 +120,12 @@ class UnwindQuote:
             return min(self.capacity, _covered(order, debt, sold))
         if self.whole_only:
             return debt.amount if self.can_close(position) else 0
-        # A cheaper sale raises the health factor more, so assume the cheapest one. Over a router,
-        # the helper withdraws all that the slippage allows and sends the rest to the owner.
-        costs = (order.slip_bps * 100 if offer.path else offer.cost_ppm for offer in self.offers)
+        # A cheaper sale raises the health factor more, so assume the cheapest one. Except in a
+        # flash swap, the helper withdraws all that the slippage allows; the owner gets the rest.
+        costs = (
+            order.slip_bps * 100 if offer.path or offer.route else offer.cost_ppm
+            for offer in self.offers
+        )
         cost = min(costs) - _PRICE_MARGIN_PPM
         ceiling = order.above_ppm - _HEALTH_MARGIN_PPM
         value = to_unwind(position.debt, position.health_ppm, ceiling, sold.threshold_ppm, cost)
@@ -135,8 +138,14 @@ class UnwindQuote:
         # Interest accrues after the quote.
         return allowed and self.capacity * 1001 // 1000 >= position.debts[0].amount
 
-    def calls(self, position: Position, amount: int) -> tuple[BridgeCall, ...]:
-        """Return the transactions that repay an amount, reduced to `max_repay`; none if it is 0."""
+    async def calls(self, position: Position, amount: int) -> tuple[BridgeCall, ...]:
+        """Return the transactions that repay an amount, reduced to `max_repay`; none if it is 0.
+
+        Only a route of an outside service makes a request, for its firm quote.
+
+        Raises:
+            ValueError: that request failed.
+        """
         order = self.signed.order
         owed = sum(debt.amount for debt in position.debts)
         if min(amount, self.max_repay(position)) > owed + owed // 1000:
@@ -147,14 +156,39 @@ class UnwindQuote:
             amount = min(amount, self.max_repay(position))
         if amount <= 0:
             return ()
-        unwind = BridgeCall(self.chain, self.signed.helper, self.call_data(self.signed, amount))
+        data = await self.routed_call_data(self.signed, position, amount, self.sender)
+        unwind = BridgeCall(self.chain, self.signed.helper, data)
         if self.needs_permit and order.version == 1:
             return BridgeCall(self.chain, self.signed.share, permit_call(self.signed)), unwind
         return (unwind,)
 
+    async def routed_call_data(
+        self, signed: SignedOrder, position: Position, amount: int, sender: bytes
+    ) -> bytes:
+        """Return `call_data`, together with the calls of the sender's sandbox if it needs them.
+
+        Raises:
+            ValueError: the route failed.
+        """
+        data, debt = self.call_data(signed, amount), self.debt_of(position)
+        route, sold = (
+            self._offer(amount).route,
+            _find(position.collaterals, signed.order.collateral),
+        )
+        if route is None:
+            return data
+        if self.sale is None or debt is None or sold is None:
+            raise ValueError(_GONE)
+        sale = replace(self.sale, debt=debt, sold=sold)  # at the latest oracle prices
+        units = debt.amount if amount == UNLIMITED else amount
+        return await sale.call_data(route, units, data, sender)
+
+    def _offer(self, amount: int) -> SaleOffer:
+        return next((offer for offer in self.offers if offer.amount >= amount), self.offers[-1])
+
     def call_data(self, signed: SignedOrder, amount: int) -> bytes:
         """Return the helper call for an amount, over the route quoted for the next larger size."""
-        offer = next((offer for offer in self.offers if offer.amount >= amount), self.offers[-1])
+        offer = self._offer(amount)
         return unwind_call(
             signed, amount, offer.venue, offer.path, router02=self.router02,
             with_permit=self.needs_permit,
@@ -162,31 +196,44 @@ class UnwindQuote:
 
 
 async def quote_unwind(
-    chain: Chain, signed: SignedOrder, position: Position, dex: Dex | None, sender: bytes
+    chain: Chain,
+    signed: SignedOrder,
+    position: Position,
+    dex: Dex | None,
+    sender: bytes,
+    routes: Mapping[str, Any] | None = None,
 ) -> UnwindQuote:
-    """Check an order for the account that would send it. Failures become the quote's reason."""
+    """Check an order for the account that would send it. Failures become the quote's reason.
+
+    `routes` is the venue's table of optional sale routes.
+    """
     try:
-        quote = await _quote(chain, signed, position, dex, sender)
+        quote = await _quote(chain, signed, position, dex, sender, routes or {})
         corrected = replace(signed, signature=normalized(signed.signature))
         if quote.reason == _REFUSALS["not ordered"] and corrected != signed:
             # A stored order may have v = 0 or 1, which the version 1 contract rejects.
-            quote = await _quote(chain, corrected, position, dex, sender)
+            quote = await _quote(chain, corrected, position, dex, sender, routes or {})
         return quote
     except RemoteFault as fault:
         return UnwindQuote(chain.id, signed, f"the chain could not be read: {fault}")
 
 
 async def _quote(
-    chain: Chain, signed: SignedOrder, position: Position, dex: Dex | None, sender: bytes
+    chain: Chain,
+    signed: SignedOrder,
+    position: Position,
+    dex: Dex | None,
+    sender: bytes,
+    routes: Mapping[str, Any],
 ) -> UnwindQuote:
     order = signed.order
     debt, sold = _find(position.debts, order.debt), _find(position.collaterals, order.collateral)
-    quote = UnwindQuote(chain.id, signed)
+    quote = UnwindQuote(chain.id, signed, sender=sender)
     if sold is not None and _sells_beyond_debt(order, position):
         debt = debt or await _debt_token(chain, signed)
         quote = replace(quote, proceeds=debt and replace(debt, amount=0))
     if debt is None or sold is None:
-        return replace(quote, reason="the position no longer has the order's debt and collateral")
+        return replace(quote, reason=_GONE)
     if dex is None:
         return replace(quote, reason="the venue has no Uniswap v3 router and quoter")
     if order.executor not in (bytes(20), sender):
@@ -194,7 +241,8 @@ async def _quote(
     for part in (debt, sold):
         if part.shut:
             return replace(quote, reason=f"{part.symbol} {part.shut} at the venue")
-    at = (await chain.head()).ref
+    head = await chain.head()
+    at = head.ref
     reads = [
         _validity_read(signed, sender),
         Call(signed.share, calldata("allowance(address,address)", order.owner, signed.helper)),
@@ -225,32 +273,82 @@ async def _quote(
     largest = _covered(order, debt, replace(sold, amount=sellable))
     if quote.proceeds is None or remaining < debt.amount:
         largest = min(largest, debt.amount, remaining)
-    via = [wrapped.output[12:32], known.tokens(chain.id).get("USDC", b"")]
-    paths = candidates(debt.token, sold.token, filter(None, via))
+    via = [hub for hub in (wrapped.output[12:32], known.tokens(chain.id).get("USDC")) if hub]
+    paths = candidates(debt.token, sold.token, via)
     if order.version == 1 and not quote.router02:
         paths = [path for path in paths if len(path) == 20 + _HOP]
-    offers = await _offers(
-        chain, dex, factory.output[12:32], paths, signed, debt, sold, largest, at
+    sizes = sorted({largest // divisor for divisor in _DIVISORS} - {0})
+    offers, premium_bps = await _uniswap_offers(
+        chain, dex, factory.output[12:32], paths, signed, debt, sold, sizes, at
     )
-    if not offers:
-        return replace(quote, reason=f"Uniswap v3 has no route from {sold.symbol} to {debt.symbol}")
-    fitting = tuple(offer for offer in offers if offer.cost_ppm < order.slip_bps * 100)
+    sales = Sales(replace(dex, newer=quote.router02), via)
+    if order.version > 1:
+        quote = replace(quote, sale=SandboxSale(sales, signed, debt, sold))
+        reader = BlockReader(chain, head)
+        offers = await _with_routes(quote, position, offers, routes, sizes, premium_bps, reader)
+    problems = [f"{name}: {problem}" for name, problem in sales.problems.items()]
+    fitting = _fitting(order, offers)
     if not fitting:
-        cost = min(offer.cost_ppm for offer in offers) / 10_000
-        return replace(
-            quote,
-            reason=f"selling {sold.symbol} costs at least {cost:.2f} %, and the order allows"
-            f" {order.slip_bps / 100:g} %",
-        )
+        reason = f"there is no route from {sold.symbol} to {debt.symbol}"
+        if offers:
+            reason = (
+                f"selling {sold.symbol} costs at least"
+                f" {min(offer.cost_ppm for offer in offers) / 10_000:.2f} %, and the order allows"
+                f" {order.slip_bps / 100:g} %"
+            )
+        return replace(quote, reason="; ".join([reason, *problems]))
     quote = replace(quote, offers=fitting)
     if quote.capacity < largest:
         dollars = replace(debt, amount=quote.capacity).value // PPM
-        quote = replace(
-            quote, warning=f"only ${dollars:,} sell at once within the order's slippage"
-        )
+        problems.insert(0, f"only ${dollars:,} sell at once within the order's slippage")
+    quote = replace(quote, warning="; ".join(problems))
     if position.debts and (blocked := position.held_back(sold.symbol)):
         quote = replace(quote, whole_only=True, reason="" if quote.can_close(position) else blocked)
-    return quote if quote.reason else await _simulated(chain, quote, debt, at)
+    return quote if quote.reason else await _simulated(chain, quote, position, at)
+
+
+async def _with_routes(
+    quote: UnwindQuote,
+    position: Position,
+    offers: list[SaleOffer],
+    table: Mapping[str, Any],
+    sizes: Sequence[int],
+    premium_bps: int,
+    reader: BlockReader,
+) -> list[SaleOffer]:
+    """Return the cheapest offer for each size, from Uniswap's and those of the other routes.
+
+    A route counts only if its simulation succeeds, because a vault may quote a redemption that it
+    refuses. Outside services are searched only if the largest size does not fit without them.
+    """
+    assert quote.sale is not None
+    sale, order, best = quote.sale, quote.signed.order, {offer.amount: offer for offer in offers}
+
+    async def add(sources: Mapping[str, RouteSource]) -> None:
+        for route, found in await sale.offers(sources, sizes, premium_bps, reader):
+            cheaper = [
+                offer
+                for offer in found
+                if offer.amount not in best or offer.cost_ppm < best[offer.amount].cost_ppm
+            ]
+            if fitting := _fitting(order, cheaper):
+                trial = replace(quote, offers=fitting)
+                trial = await _simulated(reader.chain, trial, position, reader.head.ref)
+                if trial.reason:
+                    name = f"route {route.name}"
+                    sale.sales.problems[name] = trial.reason.removeprefix(f"{name}: ")
+                    continue
+            best.update((offer.amount, offer) for offer in cheaper)
+
+    await add({"": sale.sales.unwrapping})
+    filled = {offer.amount for offer in _fitting(order, list(best.values()))}
+    if table and not filled.issuperset(sizes[-1:]):
+        await add(await sale.optional_sources(table))
+    return [best[size] for size in sorted(best)]
+
+
+def _fitting(order: UnwindOrder, offers: Sequence[SaleOffer]) -> tuple[SaleOffer, ...]:
+    return tuple(offer for offer in offers if offer.cost_ppm < order.slip_bps * 100)
 
 
 def _sells_beyond_debt(order: UnwindOrder, position: Position) -> bool:
@@ -289,7 +387,7 @@ def _validity_read(signed: SignedOrder, sender: bytes) -> Call:
     return Call(signed.helper, data)
 
 
-async def _offers(
+async def _uniswap_offers(
     chain: Chain,
     dex: Dex,
     factory: bytes,
@@ -297,10 +395,10 @@ async def _offers(
     signed: SignedOrder,
     debt: TokenPosition,
     sold: TokenPosition,
-    largest: int,
+    sizes: Sequence[int],
     at: BlockRef,
-) -> list[SaleOffer]:
-    """Return the cheapest route for each size that some route can fill, smallest size first."""
+) -> tuple[list[SaleOffer], int]:
+    """Return the cheapest path for each size that one can fill, and the flash loan premium."""
     hops = sorted({hop for path in paths for hop in _hops(path)})
     reads = [
         Call(factory, calldata("getPool(address,address,uint24)", hop[:20], hop[_HOP:], fee))
@@ -311,7 +409,6 @@ async def _offers(
     *found, lender = await outputs(chain, reads, at)
     pools = {hop: output[12:32] for hop, output in zip(hops, found, strict=True) if any(output)}
     paths = [path for path in paths if len(path) <= _MAX_PATH and set(_hops(path)) <= set(pools)]
-    sizes = sorted({largest // divisor for divisor in _DIVISORS} - {0})
     asked = [(size, path) for size in sizes for path in paths]
     reads = [
         Call(dex.quoter, calldata("quoteExactOutput(bytes,uint256)", path, size))
@@ -331,11 +428,11 @@ async def _offers(
             offer = SaleOffer(size, cost + premium_bps * 100, dex.router, path)
         if size not in best or offer.cost_ppm < best[size].cost_ppm:
             best[size] = offer
-    return list(best.values())
+    return list(best.values()), premium_bps
 
 
 async def _simulated(
-    chain: Chain, quote: UnwindQuote, debt: TokenPosition, at: BlockRef
+    chain: Chain, quote: UnwindQuote, position: Position, at: BlockRef
 ) -> UnwindQuote:
     """Simulate the largest offer. Version 1 cannot be simulated before its permit is submitted."""
     signed = quote.signed
@@ -344,8 +441,14 @@ async def _simulated(
     lifted = replace(
         signed.order, below_ppm=NO_DEBT, above_ppm=NO_DEBT, allow_full=True, max_amount=UNLIMITED
     )
-    amount = UNLIMITED if quote.capacity == debt.amount else quote.capacity
-    data = quote.call_data(replace(signed, order=lifted), amount)
+    debt = quote.debt_of(position)
+    amount = UNLIMITED if debt and quote.capacity == debt.amount else quote.capacity
+    try:
+        data = await quote.routed_call_data(
+            replace(signed, order=lifted), position, amount, lifted.owner
+        )
+    except ValueError as error:
+        return replace(quote, reason=str(error))
     result = await chain.simulate(Call(signed.helper, data, signed.order.owner), at)
     if result.ok:
         return replace(quote, gas=result.gas or GAS)

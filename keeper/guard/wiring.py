@@ -68,7 +68,7 @@ class Markets:
             raise ValueError(f"the running keeper has no endpoint of chain {spec.chain}")
         chain, what = self._chains[spec.chain], spec.what
         if isinstance(what, AaveSpec):
-            return AaveMarket(chain, what.market, what.tokens, what.coin, what.dex)
+            return AaveMarket(chain, what.market, what.tokens, what.coin, what.dex, what.routes)
         if isinstance(what, MorphoSpec):
             return MorphoMarket(chain, what, bytes.fromhex(market_id.removeprefix("0x")))
         raise ValueError(f"[venues.{section}] is of a kind that cannot be guarded")

@@ -79,10 +79,27 @@ def helper_read() -> Read:
     return Read(helper_address(), encode_call(NAME, "version"))
 
 
-def sandbox_address(caller: bytes) -> bytes:
-    """Return the contract in which a caller's swaps run."""
-    code = keccak(bytes.fromhex(_PROXY.format(helper_address().hex())))
-    return keccak(b"\xff" + helper_address() + caller.rjust(32, b"\0") + code)[12:]
+def sandbox_address(caller: bytes, helper: bytes = b"") -> bytes:
+    """Return the contract in which a caller's swaps run at a helper, by default at `Close`."""
+    helper = helper or helper_address()
+    code = keccak(bytes.fromhex(_PROXY.format(helper.hex())))
+    return keccak(b"\xff" + helper + caller.rjust(32, b"\0") + code)[12:]
+
+
+def with_swaps(swaps: Sequence[Swap], action: bytes) -> bytes:
+    """Return call data that runs `action` and sells in the sandbox, at `Close` or `UnwindV2`.
+
+    Raises:
+        ValueError: the swaps exceed the contract's limits.
+    """
+    longest = max(len(swap.data) for swap in swaps)
+    if len(swaps) > MAX_SWAPS or longest > MAX_SWAP_DATA:
+        raise ValueError(
+            f"the sale has {len(swaps)} calls of up to {longest} bytes;"
+            f" the limits are {MAX_SWAPS} and {MAX_SWAP_DATA}"
+        )
+    rows = [(s.token, s.spender or s.target, s.target, s.amount_at, s.data) for s in swaps]
+    return encode_call(NAME, "with_swaps", rows, action)
 
 
 @dataclass(frozen=True, slots=True)
@@ -130,14 +147,7 @@ class Helper:
             return replace(call, to=self.address)
         if self.outdated:
             raise ValueError(OUTDATED)
-        longest = max(len(swap.data) for swap in swaps)
-        if len(swaps) > MAX_SWAPS or longest > MAX_SWAP_DATA:
-            raise ValueError(
-                f"the sale has {len(swaps)} calls of up to {longest} bytes;"
-                f" the limits are {MAX_SWAPS} and {MAX_SWAP_DATA}"
-            )
-        rows = [(s.token, s.spender or s.target, s.target, s.amount_at, s.data) for s in swaps]
-        return replace(call, data=encode_call(NAME, "with_swaps", rows, call.data))
+        return replace(call, data=with_swaps(swaps, call.data))
 
 
 def deploy(chain: ChainId) -> Call:

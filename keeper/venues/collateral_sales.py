@@ -65,6 +65,11 @@ def _sizes(largest: int) -> list[int]:
     return [size for share in DEPTH_SHARES if (size := largest // share)]
 
 
+def _probe(sizes: Sequence[int]) -> int:
+    """Return the index of the size at which routes are searched: a quarter of the largest."""
+    return max(0, len(sizes) - 3)
+
+
 class Sales:
     """The sale routes of one venue.
 
@@ -87,6 +92,7 @@ class Sales:
         """Whether routes other than a Uniswap path can be executed."""
         self.problems: dict[str, str] = {}
         self._uniswap = UniswapSource(dex, self.hubs)
+        self.unwrapping = UnwrapSource(self._uniswap)
         self._pinned = {pair: UniswapRoute(dex, path) for pair, path in (pinned or {}).items()}
         self._optional = dict(optional or {})
         self._routes: dict[Pair, list[Route]] = {}
@@ -114,7 +120,7 @@ class Sales:
         route = self.route(pair)
         if route is None or isinstance(route, UniswapRoute):
             return []
-        swaps = await self._contained(route.name, partial(route.swaps, amount, sandbox, sender))
+        swaps = await self.contained(route.name, partial(route.swaps, amount, sandbox, sender))
         if not swaps:
             self.note_result(pair, succeeded=False)
             raise ValueError(f"route {route.name} returned no calls for the sale")
@@ -200,32 +206,46 @@ class Sales:
         self, pair: Pair, both: tuple[Asset, Asset], largest: int, reader: BlockReader
     ) -> Sequence[int]:
         """Rank the pair's routes at a quarter of the largest size; return the best one's quotes."""
-        sizes = _sizes(largest)
-        probe = max(0, len(sizes) - 3)
-        question = both[0].token, both[1].token, sizes[probe], reader
+        sizes, tokens = _sizes(largest), (both[0].token, both[1].token)
+        probe = _probe(sizes)
         quoted: list[tuple[Route, Sequence[int]]] = []
 
-        async def add(find: Callable[[], Awaitable[Sequence[Route] | None]]) -> None:
-            for route in await find() or ():
-                proceeds = await self._quote(route, sizes, reader)
-                if any(proceeds):
-                    quoted.append((route, proceeds))
+        async def add(source: RouteSource, name: str = "") -> None:
+            quoted.extend(await self.search(source, tokens, sizes, reader, name))
 
-        sources: list[RouteSource] = [self._uniswap, UnwrapSource(self._uniswap)]
-        await gather([partial(add, partial(source.find, *question)) for source in sources])
+        await gather([partial(add, self._uniswap), partial(add, self.unwrapping)])
         best = max((proceeds[probe] for _, proceeds in quoted), default=0)
         points = uniswap_v3.depth_of(*both, [sizes[probe]], [best])
         if not points or points[0][1] >= POOR_PPM:
-            finds = [
-                partial(self._contained, name, partial(source.find, *question))
-                for name, source in self._optional.items()
-            ]
-            await gather([partial(add, find) for find in finds])
+            await gather([partial(add, source, name) for name, source in self._optional.items()])
         quoted.sort(key=lambda each: -each[1][probe])
         self._routes[pair] = [route for route, _ in quoted]
         self._search_due[pair] = reader.head.timestamp + (ROUTE_S if quoted else NO_ROUTE_S)
         chosen = self.route(pair)
         return next((proceeds for route, proceeds in quoted if route is chosen), [0] * len(sizes))
+
+    async def search(
+        self,
+        source: RouteSource,
+        tokens: tuple[bytes, bytes],
+        sizes: list[int],
+        reader: BlockReader,
+        name: str = "",
+    ) -> list[tuple[Route, Sequence[int]]]:
+        """Return a source's routes that have a quote, with the proceeds of each size.
+
+        The failure of an optional source, which has a `name`, is reported in `problems`.
+        """
+
+        async def find() -> list[Route]:
+            routes = list(await source.find(*tokens, sizes[_probe(sizes)], reader) or ())
+            if not all(isinstance(route.name, str) for route in routes):
+                raise ValueError("a route's name is not a string")
+            return routes
+
+        routes = await (self.contained(name, find) if name else find()) or []
+        quotes = [(route, await self._quote(route, sizes, reader)) for route in routes]
+        return [(route, proceeds) for route, proceeds in quotes if any(proceeds)]
 
     async def _quote(self, route: Route | None, sizes: list[int], reader: BlockReader) -> list[int]:
         if route is None:
@@ -237,16 +257,19 @@ class Sales:
 
         if type(route).__module__ == UniswapRoute.__module__:  # an RPC fault is not the route's
             return await checked()
-        return await self._contained(route.name, checked) or [0] * len(sizes)
+        return await self.contained(route.name, checked) or [0] * len(sizes)
 
-    async def _contained(self, name: str, work: Callable[[], Awaitable[T]]) -> T | None:
+    async def contained(self, name: str, work: Callable[[], Awaitable[T]]) -> T | None:
         """Return the result of an optional source, or report its failure and return None."""
         try:
             with trio.fail_after(PLUGIN_S):
                 result = await work()
         except Exception as error:  # noqa: BLE001 a plug-in can raise anything
-            known = isinstance(error, RemoteFault | ValueError)
-            self.problems[f"route {name}"] = printable(str(error) if known else repr(error))[:200]
+            cause: Exception = error
+            while isinstance(cause, ExceptionGroup):  # from concurrent requests
+                cause = cause.exceptions[0]
+            known = isinstance(cause, RemoteFault | ValueError)
+            self.problems[f"route {name}"] = printable(str(cause) if known else repr(cause))[:200]
             return None
         self.problems.pop(f"route {name}", None)
         return result

@@ -263,9 +263,7 @@ def swapped(
 
 def sandbox_of(scene: Scene, owner: str) -> Any:
     here = bytes.fromhex(scene.close.address[2:])
-    with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(close_contract, "helper_address", lambda: here)
-        return "0x" + close_contract.sandbox_address(bytes.fromhex(owner[2:])).hex()
+    return "0x" + close_contract.sandbox_address(bytes.fromhex(owner[2:]), here).hex()
 
 
 def sale(scene: Scene, owner: str, amount: int = 0) -> tuple[Any, ...]:
@@ -303,10 +301,10 @@ def test_swaps_cannot_use_an_allowance_that_was_given_to_close(scene: Scene) -> 
     assert swapped(scene, [sale(scene, other)], sender=other) == 25 * USD, "the control"
     with boa.reverts():
         swapped(scene, [*takes, sale(scene, other)], sender=other)
-    with boa.reverts("close: not the caller's sandbox"):
+    with boa.reverts("sandbox: not the caller's sandbox"):
         scene.close.load_swaps(other, takes, sender=other)
-    with boa.reverts("close: not the caller's sandbox"):
-        scene.close.run_swaps(token.address, sender=other)
+    with boa.reverts("sandbox: not the caller's sandbox"):
+        scene.close.run_swaps(token.address, token.address, other, sender=other)
     with boa.reverts():  # nor through the delegate call
         scene.close.with_swaps(
             [], scene.close.load_swaps.prepare_calldata(other, takes), sender=other
@@ -360,7 +358,7 @@ def test_swaps_cannot_reach_the_own_funds_that_close_holds(scene: Scene) -> None
         close.redeem.prepare_calldata(empty_job, debt.address, nowhere, 0),
         close.with_swaps.prepare_calldata([], version),
         close.load_swaps.prepare_calldata(scene.me, []),
-        close.run_swaps.prepare_calldata(debt.address),
+        close.run_swaps.prepare_calldata(debt.address, debt.address, scene.me),
         close.executeOperation.prepare_calldata(debt.address, USD, 0, scene.me, b""),
         close.onMorphoFlashLoan.prepare_calldata(USD, b""),
         close.onMorphoLiquidate.prepare_calldata(USD, b""),
@@ -381,7 +379,7 @@ def test_a_lender_cannot_redirect_a_sale_to_its_own_sandbox(scene: Scene) -> Non
     assert scene.call() == 25 * USD
     assert boa.env.get_code(sandbox_of(scene, lender)), "the nested call ran"
     assert scene.collateral.balanceOf(sandbox_of(scene, lender)) == 0
-    with boa.reverts("close: swaps are already running"):
+    with boa.reverts("sandbox: swaps are already running"):
         swapped(scene, [sale(scene, scene.me)])
 
 
@@ -390,7 +388,7 @@ def test_a_sandboxs_delegate_call_accepts_no_swaps_from_another_caller(scene: Sc
     swapped(scene, [sale(scene, scene.me)])
     for action in (
         close.load_swaps.prepare_calldata(scene.me, [sale(scene, other)]),
-        close.run_swaps.prepare_calldata(scene.debt.address),
+        close.run_swaps.prepare_calldata(scene.debt.address, scene.debt.address, other),
     ):
         data = close.with_swaps.prepare_calldata([], action)
         done = boa.env.execute_code(sandbox_of(scene, scene.me), sender=other, data=data)

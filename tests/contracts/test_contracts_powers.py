@@ -27,7 +27,7 @@ OWN_CODE = (
     "create_minimal_proxy_to(self, salt=convert(msg.sender, bytes32))",
     "raw_call(self, action, max_outsize=32, is_delegate_call=True)",
 )
-"""`Close` keeps no funds, and may clone and delegate to its own code only."""
+"""A contract with the module `sandbox` may clone and delegate to its own code only."""
 ONCE = {"Committee": "genesis"} | dict.fromkeys(
     ("Bonds", "Escrow", "Intents", "Perps", "Vault"), "bind"
 )
@@ -77,9 +77,14 @@ def test_the_deployer_keeps_no_right() -> None:
 @pytest.mark.parametrize("path", sorted(FOLDER.glob("*.vy")), ids=lambda path: path.stem)
 def test_no_source_delegates_creates_or_destroys(path: Path) -> None:
     source = path.read_text()
-    for use in OWN_CODE if path.stem == "Close" else ():
+    for use in OWN_CODE if path.stem == "sandbox" else ():
         source = source.replace(use, "")
     assert [construct for construct in FORBIDDEN if construct in source] == []
+
+
+def test_only_helpers_that_keep_no_funds_have_a_sandbox() -> None:
+    users = {path.stem for path in FOLDER.glob("*.vy") if "import sandbox" in path.read_text()}
+    assert users == {"Close", "UnwindV2"}
 
 
 @pytest.mark.parametrize("path", sorted(FOLDER.glob("*.vy")), ids=lambda path: path.stem)

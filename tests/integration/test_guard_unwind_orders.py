@@ -160,7 +160,7 @@ async def test_a_hedge_order_sells_beyond_the_debt_and_pays_the_owner(anvil_bina
         for dollars, total in ((10_000, 2_000), (1_000, 3_000)):
             position, quote = await quoted(world, hedge, world.weth, 2_000)
             assert not quote.reason
-            await send(world, quote.calls(position, dollars * USD))
+            await send(world, await quote.calls(position, dollars * USD))
             assert await received() == pytest.approx(total, abs=0.01)
         assert not position.debts
         assert (quote.proceeds.symbol, quote.proceeds.price) == ("USDC", E8)
@@ -180,7 +180,7 @@ async def test_a_hedge_order_sells_beyond_the_debt_and_pays_the_owner(anvil_bina
         assert "slippage exceeded" in await why(hedge, 1_000 * USD, false.address)
         assert "maximum sale exceeded" in await why(hedge, 4_100 * USD)
         position, quote = await quoted(world, hedge, world.weth, 2_000)
-        await send(world, quote.calls(position, 99_000 * USD))
+        await send(world, await quote.calls(position, 99_000 * USD))
         assert await unwind.call("sellable", hedge.order.row()) < ETHER // 20
         for token in (world.weth, world.usdc, share):
             assert await token.call("balanceOf", unwind.address) == 0
@@ -219,7 +219,7 @@ async def test_a_quote_finds_the_deep_route_and_stays_below_the_ceiling(anvil_bi
             async with undone(shop):
                 position, quote = await quoted(world, each, staked, 2_220, router)
                 assert not quote.reason
-                calls = quote.calls(position, 80_000 * USD)
+                calls = await quote.calls(position, 80_000 * USD)
                 assert len(calls) == transactions
                 await send(world, calls)
                 assert 1.13 < await world.aave.health(owner) / ETHER <= 1.15

@@ -38,7 +38,8 @@ from keeper.guard.rescue import GuardedAccount, GuardSettings, Rescue, RescueMet
 from keeper.guard.service import Guard
 from keeper.guard.store import GuardStore
 from keeper.guard.unwind_order import SignedOrder, UnwindOrder
-from keeper.guard.unwind_quote import SaleOffer, UnwindQuote
+from keeper.guard.unwind_quote import UnwindQuote
+from keeper.guard.unwind_routes import SaleOffer
 from keeper.guard.venues import LendingVenues
 from keeper.node.dashboard.event_log import EventLog
 from keeper.node.dashboard.guard import GuardDashboard
@@ -188,6 +189,7 @@ class MemoryMarket:
     """A market in which every loan owes USDC against ether."""
 
     contract, dex, coin_price, liquidation_topic = POOL, None, 2_000 * 10**8, b""
+    routes = None
 
     def __init__(self, world: "World") -> None:
         self._world, self.chain = world, world.home

@@ -148,8 +148,10 @@ def order(
         ) from error
     specs = {spec.name: spec.what for spec in venues_of(guard.settings.venues, guard.where)}
     spec = specs[account.venue]
-    dex = spec.dex if isinstance(spec, AaveSpec) else None
-    quote = _on_chain(guard, chain, lambda port: quote_unwind(port, signed, position, dex, sender))
+    dex, routes = (spec.dex, spec.routes) if isinstance(spec, AaveSpec) else (None, None)
+    quote = _on_chain(
+        guard, chain, lambda port: quote_unwind(port, signed, position, dex, sender, routes)
+    )
     _accept(guard, account, facts, quote)
     draft.unlink(missing_ok=True)
 

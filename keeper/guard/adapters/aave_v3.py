@@ -5,9 +5,10 @@ that an account holds are cached. They are loaded again every hour, and as soon 
 add up to the totals that the pool reports.
 """
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from itertools import islice
+from typing import Any
 
 from keeper.bridges.port import BridgeCall
 from keeper.chain.port import Call, Chain, Log
@@ -50,6 +51,7 @@ class AaveMarket:
         tokens: (32-byte symbol, address) of the reserves that the operator named.
         coin: the symbol of the reserve that prices the chain's native token.
         dex: where its collateral can be sold.
+        routes: the table of optional sale routes.
     """
 
     liquidation_topic = aave_v3.LIQUIDATION_CALL
@@ -61,8 +63,10 @@ class AaveMarket:
         tokens: Sequence[tuple[bytes, bytes]],
         coin: bytes,
         dex: Dex | None = None,
+        routes: Mapping[str, Any] | None = None,
     ) -> None:
         self.chain, self.contract, self.dex, self.coin_price = chain, deployment.pool, dex, 0
+        self.routes = routes or {}
         self._all = self._used = deployment
         self._tokens, self._coin = tokens, coin
         self._loaded_s: int | None = None

@@ -5,6 +5,7 @@ Source: Morpho.sol 1.0.0, `repay` and `_isHealthy`.
 """
 
 from collections.abc import Sequence
+from types import MappingProxyType
 
 from keeper.bridges.port import BridgeCall
 from keeper.chain.port import Call, Chain, Log
@@ -35,6 +36,7 @@ class MorphoMarket:
     """
 
     dex = None
+    routes = MappingProxyType[str, object]({})
     liquidation_topic = type_hash(
         "Liquidate(bytes32,address,address,uint256,uint256,uint256,uint256,uint256)"
     )

@@ -1,1 +1,1 @@
-"""Ways to sell seized collateral. `port.py` is the interface that plug-ins implement."""
+"""Ways to sell collateral. `port.py` is the interface that plug-ins implement."""

@@ -1,9 +1,9 @@
 """The interface of sale routes.
 
-A `RouteSource` proposes routes for a pair of tokens. The venue quotes them and sells along the
-best. A route's calls run in a sandbox contract that holds only the seized collateral, and the
-helper contract reverts if the proceeds are too low. A package adds a source with an entry point in
-the group `keeper.sale_routes` that names a `SourceFactory`.
+A `RouteSource` proposes routes for a pair of tokens. The liquidator and the guard's unwind quote
+them and sell along the best. A route's calls run in a sandbox contract that holds only the
+collateral to sell, and the helper contract reverts if the proceeds are too low. A package adds a
+source with an entry point in the group `keeper.sale_routes` that names a `SourceFactory`.
 """
 
 from collections.abc import Callable, Mapping, Sequence
@@ -21,7 +21,7 @@ class Swap:
     """One call of a sale.
 
     Args:
-        token: what the call spends. What is left of it goes to the keeper's account.
+        token: what the call spends. The rest goes to the keeper, or in an unwind to the borrower.
         target, data: the call.
         amount_at: the offset in `data` of a word that is overwritten with the sandbox's balance of
             `token`; 0 leaves the data unchanged.

@@ -31,7 +31,10 @@ async def test_an_order_is_quoted_again_when_it_matters(reason, health, seconds,
         asked.append(arguments)
         return SimpleNamespace(reason=reason)
 
-    quotes, market = OrderQuotes(b"", lambda: now[0], quote), SimpleNamespace(chain=1, dex=None)
+    quotes, market = (
+        OrderQuotes(b"", lambda: now[0], quote),
+        SimpleNamespace(chain=1, dex=None, routes={}),
+    )
     for now[0], position in ((0, loan(1_400_000)), (seconds, loan(health))):
         quotes.get(b"key", signed(), market, position)
         await quotes.refresh()
@@ -39,7 +42,10 @@ async def test_an_order_is_quoted_again_when_it_matters(reason, health, seconds,
 
 
 async def test_a_quote_is_dropped_if_the_collateral_changed_during_the_request():
-    market, dusted = SimpleNamespace(chain=1, dex=None), replace(loan(1_400_000), first_out=("D",))
+    market, dusted = (
+        SimpleNamespace(chain=1, dex=None, routes={}),
+        replace(loan(1_400_000), first_out=("D",)),
+    )
 
     async def quote(*_):
         quotes.get(b"key", signed(), market, dusted)
@@ -66,7 +72,10 @@ async def test_a_hedge_order_without_debt_is_quoted_again_after_a_price_move(
         asked.append(arguments)
         return SimpleNamespace(reason=reason)
 
-    quotes, market = OrderQuotes(b"", lambda: now[0], quote), SimpleNamespace(chain=1, dex=None)
+    quotes, market = (
+        OrderQuotes(b"", lambda: now[0], quote),
+        SimpleNamespace(chain=1, dex=None, routes={}),
+    )
     for now[0], dollars in ((0, 2_000), (10, price)):
         held = TokenPosition(b"w", "WETH", 18, 10**18, dollars * 10**8, 830_000)
         quotes.get(b"key", signed(1), market, Position(b"", 1, NO_DEBT, (), (held,)))

@@ -75,9 +75,9 @@ async def test_a_sale_stops_below_the_orders_highest_health_factor(uniswap):
     """Repaying x at 0.3 % below the oracle gives (16,000 − 0.7976 x) / (15,000 − x) = 1.3."""
     found = await quote(uniswap)
     assert found.max_repay(POSITION) == pytest.approx(3_500e6 / 0.5024, rel=1e-5)
-    assert repaid(found.calls(POSITION, DEBT.amount)) == [found.max_repay(POSITION)]
-    assert repaid(found.calls(POSITION, 77)) == [77]
-    assert found.calls(replace(POSITION, health_ppm=1_300_000), 77) == ()
+    assert repaid(await found.calls(POSITION, DEBT.amount)) == [found.max_repay(POSITION)]
+    assert repaid(await found.calls(POSITION, 77)) == [77]
+    assert await found.calls(replace(POSITION, health_ppm=1_300_000), 77) == ()
 
 
 @pytest.mark.parametrize("gone", ["debts", "collaterals"])
@@ -89,8 +89,8 @@ async def test_nothing_is_sold_once_a_token_of_the_order_has_left_the_position(u
 
 async def test_only_an_order_that_allows_it_closes_a_single_debt(uniswap):
     found = await quote(uniswap, allow_full=True)
-    assert repaid(found.calls(POSITION, DEBT.amount)) == [UNLIMITED]
-    assert repaid(found.calls(POSITION, DEBT.amount - 1)) == [found.max_repay(POSITION)]
+    assert repaid(await found.calls(POSITION, DEBT.amount)) == [UNLIMITED]
+    assert repaid(await found.calls(POSITION, DEBT.amount - 1)) == [found.max_repay(POSITION)]
     assert not found.can_close(replace(POSITION, debts=(DEBT, replace(DEBT, token=BOB))))
     assert not (await quote(uniswap)).can_close(POSITION)
 
@@ -121,7 +121,7 @@ async def test_an_unusable_order_names_its_cause(uniswap, contract, signature, r
     uniswap.chain.on(contract, signature, result)
     found = await quote(uniswap)
     assert found.reason.endswith(reason)
-    assert (found.capacity, found.calls(POSITION, 77)) == (0, ())
+    assert (found.capacity, await found.calls(POSITION, 77)) == (0, ())
 
 
 async def test_an_order_is_unusable_beyond_its_slippage_or_for_another_executor(uniswap):

@@ -1,0 +1,115 @@
+"""The liquidator's sale routes, applied to an unwind.
+
+A route sells a given amount, whereas an unwind must raise a given amount. The helper therefore
+passes all the collateral that the order's slippage allows to the sender's sandbox. A size fits if
+the proceeds cover the flash loan, and the owner receives the rest.
+"""
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from functools import partial
+from typing import Any
+
+from keeper.chain.concurrent import gather
+from keeper.common.units import PPM, ceil_div
+from keeper.guard.position import TokenPosition
+from keeper.guard.unwind_order import SignedOrder
+from keeper.venues.block_reader import BlockReader
+from keeper.venues.close_contract import sandbox_address, with_swaps
+from keeper.venues.collateral_sales import Sales
+from keeper.venues.routes.port import Route, RouteSource
+from keeper.venues.routes.sources import sources_of
+
+BPS = 10_000
+
+
+@dataclass(frozen=True, slots=True)
+class SaleOffer:
+    """One way to raise an amount of the debt token.
+
+    Args:
+        amount: in units of the debt token.
+        cost_ppm: relative to the oracle price.
+        venue, path: a Uniswap router and path, or a pool for a flash swap and no path.
+        route: sells in the sandbox instead.
+    """
+
+    amount: int
+    cost_ppm: int
+    venue: bytes = bytes(20)
+    path: bytes = b""
+    route: Route | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class SandboxSale:
+    """The sale of one order's collateral. `sales.problems` has the failures of its routes."""
+
+    sales: Sales
+    signed: SignedOrder
+    debt: TokenPosition
+    sold: TokenPosition
+
+    def collateral_for(self, amount: int) -> int:
+        """Return the collateral that the helper withdraws to raise an amount."""
+        value = amount * self.debt.price * 10**self.sold.decimals
+        units: int = value // (self.sold.price * 10**self.debt.decimals)
+        return units * (BPS + self.signed.order.slip_bps) // BPS
+
+    async def optional_sources(self, table: Mapping[str, Any]) -> dict[str, RouteSource]:
+        """Return the sources of a venue's `routes` table, without those that fail to load."""
+
+        async def load(name: str) -> dict[str, RouteSource]:
+            return sources_of(self.sales.dex, {name: table[name]})
+
+        sources: dict[str, RouteSource] = {}
+        for name in table:
+            sources |= await self.sales.contained(name, partial(load, name)) or {}
+        return sources
+
+    async def offers(
+        self,
+        sources: Mapping[str, RouteSource],
+        amounts: Sequence[int],
+        premium_bps: int,
+        reader: BlockReader,
+    ) -> list[tuple[Route, list[SaleOffer]]]:
+        """Return each route of the sources, with an offer for each amount that has a quote."""
+        if not amounts or not self.debt.price or not self.sold.price:
+            return []
+        sizes = [self.collateral_for(amount) for amount in amounts]
+        tokens = self.sold.token, self.debt.token
+        searches = [
+            partial(self.sales.search, source, tokens, sizes, reader, name)
+            for name, source in sources.items()
+        ]
+
+        def offer(route: Route, amount: int, proceeds: int) -> SaleOffer:
+            due = amount + ceil_div(amount * premium_bps, BPS)
+            withdrawn_ppm = PPM + self.signed.order.slip_bps * 100
+            return SaleOffer(amount, ceil_div(withdrawn_ppm * due, proceeds) - PPM, route=route)
+
+        return [
+            (route, [offer(route, *row) for row in zip(amounts, proceeds, strict=True) if row[1]])
+            for found in await gather(searches)
+            for route, proceeds in found
+        ]
+
+    async def call_data(self, route: Route, amount: int, action: bytes, sender: bytes) -> bytes:
+        """Return call data that runs an unwind with a route's firm quote for an amount.
+
+        Raises:
+            ValueError: the route failed or timed out.
+        """
+
+        async def wrapped() -> bytes:
+            sandbox = sandbox_address(sender, self.signed.helper)
+            swaps = await route.swaps(self.collateral_for(amount), sandbox, sender)
+            if not swaps:
+                raise ValueError("it returned no calls for the sale")
+            return with_swaps(swaps, action)
+
+        if (data := await self.sales.contained(route.name, wrapped)) is None:
+            name = f"route {route.name}"
+            raise ValueError(f"{name}: {self.sales.problems.pop(name)}")
+        return data
