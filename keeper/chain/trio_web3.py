@@ -1,4 +1,4 @@
-"""web3.py 8 on trio, for plug-in authors and tools; keepers themselves use the chain port.
+"""web3.py 8 on trio, for commands, the devnet and plug-ins. A running keeper uses the chain port.
 
     w3 = trio_web3(endpoint)          an `Rpc`, or the `Endpoints` of a chain
     await w3.eth.contract(address, abi=abi).functions.f(7).call()
@@ -12,11 +12,19 @@ from typing import Any, cast
 
 import trio
 from eth_typing import HexStr
+from eth_utils.address import to_checksum_address
 from hexbytes import HexBytes
 from web3 import AsyncWeb3
 from web3._utils.validation import raise_error_for_batch_response
 from web3.eth import AsyncEth
-from web3.exceptions import TimeExhausted, TransactionIndexingInProgress, TransactionNotFound
+from web3.exceptions import (
+    BadFunctionCallOutput,
+    ContractLogicError,
+    TimeExhausted,
+    TransactionIndexingInProgress,
+    TransactionNotFound,
+    Web3RPCError,
+)
 from web3.main import get_async_default_modules
 from web3.manager import RequestManager
 from web3.providers.async_base import AsyncJSONBaseProvider
@@ -24,6 +32,7 @@ from web3.types import RPCEndpoint, RPCResponse, TxReceipt
 
 from keeper.chain.endpoints import Endpoints
 from keeper.chain.rpc import Rpc, RpcError
+from keeper.common.reasons import Reason
 
 
 def _response(found: Any) -> RPCResponse:
@@ -60,6 +69,19 @@ class TrioProvider(AsyncJSONBaseProvider):
     async def is_connected(self, show_traceback: bool = False) -> bool:
         """Return whether an endpoint responds."""
         return "result" in await self.make_request(RPCEndpoint("web3_clientVersion"), [])
+
+
+class _RaisingProvider(TrioProvider):
+    """Raises an endpoint's errors as they are, so that a rate limit stays a `RemoteFault`."""
+
+    async def make_request(self, method: RPCEndpoint, params: Any) -> RPCResponse:
+        """Return the answer. Only a revert is part of it."""
+        try:
+            return _response(await self._rpc.call(method, params))
+        except RpcError as error:
+            if error.reason is not Reason.REVERTED:
+                raise
+            return _response(error)
 
 
 class TrioRequestManager(RequestManager):
@@ -112,6 +134,26 @@ class TrioWeb3(AsyncWeb3[TrioProvider]):
 
 def trio_web3(rpc: Rpc | Endpoints) -> TrioWeb3:
     """Return web3 over an endpoint."""
-    modules = get_async_default_modules()
-    modules["eth"] = TrioEth
-    return TrioWeb3(TrioProvider(rpc), modules=modules)
+    return TrioWeb3(TrioProvider(rpc), modules=_modules())
+
+
+def plain_web3(rpc: Rpc | Endpoints) -> TrioWeb3:
+    """Return web3 for commands: an endpoint's failure is raised as a `RemoteFault`.
+
+    It has no middleware, which would add requests for the chain id to every call.
+    """
+    return TrioWeb3(_RaisingProvider(rpc), middleware=[], modules=_modules())
+
+
+def _modules() -> dict[str, Any]:
+    return {**get_async_default_modules(), "eth": TrioEth}
+
+
+async def read_view(w3: TrioWeb3, address: bytes, name: str, *outputs: str) -> Any:
+    """Return the result of a function without arguments, or None if the contract lacks it."""
+    results = [{"name": "", "type": kind} for kind in outputs]
+    abi = [{"type": "function", "name": name, "inputs": [], "outputs": results}]
+    try:
+        return await w3.eth.contract(to_checksum_address(address), abi=abi).functions[name]().call()
+    except (BadFunctionCallOutput, ContractLogicError, Web3RPCError):
+        return None  # a `Web3RPCError` of `plain_web3` is a revert in a node's own wording

@@ -22,8 +22,6 @@ import typer
 
 from keeper.chain.evm.client import EvmChain
 from keeper.chain.evm.connect import over
-from keeper.chain.index.watcher import DECIMALS, LATEST_ROUND
-from keeper.chain.port import Call
 from keeper.cli import first_committee
 from keeper.cli.common.onchain import read_secret
 from keeper.cli.common.output import JsonFlag, print_json, print_rows
@@ -56,6 +54,8 @@ app.command()(costs)
 File = Annotated[Path, typer.Argument(help="The network's TOML file.")]
 Key = Annotated[Path, typer.Option("--key", help="File with the deployer's key, 64 hex digits.")]
 
+ROUND_DATA = ("uint80", "int256", "uint256", "uint256", "uint80")
+"""The results of a Chainlink feed's `latestRoundData`; the second is the price."""
 WAIT_S = 600.0
 """Timeout for mining one chain's contracts: fifty blocks of the slowest chain."""
 
@@ -246,30 +246,28 @@ async def _given(port: EvmChain, plan: ChainPlan) -> ExistingContracts:
     Raises:
         ConfigError: an address is not a token or not a price feed.
     """
-    head = (await port.head()).ref
+    from keeper.chain.trio_web3 import plain_web3, read_view  # web3 is slow to import
+
+    w3 = plain_web3(port.endpoints)
     named = [(symbol(one.symbol), one.feed, one.heartbeat_s) for one in plan.tokens]
     named += [(one.symbol, one.feed, one.heartbeat_s) for one in plan.markets]
     feeds = {market: Feed(market, at, heartbeat) for market, at, heartbeat in named}
     tokens, prices = [], []
     for token in plan.tokens:
-        asked = [
-            Call(token.address, DECIMALS),
-            Call(token.feed, LATEST_ROUND),
-            Call(token.feed, DECIMALS),
-        ]
-        decimals, latest, scale = await port.calls(asked, head)
-        if not (decimals.ok and len(decimals.output) == 32 and decimals.output[31] <= 36):
+        decimals = await read_view(w3, token.address, "decimals", "uint8")
+        if decimals is None or decimals > 36:
             raise ConfigError(
                 f"{token.symbol} at 0x{token.address.hex()} is not an ERC-20 token",
                 where=str(port.id),
             )
-        if not (latest.ok and scale.ok and len(latest.output) == 160):
+        latest = await read_view(w3, token.feed, "latestRoundData", *ROUND_DATA)
+        scale = await read_view(w3, token.feed, "decimals", "uint8")
+        if latest is None or scale is None or latest[1] <= 0:
             raise ConfigError(
                 f"0x{token.feed.hex()} is not a price feed for {token.symbol}", where=str(port.id)
             )
-        price = int.from_bytes(latest.output[32:64], "big") * 10**8 // 10 ** scale.output[31]
-        tokens.append(Token(symbol(token.symbol), token.address, decimals.output[31]))
-        prices.append(price)
+        tokens.append(Token(symbol(token.symbol), token.address, decimals))
+        prices.append(latest[1] * 10**8 // 10**scale)
     return ExistingContracts(tuple(tokens), tuple(prices), tuple(feeds.values()))
 
 

@@ -23,9 +23,9 @@ async def contract_versions(port: EvmChain, chain: ChainSpec) -> dict[str, int]:
     Raises:
         LocalError: a contract's code belongs to no release, or it is bound to a wrong address.
     """
-    from keeper.chain.trio_web3 import trio_web3  # web3 is slow to import
+    from keeper.chain.trio_web3 import plain_web3  # web3 is slow to import
 
-    eth, where = trio_web3(port.endpoints).eth, f"chain {chain.id}"
+    eth, where = plain_web3(port.endpoints).eth, f"chain {chain.id}"
     addresses = {name: to_checksum_address(at) for name, at in chain.contracts}
     found = {name: release_of(name, await eth.get_code(at)) for name, at in addresses.items()}
     versions = {name: version for name, version in found.items() if version is not None}

@@ -32,6 +32,7 @@ from keeper.cli.common.output import (
     print_table,
 )
 from keeper.cli.venue_borrowers import export_borrowers, import_borrowers, on_chain
+from keeper.cli.venue_contracts import contract_warnings
 from keeper.cli.venue_report import report
 from keeper.common.errors import ConfigError, RemoteFault
 from keeper.common.files import read_text
@@ -129,6 +130,9 @@ def add(
             remedy=f'add [chains.{spec.chain}] with rpc = ["https://…"]',
         )
     helper, scan = _check(settings, spec, place)
+    warnings = on_chain(settings, spec.chain, lambda port: contract_warnings(port.endpoints, row))
+    for warning in warnings:
+        console(err=True).print(f"warning: {warning}", markup=False)
     lines = [f"{key} = {value_text(value)}" for key, value in row.items()]
     text = read_text(file).rstrip()
     write_settings(file, "\n".join((text, "", f"[venues.{name}]", *lines, "")))

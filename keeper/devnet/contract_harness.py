@@ -1,4 +1,4 @@
-"""Deploy and call any contract on a local chain, from its unlocked accounts.
+"""Deploy and call any contract on a local chain with web3, from its unlocked accounts.
 
 Used by devnets, drills and tests. Every transaction waits for its receipt. On a chain with interval
 mining, `mining_at_once` avoids waiting a block time for each.
@@ -7,17 +7,23 @@ mining, `mining_at_once` avoids waiting a block time for each.
 from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
-from typing import Any
+from functools import cached_property
+from typing import TYPE_CHECKING, Any
 
 import trio
-from eth_abi.abi import decode, encode
-from eth_utils.address import to_checksum_address
+from eth_typing import HexStr
+from eth_utils.address import is_hex_address, to_checksum_address
 
 from keeper.common.errors import LocalError
-from keeper.common.hashing import keccak
-from keeper.contracts import abi_type, artifact
+from keeper.contracts import artifact
 from keeper.devnet.chains import Anvil
 from keeper.settings.keys import address_of
+
+if TYPE_CHECKING:
+    from web3.contract import AsyncContract
+    from web3.types import TxParams, TxReceipt
+
+    from keeper.chain.trio_web3 import TrioWeb3
 
 GAS = 29_000_000
 RECEIPT_S = 20.0
@@ -40,9 +46,17 @@ def linked(made: Mapping[str, Any], libraries: Mapping[str, str]) -> str:
     return "0x" + body
 
 
+def _checksummed(value: Any) -> Any:
+    """Return call arguments whose lower-case addresses have the checksum that web3 requires."""
+    if isinstance(value, list | tuple):
+        return [_checksummed(item) for item in value]
+    is_address = isinstance(value, str) and value.startswith("0x") and is_hex_address(value)
+    return to_checksum_address(value) if is_address else value
+
+
 @dataclass
 class Contract:
-    """One deployed contract: `tx` waits for success, `call` reads."""
+    """One deployed contract. Functions are named as in `transfer`, or by their whole signature."""
 
     chain: "ContractHarness"
     address: str
@@ -55,11 +69,9 @@ class Contract:
 
     def data(self, name: str, *args: Any) -> str:
         """Return the data of a call."""
-        entry = self._entry(name, len(args))
-        types = _types(entry["inputs"])
-        return "0x" + (keccak(_signature(entry).encode())[:4] + encode(types, args)).hex()
+        return str(self._with(name).encode_abi(name, _checksummed(args)))
 
-    async def tx(self, name: str, *args: Any, sender: str | None = None) -> dict[str, Any]:
+    async def tx(self, name: str, *args: Any, sender: str | None = None) -> "TxReceipt":
         """Send a call and return its receipt.
 
         Raises:
@@ -68,27 +80,13 @@ class Contract:
         return await self.chain.send(self.address, self.data(name, *args), sender)
 
     async def call(self, name: str, *args: Any) -> Any:
-        """Return a call's result: one value or a tuple."""
-        request = {"to": self.address, "data": self.data(name, *args)}
-        raw = bytes.fromhex((await self.chain.anvil.rpc.call("eth_call", [request, "latest"]))[2:])
-        values = decode(_types(self._entry(name, len(args))["outputs"]), raw)
-        return values[0] if len(values) == 1 else values
+        """Return a call's result: one value, or a list of several."""
+        return await self._with(name).functions[name](*_checksummed(args)).call()
 
-    def _entry(self, name: str, count: int) -> Mapping[str, Any]:
-        """Return a function by its name and number of arguments, or by its whole signature."""
-        functions = [entry for entry in self.abi if entry["type"] == "function"]
-        if "(" in name:
-            return next(function for function in functions if _signature(function) == name)
-        named = [function for function in functions if function["name"] == name]
-        return next(entry for entry in named if len(entry["inputs"]) == count)
-
-
-def _types(entries: Sequence[Mapping[str, Any]]) -> list[str]:
-    return [abi_type(entry) for entry in entries]
-
-
-def _signature(entry: Mapping[str, Any]) -> str:
-    return f"{entry['name']}({','.join(_types(entry['inputs']))})"
+    def _with(self, name: str) -> "AsyncContract":
+        """Return a web3 contract with only this function, because a whole ABI is slow to load."""
+        abi = [entry for entry in self.abi if entry.get("name") == name.partition("(")[0]]
+        return self.chain.w3.eth.contract(to_checksum_address(self.address), abi=abi)
 
 
 class ContractHarness:
@@ -101,34 +99,44 @@ class ContractHarness:
         ]
         self.me = self.people[0]
 
-    async def send(self, to: str | None, data: str, sender: str | None = None) -> dict[str, Any]:
+    @cached_property
+    def w3(self) -> "TrioWeb3":
+        """The chain's web3. It is imported on first use, which takes about a second."""
+        from keeper.chain.trio_web3 import plain_web3
+
+        made = plain_web3(self.anvil.rpc)
+        made.strict_bytes_type_checking = False  # short bytes32 values are padded
+        return made
+
+    async def send(self, to: str | None, data: str, sender: str | None = None) -> "TxReceipt":
         """Send and return the receipt.
 
         Raises:
             LocalError: it reverted, or is not mined in time.
         """
-        request: dict[str, Any] = {"from": sender or self.me, "data": data, "gas": hex(GAS)}
+        request: TxParams = {
+            "from": to_checksum_address(sender or self.me),
+            "data": HexStr(data),
+            "gas": GAS,
+        }
         if to is not None:
-            request["to"] = to
-        name = await self.anvil.rpc.call("eth_sendTransaction", [request])
+            request["to"] = to_checksum_address(to)
+        name = await self.w3.eth.send_transaction(request)
         with trio.move_on_after(RECEIPT_S):
-            while True:  # the block is mined shortly after the RPC returns
-                receipt = await self.anvil.rpc.call("eth_getTransactionReceipt", [name])
-                if receipt is not None:
-                    break
-                await trio.sleep(POLL_S)
-            if int(receipt["status"], 16) != 1:
+            receipt = await self.w3.eth.wait_for_transaction_receipt(name, None, POLL_S)
+            if not receipt["status"]:
                 raise LocalError(f"a call of {to} with {data[:10]} reverted", where=self.anvil.url)
-            found: dict[str, Any] = receipt
-            return found
-        raise LocalError(f"{name} was not mined in {RECEIPT_S:g} s", where=self.anvil.url)
+            return receipt
+        raise LocalError(f"0x{name.hex()} was not mined in {RECEIPT_S:g} s", where=self.anvil.url)
 
     async def deploy(self, abi: Sequence[Mapping[str, Any]], code: str, *args: Any) -> Contract:
         """Deploy creation code with constructor arguments."""
-        made = next((entry for entry in abi if entry["type"] == "constructor"), {"inputs": ()})
-        types = _types(made["inputs"])
-        receipt = await self.send(None, code + encode(types, args).hex())
-        return Contract(self, to_checksum_address(receipt["contractAddress"]), abi)
+        constructor = [entry for entry in abi if entry["type"] == "constructor"]
+        factory = self.w3.eth.contract(abi=constructor, bytecode=code)
+        receipt = await self.send(
+            None, factory.constructor(*_checksummed(args)).data_in_transaction
+        )
+        return Contract(self, str(receipt["contractAddress"]), abi)
 
     async def copied(self, made: Contract, where: str, slots: int = SLOTS) -> Contract:
         """Copy a contract to a chosen address, such as its address on a real chain.

@@ -62,7 +62,7 @@ async def test_the_lending_helpers_work_under_amsterdam(anvil_binary):
 
         used = await replay(shop.anvil)
     for name, receipt in sent.items():
-        osaka, amsterdam = int(receipt["gasUsed"], 16), used[receipt["transactionHash"]]
+        osaka, amsterdam = receipt["gasUsed"], used[receipt["transactionHash"].to_0x_hex()]
         print(f"{name}: {osaka:,} gas under Osaka, {amsterdam:,} under Amsterdam")
         assert osaka < amsterdam
 

@@ -98,7 +98,7 @@ class Market:
         """Have a stranger pay a leg; return the gas it took."""
         leg = flow.legs[at].struct
         receipt = await self.escrow.tx("pay", flow.id, leg, sender=self.shop.people[7])
-        return int(receipt["gasUsed"], 16)
+        return receipt["gasUsed"]
 
 
 async def own(shop: Workshop, name: str, *args: object) -> Contract:

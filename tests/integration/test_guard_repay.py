@@ -39,7 +39,7 @@ async def test_a_debt_is_repaid_only_below_the_bound(anvil_binary: Path) -> None
         async def spend(call, sender=payer):
             before = await usdc.call("balanceOf", sender)
             sent = await shop.send("0x" + call.to.hex(), "0x" + call.data.hex(), sender)
-            name = bytes.fromhex(sent["transactionHash"][2:])
+            name = bytes(sent["transactionHash"])
             logged = repay_helper.repaid_in((await on_chain(lambda port: port.receipt(name))).logs)
             assert logged == before - await usdc.call("balanceOf", sender)
             assert await usdc.call("balanceOf", helper) == 0

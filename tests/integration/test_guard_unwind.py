@@ -96,4 +96,4 @@ async def test_what_the_owner_ordered_and_no_more(anvil_binary: Path) -> None:
             for token in (world.weth, world.usdc, share):
                 assert await token.call("allowance", unwind.address, false.address) == 0
             assert not any(await kept(world, unwind))
-        assert pool.address.lower() == await unwind.call("pool")
+        assert pool.address == await unwind.call("pool")

@@ -1,0 +1,44 @@
+"""Check the contracts of a venue's section that opening the venue does not read.
+
+A wrong router, quoter or flash loan source would otherwise show only at the first liquidation.
+"""
+
+from collections.abc import Mapping
+from typing import Any
+
+from eth_utils.address import is_hex_address, to_checksum_address
+
+from keeper.chain.endpoints import Endpoints
+from keeper.chain.rpc import Rpc
+
+
+async def contract_warnings(rpc: Rpc | Endpoints, section: Mapping[str, Any]) -> list[str]:
+    """Return a warning for each address without code, and for a router and quoter that differ.
+
+    Raises:
+        RemoteFault: the chain cannot be read.
+    """
+    from keeper.chain.trio_web3 import plain_web3, read_view  # web3 is slow to import
+
+    w3 = plain_web3(rpc)
+    addresses = {
+        key: to_checksum_address(value)
+        for key, value in section.items()
+        if isinstance(value, str) and is_hex_address(value) and int(value, 16)
+    }
+    warnings = [
+        f"{key} = {address} has no code on this chain; correct it in keeper.toml"
+        for key, address in addresses.items()
+        if not await w3.eth.get_code(address)
+    ]
+    if {"router", "quoter"} <= addresses.keys():
+        router, quoter = [
+            await read_view(w3, bytes.fromhex(addresses[key][2:]), "factory", "address")
+            for key in ("router", "quoter")
+        ]
+        if router and quoter and router != quoter:
+            warnings.append(
+                f"the router trades in the pools of factory {router}, but the quoter prices those"
+                f" of {quoter}; use both of one deployment"
+            )
+    return warnings
