@@ -3,7 +3,7 @@
     Hyperlane   version 1 | nonce 4 | origin 4 | sender 32 | destination 4 | recipient 32 | body
                 id = keccak(message)
                 validators sign: EIP-191 of keccak(domain hash, root, index, id)
-    CCIP user   EVM2AnyMessage, Any2EVMMessage: ABI structs; extraArgs begin with a 4-byte tag
+    CCIP user   EVM2AnyMessage, an ABI struct; extraArgs begin with a 4-byte tag
     CCIP wire   MessageV1: fixed head of 69 bytes, then fields each with its length; id = keccak
                 TokenTransferV1 inside it: version, amount, then fields each with its length
 
@@ -14,8 +14,7 @@ of Hyperlane's core (Apache-2.0); Client.sol's struct layout and MessageV1Codec'
 from collections.abc import Sequence
 from dataclasses import dataclass
 
-from eth_abi.abi import decode, encode
-from eth_abi.exceptions import DecodingError
+from eth_abi.abi import encode
 
 from keeper.common.hashing import keccak
 
@@ -27,7 +26,6 @@ CCIP_VERSION = 1
 EXTRA_ARGS_V1 = bytes.fromhex("97a657c9")
 EXTRA_ARGS_V2 = bytes.fromhex("181dcf10")
 EVM2ANY = "(bytes,bytes,(address,uint256)[],address,bytes)"
-ANY2EVM = "(bytes32,uint64,bytes,bytes,(address,uint256)[])"
 _HEAD = (("version", 1), ("source", 8), ("destination", 8), ("number", 8))
 _LIMITS = (("execution_gas", 4), ("receive_gas", 4))
 _FIELDS = (
@@ -135,31 +133,6 @@ def ccip_extra_args(gas_limit: int, out_of_order: bool | None = None) -> bytes:
     if out_of_order is None:
         return EXTRA_ARGS_V1 + encode(("uint256",), (gas_limit,))
     return EXTRA_ARGS_V2 + encode(("uint256", "bool"), (gas_limit, out_of_order))
-
-
-def encode_evm2any(
-    receiver: bytes,
-    data: bytes,
-    tokens: Sequence[tuple[bytes, int]],
-    fee_token: bytes,
-    extra_args: bytes,
-) -> bytes:
-    """Return an EVM2AnyMessage as `ccipSend` takes it; tokens are (address, amount)."""
-    return encode([EVM2ANY], [(receiver, data, list(tokens), fee_token, extra_args)])
-
-
-def decode_any2evm(raw: bytes) -> tuple[bytes, int, bytes, bytes, tuple[tuple[bytes, int], ...]]:
-    """Return (message id, source selector, sender, data, tokens) of an Any2EVMMessage.
-
-    Raises:
-        ValueError: the bytes are not such a struct.
-    """
-    try:
-        ((message, source, sender, data, tokens),) = decode([ANY2EVM], raw)
-    except (DecodingError, OverflowError) as error:
-        raise ValueError(f"{len(raw)} bytes are no Any2EVMMessage") from error
-    held = tuple((bytes.fromhex(token[2:]), amount) for token, amount in tokens)
-    return message, source, sender, data, held
 
 
 def _packed(value: object, layout: Sequence[tuple[str, int]]) -> bytes:

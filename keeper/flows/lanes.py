@@ -16,7 +16,7 @@ from typing import Any
 
 from keeper.common.errors import ConfigError
 from keeper.common.hex_input import read_address
-from keeper.common.units import PPM, ChainId, symbol, symbol_text
+from keeper.common.units import PPM, ChainId, symbol
 from keeper.contracts.port import Tables
 from keeper.contracts.records.escrow import PLEDGED, outcome, prepared
 from keeper.flows.terms import MAX_LEGS
@@ -175,20 +175,3 @@ def _offer(row: Mapping[str, Any]) -> MakerOffer:
     if offer.fee_fixed < 0 or not 0 < offer.p50_ms <= offer.p95_ms:
         raise ValueError("fees are not negative, and p50 is at most p95")
     return offer
-
-
-def plain_offers(offers: Sequence[MakerOffer]) -> list[dict[str, Any]]:
-    """Return the JSON list that `read_offers` parses."""
-    return [
-        {
-            "maker": "0x" + offer.maker.hex(),
-            "origin": offer.origin,
-            "destination": offer.destination,
-            "asset": symbol_text(offer.asset),
-            "fee_ppm": offer.fee_ppm,
-            "fee_fixed": offer.fee_fixed,
-            "p50_ms": offer.p50_ms,
-            "p95_ms": offer.p95_ms,
-        }
-        for offer in offers
-    ]

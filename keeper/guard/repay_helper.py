@@ -4,14 +4,13 @@ The contract has the same address on every chain, derived from its code (EIP-101
 approves that address. A call that is no longer needed reverts with `NOT_NEEDED` and moves nothing.
 """
 
-from collections.abc import Iterable
 from functools import cache
 
 from keeper.bridges.port import BridgeCall
-from keeper.chain.port import Call, Log
+from keeper.chain.port import Call
 from keeper.common.hashing import keccak
 from keeper.common.units import PPM, ChainId
-from keeper.contracts import artifact, encode_call, topic
+from keeper.contracts import artifact, encode_call
 from keeper.venues.close_contract import DEPLOYER, SALT
 
 NAME = "ConditionalRepay"
@@ -60,13 +59,3 @@ def repay_morpho(
     below = below_ppm * _WAD_PER_PPM
     data = encode_call(NAME, "repay_morpho", morpho, market, owner, amount, below)
     return BridgeCall(chain, helper_address(), data)
-
-
-def repaid_in(logs: Iterable[Log]) -> int:
-    """Return the token units that the contract repaid according to a transaction's logs."""
-    event = (topic(NAME, "DebtRepaid"),)
-    return sum(
-        int.from_bytes(log.data, "big")
-        for log in logs
-        if log.address == helper_address() and log.topics[:1] == event
-    )

@@ -5,14 +5,13 @@ from dataclasses import replace
 from pathlib import Path
 
 import pytest
-from eth_abi.abi import decode, encode
+from eth_abi.abi import decode
 
 from keeper.bridges.ccip.calls import (
     committee_proof,
     cursed_read,
     execute,
     fee_read,
-    is_cursed,
     message_of,
     send,
     signed_digest,
@@ -20,12 +19,8 @@ from keeper.bridges.ccip.calls import (
     state_read,
 )
 from keeper.bridges.message import (
-    ANY2EVM,
-    EVM2ANY,
     ccip_extra_args,
-    decode_any2evm,
     decode_ccip,
-    encode_evm2any,
 )
 from keeper.bridges.port import BridgeCall, Stage
 from keeper.chain.port import Receipt
@@ -45,8 +40,6 @@ async def dispatch(here: End, there: End, data: bytes) -> tuple[bytes, bytes]:
     extra = ccip_extra_args(200_000, True)
     receiver = there.parts["receiver"].raw.rjust(32, b"\0")
     message = (receiver, data, [], bytes(20), extra)
-    ((_, held, *_),) = decode([EVM2ANY], encode_evm2any(*message))
-    assert held == data
     router, chain = here.parts["router"].raw, here.site.chain.id
     (fee,) = decode(["uint256"], await here.read(fee_read(chain, router, there.selector, message)))
     assert fee > 0
@@ -75,7 +68,7 @@ async def stage(there: End, message: bytes) -> Stage:
 def received(receipt: Receipt) -> list[tuple[bytes, int, bytes, bytes]]:
     kinds = ["bytes32", "uint64", "bytes", "bytes", "(address,uint256)[]"]
     found = [decode(kinds, log.data) for log in receipt.logs if log.topics[0] == RECEIVED]
-    return [decode_any2evm(encode([ANY2EVM], [row]))[:4] for row in found]
+    return [tuple(row[:4]) for row in found]
 
 
 async def test_the_real_ramps_read_and_write_our_messages(anvil_binary: Path) -> None:
@@ -117,11 +110,10 @@ async def test_a_cursed_lane_stands_still_until_it_is_uncursed(anvil_binary: Pat
     async with joined(anvil_binary) as (home, away):
         name, raw = await dispatch(home, away, b"x")
         read = cursed_read(AWAY, away.parts["rmn"].raw, home.selector)
-        assert not is_cursed(await away.read(read))
+        assert not any(await away.read(read))
         subject = home.selector.to_bytes(16, "big")
         await away.parts["rmn"].tx("curse(bytes16)", subject)
-        assert is_cursed(await away.read(read))
-        assert is_cursed(b"")
+        assert any(await away.read(read))
         good = delivery(away, raw, proof(name, KEYS[:3]))
         assert not (await away.site.attempt(good)).succeeded
         await away.parts["rmn"].tx("uncurse(bytes16)", subject)

@@ -11,6 +11,7 @@ from keeper.chain.evm.connect import over
 from keeper.common.abi import calldata
 from keeper.common.errors import LocalError
 from keeper.common.units import symbol
+from keeper.contracts import topic
 from keeper.devnet.contract_harness import MOST, ContractHarness
 from keeper.devnet.morpho import deploy_morpho
 from keeper.guard import repay_helper
@@ -40,7 +41,9 @@ async def test_a_debt_is_repaid_only_below_the_bound(anvil_binary: Path) -> None
             before = await usdc.call("balanceOf", sender)
             sent = await shop.send("0x" + call.to.hex(), "0x" + call.data.hex(), sender)
             name = bytes(sent["transactionHash"])
-            logged = repay_helper.repaid_in((await on_chain(lambda port: port.receipt(name))).logs)
+            logs = (await on_chain(lambda port: port.receipt(name))).logs
+            event = (topic(repay_helper.NAME, "DebtRepaid"),)
+            logged = sum(int.from_bytes(log.data, "big") for log in logs if log.topics[:1] == event)
             assert logged == before - await usdc.call("balanceOf", sender)
             assert await usdc.call("balanceOf", helper) == 0
             return logged

@@ -1,6 +1,8 @@
 """Collateral migration: a route's payments conserve every wei and respect current lane state."""
 
+from collections.abc import Sequence
 from dataclasses import replace
+from typing import Any
 
 import pytest
 from hypothesis import given
@@ -8,9 +10,9 @@ from hypothesis import strategies as st
 
 from keeper.common.abi import word
 from keeper.common.errors import ConfigError
-from keeper.common.units import PPM, ChainId, symbol
+from keeper.common.units import PPM, ChainId, symbol, symbol_text
 from keeper.contracts.records.escrow import NOWHERE
-from keeper.flows.lanes import Condition, MakerOffer, graph_of, lane_of, plain_offers, read_offers
+from keeper.flows.lanes import Condition, MakerOffer, graph_of, lane_of, read_offers
 from keeper.flows.migration import delivering, legs_of, need, units_of
 from keeper.route.congestion import SeenDelivery
 from keeper.route.graph import Graph, Lane, Place, SwapPool
@@ -165,6 +167,23 @@ def test_a_route_with_a_swap_cannot_become_a_flow() -> None:
     found = quote(Graph((pool,), lanes), RouteRequest(HERE, Place(CHAINS[2], WETH), 10**6))
     with pytest.raises(ValueError, match="does not swap"):
         legs_of(NETWORK, found, owner=OWNER, account=ACCOUNT, deposit_ppm=0)
+
+
+def plain_offers(offers: Sequence[MakerOffer]) -> list[dict[str, Any]]:
+    """Return the JSON list that `read_offers` parses."""
+    return [
+        {
+            "maker": "0x" + offer.maker.hex(),
+            "origin": offer.origin,
+            "destination": offer.destination,
+            "asset": symbol_text(offer.asset),
+            "fee_ppm": offer.fee_ppm,
+            "fee_fixed": offer.fee_fixed,
+            "p50_ms": offer.p50_ms,
+            "p95_ms": offer.p95_ms,
+        }
+        for offer in offers
+    ]
 
 
 def test_offers_round_trip_and_invalid_ones_are_refused() -> None:

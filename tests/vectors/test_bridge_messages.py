@@ -3,7 +3,7 @@
 from dataclasses import fields, replace
 
 import pytest
-from eth_abi.abi import decode, encode
+from eth_abi.abi import decode
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -16,11 +16,9 @@ from keeper.bridges.message import (
     HyperlaneMessage,
     ccip_extra_args,
     checkpoint_digest,
-    decode_any2evm,
     decode_ccip,
     decode_ccip_tokens,
     decode_hyperlane,
-    encode_evm2any,
 )
 from keeper.common.hashing import keccak, type_hash
 
@@ -61,20 +59,6 @@ def test_extra_args_begin_with_the_tag_of_their_name() -> None:
     assert type_hash("CCIP EVMExtraArgsV2")[:4] == EXTRA_ARGS_V2
     assert decode(("uint256",), ccip_extra_args(9)[4:]) == (9,)
     assert decode(("uint256", "bool"), ccip_extra_args(9, True)[4:]) == (9, True)
-
-
-def test_ccip_sender_and_receiver_structs() -> None:
-    token = b"\x07" * 20
-    raw = encode_evm2any(WORD, b"data", [(token, 5)], bytes(20), ccip_extra_args(9))
-    types = "(bytes,bytes,(address,uint256)[],address,bytes)"
-    ((receiver, data, tokens, fee, extra),) = decode([types], raw)
-    assert (receiver, data, fee, extra) == (WORD, b"data", "0x" + "00" * 20, ccip_extra_args(9))
-    assert tokens == (("0x" + token.hex(), 5),)
-    types = "(bytes32,uint64,bytes,bytes,(address,uint256)[])"
-    came = encode([types], [(WORD, 3, b"from", b"data", [(token, 5)])])
-    assert decode_any2evm(came) == (WORD, 3, b"from", b"data", ((token, 5),))
-    with pytest.raises(ValueError, match="Any2EVM"):
-        decode_any2evm(came[:64])
 
 
 small = st.binary(max_size=40)

@@ -110,11 +110,3 @@ def cursed_read(chain: ChainId, rmn: bytes, selector: int) -> BridgeRead:
     """Return the read of whether the lane with a chain is cursed."""
     subject = selector.to_bytes(16, "big")
     return BridgeRead(chain, Call(rmn, calldata("isCursed(bytes16)", subject)))
-
-
-def is_cursed(answer: bytes) -> bool:
-    """Return whether a lane is cursed; a malformed result counts as cursed."""
-    try:
-        return bool(answers(("bool",), answer)[0])
-    except ValueError:
-        return True
