@@ -27,7 +27,7 @@ from keeper.settings.network import NetworkSpec
 from keeper.snapshot.archive import Archive
 from keeper.snapshot.competition.cooldown import Cooldown, cooldown_of
 from keeper.transactions.batch_sender import BatchCall
-from keeper.transactions.key_derivation import lane_address
+from keeper.transactions.key_derivation import role_address
 from keeper.transactions.request import SenderRole
 
 app = typer.Typer(no_args_is_help=True, help="Manage a keeper's bond on the hub chain.")
@@ -148,7 +148,7 @@ def fund_senders(home: Path, amount: str) -> None:
     wanted, bonds = wei_of(amount, "--gas"), _Bonds(home)
     operator = bonds.keys.operator
     accounts = [
-        lane_address(operator, role) for role in SenderRole if role is not SenderRole.URGENT
+        role_address(operator, role) for role in SenderRole if role is not SenderRole.URGENT
     ]
 
     async def balances(port: EvmChain) -> list[int]:

@@ -137,11 +137,11 @@ def up(
         if scenario == "guard":
             script = guard.replay_of(prices) if prices else None
             kept = partial(_keep_running, progress, value, report) if keep else None
-            play = partial(guard.run, folder, CACHE, progress.say, profiles, script, kept)
+            play = partial(guard.run, folder, CACHE, progress.announce, profiles, script, kept)
             outcome = trio.run(_run_standalone, play, progress, value, report)
         elif scenario in STANDALONE:
             play = partial(
-                (basis if scenario == "basis" else founding).run, folder, CACHE, progress.say
+                (basis if scenario == "basis" else founding).run, folder, CACHE, progress.announce
             )
             outcome = trio.run(_run_standalone, play, progress, value, report)
         else:
@@ -209,7 +209,8 @@ async def _up(
         nursery.start_soon(_stop_on_signal, stop)
         with stop:
             async with run_cluster(
-                folder, CACHE, keepers=keepers, say=progress.say, chains=chains, weather=profiles,
+                folder, CACHE, keepers=keepers, announce=progress.announce,
+                chains=chains, weather=profiles,
                 policies=POLICIES.get(scenario), accounts=options.traders + 20,
                 light_client=light_client, coins=scenario == "bitcoin",
                 sections=neutral.SECTIONS if scenario == "neutral" else "",
@@ -218,7 +219,7 @@ async def _up(
             ) as cluster:  # fmt: skip
                 control.write(cluster)
                 page = page_of("127.0.0.1", cluster.keepers[0].http_port)
-                progress.say(f"look at keeper 0: {page}")
+                progress.announce(f"look at keeper 0: {page}")
                 nursery.start_soon(progress.watch, cluster)
                 play = _play_and_keep if keep else _play
                 value |= await play(cluster, scenario, options, progress)
@@ -231,7 +232,7 @@ async def _up(
                     await _keep(cluster, progress)
         nursery.cancel_scope.cancel()
     if not value:
-        progress.say("stopped")
+        progress.announce("stopped")
         return 130
     return 0 if value.get("ok") else 1
 
@@ -252,7 +253,7 @@ async def _run_standalone(
                 await trio.Path(report).write_text(json.dumps(value, indent=2) + "\n")
         nursery.cancel_scope.cancel()
     if not value:
-        progress.say("stopped")
+        progress.announce("stopped")
         return 130
     return 0 if value.get("ok") else 1
 
@@ -265,7 +266,7 @@ async def _keep_running(
     if report is not None:
         await trio.Path(report).write_text(json.dumps(value, indent=2) + "\n")
     outcome = "every assertion holds" if value["ok"] else "failed: " + "; ".join(value["failed"])
-    progress.say(f"{outcome}; the devnet runs until Ctrl-C")
+    progress.announce(f"{outcome}; the devnet runs until Ctrl-C")
     await trio.sleep_forever()
 
 
@@ -289,13 +290,13 @@ async def _keep(cluster: Cluster, progress: Progress) -> None:
     feeds = Feeds(cluster, await published_prices(cluster.spec, rpcs), KEPT_FRESH_S)
     async with trio.open_nursery() as nursery:
         nursery.start_soon(feeds.run)
-        progress.say("funding the keepers' fillers and the liquidity pools")
+        progress.announce("funding the keepers' fillers and the liquidity pools")
         try:
             await playground.fund(cluster)
         except LocalError as error:
-            progress.say(f"positions cannot be opened yet: {error}")
-        progress.say(f"get test funds: keeper devnet fund ADDRESS --dir {cluster.folder}")
-        progress.say(f"running in {cluster.folder}; Ctrl-C ends it")
+            progress.announce(f"positions cannot be opened yet: {error}")
+        progress.announce(f"get test funds: keeper devnet fund ADDRESS --dir {cluster.folder}")
+        progress.announce(f"running in {cluster.folder}; Ctrl-C ends it")
 
 
 async def _play(
@@ -303,26 +304,26 @@ async def _play(
 ) -> dict[str, Any]:
     match scenario:
         case "quorum-lost":
-            return await quorum.run(cluster, progress.say)
+            return await quorum.run(cluster, progress.announce)
         case "flows":
-            return await flows.run(cluster, progress.say)
+            return await flows.run(cluster, progress.announce)
         case "upgrade":
-            return await upgrade.run(cluster, options, progress.say)
+            return await upgrade.run(cluster, options, progress.announce)
         case "bitcoin":
             from keeper.devnet.scenarios import bitcoin
 
-            return await bitcoin.run(cluster, progress.say)
+            return await bitcoin.run(cluster, progress.announce)
         case "orders":
             from keeper.devnet.scenarios import orders  # it loads the client
 
-            return await orders.run(cluster, progress.say)
+            return await orders.run(cluster, progress.announce)
         case "neutral":
-            return await neutral.run(cluster, progress.say)
+            return await neutral.run(cluster, progress.announce)
         case "idle":
             await cluster.wait("a sealed view", liquidation.all_sealed, 60)
             return {"ok": True, "keepers": len(cluster.keepers)}
         case _:
-            return await liquidation.run(cluster, options, progress.say)
+            return await liquidation.run(cluster, options, progress.announce)
 
 
 async def _stop_on_signal(scope: trio.CancelScope) -> None:

@@ -18,7 +18,7 @@ from keeper.common.units import ChainId
 from keeper.settings import config
 from keeper.settings import home as home_folder
 from keeper.settings.config import password_given
-from keeper.transactions.key_derivation import lane_address
+from keeper.transactions.key_derivation import role_address
 from keeper.transactions.request import SenderRole
 from p2p.frost.keyfile import QUICK, SAFE
 from p2p.identity import peer_id_text
@@ -168,7 +168,7 @@ def init(
         if not address and not as_json:
             typer.echo("Without --address, keepers on other machines cannot connect.", err=True)
         value["lanes"] = {
-            lane.value: to_checksum_address(lane_address(made.operator, lane))
+            lane.value: to_checksum_address(role_address(made.operator, lane))
             for lane in SenderRole
         }
     if as_json:
@@ -177,7 +177,7 @@ def init(
     lanes = value.pop("lanes", {}).items()
     rows = [*value.items(), *((f"{lane} account", account) for lane, account in lanes)]
     if alone:
-        guard = lane_address(made.operator, SenderRole.SETTLEMENT)
+        guard = role_address(made.operator, SenderRole.SETTLEMENT)
         rows.append(("guard account", to_checksum_address(guard)))
     if bridge:
         rows.append(("bridge", f"CCTP for USDC: {', '.join(map(known.chain_name, bridged))}"))

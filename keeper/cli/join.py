@@ -28,7 +28,7 @@ from keeper.settings import config, network
 from keeper.settings import home as home_folder
 from keeper.settings.keys import Keys, load
 from keeper.transactions.batch_sender import BatchCall, BatchSender
-from keeper.transactions.key_derivation import lane_address
+from keeper.transactions.key_derivation import role_address
 from keeper.transactions.request import SenderRole
 from p2p.frost.keyfile import QUICK
 from policies.sandbox import discovery
@@ -197,7 +197,7 @@ async def _fund(running: control.Control, keys: Keys) -> None:
         rpc = HttpRpc(running.chains[str(chain.id)])
         sends = [
             BatchCall(
-                lane_address(keys.operator, lane),
+                role_address(keys.operator, lane),
                 value=KEEPER_FUNDS_WEI if lane is SenderRole.URGENT else LANE_FUNDS_WEI,
             )
             for lane in SenderRole

@@ -26,7 +26,7 @@ def run(
     """Replay a consensus flight record, and compare the digest of every effect."""
     inputs: Counter[str] = Counter()
     effects_seen: Counter[str] = Counter()
-    story: list[tuple[str, str]] = []
+    history: list[tuple[str, str]] = []
     finals, last, difference = 0, 0, ""
     try:
         with record.open("rb") as file:
@@ -37,7 +37,7 @@ def run(
                     if isinstance(effect, Finalized):
                         finals, last = finals + 1, effect.view
                     if view and (line := _describe(effect, view)):
-                        story.append((f"{now:.3f}", line))
+                        history.append((f"{now:.3f}", line))
     except OSError as error:
         raise ConfigError(f"cannot read the record: {error}", where=str(record)) from error
     except ReplayMismatch as error:
@@ -51,11 +51,11 @@ def run(
         "last_final_view": last,
     }
     if as_json:
-        print_json(result | {"by_input": inputs, "by_effect": effects_seen, "story": story})
+        print_json(result | {"by_input": inputs, "by_effect": effects_seen, "story": history})
     else:
         print_rows(f"Replay of {record.name}", result.items())
         if view:
-            print_table(("time", "what"), story, title=f"View {view}")
+            print_table(("time", "what"), history, title=f"View {view}")
     if difference:
         raise typer.Exit(1)
 

@@ -41,7 +41,7 @@ from keeper.policy_runtime.venue.scan_estimate import ScanEstimate, estimate_sca
 from keeper.settings import config, keys
 from keeper.settings.home import write_settings
 from keeper.settings.template import value_text
-from keeper.transactions.accounts import sender_of_lane
+from keeper.transactions.accounts import sender_for
 from keeper.transactions.batch_sender import BatchCall
 from keeper.transactions.request import SenderRole
 from keeper.venues import close_contract, deployments, scaffold
@@ -257,7 +257,7 @@ def deploy_helper(
                 remedy="github.com/Arachnid/deterministic-deployment-proxy explains how to"
                 " deploy it",
             )
-        payer = sender_of_lane(keys.of(settings), SenderRole.URGENT)
+        payer = sender_for(keys.of(settings), SenderRole.URGENT)
         call = close_contract.deploy(where)
         order = BatchCall(call.to, call.data, gas=on_chain(settings, where, _deploy_gas))
         sent = send(settings, where, payer, [order])

@@ -17,7 +17,7 @@ from typing import Any
 from eth_abi.abi import encode
 from eth_utils.address import to_checksum_address
 
-from keeper.devnet.contract_harness import MOST, ZERO, Contract, ContractHarness, linked
+from keeper.devnet.contract_harness import MAX_UINT, ZERO, Contract, ContractHarness, linked
 from keeper.devnet.packages import compiled, package
 
 SOLC = "solc@0.8.27"
@@ -119,7 +119,7 @@ class Aave:
         """Mint and supply an amount."""
         lender = lender or self.shop.me
         await token.tx("mint", lender, amount)
-        await token.tx("approve", self.pool.address, MOST, sender=lender)
+        await token.tx("approve", self.pool.address, MAX_UINT, sender=lender)
         await self.pool.tx("supply", token.address, amount, lender, 0, sender=lender)
 
     async def borrow(

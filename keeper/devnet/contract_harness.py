@@ -32,7 +32,7 @@ PEOPLE = 8
 SLOTS = 8
 """The number of storage slots that the constructors used here write."""
 ZERO = "0x" + "00" * 20
-MOST = 2**256 - 1
+MAX_UINT = 2**256 - 1
 
 
 def linked(made: Mapping[str, Any], libraries: Mapping[str, str]) -> str:

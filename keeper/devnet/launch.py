@@ -45,7 +45,7 @@ from keeper.settings.network import RULE_SETS, SECONDS, ChainSpec, Feed, Network
 from keeper.settings.parameters import Parameters
 from keeper.settings.template import section_text
 from keeper.transactions.batch_sender import BatchCall, BatchSender, broadcast
-from keeper.transactions.key_derivation import lane_address
+from keeper.transactions.key_derivation import role_address
 from keeper.transactions.request import SenderRole
 from p2p.frost.keyfile import QUICK
 from p2p.identity import peer_id_text
@@ -63,7 +63,7 @@ NEGATIVE_GATE_S = 30
 READY_S = 90.0
 """Seven keepers on two cores generate their key in well under a minute."""
 
-Say = Callable[[str], None]
+Announce = Callable[[str], None]
 
 
 @asynccontextmanager
@@ -73,7 +73,7 @@ async def run_cluster(
     *,
     keepers: int,
     chains: int,
-    say: Say,
+    announce: Announce,
     accounts: int = 80,
     light_client: bool = False,
     policies: Mapping[str, str] | None = None,
@@ -91,7 +91,7 @@ async def run_cluster(
         cache: where the anvil binary is kept.
         keepers: how many keepers, all in the first committee.
         chains: how many chains; the first is the hub, the others are venues.
-        say: receives progress messages.
+        announce: receives progress messages.
         accounts: funded accounts per chain, for the deployer and the traders.
         light_client: every chain has a simulated beacon, and keepers take only what it proves.
         policies: policies by kind that every keeper runs beside the one it bids by.
@@ -102,7 +102,7 @@ async def run_cluster(
         sections: extra settings for the first keeper.
         playground: run a bridge between the chains, and a filling policy on every keeper.
     """
-    say("starting chains (the first time, anvil is fetched)")
+    announce("starting chains (the first time, anvil is fetched)")
     binary = await trio.to_thread.run_sync(ensure_anvil, cache)
     async with AsyncExitStack() as stack:
         guard = await stack.enter_async_context(run_reaper())
@@ -116,7 +116,7 @@ async def run_cluster(
             first = daemons[0] if daemons else None
             running = run_litecoind(folder / name, guard, beside=first)
             daemons.append(await stack.enter_async_context(running))
-        say("deploying contracts")
+        announce("deploying contracts")
         depths = [profile.final_blocks for profile in weather] or [2] * chains
         cluster = await _deploy(folder, anvils, keepers, depths, tick_ms, daemons, hourly)
         for anvil, profile in zip(anvils.values(), weather, strict=False):
@@ -128,19 +128,19 @@ async def run_cluster(
             cluster.policies = {"filling": "filling", **cluster.policies}
             await stack.enter_async_context(run_bridge(cluster))
         if light_client:
-            say("starting a simulated beacon for every chain")
+            announce("starting a simulated beacon for every chain")
             for chain, anvil in anvils.items():
                 beacon = run_beacon(anvil.url, folder / f"beacon-{chain}.log", guard)
                 cluster.light_clients[chain] = await stack.enter_async_context(beacon)
         stack.push_async_callback(_stop_all, cluster)
-        say(f"creating {keepers} keepers and posting their bonds")
+        announce(f"creating {keepers} keepers and posting their bonds")
         await _make_keepers(cluster, keepers)
         async with trio.open_nursery() as nursery:
             for keeper in cluster.keepers:
                 nursery.start_soon(keeper.start)
-        say("generating the group key")
+        announce("generating the group key")
         await _found(cluster)
-        say("the committee's key is registered on every chain")
+        announce("the committee's key is registered on every chain")
         yield cluster
 
 
@@ -279,7 +279,7 @@ async def fund(cluster: Cluster, keepers: Sequence[KeeperProcess]) -> None:
     """Fund every sender account of these keepers on every chain."""
     transfers = [
         BatchCall(
-            lane_address(keeper.keys.operator, lane),
+            role_address(keeper.keys.operator, lane),
             value=KEEPER_FUNDS_WEI if lane is SenderRole.URGENT else LANE_FUNDS_WEI,
             gas=21_000,
         )

@@ -10,7 +10,7 @@ from typing import Any
 from eth_abi.abi import encode
 
 from keeper.common.hashing import keccak
-from keeper.devnet.contract_harness import MOST, Contract, ContractHarness
+from keeper.devnet.contract_harness import MAX_UINT, Contract, ContractHarness
 from keeper.devnet.packages import compiled, package
 
 SETTINGS = {
@@ -46,7 +46,7 @@ class Morpho:
     async def borrow(self, user: str, held: int, owed: int) -> None:
         """Supply collateral and borrow as a user."""
         await self.collateral.tx("mint", user, held)
-        await self.collateral.tx("approve", self.blue.address, MOST, sender=user)
+        await self.collateral.tx("approve", self.blue.address, MAX_UINT, sender=user)
         await self.blue.tx("supplyCollateral", self.market, held, user, b"", sender=user)
         await self.blue.tx("borrow", self.market, owed, 0, user, user, sender=user)
 
@@ -76,6 +76,6 @@ async def deploy_morpho(
     await blue.tx("enableLltv", LLTV)
     await blue.tx("createMarket", market)
     await loan.tx("mint", shop.me, lent)
-    await loan.tx("approve", blue.address, MOST)
+    await loan.tx("approve", blue.address, MAX_UINT)
     await blue.tx("supply", market, lent, 0, shop.me, b"")
     return Morpho(shop, blue, oracle, loan, collateral, market)

@@ -85,7 +85,7 @@ _CHAIN = """
 [chains.{chain}]
 rpc = ["{url}"]
 # Where markets are traded on a rollup: the feed that says whether its sequencer is up. And what an
-# order pays to whoever fills it, in millionths of a dollar: about 250,000 gas.
+# order pays to its filler, in millionths of a dollar: about 250,000 gas.
 # sequencer = "0x…"
 # fill_fee = 100_000
 # What 110,000 gas cost here, in millionths of a dollar. Members are refunded this for each decision
@@ -93,13 +93,13 @@ rpc = ["{url}"]
 # blocks of 10 s or more, and 20_000 for faster chains.
 # transaction_cost = 20_000
 # Collateral that the vault takes, with the feed of its price in dollars.
-# Heartbeat: the seconds after which a feed publishes though its price stands still, as whoever runs
-# it says. For so long nobody notices that it is dead: prefer a short one.
+# Heartbeat: the seconds after which a feed publishes an unchanged price, as stated by its
+# operator. A dead feed goes unnoticed for this long, so prefer a short one.
 [chains.{chain}.tokens]
 # USDC = {{ address = "0x…", feed = "0x…", heartbeat_s = 86_400 }}
 # Markets traded here, each with its feed; none on the hub. Threshold: the move of the price at
 # which the feed publishes, in ppm. A trade in a still market costs that much: prefer a small one.
-# Gap: the jump of the price, in ppm, that the house must be able to pay for, however much is open.
+# Gap: the jump of the price, in ppm, that the pool must be able to pay for, however much is open.
 [chains.{chain}.markets]
 # ETH-USD = {{ feed = "0x…", heartbeat_s = 3_600, threshold_ppm = 500, gap_ppm = 500_000 }}
 """

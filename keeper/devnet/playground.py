@@ -26,7 +26,7 @@ from keeper.devnet.contract_harness import Contract, ContractHarness
 from keeper.settings.keys import address_of
 from keeper.settings.network import ChainSpec, NetworkSpec
 from keeper.transactions.batch_sender import BatchCall, BatchSender, created
-from keeper.transactions.key_derivation import lane_address
+from keeper.transactions.key_derivation import role_address
 from keeper.transactions.request import SenderRole
 
 BRIDGES = "bridges.toml"
@@ -122,7 +122,7 @@ def keeper_calls(
     spec: NetworkSpec, chain: ChainSpec, payer: bytes, operator: bytes
 ) -> list[BatchCall]:
     """Return the calls that fund the filler of an operator key, and its margin account."""
-    calls = mint_calls(chain, lane_address(operator, SenderRole.SETTLEMENT), FILLER_TOKENS)
+    calls = mint_calls(chain, role_address(operator, SenderRole.SETTLEMENT), FILLER_TOKENS)
     if chain.id == spec.hub:
         calls += deposit_calls(chain, payer, spec.account(address_of(operator)), MARGIN_TOKENS)
     return calls

@@ -44,7 +44,7 @@ class Progress:
         if self._status is not None:
             self._status.stop()
 
-    def say(self, text: str) -> None:
+    def announce(self, text: str) -> None:
         """Print one step."""
         self._printed = time.monotonic()
         elapsed = self._printed - self._began
@@ -90,4 +90,4 @@ class Progress:
         if self._status is not None:
             self._status.update(text)
         elif time.monotonic() - self._printed >= SILENCE_S and not self.finished:
-            self.say(text)
+            self.announce(text)

@@ -126,7 +126,7 @@ class TraderActions:
         return await broadcast(self.cluster.chains[chain].rpc, raws) if raws else []
 
     async def fund(self) -> None:
-        """Give the house its liquidity and every trader tokens."""
+        """Fund the liquidity pool and give every trader tokens."""
         await gather([partial(self._fund_on, chain) for chain in self.cluster.contracts])
 
     async def _fund_on(self, chain: ChainSpec) -> None:

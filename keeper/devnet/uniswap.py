@@ -10,7 +10,7 @@ from typing import Any
 
 from eth_utils.address import to_checksum_address
 
-from keeper.devnet.contract_harness import MOST, ZERO, Contract, ContractHarness, linked
+from keeper.devnet.contract_harness import MAX_UINT, ZERO, Contract, ContractHarness, linked
 from keeper.devnet.packages import artifact
 
 CORE = "@uniswap/v3-core@1.0.1"
@@ -45,7 +45,7 @@ class Uniswap:
         await self.positions.tx("createAndInitializePoolIfNecessary", *names, root)
         for token, amount in ((first, left), (second, right)):
             await token.tx("mint", self.shop.me, amount * 2)
-            await token.tx("approve", self.positions.address, MOST)
+            await token.tx("approve", self.positions.address, MAX_UINT)
         place = (*names, -EDGE, EDGE, left, right, 0, 0, self.shop.me, LATER)
         await self.positions.tx("mint", place)
 
@@ -67,7 +67,7 @@ class Uniswap:
             return
         give, take = (sold, bought) if (root < now) == low else (bought, sold)
         await give.tx("mint", self.shop.me, 10**30)
-        await give.tx("approve", self.router.address, MOST)
+        await give.tx("approve", self.router.address, MAX_UINT)
         order = (give.address, take.address, fee, self.shop.me, LATER, 10**30, 0, root)
         await self.router.tx("exactInputSingle", order)
 

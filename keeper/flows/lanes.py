@@ -171,7 +171,7 @@ def _offer(row: Mapping[str, Any]) -> MakerOffer:
         fee_fixed=int(row.get("fee_fixed", 0)),
     )
     if offer.origin == offer.destination or not 0 <= offer.fee_ppm < PPM:
-        raise ValueError("a lane joins two chains for less than all that is sent")
+        raise ValueError("origin and destination must differ, and fee_ppm must be below 1,000,000")
     if offer.fee_fixed < 0 or not 0 < offer.p50_ms <= offer.p95_ms:
-        raise ValueError("fees are not negative, and p50 is at most p95")
+        raise ValueError("fee_fixed must not be negative, and p50_ms must be from 1 to p95_ms")
     return offer

@@ -29,7 +29,7 @@ from keeper.settings.config import Config
 from keeper.settings.network import NetworkSpec
 from keeper.snapshot.derive import Setting, Snapshot
 from keeper.transactions.executor import Executor
-from keeper.transactions.key_derivation import lane_address
+from keeper.transactions.key_derivation import role_address
 from keeper.transactions.profiles import REDUCE
 from keeper.transactions.request import Mode, SenderRole, TaskOutcome
 from policies import api
@@ -205,7 +205,7 @@ def own_work(
     """
     if KIND not in config.policies:
         return None
-    owner = lane_address(parts.keys.operator, SenderRole.URGENT)
+    owner = role_address(parts.keys.operator, SenderRole.URGENT)
     account_id = parts.network.account(owner)
 
     def show(snapshot: Snapshot) -> api.MarketView:

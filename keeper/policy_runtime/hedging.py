@@ -36,7 +36,7 @@ from keeper.settings.network import SECONDS, ChainSpec, NetworkSpec
 from keeper.snapshot.derive import Setting, Snapshot
 from keeper.transactions.accounts import account_of
 from keeper.transactions.executor import Executor
-from keeper.transactions.key_derivation import lane_address
+from keeper.transactions.key_derivation import role_address
 from keeper.transactions.profiles import HEDGE
 from keeper.transactions.request import Mode, SenderRole
 from policies import api
@@ -441,7 +441,7 @@ def hedger_of(
         log.warning("hedging_needs_orders", remedy="a network whose venues take orders")
         return None
     settings = config.settings_of(KIND)
-    owner = lane_address(parts.keys.operator, SenderRole.URGENT)
+    owner = role_address(parts.keys.operator, SenderRole.URGENT)
     watched = {parts.network.account(owner, at) for at in range(OWN_ACCOUNTS)}
     watched |= {
         bytes.fromhex(str(setting).removeprefix("0x")) for setting in settings.get("accounts", ())

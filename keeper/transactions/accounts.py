@@ -5,7 +5,7 @@ from functools import cache, partial
 
 from keeper.common.units import ChainId
 from keeper.settings.keys import Keys
-from keeper.transactions.key_derivation import lane_address, lane_key
+from keeper.transactions.key_derivation import role_address, role_key
 from keeper.transactions.request import SenderRole
 from keeper.transactions.signer import Sender, Signer
 from keeper.transactions.web3signer import RemoteSigner
@@ -20,10 +20,10 @@ ACCOUNT_NAMES = {
 
 def account_of(keys: Keys, lane: SenderRole) -> bytes:
     """Return the address of a sender role."""
-    return keys.signer.accounts.get(lane.value) or lane_address(keys.operator, lane)
+    return keys.signer.accounts.get(lane.value) or role_address(keys.operator, lane)
 
 
-def sender_of_lane(keys: Keys, lane: SenderRole) -> Sender:
+def sender_for(keys: Keys, lane: SenderRole) -> Sender:
     """Return the signer of a sender role.
 
     Raises:
@@ -32,12 +32,12 @@ def sender_of_lane(keys: Keys, lane: SenderRole) -> Sender:
     elsewhere = keys.signer.accounts.get(lane.value)
     if elsewhere is not None:
         return RemoteSigner(keys.signer.url, elsewhere)
-    return Signer(lane_key(keys.operator, lane))
+    return Signer(role_key(keys.operator, lane))
 
 
 def senders(
     keys: Keys, chains: Iterable[ChainId], lanes: Iterable[SenderRole] = SenderRole
 ) -> dict[tuple[ChainId, SenderRole], Callable[[], Sender]]:
     """Return a signer factory for each chain and role. Each role's signer is created on demand."""
-    made = {lane: cache(partial(sender_of_lane, keys, lane)) for lane in lanes}
+    made = {lane: cache(partial(sender_for, keys, lane)) for lane in lanes}
     return {(chain, lane): made[lane] for chain in chains for lane in made}

@@ -46,7 +46,7 @@ PLUGIN_S = 3.0
 """The timeout of a call into an optional source."""
 MAX_FAILURES = 2
 """Failed simulations after which a sandbox route is dropped until the next search."""
-FIRST_LOSS_PPM, MOST_LOSS_PPM = 5_000, 50_000
+FIRST_LOSS_PPM, MAX_LOSS_PPM = 5_000, 50_000
 """A separate sale accepts this loss, doubled after each failure up to the maximum."""
 
 
@@ -276,7 +276,7 @@ class Sales:
 
     def least(self, amount: int, sold: Asset, bought: Asset, tries: int) -> int:
         """Return the minimum proceeds of a sale after `tries` failures, at current prices."""
-        loss = min(MOST_LOSS_PPM, FIRST_LOSS_PPM << min(tries, 16))
+        loss = min(MAX_LOSS_PPM, FIRST_LOSS_PPM << min(tries, 16))
         worth = amount * sold.price * 10**bought.decimals * (PPM - loss) // PPM
         return int(worth // (bought.price * 10**sold.decimals))
 

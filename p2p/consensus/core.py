@@ -537,7 +537,7 @@ class Consensus:
         ):
             self._note(body.view, "proposal", (body.signer,))
             self.chain.bodies[ref] = body
-            # Without its certificates: they may be unchecked, and peers hold whoever sends an
+            # Without its certificates: they may be unchecked, and peers hold the sender of an
             # invalid one responsible for it.
             self._relay(sender, without_certificates(body))
         if body.signer == self.me:

@@ -194,11 +194,17 @@ def run(
             play_on(on, runs, record, ticks, scores.__setitem__)
         else:
 
-            def told(place: int, done: int) -> None:
+            def on_progress(place: int, done: int) -> None:
                 progress(specs[place // seeds].name, done, ticks)
 
             work = partial(
-                play, runs, record, ticks, scores.__setitem__, progress=told, decisions=decisions
+                play,
+                runs,
+                record,
+                ticks,
+                scores.__setitem__,
+                progress=on_progress,
+                decisions=decisions,
             )
             in_trio(work)
     rows = [scores[at] for at in range(len(runs))]
@@ -252,11 +258,11 @@ def with_accounts(spec: PolicySpec, about: Mapping[str, Any], record: Path) -> P
 def _rerun(specs: Sequence[PolicySpec], record: Path, desk: str, progress: Progress) -> list[Score]:
     views, entries = recorded.length_of(record, desk)
 
-    def told(name: str, done: int) -> None:
+    def on_progress(name: str, done: int) -> None:
         progress(name, done, views)
 
     return [
-        in_trio(partial(recorded.rerun_policy, spec, record, views, desk, told, entries))
+        in_trio(partial(recorded.rerun_policy, spec, record, views, desk, on_progress, entries))
         for spec in specs
     ]
 

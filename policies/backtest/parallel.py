@@ -93,7 +93,7 @@ async def play(
                     ),
                     found,
                 )
-        except Exception as error:  # noqa: BLE001  handed to whoever asked, without its group
+        except Exception as error:  # noqa: BLE001  passed to the caller, without its group
             fault.append(error)
             nursery.cancel_scope.cancel()
 

@@ -93,7 +93,7 @@ def length_of(path: Path | str, desk: str) -> tuple[int, int]:
         )
     if not views:
         known = ", ".join(sorted(repr(other) for other in others))
-        raise RecordError(f"{path}: holds no views of desk {desk!r}; it has {known}")
+        raise RecordError(f"{path}: has no views of venue {desk!r}; it has {known}")
     return views, entries
 
 

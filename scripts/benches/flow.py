@@ -145,7 +145,7 @@ def devnet() -> bool:
 
 async def commit_flows(folder: Path) -> dict[str, list[float]]:
     """Open flows of three legs on three chains, one after the other; return their times."""
-    async with run_cluster(folder, CACHE, keepers=4, chains=CHAINS, say=print_step) as cluster:
+    async with run_cluster(folder, CACHE, keepers=4, chains=CHAINS, announce=print_step) as cluster:
         await cluster.wait("a sealed view", all_sealed, 90)
         parties = [
             Party(f"party {at}", cluster.hub.key(FIRST_ACCOUNT + at)) for at in range(CHAINS)

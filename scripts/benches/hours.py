@@ -136,7 +136,12 @@ async def _both(seconds: float) -> tuple[Taken, Taken, int]:
     with tempfile.TemporaryDirectory() as folder:
         async with (
             run_cluster(
-                Path(folder), CACHE, keepers=4, chains=2, say=say, accounts=OPTIONS.traders + 20
+                Path(folder),
+                CACHE,
+                keepers=4,
+                chains=2,
+                announce=say,
+                accounts=OPTIONS.traders + 20,
             ) as cluster,
             publishing_prices(cluster) as (feeds, _),
         ):

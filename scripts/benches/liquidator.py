@@ -32,7 +32,7 @@ from keeper.common.store import Store
 from keeper.common.units import ChainId
 from keeper.devnet.chains import ensure_anvil, free_port
 from keeper.devnet.cluster import KeeperProcess
-from keeper.devnet.contract_harness import MOST
+from keeper.devnet.contract_harness import MAX_UINT
 from keeper.devnet.flaky_rpc.profile import load
 from keeper.devnet.flaky_rpc.provider import Provider, serve
 from keeper.devnet.morpho import Morpho, deploy_morpho
@@ -291,7 +291,7 @@ async def morpho_loans(made: Lending) -> list[Morpho]:
     for who, debt in {FIRST: 16_500, SECOND: 15_000, BUSY: 1_000}.items():
         await first.borrow(shop.people[who], 10 * ETHER, debt * USD)
     await made.usdc.tx("mint", shop.me, MORPHO_MARKETS * 10**6 * USD)
-    await made.weth.tx("approve", first.blue.address, MOST)
+    await made.weth.tx("approve", first.blue.address, MAX_UINT)
     markets = [first]
     for number in range(1, MORPHO_MARKETS):
         oracle = await shop.copied(first.oracle, f"0x{0xABC000 + number:040x}", slots=1)
@@ -316,7 +316,7 @@ async def market(block_s: float, *, morpho: bool = False) -> AsyncIterator[Marke
             await aave_loans(made)
         for token in (made.weth, made.usdc):
             await token.tx("mint", shop.me, 10**31)
-            await token.tx("approve", made.dex.router.address, MOST)
+            await token.tx("approve", made.dex.router.address, MAX_UINT)
         call = close_contract.deploy(CHAIN)
         await shop.send("0x" + call.to.hex(), "0x" + call.data.hex())
         await shop.anvil.mine(700)
@@ -398,7 +398,7 @@ async def lost_race() -> None:
                 while not relay.held:
                     await trio.sleep(0.05)
                 pair = made.weth.address, made.usdc.address
-                rival = (made.aave.pool, "liquidationCall", *pair, people[FIRST], MOST, False)
+                rival = (made.aave.pool, "liquidationCall", *pair, people[FIRST], MAX_UINT, False)
                 _, lost = await chain.fall(1_790, rival)
                 chain.relay = relay
                 topics = ["0x" + calls.LIQUIDATION_CALL.hex()]

@@ -42,7 +42,7 @@ from keeper.devnet.scenarios.liquidation import MARKET, all_sealed
 from keeper.node.monitoring.alerts import KINDS
 from keeper.settings import home as home_folder
 from keeper.settings.keys import Keys
-from keeper.transactions.key_derivation import lane_address
+from keeper.transactions.key_derivation import role_address
 from keeper.transactions.request import SenderRole
 from keeper.web.client import get_json
 from p2p.frost.keyfile import QUICK
@@ -190,7 +190,7 @@ async def alone(folder: Path, receiver: Receiver) -> bool:
         home = disk.folder / "home"
         port, keys = _home(home, anvils, towns, receiver)
         urgent, purse = (
-            to_checksum_address(lane_address(keys.operator, lane))
+            to_checksum_address(role_address(keys.operator, lane))
             for lane in (SenderRole.URGENT, SenderRole.SETTLEMENT)
         )
         for anvil in anvils:
@@ -261,7 +261,7 @@ def _of_chains(one: Anvil, other: Anvil, urgent: str) -> list[Fault]:
 
 async def member(folder: Path, receiver: Receiver) -> bool:
     """Measure a member of a committee."""
-    async with run_cluster(folder, CACHE, keepers=4, chains=2, say=lambda _: None) as cluster:
+    async with run_cluster(folder, CACHE, keepers=4, chains=2, announce=lambda _: None) as cluster:
         first, feeds = cluster.keepers[0], Feeds(cluster, markets_of(cluster))
         async with trio.open_nursery() as nursery:
             nursery.start_soon(feeds.run)

@@ -70,7 +70,7 @@ class Cost(NamedTuple):
 async def _cost(tick_ms: int, seconds: float) -> Cost:
     with tempfile.TemporaryDirectory() as folder:
         async with run_cluster(
-            Path(folder), CACHE, keepers=4, chains=2, say=say, tick_ms=tick_ms
+            Path(folder), CACHE, keepers=4, chains=2, announce=say, tick_ms=tick_ms
         ) as cluster:
             await liquidation.run(cluster, liquidation.Options(shock_ppm=0, kill=False), say)
             pids = [one.process.pid for one in cluster.keepers if one.process is not None]
@@ -114,7 +114,7 @@ async def _shock_s(traders: int) -> float:
 
     with tempfile.TemporaryDirectory() as folder:
         async with run_cluster(
-            Path(folder), CACHE, keepers=4, chains=2, say=hear, accounts=traders + 20
+            Path(folder), CACHE, keepers=4, chains=2, announce=hear, accounts=traders + 20
         ) as cluster:
             options = liquidation.Options(traders=traders, kill=False)
             _require_ok(await liquidation.run(cluster, options, hear))
@@ -145,7 +145,9 @@ async def _sealed_s(size: int) -> float:
         await cluster.wait("a sealed view", sealed, 300)
 
     with tempfile.TemporaryDirectory() as folder:
-        async with run_cluster(Path(folder), CACHE, keepers=size, chains=2, say=say) as cluster:
+        async with run_cluster(
+            Path(folder), CACHE, keepers=size, chains=2, announce=say
+        ) as cluster:
             await run(cluster)
     return time.monotonic() - start
 
@@ -163,7 +165,7 @@ BUSY = "import time; end = time.monotonic() + {:f}\nwhile time.monotonic() < end
 async def _loaded(processes: int, seconds: float) -> tuple[int, int, float]:
     """Return (members refused, views under load, seconds until two views a second come again)."""
     with tempfile.TemporaryDirectory() as folder:
-        async with run_cluster(Path(folder), CACHE, keepers=4, chains=2, say=say) as cluster:
+        async with run_cluster(Path(folder), CACHE, keepers=4, chains=2, announce=say) as cluster:
             await cluster.wait("a sealed view", liquidation.all_sealed, 60)
             one = cluster.keepers[0]
             first = await _view_of(one)
@@ -209,7 +211,7 @@ async def _restarted(processes: int) -> tuple[int, int]:
     """Return the largest seal gap, and the fewest new final views, in the minute after the load."""
     with tempfile.TemporaryDirectory() as folder:
         async with (
-            run_cluster(Path(folder), CACHE, keepers=4, chains=2, say=say) as cluster,
+            run_cluster(Path(folder), CACHE, keepers=4, chains=2, announce=say) as cluster,
             publishing_prices(cluster) as (feeds, _),
         ):
             await cluster.wait("a sealed view", liquidation.all_sealed, 60)

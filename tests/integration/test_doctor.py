@@ -18,7 +18,7 @@ from keeper.settings import config, home, keys
 from keeper.settings.network import NetworkSpec
 from keeper.settings.parameters import Parameters
 from keeper.transactions.batch_sender import BatchCall, BatchSender
-from keeper.transactions.key_derivation import lane_address
+from keeper.transactions.key_derivation import role_address
 from keeper.transactions.request import SenderRole
 from p2p.frost.keyfile import QUICK
 from tests.support.anvil import anvil_binary, chain_of
@@ -85,7 +85,7 @@ async def test_the_doctor_follows_a_keepers_state(anvil_binary: Path, tmp_path: 
         assert expected.items() <= poor.items()
         assert poor["bond"] is Grade.ODD
         assert poor[f"chain_{A}_gas"] is Grade.BAD  # live, and nothing to pay with
-        coins = [BatchCall(lane_address(mine.operator, lane), value=10**18) for lane in SenderRole]
+        coins = [BatchCall(role_address(mine.operator, lane), value=10**18) for lane in SenderRole]
         await wallet.send(*coins)
         opened = keys.load(config.load(tmp_path / "home").keys, "secret")
         own = BatchSender(anvil.rpc, A, opened.operator)

@@ -7,7 +7,7 @@ import pytest
 import trio
 
 from keeper.devnet.cluster import KeeperProcess
-from keeper.devnet.contract_harness import MOST
+from keeper.devnet.contract_harness import MAX_UINT
 from tests.support.anvil import anvil_binary
 from tests.support.lending import ETHER, USD
 from tests.support.newcomer import PASSWORD, ROOT, newcomer
@@ -42,7 +42,7 @@ async def test_the_tutorial_leads_to_a_paid_liquidation(anvil_binary, tmp_path, 
             await until(lambda venue: venue.get("acts") == {"recorded": 1})
             assert "1 borrower known" in await user.types(status)
             await made.usdc.tx("mint", made.shop.me, 10**6 * USD)
-            await made.usdc.tx("approve", made.aave.pool.address, MOST)
+            await made.usdc.tx("approve", made.aave.pool.address, MAX_UINT)
             await anvil.mine(2)
             pair, first = (made.weth.address, made.usdc.address), made.shop.people[2]
             await made.aave.pool.tx("liquidationCall", *pair, first, 7_000 * USD, False)

@@ -21,7 +21,7 @@ from keeper.contracts.records.escrow import Flow, FlowLeg, FlowTerms
 from tests.support.anvil import anvil_binary, chain_of
 from tests.support.contracts import EPOCH, NETWORK, make_seal, members
 from tests.support.policy_contracts import (
-    MOST,
+    MAX_UINT,
     RAY,
     Aave,
     Contract,
@@ -119,7 +119,7 @@ async def market(binary: Path, debts: dict[int, int]) -> AsyncIterator[Market]:
         supplies = [(weth, shop.people[at], 10 * ETHER) for at in debts]
         for token, who, amount in ((usdc, lender, 10**6 * USD), *supplies):
             await token.tx("mint", amount, sender=who)
-            await token.tx("approve", aave.pool.address, MOST, sender=who)
+            await token.tx("approve", aave.pool.address, MAX_UINT, sender=who)
             await aave.pool.tx("supply", token.address, amount, who, 0, sender=who)
         for at, debt in debts.items():
             who = shop.people[at]
@@ -136,7 +136,7 @@ async def market(binary: Path, debts: dict[int, int]) -> AsyncIterator[Market]:
         debt_token = Contract(shop, reserve[10], aave.parts["VariableDebtToken"].abi)
         made = Market(shop, aave, usdc, escrow, repay, debt_token)
         await usdc.tx("mint", 10**6 * USD, sender=made.payer)
-        await usdc.tx("approve", escrow.address, MOST, sender=made.payer)
+        await usdc.tx("approve", escrow.address, MAX_UINT, sender=made.payer)
         yield made
 
 
@@ -173,7 +173,7 @@ async def test_a_committed_flow_repays_at_aave(anvil_binary: Path) -> None:
         await made.pay(flow, 1)
         debt = ray_mul(owed, await made.index())
         assert await made.scaled(other) == 0
-        assert await made.health(other) == MOST
+        assert await made.health(other) == MAX_UINT
         assert await made.usdc.call("balanceOf", other) == 14_900 * USD + 20_000 * USD - debt
         await nothing_stays(made)
         await a_refused_leg_ends(made, ill)

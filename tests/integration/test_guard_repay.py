@@ -12,7 +12,7 @@ from keeper.common.abi import calldata
 from keeper.common.errors import LocalError
 from keeper.common.units import symbol
 from keeper.contracts import topic
-from keeper.devnet.contract_harness import MOST, ContractHarness
+from keeper.devnet.contract_harness import MAX_UINT, ContractHarness
 from keeper.devnet.morpho import deploy_morpho
 from keeper.guard import repay_helper
 from keeper.venues.port import outputs
@@ -57,7 +57,7 @@ async def test_a_debt_is_repaid_only_below_the_bound(anvil_binary: Path) -> None
         await spend(repay_helper.deploy_call(chain))
         assert await on_chain(deployed)
         await usdc.tx("mint", payer, 100_000 * USD)
-        await usdc.tx("approve", helper, MOST, sender=payer)
+        await usdc.tx("approve", helper, MAX_UINT, sender=payer)
         await world.aave.borrow(owner, world.weth, 10 * ETHER, usdc, 12_000 * USD)
         morpho = await deploy_morpho(shop, usdc, world.weth, 1_000_000 * USD, CACHE)
         await morpho.price(ETHER, 2_000 * USD)

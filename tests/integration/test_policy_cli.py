@@ -221,7 +221,7 @@ def test_a_nodes_record_is_backtested_against_the_bids_it_heard(
     assert 0 < ours["regret"] < idle["regret"]
     assert "5 views of a node" in page.read_text()
     done = CliRunner().invoke(app, ["backtest", str(node_record[0]), "--desk", "aave"])
-    assert "no views of desk 'aave'" in str(done.exception)
+    assert "no views of venue 'aave'" in str(done.exception)
 
 
 def test_explain_asks_for_more_digits(node_record: tuple[Path, Act]) -> None:

@@ -25,7 +25,7 @@ from keeper.devnet.drill.aave import drill, target_of
 from keeper.devnet.launch import run_cluster
 from keeper.policy_runtime.venue.runner import RunnerServices, VenueRunner
 from keeper.transactions.executor import Executor
-from keeper.transactions.key_derivation import lane_address
+from keeper.transactions.key_derivation import role_address
 from keeper.transactions.ledger import TransactionLedger
 from keeper.transactions.request import Mode, SenderRole
 from keeper.venues.settings import open_venue, venues_of
@@ -34,7 +34,7 @@ from policies.sandbox.host import PolicySpec
 from tests.support.anvil import CACHE, anvil_binary, chain_of
 from tests.support.policy_contracts import (
     LATER,
-    MOST,
+    MAX_UINT,
     Aave,
     Contract,
     Perpetual,
@@ -89,7 +89,7 @@ async def borrow(made: Lending, person: str, debt: int) -> None:
     """Supply 10 WETH and borrow dollars on it."""
     pool, weth = made.aave.pool, made.weth
     await weth.tx("mint", 10 * ETHER, sender=person)
-    await weth.tx("approve", pool.address, MOST, sender=person)
+    await weth.tx("approve", pool.address, MAX_UINT, sender=person)
     await pool.tx("supply", weth.address, 10 * ETHER, person, 0, sender=person)
     await pool.tx("borrow", made.usdc.address, debt * USD, 2, 0, person, sender=person)
 
@@ -104,7 +104,7 @@ async def lending(shop: Workshop) -> Lending:
     dex = await deploy_uniswap(shop, weth.address)
     lender = shop.people[1]
     await usdc.tx("mint", 50_000_000 * USD, sender=lender)
-    await usdc.tx("approve", aave.pool.address, MOST, sender=lender)
+    await usdc.tx("approve", aave.pool.address, MAX_UINT, sender=lender)
     await aave.pool.tx("supply", usdc.address, 50_000_000 * USD, lender, 0, sender=lender)
     await add_pool(shop, dex, (weth, usdc), (20_000 * ETHER, 20_000 * 1_750 * USD))
     return Lending(aave, dex, weth, usdc, feed)
@@ -200,7 +200,7 @@ async def test_only_live_mode_sends_and_a_sale_survives_a_crash(anvil_binary: Pa
 async def crash_between_liquidation_and_sale(bench: Bench, made: Lending, user: str) -> None:
     """End the desk once it holds the collateral; the next one sells it, and liquidates nothing."""
     for token, spender in ((made.usdc, made.aave.pool), (made.weth, made.dex.router)):
-        await token.tx("approve", spender.address, MOST, sender=bench.keeper)
+        await token.tx("approve", spender.address, MAX_UINT, sender=bench.keeper)
     store, before = Store(":memory:"), await bench.sent()
     try:
         async with bench.desk(made.section(), Mode.LIVE, store) as desk:
@@ -291,7 +291,7 @@ async def perpetual(shop: Workshop, usdc: Contract, keeper: str) -> Perpetual:
     maker, trader, short = shop.people[1], shop.people[2], shop.people[4]
     for person, amount in ((maker, 50_000_000), (trader, 1_200), (short, 500_000)):
         await usdc.tx("mint", amount * USD, sender=person)
-        await usdc.tx("approve", perp.vault.address, MOST, sender=person)
+        await usdc.tx("approve", perp.vault.address, MAX_UINT, sender=person)
         await perp.vault.tx("deposit", usdc.address, amount * USD, sender=person)
     await usdc.tx("mint", 100_000 * USD, sender=maker)
     await perp.vault.tx("depositFor", keeper, usdc.address, 100_000 * USD, sender=maker)
@@ -350,7 +350,7 @@ async def test_the_node_liquidates_on_aave_and_perpetual_protocol_live(
 ) -> None:
     quiet: list[str] = []
     async with run_cluster(
-        tmp_path, anvil_binary.parent, keepers=1, chains=2, say=quiet.append, accounts=12
+        tmp_path, anvil_binary.parent, keepers=1, chains=2, announce=quiet.append, accounts=12
     ) as cluster:
         await works_on_venues(cluster)
 
@@ -358,7 +358,7 @@ async def test_the_node_liquidates_on_aave_and_perpetual_protocol_live(
 async def works_on_venues(cluster: Cluster) -> None:
     (keeper,) = cluster.keepers
     assert keeper.keys is not None
-    me = to_checksum_address(lane_address(keeper.keys.operator, SenderRole.URGENT))
+    me = to_checksum_address(role_address(keeper.keys.operator, SenderRole.URGENT))
     anvil = cluster.chains[max(cluster.chains)]
     shop = Workshop(anvil)
     async with mining_at_once(anvil):

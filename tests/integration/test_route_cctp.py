@@ -23,7 +23,7 @@ from keeper.policy_runtime.routing.runner import RoutingRunner
 from keeper.settings.parameters import Parameters
 from keeper.settings.sections import RoutingLimits
 from keeper.transactions.batch_sender import BatchCall, BatchSender
-from keeper.transactions.key_derivation import lane_address
+from keeper.transactions.key_derivation import role_address
 from keeper.transactions.request import SenderRole
 from policies import api
 from tests.support.anvil import anvil_binary, chain_of
@@ -35,7 +35,7 @@ from tests.support.waiting import fail_after
 pytestmark = [pytest.mark.anvil]
 __all__ = ["anvil_binary"]
 USD, OPERATOR = 10**6, b"\x07" * 32
-ME = lane_address(OPERATOR, SenderRole.SETTLEMENT)
+ME = role_address(OPERATOR, SenderRole.SETTLEMENT)
 VIEW = api.MarketView(
     1, 1_000, 1, prices=(api.Price(symbol("USDC"), 10**8, 6, 0),),
     gas=tuple(api.Gas(chain, 10**9, 3_000 * 10**8) for chain in (HUB, VENUE)),

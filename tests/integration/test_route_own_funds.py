@@ -24,7 +24,7 @@ from keeper.common.errors import StoreError
 from keeper.common.store import Store
 from keeper.common.units import BlockNumber
 from keeper.settings.network import load
-from keeper.transactions.key_derivation import lane_address
+from keeper.transactions.key_derivation import role_address
 from keeper.transactions.ledger import TransactionLedger
 from keeper.transactions.request import SenderRole
 from keeper.transactions.request import TaskState as Task
@@ -41,7 +41,7 @@ ROOT = Path(__file__).resolve().parents[2]
 HOME, AWAY = CHAINS
 USD = 10**6
 FLOOR = 300 * USD
-ME = lane_address(KEYS[0], SenderRole.SETTLEMENT)
+ME = role_address(KEYS[0], SenderRole.SETTLEMENT)
 LIMITS = """
 [policy.routing]
 floor = 300000000

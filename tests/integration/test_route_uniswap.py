@@ -28,7 +28,7 @@ from tests.support.anvil import anvil_binary, chain_of
 from tests.support.policy_contracts import (
     CORE,
     LATER,
-    MOST,
+    MAX_UINT,
     Contract,
     Uniswap,
     Workshop,
@@ -96,7 +96,7 @@ async def dex_of(binary: Path) -> AsyncIterator[Dex]:
             for token in (left, right):
                 await token.tx("mint", 10**40)
                 for spender in (uniswap.positions, uniswap.router):
-                    await token.tx("approve", spender.address, MOST)
+                    await token.tx("approve", spender.address, MAX_UINT)
             yield Dex(shop, chain, uniswap, (left, right))
         finally:
             await chain.aclose()

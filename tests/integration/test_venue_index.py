@@ -7,7 +7,7 @@ import pytest
 
 from keeper.common.store import Store
 from keeper.common.units import symbol
-from keeper.devnet.contract_harness import MOST
+from keeper.devnet.contract_harness import MAX_UINT
 from keeper.policy_runtime.venue.borrowers import BorrowerSet
 from keeper.policy_runtime.venue.indexer import AUDIT, FINAL_S, BorrowerIndexer
 from keeper.policy_runtime.venue.position_store import PositionStore
@@ -53,7 +53,7 @@ class World:
         self.shares = [await made.aave.share(token) for token in (made.weth, self.staked)]
         for token in (made.weth, self.staked, made.usdc):
             await token.tx("mint", self.crowd.address(0), 10**30)
-            await self.crowd.act([action(0, token, "approve", self.pool.address, MOST)])
+            await self.crowd.act([action(0, token, "approve", self.pool.address, MAX_UINT)])
         return self
 
     def position(self, who, held, amount, debt, owed, mode=0):

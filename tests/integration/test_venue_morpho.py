@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import pytest
 
-from keeper.devnet.contract_harness import MOST
+from keeper.devnet.contract_harness import MAX_UINT
 from keeper.devnet.morpho import deploy_morpho
 from keeper.transactions.request import Mode
 from tests.support.aave_crowd import compiled
@@ -125,7 +125,7 @@ async def another_market(blue, loan, collateral, number):
     await market.price(ETHER, 2_000 * USD)
     await blue.blue.tx("createMarket", params)
     await loan.tx("mint", blue.shop.me, 10**8 * USD)
-    await loan.tx("approve", blue.blue.address, MOST)
+    await loan.tx("approve", blue.blue.address, MAX_UINT)
     await blue.blue.tx("supply", params, 10**8 * USD, 0, blue.shop.me, b"")
     return market
 

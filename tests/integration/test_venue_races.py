@@ -5,7 +5,7 @@ import pytest
 from keeper.chain.evm.client import EvmChain
 from keeper.chain.finality import DepthFinality
 from keeper.common.store import Store
-from keeper.devnet.contract_harness import MOST
+from keeper.devnet.contract_harness import MAX_UINT
 from keeper.devnet.flaky_rpc.provider import serve
 from keeper.policy_runtime.venue.scoreboard import ScoreboardStore
 from keeper.transactions.request import Mode
@@ -25,7 +25,7 @@ async def borrowers(keeper, *debts):
     for user, debt in zip(users, debts, strict=True):
         await made.aave.borrow(user, made.weth, 10 * ETHER, made.usdc, debt * USD)
     await made.usdc.tx("mint", made.shop.me, 10**6 * USD)
-    await made.usdc.tx("approve", made.aave.pool.address, MOST)
+    await made.usdc.tx("approve", made.aave.pool.address, MAX_UINT)
     await keeper.helper()
     return users
 
@@ -52,7 +52,7 @@ async def test_a_lost_race_through_a_relay_does_not_stop_the_next_liquidation(an
                     await keeper.mine_until(lambda: bool(relay.held))
                     await made.fall(1_790)
                     await keeper.mine_until(lambda: len(relay.held) == 2 or bool(desk.ended))
-                    await made.aave.pool.tx(*rival(made, lost, MOST))
+                    await made.aave.pool.tx(*rival(made, lost, MAX_UINT))
                     await keeper.mine_until(lambda: bool(desk.ended["succeeded"]), mine)
                     assert await made.aave.health(second) > ETHER
             finally:

@@ -37,7 +37,7 @@ from tests.support.lending import E8, ETHER, USD
 from tests.support.policy_contracts import (
     AAVE,
     CACHE,
-    MOST,
+    MAX_UINT,
     ZERO,
     Workshop,
     deploy_aave,
@@ -66,7 +66,7 @@ async def spark(binary: Path) -> AsyncIterator[Keeper]:
             tokens[name + " feed"] = feed
             many = 50_000_000 * 10**decimals // dollars
             await token.tx("mint", shop.me, many)
-            await token.tx("approve", aave.pool.address, MOST)
+            await token.tx("approve", aave.pool.address, MAX_UINT)
             await aave.pool.tx("supply", token.address, many, shop.me, 0)
         setter = aave.configurator
         await setter.tx("setEModeCategory", 1, 9_000, 9_300, 10_100, ZERO, "ether")
@@ -89,7 +89,7 @@ async def loop(keeper: Keeper) -> str:
     made: Any = keeper.made
     pool, held, who = made.aave.pool, made.tokens["wstETH"], made.shop.people[OWNER]
     await held.tx("mint", who, 100 * ETHER)
-    await held.tx("approve", pool.address, MOST, sender=who)
+    await held.tx("approve", pool.address, MAX_UINT, sender=who)
     await pool.tx("supply", held.address, 100 * ETHER, who, 0, sender=who)
     await pool.tx("setUserEMode", 1, sender=who)
     owed = 10_794 * ETHER // 100

@@ -7,7 +7,7 @@ import trio
 from eth_abi.abi import decode
 
 from keeper.bridges.across.lane import DEPOSITED
-from keeper.devnet.contract_harness import MOST, ZERO, Contract, ContractHarness
+from keeper.devnet.contract_harness import MAX_UINT, ZERO, Contract, ContractHarness
 from keeper.devnet.packages import package
 from tests.support.lending import CACHE
 from tests.support.waiting import fail_after
@@ -55,6 +55,6 @@ async def fill(
     chain = int(there.anvil.chain)
     relay = (topics[3], to, free, given, taken, put, out, chain, number, until, alone, said)
     await token.tx("mint", who, out)
-    await token.tx("approve", target.address, MOST, sender=who)
+    await token.tx("approve", target.address, MAX_UINT, sender=who)
     paid = bytes(12) + bytes.fromhex(who[2:])
     await target.tx("fillRelay", relay, chain, paid, sender=who)

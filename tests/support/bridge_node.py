@@ -15,7 +15,7 @@ from keeper.node.duties.bridges import BridgeRelayers
 from keeper.settings.keys import Keys, address_of
 from keeper.settings.network import Token
 from keeper.transactions.executor import Executor
-from keeper.transactions.key_derivation import lane_address, lane_key
+from keeper.transactions.key_derivation import role_address, role_key
 from keeper.transactions.ledger import TransactionLedger
 from keeper.transactions.request import Mode, SenderRole
 from p2p.identity import peer_id_text
@@ -88,7 +88,7 @@ def network_of(me: int, ports: list[int]) -> Libp2pNetwork:
 def executor_of(store: Store, chains: dict[ChainId, Chain], key: bytes) -> Executor:
     """Return the live executor of a keeper's settlement lane."""
     lanes = {
-        (chain, SenderRole.SETTLEMENT): lambda: lane_key(key, SenderRole.SETTLEMENT)
+        (chain, SenderRole.SETTLEMENT): lambda: role_key(key, SenderRole.SETTLEMENT)
         for chain in chains
     }
     return Executor(TransactionLedger(store), chains, Mode.LIVE, lanes, poll_s=0.02)
@@ -125,6 +125,6 @@ async def keeper(world: Bridged, me: int, ports: list[int], nursery: trio.Nurser
 
     nursery.start_soon(work)
     nursery.start_soon(serve, network, bridge_relayers)
-    account = lane_address(KEYS[me], SenderRole.SETTLEMENT)
+    account = role_address(KEYS[me], SenderRole.SETTLEMENT)
     await fund(world, account)
     return account

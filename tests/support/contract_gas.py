@@ -57,7 +57,7 @@ from tests.support.contracts import (
 FILLER = tuple(keccak(b"decision %d" % i) for i in range(14))
 
 
-MOST = 16_777_216
+MAX_UINT = 16_777_216
 """Gas of one transaction (EIP-7825)."""
 
 
@@ -342,11 +342,11 @@ def committee_rows(evm: Evm) -> Iterator[Row]:
     quorum, filler = range(quorum_of(operators)), keccak(b"filler")
     fields, sigs = voted(keccak(b"root"), signers=quorum)
     kept = world.call("Snapshots", "ensure_votes", *fields, sigs)
-    yield Row("Snapshots.ensure_votes, n = 64", kept.gas, MOST)
+    yield Row("Snapshots.ensure_votes, n = 64", kept.gas, MAX_UINT)
     revocation = leaves.REVOCATION.leaf(*world.place("Committee"), EPOCH)
     words = voted(merkle_root((revocation, filler)), signers=quorum)
     revoked = world.call("Committee", "revoke", *words, (filler,), EPOCH)
-    yield Row("Committee.revoke, n = 64", revoked.gas, MOST)
+    yield Row("Committee.revoke, n = 64", revoked.gas, MAX_UINT)
     seats = members(operators)
     change: dict[str, Any] = {
         "next_epoch": EPOCH + 1,
@@ -358,9 +358,11 @@ def committee_rows(evm: Evm) -> Iterator[Row]:
     leaf = leaves.COMMITTEE_CHANGE.leaf(*world.place("Committee"), **change)
     words = voted(merkle_root((leaf, filler)), signers=quorum)
     call = ("Committee", "propose_change_by_votes", *words, (filler,), tuple(change.values()))
-    yield Row("Committee.propose_change_by_votes, n = 64", world.call(*call).gas, MOST)
+    yield Row("Committee.propose_change_by_votes, n = 64", world.call(*call).gas, MAX_UINT)
     world.mine(10)
-    yield Row("Committee.activate, n = 64", world.call("Committee", "activate", seats).gas, MOST)
+    yield Row(
+        "Committee.activate, n = 64", world.call("Committee", "activate", seats).gas, MAX_UINT
+    )
 
 
 def intent_rows(evm: Evm) -> Iterator[Row]:

@@ -23,12 +23,12 @@ from keeper.guard.store import GuardStore
 from keeper.guard.venues import LendingVenues
 from keeper.node.dashboard.guard_alerts import GuardAlerts
 from keeper.settings.keys import address_of
-from keeper.transactions.key_derivation import lane_address
+from keeper.transactions.key_derivation import role_address
 from keeper.transactions.request import Mode, SenderRole
 from tests.support.hyperliquid import Wire, now
 
 OPERATOR, LONG_KEY = b"\x07" * 32, b"\x08" * 32
-FUNDS = lane_address(OPERATOR, SenderRole.SETTLEMENT)
+FUNDS = role_address(OPERATOR, SenderRole.SETTLEMENT)
 KEEPER, LONG, SHORT = "0x" + FUNDS.hex(), "0x" + address_of(LONG_KEY).hex(), "0x" + "22" * 20
 
 

@@ -19,9 +19,9 @@ from web3 import Web3
 
 from keeper.common.errors import UnreachableError
 from keeper.devnet import packages
-from keeper.devnet.contract_harness import MOST, ZERO, Contract, ContractHarness, linked
+from keeper.devnet.contract_harness import MAX_UINT, ZERO, Contract, ContractHarness, linked
 
-__all__ = ["MOST", "ZERO", "Contract"]
+__all__ = ["MAX_UINT", "ZERO", "Contract"]
 CACHE = Path(__file__).resolve().parents[2] / ".cache" / "npm"
 PACKAGES = {
     "@aave/core-v3@1.19.3": "a7bd560885fa804a5233ceb8f9c4da4ef3336246590b6f35e4eaedef044a8679",
@@ -253,7 +253,7 @@ async def add_pool(
     )
     for token, amount in ((first, left), (second, right)):
         await token.tx("mint", amount * 2)
-        await token.tx("approve", dex.positions.address, MOST)
+        await token.tx("approve", dex.positions.address, MAX_UINT)
     edge = 887_270
     await dex.positions.tx(
         "mint", (first.address, second.address, fee, -edge, edge, left, right, 0, 0, shop.me, LATER)
@@ -319,7 +319,7 @@ async def deploy_perpetual(shop: Workshop, usdc: Contract, price: int) -> Perpet
     )  # fmt: skip
     await at["DelegateApproval"].tx("initialize")
     await at["ClearingHouse"].tx("setDelegateApproval", to["DelegateApproval"])
-    await at["ClearingHouseConfig"].tx("setSettlementTokenBalanceCap", MOST)
+    await at["ClearingHouseConfig"].tx("setSettlementTokenBalanceCap", MAX_UINT)
     await at["QuoteToken"].tx("mintMaximumTo", to["ClearingHouse"])
     await at["QuoteToken"].tx("addWhitelist", to["ClearingHouse"])
     for name in ("MarketRegistry", "OrderBook", "Exchange", "AccountBalance", "Vault"):

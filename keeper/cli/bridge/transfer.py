@@ -28,7 +28,7 @@ from keeper.common.files import read_json
 from keeper.common.hashing import keccak
 from keeper.common.units import ChainId, symbol_text
 from keeper.settings import config, keys
-from keeper.transactions.accounts import sender_of_lane
+from keeper.transactions.accounts import sender_for
 from keeper.transactions.batch_sender import BatchCall
 from keeper.transactions.cli_sender import CliSender
 from keeper.transactions.request import SenderRole
@@ -65,7 +65,7 @@ def send_test_transfer(
         chain_of(text, settings.endpoints, "--from, --to") for text in (origin, destination)
     )
     name, bridge, crossing = _route(settings, name, ends)
-    sender = sender_of_lane(keys.of(settings), SenderRole.SETTLEMENT)
+    sender = sender_for(keys.of(settings), SenderRole.SETTLEMENT)
     endpoints = {chain: settings.endpoints[chain] for chain in ends}
     label = keccak(bridge.address(crossing) + crossing.asset).hex()[:8]
     record = settings.home / f"bridge-test-{ends[0]}-{ends[1]}-{label}.json"

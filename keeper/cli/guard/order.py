@@ -40,7 +40,7 @@ from keeper.guard.unwind_order import (
 from keeper.guard.unwind_quote import UnwindQuote, quote_unwind
 from keeper.guard.unwind_signing import Signing, signing_of
 from keeper.settings import keys
-from keeper.transactions.accounts import account_of, sender_of_lane
+from keeper.transactions.accounts import account_of, sender_for
 from keeper.transactions.batch_sender import BatchCall
 from keeper.transactions.request import SenderRole
 from keeper.venues.aave_v3.section import AaveSpec
@@ -347,7 +347,7 @@ def deploy_helper(
         for (_, data), output in zip(helpers.values(), found, strict=True)
         if not output
     ]
-    payer = sender_of_lane(opened, roles[balances[1] > balances[0]])
+    payer = sender_for(opened, roles[balances[1] > balances[0]])
     sent = send(guard.settings, chain, payer, calls) if calls else []
     print_rows(
         "Unwind is deployed" if "pool" in row else "The repayment helper is deployed",

@@ -254,40 +254,41 @@ def explain(
                 if found
                 else "`keeper policy tasks` lists all",
             )
-        story = replay.story_of(record, found[0])
+        history = replay.story_of(record, found[0])
         again = None
         if policy is not None:
             spec = discovery.spec_of(policy, read_config(config))
-            desk = story.decisions[0][0].desk
-            again = trio.run(replay.replay, spec, record, desk, story.task)
+            desk = history.decisions[0][0].desk
+            again = trio.run(replay.replay, spec, record, desk, history.task)
     if as_json:
-        print_json(_plain(story, again))
+        print_json(_plain(history, again))
         return
-    for line in _history_lines(story):
+    for line in _history_lines(history):
         console().print(line, highlight=False)
     if again is not None:
-        console().print(_replay_text(policy, story, again))
+        console().print(_replay_text(policy, history, again))
 
 
-def _replay_text(policy: str | None, story: replay.Story, again: replay.Replay) -> str:
-    if all(entry.source == "fallback" for entry, _ in story.decisions):
+def _replay_text(policy: str | None, history: replay.Story, again: replay.Replay) -> str:
+    if all(entry.source == "fallback" for entry, _ in history.decisions):
         return f"{policy} was not asked again: only the safe built-in had decided on it."
     if not again.changes:
         return f"Asked again, {policy} says the same."
     return f"Asked again, {policy} says at view {again.changes[0].view}: {again.changes[0].now}"
 
 
-def _plain(story: replay.Story, again: replay.Replay | None) -> dict[str, Any]:
+def _plain(history: replay.Story, again: replay.Replay | None) -> dict[str, Any]:
     return {
-        "task": story.task,
-        "decisions": [_line(entry, decision) for entry, decision in story.decisions],
-        "views": [{"view": view, "hash": digest} for view, digest in story.views],
-        "bids": [bid.price for bid in story.bids],
+        "task": history.task,
+        "decisions": [_line(entry, decision) for entry, decision in history.decisions],
+        "views": [{"view": view, "hash": digest} for view, digest in history.views],
+        "bids": [bid.price for bid in history.bids],
         "uncertified": [
-            {"view": bid.view, "price": bid.price, "cause": bid.cause} for bid in story.uncertified
+            {"view": bid.view, "price": bid.price, "cause": bid.cause}
+            for bid in history.uncertified
         ],
-        "awards": [{"price": award.price, "ranks": list(award.ranks)} for award in story.awards],
-        "transactions": [sending.hash for sending in story.sent],
+        "awards": [{"price": award.price, "ranks": list(award.ranks)} for award in history.awards],
+        "transactions": [sending.hash for sending in history.sent],
         "receipts": [
             {
                 "status": receipt.status,
@@ -295,7 +296,7 @@ def _plain(story: replay.Story, again: replay.Replay | None) -> dict[str, Any]:
                 "predicted": receipt.predicted,
                 "realised": receipt.realised,
             }
-            for receipt in story.received
+            for receipt in history.received
         ],
         "replay": None if again is None else asdict(again),
     }
@@ -311,30 +312,30 @@ def _line(entry: Decided, decision: Decision) -> dict[str, Any]:
     }
 
 
-def _history_lines(story: replay.Story) -> Iterator[str]:
+def _history_lines(history: replay.Story) -> Iterator[str]:
     """Yield the history of a task in sentences. Consecutive equal decisions appear once."""
-    yield f"Task {story.task.hex()}"
-    for said, group in groupby(story.decisions, key=lambda one: (one[0].source, one[1])):
+    yield f"Task {history.task.hex()}"
+    for said, group in groupby(history.decisions, key=lambda one: (one[0].source, one[1])):
         entries = [entry for entry, _ in group]
         first, last = entries[0].view, entries[-1].view
         when = f"View {first}" if first == last else f"Views {first} to {last}"
         yield f"{when}: {said[0]} {replay.sentence(said[1])}"
         if entries[0].fault:
             yield f"  because the policy had failed: {entries[0].fault}"
-    for who, price in dict.fromkeys((bid.bidder, bid.price) for bid in story.bids):
+    for who, price in dict.fromkeys((bid.bidder, bid.price) for bid in history.bids):
         name = who.hex() or "this keeper"
         yield f"Bid of {name}: {report.money(price)} USD"
-    for lost in story.uncertified:
+    for lost in history.uncertified:
         yield (
             f"View {lost.view}: this keeper's bid of {report.money(lost.price)} USD was not"
             f" certified: {lost.cause}"
         )
-    for award in story.awards:
+    for award in history.awards:
         won = award.ranks[0].hex() if award.ranks else "nobody"
         yield f"View {award.view}: awarded to {won} for {report.money(award.price)} USD"
-    for sent in story.sent:
+    for sent in history.sent:
         yield f"Sent {sent.step} on chain {sent.chain}: 0x{sent.hash.hex()}"
-    for one in story.received:
+    for one in history.received:
         ended = "went through" if one.status else "failed"
         yield (
             f"{one.step} {ended} with {one.gas_used:,} gas; predicted"

@@ -31,7 +31,7 @@ from keeper.common.errors import ConfigError
 from keeper.common.files import read_password
 from keeper.settings import config, keys
 from keeper.transactions.accounts import account_of
-from keeper.transactions.key_derivation import lane_key
+from keeper.transactions.key_derivation import role_key
 
 app = typer.Typer(no_args_is_help=True, help="Show, withdraw and export the keeper's own funds.")
 
@@ -147,7 +147,7 @@ def export(
         password = read_password(password_file.expanduser())
     if not password.strip():
         raise ConfigError("the password is empty", where="the keystore", remedy="choose one")
-    keystore = Account.encrypt(lane_key(opened.operator, role), password, kdf="scrypt")
+    keystore = Account.encrypt(role_key(opened.operator, role), password, kdf="scrypt")
     with os.fdopen(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "w") as out:
         json.dump(keystore, out)
     value = {

@@ -31,7 +31,7 @@ from keeper.common.units import ChainId, ppm_ceil
 from keeper.guard.wiring import report_moved_funds
 from keeper.settings import config, keys
 from keeper.transactions import fees
-from keeper.transactions.accounts import account_of, sender_of_lane
+from keeper.transactions.accounts import account_of, sender_for
 from keeper.transactions.batch_sender import BatchCall
 
 NATIVE = WalletToken(b"", "native", 18)
@@ -193,7 +193,7 @@ def _send_all(
                 over, settings.endpoints[holding.chain], holding.chain,
                 lambda port, one=one: _call(port, one, recipient),
             )  # fmt: skip
-            sender = sender_of_lane(opened, ACCOUNTS[holding.name])
+            sender = sender_for(opened, ACCOUNTS[holding.name])
             sent = send(settings, holding.chain, sender, [call])[0] if units else ""
             rows.append(_row(one, units) | {"transaction": sent, "error": ""})
         except FlowkeeperError as error:

@@ -44,7 +44,7 @@ from keeper.devnet.scenarios.guard import (
     deploy_stage,
 )
 from keeper.settings import home as home_folder
-from keeper.transactions.key_derivation import lane_address
+from keeper.transactions.key_derivation import role_address
 from keeper.transactions.request import SenderRole
 from p2p.frost.keyfile import QUICK
 
@@ -151,7 +151,7 @@ async def open_stage(
         keeper.home, None, {anvil.chain: (anvil.url,) for anvil in anvils}, PASSWORD, mode="shadow",
         p2p_port=None, http_port=keeper.http_port, password_file=password, work=QUICK,
     )  # fmt: skip
-    funds = to_checksum_address(lane_address(keys.operator, SenderRole.SETTLEMENT))
+    funds = to_checksum_address(role_address(keys.operator, SenderRole.SETTLEMENT))
     async with mining_at_once(anvils[0]), mining_at_once(anvils[1]):
         usdc = await far.token("USDC", 6)
         stage = BasisStage(guard_stage, usdc, await far.own("DevHookMessenger", usdc.address))
@@ -227,7 +227,7 @@ async def _settled(stage: BasisStage, keeper: KeeperProcess) -> float:
 
 
 async def play(
-    stage: BasisStage, keeper: KeeperProcess, say: Callable[[str], None]
+    stage: BasisStage, keeper: KeeperProcess, announce: Callable[[str], None]
 ) -> dict[str, Any]:
     """Run the keeper through the prices, and return the report."""
     lost, deltas = set[int](), []
@@ -250,7 +250,7 @@ async def play(
                 await _hold_price(stage, keeper, before)
                 deltas.append(await _settled(stage, keeper))
                 long, short = await stage.sizes()
-                say(f"ether at ${dollars:,}: long {long:.2f}, short {short:.2f}")
+                announce(f"ether at ${dollars:,}: long {long:.2f}, short {short:.2f}")
         finally:
             with trio.CancelScope(shield=True):
                 await keeper.stop()
@@ -276,11 +276,13 @@ async def play(
     return value | {"ok": not failed, "failed": failed}
 
 
-async def run(folder: Path, cache: Path, say: Callable[[str], None]) -> dict[str, Any]:
+async def run(folder: Path, cache: Path, announce: Callable[[str], None]) -> dict[str, Any]:
     """Play the scenario with the keeper's home in a folder, and return its report."""
     async with AsyncExitStack() as stack:
-        say(f"starting two chains, Aave v3 and a stand-in Hyperliquid, with ether at ${START:,}")
+        announce(
+            f"starting two chains, Aave v3 and a stand-in Hyperliquid, with ether at ${START:,}"
+        )
         stage, keeper = await open_stage(stack, folder, cache)
-        say("putting both legs under guard, and declaring them a pair")
+        announce("putting both legs under guard, and declaring them a pair")
         await _guard_pair(stage, keeper.home)
-        return await play(stage, keeper, say)
+        return await play(stage, keeper, announce)

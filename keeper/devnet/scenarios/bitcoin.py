@@ -47,7 +47,7 @@ from keeper.flows.certified_state import CertifiedState, load_state
 from keeper.flows.deposits import deposit_of
 from keeper.transactions.batch_sender import BatchCall, BatchSender
 
-Say = Callable[[str], None]
+Announce = Callable[[str], None]
 
 DEPOSIT = 200 * COIN
 LEVERAGE_PPM = 5_000_000
@@ -67,11 +67,11 @@ class VaultMovements:
     left: int
 
 
-async def run(cluster: Cluster, say: Say) -> dict[str, Any]:
+async def run(cluster: Cluster, announce: Announce) -> dict[str, Any]:
     """Run the scenario on a cluster with a UTXO chain and return its report."""
     async with publishing_prices(cluster) as (feeds, nursery):
         nursery.start_soon(_mine, cluster)
-        return await _Play(cluster, feeds, say).play()
+        return await _Play(cluster, feeds, announce).play()
 
 
 async def _mine(cluster: Cluster) -> None:
@@ -83,8 +83,8 @@ async def _mine(cluster: Cluster) -> None:
 class _Play:
     """The scenario's steps for one trader whose only collateral is coins."""
 
-    def __init__(self, cluster: Cluster, feeds: Feeds, say: Say) -> None:
-        self.cluster, self.feeds, self.say = cluster, feeds, say
+    def __init__(self, cluster: Cluster, feeds: Feeds, announce: Announce) -> None:
+        self.cluster, self.feeds, self.announce = cluster, feeds, announce
         self.spec = next(chain for chain in cluster.spec.chains if chain.ledger)
         self.vault = self.spec.contract("Vault") or b""
         self.rules, self.daemon = NETWORKS[LEDGER], cluster.coins[0]
@@ -97,33 +97,35 @@ class _Play:
 
     async def play(self) -> dict[str, Any]:
         """Run all steps and return the report."""
-        cluster, say = self.cluster, self.say
+        cluster, announce = self.cluster, self.announce
         await cluster.wait("a sealed view", all_sealed, 90)
         self.begin = await self.daemon.ask("getblockcount")
         actions = TraderActions(cluster, [self.trader])
         await actions.fund()
         await self._ask(EXIT_KEY_TOKEN, int.from_bytes(self.exit_key, "big"), self.trader.owner)
-        say("the owner's key is registered on the hub; waiting for a deposit address")
+        announce("the owner's key is registered on the hub; waiting for a deposit address")
         address = await self._address()
         await self.daemon.pay(address, DEPOSIT)
-        say(f"{DEPOSIT // COIN} LTC are on their way to {address}")
+        announce(f"{DEPOSIT // COIN} LTC are on their way to {address}")
         await actions.deposit_and_ask()
         await until("credit for coins", lambda: _credited(actions), 120)
         last = await actions.open()
         await cluster.wait("a cut with the position", cut_passed(actions.venue.id, last), 60)
-        say("credit is certified, a position is open; one more keeper joins")
+        announce("credit is certified, a position is open; one more keeper joins")
         await self._one_more()
         await self.feeds.move(MARKET, SHOCK_PPM)
-        say(f"{MARKET} moves by {SHOCK_PPM * 100 / PPM:+.1f} %")
+        announce(f"{MARKET} moves by {SHOCK_PPM * 100 / PPM:+.1f} %")
         await until("a loss paid in coins", lambda: self._coins(self.pool), 240)
         await self._quiet()
-        say("keepers liquidated, and the loss is paid in coins; the trader closes what is left")
+        announce(
+            "keepers liquidated, and the loss is paid in coins; the trader closes what is left"
+        )
         await self._close(actions)
         await self._quiet()
         first = await self._leave(2)
-        say(f"{first / COIN:g} LTC are paid out; waiting for the next committee's key")
+        announce(f"{first / COIN:g} LTC are paid out; waiting for the next committee's key")
         await self._swept()
-        say("all outputs have moved to the next key; withdrawing the rest")
+        announce("all outputs have moved to the next key; withdrawing the rest")
         second = await self._leave(1)
         await self._quiet()
         return await self._report(first + second)

@@ -44,7 +44,7 @@ from keeper.route.graph import Place
 from keeper.route.quote import RouteRequest, check_quote
 from keeper.snapshot.settlement.flow import ABORT, COMMIT
 from keeper.transactions.batch_sender import BatchCall
-from keeper.transactions.key_derivation import lane_address
+from keeper.transactions.key_derivation import role_address
 from keeper.transactions.request import SenderRole
 
 COLLATERAL, RESERVE, INVENTORY = 10_000 * USD, 40_000 * USD, 30_000 * USD
@@ -63,13 +63,13 @@ GIVEN, ASKED = 2_000 * USD, 1_990 * USD
 """What the order gives on the hub, and asks for at the venue."""
 ASSET = symbol("USDC")
 
-Say = Callable[[str], None]
+Announce = Callable[[str], None]
 
 
-async def run(cluster: Cluster, say: Say) -> dict[str, Any]:
+async def run(cluster: Cluster, announce: Announce) -> dict[str, Any]:
     """Play the scenario on a running cluster of three chains and return its report."""
     async with publishing_prices(cluster) as (feeds, _):
-        return await _Stage(cluster, feeds, say).play()
+        return await _Stage(cluster, feeds, announce).play()
 
 
 @dataclass
@@ -78,7 +78,7 @@ class _Stage:
 
     cluster: Cluster
     feeds: Feeds
-    say: Say
+    announce: Announce
     fillers: list[bytes] = field(default_factory=list)
     minted: dict[tuple[ChainId, bytes], int] = field(default_factory=dict)
 
@@ -123,7 +123,7 @@ class _Stage:
         await self._fall_on()
         await self._finish(grief, ABORT, GRIEF_LOCK_S + 60)
         await quiet(cluster, "everything cleared", 120)
-        self.say("reading chains and stores")
+        self.announce("reading chains and stores")
         facts = await read_chains(cluster)
         stores = [await read_store(keeper) for keeper in cluster.keepers]
         held = {
@@ -149,7 +149,9 @@ class _Stage:
     # before
 
     async def _open_positions(self) -> None:
-        self.say("positions are opened, one pair of them hedged; makers hold funds on three chains")
+        self.announce(
+            "positions are opened, one pair of them hedged; makers hold funds on three chains"
+        )
         actions = TraderActions(self.cluster, [self.owner, self.twin])
         await actions.fund()
         await actions.deposit_and_ask()
@@ -179,7 +181,7 @@ class _Stage:
         """Fund every keeper's settlement account, so that it can fill orders."""
         token, wallet = self.floor.token(self.venue), self.cluster.wallets[self.venue]
         self.fillers = [
-            lane_address(keeper.keys.operator, SenderRole.SETTLEMENT)
+            role_address(keeper.keys.operator, SenderRole.SETTLEMENT)
             for keeper in self.cluster.keepers
             if keeper.keys is not None
         ]
@@ -200,7 +202,7 @@ class _Stage:
         for _ in range(MAX_STEPS):
             margin = self._margin(await read_chains(self.cluster), self.owner)
             if margin.health_ppm < NEAR_PPM:
-                self.say(
+                self.announce(
                     f"{MARKET} has fallen; the account's health is {margin.health_ppm / PPM:.2f}"
                 )
                 return
@@ -218,7 +220,7 @@ class _Stage:
             return await self.floor.held(self.hub, owner) >= RESERVE
 
         await until("the release of the reserve", came, 90)
-        self.say("the reserve has left its account by a certified release")
+        self.announce("the reserve has left its account by a certified release")
 
     # flows
 
@@ -245,7 +247,7 @@ class _Stage:
         )
         flow = await self._flow(legs, ARM_S, LOCK_S)
         chains = [hop.edge.destination.chain for hop in found.hops]
-        self.say(f"{why}: {found.delivered} to {' → '.join(map(str, (self.hub, *chains)))}")
+        self.announce(f"{why}: {found.delivered} to {' → '.join(map(str, (self.hub, *chains)))}")
         await self.floor.enter(flow, "pledge")
         await self.floor.enter(flow, "prepare")
         if kill:
@@ -261,14 +263,14 @@ class _Stage:
         if victim.process is not None:
             await victim.process.wait()
         await victim.start()
-        self.say(f"keeper {victim.index} was killed while the flow waited, and starts again")
+        self.announce(f"keeper {victim.index} was killed while the flow waited, and starts again")
 
     async def _reduce_pair(self) -> tuple[Played, Reduced]:
         """Reduce a long and a short at two venues by one flow."""
         facts = await read_chains(self.cluster)
         reduced, legs = self.hedge.reduction(facts, self._engine(facts))
         flow = await self._flow(legs, 0, LOCK_S)
-        self.say("a hedged pair is reduced at two venues, both sides or none")
+        self.announce("a hedged pair is reduced at two venues, both sides or none")
         await self.floor.enter(flow, "prepare")
         played = Played(
             "that reduces a pair", flow, COMMIT, 0, None, reduced.plan.before.health_ppm
@@ -343,7 +345,7 @@ class _Stage:
         flow = await self._flow(legs, GRIEF_ARM_S, GRIEF_LOCK_S)
         await self.floor.enter(flow, "pledge")
         await self.floor.enter(flow, "prepare", [near])
-        self.say("a user makes the cheapest maker lock all its funds, then abandons the flow")
+        self.announce("a user makes the cheapest maker lock all its funds, then abandons the flow")
         return Played("that nobody completes", flow, ABORT, 1, None, 0)
 
     async def _curse(self, maker: Party) -> None:
@@ -352,7 +354,7 @@ class _Stage:
         breaker = self.floor.contract(self.third, "Breaker")
         data = encode_call("Breaker", "pause", scope)
         await self.cluster.wallets[self.third].send(BatchCall(breaker, data, gas=GAS))
-        self.say(f"the breaker of chain {self.third} stops the maker of the second route")
+        self.announce(f"the breaker of chain {self.third} stops the maker of the second route")
 
     async def _order(self) -> Ordered:
         """Open an order for collateral that is due before the health can fall too low."""
@@ -375,7 +377,7 @@ class _Stage:
             BatchCall(token, encode_call("DevToken", "approve", settler, GIVEN), gas=GAS),
             BatchCall(settler, encode_call("Intents", "open", struct), gas=2 * GAS),
         ]
-        self.say(f"an order asks for {ASKED} at the venue within {seconds} s")
+        self.announce(f"an order asks for {ASKED} at the venue within {seconds} s")
         await self.floor.send({self.hub: {owner: sends}})
 
         async def paid() -> bool:
@@ -395,7 +397,7 @@ class _Stage:
             if self.owner.account in sick:
                 raise LocalError("the account that flows had saved is unhealthy")
             if self.twin.account in sick:
-                self.say("the same position without flows is below maintenance")
+                self.announce("the same position without flows is below maintenance")
                 return
             await self.feeds.move(MARKET, STEP_PPM)
         raise LocalError("the position without flows never fell below maintenance")

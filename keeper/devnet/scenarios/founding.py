@@ -29,8 +29,8 @@ from keeper.devnet.operators import Machine, Operator
 from keeper.devnet.reaper import run_reaper
 from keeper.devnet.scenarios.liquidation import (
     MARKET,
+    Announce,
     Options,
-    Say,
     Seen,
     all_sealed,
     take_positions,
@@ -124,17 +124,17 @@ class Founding:
         found = json.loads(await one.run(DOCTOR, "--json"))
         self.dial_backs[one.index] = next(f["grade"] for f in found if f["check"] == "dial_back")
 
-    async def found(self, cluster: Cluster, say: Say) -> int:
+    async def found(self, cluster: Cluster, announce: Announce) -> int:
         """Bring the first committee to its first seal; return the number of commands typed."""
         first, *others = members = self.operators[:MEMBERS]
-        say("four operators create homes, post bonds and start their keepers")
+        announce("four operators create homes, post bonds and start their keepers")
         await self.prepare(first)
         await first.launch(JOIN)
         await _each(others, self.prepare)
         await _each(others, lambda one: one.launch(JOIN))
         cluster.keepers += members
         await cluster.wait("the first key", _waiting_for("registration"), 120)
-        say("the founder checks the ceremony's record and registers the key")
+        announce("the founder checks the ceremony's record and registers the key")
         shutil.copy(first.home / "keys" / "recovery-1.bin", self.folder)
         await self.founder.run(FOUND, answer=b"y\n")
         await cluster.wait("a sealed view", all_sealed, 60)
@@ -185,16 +185,18 @@ async def prepared(folder: Path, cache: Path, hosts: Hosts) -> AsyncIterator[Fou
                 await _each(people, Operator.stop)
 
 
-async def run(folder: Path, cache: Path, say: Say, hosts: Hosts | None = None) -> dict[str, Any]:
+async def run(
+    folder: Path, cache: Path, announce: Announce, hosts: Hosts | None = None
+) -> dict[str, Any]:
     """Play the scenario and return its report."""
     async with prepared(folder, cache, hosts or Hosts()) as story:
-        say("the founder writes the plan and deploys it")
+        announce("the founder writes the plan and deploys it")
         cluster = await story.deploy()
         report: dict[str, Any] = {}
         async with publishing_prices(cluster) as (feeds, _):
-            report["founding_commands"] = await story.found(cluster, say)
+            report["founding_commands"] = await story.found(cluster, announce)
             *members, fifth = story.operators
-            say("a fifth keeper joins with a bond that is too small for a seat")
+            announce("a fifth keeper joins with a bond that is too small for a seat")
             await story.prepare(fifth)
             with (fifth.home / "keeper.toml").open("a") as file:
                 file.write(OUTBID)
@@ -204,13 +206,13 @@ async def run(folder: Path, cache: Path, say: Say, hosts: Hosts | None = None) -
                 make_trader(cluster, at, 3_000 * USD, 7_000_000, price) for at in range(TRADERS)
             ]
             traders = TraderActions(cluster, bold)
-            await take_positions(cluster, traders, traders, Options(traders=TRADERS), say)
+            await take_positions(cluster, traders, traders, Options(traders=TRADERS), announce)
             await cluster.wait("the fifth bond", _waiting_for("seat_price"), 60, [fifth])
             await story.check(fifth)
-            say(f"{MARKET} falls by 12 %")
+            announce(f"{MARKET} falls by 12 %")
             await feeds.move(MARKET, -120_000)
-            report |= await _earnings(members, fifth, say)
-            report |= await _handover(cluster, members, fifth, say)
+            report |= await _earnings(members, fifth, announce)
+            report |= await _handover(cluster, members, fifth, announce)
         report["dial_back"] = {str(at): grade for at, grade in sorted(story.dial_backs.items())}
     wanted = {
         "founding took at most 14 commands": report["founding_commands"] <= 14,
@@ -222,7 +224,7 @@ async def run(folder: Path, cache: Path, say: Say, hosts: Hosts | None = None) -
     return {"ok": not failed, "failed": failed, **report}
 
 
-async def _earnings(members: list[Operator], fifth: Operator, say: Say) -> dict[str, Any]:
+async def _earnings(members: list[Operator], fifth: Operator, announce: Announce) -> dict[str, Any]:
     """Wait until awards are executed, the pot is split and every member has a payout."""
 
     async def income(one: Operator, row: str) -> int:
@@ -238,7 +240,7 @@ async def _earnings(members: list[Operator], fifth: Operator, say: Say) -> dict[
         return bool(rewarded) and all([await income(one, "Member rewards") for one in members])
 
     await until("an award of the keeper without a seat", awards, 90)
-    say("the keeper without a seat has liquidated; the pools are filled and paid out")
+    announce("the keeper without a seat has liquidated; the pools are filled and paid out")
     await until("a payout to every member and to the winner", paid, 120)
     rewards = [await income(one, "Member rewards") for one in members]
     status = await fifth.status() or {}
@@ -253,10 +255,10 @@ async def _earnings(members: list[Operator], fifth: Operator, say: Say) -> dict[
 
 
 async def _handover(
-    cluster: Cluster, members: list[Operator], fifth: Operator, say: Say
+    cluster: Cluster, members: list[Operator], fifth: Operator, announce: Announce
 ) -> dict[str, Any]:
     """Let the fifth keeper buy a seat and a member leave; wait until the new committee seals."""
-    say("the fifth keeper raises its bond, and a member leaves")
+    announce("the fifth keeper raises its bond, and a member leaves")
     leaver, next_ = members[1], [members[0], *members[2:], fifth]
     await leaver.run(LEAVE)
     await fifth.run(POST)

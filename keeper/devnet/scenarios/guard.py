@@ -37,7 +37,7 @@ from keeper.devnet.scenarios.guard_replay import steps_of
 from keeper.devnet.uniswap import Uniswap, deploy_uniswap
 from keeper.settings import home as home_folder
 from keeper.settings.keys import Keys
-from keeper.transactions.key_derivation import lane_address
+from keeper.transactions.key_derivation import role_address
 from keeper.transactions.request import SenderRole
 from keeper.venues.aave_v3.calls import LIQUIDATION_CALL
 from p2p.frost.keyfile import QUICK
@@ -62,7 +62,7 @@ REPLAY_PAUSE_S = 2.0
 WALLET = "0x" + "12" * 20
 """Where the owner withdraws the guard's funds to."""
 
-Say = Callable[[str], None]
+Announce = Callable[[str], None]
 
 
 @dataclass(frozen=True, slots=True)
@@ -239,7 +239,7 @@ async def _keeper(
     with (home / "keeper.toml").open("a") as file:
         file.write("".join(stage.sections() for stage in towns) + _bridge(towns, port))
     account, keeper_account = (
-        to_checksum_address(lane_address(made.operator, lane))
+        to_checksum_address(role_address(made.operator, lane))
         for lane in (SenderRole.URGENT, SenderRole.SETTLEMENT)
     )
     for stage in towns:
@@ -267,7 +267,7 @@ async def _keeper(
 async def run(
     folder: Path,
     cache: Path,
-    say: Say,
+    announce: Announce,
     weather: Sequence[Profile] = (),
     script: Script | None = None,
     keep: Callable[[dict[str, Any]], Awaitable[None]] | None = None,
@@ -277,13 +277,13 @@ async def run(
     Args:
         folder: where the keeper's home goes.
         cache: where programs and contracts are kept.
-        say: receives progress messages.
+        announce: receives progress messages.
         weather: a simulated RPC provider's profile for each chain; none by default.
         script: what is played; the built-in fall by default.
         keep: gets the report while the chains and the keeper still run.
     """
     script = script or Script()
-    say("starting two chains")
+    announce("starting two chains")
     binary = await trio.to_thread.run_sync(ensure_anvil, cache)
     async with AsyncExitStack() as stack:
         guard = await stack.enter_async_context(run_reaper())
@@ -293,7 +293,9 @@ async def run(
             )
             for at, block_s in enumerate([sky.mined_s for sky in weather] or (1, 1))
         ]
-        say("deploying Aave v3 and Uniswap v3 on both (compiled the first time: half a minute)")
+        announce(
+            "deploying Aave v3 and Uniswap v3 on both (compiled the first time: half a minute)"
+        )
         towns = [
             await deploy_stage(anvil, at, cache / "npm", script.debt)
             for at, anvil in enumerate(anvils)
@@ -308,26 +310,26 @@ async def run(
         async with trio.open_nursery() as nursery:
             port = free_port()
             nursery.start_soon(issuer.run, port)
-            say("setting up a standalone keeper, and adding an account to its guard")
+            announce("setting up a standalone keeper, and adding an account to its guard")
             async with _keeper(folder, towns, urls, port, guard, script) as (one, keys):
-                report = await _play(towns, one, keys, say, script)
+                report = await _play(towns, one, keys, announce, script)
                 if script.is_replay:
-                    say("the owner withdraws the guard's remaining USDC")
+                    announce("the owner withdraws the guard's remaining USDC")
                     report |= await _withdraw(towns, one.home, keys, report["failed"])
                 if keep is not None:
-                    say(f"dashboard: http://127.0.0.1:{one.http_port}/ home: {one.home}")
+                    announce(f"dashboard: http://127.0.0.1:{one.http_port}/ home: {one.home}")
                     await keep(report)
             nursery.cancel_scope.cancel()
     return report
 
 
 async def _play(
-    towns: Sequence[GuardStage], one: KeeperProcess, keys: Keys, say: Say, script: Script
+    towns: Sequence[GuardStage], one: KeeperProcess, keys: Keys, announce: Announce, script: Script
 ) -> dict[str, Any]:
     await _ready(one)
     lowest_health = 100 * ETHER
     for dollars in script.steps:
-        say(f"ether is at {dollars} dollars")
+        announce(f"ether is at {dollars} dollars")
         end = trio.current_time() + patient(REPLAY_PAUSE_S)
         async with trio.open_nursery() as nursery:
             for stage in towns:
@@ -341,7 +343,7 @@ async def _play(
             await trio.sleep(patient(2 * PAUSE_S))
     status = await one.status() or {}
     predicted = sum(row.get("predicted_uusd", 0) for row in status.get("desks", ()))
-    say("reading the chains")
+    announce("reading the chains")
     return await _report(towns, keys, predicted, script, lowest_health)
 
 
@@ -353,7 +355,7 @@ async def _withdraw(
     async def held(account: str) -> int:
         return sum([await stage.usdc.call("balanceOf", account) for stage in towns])
 
-    guard = to_checksum_address(lane_address(keys.operator, SenderRole.SETTLEMENT))
+    guard = to_checksum_address(role_address(keys.operator, SenderRole.SETTLEMENT))
     left = await held(guard)
     await command(
         home, "wallet", "withdraw", WALLET, "--account", "guard", "--token", "USDC", "--yes"

@@ -29,7 +29,7 @@ AT_ONCE = 600
 before the last is granted.
 """
 
-Say = Callable[[str], None]
+Announce = Callable[[str], None]
 Seen = Mapping[int, dict[str, Any]]
 
 
@@ -54,33 +54,39 @@ class Options:
         return (seconds + 10 * self.final_s) * max(1.0, self.traders / 60)
 
 
-async def run(cluster: Cluster, options: Options, say: Say) -> dict[str, Any]:
+async def run(cluster: Cluster, options: Options, announce: Announce) -> dict[str, Any]:
     """Play the scenario on a running cluster and return its report."""
     async with publishing_prices(cluster) as (feeds, _):
-        return await _play(cluster, feeds, options, say)
+        return await _play(cluster, feeds, options, announce)
 
 
-async def _play(cluster: Cluster, feeds: Feeds, options: Options, say: Say) -> dict[str, Any]:
+async def _play(
+    cluster: Cluster, feeds: Feeds, options: Options, announce: Announce
+) -> dict[str, Any]:
     await cluster.wait("a sealed view", all_sealed, 60)
     price = feeds.prices[MARKET]
     traders = make_traders(cluster, options.seed, options.traders, price)
     actions = TraderActions(cluster, traders)
-    await take_positions(cluster, actions, actions, options, say)
-    return await fall_and_clear(cluster, actions, feeds, options, say)
+    await take_positions(cluster, actions, actions, options, announce)
+    return await fall_and_clear(cluster, actions, feeds, options, announce)
 
 
 async def take_positions(
-    cluster: Cluster, actions: TraderActions, everybody: TraderActions, options: Options, say: Say
+    cluster: Cluster,
+    actions: TraderActions,
+    everybody: TraderActions,
+    options: Options,
+    announce: Announce,
 ) -> None:
     """Make the deposits of `everybody`, then open the positions of `actions` with credit."""
     if len(actions.traders) > AT_ONCE:
         for at in range(0, len(actions.traders), AT_ONCE):
             part = TraderActions(cluster, actions.traders[at : at + AT_ONCE], actions.venue)
             await take_positions(
-                cluster, part, part, replace(options, traders=len(part.traders)), say
+                cluster, part, part, replace(options, traders=len(part.traders)), announce
             )
         return
-    say(f"views are sealed; {options.traders} traders deposit and ask for credit")
+    announce(f"views are sealed; {options.traders} traders deposit and ask for credit")
     await everybody.fund()
     await everybody.deposit_and_ask()
     await until(
@@ -88,7 +94,7 @@ async def take_positions(
         lambda: _credited(actions),
         options.patience(60),
     )
-    say("credit is certified and applied; positions are opened")
+    announce("credit is certified and applied; positions are opened")
     last = await actions.open()
     await cluster.wait(
         "a cut with all positions", cut_passed(actions.venue.id, last), options.patience(60)
@@ -96,16 +102,16 @@ async def take_positions(
 
 
 async def fall_and_clear(
-    cluster: Cluster, actions: TraderActions, feeds: Feeds, options: Options, say: Say
+    cluster: Cluster, actions: TraderActions, feeds: Feeds, options: Options, announce: Announce
 ) -> dict[str, Any]:
     """Move the price, wait for the liquidations, let some traders withdraw, and report."""
-    story = await _shock(cluster, feeds, options, say)
-    story = await _settle_down(cluster, options, story, say)
+    story = await _shock(cluster, feeds, options, announce)
+    story = await _settle_down(cluster, options, story, announce)
     leaving = _leaving(actions.traders, story, options)
-    say(f"{len(leaving)} traders {'close and ' if options.close else ''}withdraw")
-    story = await _leave(cluster, actions, leaving, story, options, say)
+    announce(f"{len(leaving)} traders {'close and ' if options.close else ''}withdraw")
+    story = await _leave(cluster, actions, leaving, story, options, announce)
     await quiet(cluster, "everything cleared", options.patience(60))
-    say("reading chains and stores")
+    announce("reading chains and stores")
     facts = await read_chains(cluster)
     stores = [await read_store(keeper) for keeper in cluster.keepers]
     return make_report(cluster, facts, stores, story)
@@ -147,14 +153,14 @@ async def until(what: str, holds: Callable[[], Any], seconds: float) -> None:
     raise LocalError(f"{what} did not happen in {seconds:g} s")
 
 
-async def _shock(cluster: Cluster, feeds: Feeds, options: Options, say: Say) -> RunStory:
+async def _shock(cluster: Cluster, feeds: Feeds, options: Options, announce: Announce) -> RunStory:
     """Move the price and return the expected results."""
     if options.prices:
-        say(f"replaying {len(options.prices)} prices")
+        announce(f"replaying {len(options.prices)} prices")
         for price in options.prices:
             await feeds.set(MARKET, price)
     elif options.shock_ppm:
-        say(f"{MARKET} moves by {options.shock_ppm * 100 / PPM:+.1f} %")
+        announce(f"{MARKET} moves by {options.shock_ppm * 100 / PPM:+.1f} %")
         await feeds.move(MARKET, options.shock_ppm)
     else:
         return RunStory(0, frozenset(), 0, (0, 0))
@@ -162,23 +168,25 @@ async def _shock(cluster: Cluster, feeds: Feeds, options: Options, say: Say) -> 
     facts = await read_chains(cluster)
     prices = {symbol(name): price for name, price in feeds.prices.items()}
     sick = unhealthy(cluster, facts, prices)
-    say(f"{len(sick)} accounts are below maintenance")
+    announce(f"{len(sick)} accounts are below maintenance")
     return RunStory(int(block["timestamp"], 16), sick, 0, (0, 0))
 
 
-async def _settle_down(cluster: Cluster, options: Options, story: RunStory, say: Say) -> RunStory:
+async def _settle_down(
+    cluster: Cluster, options: Options, story: RunStory, announce: Announce
+) -> RunStory:
     """Kill and restart a keeper in the middle of the work; wait until everything is done."""
     if options.kill:
         victim = cluster.keepers[-1]
         await trio.sleep(2.0)
-        say(f"keeper {victim.index} is killed")
+        announce(f"keeper {victim.index} is killed")
         victim.kill()
         if victim.process is not None:
             await victim.process.wait()
         await trio.sleep(2.0)
         await victim.start()
         story = replace(story, restarts=story.restarts + 1)
-        say(f"keeper {victim.index} restarts; the others continued")
+        announce(f"keeper {victim.index} restarts; the others continued")
     # an account with credit may still gain, so bad debt is shared only when the credit expires
     await quiet(cluster, "liquidations and claims", options.patience(180))
     return story
@@ -217,16 +225,16 @@ async def _leave(
     leaving: list[Trader],
     story: RunStory,
     options: Options,
-    say: Say,
+    announce: Announce,
 ) -> RunStory:
     """Close positions, wait for settlement, then withdraw part of each deposit."""
     before = await actions.tokens_of(leaving)
     if options.close:
         last = await actions.close(leaving)
-        say("the positions are closed; their results are cleared")
+        announce("the positions are closed; their results are cleared")
         await cluster.wait("a cut with the closes", cut_passed(actions.venue.id, last), 60)
         await quiet(cluster, "their results cleared", 60)
-    say("withdrawals are requested and certified")
+    announce("withdrawals are requested and certified")
     await actions.ask_back(leaving, WITHDRAW_PPM)
     asked = sum(trader.on_hub * WITHDRAW_PPM // PPM for trader in leaving)
 

@@ -39,7 +39,7 @@ FALL_PPM, FALLS = -12_000, 30
 """By 30 %, in steps of 1.2 %."""
 MIN_INSIDE_PPM = 990_000
 
-Say = Callable[[str], None]
+Announce = Callable[[str], None]
 
 
 @dataclass
@@ -80,10 +80,10 @@ class Watch:
             await trio.sleep(0.5)
 
 
-async def run(cluster: Cluster, say: Say) -> dict[str, Any]:
+async def run(cluster: Cluster, announce: Announce) -> dict[str, Any]:
     """Play the scenario on a running cluster and return its report."""
     async with publishing_prices(cluster) as (feeds, nursery):
-        return await _play(cluster, feeds, say, nursery)
+        return await _play(cluster, feeds, announce, nursery)
 
 
 def _people(cluster: Cluster) -> list[Trader]:
@@ -98,7 +98,9 @@ def _people(cluster: Cluster) -> list[Trader]:
     return found
 
 
-async def _play(cluster: Cluster, feeds: Feeds, say: Say, nursery: trio.Nursery) -> dict[str, Any]:
+async def _play(
+    cluster: Cluster, feeds: Feeds, announce: Announce, nursery: trio.Nursery
+) -> dict[str, Any]:
     await cluster.wait("a sealed view", all_sealed, 60)
     people, (first, second) = _people(cluster), cluster.contracts[1:3]
     unit = 10**16 // feeds.prices[MARKET]
@@ -108,7 +110,7 @@ async def _play(cluster: Cluster, feeds: Feeds, say: Say, nursery: trio.Nursery)
         return TraderActions(cluster, sized, venue)
 
     long, short = actions(first, BASIS, COLLATERAL), actions(second, -BASIS)
-    say("a keeper and its twin deposit, and ask for credit at two venues")
+    announce("a keeper and its twin deposit, and ask for credit at two venues")
     for one in (long, short):
         await one.fund()
         await one.deposit_and_ask()
@@ -117,22 +119,22 @@ async def _play(cluster: Cluster, feeds: Feeds, say: Say, nursery: trio.Nursery)
         return [await one.credited() for one in (long, short)] == [len(people)] * 2
 
     await until("credit at both venues", credited, 60)
-    say("both open the same basis")
+    announce("both open the same basis")
     for one in (long, short):
         await _open(one, feeds)
     watch = Watch(cluster, feeds, (first, second), tuple(one.account for one in people))
     nursery.start_soon(watch.run)
     began = await _view(cluster)
     for step in range(STEPS):
-        say(f"the owners add {STEP:,} dollars to their longs ({step + 1} of {STEPS})")
+        announce(f"the owners add {STEP:,} dollars to their longs ({step + 1} of {STEPS})")
         if step == STEPS // 3:
-            nursery.start_soon(_disturb, cluster, second.id, watch, say)
+            nursery.start_soon(_disturb, cluster, second.id, watch, announce)
         await _ask_again(cluster, people[1], (first, second))
         await _open(actions(first, STEP), feeds)
         await feeds.move(MARKET, 1_000 if step % 2 else -1_000)
         await trio.sleep(3)
     held = [await watch.sizes(one.account) for one in people]
-    say("prices fall by 30 %")
+    announce("prices fall by 30 %")
     for _ in range(FALLS):
         await feeds.move(MARKET, FALL_PPM)
 
@@ -176,12 +178,12 @@ async def _open(actions: TraderActions, feeds: Feeds) -> None:
     """Open the traders' positions while the feed publishes every two seconds."""
     async with trio.open_nursery() as nursery:
 
-        async def tell() -> None:
+        async def publish() -> None:
             while True:
                 await trio.sleep(2)
                 await feeds.publish()
 
-        nursery.start_soon(tell)
+        nursery.start_soon(publish)
         await actions.open()
         nursery.cancel_scope.cancel()
 
@@ -195,11 +197,11 @@ async def _ask_again(cluster: Cluster, twin: Trader, venues: tuple[ChainSpec, ..
         await wallet.send(BatchCall(perps, encode_call("Perps", "request_credit", 0, CREDIT)))
 
 
-async def _disturb(cluster: Cluster, chain: ChainId, watch: Watch, say: Say) -> None:
+async def _disturb(cluster: Cluster, chain: ChainId, watch: Watch, announce: Announce) -> None:
     """Slow a chain down, then halt it for a while."""
     rpc = cluster.chains[chain].rpc
     for seconds, block_s, what in ((SLOW_S, 6, "slow"), (STILL_S, 0, "still")):
-        say(f"chain {chain} is {what} for {seconds} s")
+        announce(f"chain {chain} is {what} for {seconds} s")
         watch.stopped = block_s == 0
         await rpc.call("evm_setIntervalMining", [block_s])
         await trio.sleep(seconds)

@@ -28,7 +28,7 @@ from keeper.devnet.cluster import Cluster, patient
 from keeper.devnet.feeds import publishing_prices
 from keeper.devnet.operators import Operator
 from keeper.devnet.results import read_chains, read_store
-from keeper.devnet.scenarios.liquidation import MARKET, Say, all_sealed, until
+from keeper.devnet.scenarios.liquidation import MARKET, Announce, all_sealed, until
 from keeper.devnet.scenarios.report import conserved
 from keeper.flows.client import Client, TraderIntent
 from keeper.settings import config
@@ -55,8 +55,8 @@ async def _blocking(call: Callable[[], T]) -> T:
 class OrdersScenario:
     """The scenario's steps. `rows` holds the latest auction row of each order."""
 
-    def __init__(self, cluster: Cluster, say: Say) -> None:
-        self.cluster, self.say = cluster, say
+    def __init__(self, cluster: Cluster, announce: Announce) -> None:
+        self.cluster, self.announce = cluster, announce
         self.origin, self.destination = (spec.id for spec in cluster.contracts[:2])
         # Its folder holds only the log, because `keeper join` needs an empty home.
         self.custom = Operator(len(cluster.keepers), cluster.folder / "custom-log", 0, 0)
@@ -134,7 +134,7 @@ class OrdersScenario:
             row = await self._row(order, lambda row: row["state"] != "open", "the award")
             if (row["state"], row["winner"]) != ("awarded", self.custom.address):
                 return 0
-            self.say("the custom keeper has won again and is killed")
+            self.announce("the custom keeper has won again and is killed")
             self.custom.kill()
             return int(row["lock"])
         finally:
@@ -198,7 +198,7 @@ class OrdersScenario:
         return {"ok": not failed, "failed": failed, **report}
 
 
-async def run(cluster: Cluster, say: Say) -> dict[str, Any]:
+async def run(cluster: Cluster, announce: Announce) -> dict[str, Any]:
     """Play the scenario on a cluster with a playground, and return its report.
 
     Raises:
@@ -206,23 +206,25 @@ async def run(cluster: Cluster, say: Say) -> dict[str, Any]:
     """
     if len(cluster.keepers) < MIN_KEEPERS:
         raise ConfigError(f"this scenario needs at least {MIN_KEEPERS} keepers", where="--keepers")
-    story = OrdersScenario(cluster, say)
+    story = OrdersScenario(cluster, announce)
     urls = {str(chain): anvil.url for chain, anvil in cluster.chains.items()}
     try:
         async with publishing_prices(cluster):
             await cluster.wait("a sealed view", all_sealed, 60)
-            say("a keeper joins with a custom policy; fillers and users get funds")
+            announce("a keeper joins with a custom policy; fillers and users get funds")
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(story.join)
                 for client in (story.user, story.trader):
                     owner = bytes.fromhex(client.address[2:])
                     await playground.faucet(cluster.spec, urls, owner, playground.FAUCET_TOKENS)
                 await playground.fund(cluster)
-            say("a trader holds a position, protects it and withdraws; a user orders a delivery")
+            announce(
+                "a trader holds a position, protects it and withdraws; a user orders a delivery"
+            )
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(_blocking, story.trade)
                 won = await story.until_custom_wins(kill=False)
-            say("the custom keeper takes its seat")  # a committee change would excuse a winner
+            announce("the custom keeper takes its seat")  # a committee change would excuse a winner
             await cluster.wait(
                 "the next committee",
                 lambda seen: all(one.get("members") == len(seen) for one in seen.values()),

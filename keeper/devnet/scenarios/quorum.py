@@ -17,21 +17,21 @@ from p2p.consensus.quorum import quorum
 SILENCE_S = 15.0
 """How long the outage is observed: three readiness limits, or thirty ticks."""
 
-Say = Callable[[str], None]
+Announce = Callable[[str], None]
 
 
-async def run(cluster: Cluster, say: Say) -> dict[str, Any]:
+async def run(cluster: Cluster, announce: Announce) -> dict[str, Any]:
     """Play the scenario on a running cluster and return its report."""
     async with publishing_prices(cluster) as (feeds, _):
-        return await _play(cluster, feeds, say)
+        return await _play(cluster, feeds, announce)
 
 
-async def _play(cluster: Cluster, feeds: Feeds, say: Say) -> dict[str, Any]:
+async def _play(cluster: Cluster, feeds: Feeds, announce: Announce) -> dict[str, Any]:
     size = len(cluster.keepers)
     await cluster.wait("a sealed view", all_sealed, 60)
     down = cluster.keepers[quorum(size) - 1 :]
     left = cluster.keepers[: quorum(size) - 1]
-    say(f"{len(down)} of {size} keepers are stopped; a quorum is {quorum(size)}")
+    announce(f"{len(down)} of {size} keepers are stopped; a quorum is {quorum(size)}")
     for keeper in down:
         keeper.kill()
         if keeper.process is not None:
@@ -43,7 +43,7 @@ async def _play(cluster: Cluster, feeds: Feeds, say: Say) -> dict[str, Any]:
     await trio.sleep(SILENCE_S)
     after = await cluster.wait("the rest to answer", bool, 20, left)
     ready = [await keeper.ready() for keeper in left]
-    say("nothing was sealed; restarting the stopped keepers")
+    announce("nothing was sealed; restarting the stopped keepers")
     for keeper in down:
         await keeper.start()
     top = max(value["sealed_view"] for value in after.values())

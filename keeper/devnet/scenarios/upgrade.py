@@ -27,7 +27,7 @@ from keeper.devnet.deploy import Delays, VaultRules, deploy_vault
 from keeper.devnet.feeds import Feeds, publishing_prices
 from keeper.devnet.results import read_chains, read_store
 from keeper.devnet.scenarios import liquidation
-from keeper.devnet.scenarios.liquidation import MARKET, Options, Say, until
+from keeper.devnet.scenarios.liquidation import MARKET, Announce, Options, until
 from keeper.devnet.traders import USD, Trader, TraderActions, make_trader, make_traders
 from keeper.settings.network import ChainSpec
 from keeper.transactions.batch_sender import BatchCall, BatchSender, broadcast
@@ -60,20 +60,22 @@ class Owned:
     vaults: Mapping[tuple[ChainId, bytes], int]
 
 
-async def run(cluster: Cluster, options: Options, say: Say) -> dict[str, Any]:
+async def run(cluster: Cluster, options: Options, announce: Announce) -> dict[str, Any]:
     """Play the scenario on a running cluster and return its report."""
     async with publishing_prices(cluster) as (feeds, _):
-        return await _play(cluster, feeds, options, say)
+        return await _play(cluster, feeds, options, announce)
 
 
-async def _play(cluster: Cluster, feeds: Feeds, options: Options, say: Say) -> dict[str, Any]:
+async def _play(
+    cluster: Cluster, feeds: Feeds, options: Options, announce: Announce
+) -> dict[str, Any]:
     await cluster.wait("a sealed view", liquidation.all_sealed, 60)
     price = feeds.prices[MARKET]
     traders = make_traders(cluster, options.seed, options.traders, price)
     saver = make_trader(cluster, len(traders), SAVINGS, 0, price)
     actions, everybody = TraderActions(cluster, traders), TraderActions(cluster, [*traders, saver])
-    await liquidation.take_positions(cluster, actions, everybody, options, say)
-    say("a large withdrawal is queued, and one that would leave too little margin is refused")
+    await liquidation.take_positions(cluster, actions, everybody, options, announce)
+    announce("a large withdrawal is queued, and one that would leave too little margin is refused")
     await everybody.ask_back([saver], ASKED_PPM)
     await everybody.ask_back(traders[:1], PPM)
     await until("a queued withdrawal", partial(_waits, cluster), 60)
@@ -82,17 +84,17 @@ async def _play(cluster: Cluster, feeds: Feeds, options: Options, say: Say) -> d
     old = {spec.id: spec.vault for spec in cluster.contracts}
     before = await _owned(cluster, [old], everybody.traders)
     first = await _view(cluster)
-    new = await _hand_over(cluster, say)
+    new = await _hand_over(cluster, announce)
     await until("the keepers' move of the balances", partial(_only_dust, cluster), 90)
-    await _move_dust(cluster, say)
+    await _move_dust(cluster, announce)
     await until("empty old vaults", partial(_empty, cluster, old), 20)
     after = await _owned(cluster, [old, new], everybody.traders)
     last = await _view(cluster)
-    say("the old vaults are empty; the market falls")
+    announce("the old vaults are empty; the market falls")
     chains = [spec.with_vault(new.get(spec.id, b"")) for spec in cluster.spec.chains]
     later = replace(cluster, spec=replace(cluster.spec, chains=tuple(chains)))
     actions, options = TraderActions(later, traders), replace(options, kill=False, close=False)
-    report = await liquidation.fall_and_clear(later, actions, feeds, options, say)
+    report = await liquidation.fall_and_clear(later, actions, feeds, options, announce)
     stores = [await read_store(keeper) for keeper in cluster.keepers]
     equities = {
         view.header.totals.equity
@@ -136,11 +138,11 @@ async def _waits(cluster: Cluster) -> bool:
     return bool(queued_leaves(facts.table, facts.spec.vault))
 
 
-async def _hand_over(cluster: Cluster, say: Say) -> dict[ChainId, bytes]:
+async def _hand_over(cluster: Cluster, announce: Announce) -> dict[ChainId, bytes]:
     """Deploy new vaults and vote for them; return their addresses."""
     hub = cluster.spec.chain(cluster.spec.hub)
     voters = cluster.keepers[: quorum(len(cluster.keepers))]
-    say(f"new vaults are deployed; {len(voters)} members vote for them")
+    announce(f"new vaults are deployed; {len(voters)} members vote for them")
     key = cluster.folder / "deployer.key"
     key.write_text(cluster.hub.key(DEPLOYER).hex() + "\n")
     key.chmod(0o600)
@@ -156,7 +158,7 @@ async def _hand_over(cluster: Cluster, say: Say) -> dict[ChainId, bytes]:
                 made[spec.id] = await _elsewhere(cluster, spec, voters)
     await until("balances that move", partial(_less, cluster, hub, held), 60)
     still = cluster.chains[cluster.contracts[-1].id]
-    say(f"balances of the hub move, and chain {still.chain} stands still")
+    announce(f"balances of the hub move, and chain {still.chain} stands still")
     await still.rpc.call("evm_setIntervalMining", [0])
     await trio.sleep(STILL_S)
     await still.rpc.call("evm_setIntervalMining", [still.spec.block_time_s])
@@ -208,7 +210,7 @@ async def _only_dust(cluster: Cluster) -> bool:
     )
 
 
-async def _move_dust(cluster: Cluster, say: Say) -> None:
+async def _move_dust(cluster: Cluster, announce: Announce) -> None:
     """Move what keepers leave, such as the rest of the members' fees, like `keeper vault move`."""
     for chain, facts in (await read_chains(cluster)).items():
         calls = [
@@ -217,7 +219,7 @@ async def _move_dust(cluster: Cluster, say: Say) -> None:
             if amount
         ]
         if calls:
-            say(f"the deployer moves {len(calls)} balance(s) below one cent on chain {chain}")
+            announce(f"the deployer moves {len(calls)} balance(s) below one cent on chain {chain}")
             there = cluster.chains[chain]
             wallet = BatchSender(there.rpc, chain, there.key(DEPLOYER))
             await broadcast(there.rpc, await wallet.sign(calls))

@@ -50,7 +50,7 @@ from keeper.guard.port import (
 from keeper.guard.portfolio.view import micro
 from keeper.guard.rescue import GuardedAccount, Rescue, RescueMethod
 from keeper.settings.keys import read_secret
-from keeper.transactions.key_derivation import lane_key
+from keeper.transactions.key_derivation import role_key
 from keeper.transactions.request import SenderRole
 from keeper.venues.hyperliquid import signing
 from keeper.venues.hyperliquid.accounts import (
@@ -330,7 +330,7 @@ class HyperliquidVenue(base.MarginVenue):
         return AccountReading(state, tuple(sources), state.reductions(blocked), withdrawals)
 
     def _keeper_key(self) -> signing.TransferSigner:
-        return signing.TransferSigner(lane_key(self._operator, SenderRole.SETTLEMENT))
+        return signing.TransferSigner(role_key(self._operator, SenderRole.SETTLEMENT))
 
     def _next_nonce(self) -> int:
         self._nonce = max(self._nonce + 1, self._users.now_ms())

@@ -1,6 +1,6 @@
 """Sender addresses never change, because operators hold funds at them."""
 
-from keeper.transactions.key_derivation import lane_address
+from keeper.transactions.key_derivation import role_address
 from keeper.transactions.request import SenderRole
 
 RELEASED = {
@@ -11,5 +11,5 @@ RELEASED = {
 
 
 def test_the_released_sender_addresses_are_unchanged():
-    derived = {role.value: lane_address(b"\x01" * 32, role).hex() for role in SenderRole}
+    derived = {role.value: role_address(b"\x01" * 32, role).hex() for role in SenderRole}
     assert derived.items() >= RELEASED.items()
