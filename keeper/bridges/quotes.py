@@ -26,24 +26,22 @@ from keeper.bridges.port import (
 )
 from keeper.bridges.reader import read_all, read_heads
 from keeper.bridges.services import Fetch, QuotingBridge, fetch_json
+from keeper.chain import gas_budgets
 from keeper.chain.port import BlockRef, Call, Chain
 from keeper.common.abi import balance_of, calldata
 from keeper.common.errors import RemoteFault
 from keeper.common.units import PPM, ChainId, ceil_div, symbol_text
 
-SEND_GAS = 350_000
-"""Gas budget for the approval and the deposit or burn."""
-DELIVERY_GAS = 300_000
-"""Gas budget for delivering an attested transfer."""
 _APPROVE = "approve(address,uint256)"
 
 
 @dataclass(frozen=True, slots=True)
 class GasFunds:
-    """An account's native balance on a chain and the gas price there, in wei."""
+    """An account's native balance on a chain and the gas price there in wei, and its schedule."""
 
     balance: int
     price: int
+    amsterdam: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -158,7 +156,7 @@ async def read_gas(chains: Mapping[ChainId, Chain], account: bytes) -> dict[Chai
             (balance,), fees = await port.balances([account]), await port.fees()
         except RemoteFault:
             continue  # the callers report a chain that is missing here
-        found[chain] = GasFunds(balance, fees.base + fees.tip)
+        found[chain] = GasFunds(balance, fees.base + fees.tip, fees.amsterdam)
     return found
 
 
@@ -255,13 +253,13 @@ async def _with_service(quote: RouteQuote, amount: int, fetch: Fetch) -> RouteQu
 
 
 def _missing_gas(quote: RouteQuote, funds: Mapping[ChainId, GasFunds]) -> str:
-    needs = [(quote.crossing.origin, SEND_GAS, quote.terms.value, "send")]
+    needs = [(quote.crossing.origin, gas_budgets.BRIDGE_SEND, quote.terms.value, "send")]
     if isinstance(quote.bridge, Proven):
-        needs.append((quote.crossing.destination, DELIVERY_GAS, 0, "deliver"))
-    for chain, gas, value, action in needs:
+        needs.append((quote.crossing.destination, gas_budgets.BRIDGE_DELIVERY, 0, "deliver"))
+    for chain, budget, value, action in needs:
         if chain not in funds:
             return f"the gas balance on {known.chain_name(chain)} is unknown"
-        needed = gas * funds[chain].price + value
+        needed = budget.units(funds[chain].amsterdam) * funds[chain].price + value
         if funds[chain].balance < needed:
             return (
                 f"{to_checksum_address(quote.account)} needs {amount_text(needed, 18)} of the"

@@ -117,11 +117,14 @@ class Fees:
     """The current market fees per gas.
 
     `data` is the additional L1 data fee for one of our transactions on an OP stack rollup.
+    `amsterdam` is whether that fork's gas schedule applies. Only `Chain.fees` reads it, because a
+    transaction that is about to be signed has a simulation.
     """
 
     base: Wei
     tip: Wei
     data: Wei = Wei(0)  # noqa: RUF009 a NewType of an int is immutable
+    amsterdam: bool = False
 
 
 @dataclass(frozen=True, slots=True)

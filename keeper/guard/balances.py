@@ -4,18 +4,19 @@ On a chain with guarded accounts, the balances are part of the call that reads t
 chain that only holds funds is read every `IDLE_S`, which is 576 calls a day.
 """
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Hashable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 
 import trio
 
-from keeper.bridges.quotes import SEND_GAS
+from keeper.chain import gas_budgets
 from keeper.chain.measured_gas import MeasuredGas
 from keeper.chain.port import Call, Chain, Fees
 from keeper.chain.reads import read
 from keeper.common.abi import balance_of
 from keeper.common.errors import RemoteFault
 from keeper.common.units import ChainId, ceil_div
+from keeper.guard.rescue import RescueMethod
 
 IDLE_S, URGENT_S, RETRY_S = 150, 6, 20
 FEES_IDLE_S, FEES_URGENT_S = 1_800, 60
@@ -24,8 +25,6 @@ WEI_PRICE_PER_MICRO_USD = 10**20
 """Wei times a price in 10**-8 USD, per µUSD."""
 DEFAULT_NATIVE_PRICE = 3_000 * 10**8
 """The price of a native token while no market reports one."""
-APPROVAL_USED = 129_000
-"""The gas of an approval as measured under Amsterdam. Its receipt is not read."""
 NEVER = float("-inf")
 
 
@@ -68,7 +67,7 @@ class Balances:
         self._tracked: dict[ChainId, dict[bytes, Call]] = {}
         self._fees: dict[ChainId, tuple[Fees, float]] = {}
         self._urgent_until = NEVER
-        self._sends = MeasuredGas(0)
+        self._used = MeasuredGas(0)
 
     def track(self, chain: ChainId, token: bytes) -> bool:
         """Include a token in the readings of a chain; return whether it is new."""
@@ -140,13 +139,44 @@ class Balances:
         except (RemoteFault, trio.TooSlowError) as fault:
             self._failed(chain, str(fault) or f"no answer within {TIMEOUT_S} s")
 
+    def is_amsterdam(self, chain: ChainId) -> bool:
+        """Return whether a chain had Amsterdam's gas schedule when its fees were last read."""
+        return chain in self._fees and self._fees[chain][0].amsterdam
+
     def note_send(self, bridge: str, origin: ChainId, gas_used: int) -> None:
-        """Record the gas of a deposit or burn, from its receipt."""
-        self._sends.record((bridge, origin), gas_used + APPROVAL_USED)
+        """Record the gas of a deposit or burn from its receipt, plus the budget of an approval."""
+        approval = gas_budgets.APPROVAL.units(self.is_amsterdam(origin))
+        self._used.record((origin, ("send", bridge)), gas_used + approval)
+
+    async def measure_delivery(self, bridge: bytes, chain: ChainId, transaction: bytes) -> None:
+        """Record the gas of a delivery from its receipt; `bridge` is its address on the origin."""
+        await self._used.measure((chain, ("deliver", bridge)), self.chains[chain], [transaction])
+
+    async def measure_rescue(
+        self, method: RescueMethod, chain: ChainId, transactions: Sequence[bytes]
+    ) -> None:
+        """Record the gas of a repayment or a margin deposit, with its approvals."""
+        await self._used.measure((chain, method), self.chains[chain], transactions)
 
     def send_gas(self, bridge: str, origin: ChainId) -> int:
-        """Return the gas of sending a transfer: the budget, or more if recent ones used more."""
-        return max(SEND_GAS, self._sends.units((bridge, origin)))
+        """Return the gas of sending a transfer."""
+        return self._gas(origin, ("send", bridge), gas_budgets.BRIDGE_SEND)
+
+    def delivery_gas(self, bridge: bytes, destination: ChainId) -> int:
+        """Return the gas of delivering a transfer; `bridge` is its address on the origin."""
+        return self._gas(destination, ("deliver", bridge), gas_budgets.BRIDGE_DELIVERY)
+
+    def repay_gas(self, chain: ChainId) -> int:
+        """Return the gas of a repayment with its approval."""
+        return self._gas(chain, RescueMethod.REPAY, gas_budgets.REPAYMENT)
+
+    def deposit_gas(self, chain: ChainId) -> int:
+        """Return the gas of a deposit to a derivatives venue, with its approval."""
+        return self._gas(chain, RescueMethod.BRING, gas_budgets.MARGIN_DEPOSIT)
+
+    def _gas(self, chain: ChainId, kind: Hashable, budget: gas_budgets.GasBudget) -> int:
+        """Return the budget under the chain's schedule, or more if recent receipts show more."""
+        return max(budget.units(self.is_amsterdam(chain)), self._used.units((chain, kind)))
 
     def gas_price(self, chain: ChainId) -> int:
         """Return the current price of gas in wei."""

@@ -129,6 +129,13 @@ class RescueTracker:
         refused = [outcome for outcome in outcomes if outcome.status is Status.REFUSED]
         if refused:
             self._refusals[rescue.id] = refused[0].detail or "the simulation failed"
+        elif (
+            rescue.crossing is None  # `_find_transfer` reads the receipt of a transfer
+            and rescue.method is not RescueMethod.UNWIND  # its quote has a simulation
+            and all(outcome.succeeded for outcome in outcomes)
+        ):
+            mined = [outcome.transaction for outcome in outcomes]
+            await self._balances.measure_rescue(rescue.method, rescue.sends[-1].chain, mined)
 
     def _flight(self, rescue: Rescue) -> _Flight:
         return self._flights.setdefault(rescue.id, _Flight(attempt=len(rescue.sends)))
@@ -192,6 +199,8 @@ class RescueTracker:
         outcome = await self._executor.submit(_intent(terms, flight.attempt, call), settled=False)
         log.info("guard_delivery", rescue=rescue.id.hex(), status=outcome.status.value)
         flight.delay = "" if outcome.succeeded else f"the delivery failed: {outcome.detail}"
+        if outcome.succeeded:
+            await self._balances.measure_delivery(rescue.bridge, call.chain, outcome.transaction)
         if url := bridge.renewal_url(flight.transfer, outcome.detail):
             flight.transfer = None
             if self._clock() - flight.renewed_at >= RENEW_S:

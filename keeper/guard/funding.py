@@ -9,7 +9,7 @@ from dataclasses import dataclass, replace
 
 from keeper.bridges.known import chain_name
 from keeper.bridges.port import BridgeCall, brings, lane_of
-from keeper.bridges.quotes import DELIVERY_GAS, token_mismatch
+from keeper.bridges.quotes import token_mismatch
 from keeper.common.abi import calldata
 from keeper.common.units import PPM, ChainId, ceil_div, symbol_text
 from keeper.guard.balances import Balances, ChainFunds
@@ -23,8 +23,6 @@ from keeper.guard.unwind_quote import UnwindQuote
 from keeper.route.risk import failure_ppm
 from keeper.venues.underlyings import underlying_of
 
-REPAY_GAS = 300_000
-"""The expected gas of a repayment with its approval."""
 UNLIMITED = 2**256 - 1
 UNWIND_ID = "unwind"
 _APPROVE = "approve(address,uint256)"
@@ -64,6 +62,7 @@ class SourceFinder:
     ) -> None:
         self._chain, self._funds, self._seconds = chain, funds, seconds
         self._balances, self._routes = balances, routes
+        self._repay_gas = balances.repay_gas(chain)
         self._offers: dict[tuple[bytes, str], list[_Offer]] = {}
         self.reserves: dict[str, Reserve] = {}
 
@@ -103,8 +102,8 @@ class SourceFinder:
             RescueMethod.REPAY, repay_id(debt.token), f"{debt.symbol} on {chain_name(chain)}",
             UNLIMITED, self._seconds,
             self._reserve(chain, debt.token, self._funds.tokens.get(debt.token, 0), debt),
-            self._balances.gas_cost(chain, REPAY_GAS),
-            unusable=_closed(debt) or self._gas_missing(REPAY_GAS),
+            self._balances.gas_cost(chain, self._repay_gas),
+            unusable=_closed(debt) or self._gas_missing(self._repay_gas),
         )  # fmt: skip
         return _Offer(source)
 
@@ -140,14 +139,15 @@ class SourceFinder:
         fixed = debt.value_of(terms.fee_fixed)
         send_gas = balances.send_gas(route.bridge.name, crossing.origin)
         fixed += balances.gas_cost(crossing.origin, send_gas, terms.value)
-        fixed += 0 if repays else balances.gas_cost(self._chain, DELIVERY_GAS)
+        delivery_gas = balances.delivery_gas(route.bridge.address(crossing), self._chain)
+        fixed += 0 if repays else balances.gas_cost(self._chain, delivery_gas)
         return replace(
             source,
             capacity=debt.value_of(max(brings(terms, quote.capacity), 0)),
             seconds=quote.seconds + (0 if repays else self._seconds),
             fixed_cost=fixed,
             cost_ppm=terms.fee_ppm + failure_ppm(lane_of(route.bridge, crossing, terms)),
-            unusable=_closed(debt) or ("" if repays else self._gas_missing(REPAY_GAS)),
+            unusable=_closed(debt) or ("" if repays else self._gas_missing(self._repay_gas)),
             minimum=debt.value_of(quote.min_amount),
             repays_on_arrival=repays,
         )

@@ -94,7 +94,7 @@ class LendingChain:
         That concerns this chain, and the origin of each transfer that has funds.
         """
         balances = self._services.balances
-        needed = {self.chain: funding.REPAY_GAS * balances.gas_price(self.chain)}
+        needed = {self.chain: balances.repay_gas(self.chain) * balances.gas_price(self.chain)}
         for source in sources:
             route = self._services.routes.by_id.get(source.id)
             if route is not None and route.quote is not None and route.quote.balance:

@@ -105,7 +105,7 @@ class RouteQuotes:
         """Check routes now, each for an amount in token units; 0 stands for the whole balance."""
         balances = self._balances
         gas = {
-            chain: GasFunds(funds.native, balances.gas_price(chain))
+            chain: GasFunds(funds.native, balances.gas_price(chain), balances.is_amsterdam(chain))
             for chain, funds in balances.funds.items()
             if funds.number
         }

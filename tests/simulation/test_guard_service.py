@@ -9,7 +9,7 @@ from keeper.guard.port import Phase
 from keeper.guard.rescue import GuardSettings, RescueMethod, RescueState
 from keeper.node.monitoring.alerts import Urgency
 from keeper.transactions.request import Mode
-from tests.support.guard_memory import GWEI, SETTINGS, World, now
+from tests.support.guard_memory import AWAY, GWEI, SETTINGS, World, now
 
 FALL, NEED = 1_750, 2_921
 """At this price the health factor is 1.21, and so many dollars restore 1.6."""
@@ -165,14 +165,15 @@ async def test_a_stuck_transaction_raises_an_alert_that_lasts_until_the_rescue(a
         assert "overdue" not in kinds(world)
 
 
-@pytest.mark.parametrize(("used", "estimate"), [(200_000, 350_000), (303_000, 432_000)])
+@pytest.mark.parametrize(("used", "estimate"), [(200_000, 350_000), (303_000, 359_000)])
 async def test_a_send_above_the_gas_budget_raises_the_routes_cost(
     autojump_clock, monkeypatch, used, estimate
 ):
     priced, gas_cost = [], Balances.gas_cost
 
     def recorded(self, chain, gas, wei=0):
-        priced.append(gas)
+        if chain == AWAY:
+            priced.append(gas)
         return gas_cost(self, chain, gas, wei)
 
     monkeypatch.setattr(Balances, "gas_cost", recorded)

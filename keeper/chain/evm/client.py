@@ -123,6 +123,7 @@ class EvmChain:
             _connected(endpoints), quorum=quorum, attempt_s=attempt_s, failover=failover
         )
         self.latest = LatestBlock(self.endpoints)
+        self._fees = fees.FeeReader(self.endpoints)
         self._multicaller, self._aggregate_s = Multicaller(), max(attempt_s, _AGGREGATE_S)
         relays = Endpoints(_connected(send), quorum=1, attempt_s=attempt_s) if send else None
         self._broadcast = Broadcaster(self.endpoints, relays)
@@ -427,7 +428,7 @@ class EvmChain:
 
     async def fees(self) -> Fees:
         """Return the next block's base fee and the usual tip: hints, each the endpoints' median."""
-        return await fees.told(self.endpoints)
+        return await self._fees.read()
 
     async def submit(self, raw: bytes) -> bytes:
         """Send a signed transaction to every relay, or else every endpoint; return its hash."""

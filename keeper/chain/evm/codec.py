@@ -78,6 +78,11 @@ NEWEST_FORK, NEWEST_FIELD = "Amsterdam", _FORKS[-1][0]
 """The newest fork whose headers can be decoded, and the field that identifies them."""
 
 
+def is_amsterdam(block: dict[str, Any]) -> bool:
+    """Return whether a JSON-RPC block follows Amsterdam's rules, by the field of EIP-7928."""
+    return bool(block.get("blockAccessListHash"))
+
+
 def _field(block: dict[str, Any], name: str, length: int | None) -> bytes:
     if length == 0:
         number = quantity(block[name])

@@ -1,7 +1,12 @@
 """Read the current fees from the endpoints."""
 
+import math
 from collections.abc import Sequence
+from dataclasses import replace
+from statistics import median_low
 from typing import Any
+
+import trio
 
 from keeper.chain.endpoints import Endpoints
 from keeper.chain.evm import codec
@@ -20,15 +25,33 @@ REQUESTS: tuple[Request, ...] = (
     ("eth_maxPriorityFeePerGas", []),
     ("eth_call", [{"to": _DATA_FEES, "data": _DATA_FEE_OF_OURS}, "latest"]),
 )
+SCHEDULE_S = 3_600
+"""The time between two checks of the gas schedule. Each is one billed call, in the same batch."""
+_LATEST: Request = ("eth_getBlockByNumber", ["latest", False])
 
 
-async def told(endpoints: Endpoints) -> Fees:
-    """Return the next block's base fee and the usual tip, each as the endpoints' median."""
+class FeeReader:
+    """Reads one chain's fees, and from time to time its gas schedule."""
 
-    async def fetch(rpc: Rpc) -> Fees:
-        return decode(rpc, await rpc.batch(REQUESTS))
+    def __init__(self, endpoints: Endpoints) -> None:
+        self._endpoints = endpoints
+        self._amsterdam, self._checked_at = False, -math.inf
 
-    return median([fees for _, fees in await endpoints.hear(fetch, endpoints.quorum)])
+    async def read(self) -> Fees:
+        """Return the next block's base fee and the usual tip, each as the endpoints' median."""
+        now, endpoints = trio.current_time(), self._endpoints
+        requests = (*REQUESTS, _LATEST) if now - self._checked_at >= SCHEDULE_S else REQUESTS
+
+        async def fetch(rpc: Rpc) -> tuple[Fees, Sequence[Any]]:
+            results = await rpc.batch(requests)
+            return decode(rpc, results[: len(REQUESTS)]), results[len(REQUESTS) :]
+
+        answers = [answer for _, answer in await endpoints.hear(fetch, endpoints.quorum)]
+        blocks = [block for _, rest in answers for block in rest if isinstance(block, dict)]
+        if blocks:
+            self._amsterdam = median_low(map(codec.is_amsterdam, blocks))
+            self._checked_at = now
+        return replace(median([fees for fees, _ in answers]), amsterdam=self._amsterdam)
 
 
 def median(answers: Sequence[Fees]) -> Fees:

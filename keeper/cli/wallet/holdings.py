@@ -8,8 +8,9 @@ from dataclasses import dataclass, replace
 import trio
 
 from keeper.bridges import known
-from keeper.bridges.quotes import DELIVERY_GAS, SEND_GAS, amount_text
+from keeper.bridges.quotes import amount_text
 from keeper.bridges.settings import bridges_of_home
+from keeper.chain import gas_budgets
 from keeper.chain.evm.client import EvmChain
 from keeper.chain.evm.connect import over_all
 from keeper.chain.port import BlockRef, Call
@@ -30,12 +31,9 @@ from keeper.transactions.accounts import ACCOUNT_NAMES
 from keeper.venues.port import outputs
 
 ACCOUNTS = {name: role for role, name in ACCOUNT_NAMES.items()}
-TRANSFER_GAS = 100_000
 RESERVE = 10
 """The recommended gas balance pays for this many of an account's most expensive actions,
 above the balance at which the keeper raises an alert."""
-_WORK_GAS = 1_000_000
-"""Gas budget for one liquidation or one network duty."""
 _MONITORED = ("rescues", "sending funds over a bridge", "network duties", "liquidations")
 """The purposes for which a running keeper raises an alert about low gas."""
 
@@ -235,10 +233,14 @@ async def _read_chain(
     for (name, account), native in zip(accounts.items(), natives, strict=True):
         holding = AccountBalances(name, account, port.id, native, tuple(held[name]))
         holding = replace(holding, incoming=incoming if name == "guard" else 0)
-        purpose, gas, actions = _gas_need(settings, holding, guarded)
+        purpose, gas, actions = _gas_need(settings, holding, guarded, fees.amsterdam)
         wei = actions * (gas * (fees.base + fees.tip) + fees.data)
         if purpose in _MONITORED:
-            wei += gas_balance.FEW * gas_balance.GAS * (2 * fees.base + fees.tip)
+            wei += (
+                gas_balance.FEW
+                * gas_budgets.TRANSACTION.units(fees.amsterdam)
+                * (2 * fees.base + fees.tip)
+            )
         found.append(replace(holding, purpose=purpose, recommended=_rounded_up(wei)))
     return found
 
@@ -251,29 +253,33 @@ def _symbol(reply: bytes) -> str:
 
 
 def _gas_need(
-    settings: Config, holding: AccountBalances, guarded: set[str]
+    settings: Config, holding: AccountBalances, guarded: set[str], amsterdam: bool
 ) -> tuple[str, int, int]:
     """Return why an account needs gas on a chain, the gas of one action, and how many actions."""
     here = {name: row for name, row in settings.venues.items() if row.get("chain") == holding.chain}
     if holding.name == "guard" and guarded:
         if any(venue.partition("/")[0] in here for venue in guarded):
-            return "rescues", RESCUE_GAS + DELIVERY_GAS, RESERVE
+            return "rescues", RESCUE_GAS + gas_budgets.BRIDGE_DELIVERY.units(amsterdam), RESERVE
         origins = {way.origin for one in bridges_of_home(settings) for way in one.crossings()}
         if holding.chain in origins:
-            return "sending funds over a bridge", SEND_GAS, RESERVE
+            return "sending funds over a bridge", gas_budgets.BRIDGE_SEND.units(amsterdam), RESERVE
     if holding.incoming:
-        return "delivering a transfer", DELIVERY_GAS, RESERVE
+        return "delivering a transfer", gas_budgets.BRIDGE_DELIVERY.units(amsterdam), RESERVE
     if not settings.alone:
-        return "network duties", _WORK_GAS, RESERVE
+        return "network duties", gas_budgets.DUTY.units(amsterdam), RESERVE
     liquidates = settings.modes.get("liquidation") != "off"
     if (
         holding.name == "operator"
         and liquidates
         and any(row.get("liquidate", True) for row in here.values())
     ):
-        return "liquidations", _WORK_GAS, RESERVE
+        return "liquidations", gas_budgets.DUTY.units(amsterdam), RESERVE
     if holding.tokens:
-        return "withdrawing its tokens", TRANSFER_GAS, 2 * len(holding.tokens)
+        return (
+            "withdrawing its tokens",
+            gas_budgets.TOKEN_TRANSFER.units(amsterdam),
+            2 * len(holding.tokens),
+        )
     return "", 0, 0
 
 

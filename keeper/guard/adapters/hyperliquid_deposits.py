@@ -34,7 +34,6 @@ FORWARDER = bytes.fromhex("b21D281DEdb17AE5B501F6AA8256fe38C4e45757")
 DEPOSIT = "depositForBurnWithHook(uint256,uint32,bytes32,address,bytes32,uint256,uint32,bytes)"
 SECONDS = 40
 """An estimate: a fast transfer and its forwarding. Observed times replace it if they are longer."""
-GAS = 300_000
 QUOTE_S, RETRY_S, QUOTE_TIMEOUT_S = 120, 15, 2
 MAX_FEE_PPM, MAX_FORWARD_FEE, MINIMUM = 2_000, 5 * USD, 10 * USD
 
@@ -144,6 +143,7 @@ class HookDeposits:
             if account.sources and (chain, symbol("USDC")) not in account.sources:
                 continue
             funds, where = balances.funds[chain], known.chain_name(chain)
+            gas = balances.deposit_gas(chain)
             source = FundingSource(
                 RescueMethod.BRING,
                 f"deposit {chain}",
@@ -151,7 +151,7 @@ class HookDeposits:
                 BURN_LIMIT // 2,
                 SECONDS,
                 reserve_id(chain, self._tokens[chain]),
-                quote.forward_fee + balances.gas_cost(chain, GAS),
+                quote.forward_fee + balances.gas_cost(chain, gas),
                 quote.fee_ppm,
                 quote.error,
                 MINIMUM,
@@ -161,7 +161,7 @@ class HookDeposits:
                 source = replace(
                     source, reserve="", unusable=f"{where} cannot be read: {funds.error}"
                 )
-            elif funds.native < max(GAS * balances.gas_price(chain), 1):
+            elif funds.native < max(gas * balances.gas_price(chain), 1):
                 source = replace(source, unusable=f"the guard's account lacks gas on {where}")
             elif quote.error and not self._held(chain):  # the fee is read only for chains with USDC
                 source = replace(source, unusable=f"the guard's account has no USDC on {where}")

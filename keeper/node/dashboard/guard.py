@@ -5,6 +5,7 @@ from collections import defaultdict, deque
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Any
 
+from keeper.chain import gas_budgets
 from keeper.common.units import PPM, ChainId
 from keeper.guard.history import phase_of
 from keeper.guard.margin.directory import lending_of
@@ -32,7 +33,7 @@ from keeper.node.dashboard.formatting import (
 from keeper.node.dashboard.guard_alerts import GuardAlerts
 from keeper.node.dashboard.portfolio import portfolio_part
 from keeper.node.monitoring.alerts import Alert, Remedy, Urgency
-from keeper.node.monitoring.gas_balance import FEW, GAS
+from keeper.node.monitoring.gas_balance import FEW
 
 URGENCY = {
     ProtectionState.PROTECTED: Urgency.FINE,
@@ -193,7 +194,8 @@ class GuardDashboard:
             funds = venues.balances.funds[chain]
             if funds.number and (venues.chains[chain].has_accounts or any(funds.tokens.values())):
                 price = max(venues.balances.gas_price(chain), 1)
-                yield chain, funds.native, funds.native // (price * GAS)
+                units = gas_budgets.TRANSACTION.units(venues.balances.is_amsterdam(chain))
+                yield chain, funds.native, funds.native // (price * units)
 
     def coin_price(self, chain: ChainId) -> int:
         """Return a native token's price in 10**-8 USD as a guarded market reports it, or 0."""

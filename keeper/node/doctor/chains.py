@@ -19,6 +19,7 @@ from eth_abi.exceptions import DecodingError
 from eth_utils.address import to_checksum_address
 
 from keeper.bridges.known import chain_name
+from keeper.chain import gas_budgets
 from keeper.chain.evm import codec
 from keeper.chain.provider_limits import RESTS
 from keeper.chain.rpc import RpcError
@@ -32,7 +33,7 @@ from keeper.guard.wiring import lanes_of
 from keeper.margin.breaker import EVERYWHERE, BreakerLevel, RestrictedAction
 from keeper.node.doctor.finding import Finding, bad, fine, odd
 from keeper.node.doctor.pinned_call import check_pinned_call
-from keeper.node.doctor.releases import AMSTERDAM_FIELD, check_releases
+from keeper.node.doctor.releases import check_releases
 from keeper.node.doctor.seats import seat_cost
 from keeper.settings.config import Config
 from keeper.settings.keys import Keys
@@ -45,8 +46,6 @@ SLOW_S = 1.0
 """Two ticks: an endpoint this slow makes every observation late."""
 MOST_LAG = 5
 """The maximum difference in height between the endpoints of one chain."""
-GAS = 500_000
-"""An upper bound for the gas of a keeper's transaction."""
 FEW = 20
 """An account should hold gas for this many transactions."""
 
@@ -146,9 +145,17 @@ def breakers(chain: ChainId, levels: Mapping[RestrictedAction, int], paused: boo
     return fine(f"chain_{chain}_breaker", "nothing is held back")
 
 
-def gas(chain: ChainId, lane: str, address: bytes, balance: int, price: int, live: bool) -> Finding:
+def gas(
+    chain: ChainId,
+    lane: str,
+    address: bytes,
+    balance: int,
+    price: int,
+    live: bool,
+    amsterdam: bool = False,
+) -> Finding:
     """Check that an account can pay for its transactions."""
-    check, one = f"chain_{chain}_gas", max(1, price * GAS)
+    check, one = f"chain_{chain}_gas", max(1, price * gas_budgets.TRANSACTION.units(amsterdam))
     text = f"{lane} 0x{address.hex()} can pay for {balance // one} transactions"
     remedy = f"send the native token on {chain_name(chain)} to {to_checksum_address(address)}"
     if balance < one:
@@ -436,9 +443,8 @@ async def _contents(
     found = [contracts(chain.id, sizes)] if chain.contracts else []
     if chain.contract("Vault") is not None and sizes["Vault"]:
         codes["Vault"] = await _newest_vault(call, chain.vault, codes["Vault"])
-    if codes:
-        head = await call("eth_getBlockByNumber", "latest", False)
-        found += check_releases(chain.id, codes, AMSTERDAM_FIELD in head)
+    amsterdam = codec.is_amsterdam(dict(await call("eth_getBlockByNumber", "latest", False)))
+    found += check_releases(chain.id, codes, amsterdam)
     at = chain.contract("Breaker")
     if at is not None and sizes["Breaker"]:
         levels = {}
@@ -455,7 +461,7 @@ async def _contents(
         address = account_of(mine, lane)
         who = to_checksum_address(address)
         balance = int(await call("eth_getBalance", who, "latest"), 16)
-        found.append(gas(chain.id, ACCOUNT_NAMES[lane], address, balance, price, live))
+        found.append(gas(chain.id, ACCOUNT_NAMES[lane], address, balance, price, live, amsterdam))
         mined, pending = [
             int(await call("eth_getTransactionCount", who, tag), 16)
             for tag in ("latest", "pending")

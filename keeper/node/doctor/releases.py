@@ -6,8 +6,6 @@ from keeper.common.units import ChainId
 from keeper.contracts.releases import defects, describe, describe_versions, release_of
 from keeper.node.doctor.finding import Finding, fine, odd
 
-AMSTERDAM_FIELD = "blockAccessListHash"
-"""A header field that the Amsterdam fork adds (EIP-7928)."""
 _PAGE = "docs/how-to/upgrade.md"
 _AMSTERDAM_SAFE = 3
 """The first vault version that reports deposits to the breaker without a gas limit."""

@@ -7,6 +7,7 @@ from dataclasses import dataclass
 
 import trio
 
+from keeper.chain import gas_budgets
 from keeper.chain.port import Chain, Fees
 from keeper.chain.reads import ReadResults, read
 from keeper.common.aligned_sleep import rest
@@ -24,10 +25,8 @@ CLOCK_EVERY_S = 900.0
 AGAIN_S = 5.0
 """The first interval while there is an alert. It then grows, because an alert can last for days."""
 _FEES_S = 4 * 3600
-"""The tip is read this rarely. The base fee comes with every read."""
+"""The tip and the gas schedule are read this rarely. The base fee comes with every read."""
 ASK_S = 10.0
-GAS = 500_000
-"""An upper bound for the gas of a keeper's transaction."""
 FEW = 20
 """An account should hold gas for this many transactions."""
 GWEI = 10**9
@@ -42,7 +41,7 @@ class GasBalance:
     Args:
         address: 20 bytes.
         wei: its balance.
-        pays: the number of transactions of `GAS` gas that the balance pays for.
+        pays: the number of transactions that the balance pays for.
     """
 
     address: bytes
@@ -108,7 +107,8 @@ class GasBalanceMonitor:
         if fees is None or trio.current_time() - read_at > _FEES_S:
             fees = await chain.fees()
             self._fees[chain.id] = trio.current_time(), fees
-        one = max(1, (2 * (reading.base_fee or fees.base) + fees.tip) * GAS)
+        units = gas_budgets.TRANSACTION.units(fees.amsterdam)
+        one = max(1, (2 * (reading.base_fee or fees.base) + fees.tip) * units)
         return {
             name: GasBalance(address, wei, wei // one)
             for (name, address), wei in zip(self._senders.items(), reading.balances, strict=True)

@@ -51,9 +51,28 @@ SETTLE_S = 1.0
 RELAY_S = 4.0
 """A third of a slot: an answer that comes later is of no use."""
 SPARE = 2
-"""A bid's gas limit as a multiple of the usual gas, because it cannot be estimated."""
+"""A bid's lowest gas limit as a multiple of the usual gas, because it cannot be estimated."""
+BLOCK_SHARE = 4
+"""A gas limit is raised to at most this fraction of a block, so that a builder can fit the bid."""
 LATE = 2
 """Blocks after a bid's last block in which its receipt is still sought, since endpoints may lag."""
+
+
+def bid_gas_limit(usual: int, kept: int, balance: int, max_fee: int, block_limit: int) -> int:
+    """Return a gas limit that covers any amount of gas at which the bid is still profitable.
+
+    A bundle that runs out of gas is not mined, so no receipt would ever correct a low estimate.
+
+    Args:
+        usual: the estimate that the expected profit has already paid for.
+        kept: the expected profit after the tip, in wei.
+        balance: the bidding account's wei after the tip.
+        max_fee: the most wei that one unit of gas may cost.
+        block_limit: the gas limit of a block.
+    """
+    price = max(max_fee, 1)
+    wanted = min(usual + kept // price, balance // price, block_limit // BLOCK_SHARE, fees.MAX_GAS)
+    return max(SPARE * usual, wanted)
 
 
 def bidder_of(executor: Executor, account: Account, key: KeySource) -> Signer | None:
@@ -172,7 +191,8 @@ class OracleAuctionBidder:
         if not sound:
             return
         act = max(sound, key=lambda one: one.profit)
-        worth = min(act.profit, most_profit(view, act)) * self._auction.share_ppm // PPM
+        expected = min(act.profit, most_profit(view, act))
+        worth = expected * self._auction.share_ppm // PPM
         tip = fee_cap_of(worth, native_price_of(ahead))
         if tip <= 0:
             return
@@ -186,20 +206,23 @@ class OracleAuctionBidder:
         if self._signer is None:
             self.ended["told"] += 1
             return
-        gas = SPARE * next(task.gas_units for task in view.tasks if task.task == act.task)
-        await self._offer(self._signer, update, whole, tip, gas)
+        usual = next(task.gas_units for task in view.tasks if task.task == act.task)
+        kept = fee_cap_of(expected - worth, native_price_of(ahead))
+        await self._offer(self._signer, update, whole, tip, usual, kept)
 
     async def _offer(
-        self, signer: Signer, update: PriceUpdate, whole: Whole, tip: int, gas: int
+        self, signer: Signer, update: PriceUpdate, whole: Whole, tip: int, usual: int, kept: int
     ) -> None:
-        """Sign, store and send one bid."""
+        """Sign, store and send one bid; `usual` and `kept` are as in `bid_gas_limit`."""
         assert self._relay is not None, "a bidder with a key has a relay"
         chain = self._venue.chain
         head = await chain.head()
         market = fees.cautious(await chain.fees(), head.base_fee)
         offer = fees.first(SCHEDULES[SenderRole.URGENT], market)
         nonce = await chain.nonce(signer.address, head.ref)
-        needed, (has,) = gas * offer.max_fee + tip, await chain.balances([signer.address])
+        (has,) = await chain.balances([signer.address])
+        gas = bid_gas_limit(usual, kept, has - tip, offer.max_fee, head.gas_limit)
+        needed = gas * offer.max_fee + tip
         if has < needed:
             raise ValueError(f"0x{signer.address.hex()} has {has} wei to bid with, needs {needed}")
         call = whole.call

@@ -5,16 +5,18 @@ from types import SimpleNamespace
 
 import pytest
 
-from keeper.bridges.quotes import SEND_GAS
+from keeper.chain import gas_budgets
+from keeper.chain.port import Fees
 from keeper.common.units import symbol
 from keeper.guard.balances import Balances, ChainFunds
-from keeper.guard.funding import REPAY_GAS, SourceFinder
+from keeper.guard.funding import SourceFinder
 from keeper.guard.lending import LendingChain
 from keeper.guard.position import Position, TokenPosition
 from keeper.guard.quotes import RouteQuotes
 from keeper.guard.rescue import GuardedAccount, RescueMethod
 from tests.support.guard_memory import AWAY, GWEI, HOME, KEEPER, SETTINGS, USDC, MemoryBridge
 
+REPAY_GAS, SEND_GAS = gas_budgets.REPAYMENT.osaka, gas_budgets.BRIDGE_SEND.osaka
 ACCOUNT = GuardedAccount(bytes(20), "market", SETTINGS)
 DEBT = TokenPosition(USDC, "USDC", 6, 10**9, 10**8)
 
@@ -76,3 +78,19 @@ def test_gas_is_needed_at_the_loan_and_wherever_a_transfer_has_funds(
         route.quote = SimpleNamespace(balance=funds_away, terms=SimpleNamespace(value=7))
     venue = LendingChain(HOME, SimpleNamespace(balances=balances, routes=routes))
     assert venue.chains_without_gas([route, SimpleNamespace(id="local")]) == lacking
+
+
+@pytest.mark.parametrize(("amsterdam", "gas"), [(False, 300_000), (True, 613_000)])
+async def test_a_repayment_is_priced_by_the_chains_gas_schedule(balances, amsterdam, gas):
+    async def fees():
+        return Fees(GWEI, 0, amsterdam=amsterdam)
+
+    balances.chains[HOME] = SimpleNamespace(fees=fees)
+    balances.track(HOME, USDC)
+    funds = ChainFunds(base_fee=GWEI, native=400_000 * GWEI, read_at=0.0, error="")
+    balances.funds[HOME] = funds
+    await balances.refresh(HOME)
+    finder = SourceFinder(HOME, funds, balances, RouteQuotes([], balances, float, None), 4)
+    (source,) = finder.of(ACCOUNT, Position(ACCOUNT.owner, HOME, 1_200_000, (DEBT,), ()))
+    assert source.fixed_cost == 3 * gas, "a gwei costs 3 µUSD"
+    assert ("lacks gas" in source.unusable) == amsterdam

@@ -79,6 +79,7 @@ JUDGED: list[tuple[str, Grade, Callable[[], Finding]]] = [
     ("breaker", ODD, lambda: chains.breakers(A, {}, paused=True)),
     ("gas", FINE, lambda: gas(100_000_000)),
     ("gas", ODD, lambda: gas(99_999_999)),
+    ("gas", ODD, lambda: chains.gas(A, "urgent", bytes(20), 100_000_000, 10, True, amsterdam=True)),
     ("gas", BAD, lambda: gas(4_999_999)),
     ("gas", ODD, lambda: gas(0, live=False)),
     ("bond", FINE, lambda: chains.bond(BondStatus.ACTIVE, 10, 10)),

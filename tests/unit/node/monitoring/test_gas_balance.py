@@ -73,3 +73,13 @@ async def test_a_liquidator_sees_a_withdrawal_and_a_refill_within_16_s(autojump_
             await trio.sleep(16)
             assert [alert.kind for alert in monitor.active_alerts()] == alerts
         nursery.cancel_scope.cancel()
+
+
+async def test_a_balance_pays_for_fewer_transactions_under_amsterdam(autojump_clock):
+    class Forked(Chain):
+        async def fees(self):
+            return Fees(Wei(10**9), Wei(0), amsterdam=True)
+
+    monitor = GasBalanceMonitor({BASE: Forked(10**16)}, {"urgent": b"\1" * 20}, lambda: 100.0)
+    ((_, why),) = await looked(monitor)
+    assert why.endswith("enough for 7 transactions")
