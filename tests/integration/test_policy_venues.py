@@ -326,11 +326,11 @@ def toml(sections: dict[str, dict[str, Any]]) -> str:
     )
 
 
-async def desks_when(keeper: KeeperProcess, what: Callable[[dict[str, Any]], bool]) -> Any:
-    """Return the node's two desks by venue once it holds of both."""
+async def liquidated_on(keeper: KeeperProcess, *venues: str) -> Any:
+    """Return the status of each venue by name, once all of `venues` have had a liquidation."""
     desks: dict[str, Any] = {}
     with trio.move_on_after(60):
-        while len(desks) < 2 or not all(what(desk) for desk in desks.values()):
+        while not all(desks.get(name, {}).get("acts", {}).get("succeeded") for name in venues):
             await trio.sleep(0.3)
             found = await keeper.status() or {}
             desks = {desk["venue"]: desk for desk in found.get("desks", ())}
@@ -381,13 +381,16 @@ async def works_on_venues(cluster: Cluster) -> None:
     with (keeper.home / "keeper.toml").open("a") as file:
         file.write(toml({"aave": made.section(), "perp": perps}))
     async with mining_at_once(anvil):
-        await made.feed.tx("updateAnswer", 1_750 * 10**8)
         await fall(shop, perp)
         await anvil.mine(QUIET_BLOCKS)
     await keeper.start()
-    desks = await desks_when(keeper, lambda desk: desk.get("acts", {}).get("succeeded", 0) > 0)
+    # The keeper is the only sender, so its own transactions move the usual tip. One venue therefore
+    # liquidates at a time, and the one with the small profit goes first.
+    await liquidated_on(keeper, "perp")
+    await anvil.mine(QUIET_BLOCKS)
+    await made.feed.tx("updateAnswer", 1_750 * 10**8)
+    desks = await liquidated_on(keeper, "perp", "aave")
     for desk in desks.values():
-        # two desks are the only senders here, so the usual tip moves from block to block
         assert within(desk["realised_uusd"], desk["predicted_uusd"], 30_000), json.dumps(desk)
         assert desk["realised_uusd"] > 0
     assert (await made.aave.pool.call("getUserAccountData", user))[5] >= ETHER
