@@ -115,7 +115,7 @@ def verify(path: File, as_json: JsonFlag = False) -> None:
         for chain, timing in timings.items()
     }
     rows["a third of the seats"] = describe_takeover(
-        plan.committee_size, numbers.rotation.seats, plan.min_bond
+        plan.committee_size, numbers.rotation.seats, plan.min_bond, descriptor.RULE_SETS[-1]
     )
     rows["bond value"] = network_plan.describe_bond_value(plan, timings, numbers)
     made = _descriptor(path)
@@ -123,8 +123,14 @@ def verify(path: File, as_json: JsonFlag = False) -> None:
         spec = descriptor.load(made)
         deployed = Parameters.decode(spec.parameters)
         rows["bond value"] = f"{network_plan.bond_value(deployed)}, as deployed"
+        rows["a third of the seats"] = describe_takeover(
+            spec.committee_size, deployed.rotation.seats, plan.min_bond, spec.rule_set
+        )
         versions = trio.run(_versions, plan, spec)
         rows["contracts"] = f"{sum(len(chain.contracts) for chain in spec.chains)}, as released"
+        rows["release"] = releases.describe_versions(
+            version for found in versions.values() for version in found.values()
+        )
         for chain, found in versions.items():
             if known := releases.defects(found):
                 rows[f"defects on chain {chain}"] = releases.describe(known)

@@ -41,11 +41,14 @@ def takeover_cost(member_bonds: Sequence[int], seats: int, min_bond: int, rule_s
     return sum(bought)
 
 
-def describe_takeover(founders: int, seats: int, min_bond: int) -> str:
+def describe_takeover(founders: int, seats: int, min_bond: int, rule_set: int) -> str:
     """Return a sentence on the cost of a third of the seats in a new network; `min_bond` in wei."""
     seats, large = max(seats, founders), 100 * min_bond
-    low, high = (takeover_cost([bond] * founders, seats, min_bond, 2) for bond in (min_bond, large))
+    low, high = (
+        takeover_cost([bond] * founders, seats, min_bond, rule_set) for bond in (min_bond, large)
+    )
     return (
         f"{low / 10**18:g} in bonds if each founder posts the minimum of {min_bond / 10**18:g},"
         f" and {high / 10**18:g} if each posts {large / 10**18:g}"
+        f" (in the hub's native token, under rule set {rule_set})"
     )

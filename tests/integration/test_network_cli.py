@@ -117,7 +117,9 @@ async def test_a_network_is_deployed_from_one_file(
         assert Parameters.decode(spec.parameters).competition.bond_per_unit == 10**12, "ether at $1"
         assert [feed.heartbeat_s for feed in spec.chains[1].feeds] == [3_600, 86_400]
         assert [feed.market for feed in spec.chains[1].feeds] == [symbol("ETH-USD"), symbol("USDC")]
-        assert "as released" in await invoke("verify", str(file))
+        verified = await invoke("verify", str(file))
+        assert "as released" in verified
+        assert "contract version 3" in verified
         assert "already deployed" in await invoke("deploy", str(file), "--key", str(key), code=1)
         monkeypatch.setattr(verbs, "fetch", lambda *_: {"generated": None})
         assert "no key yet" in await invoke("found", str(file), "--key", str(key), code=1)

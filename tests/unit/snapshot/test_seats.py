@@ -43,5 +43,9 @@ def test_takeover_cost_by_rule_set_and_free_seats():
 
 
 def test_a_plan_is_described_at_the_minimum_bond_and_at_a_hundred_times_that():
-    text = describe_takeover(4, 31, 10**18)
-    assert text == "2 in bonds if each founder posts the minimum of 1, and 100 if each posts 100"
+    text = describe_takeover(4, 31, 10**18, 2)
+    assert text == (
+        "2 in bonds if each founder posts the minimum of 1, and 100 if each posts 100"
+        " (in the hub's native token, under rule set 2)"
+    )
+    assert "and 2 if each posts 100" in describe_takeover(4, 31, 10**18, 1)
