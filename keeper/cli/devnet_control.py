@@ -88,6 +88,8 @@ def shock(
     """
     before, after = trio.run(_shock, control.read(folder), market, move_ppm(move))
     value = {"market": market, "from_e8": before, "to_e8": after}
+    if not as_json:
+        value = {"market": market, "from": f"${before / 1e8:,.2f}", "to": f"${after / 1e8:,.2f}"}
     print_value("The price has moved", value, as_json=as_json)
 
 

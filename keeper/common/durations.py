@@ -1,9 +1,9 @@
-"""Parse durations as users type them, such as `90`, `10m` or `1h30m`."""
+"""Parse durations as users type them, such as `90`, `10m`, `10 min` or `1h30m`."""
 
 import re
 
 _UNITS = {"s": 1, "m": 60, "h": 3_600, "d": 86_400}
-_PART = r"(\d{1,9}) ?([smhd]) ?"
+_PART = r"(\d{1,9}) ?(?=([smhd]))(?:s|secs?|seconds?|m|mins?|minutes?|h|hours?|d|days?) ?"
 
 
 def parse_duration(text: str) -> int:

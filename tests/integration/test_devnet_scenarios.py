@@ -88,7 +88,7 @@ async def test_the_tutorial_shows_that_collateral_secures_positions_on_another_c
         assert "member" in await shell.types(status)
         assert "Awards" in await shell.types(auctions)
         assert "Snapshot" in await shell.types(show)
-        assert "to_e8" in await shell.types(shock)
+        assert "The price has moved" in await shell.types(shock)
 
         key = re.findall(r"group_key +(0x\w{64})", await shell.types(committee))[-1]
         dashboard = re.findall(r"look at keeper 0: (http://127.0.0.1:\d+)", output)[0]

@@ -7,6 +7,7 @@ status                                     your intents, or with a home every ce
 escape, collect                            recover tokens without keepers, or after a failed payout
 """
 
+import os
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Annotated, Any
@@ -55,7 +56,10 @@ app.command("open-for")(gasless.open_for)
 @app.command("open")
 def open_order(
     order: Annotated[Path, typer.Argument(help="JSON object of the order.")],
-    key: Annotated[Path, typer.Option(help="Key file of the user who gives the input.")],
+    key: Annotated[
+        Path,
+        typer.Option(envvar="KEEPER_TRADER_KEY", help="Key file of the user who gives the input."),
+    ],
     home: Home = Path(),
     network_file: Annotated[
         Path | None, typer.Option("--network", help="network.json, if there is no keeper home.")
@@ -69,6 +73,9 @@ def open_order(
     The fields are origin, input_token, input_amount, destination, output_token, output_amount,
     recipient, and optionally fill_within_s or health_ppm. Amounts are in a token's smallest unit.
     """
+    has_home = (home / "keeper.toml").exists()
+    if network_file is None and not has_home and (named := os.environ.get("KEEPER_NETWORK")):
+        network_file = Path(named)
     if network_file is not None:
         client, row = open_client(network_file, home, rpc, key), read_object(order)
         origin, wanted = read_order(client.connection.spec, row, str(order))
@@ -81,7 +88,14 @@ def open_order(
         plan = client.planner().order(origin, wanted, within_s(row))
         outcomes.confirm_and_run(client, plan, dry=dry, yes=True, as_json=as_json, wait=False)
         return
-    settings = config.load(home.resolve())
+    try:
+        settings = config.load(home.resolve())
+    except ConfigError:
+        if has_home:
+            raise
+        raise ConfigError(
+            "no network is given", remedy="add --network network.json, or set KEEPER_NETWORK"
+        ) from None
     spec, row = network.load(settings.network_file), read_object(order)
     origin, wanted = read_order(spec, row, str(order))
     secret, settler = read_secret(key), settler_of(origin)
