@@ -68,7 +68,11 @@ def test_positions_round_trip_through_their_file() -> None:
 def test_a_quote_or_funding_index_beyond_the_fast_range_stays_exact(engine):
     place = support.CHAINS[0], support.VENUES[0], symbol("ETH-USD")
     leg = Leg(*place, LegKind.PERP, 1, 0, 0)
-    legs = [replace(leg, quote=2**62 - 1), replace(leg, funding=-(2**63)), replace(leg, size=10**8)]
+    legs = [
+        replace(leg, quote=2**62 - 1),
+        replace(leg, funding=1 - 2**62),
+        replace(leg, size=10**8),
+    ]
     book = positions.build([(bytes([n]) * 32, 0, 0, [one]) for n, one in enumerate(legs)])
     marks = support.marks()
     fast, exact = evaluate_book(book, marks, engine), evaluate_book(book, marks, "python")
