@@ -229,7 +229,7 @@ async def test_an_unwind_through_a_vault_works_under_amsterdam(anvil_binary):
             sent[name] = await shop.send(unwind.address, "0x" + call.data.hex(), shop.people[GUARD])
         used = await replay(shop.anvil)
     for name, receipt in sent.items():
-        osaka, amsterdam = int(receipt["gasUsed"], 16), used[receipt["transactionHash"]]
+        osaka, amsterdam = receipt["gasUsed"], used[receipt["transactionHash"].to_0x_hex()]
         print(f"{name}: {osaka:,} gas under Osaka, {amsterdam:,} under Amsterdam")
         assert osaka < amsterdam
 
