@@ -41,7 +41,7 @@ from keeper.snapshot.decisions import (
 from keeper.snapshot.header import PAYLOAD, VERSION, SnapshotHeader, Totals
 from keeper.snapshot.holdings import LegSources, legs_at
 from keeper.snapshot.marks import engine_of
-from keeper.snapshot.outstanding import is_expired, is_used, still_outstanding
+from keeper.snapshot.outstanding import is_expired, is_used, repeated, still_outstanding
 from keeper.snapshot.prices import agree_prices, longest_ages_ms
 from keeper.snapshot.registry import register, state_tree, without_empty
 from keeper.snapshot.state import EMPTY_STATE, MAX_OUTSTANDING, SnapshotState
@@ -209,12 +209,13 @@ def derive(
         return Lacking(bodies=absent)
     attachments = {digest: bodies[digest] for digest in sorted(wanted)}
     context = replace(context, attachments=attachments)
-    made, failures = list[Decision](), list[str]()
+    made, failures, again = list[Decision](), list[str](), repeated(context)
     for rule in setting.rules:
         states[rule.name], decisions = _run(rule, context, before[rule.name], failures)
         if decisions:
             made += decisions
             context = replace(context, outstanding=context.outstanding + decisions)
+    made += again[: max(0, MAX_DECISIONS - len(made))]
     snapshot = _assemble(setting, parent, context, states, made)
     known = Known(context.live, sources)
     return replace(snapshot, known=known, failures=tuple(failures)), attachments

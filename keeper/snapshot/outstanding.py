@@ -11,10 +11,16 @@ from collections.abc import Mapping, Sequence
 
 from keeper.chain.index.table import Table
 from keeper.common.units import ChainId
+from keeper.contracts.leaves import COMMITTEE_CHANGE, PENALTY, REVOCATION
 from keeper.contracts.records.events import LEAF_USED, unsigned
 from keeper.contracts.records.perps import CREDIT_SET
 from keeper.contracts.records.vault import EXIT
-from keeper.snapshot.decisions import Decision
+from keeper.snapshot.decisions import Context, Decision
+
+NEED_VOTES = {kind.name: kind for kind in (COMMITTEE_CHANGE, PENALTY, REVOCATION)}
+"""The kinds that contracts accept only with the finality votes of a view that contains them."""
+REPEAT_VIEWS = 16
+"""The interval for repeating those. It is short, because a revocation stops a thief."""
 
 
 def is_used(decision: Decision, tables: Mapping[ChainId, Table]) -> bool:
@@ -52,3 +58,21 @@ def still_outstanding(
 ) -> tuple[Decision, ...]:
     """Return the decisions that are neither used nor expired, in their order."""
     return tuple(d for d in decisions if not is_used(d, tables) and not is_expired(d, clocks))
+
+
+def repeated(context: Context) -> list[Decision]:
+    """Return the outstanding decisions of this epoch that this view contains again.
+
+    A view that is finalized only by a descendant has no finality votes. Without repetition, its
+    decisions of the kinds in `NEED_VOTES` could not be relayed until they expired.
+    """
+    if context.rule_set < 2 or context.view % REPEAT_VIEWS:
+        return []
+    network, epoch = context.network.id, context.epoch
+    return [
+        one
+        for one in context.outstanding
+        if one.kind in NEED_VOTES
+        and one.leaf
+        == NEED_VOTES[one.kind].leaf(network, epoch, one.chain, one.contract, *one.fields)
+    ]

@@ -122,8 +122,8 @@ def voted_view(
 ) -> SealedView | None:
     """Return a view that decided a leaf, with the votes that finalized it, or None.
 
-    A view that was finalized only by a descendant has no such votes. A later view then makes the
-    same decision.
+    A view that was finalized only by a descendant has no such votes. A later view then contains
+    the same decision (`keeper.snapshot.outstanding.repeated`).
     """
     for number in archive.decided_in(leaf, from_view):
         archived = archive.get(number)

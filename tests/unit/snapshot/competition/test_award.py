@@ -16,6 +16,7 @@ from keeper.snapshot.competition.decisions import award_decision
 from keeper.snapshot.competition.state import OpenAward
 from keeper.snapshot.competition.task import LiquidationTask, Target, bond_lock
 from keeper.snapshot.decisions import Context, Decision
+from keeper.snapshot.outstanding import REPEAT_VIEWS
 from tests.support.clearing_model import (
     BOND,
     ETH,
@@ -224,6 +225,31 @@ def test_two_commitments_for_one_view_exclude_and_cost() -> None:
     assert world.competition.revealing == ()
     (penalty,) = only(world, "Penalty")
     assert fields(penalty)[1] == K[0]
+
+
+def test_a_penalty_is_repeated_until_it_is_relayed() -> None:
+    """Its first view may have no finality votes, which the contract requires."""
+    world = liquidatable_world()
+    vector = world.commit(K[0], {SUBJECT: 7 * USD})
+    other = BidVector(vector.view, K[0], vector.bids, b"\2" * 32).commitment
+    world.commitments[vector.view, K[0]] = {
+        *((member, vector.commitment) for member in (0, 1)),
+        *((member, other) for member in (2, 3)),
+    }
+    world.view()
+    (penalty,) = only(world, "Penalty")
+
+    def later_penalties() -> list[Decision]:
+        found = []
+        for _ in range(REPEAT_VIEWS):
+            world.view()
+            found += only(world, "Penalty")
+        return found
+
+    assert later_penalties() == [penalty]
+    assert world.snapshot.book.outstanding.count(penalty) == 1
+    world.bring(penalty)
+    assert later_penalties() == []
 
 
 def test_garbage_behind_a_commitment_is_fined() -> None:
