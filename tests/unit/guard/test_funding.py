@@ -32,27 +32,25 @@ def transfers(balances, account=ACCOUNT, debt=DEBT):
     routes = RouteQuotes([MemoryBridge()], balances, float, None)
     finder = SourceFinder(HOME, balances.funds[HOME], balances, routes, 4)
     sources = finder.of(account, Position(account.owner, HOME, 1_200_000, (debt,), ()))
-    return [(one.capacity, one.unusable) for one in sources if one.method is RescueMethod.BRING]
+    return [one for one in sources if one.method is RescueMethod.BRING]
 
 
 def test_a_route_is_unusable_until_it_was_checked(balances):
-    assert transfers(balances) == [(0, "it was not checked yet")]
+    (source,) = transfers(balances)
+    assert (source.capacity, source.unusable) == (0, "it was not checked yet")
 
 
 def test_a_route_for_another_token_of_the_same_name_is_listed_as_unusable(balances):
-    ((capacity, reason),) = transfers(balances, debt=replace(DEBT, token=b"\x99" * 20))
-    assert capacity == 0
-    assert "but the debt is in" in reason
+    (source,) = transfers(balances, debt=replace(DEBT, token=b"\x99" * 20))
+    assert source.capacity == 0
+    assert "but the debt is in" in source.unusable
 
 
 def test_an_allowed_origin_that_no_bridge_serves_is_named(balances):
-    account = replace_sources(ACCOUNT, (AWAY, symbol("DAI")), (HOME, symbol("USDC")))
-    reason = "no configured bridge delivers it as a token that the account owes"
-    assert transfers(balances, account) == [(0, reason)]
-
-
-def replace_sources(account, *sources):
-    return GuardedAccount(account.owner, account.venue, account.settings, sources)
+    allowed = (AWAY, symbol("DAI")), (HOME, symbol("USDC"))
+    (source,) = transfers(balances, GuardedAccount(bytes(20), "market", SETTINGS, allowed))
+    assert source.name.startswith("DAI from")
+    assert source.unusable == "no configured bridge delivers it as a token that the account owes"
 
 
 @pytest.mark.parametrize(
