@@ -27,6 +27,8 @@ from policies.api import MarketView
 
 WATCH_PPM = 1_200_000
 """The health factor below which an account counts as near liquidation."""
+READS = 512
+"""The number of calls that public endpoints accept in one batch. Venue plug-ins import it."""
 
 
 @dataclass(frozen=True, slots=True)
