@@ -21,6 +21,7 @@ from keeper.common.abi import balance_of
 from keeper.common.errors import LocalError
 from keeper.common.units import PPM, ChainId
 from keeper.contracts import encode_call
+from keeper.contracts.records.positions import SystemAccount, system_account
 from keeper.contracts.records.vault import balances, queued_leaves
 from keeper.devnet.cluster import Cluster, KeeperProcess, keeper_command
 from keeper.devnet.deploy import Delays, VaultRules, deploy_vault
@@ -80,6 +81,9 @@ async def _play(
     await everybody.ask_back(traders[:1], PPM)
     await until("a queued withdrawal", partial(_waits, cluster), 60)
     await liquidation.quiet(cluster, "everything cleared", 60)
+    # A payout changes balances, so the trading fees are paid out before the comparison starts.
+    await until("the payout of the members' fees", partial(_fees_paid, cluster), 90)
+    await liquidation.quiet(cluster, "the payout in a final view", 60)
 
     old = {spec.id: spec.vault for spec in cluster.contracts}
     before = await _owned(cluster, [old], everybody.traders)
@@ -136,6 +140,18 @@ async def _waits(cluster: Cluster) -> bool:
     """Return whether a big decision waits in the hub's vault."""
     facts = (await read_chains(cluster))[cluster.spec.hub]
     return bool(queued_leaves(facts.table, facts.spec.vault))
+
+
+async def _fees_paid(cluster: Cluster) -> bool:
+    """Return whether the members' pool holds too little for another payout."""
+    pool = system_account(cluster.spec, SystemAccount.COMMITTEE)
+    minimum = cluster.parameters.clearing.transfer_minimum
+    return all(
+        amount < minimum
+        for facts in (await read_chains(cluster)).values()
+        for account, _, amount in balances(facts.spec, facts.table)
+        if account == pool
+    )
 
 
 async def _hand_over(cluster: Cluster, announce: Announce) -> dict[ChainId, bytes]:
