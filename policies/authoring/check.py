@@ -27,6 +27,7 @@ import trio
 from keeper.common.quantile import P50, P99, quantile
 from policies import api
 from policies.records.format import decisions_bytes
+from policies.sandbox.diagnosis import missing_number
 from policies.sandbox.discovery import body_of, source_of
 from policies.sandbox.process import LAST_WORDS_S, Child, PolicyFault, PolicySpec
 
@@ -43,14 +44,6 @@ CLOCKS = frozenset(
         "os.urandom", "uuid.uuid4", "uuid.uuid1", "secrets.token_bytes", "secrets.randbelow",
     }
 )  # fmt: skip
-NUMBERS = {
-    "liquidate": ("size",),
-    "reduce": ("size",),
-    "open": ("size",),
-    "swap": ("amount", "least_out"),
-    "bridge": ("amount", "destination", "least_out"),
-}
-"""The numbers that each kind of step needs."""
 NO_ACTS = "the policy never acted, so its steps are untested; try another --config or --record"
 Progress = Callable[[str, int, int], None]
 
@@ -256,18 +249,9 @@ def impossible(view: api.MarketView, answer: api.Answer, kind: api.Kind) -> str:
         elif kind is api.Kind.ROUTING and act.ttl_ms <= 0:
             wrong = f"has a ttl_ms of {act.ttl_ms}, in which no transfer arrives"
         else:
-            wrong = _missing_number(act.steps)
+            wrong = missing_number(act.steps)
         if wrong:
             return f"view {view.view}: the act on {act.task.hex()[:12]} {wrong}"
-    return ""
-
-
-def _missing_number(steps: Sequence[api.PlanStep]) -> str:
-    for step in steps:
-        given = [name for name, _ in step.numbers]
-        for name in NUMBERS.get(step.kind, ()):
-            if name not in given:
-                return f"lacks the number {name!r} in step {step.id!r}, which has {given}"
     return ""
 
 

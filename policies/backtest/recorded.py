@@ -39,6 +39,7 @@ from policies.records.format import (
     files_in,
     head_of,
 )
+from policies.sandbox.diagnosis import missing_size
 from policies.sandbox.process import Child, PolicyFault, PolicySpec
 
 Progress = Callable[[str, int], None]
@@ -239,16 +240,18 @@ async def rerun_policy(
     books = Ledger(score, str(head_of(files_in(path)[0]).get("keeper", "")), not desk)
     encode, state, digest = api.encoder().encode, b"", hashlib.blake2b(digest_size=16)
     times: list[int] = []
-    every = max(1, views // MAX_POINTS)
+    asked, every = 0, max(1, views // MAX_POINTS)
     child = await Child.open(spec, spec.mem_mb or 512, TIMEOUT_S, quiet=True)
     try:
         for entry in entries_of(path, desk, entries):
             match entry:
                 case Viewed(view=view):
-                    before = trio.current_time()
+                    asked, before = view.view, trio.current_time()
                     with trio.fail_after(TIMEOUT_S):
                         answer = await child.ask(encode(api.Request(view, state)), view.view)
                     times.append(int((trio.current_time() - before) * 1e6))
+                    if why := missing_size(view.view, answer.decisions):
+                        raise PolicyFault("schema", why)
                     state = answer.state
                     digest.update(decisions_bytes(answer.decisions))
                     books.see(view, answer.decisions)
@@ -262,7 +265,7 @@ async def rerun_policy(
                 case _:
                     continue
     except trio.TooSlowError:
-        raise PolicyFault("slow", f"no answer within {TIMEOUT_S:g} s") from None
+        raise PolicyFault("slow", f"no answer to view {asked} in {TIMEOUT_S:g} s") from None
     finally:
         await child.close()
     books.sample()

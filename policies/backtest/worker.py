@@ -10,6 +10,7 @@ and validated like frames.
 
 import gc
 import hashlib
+import mmap
 import os
 import resource
 import signal
@@ -31,7 +32,7 @@ from policies.backtest.simulators.inventory import InventorySimulator
 from policies.backtest.trial import Settings, Trial, opened
 from policies.records.format import RecordedMarket, RecordError, decisions_bytes
 from policies.sandbox import worker
-from policies.sandbox.diagnosis import rejected
+from policies.sandbox.diagnosis import missing_size, rejected
 
 BATCH = 2_000
 """Rows sent to the host at once: far below the longest frame."""
@@ -153,6 +154,8 @@ class _Player:
                     return self._wrong_type(view.view, reply, error)
                 if why := self._too_much(reply, decisions):
                     return api.Fault("oversize", why)
+                if why := missing_size(view.view, decisions):
+                    return api.Fault("schema", why)
         except BaseException as error:  # noqa: BLE001  a plug-in's call may raise anything
             return worker.refused(self._wire, view.view) or worker.describe_fault(error, view.view)
         if len(self._state) > api.MAX_STATE_BYTES:
@@ -187,19 +190,25 @@ def main() -> None:
     resource.setrlimit(resource.RLIMIT_CORE, (0, 0))
     gc.freeze()
     jobs = sys.stdin.buffer
+    current = memoryview(mmap.mmap(-1, 8)).cast("q")  # the view in progress, shared with the fork
     while head := jobs.read(4):
         job = msgspec.json.decode(jobs.read(int.from_bytes(head, "big")), type=TrialJob)
+        current[0] = -1
         trial = os.fork()
         if not trial:
-            _run(job)
+            _run(job, current)
             return
         if code := os.waitstatus_to_exitcode(os.waitpid(trial, 0)[1]):
+            if code == -signal.SIGALRM and current[0] >= 0:
+                late = f"no answer to view {current[0]} in {job.alarm_s:g} s"
+                worker.Pipe().send(api.Fault("slow", late))
+                return
             if code < 0:  # pass the signal on to the host as this process's own
                 os.kill(os.getpid(), -code)
             sys.exit(code)
 
 
-def _run(job: TrialJob) -> None:
+def _run(job: TrialJob, current: memoryview) -> None:
     """Run one trial and report to the host."""
     pipe = worker.Pipe()
     sys.path[:] = job.path.split(os.pathsep)
@@ -217,7 +226,7 @@ def _run(job: TrialJob) -> None:
     gc.collect()
     gc.freeze()
     try:
-        pipe.send(_play(pipe, simulator, market, _Player(policy, wire), job))
+        pipe.send(_play(pipe, simulator, market, _Player(policy, wire), job, current))
     except RecordError as error:
         pipe.send(api.Fault("record", str(error)))
 
@@ -228,6 +237,7 @@ def _play(
     market: Iterator[RecordedMarket],
     player: _Player,
     job: TrialJob,
+    current: memoryview,
 ) -> TrialFinished | api.Fault:
     """Go through the ticks, sending rows on the way; return how it ended."""
     every = max(1, job.ticks // MAX_POINTS)
@@ -237,6 +247,7 @@ def _play(
     for tick in market:
         count += 1
         view = simulator.view(tick.at_ms, tick.prices)
+        current[0] = view.view
         signal.setitimer(signal.ITIMER_REAL, job.alarm_s)
         before = clock()
         answer = player.ask(view)
@@ -254,6 +265,7 @@ def _play(
         if not job.closes:
             closes.clear()
         elif sampled or len(closes) + len(said) > BATCH:
+            signal.setitimer(signal.ITIMER_REAL, 0)  # the alarm must not cut a frame short
             pipe.send(TrialProgress(count, closes, said))
             closes.clear()
             said.clear()

@@ -1,13 +1,40 @@
 """Name the view, task and field of a decision that does not fit the policy API."""
 
 import re
-from collections.abc import Iterable, Iterator
+from collections.abc import Container, Iterable, Iterator
 
 import msgspec
 
 from policies import api
 
 _STEP_FIELD = re.compile(r"(\$\.steps\[\d+\])\[([0-7])\]")
+NUMBERS = {
+    "liquidate": ("size",),
+    "reduce": ("size",),
+    "open": ("size",),
+    "swap": ("amount", "least_out"),
+    "bridge": ("amount", "destination", "least_out"),
+}
+"""The numbers that each kind of step needs."""
+SIZES = ("size", "amount")
+
+
+def missing_number(steps: Iterable[api.PlanStep], only: Container[str] | None = None) -> str:
+    """Return the first required number that a step lacks, or an empty text."""
+    for step in steps:
+        given = [name for name, _ in step.numbers]
+        for name in NUMBERS.get(step.kind, ()):
+            if name not in given and (only is None or name in only):
+                return f"lacks the number {name!r} in step {step.id!r}, which has {given}"
+    return ""
+
+
+def missing_size(view: int, decisions: Iterable[api.Decision]) -> str:
+    """Return which act has a step without its size or amount, or an empty text."""
+    for act in decisions:
+        if isinstance(act, api.Act) and (wrong := missing_number(act.steps, SIZES)):
+            return f"{_place(view, act.task)}: the act {wrong}"
+    return ""
 
 
 def invalid_field(view: int, decisions: Iterable[object]) -> str:
