@@ -15,6 +15,8 @@ from policies.data.initial_state import CHAIN, ETH, PRICE_UNIT, USDC, book_of
 
 OTHER = 10
 """A second chain, where this keeper's funds are spare."""
+DEVNET = (31501, 31502)
+"""The chains of a devnet, which policies that are written for one name in their settings."""
 OWN = b"own".ljust(32, b"\0")
 VIEWS, ACCOUNTS = 40, 60
 USD = 10**6
@@ -26,8 +28,24 @@ def crash(count: int = VIEWS, accounts: int = ACCOUNTS) -> list[MarketView]:
     views = []
     for step in range(count):
         prices = ((ETH, (2_000 - 12 * step) * PRICE_UNIT), (USDC, PRICE_UNIT))
-        views.append(stocked(simulator.tick(simulator.now_ms + 1_000, prices), step))
+        view = stocked(simulator.tick(simulator.now_ms + 1_000, prices), step)
+        views.append(_with_devnet(view) if step % 4 == 3 else view)
     return views
+
+
+def _with_devnet(view: MarketView) -> MarketView:
+    """Return the view with a devnet's funds, and a lane in each direction between its chains."""
+    funds = Wide(100_000 * USD)
+    lanes = (
+        BridgeQuote(b"\x0d" * 20, origin, destination, USDC, 200, 0, 5_000, 10_000, 1, funds)
+        for origin, destination in (DEVNET, DEVNET[::-1])
+    )
+    return msgspec.structs.replace(
+        view,
+        inventory=(*view.inventory, *(Holding(chain, USDC, funds) for chain in DEVNET)),
+        gas=(*view.gas, *(Gas(chain, 10**7, 2_000 * PRICE_UNIT) for chain in DEVNET)),
+        bridges=(*view.bridges, *lanes),
+    )
 
 
 def stocked(view: MarketView, step: int) -> MarketView:

@@ -165,3 +165,11 @@ async def test_numpy_may_be_used_and_prints_are_kept(tmp_path: Path) -> None:
     )
     run = await _serve(PolicySpec("it", f"{tmp_path / 'it.py'}:It"), VIEWS[:2], b"", lambda: None)
     assert run.prints == "seen 1.0\nseen 2.0\n"
+
+
+async def test_the_routing_tutorial_acts_on_the_sample_views(tmp_path: Path) -> None:
+    page = Path(__file__).parents[2] / "docs/tutorials/write-a-routing-policy.md"
+    (tmp_path / "it.py").write_text(page.read_text().split("```python\n")[1].split("```")[0])
+    spec = PolicySpec("it", f"{tmp_path / 'it.py'}:Restock", budget_ms=5_000)
+    report = await check_policy(spec, crash(4))
+    assert (report.ok, report.findings[-1].detail) == (True, "every act could be carried out")
