@@ -25,7 +25,7 @@ from keeper.cli.common.output import (
 from keeper.cli.common.trader import KeyFile, Network, Rpc, named_network, open_client
 from keeper.common.amounts import dollars, figure
 from keeper.common.errors import ConfigError
-from keeper.common.legs import Leg
+from keeper.common.legs import Leg, LegKind
 from keeper.common.units import PPM, symbol_text
 from keeper.contracts.records.ledger import decode
 from keeper.contracts.records.perps import lines
@@ -69,6 +69,12 @@ def _leg(leg: Leg) -> dict[str, Any]:
         "size": leg.size,
         "quote_uusd": leg.quote,
     }
+
+
+def _size(state: CertifiedState, leg: Leg) -> str:
+    table = state.parameters.margin
+    known = (table.market_of if leg.kind == LegKind.PERP else table.asset_of).get(leg.market)
+    return f"{leg.size:,} base units" if known is None else figure(leg.size, known.decimals)
 
 
 def _orders(state: CertifiedState, account: bytes) -> list[dict[str, int]]:
@@ -194,11 +200,24 @@ def _show_certified(name: str, home: Path, index: int, as_json: bool) -> None:
     if as_json:
         print_json(value)
         return
-    rows = [(key, item) for key, item in value.items() if not isinstance(item, list)]
-    print_rows("Account", [(key, "0x" + i.hex() if isinstance(i, bytes) else i) for key, i in rows])
-    columns = ("chain", "kind", "market", "size", "quote µUSD")
+    rows = [("account", "0x" + account.hex()), ("view", value["view"])]
+    rows += [(key, "yes" if value[key] else "no") for key in ("sealed", "certified")]
+    if margin is not None:
+        health = figure(margin.health_ppm // 100, 4) if margin.requirement else "-"
+        rows += [
+            ("equity", dollars(margin.equity)),
+            ("initial margin", dollars(margin.imr)),
+            ("maintenance margin", dollars(margin.mmr)),
+            ("margin requirement", dollars(margin.requirement)),
+            ("free collateral", dollars(margin.free_collateral)),
+            ("health (liquidation below 1)", health),
+            ("healthy", "yes" if margin.healthy else "no"),
+        ]
+    print_rows("Account", rows)
+    columns = ("chain", "kind", "market", "size", "quote")
     cells = [
-        (r["chain"], r["kind"], r["market"], r["size"], r["quote_uusd"]) for r in value["legs"]
+        (r["chain"], r["kind"], r["market"], _size(state, leg), dollars(leg.quote))
+        for r, leg in zip(value["legs"], legs, strict=True)
     ]
     print_table(columns, cells, "Legs")
     if value["orders"]:

@@ -11,10 +11,11 @@ from keeper.bridges.shipment_store import ShipmentStore
 from keeper.bridges.shipments import Shipment, ShipmentState
 from keeper.cli.common.output import Home, JsonFlag, print_json, print_rows, print_table
 from keeper.cli.status import fetch
+from keeper.common.amounts import figure
 from keeper.common.errors import ConfigError, StoreError, UnreachableError
 from keeper.common.store import Store
 from keeper.common.units import symbol_text
-from keeper.settings import config
+from keeper.settings import config, network
 
 
 def shipments(
@@ -36,12 +37,13 @@ def shipments(
     if not rows:
         print_rows("", [("shipments", "none")])
         return
+    tokens = _decimals(home)
     cells = [
         (
             row["shipment"][:12],
             row["asset"],
             f"{row['origin']} → {row['destination']}",
-            row["amount"],
+            _amount(row["amount"], tokens.get((row["origin"], row["asset"]))),
             f"{row['state']}, late" if row["late"] else row["state"],
         )
         for row in rows
@@ -85,6 +87,23 @@ def forget(
     with closing(Store(settings.store_file)) as store:
         ShipmentStore(store).put(after)
     print_json(_plain(after)) if as_json else print_rows("written off", list(_plain(after).items()))
+
+
+def _decimals(home: Path) -> dict[tuple[int, str], int]:
+    """Return the decimals of each (chain, asset), or nothing if the network file is unreadable."""
+    try:
+        spec = network.load(config.load(home.resolve()).network_file)
+    except (ConfigError, OSError):
+        return {}
+    return {
+        (chain.id, symbol_text(token.asset)): token.decimals
+        for chain in spec.chains
+        for token in chain.tokens
+    }
+
+
+def _amount(units: int, decimals: int | None) -> str:
+    return f"{units:,} base units" if decimals is None else figure(units, decimals)
 
 
 def _read(home: Path) -> list[Shipment]:

@@ -38,8 +38,39 @@ def rows(value: Mapping[str, Any]) -> Iterator[Row]:
                 yield from [("dial-back", item["text"])] if item["state"] != "unknown" else []
             case "equity_uusd":
                 yield "equity", dollars(item)
+            case "filling" if item:
+                funds = dollars(item["rebate_funds_uusd"])
+                yield "filling", f"From account {item['account']}, with {funds} for rebates."
+                for order, why in item["unfillable"].items():
+                    yield f"order {order[:14]}", f"Cannot be filled: {why}"
+            case "order_auctions":
+                pass  # `keeper auction list` shows them
+            case "routing" if item:
+                yield from routing_rows(item)
             case _ if item not in (None, "", [], {}):
-                yield name.replace("_", " "), item
+                yield name.replace("_", " "), _plain(item)
+
+
+def _plain(item: object) -> object:
+    """Return mappings and lists as text without brackets and quotes."""
+    if isinstance(item, dict):
+        return ", ".join(f"{key.replace('_', ' ')} {_plain(one)}" for key, one in item.items())
+    if isinstance(item, list):
+        return "; ".join(str(_plain(one)) for one in item) or "none"
+    return item
+
+
+def routing_rows(routing: Mapping[str, Any]) -> Iterator[Row]:
+    """Yield a summary of the routing policy's transfers, and each one in transit or in trouble."""
+    text = f"From account {routing['account']} over {count(routing['lanes'], 'lane')}"
+    refused = f", {routing['refused']} refused" if routing["refused"] else ""
+    yield "routing", f"{text}{refused}; see `keeper route shipments`."
+    for one in routing["shipments"]:
+        if one["age_s"] is not None or one["trouble"]:
+            age = "" if one["age_s"] is None else f", {one['age_s']:,} s old"
+            text = f"{one['asset']} from chain {one['origin']} to {one['destination']}"
+            trouble = f" {sentence(one['trouble'])}" if one["trouble"] else ""
+            yield f"shipment {one['shipment'][:12]}", f"{text}: {one['state']}{age}.{trouble}"
 
 
 def guarded(one: Mapping[str, Any]) -> str:

@@ -81,6 +81,8 @@ def test_account_by_owner_and_as_a_table(home: Path) -> None:
     owner = (1_001).to_bytes(20, "big").hex()
     out = run("account", "show", owner, "--home", str(home))
     assert "collateral" in out
+    assert "$" in out
+    assert not any(raw in out for raw in ("_ppm", "_uusd", "base units"))
     assert ALICE.hex()[:20] in out.replace("\n", "")
 
 

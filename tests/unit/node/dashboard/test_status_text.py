@@ -40,6 +40,11 @@ def test_a_status_has_no_raw_amounts_and_no_nested_names(
         "prices": {"ETH-USD": 300_000_000_000},
         "lanes": {"urgent": "0xcd"},
         "evidence": [],
+        "policy_faults": {"slow": 2},
+        "filling": {"account": "0xef", "rebate_funds_uusd": 5_000_000, "unfillable": {"0x1": "x"}},
+        "routing": {"account": "0xef", "lanes": 2, "refused": 0, "shipments": [
+            {"shipment": "ab", "asset": "USDC", "origin": 1, "destination": 10, "state": "sent",
+             "age_s": 70, "trouble": "it is overdue"}]},
         "policies": {"liquidation": {"policy": "closer", "mode": "shadow"}},
     }  # fmt: skip
     (tmp_path / "keeper.toml").write_text(FILE)
@@ -49,7 +54,8 @@ def test_a_status_has_no_raw_amounts_and_no_nested_names(
     for part in (
         "it comes behind", "Read, final up to block 1,200; 9,000 calls a day.", "$30.25 earned",
         "aave: health 1.31. At 1.25 it repays.", "1 of 2 peers linked", "ETH-USD $3,000.00",
-        "urgent account", "0xcd", "closer in shadow mode",
+        "urgent account", "0xcd", "closer in shadow mode", "slow 2", "$5.00 for rebates",
+        "USDC from chain 1 to 10: sent, 70 s old. It is overdue.",
     ):  # fmt: skip
         assert part in said, part
     assert "{" not in said
