@@ -75,6 +75,7 @@ class Listed:
     price: int | None
     """The price of its award, or None without one."""
     realised: int | None
+    highest_bid: int | None = None
 
 
 def tasks_of(path: Path) -> list[Listed]:
@@ -92,6 +93,8 @@ def tasks_of(path: Path) -> list[Listed]:
                     decision.task, entry.desk, entry.view, 0, "", 0, None, None
                 )
                 bid = decision.price if isinstance(decision, Act) else row.bid
+                if isinstance(decision, Act):
+                    row = replace(row, highest_bid=max(bid, row.highest_bid or 0))
                 found[decision.task] = replace(
                     row, decisions=row.decisions + 1, last=sentence(decision), bid=bid
                 )

@@ -188,6 +188,9 @@ def test_a_records_tasks_are_listed_and_described(
     assert len(rows) == 15
     mine = next(row for row in rows if row["task"] == "0x" + act.task.hex())
     assert (mine["price"], mine["realised"]) == (act.price - 1, 99)
+    assert "highest_bid" not in mine
+    table = CliRunner().invoke(app, ["tasks", str(path)], env={"COLUMNS": "200"}).stdout
+    assert "highest bid USD" in table
     said = CliRunner().invoke(app, ["explain", act.task.hex(), str(path)]).stdout
     told = " ".join(said.split())
     assert f"View 1: liquidation bid {act.price / 10**6:,.2f} USD: {act.why}" in told

@@ -351,22 +351,34 @@ def tasks(
     with plain_errors():
         found = replay.tasks_of(record)
     if as_json:
-        print_json([asdict(listing) for listing in found])
+        rows = [asdict(listing) for listing in found]
+        print_json([{key: row[key] for key in row if key != "highest_bid"} for row in rows])
         return
     print_table(
-        ("task", "view", "decisions", "the last", "award USD", "realised USD"),
+        (
+            "task",
+            "view",
+            "decisions",
+            "latest decision",
+            "highest bid USD",
+            "award USD",
+            "realised USD",
+        ),
         [
             (
                 listing.task.hex()[:12],
                 listing.first_view,
                 listing.decisions,
                 listing.last,
+                "-" if listing.highest_bid is None else report.money(listing.highest_bid),
                 "-" if listing.price is None else report.money(listing.price),
                 "-" if listing.realised is None else report.money(listing.realised),
             )
             for listing in found
         ],
     )
+    if any(listing.desk == "orders" for listing in found):
+        console().print("Records hold no awards of orders; `keeper auction list` shows them.")
 
 
 def view(
