@@ -20,6 +20,7 @@ from keeper.cli.common.output import (
     print_value,
 )
 from keeper.cli.status import fetch
+from keeper.common.amounts import units_of, without_dollar_sign
 from keeper.common.errors import ConfigError, LocalError
 from keeper.common.units import PPM
 from keeper.devnet import control, playground
@@ -121,6 +122,16 @@ async def _shock(running: control.Control, market: str, change_ppm: int) -> tupl
     )
 
 
+def _whole_tokens(text: str) -> int:
+    try:
+        amount = units_of(without_dollar_sign(str(text)).removeprefix("+"), 0, "--amount")
+    except ConfigError:
+        amount = 0
+    if not 1 <= amount <= 10**12:
+        raise typer.BadParameter(f"{text!r} is not a whole number from 1 to {10**12:,}")
+    return amount
+
+
 def fund(
     address: Annotated[str, typer.Argument(help="The address to fund. Omit it with --key.")] = "",
     folder: Annotated[
@@ -131,7 +142,10 @@ def fund(
         typer.Option(help="Fund this key's address. A missing file gets a new, unencrypted key."),
     ] = None,
     amount: Annotated[
-        int, typer.Option(min=1, max=10**12, help="Whole test tokens on each chain.")
+        int,
+        typer.Option(
+            parser=_whole_tokens, metavar="AMOUNT", help="Whole test tokens on each chain."
+        ),
     ] = playground.FAUCET_TOKENS,
     as_json: JsonFlag = False,
 ) -> None:

@@ -58,6 +58,10 @@ class LazyGroup(TyperGroup):
 
                 for url in urls:
                     usage.message = usage.message.replace(url, shown(url))
+                negative = re.fullmatch(r"-[0-9.]", getattr(usage, "option_name", ""))
+                if negative and usage.ctx and usage.ctx.command_path.endswith("account order"):
+                    usage.message = "a size is positive; add --short to open a short"
+                    usage.possibilities = None
             raise
 
 

@@ -5,6 +5,12 @@ import re
 from keeper.common.errors import ConfigError
 
 _AMOUNT = re.compile(r"([0-9]{1,30}|[1-9][0-9]{0,2}(?:,[0-9]{3}){1,9})?(?:\.([0-9]{0,80}))?")
+DOLLAR_TOKENS = frozenset({"USDC", "USDT", "DAI"})
+
+
+def without_dollar_sign(text: str, asset: str = "USDC") -> str:
+    """Remove a leading `$` from an amount of dollars or of a dollar token, and from no other."""
+    return text.strip().removeprefix("$") if asset in DOLLAR_TOKENS else text
 
 
 def units_of(text: str, decimals: int, where: str) -> int:

@@ -214,3 +214,16 @@ def test_order_files_are_validated_by_field(net, tmp_path, change, text):
             raise result.exception
     else:
         assert "within 600 s" in result.stdout
+
+
+@pytest.mark.parametrize(("unit", "low"), [(1, True), (USD, False)])
+def test_an_order_file_with_a_low_fee_gets_a_note(net, tmp_path, unit, low):
+    row = {
+        "origin": HUB, "input_token": "USDC", "input_amount": 1000 * unit, "destination": VENUE,
+        "output_token": "USDC", "output_amount": 990 * unit, "recipient": PAYEE,
+    }  # fmt: skip
+    (tmp_path / "order.json").write_text(json.dumps(row))
+    result = net.keeper(f"intent open {tmp_path / 'order.json'} --dry --json")
+    assert result.exit_code == 0
+    assert ("far below the usual" in result.stderr) == low
+    assert "far below" not in result.stdout

@@ -145,7 +145,7 @@ def fill(
 def withdraw(
     context: typer.Context,
     chain: VaultChain,
-    amount: Annotated[str, typer.Argument(help="Whole tokens, such as 1000 or 0.5.")] = "",
+    amount: Annotated[str, typer.Argument(help="Whole tokens, such as 1000 or 0.5, or all.")] = "",
     token: TokenName = USDC,
     to: Annotated[str, typer.Option(help="The receiver; the owner by default.")] = "",
     cancel: Annotated[

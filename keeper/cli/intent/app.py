@@ -34,6 +34,7 @@ from keeper.contracts import encode_call
 from keeper.contracts.order import OnchainOrder, Order, resolve
 from keeper.contracts.records.intents import OpenOrder, fills, orders
 from keeper.flows.certified_state import CertifiedState, load_state
+from keeper.flows.client.planning import Planner, order_fee_note
 from keeper.flows.terms import read_token
 from keeper.settings import config, network
 from keeper.settings.keys import address_of
@@ -85,7 +86,9 @@ def open_order(
                 where=str(order),
                 remedy="use fill_within_s, or `keeper intent protect`",
             )
-        plan = client.planner().order(origin, wanted, within_s(row))
+        planner = client.planner()
+        plan = planner.order(origin, wanted, within_s(row))
+        _warn_of_low_fee(client.connection.spec, origin, wanted, planner)
         outcomes.confirm_and_run(client, plan, dry=dry, yes=True, as_json=as_json, wait=False)
         return
     try:
@@ -111,8 +114,20 @@ def open_order(
         before = resolve(spec.id, origin.id, settler, user=user, nonce=nonce - 1, order=begun)
         (locked,) = ask(settings, origin.id, settler, "Intents", "orders", before.order_id)
         made = before if int(locked[0], 16) else made
+    _warn_of_low_fee(spec, origin, wanted)
     sent = [] if dry else send(settings, origin.id, secret, _calls(settler, wanted, asked_for))
     print_order(made, sent, as_json)
+
+
+def _warn_of_low_fee(
+    spec: network.NetworkSpec,
+    origin: network.ChainSpec,
+    order: Order,
+    planner: Planner | None = None,
+) -> None:
+    there = spec.chain(ChainId(order.destination_chain))
+    if note := order_fee_note(origin, there, order, planner):
+        typer.echo(f"note: {note}. The file's amounts are in the token's smallest unit.", err=True)
 
 
 def _begun(settings: config.Config, settler: bytes, order: Order, now: int) -> OnchainOrder | None:

@@ -9,12 +9,12 @@ from typing import TYPE_CHECKING, Any
 
 from eth_utils.address import to_checksum_address
 
-from keeper.common.amounts import units_of
+from keeper.common.amounts import units_of, without_dollar_sign
 from keeper.common.durations import parse_duration
 from keeper.common.errors import ConfigError
 from keeper.common.files import any_figure, json_of, read_text
 from keeper.common.hex_input import read_address, read_bytes
-from keeper.common.units import PPM, PRICE_DECIMALS, QUOTE_DECIMALS, ChainId
+from keeper.common.units import PPM, PRICE_DECIMALS, QUOTE_DECIMALS, ChainId, symbol_text
 from keeper.contracts import artifact
 from keeper.flows.client import perps, vault
 from keeper.flows.client.account import MarginAccountState, read_account
@@ -25,7 +25,7 @@ from keeper.flows.client.local_wallet import LocalWallet
 from keeper.flows.client.planning import Planner
 from keeper.settings import keys
 from keeper.settings import network as descriptor
-from keeper.settings.network import ChainSpec
+from keeper.settings.network import ChainSpec, Token
 
 if TYPE_CHECKING:
     from web3 import Web3
@@ -125,11 +125,11 @@ class Client:
         """Deposit tokens from the wallet, and return the transaction's hash."""
         spec = self.connection.chain(chain)
         found = self.connection.token(spec, token)
-        return vault.deposit(self.connection, spec, found, _units(amount, found.decimals, "AMOUNT"))
+        return vault.deposit(self.connection, spec, found, _token_units(amount, found))
 
     def credit(self, amount: Amount, *, chain: Chain | None = None) -> perps.Credit:
         """Set the credit at a venue to an amount in dollars. `order` does this when necessary."""
-        spec, limit = self._venue(chain), _units(amount, QUOTE_DECIMALS, "AMOUNT", zero=True)
+        spec, limit = self._venue(chain), _units(_usd(amount), QUOTE_DECIMALS, "AMOUNT", zero=True)
         if self._check and limit:
             perps.check_collateral(self.connection, spec, limit)
         return perps.request_credit(self.connection, spec, limit)
@@ -155,7 +155,7 @@ class Client:
         units = _units(size, found.decimals, "SIZE")
         trade = perps.place_order(
             self.connection, found, -units if short else units, close=close,
-            worst_e8=_units(worst, PRICE_DECIMALS, "--worst", zero=True),
+            worst_e8=_units(_usd(worst), PRICE_DECIMALS, "--worst", zero=True),
             check=self._check, renew=wait,
         )  # fmt: skip
         return perps.wait_for_fill(self.connection, trade) if wait else trade
@@ -167,10 +167,14 @@ class Client:
     def withdraw(
         self, amount: Amount, token: str = USDC, *, chain: Chain, to: str = "", wait: bool = True
     ) -> vault.Withdrawal:
-        """Withdraw tokens from one chain's vault, to the owner by default."""
+        """Withdraw tokens from one chain's vault, or "all" of them, to the owner by default."""
         spec = self.connection.chain(chain)
         found = self.connection.token(spec, token)
-        units, receiver = _units(amount, found.decimals, "AMOUNT"), _address(to or self.address)
+        receiver = _address(to or self.address)
+        if _text(amount).strip().lower() == "all":
+            units = vault.whole_balance(self.connection, spec, found)
+        else:
+            units = _token_units(amount, found)
         request = vault.request_withdrawal(
             self.connection, spec, found, units, receiver, check=self._check
         )
@@ -268,7 +272,7 @@ class Client:
         """
         floor = _units(health, 6, "HEALTH")
         restored = floor * 6 // 5 if target is None else _units(target, 6, "--target")
-        allowed = _units(budget, QUOTE_DECIMALS, "--budget", zero=True)
+        allowed = _units(_usd(budget), QUOTE_DECIMALS, "--budget", zero=True)
         return self.planner().protect(floor, restored, allowed, reduce, _seconds(duration))
 
     def execute(self, intent: TraderIntent | str, *, wait: bool = True) -> TraderIntent:
@@ -339,6 +343,15 @@ def _address(text: str) -> bytes:
 
 def _text(amount: Amount) -> str:
     return amount if isinstance(amount, str) else format(Decimal(str(amount)), "f")
+
+
+def _usd(amount: Amount) -> str:
+    return without_dollar_sign(_text(amount))
+
+
+def _token_units(amount: Amount, token: Token) -> int:
+    text = without_dollar_sign(_text(amount), symbol_text(token.asset))
+    return units_of(text, token.decimals, "AMOUNT")
 
 
 def _units(amount: Amount, decimals: int, where: str, *, zero: bool = False) -> int:

@@ -4,7 +4,7 @@ from dataclasses import dataclass, field
 
 from eth_utils.address import to_checksum_address
 
-from keeper.common.amounts import dollars, figure, units_of
+from keeper.common.amounts import DOLLAR_TOKENS, dollars, figure, units_of, without_dollar_sign
 from keeper.common.errors import ConfigError, UnreachableError
 from keeper.common.units import PPM, ceil_div, ppm_ceil, symbol, symbol_text
 from keeper.contracts.order import Order
@@ -18,6 +18,37 @@ from keeper.settings.network import ChainSpec, Token
 
 MIN_WITHIN_S, MAX_WITHIN_S = 10, 30 * 86_400
 """An order's deadline. The upper bound catches a timestamp that was given as a duration."""
+
+
+def _low_fee_note(offered: int, usual: int, given: Token) -> str:
+    if offered >= usual // 2:
+        return ""
+    return (
+        f"the fee is far below the usual {vault.amount_text(usual, given)}, so the order"
+        " may expire and be refunded"
+    )
+
+
+def order_fee_note(
+    origin: ChainSpec, there: ChainSpec, order: Order, planner: "Planner | None" = None
+) -> str:
+    """Return a warning if an order that is not a swap offers a low fee, or an empty text.
+
+    Without a planner no chain is read. The usual fee then omits gas, and includes its fixed part
+    only for a dollar token.
+    """
+    given = next((one for one in origin.tokens if one.address == order.input_token), None)
+    asked = next((one for one in there.tokens if one.address == order.output_token[12:]), None)
+    if given is None or asked is None or given.asset != asked.asset:
+        return ""
+    same = ceil_div(order.output_amount * 10**given.decimals, 10**asked.decimals)
+    if planner is not None:
+        usual = planner.usual_fee(same, given, there)
+    elif symbol_text(given.asset) in DOLLAR_TOKENS:
+        usual = settler.default_fee(same, given, 10**8, 0)
+    else:
+        usual = ppm_ceil(same, settler.FEE_PPM)
+    return _low_fee_note(order.input_amount - same, usual, given)
 
 
 @dataclass
@@ -60,21 +91,23 @@ class Planner:
     def _value(self, amount: int, token: Token) -> int:
         return ceil_div(amount * self._price(token), 10 ** (token.decimals + 2))
 
+    def usual_fee(self, amount: int, given: Token, there: ChainSpec) -> int:
+        """Return the default fee for a delivery on a chain, in the given token's smallest unit."""
+        gas = settler.gas_cost(self.connection, there, "fill", self.prices)
+        return settler.default_fee(amount, given, self._price(given), gas)
+
     def _input_for(
         self, amount: int, asked: Token, given: Token, there: ChainSpec, fee: str
     ) -> int:
         """Return what an order must lock so that `amount` is delivered."""
         same = ceil_div(amount * 10**given.decimals, 10**asked.decimals)
-        gas = settler.gas_cost(self.connection, there, "fill", self.prices)
-        usual = settler.default_fee(same, given, self._price(given), gas)
+        usual = self.usual_fee(same, given, there)
         if not fee:
             return same + usual
+        fee = without_dollar_sign(fee, symbol_text(given.asset)) or fee
         offered = 0 if fee.strip("0. ") == "" else units_of(fee, given.decimals, "--fee")
-        if offered < usual // 2:
-            self.notes.append(
-                f"the fee is far below the usual {vault.amount_text(usual, given)}, so the order"
-                " may expire and be refunded"
-            )
+        if note := _low_fee_note(offered, usual, given):
+            self.notes.append(note)
         return same + offered
 
     def _add_order(self, origin: ChainSpec, order: Order, within_s: int) -> None:
@@ -122,7 +155,8 @@ class Planner:
         """Plan a delivery, paid from the wallet on the other chain that holds the most."""
         connection = self.connection
         asked = connection.token(there, name)
-        units, name = units_of(amount, asked.decimals, "AMOUNT"), symbol_text(asked.asset)
+        name = symbol_text(asked.asset)
+        units = units_of(without_dollar_sign(amount, name), asked.decimals, "AMOUNT")
         sources = [
             (self._value(connection.token_balance(chain.id, token), token), chain.id)
             for chain in connection.chains
@@ -145,7 +179,8 @@ class Planner:
         """Plan a withdrawal: from the destination's vault first, then from the largest others."""
         connection = self.connection
         asked = connection.token(there, name)
-        units, name = units_of(amount, asked.decimals, "AMOUNT"), symbol_text(asked.asset)
+        name = symbol_text(asked.asset)
+        units = units_of(without_dollar_sign(amount, name), asked.decimals, "AMOUNT")
         holdings = [
             (chain, token, vault.largest_balance(connection, chain, token)[0])
             for chain in connection.chains

@@ -71,6 +71,23 @@ def largest_balance(connection: Connection, chain: ChainSpec, token: Token) -> t
     )
 
 
+def whole_balance(connection: Connection, chain: ChainSpec, token: Token) -> int:
+    """Return the account's balance of a token on a chain.
+
+    Raises:
+        RefusedError: it is zero, or it is spread over vaults and needs several withdrawals.
+    """
+    arguments = ("Vault", "balance_of", connection.account, token.address)
+    read = (connection.read(chain.id, vault, *arguments) for vault in vaults(connection, chain))
+    held = [int(balance) for (balance,) in read if balance]
+    if not held:
+        raise RefusedError(f"the account has no {symbol_text(token.asset)} on chain {chain.id}")
+    if len(held) > 1:
+        parts = " and ".join(amount_text(one, token) for one in held)
+        raise RefusedError("the balance is in several vaults", remedy=f"withdraw {parts} in turn")
+    return held[0]
+
+
 def credits_to_lower(
     connection: Connection, parts: Sequence[tuple[ChainSpec, Token, int]], *, check: bool
 ) -> dict[ChainId, int]:

@@ -1,0 +1,60 @@
+"""Amounts as people type them are accepted where they have one meaning."""
+
+from types import SimpleNamespace
+
+import pytest
+import typer
+from typer.testing import CliRunner
+
+from keeper.cli.devnet_control import _whole_tokens
+from keeper.cli.main import app
+from keeper.common.errors import ConfigError
+from keeper.common.units import symbol
+from keeper.flows.client import Client, vault
+from keeper.flows.client.errors import RefusedError
+from keeper.settings.network import Token
+
+
+def withdrawn(monkeypatch, amount, asset="USDC", balances=()):
+    client = Client.__new__(Client)
+    client._check = True
+    client.connection = SimpleNamespace(
+        account=bytes(32),
+        chain=lambda number: SimpleNamespace(id=number),
+        token=lambda _chain, name: Token(symbol(name), bytes(20), 6),
+        read=lambda _chain, index, *_: (balances[index],),
+    )
+    monkeypatch.setattr(vault, "vaults", lambda *_: range(len(balances)))
+    monkeypatch.setattr(vault, "request_withdrawal", lambda *given, check: given[3])
+    return client.withdraw(amount, asset, chain=1, to="0x" + "11" * 20, wait=False)
+
+
+def test_a_dollar_sign_is_accepted_for_dollar_tokens_only(monkeypatch):
+    assert withdrawn(monkeypatch, "$1,000") == 1_000_000_000
+    with pytest.raises(ConfigError, match="not an amount"):
+        withdrawn(monkeypatch, "$100", "ETH")
+
+
+def test_all_is_the_balance_of_the_only_vault_that_has_one(monkeypatch):
+    assert withdrawn(monkeypatch, "all", balances=(0, 7)) == 7
+    with pytest.raises(RefusedError, match="no USDC"):
+        withdrawn(monkeypatch, "all", balances=(0,))
+    with pytest.raises(RefusedError, match="several vaults"):
+        withdrawn(monkeypatch, "all", balances=(1, 7))
+
+
+def test_the_faucet_accepts_thousands_separators(tmp_path):
+    assert _whole_tokens("5,000") == 5_000
+    for text in ("5,00", "0", "1.5", "-1", str(10**13)):
+        with pytest.raises(typer.BadParameter):
+            _whole_tokens(text)
+    for amount in ([], ["--amount", "5,000"]):
+        result = CliRunner().invoke(app, ["devnet", "fund", "--dir", str(tmp_path), *amount])
+        assert "either an address" in str(result.exception)
+
+
+@pytest.mark.parametrize("size", ["-1", "-0.5"])
+def test_a_negative_size_names_the_flag_for_a_short(size):
+    result = CliRunner().invoke(app, ["account", "order", "ETH-USD", size])
+    assert result.exit_code == 2
+    assert "--short" in result.output
