@@ -248,7 +248,7 @@ def _of_chains(one: Anvil, other: Anvil, urgent: str) -> list[Fault]:
     def holds(wei: int) -> Act:
         return partial(one.rpc.call, "anvil_setBalance", [urgent, hex(wei)])
 
-    silent = "A chain is silent", "The chain is read again"
+    silent = "A chain cannot be read", "The chain is read again"
     return [
         Fault("endpoint", *silent, freeze, thaw),
         Fault("chain", *silent, mining(0), mining(1)),
@@ -302,7 +302,9 @@ def _of_keepers(cluster: Cluster, feeds: Feeds) -> list[Fault]:
             partial(_shown, cluster, feeds, -200_000, True),
             partial(_shown, cluster, feeds, 250_000, False),
         ),
-        Fault("quorum", "Too few keepers agree", "Consensus has a quorum again", leave, come_back),
+        Fault(
+            "quorum", "Consensus has no quorum", "Consensus has a quorum again", leave, come_back
+        ),
     ]
 
 

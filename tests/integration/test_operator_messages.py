@@ -52,7 +52,7 @@ async def test_a_fault_brings_one_message_and_its_end_another(
         looks(60)
         nursery.cancel_scope.cancel()
     assert receiver.got.empty()
-    assert first["title"] == "Keeper 0, live mode: A chain is silent"
+    assert first["title"] == "Keeper 0, live mode: A chain cannot be read"
     assert first["message"].splitlines() == [
         "Chain 31501: no new block for 12 s.",
         "Check its endpoints: keeper doctor",
