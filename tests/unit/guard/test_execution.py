@@ -150,3 +150,32 @@ async def test_the_receipt_of_a_delivery_prices_the_next_one_over_that_bridge():
         700_000,
         300_000,
     ]
+
+
+async def test_a_reverted_repayment_does_not_price_the_next_one():
+    async def reverting(intents, *, settled):
+        return [TaskOutcome(one.key, Status.REVERTED, transaction=one.key) for one in intents]
+
+    tracker, balances = mining_tracker(700_000)
+    tracker._executor.submit_together = reverting
+    await tracker.execute(REPAY)
+    assert balances.repay_gas(CHAIN) == 300_000
+
+
+@pytest.mark.parametrize(
+    ("configured", "transfer", "asked", "arrival"),
+    [
+        (False, "sent", "sent", [b"arrived"]),
+        (True, None, None, [b"arrived"]),
+        (True, "replacement", "sent", [b"arrived"]),
+        (True, "sent", "sent", []),
+    ],
+)
+def test_a_transfer_stays_in_transit_without_a_reading_of_it(configured, transfer, asked, arrival):
+    tracker = tracker_of(Executor())
+    bridge = SimpleNamespace(stage=lambda *_: pytest.fail("there is no reading to interpret"))
+    tracker._bridge = lambda _: bridge if configured else None
+    tracker._flights[REPAY.id] = _Flight(transfer=transfer, asked=asked)
+    rescue = REPAY.changed(crossing=SimpleNamespace())
+    progress = tracker._transfer_progress(rescue, ChainFunds(), arrival, debited=True)
+    assert (progress.phase, progress.debited) == (Phase.IN_TRANSIT, True)

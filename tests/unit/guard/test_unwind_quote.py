@@ -8,7 +8,7 @@ from keeper.chain.port import Simulation
 from keeper.common.abi import answers
 from keeper.guard.position import Position, TokenPosition
 from keeper.guard.unwind_order import UNLIMITED, SignedOrder, UnwindOrder, order_data
-from keeper.guard.unwind_quote import quote_unwind
+from keeper.guard.unwind_quote import UnwindQuote, quote_unwind
 from tests.support.stub_lenders import (
     ALICE,
     BOB,
@@ -128,3 +128,30 @@ async def test_an_order_is_unusable_beyond_its_slippage_or_for_another_executor(
     assert (await quote(uniswap, executor=BOB)).reason == f"only 0x{BOB.hex()} may use the order"
     found = await quote(uniswap, slip_bps=20)
     assert found.reason == "selling WETH costs at least 0.20 %, and the order allows 0.2 %"
+
+
+async def test_a_hedge_order_sells_no_more_than_the_helper_has_left_for_it(uniswap):
+    uniswap.chain.on(HELPER, f"sellable({ORDER_TYPE})", 101 * WAD // 100)
+    found = await quote(uniswap, max_sold=5 * WAD)
+    assert found.capacity == pytest.approx(2_000 * 10**6, abs=1)
+
+
+async def test_a_route_that_fails_before_the_simulation_is_the_quotes_reason(uniswap, monkeypatch):
+    async def failing(*_):
+        raise ValueError("the aggregator has no route")
+
+    monkeypatch.setattr(UnwindQuote, "routed_call_data", failing)
+    assert (await quote(uniswap)).reason == "the aggregator has no route"
+
+
+async def test_an_order_without_offers_has_no_cost(uniswap):
+    assert (await quote(uniswap, executor=BOB)).cost_ppm == 0
+
+
+async def test_a_sale_is_also_quoted_through_the_wrapped_native_token(uniswap):
+    other = b"\x53" * 20
+    position = replace(POSITION, collaterals=(replace(HELD, token=other),))
+    uniswap.chain.tokens[other] = uniswap.chain.tokens[WETH_TOKEN]
+    await quote(uniswap, position, collateral=other)
+    quoted = [call.data for call in uniswap.chain.asked if call.to == DEX.quoter]
+    assert any(WETH_TOKEN in data for data in quoted)

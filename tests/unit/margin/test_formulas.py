@@ -107,3 +107,19 @@ def test_the_worst_loss_is_that_of_the_worst_scenario_for_any_signs(deltas):
     shocks = margin_books.parameters().scenarios
     worst = min(sum(map(int.__mul__, deltas, row)) for row in shocks)
     assert Scenarios(shocks).worst_loss(deltas) == -(worst // PPM)
+
+
+def test_the_plots_horizontal_axis_is_labelled_symmetrically():
+    points = [SimpleNamespace(fall_ppm=400_000, liquidated=0, bad_debt=0)]
+    report = SimpleNamespace(points=points, rising=[], count=1, gross=0, multiplier_ppm=PPM)
+    labels = [text.text for text in ElementTree.fromstring(plot.svg(report)).findall("{*}text")]
+    ticks = [label for label in labels if label.endswith(" %")]
+    assert ticks == ["-40 %", "-20 %", "0 %", "20 %", "40 %"]
+
+
+@pytest.mark.parametrize("column", ["hashes", "flags", "quote", "scales"])
+def test_a_saved_book_with_a_short_column_is_refused(column):
+    book = positions.build(margin_books.accounts(3, 4, 0.2))
+    getattr(book, column).pop()
+    with pytest.raises(ValueError, match="columns do not fit"):
+        positions.load(positions.dump(book))

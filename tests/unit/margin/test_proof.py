@@ -180,3 +180,9 @@ def test_the_verify_command_checks_a_fact_against_the_trusted_key(tmp_path: Path
         assert word in str(output["fault"])
     code, output = verified(path, good, keccak(b"another committee"))
     assert (code, output["fault"]) == (1, "it is sealed by another key than the one you trust")
+
+
+@pytest.mark.parametrize("text", ["(uint8 a)", "Fact(uint8 a", "Fact(uint8)"])
+def test_a_struct_type_needs_a_name_a_closing_bracket_and_field_names(text):
+    with pytest.raises(ValueError, match="is not a struct type"):
+        Struct(text, (1,)).fields()

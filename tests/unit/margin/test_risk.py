@@ -266,3 +266,7 @@ def test_a_leg_without_a_price_is_reported(tmp_path: Path) -> None:
         done = runner.invoke(app, arguments)
         assert isinstance(done.exception, LocalError)
         assert "ETH-USD" in done.exception.what
+
+
+def test_the_reports_notional_counts_longs_and_shorts() -> None:
+    assert found(3).gross == 3 * 2_000 * PPM

@@ -11,7 +11,7 @@ from keeper.chain.rpc import Request, RpcError
 from keeper.common.abi import calldata
 from keeper.common.errors import LocalError
 from keeper.common.hashing import keccak
-from keeper.transactions.batch_sender import MinedCall, broadcast
+from keeper.transactions.batch_sender import BatchCall, BatchSender, MinedCall, broadcast
 
 
 class Provider:
@@ -85,3 +85,22 @@ async def test_a_queue_behind_a_pending_transaction_is_left_alone(autojump_clock
 async def test_a_revert_is_reported_with_the_contracts_message(autojump_clock):
     with pytest.raises(LocalError, match="reverted: not the owner"):
         await broadcast(Anvil(output=calldata("Error(string)", "not the owner")), [Anvil.raw])
+
+
+class Estimator:
+    """Estimates 100,000 gas for every call, except that a call with a value reverts."""
+
+    name = "estimator"
+
+    async def call(self, method, params=()):
+        if method == "eth_getBlockByNumber":
+            return {"gasLimit": hex(30_000_000)}
+        if params[0]["value"] != "0x0":
+            raise RpcError(self.name, 3, "execution reverted")
+        return hex(100_000)
+
+
+async def test_a_batch_has_gas_margins_and_ends_before_the_first_call_that_reverts():
+    call, reverting = BatchCall(b"\x02" * 20), BatchCall(b"\x02" * 20, value=1)
+    ready = await BatchSender(Estimator(), 1, b"\x01" * 32)._ready([call, call, reverting, call])
+    assert [one.gas for one in ready] == [125_000, 200_000]

@@ -8,6 +8,7 @@ import pytest
 
 from keeper.common.errors import RemoteFault
 from keeper.venues.exchanges import ExchangeClient, ExchangeRefusal, accounts_of, settlement_of
+from keeper.venues.margin_account import net_delta
 from tests.support.stub_exchange import BALANCE, ETH, MARKETS, PEPE, position
 
 
@@ -73,3 +74,15 @@ async def test_an_error_is_short_and_never_shows_the_signed_query(monkeypatch, e
             "fetch_balance"
         )
     assert (raised.type, raised.value.detail) == (kind, detail)
+
+
+def test_okxs_cross_equity_excludes_isolated_positions():
+    row = {"ccy": "USDT", "eq": "2000.5", "isoEq": "700", "availBal": "900"}
+    (cross,) = accounts_of("okx", "okx", [], {"data": [{"details": [row]}]}, MARKETS)
+    assert (cross.equity, cross.withdrawable) == (Decimal("1300.5"), 900)
+
+
+def test_the_net_delta_lists_the_largest_exposure_first():
+    small = position(symbol=PEPE, side="long", markPrice=0.02, marginMode="isolated")
+    found = accounts(small | {"maintenanceMargin": 0.002}, position())
+    assert [size for size, _ in net_delta(found.values()).values()] == [-10, 10_000]

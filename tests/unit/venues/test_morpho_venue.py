@@ -160,3 +160,32 @@ def test_events_name_borrowers_and_possible_pre_liquidations(morpho):
     venue = venue_of(morpho, factory=FACTORY)
     assert venue.people(logs) == {FIRST + ALICE, VAULT + BOB}
     assert venue.touched(logs) == {FIRST + ALICE, SECOND + BOB, VAULT + BOB}
+
+
+@pytest.mark.parametrize(("percent", "bonus_ppm"), [(86, BONUS_PPM), (38, 150_000)])
+def test_the_bonus_grows_as_the_threshold_falls_up_to_15_percent(percent, bonus_ppm):
+    tokens = USDC_TOKEN, WETH_TOKEN
+    market = calls.MorphoMarketParams(FIRST, *tokens, ORACLE, bytes(20), percent * WAD // 100)
+    assert market.bonus_ppm == bonus_ppm
+
+
+def test_the_native_token_has_no_price_before_the_first_reading(morpho):
+    assert venue_of(morpho)._native_price == 0
+
+
+@pytest.mark.parametrize(
+    ("responses", "shadow", "sandbox"),
+    [
+        ((b"2", b""), False, True),
+        ((b"", b""), False, False),
+        ((b"", b""), True, True),
+        ((b"", b"1"), True, False),
+    ],
+)
+def test_other_routes_need_the_current_helper_or_a_shadow_run_without_one(
+    morpho, responses, shadow, sandbox
+):
+    venue = venue_of(morpho)
+    venue.shadow = shadow
+    venue._set_helper(responses)
+    assert venue._sales.sandbox is sandbox

@@ -75,3 +75,22 @@ async def test_without_headroom_a_ledger_is_read_every_ten_seconds(
             await outcomes.of_request(rescue, None)
             await trio.sleep(4)
         assert len(requests) == expected
+
+
+@pytest.mark.parametrize(
+    ("headroom", "needed", "expected"),
+    [(True, False, [1, 1, 2]), (False, True, [1, 1, 1]), (False, False, [None] * 3)],
+)
+async def test_without_headroom_only_a_missing_and_needed_answer_is_requested(
+    autojump_clock, users, headroom, needed, expected
+):
+    requests = []
+
+    async def info(kind):
+        requests.append(kind)
+        return len(requests)
+
+    users._client = SimpleNamespace(info=info, has_headroom=lambda kind: headroom)
+    for answer in expected:
+        assert await users.cached("meta", 60, needed=needed) == answer
+        await trio.sleep(40)

@@ -6,7 +6,7 @@ import pytest
 from typer.testing import CliRunner
 
 from keeper.cli.main import app
-from keeper.guard.margin.backtest import TICK_S, PairTerms, path_of, replay_pair
+from keeper.guard.margin.backtest import SPREAD, TICK_S, PairTerms, path_of, replay_pair
 from keeper.guard.margin.state import MarginState
 from keeper.guard.margin.trigger import Swing, health_at
 from keeper.guard.planner import CASH
@@ -68,3 +68,8 @@ def test_the_command_reports_a_crash_beside_the_twin(tmp_path):
 def test_the_command_refuses_options_that_the_backtest_would_ignore(words, message):
     done = CliRunner().invoke(app, ["guard", "backtest", "prices.csv", *words.split()])
     assert message in str(done.exception)
+
+
+def test_slippage_is_the_spread_plus_a_quarter_of_the_minutes_range():
+    slippage = path([100] * 20 + [100, 104] * 10).slippage
+    assert list(slippage) == pytest.approx([SPREAD] * 20 + [SPREAD + 0.01] * 20)

@@ -19,16 +19,18 @@ PAIR = Pair(b"p", "ETH", (PairLeg(b"l", "a", Decimal(50)), PairLeg(b"s", "b", De
 PROFIT = FundingSource(RescueMethod.BRING, "profit a b", "profit at a", 50_000 * USD, 360)
 
 
-def plan(size, rescues=()):
-    """Plan for a winning long leg, and a short leg that needs more than the cap of $1,000."""
+def plan(size, rescues=(), cap=1_000 * USD, sources=()):
+    """Plan for a winning long leg, and a short leg that needs more than $1,000."""
     accounts, readings = {}, {}
     for leg, equity in zip(PAIR.legs, (60_000, 8_000), strict=True):
         holding = Holding("ETH", "ETH", Decimal(size).copy_sign(leg.size), Decimal(2_000))
         state = MarginState(MarginAccount(leg.venue, "", (holding,) * bool(size), Decimal(equity)))
-        accounts[leg.account] = PlannedAccount(GuardSettings(0, AUTO, 10**12), state, (), Usage())
+        own = sources if leg.account == b"s" else ()
+        accounts[leg.account] = PlannedAccount(GuardSettings(0, AUTO, 10**12), state, own, Usage())
         readings[leg.account] = AccountReading(state, ())
-    readings[b"l"] = replace(readings[b"l"], withdrawals={"b": ProfitRoute(PROFIT, 1_000 * USD)})
-    return plan_hedged(accounts, {}, [PAIR], HedgeFacts(NOW_S, readings, accounts, rescues))
+    readings[b"l"] = replace(readings[b"l"], withdrawals={"b": ProfitRoute(PROFIT, cap)})
+    reserves = {source.reserve: source.capacity for source in sources}
+    return plan_hedged(accounts, reserves, [PAIR], HedgeFacts(NOW_S, readings, accounts, rescues))
 
 
 @pytest.mark.parametrize(
@@ -51,3 +53,19 @@ def test_the_cap_counts_what_left_or_may_have_left_within_a_day(age_s, state, mi
 def test_a_leg_that_cannot_be_reduced_is_a_weakness_only_while_it_is_open(size, weak_legs):
     _, _, (status,) = plan(size)
     assert status.weakness.count("its partner: it has no unwind order") == weak_legs
+
+
+def test_profit_is_withdrawn_only_for_what_the_reserves_lack():
+    def withdrawn(reserve):
+        source = FundingSource(RescueMethod.BRING, "bring", "bring", reserve, 360, "wallet")
+        _, decisions, _ = plan(50, cap=50_000 * USD, sources=(source,))
+        return sum(action.amount for action in decisions[b"l"].actions)
+
+    assert withdrawn(100 * USD) - withdrawn(400 * USD) == 300 * USD
+
+
+@pytest.mark.parametrize(("maintenance", "at_stake"), [(0, 1_000), (2_500, 2_500)])
+def test_the_maintenance_margin_or_one_percent_of_the_value_is_at_stake(maintenance, at_stake):
+    holding = Holding("ETH", "ETH", Decimal(50), Decimal(2_000))
+    account = MarginAccount("a", "", (holding,), Decimal(8_000), Decimal(maintenance))
+    assert MarginState(account).at_stake == at_stake * USD

@@ -1,6 +1,10 @@
 """A pool's credit never exceeds its value and lasts an hour."""
 
+from dataclasses import replace
+from types import SimpleNamespace
+
 from keeper.common.units import PPM
+from keeper.snapshot.clearing import pool_credit
 from keeper.snapshot.clearing.pool_credit import LIFE_S, RESERVE_PPM
 from tests.support.clearing_model import (
     ETH,
@@ -113,3 +117,13 @@ def test_generation_1_venues_get_no_pool_credit() -> None:
     world = World(network=FIRST_NETWORK)
     world.deposit(HOUSE, B, 1_000 * USD)
     assert lend(world) == 0
+
+
+def test_a_credit_in_flight_counts_after_it_was_decoded_from_a_stored_state() -> None:
+    world = World()
+    world.deposit(HOUSE, B, 1_000 * USD)
+    (credit,) = [one for _ in range(4) for one in world.view().decisions]
+    decoded = replace(credit, fields=(bytes(bytearray(HOUSE)), *credit.fields[1:]))
+    context = SimpleNamespace(network=world.network, outstanding=[decoded])
+    found = pool_credit._credits(context, world.network.chain(B), world.chains[B].table)
+    assert [one.limit for one in found] == [0, less(1_000 * USD)]

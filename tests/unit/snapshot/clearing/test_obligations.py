@@ -1,0 +1,63 @@
+"""What an account may owe: requirements, challenged exits, queued payments and pool shares."""
+
+from dataclasses import replace
+from types import SimpleNamespace
+
+import pytest
+
+from keeper.common.legs import Leg, LegKind
+from keeper.margin.engine import Engine
+from keeper.margin.marks import Marks
+from keeper.settings.parameters import Parameters
+from keeper.snapshot.clearing import conservation, exit_challenge, transfer
+from keeper.snapshot.clearing.outstanding import worst_requirement
+from tests.support import margin_books
+from tests.support.clearing_model import ETH, USD, USDC, A, B, World, trader
+
+ALICE, VENUE = trader(1), b"\x07" * 20
+
+
+@pytest.mark.parametrize(("limit", "size", "owes"), [(0, 0, False), (USD, 0, True), (0, -1, True)])
+def test_an_exit_is_challenged_for_a_credit_or_a_position_but_not_for_collateral(limit, size, owes):
+    legs = Leg(B, VENUE, USDC, LegKind.COLLATERAL, USD), Leg(B, VENUE, ETH, LegKind.PERP, size)
+    context = SimpleNamespace(legs={ALICE: legs}, parameters=Parameters.devnet((A, B)))
+    assert exit_challenge._owes(context, ALICE, {(B, VENUE): limit}) is owes
+
+
+@pytest.mark.parametrize(("rule_set", "share"), [(1, 50), (2, 100)])
+def test_the_zero_account_takes_no_share_of_a_short_pool_from_rule_set_2(
+    monkeypatch, rule_set, share
+):
+    monkeypatch.setattr(transfer, "paying_value", lambda dollars: dollars * USD)
+    clearing = SimpleNamespace(
+        balances=SimpleNamespace(of=lambda *_: [100]),
+        pool=b"pool",
+        spec=SimpleNamespace(id=B),
+        context=SimpleNamespace(rule_set=rule_set),
+    )
+    shares = transfer.Clearing._shares(clearing, {ALICE: 200 * USD, bytes(32): 200 * USD})
+    assert shares[ALICE] == share * USD
+
+
+def worst(limit, leg_cost=0):
+    parameters = replace(margin_books.parameters(), leg_cost=leg_cost)
+    engine = Engine(Marks(margin_books.PRICES, {}, parameters, margin_books.AGES))
+    return worst_requirement(engine, (), {(margin_books.CHAINS[0], VENUE): limit})
+
+
+def test_only_a_limit_of_zero_requires_nothing():
+    assert worst(0, USD) == 0 < worst(1, USD)
+
+
+def test_a_limit_requires_the_cost_of_one_leg_in_every_market():
+    markets = len(margin_books.parameters().markets)
+    assert worst(1_000 * USD, USD) - worst(1_000 * USD) == markets * USD
+
+
+def test_queued_payments_are_summed_by_asset_without_unknown_tokens():
+    world = World()
+    for leaf, (token, amount) in enumerate([(world.token(B), 5), (world.token(B), 7), (VENUE, 9)]):
+        event = "Queued(bytes32,bytes32,address,uint256,uint64)", [bytes([leaf]) * 32, ALICE]
+        world.chains[B].log("Vault", *event, ["address", "uint256", "uint64"], token, amount, 0)
+    tables = {chain: model.table for chain, model in world.chains.items()}
+    assert conservation.clearing_sums(world.network, tables, {}).queued == {USDC: 12}
