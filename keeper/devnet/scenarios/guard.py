@@ -437,7 +437,7 @@ async def _unwound(stage: GuardStage) -> list[dict[str, Any]]:
     from keeper.guard.unwind_order import helper_of
 
     helper = Contract(stage.shop, to_checksum_address(helper_of(stage.aave.pool.raw)), ())
-    return await _logs(helper, topic("Unwind", "Unwound"))
+    return await _logs(helper, topic("UnwindV2", "Unwound"))
 
 
 async def _earned(stage: GuardStage, account: str, price: int) -> int:
