@@ -12,7 +12,7 @@ from keeper.chain.finality import DepthFinality
 from keeper.chain.index import audit
 from keeper.chain.index.audit import Auditor
 from keeper.chain.index.table import EMPTY, IndexedLog, Table
-from keeper.chain.index.watcher import AUDIT_S, Watcher
+from keeper.chain.index.watcher import AGAIN_S, AUDIT_S, Watcher
 from keeper.chain.port import Log as ChainLog
 from keeper.chain.simulated import CallFrame, SimulatedChain
 from keeper.chain.storage import MAX_SLOTS, vyper_slot
@@ -143,7 +143,7 @@ async def test_a_disproven_index_is_no_longer_served(
         await trio.sleep(3 * AUDIT_S)
         assert watcher.index.recent(), "a proof that cannot be had disproves nothing"
         chain.broken = None
-        await trio.sleep(2 * AUDIT_S)
+        await trio.sleep(AGAIN_S + 2 * AUDIT_S)
         assert watcher.index.recent() == ()
         assert watcher.index.at(newest.number, newest.hash, newest.table.root) is None
         chain.mine()

@@ -18,6 +18,8 @@ def test_missing_gas_is_asked_for_on_a_named_chain():
 
 async def test_accounts_have_the_names_that_the_wallet_shows(monkeypatch):
     async def call(method, *params):
+        if method == "eth_getBlockByNumber":
+            return {}
         return "0x1" if "pending" in params else "0x0"
 
     monkeypatch.setattr(chains, "account_of", lambda *_: bytes(20))
