@@ -128,8 +128,7 @@ class ChainForks:
     async def hire(self, secret: bytes) -> None:
         """Give a keeper gas on every chain and a bond on the hub.
 
-        Automatic mining is then turned off, so that all awards of a view fit into a few blocks.
-        Each block is one second later than the last, so a slow machine misses no award's window.
+        Automatic mining is then turned off, so that all awards of a view fit into one block.
         """
         for copy in self.by_chain.values():
             wallet = BatchSender(copy.anvil.rpc, copy.spec.id, secret)
@@ -142,7 +141,6 @@ class ChainForks:
         await wallet.send(BatchCall(hub.spec.contract("Bonds"), data, BOND_WEI, gas=1_000_000))
         for copy in self.by_chain.values():
             await copy.anvil.rpc.call("evm_setAutomine", [False])
-            await copy.anvil.rpc.call("anvil_setBlockTimestampInterval", [1])
 
 
 @asynccontextmanager

@@ -209,19 +209,20 @@ class DrillSession:
             await copy.mine_to(min(award.start for award in due))
             async with trio.open_nursery() as nursery:
                 done = trio.Event()
+                nursery.start_soon(self._mine, copy, done)
                 async with trio.open_nursery() as senders:
-                    nursery.start_soon(self._mine, copy, senders, done)
                     for award in due:
                         senders.start_soon(self._carry_out, copy, award, leaves[award.leaf])
                 done.set()
 
-    async def _mine(self, copy: ChainFork, senders: trio.Nursery, done: trio.Event) -> None:
+    async def _mine(self, copy: ChainFork, done: trio.Event) -> None:
         """Mine a block whenever all sendable transactions are sent, until `done` is set."""
         while not done.is_set():
             await trio.sleep(PAUSE_S)
             open_tasks = self._ledger.open_tasks(copy.spec.id, SenderRole.URGENT)
             sent = [task for task in open_tasks if task.state is TaskState.SENT]
-            if sent and len(sent) >= min(len(senders.child_tasks), MAX_IN_FLIGHT):
+            unmined = sum(task.state is not TaskState.MINED for task in open_tasks)
+            if sent and len(sent) >= min(unmined, MAX_IN_FLIGHT):
                 await copy.anvil.mine()
                 self.executor.poke(copy.spec.id)
 
