@@ -146,6 +146,8 @@ class AnvilSpec:
         accounts: how many accounts of the mnemonic are funded.
         timestamp: of the genesis block, for byte-identical twins; None for the wall clock.
         extra: further flags.
+        manual_clock: a block has its parent's timestamp unless `evm_setNextBlockTimestamp` sets
+            another. The wall clock and `evm_increaseTime` then have no effect.
     """
 
     chain: ChainId
@@ -158,6 +160,7 @@ class AnvilSpec:
     mnemonic: str = MNEMONIC
     timestamp: int | None = None
     extra: tuple[str, ...] = ()
+    manual_clock: bool = False
 
 
 @dataclass(slots=True)
@@ -273,6 +276,8 @@ async def run_anvil(
         if guard is not None:
             await guard(process.pid)
         await _answers(anvil)
+        if spec.manual_clock:
+            await anvil.rpc.call("anvil_setBlockTimestampInterval", [0])
         if spec.timestamp is not None:
             await anvil.rpc.call("evm_setNextBlockTimestamp", [hex(spec.timestamp + 1)])
         await anvil.mine()

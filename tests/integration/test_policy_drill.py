@@ -1,15 +1,20 @@
 """A drill over a whole network: every position of a copy closed through a certified award."""
 
+import itertools
 import json
+from collections import Counter
 from collections.abc import Mapping
 from pathlib import Path
+from typing import Any
 
 import pytest
+import trio
 
 from keeper.common.hashing import keccak
 from keeper.common.store import Store
 from keeper.common.units import PPM, ChainId
-from keeper.devnet.drill.forks import copies_of, feed_code
+from keeper.devnet.chains import Anvil
+from keeper.devnet.drill.forks import ChainFork, copies_of, feed_code
 from keeper.devnet.drill.network import drill, newest_of
 from keeper.devnet.drill.solo_committee import SoloCommittee
 from keeper.margin.engine import HEALTH_LIMIT
@@ -19,6 +24,8 @@ from keeper.snapshot.archive import Archive
 from keeper.snapshot.clearing.transfer import TransferRule
 from keeper.snapshot.competition.award import AwardRule
 from keeper.snapshot.derive import Setting, Snapshot, genesis
+from keeper.transactions.executor import Executor
+from keeper.transactions.request import Intent, TaskOutcome
 from policies.sandbox.process import PolicySpec
 from tests.support.anvil import CACHE, anvil_binary, chain_of
 from tests.support.policy_network import (
@@ -62,6 +69,55 @@ async def test_every_position_of_a_copied_network_is_closed(anvil_binary: Path) 
         assert json.loads(json.dumps(report.as_json()))["complete"]
         after = [await one.rpc.call("eth_blockNumber") for one in anvils.values()]
         assert before == after, "what was copied is untouched"
+
+
+def slow_machine(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Stall for a minute before every transaction, and let earlier senders take longer.
+
+    `evm_increaseTime` moves the wall clock that anvil reads, so the stall takes no real time.
+    """
+    submit, indexed = Executor.submit, ChainFork.indexed
+    anvils: dict[ChainId, Anvil] = {}
+    delays = itertools.cycle((0.15, 0.1, 0.05, 0))
+
+    async def noting(fork: ChainFork) -> None:
+        anvils[fork.spec.id] = fork.anvil
+        await indexed(fork)
+
+    async def stalled(executor: Executor, intent: Intent, **options: Any) -> TaskOutcome:
+        await trio.sleep(next(delays))
+        for anvil in anvils.values():
+            await anvil.rpc.call("evm_increaseTime", [60])
+        return await submit(executor, intent, **options)
+
+    monkeypatch.setattr(ChainFork, "indexed", noting)
+    monkeypatch.setattr(Executor, "submit", stalled)
+    # Blocks that come slowly make a follower answer with its cached head.
+    monkeypatch.setattr("keeper.chain.follower.ChainFollower.block_s", 30.0)
+
+
+async def test_a_slow_machine_gives_the_same_report(
+    anvil_binary: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("keeper.devnet.drill.network.STEP_PPM", 130_000)
+    monkeypatch.setattr("keeper.devnet.drill.network.DOWN", 2)
+    monkeypatch.setattr("keeper.devnet.drill.network.UP", 0)
+    monkeypatch.setattr("keeper.devnet.drill.blocks.MAX_IN_FLIGHT", 2)
+    async with (
+        chain_of(anvil_binary, HUB, accounts=20) as hub,
+        chain_of(anvil_binary, VENUE, accounts=20) as venue,
+    ):
+        anvils = {HUB: hub, VENUE: venue}
+        spec = await deploy(anvils)
+        await open_positions(spec, anvils, 10)
+        urls = {chain: one.url for chain, one in anvils.items()}
+        policy = PolicySpec("liquidation", "policies.liquidation:Liquidation", budget_ms=5_000)
+        with fail_after(60):
+            usual = await drill(spec, urls, policy, CACHE)
+            slow_machine(monkeypatch)
+            assert await drill(spec, urls, policy, CACHE) == usual
+        closed_at = Counter(line.price_ppm for line in usual.lines if line.liquidated)
+        assert max(closed_at.values()) > 2, "the awards of one view needed several blocks"
 
 
 async def kept(spec: NetworkSpec, urls: Mapping[ChainId, str], file: Path) -> Snapshot:

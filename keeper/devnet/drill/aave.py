@@ -5,7 +5,8 @@
 
 Nothing is sent to the original chain. An account counts as liquidated when its transaction
 succeeded and its health rose or its debt is gone. An account that the policy skips is offered again
-at the next lower price, until the policy acts or the last step is reached.
+at the next lower price, until the policy acts or the last step is reached. The fork's clock stands
+still, so no interest accrues and no deadline passes, however slow the machine is.
 """
 
 from collections.abc import Mapping, Sequence
@@ -147,8 +148,7 @@ class _Floor:
         await self.anvil.rpc.call("anvil_dealERC20", [me, token, amount])
         call = aave_v3.approve(self.market.chain, reserve.token, self.market.pool, 2**256 - 1)
         request = {"from": me, "to": token, "data": "0x" + call.data.hex()}
-        await self.anvil.rpc.call("eth_sendTransaction", [request])
-        await self.anvil.mine()
+        await self.anvil.rpc.call("eth_sendTransactionSync", [request])
 
     async def fall(self, price_ppm: int) -> None:
         """Set the collateral's price to a share of where it started."""
@@ -245,7 +245,8 @@ async def drill(
         LocalError: there is nobody to liquidate, or the copy cannot be made.
     """
     binary = await trio.to_thread.run_sync(ensure_anvil, cache)
-    copy = AnvilSpec(target.chain, block_time_s=None, extra=("--fork-url", target.url))
+    fork = ("--fork-url", target.url)
+    copy = AnvilSpec(target.chain, block_time_s=None, extra=fork, manual_clock=True)
     async with run_anvil(binary, copy) as anvil:
         chain = EvmChain(target.chain, [anvil.url], DepthFinality(1), attempt_s=20)
         try:

@@ -5,6 +5,8 @@
 
 The real committee cannot sign for a drill, so the fork replaces its contract with one that accepts
 everything. All other contracts are unchanged. Nothing is sent to the original chains.
+
+A fork's clock moves only when the drill moves it, so a slow machine misses no award's window.
 """
 
 from collections.abc import AsyncIterator, Mapping
@@ -53,11 +55,16 @@ def feed_code(price_e8: int) -> str:
 
 @dataclass(frozen=True, slots=True)
 class ChainFork:
-    """One forked chain."""
+    """One forked chain.
+
+    The watcher has a client of its own. A client that follows a chain caches the head for as long
+    as recent blocks took, and a fork's next block can come at any moment.
+    """
 
     spec: ChainSpec
     anvil: Anvil
     chain: EvmChain
+    followed: EvmChain
     watcher: Watcher
 
     async def set_code(self, address: bytes, code: str) -> None:
@@ -85,7 +92,7 @@ class ChainFork:
         """Mine until all blocks so far are final, and wait until the watcher has indexed them."""
         head = (await self.chain.head()).ref.number
         await self.anvil.mine(self.spec.finality_depth + 1)
-        self.chain.poke()
+        self.followed.poke()
         with trio.move_on_after(INDEX_S):
             while True:
                 newest = self.watcher.index.newest
@@ -105,6 +112,12 @@ class ChainForks:
 
     network: NetworkSpec
     by_chain: Mapping[ChainId, ChainFork]
+
+    async def advance(self, at_least_s: int) -> None:
+        """Give every chain's next block one time: this one, or the latest chain's if later."""
+        times = [(await copy.chain.head()).timestamp for copy in self.by_chain.values()]
+        for copy in self.by_chain.values():
+            await copy.anvil.rpc.call("evm_setNextBlockTimestamp", [max(at_least_s, *times)])
 
     async def indexed(self) -> None:
         """Wait until every chain's watcher has caught up."""
@@ -128,7 +141,7 @@ class ChainForks:
     async def hire(self, secret: bytes) -> None:
         """Give a keeper gas on every chain and a bond on the hub.
 
-        Automatic mining is then turned off, so that all awards of a view fit into one block.
+        Automatic mining is then turned off, so that the caller decides what each block holds.
         """
         for copy in self.by_chain.values():
             wallet = BatchSender(copy.anvil.rpc, copy.spec.id, secret)
@@ -153,13 +166,15 @@ async def copies_of(
     async with AsyncExitStack() as stack:
         for spec in network.chains:
             fork = ("--fork-url", endpoints[spec.id], "--no-rate-limit")
-            anvil = await stack.enter_async_context(
-                run_anvil(binary, AnvilSpec(spec.id, block_time_s=None, extra=fork))
-            )
+            local = AnvilSpec(spec.id, block_time_s=None, extra=fork, manual_clock=True)
+            anvil = await stack.enter_async_context(run_anvil(binary, local))
             depth = DepthFinality(spec.finality_depth)
-            chain = EvmChain(spec.id, [anvil.url], depth, poll_s=0.05, attempt_s=20)
+            chain, followed = (
+                EvmChain(spec.id, [anvil.url], depth, poll_s=0.05, attempt_s=20) for _ in range(2)
+            )
             stack.push_async_callback(chain.aclose)
-            copy = made[spec.id] = ChainFork(spec, anvil, chain, Watcher(spec, chain))
+            stack.push_async_callback(followed.aclose)
+            copy = made[spec.id] = ChainFork(spec, anvil, chain, followed, Watcher(spec, followed))
             committee = spec.contract("Committee")
             assert committee is not None, f"chain {spec.id} has no committee"
             await copy.set_code(committee, constant_code(1))

@@ -7,6 +7,9 @@
 The rules, policy process, executor and contracts are the node's own. Only consensus is replaced.
 Prices fall to reach longs, then rise to reach shorts. An account counts as liquidated when a close
 succeeded and it is healthy again or has no position left.
+
+The report does not depend on the machine's speed: the drill sets the forks' clocks (forks.py) and
+decides what each block holds (blocks.py). Only the policy's time budget is wall time.
 """
 
 from collections.abc import Mapping
@@ -22,6 +25,7 @@ from keeper.common.store import Store
 from keeper.common.units import PPM, ChainId, Wei, symbol
 from keeper.contracts.calls import execute
 from keeper.contracts.records.positions import system_accounts
+from keeper.devnet.drill.blocks import execute_in_order
 from keeper.devnet.drill.forks import BOND_WEI, ChainFork, copies_of
 from keeper.devnet.drill.report import Drill, Line, Progress, silent
 from keeper.devnet.drill.solo_committee import SoloCommittee
@@ -45,8 +49,7 @@ from keeper.snapshot.decisions import Decision
 from keeper.snapshot.derive import Setting, Snapshot, genesis
 from keeper.transactions.executor import Executor
 from keeper.transactions.ledger import TransactionLedger
-from keeper.transactions.lifecycle import MAX_IN_FLIGHT
-from keeper.transactions.request import Intent, Mode, SenderRole, TaskState
+from keeper.transactions.request import Intent, Mode, SenderRole, TaskOutcome
 from keeper.venues.port import gas_of
 from p2p.consensus.signing import EcdsaSigner
 from policies import api
@@ -59,7 +62,6 @@ DOWN, UP = 60, 60
 """Steps in each direction: down to 16 % of the starting price, and up to six times it."""
 VIEWS = 40
 """Views per price. An auction takes three, and a market's liquidation limit may delay closes."""
-ROUND_S = 60.0
 PAUSE_S = 0.02
 
 
@@ -85,7 +87,6 @@ class DrillSession:
         committee: SoloCommittee,
         host: PolicyHost,
         executor: Executor,
-        ledger: TransactionLedger,
         signer: EcdsaSigner,
         progress: Progress,
     ) -> None:
@@ -95,7 +96,6 @@ class DrillSession:
             executor,
             progress,
         )
-        self._ledger = ledger
         setting = committee.setting
         self.network, self._signer = setting.network, signer
         self.bidder = Bidder(
@@ -206,31 +206,17 @@ class DrillSession:
             if not due:
                 continue
             self._run |= {award.task.id for award in due}
-            await copy.mine_to(min(award.start for award in due))
-            async with trio.open_nursery() as nursery:
-                done = trio.Event()
-                nursery.start_soon(self._mine, copy, done)
-                async with trio.open_nursery() as senders:
-                    for award in due:
-                        senders.start_soon(self._carry_out, copy, award, leaves[award.leaf])
-                done.set()
+            await copy.mine_to(max(award.start for award in due))
+            intents = [self._intent(award, leaves[award.leaf]) for award in due]
+            outcomes = await execute_in_order(copy, self.executor, intents)
+            for award, outcome in zip(due, outcomes, strict=True):
+                await self._count(copy, award, outcome)
 
-    async def _mine(self, copy: ChainFork, done: trio.Event) -> None:
-        """Mine a block whenever all sendable transactions are sent, until `done` is set."""
-        while not done.is_set():
-            await trio.sleep(PAUSE_S)
-            open_tasks = self._ledger.open_tasks(copy.spec.id, SenderRole.URGENT)
-            sent = [task for task in open_tasks if task.state is TaskState.SENT]
-            unmined = sum(task.state is not TaskState.MINED for task in open_tasks)
-            if sent and len(sent) >= min(unmined, MAX_IN_FLIGHT):
-                await copy.anvil.mine()
-                self.executor.poke(copy.spec.id)
-
-    async def _carry_out(self, copy: ChainFork, award: OpenAward, decision: Decision) -> None:
+    def _intent(self, award: OpenAward, decision: Decision) -> Intent:
         seal, proof = self.committee.certified(decision)
         margin_account = self.network.account(self._signer.address)
         call = execute(decision, seal, proof, award.task.size, margin_account)
-        intent = Intent(
+        return Intent(
             key=award.task.id,
             chain=call.chain,
             lane=SenderRole.URGENT,
@@ -240,11 +226,12 @@ class DrillSession:
             fee_cap=Wei(10**18),
             why="drill",
         )
-        with trio.move_on_after(ROUND_S) as scope:
-            outcome = await self.executor.submit(intent, settled=False)
+
+    async def _count(self, copy: ChainFork, award: OpenAward, outcome: TaskOutcome) -> None:
+        """Add an execution to its account's result."""
         tally = self.tallies.setdefault(award.task.target.account, Tally())
-        if scope.cancelled_caught or not outcome.succeeded:
-            tally.why = "not mined" if scope.cancelled_caught else outcome.detail
+        if not outcome.succeeded:
+            tally.why = outcome.detail or (outcome.reason or outcome.status).value
             return
         receipt = await copy.chain.receipt(outcome.transaction)
         act = self._acts.get(award.task.target.subject)
@@ -329,11 +316,10 @@ async def drill(
         store, host = Store(":memory:"), PolicyHost(spec)
         chains = {chain: copy.chain for chain, copy in copies.by_chain.items()}
         keys = {(chain, SenderRole.URGENT): lambda: secret for chain in chains}
-        ledger = TransactionLedger(store)
-        executor = Executor(ledger, chains, Mode.LIVE, keys, poll_s=PAUSE_S)
+        executor = Executor(TransactionLedger(store), chains, Mode.LIVE, keys, poll_s=PAUSE_S)
         nursery.start_soon(executor.run)
         await nursery.start(host.run)
-        session = DrillSession(committee, host, executor, ledger, signer, progress)
+        session = DrillSession(committee, host, executor, signer, progress)
         await _both_ways(session)
         nursery.cancel_scope.cancel()
     store.close()

@@ -10,6 +10,7 @@ from keeper.chain.index.observation import ObservationBody, SeenCommitment, Seen
 from keeper.chain.index.table import Table
 from keeper.common.errors import LocalError
 from keeper.common.merkle import merkle_proof
+from keeper.common.units import ceil_div
 from keeper.contracts.calls import SealTuple
 from keeper.devnet.drill.forks import ChainForks
 from keeper.snapshot.competition.bids import Commit
@@ -49,14 +50,16 @@ class SoloCommittee:
         return state
 
     async def derive(self) -> Snapshot:
-        """Derive the next snapshot from the forks' current state."""
-        await self.copies.indexed()
+        """Move the forks' clocks to the next tick, and derive a snapshot from their state."""
         network, header = self.setting.network, self.snapshot.header
+        next_ms = network.genesis_time_ms + (header.tick + 1) * network.tick_ms
+        await self.copies.advance(ceil_div(next_ms, 1000))
+        await self.copies.indexed()
         heads: list[SeenHead] = []
         for copy in self.copies.by_chain.values():
             heads += copy.watcher.index.recent()
         now_ms = 1000 * max(head.timestamp for head in heads)
-        tick = max(header.tick + 1, (now_ms - network.genesis_time_ms) // network.tick_ms)
+        tick = (now_ms - network.genesis_time_ms) // network.tick_ms
         prices = await self.copies.prices()
         now = (network.genesis_time_ms + tick * network.tick_ms) // 1000
         body = ObservationBody(
