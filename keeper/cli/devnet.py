@@ -20,13 +20,13 @@ from keeper.cli.common.output import (
     print_json,
     print_rows,
 )
-from keeper.cli.devnet_control import down, fund, move_ppm, shock, status
+from keeper.cli.devnet_control import advance, down, fund, move_ppm, shock, status
 from keeper.cli.status import page_of
 from keeper.common.errors import ConfigError, FlowkeeperError, LocalError
-from keeper.devnet import control, playground
+from keeper.devnet import control, playground, rehearsal
 from keeper.devnet.cluster import Cluster
 from keeper.devnet.deploy import HOURLY
-from keeper.devnet.feeds import KEPT_FRESH_S, Feeds, published_prices, read_series
+from keeper.devnet.feeds import KEPT_FRESH_S, Feeds, markets_of, published_prices, read_series
 from keeper.devnet.flaky_rpc.profile import WEATHERS, Profile, forecast
 from keeper.devnet.launch import run_cluster
 from keeper.devnet.progress import Progress
@@ -63,6 +63,7 @@ POLICIES = {"flows": {"filling": "filling"}, "neutral": {"hedging": "hedging"}}
 """Extra policies that a scenario needs besides the bidding policy."""
 STANDALONE = ("guard", "founding", "basis")
 """Scenarios that start and stop their own chains."""
+REHEARSAL_WAIT_S = 30
 CACHE = Path.home() / ".cache" / "flowkeeper"
 
 
@@ -154,6 +155,35 @@ def up(
     elif value and (not keep or scenario in STANDALONE):
         _show(value)
     raise typer.Exit(outcome)
+
+
+@app.command("chains")
+def only_chains(
+    directory: Annotated[
+        Path, typer.Option("--dir", help="A new directory for the plan and the keys.")
+    ] = Path("net"),
+    as_json: JsonFlag = False,
+) -> None:
+    """Run two chains with test tokens and price feeds, to rehearse founding a network.
+
+    It writes a complete plan with waits of 30 s, funded keys and the shell variables of the guides.
+    It starts no keepers, and runs until Ctrl-C or `keeper devnet down`.
+    """
+    with _folder(directory) as folder, Progress(as_json=as_json) as progress:
+        trio.run(_run_chains, folder, progress)
+
+
+async def _run_chains(folder: Path, progress: Progress) -> None:
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(_stop_on_signal, nursery.cancel_scope)
+        progress.announce("starting chains (the first time, anvil is fetched)")
+        async with rehearsal.run_chains(folder, CACHE) as chains:
+            chains.write_files(REHEARSAL_WAIT_S)
+            control.write_chains(folder, chains.urls, chains.contracts)
+            progress.announce(f"in another terminal: cd {folder} && . ./{rehearsal.VARIABLES}")
+            progress.announce(f"then: keeper network deploy {rehearsal.PLAN} --key deployer.key")
+            progress.announce(f"running in {folder}; Ctrl-C ends it")
+            await Feeds(chains, markets_of(chains), KEPT_FRESH_S).run()
 
 
 MAX_SERIES = 40
@@ -287,7 +317,7 @@ async def _play_and_keep(
 async def _keep(cluster: Cluster, progress: Progress) -> None:
     """Publish prices and fund the playground, then run until cancelled."""
     rpcs = {int(chain): anvil.rpc for chain, anvil in cluster.chains.items()}
-    feeds = Feeds(cluster, await published_prices(cluster.spec, rpcs), KEPT_FRESH_S)
+    feeds = Feeds(cluster, await published_prices(cluster.contracts, rpcs), KEPT_FRESH_S)
     async with trio.open_nursery() as nursery:
         nursery.start_soon(feeds.run)
         progress.announce("funding the keepers' fillers and the liquidity pools")
@@ -341,5 +371,5 @@ def _show(value: dict[str, Any]) -> None:
     console().print(verdict + escape("; ".join(failed)))
 
 
-for command in (status, shock, fund, down):
+for command in (status, shock, fund, advance, down):
     app.command()(command)

@@ -1,7 +1,9 @@
-"""Commands for a running devnet: `keeper devnet status | shock | fund | down`."""
+"""Commands for a running devnet: `keeper devnet status | shock | fund | advance | down`."""
 
 import os
 import secrets
+from contextlib import aclosing
+from datetime import UTC, datetime
 from pathlib import Path
 from typing import Annotated
 
@@ -21,15 +23,17 @@ from keeper.cli.common.output import (
 )
 from keeper.cli.status import fetch
 from keeper.common.amounts import units_of, without_dollar_sign
+from keeper.common.durations import parse_duration
 from keeper.common.errors import ConfigError, LocalError
 from keeper.common.units import PPM
 from keeper.devnet import control, playground
 from keeper.devnet.cluster import patient
 from keeper.devnet.feeds import published_prices
-from keeper.settings import keys, network
+from keeper.settings import keys
 
-Folder = Annotated[Path, typer.Argument(help="Directory of a devnet started with --keep.")]
+Folder = Annotated[Path, typer.Argument(help="Directory of a running devnet.")]
 SHOCK_S = 30.0
+MAX_ADVANCE_S = 365 * 86_400
 
 
 def move_ppm(text: str) -> int:
@@ -52,6 +56,7 @@ def move_ppm(text: str) -> int:
 def status(folder: Folder, as_json: JsonFlag = False) -> None:
     """Show the keepers of a running devnet."""
     running = control.read(folder)
+    running.require_network()
     rows = [fetch("127.0.0.1", keeper["http_port"]) for keeper in running.keepers]
     if as_json:
         print_json(rows)
@@ -95,10 +100,10 @@ def shock(
 
 
 async def _shock(running: control.Control, market: str, change_ppm: int) -> tuple[int, int]:
-    spec = network.load(running.folder / "network.json")
+    chains = running.specs()
     rpcs = {int(chain): HttpRpc(url) for chain, url in running.chains.items()}
     try:
-        prices = await published_prices(spec, rpcs)
+        prices = await published_prices(chains, rpcs)
         if market not in prices:
             raise ConfigError(
                 f"there is no market {market!r}",
@@ -111,7 +116,7 @@ async def _shock(running: control.Control, market: str, change_ppm: int) -> tupl
         with trio.move_on_after(patient(SHOCK_S)):
             while prices[market] != after:
                 await trio.sleep(0.25)
-                prices = await published_prices(spec, rpcs)
+                prices = await published_prices(chains, rpcs)
             return before, after
     finally:
         for rpc in rpcs.values():
@@ -134,9 +139,9 @@ def _whole_tokens(text: str) -> int:
 
 def fund(
     address: Annotated[str, typer.Argument(help="The address to fund. Omit it with --key.")] = "",
-    folder: Annotated[
-        Path, typer.Option("--dir", help="Directory of a devnet started with --keep.")
-    ] = Path("net"),
+    folder: Annotated[Path, typer.Option("--dir", help="Directory of a running devnet.")] = Path(
+        "net"
+    ),
     key: Annotated[
         Path | None,
         typer.Option(help="Fund this key's address. A missing file gets a new, unencrypted key."),
@@ -159,8 +164,7 @@ def fund(
             file.write(secrets.token_hex(32) + "\n")
         typer.echo(f"Wrote a new unencrypted key to {key}. Use it on devnets only.", err=True)
     receiver = address_of(address, "ADDRESS") if key is None else keys.address_of(read_secret(key))
-    spec = network.load(folder / "network.json")
-    chains = trio.run(playground.faucet, spec, running.chains, receiver, amount)
+    chains = trio.run(playground.faucet, running.specs(), running.chains, receiver, amount)
     value = {
         "address": to_checksum_address(receiver),
         "chains": chains,
@@ -168,6 +172,40 @@ def fund(
         "gas_coins_per_chain": playground.FAUCET_WEI // 10**18,
     }
     print_value("Funded", value, as_json=as_json)
+
+
+def advance(
+    folder: Folder,
+    by: Annotated[str, typer.Option(help="The time to skip, such as 14d or 48h; at most a year.")],
+    as_json: JsonFlag = False,
+) -> None:
+    """Move the clocks of a devnet's chains forward, for example past the unbonding period.
+
+    Do this last. Keepers follow this machine's clock, so their later decisions reach the chains
+    already expired. It cannot be undone.
+    """
+    try:
+        seconds = parse_duration(by)
+    except ValueError as error:
+        raise ConfigError(str(error), where="--by", remedy="use a value like 14d") from error
+    if not 0 < seconds <= MAX_ADVANCE_S:
+        raise ConfigError(f"{by!r} is not between 1s and 365d", where="--by")
+    times = trio.run(_advance, control.read(folder), seconds)
+    value = {f"chain {chain}": datetime.fromtimestamp(at, UTC).isoformat() for chain, at in times}
+    print_value("The chains' clocks", value, as_json=as_json)
+    typer.echo("Keepers on these chains can no longer settle anything. Stop them.", err=True)
+
+
+async def _advance(running: control.Control, seconds: int) -> list[tuple[str, int]]:
+    """Return each chain's time after the jump."""
+    times = []
+    for chain, url in running.chains.items():
+        async with aclosing(HttpRpc(url)) as rpc:
+            await rpc.call("evm_increaseTime", [seconds])
+            await rpc.call("anvil_mine", ["0x1"])
+            head = await rpc.call("eth_getBlockByNumber", ["latest", False])
+        times.append((chain, int(head["timestamp"], 16)))
+    return times
 
 
 def down(folder: Folder, as_json: JsonFlag = False) -> None:

@@ -120,6 +120,7 @@ def join(
             remedy="name it: --home HOME; `keeper init --network` makes a new one",
         )
     running = control.read(folder)
+    running.require_network()
     home = folder / name
     if not (home / "keeper.toml").exists():
         given = getattr(context.get_parameter_source("p2p_port"), "name", "DEFAULT") != "DEFAULT"

@@ -1,19 +1,24 @@
 """How other commands reach a running devnet: two files in its directory.
 
-devnet.json   pid, chains, keepers        read by `status`, `shock`, `down`, `keeper join`
+devnet.json   pid, chains, keepers        read by the other `devnet` commands and `keeper join`
+              assets                      without a network: each chain's test tokens and feeds
 prices.json   {"ETH-USD": 264000000000}   written by `shock`, taken up by the feeds
 """
 
 import json
 import os
 import signal
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
 from keeper.common.errors import ConfigError
+from keeper.common.units import ChainId, symbol, symbol_text
 from keeper.devnet.cluster import Cluster
 from keeper.devnet.launch import address_of_peer
+from keeper.settings import network
+from keeper.settings.network import ChainSpec, Feed, Token
 
 CONTROL, PRICES = "devnet.json", "prices.json"
 
@@ -27,6 +32,21 @@ class Control:
     chains: dict[str, str]
     keepers: list[dict[str, Any]]
     coins: tuple[str, ...] = ()
+    assets: tuple[ChainSpec, ...] = ()
+    """The test tokens and feeds of chains that run without a network."""
+
+    def specs(self) -> Sequence[ChainSpec]:
+        """Return every chain with its test tokens and feeds."""
+        return self.assets or network.load(self.folder / "network.json").chains
+
+    def require_network(self) -> None:
+        """Raise a `ConfigError` if only the chains run."""
+        if self.assets:
+            raise ConfigError(
+                "this devnet runs only chains, without keepers of its own",
+                where=str(self.folder),
+                remedy="follow docs/how-to/rehearse-a-network.md, or use `keeper devnet up --keep`",
+            )
 
     @property
     def alive(self) -> bool:
@@ -61,6 +81,29 @@ def write(cluster: Cluster) -> None:
     (cluster.folder / CONTROL).write_text(json.dumps(value, indent=2) + "\n")
 
 
+def write_chains(folder: Path, urls: Mapping[ChainId, str], assets: Sequence[ChainSpec]) -> None:
+    """Write the control file of chains that run without a network."""
+    rows = [
+        {
+            "chain": chain.id,
+            "tokens": [[symbol_text(t.asset), t.address.hex(), t.decimals] for t in chain.tokens],
+            "feeds": [[symbol_text(feed.market), feed.address.hex()] for feed in chain.feeds],
+        }
+        for chain in assets
+    ]
+    value = {"pid": os.getpid(), "chains": urls, "keepers": [], "assets": rows}
+    (folder / CONTROL).write_text(json.dumps(value, indent=2) + "\n")
+
+
+def _assets(row: Mapping[str, Any]) -> ChainSpec:
+    return ChainSpec(
+        row["chain"],
+        contracts=(),
+        tokens=tuple(Token(symbol(name), bytes.fromhex(at), n) for name, at, n in row["tokens"]),
+        feeds=tuple(Feed(symbol(name), bytes.fromhex(at)) for name, at in row["feeds"]),
+    )
+
+
 def read(folder: Path) -> Control:
     """Read the control file.
 
@@ -71,11 +114,18 @@ def read(folder: Path) -> Control:
     try:
         value = json.loads(path.read_text())
         control = Control(
-            folder, value["pid"], value["chains"], value["keepers"], tuple(value.get("coins", ()))
+            folder,
+            value["pid"],
+            value["chains"],
+            value["keepers"],
+            tuple(value.get("coins", ())),
+            tuple(map(_assets, value.get("assets", ()))),
         )
     except (OSError, ValueError, KeyError) as error:
         raise ConfigError(
-            "there is no devnet here", where=str(path), remedy="start one with --keep --dir DIR"
+            "there is no devnet here",
+            where=str(path),
+            remedy="name the --dir of `keeper devnet up --keep` or `keeper devnet chains`",
         ) from error
     if not control.alive:
         raise ConfigError("the devnet has ended", where=str(path), remedy="start it again")

@@ -3,35 +3,50 @@
 every `FRESH_S`: set_answer(price) on every feed      shock: the next answer is lower
 """
 
-from collections.abc import AsyncIterator, Mapping
+from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import asynccontextmanager
 from functools import partial
 from pathlib import Path
+from typing import Protocol
 
 import trio
 
 from keeper.chain.concurrent import gather
 from keeper.chain.rpc import Rpc
 from keeper.common.errors import ConfigError
-from keeper.common.units import PPM, symbol_text
+from keeper.common.units import PPM, ChainId, symbol_text
 from keeper.contracts import decode_result, encode_call
-from keeper.devnet.cluster import Cluster
 from keeper.devnet.control import take_price_requests
 from keeper.devnet.litecoind import FIRST_PRICE
-from keeper.settings.network import ChainSpec, NetworkSpec
-from keeper.transactions.batch_sender import BatchCall
+from keeper.settings.network import ChainSpec
+from keeper.transactions.batch_sender import BatchCall, BatchSender
 from policies.data.series import Reading, read
 
 FRESH_S = 15.0
 """How often an unchanged price is republished. Keepers reject prices older than two minutes."""
 KEPT_FRESH_S = 4.0
 """The interval on a devnet started with --keep, where a trader's order waits for the next price."""
+FIRST_PRICES = {"ETH-USD": 3_000 * 10**8, "USDC": 10**8, "LTC": FIRST_PRICE}
+
+
+class FeedChains(Protocol):
+    """Local chains with test feeds, and the wallets that own the feeds."""
+
+    folder: Path
+    wallets: dict[ChainId, BatchSender]
+    price_wanted: bool
+
+    @property
+    def contracts(self) -> Sequence[ChainSpec]:
+        """The chains that have contracts."""
 
 
 class Feeds:
     """Publishes with the deployer's wallets."""
 
-    def __init__(self, cluster: Cluster, prices: dict[str, int], fresh_s: float = FRESH_S) -> None:
+    def __init__(
+        self, cluster: FeedChains, prices: dict[str, int], fresh_s: float = FRESH_S
+    ) -> None:
         self.cluster, self.prices, self._fresh_s = cluster, dict(prices), fresh_s
 
     async def run(self) -> None:
@@ -47,7 +62,7 @@ class Feeds:
 
     async def publish(self) -> None:
         """Publish every price now and wait until it is mined."""
-        chains = [chain for chain in self.cluster.spec.chains if chain.feeds]
+        chains = [chain for chain in self.cluster.contracts if chain.feeds]
         await gather([partial(self._publish_on, chain) for chain in chains])
 
     async def _publish_on(self, chain: ChainSpec) -> None:
@@ -73,10 +88,10 @@ class Feeds:
         await self.publish()
 
 
-async def published_prices(spec: NetworkSpec, rpcs: Mapping[int, Rpc]) -> dict[str, int]:
+async def published_prices(chains: Sequence[ChainSpec], rpcs: Mapping[int, Rpc]) -> dict[str, int]:
     """Return the latest price of every feed, by symbol."""
     prices, data = {}, "0x" + encode_call("DevFeed", "latestRoundData").hex()
-    for chain in spec.chains:
+    for chain in chains:
         for feed in chain.feeds:
             call = {"to": "0x" + feed.address.hex(), "data": data}
             raw = bytes.fromhex((await rpcs[chain.id].call("eth_call", [call, "latest"]))[2:])
@@ -100,16 +115,14 @@ def read_series(path: Path) -> list[int]:
     return [bar.close for bar in found[0]]
 
 
-def markets_of(cluster: Cluster) -> dict[str, int]:
+def markets_of(cluster: FeedChains) -> dict[str, int]:
     """Return the first prices of a fresh devnet, by symbol."""
-    names = {symbol_text(feed.market) for chain in cluster.spec.chains for feed in chain.feeds}
-    first = {"ETH-USD": 3_000 * 10**8, "USDC": 10**8, "LTC": FIRST_PRICE}
-    assert names <= first.keys(), f"a market without a first price: {names - first.keys()}"
-    return {name: first[name] for name in sorted(names)}
+    names = {symbol_text(feed.market) for chain in cluster.contracts for feed in chain.feeds}
+    return {name: FIRST_PRICES[name] for name in sorted(names)}
 
 
 @asynccontextmanager
-async def publishing_prices(cluster: Cluster) -> AsyncIterator[tuple[Feeds, trio.Nursery]]:
+async def publishing_prices(cluster: FeedChains) -> AsyncIterator[tuple[Feeds, trio.Nursery]]:
     """Publish prices inside the context. Other tasks may use the yielded nursery."""
     feeds = Feeds(cluster, markets_of(cluster))
     async with trio.open_nursery() as nursery:

@@ -170,7 +170,7 @@ async def _pool_credit(cluster: Cluster, chain: ChainSpec) -> int:
 
 
 async def faucet(
-    spec: NetworkSpec, urls: Mapping[str, str], receiver: bytes, whole_tokens: int
+    specs: Sequence[ChainSpec], urls: Mapping[str, str], receiver: bytes, whole_tokens: int
 ) -> Sequence[ChainId]:
     """Give an address gas and test tokens on every chain, and return these chains."""
 
@@ -185,7 +185,7 @@ async def faucet(
         finally:
             await rpc.aclose()
 
-    chains = [chain for chain in spec.chains if not chain.ledger]
+    chains = [chain for chain in specs if not chain.ledger]
     async with trio.open_nursery() as nursery:
         for chain in chains:
             nursery.start_soon(give, chain)

@@ -11,6 +11,7 @@ from typer.testing import CliRunner
 
 from keeper.cli.devnet import CACHE
 from keeper.cli.network import app
+from keeper.devnet.chains import ensure_anvil
 from keeper.devnet.feeds import publishing_prices
 from keeper.devnet.scenarios import founding
 from keeper.devnet.scenarios.founding import DOCTOR, INIT, JOIN, LEAVE, POST, STATUS
@@ -54,7 +55,7 @@ def test_the_guide_shows_the_costs_that_the_command_computes():
 def test_the_scenario_holds_on_separate_hosts_with_nat_delay_and_loss(tmp_path):
     namespace = ["unshare", "--net", *([] if os.geteuid() == 0 else ["--map-root-user"])]
     play = [sys.executable, "-m", "tests.support.separate_hosts", str(tmp_path), str(CACHE)]
-    founding.ensure_anvil(CACHE)  # the namespace has no route to fetch it
+    ensure_anvil(CACHE)  # the namespace has no route to fetch it
     done = subprocess.run(
         [*namespace, *play], cwd=ROOT, capture_output=True, text=True, timeout=1200, check=False
     )

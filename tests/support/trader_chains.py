@@ -51,7 +51,7 @@ async def _deploy(
     spec = NetworkSpec(NETWORK, 0, 500, HUB, tuple(specs), parameters.encode(), generation=SECONDS)
     (folder / "network.json").write_text(json.dumps(spec.to_json() | {"rpc": urls}))
     (folder / "key").write_text(KEY.hex())
-    await playground.faucet(spec, urls, BatchSender.account(KEY), 10_000)
+    await playground.faucet(spec.chains, urls, BatchSender.account(KEY), 10_000)
     return urls
 
 

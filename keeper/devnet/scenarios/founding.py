@@ -11,22 +11,18 @@ import json
 import re
 import shutil
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
-from contextlib import AsyncExitStack, asynccontextmanager
+from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
 import trio
-from eth_utils.address import to_checksum_address
 
-from keeper.common.units import ChainId
-from keeper.contracts import deploy_data
-from keeper.devnet.chains import Anvil, AnvilSpec, ensure_anvil, free_port, run_anvil
+from keeper.devnet.chains import free_port
 from keeper.devnet.cluster import Cluster
 from keeper.devnet.feeds import publishing_prices
-from keeper.devnet.launch import FIRST_CHAIN
 from keeper.devnet.operators import Machine, Operator
-from keeper.devnet.reaper import run_reaper
+from keeper.devnet.rehearsal import Rehearsal, run_chains
 from keeper.devnet.scenarios.liquidation import (
     MARKET,
     Announce,
@@ -39,7 +35,6 @@ from keeper.devnet.scenarios.liquidation import (
 from keeper.devnet.traders import USD, TraderActions, make_trader
 from keeper.settings import network
 from keeper.settings.parameters import Parameters
-from keeper.transactions.batch_sender import BatchCall, BatchSender
 
 NEW = "keeper network new mine.toml --chain $HUB --chain $VENUE"
 DEPLOY = "keeper network deploy mine.toml --key deployer.key"
@@ -55,11 +50,9 @@ POST = "keeper bond post --home home --amount $MORE"
 LEAVE = "keeper bond leave --home home --admin-key admin.key"
 
 MEMBERS, TRADERS = 4, 8
-DEPLOYER, ADMIN = 2, 3
-"""Mnemonic accounts; account 0 publishes the prices."""
 MEMBER_BOND, SMALL_BOND = 4, 1
 """A seat needs half of the median bond, so the small one competes without a seat."""
-QUICK_PLAN = "tick_ms = 500\npayout_s = 10\ntimelock_s = 10"
+WAIT_S = 10
 """The defaults are a day between payouts and a timelock of 48 hours."""
 OUTBID = "\n[policy.liquidation]\nbid_share_ppm = 990_000\n"
 """The fifth keeper bids 99 % of the profit, where the default is 95 %."""
@@ -76,9 +69,8 @@ class Hosts:
 class Founding:
     """The founder and the operators of one network."""
 
-    def __init__(self, founder: Operator, operators: list[Operator], chains: list[Anvil]) -> None:
+    def __init__(self, founder: Operator, operators: list[Operator], chains: Rehearsal) -> None:
         self.founder, self.operators, self._chains = founder, operators, chains
-        self._wallets = {one.chain: BatchSender(one.rpc, one.chain, one.key(0)) for one in chains}
         self.folder = founder.home.parent
         self.dial_backs: dict[int, str] = {}
         """The report of `keeper doctor` for each operator that ran it."""
@@ -87,25 +79,13 @@ class Founding:
         """Write and edit the plan, and deploy it."""
         await self.founder.run(NEW)
         plan = self.folder / "mine.toml"
-        text, eth = plan.read_text().replace("tick_ms = 1000", QUICK_PLAN), ""
-        for anvil in self._chains:
-            made = await self._wallets[anvil.chain].send(
-                BatchCall(None, deploy_data("DevToken", "USD Coin", "USDC", 6)),
-                BatchCall(None, deploy_data("DevFeed", "USDC", 10**8)),
-                BatchCall(None, deploy_data("DevFeed", MARKET, 3_000 * 10**8)),
-            )
-            token, feed, eth = (to_checksum_address(one.contract or b"") for one in made)
-            tokens = f"[chains.{anvil.chain}.tokens]\n"
-            text = text.replace(
-                tokens, f'{tokens}USDC = {{ address = "{token}", feed = "{feed}" }}\n'
-            )
-        plan.write_text(f'{text}{MARKET} = {{ feed = "{eth}", heartbeat_s = 3_600 }}\n')
-        (self.folder / "deployer.key").write_text(self._chains[0].key(DEPLOYER).hex())
-        (self.folder / "deployer.key").chmod(0o600)
+        plan.write_text(self._chains.completed(plan.read_text(), WAIT_S))
         await self.founder.run(DEPLOY)
         spec = network.load(self.folder / "mine.json")
-        chains = {anvil.chain: anvil for anvil in self._chains}
-        return Cluster(self.folder, chains, spec, Parameters.decode(spec.parameters), self._wallets)
+        chains = {anvil.chain: anvil for anvil in self._chains.anvils}
+        return Cluster(
+            self.folder, chains, spec, Parameters.decode(spec.parameters), self._chains.wallets
+        )
 
     async def prepare(self, one: Operator) -> None:
         """Make an operator's home, and fund its one account on each chain."""
@@ -116,7 +96,7 @@ class Founding:
         one.address = made["address"]
         for other in self.operators if not one.index else ():
             other.variables["PEER"] = made["bootstrap"]
-        for anvil in self._chains:
+        for anvil in self._chains.anvils:
             await anvil.rpc.call("anvil_setBalance", [one.address, hex(10 * 10**18)])
 
     async def check(self, one: Operator) -> None:
@@ -156,27 +136,19 @@ def _waiting_for(code: str) -> Callable[[Seen], bool]:
 
 @asynccontextmanager
 async def prepared(folder: Path, cache: Path, hosts: Hosts) -> AsyncIterator[Founding]:
-    """Run two empty chains, and yield operators that have typed nothing yet."""
-    binary = await trio.to_thread.run_sync(ensure_anvil, cache)
-    async with AsyncExitStack() as stack:
-        guard = await stack.enter_async_context(run_reaper())
-        extra = () if hosts.chains == "127.0.0.1" else ("--host", hosts.chains)
-        specs = [AnvilSpec(ChainId(FIRST_CHAIN + at), extra=extra, accounts=20) for at in (0, 1)]
-        chains = [await stack.enter_async_context(run_anvil(binary, one, guard)) for one in specs]
-        hub, venue = (f"{one.chain}=http://{hosts.chains}:{one.port}" for one in chains)
-        admin = to_checksum_address(BatchSender.account(chains[0].key(ADMIN)))
+    """Run two chains without a network, and yield operators that have typed nothing yet."""
+    async with run_chains(folder, cache, hosts.chains) as chains:
         people = []
         for at, machine in enumerate((*hosts.machines, Machine())):
             home = folder / ("founder" if at > MEMBERS else f"operator-{at}") / "home"
             home.parent.mkdir()
-            (home.parent / "admin.key").write_text(chains[0].key(ADMIN).hex())
-            (home.parent / "admin.key").chmod(0o600)
+            chains.write_keys(home.parent)
             bond = MEMBER_BOND if at < MEMBERS else SMALL_BOND
-            variables = {"HUB": hub, "VENUE": venue, "HOST": machine.address, "ADMIN": admin}
+            variables = chains.variables | {"HOST": machine.address}
             variables |= {"BOND": str(bond), "MORE": str(MEMBER_BOND - SMALL_BOND)}
             ports = free_port(), free_port()
             people.append(
-                Operator(at, home, *ports, guard=guard, machine=machine, variables=variables)
+                Operator(at, home, *ports, guard=chains.guard, machine=machine, variables=variables)
             )
         try:
             yield Founding(people[-1], people[:-1], chains)

@@ -216,7 +216,9 @@ async def run(cluster: Cluster, announce: Announce) -> dict[str, Any]:
                 nursery.start_soon(story.join)
                 for client in (story.user, story.trader):
                     owner = bytes.fromhex(client.address[2:])
-                    await playground.faucet(cluster.spec, urls, owner, playground.FAUCET_TOKENS)
+                    await playground.faucet(
+                        cluster.contracts, urls, owner, playground.FAUCET_TOKENS
+                    )
                 await playground.fund(cluster)
             announce(
                 "a trader holds a position, protects it and withdraws; a user orders a delivery"

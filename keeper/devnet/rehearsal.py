@@ -1,0 +1,139 @@
+"""Local chains with test tokens and price feeds but no network, on which a founder rehearses.
+
+anvils ─▶ USDC and feeds on each ─▶ mine.toml, deployer.key, admin.key, env.sh
+"""
+
+import shlex
+from collections.abc import AsyncIterator, Sequence
+from contextlib import AsyncExitStack, asynccontextmanager
+from dataclasses import dataclass
+from functools import partial
+from pathlib import Path
+
+import trio
+from eth_utils.address import to_checksum_address
+
+from keeper.chain.concurrent import gather
+from keeper.common.units import ChainId, symbol, symbol_text
+from keeper.contracts import deploy_data
+from keeper.devnet import network_plan
+from keeper.devnet.chains import Anvil, AnvilSpec, ensure_anvil, run_anvil
+from keeper.devnet.feeds import FIRST_PRICES
+from keeper.devnet.launch import FIRST_CHAIN, PASSWORD
+from keeper.devnet.reaper import Guard, run_reaper
+from keeper.settings.keys import address_of
+from keeper.settings.network import ChainSpec, Feed, Token
+from keeper.transactions.batch_sender import BatchCall, BatchSender
+
+PLAN, VARIABLES = "mine.toml", "env.sh"
+DEPLOYER, ADMIN = 2, 3
+"""Mnemonic accounts; account 0 publishes the prices."""
+COLLATERAL, MARKET = "USDC", "ETH-USD"
+
+
+@dataclass(slots=True)
+class Rehearsal:
+    """Two running chains: the hub, then the venue.
+
+    Args:
+        contracts: each chain's test token and feeds.
+        wallets: the owners of the feeds.
+        host: the address at which the chains listen.
+    """
+
+    folder: Path
+    anvils: Sequence[Anvil]
+    contracts: Sequence[ChainSpec]
+    wallets: dict[ChainId, BatchSender]
+    guard: Guard
+    host: str
+    price_wanted: bool = False
+
+    @property
+    def urls(self) -> dict[ChainId, str]:
+        """Each chain's endpoint."""
+        return {one.chain: f"http://{self.host}:{one.port}" for one in self.anvils}
+
+    @property
+    def variables(self) -> dict[str, str]:
+        """The shell variables of the guides that are the same for all operators."""
+        hub, venue = (f"{chain}={url}" for chain, url in self.urls.items())
+        admin = to_checksum_address(address_of(self.anvils[0].key(ADMIN)))
+        return {"HUB": hub, "VENUE": venue, "ADMIN": admin}
+
+    def write_keys(self, folder: Path) -> None:
+        """Write the keys of the deployer and the admin. Both accounts have gas."""
+        for name, account in (("deployer.key", DEPLOYER), ("admin.key", ADMIN)):
+            (folder / name).touch(0o600)
+            (folder / name).write_text(self.anvils[0].key(account).hex() + "\n")
+
+    def completed(self, template: str, wait_s: int) -> str:
+        """Return a new plan with these tokens and feeds, and with short waits.
+
+        Args:
+            template: the text that `keeper network new` writes.
+            wait_s: the time between payouts, and the timelock of a committee change.
+        """
+        text = template.replace("tick_ms = 1000", "tick_ms = 500")
+        text = text.replace("# payout_s = 86_400", f"payout_s = {wait_s}")
+        text = text.replace("# timelock_s = 172_800", f"timelock_s = {wait_s}")
+        for chain in self.contracts:
+            feeds = {
+                symbol_text(one.market): to_checksum_address(one.address) for one in chain.feeds
+            }
+            token = to_checksum_address(chain.tokens[0].address)
+            rows = {
+                "tokens": f'{COLLATERAL} = {{ address = "{token}", feed = "{feeds[COLLATERAL]}" }}'
+            }
+            if MARKET in feeds:
+                rows["markets"] = f'{MARKET} = {{ feed = "{feeds[MARKET]}", heartbeat_s = 3_600 }}'
+            for table, row in rows.items():
+                header = f"[chains.{chain.id}.{table}]\n"
+                text = text.replace(header, f"{header}{row}\n")
+        return text
+
+    def write_files(self, wait_s: int) -> None:
+        """Write the plan, the keys and the shell variables into the folder."""
+        template = network_plan.template("mine", FIRST_CHAIN, list(self.urls.items()))
+        (self.folder / PLAN).write_text(self.completed(template, wait_s))
+        self.write_keys(self.folder)
+        variables = self.variables | {"KEEPER_PASSWORD": PASSWORD}
+        lines = [f"export {name}={shlex.quote(value)}\n" for name, value in variables.items()]
+        (self.folder / VARIABLES).write_text("".join(lines))
+
+
+async def _deploy_assets(wallet: BatchSender, priced: Sequence[str]) -> ChainSpec:
+    made = await wallet.send(
+        BatchCall(None, deploy_data("DevToken", "USD Coin", COLLATERAL, 6)),
+        *(BatchCall(None, deploy_data("DevFeed", name, FIRST_PRICES[name])) for name in priced),
+    )
+    token, *feeds = (one.contract or b"" for one in made)
+    return ChainSpec(
+        wallet.chain,
+        contracts=(),
+        tokens=(Token(symbol(COLLATERAL), token, 6),),
+        feeds=tuple(Feed(symbol(name), at) for name, at in zip(priced, feeds, strict=True)),
+    )
+
+
+@asynccontextmanager
+async def run_chains(
+    folder: Path, cache: Path, host: str = "127.0.0.1"
+) -> AsyncIterator[Rehearsal]:
+    """Run the chains inside the context. The caller publishes the prices.
+
+    Args:
+        folder: receives the files; it exists.
+        cache: where the anvil binary is kept.
+        host: another address at which the chains listen besides loopback.
+    """
+    binary = await trio.to_thread.run_sync(ensure_anvil, cache)
+    async with AsyncExitStack() as stack:
+        guard = await stack.enter_async_context(run_reaper())
+        extra = () if host == "127.0.0.1" else ("--host", host)
+        specs = [AnvilSpec(ChainId(FIRST_CHAIN + at), extra=extra, accounts=20) for at in (0, 1)]
+        anvils = [await stack.enter_async_context(run_anvil(binary, one, guard)) for one in specs]
+        wallets = {one.chain: BatchSender(one.rpc, one.chain, one.key(0)) for one in anvils}
+        priced = zip(wallets.values(), ((COLLATERAL,), (MARKET, COLLATERAL)), strict=True)
+        contracts = await gather([partial(_deploy_assets, *one) for one in priced])
+        yield Rehearsal(folder, anvils, contracts, wallets, guard, host)

@@ -1,0 +1,110 @@
+"""`keeper devnet chains` provides what a founder needs to rehearse the guides."""
+
+import json
+import os
+import re
+import signal
+import subprocess
+import sys
+from contextlib import suppress
+from datetime import datetime
+from pathlib import Path
+
+import pytest
+import trio
+from typer.testing import CliRunner
+
+from keeper.chain.http import HttpRpc
+from keeper.cli.main import app
+from keeper.contracts import encode_call
+from keeper.devnet import control, network_plan
+from keeper.devnet.chains import free_port
+from tests.support.shared import ROOT
+
+pytestmark = pytest.mark.anvil
+GUIDE = ROOT / "docs" / "how-to" / "rehearse-a-network.md"
+START, *STEPS = re.findall(r"```sh\n(.*?)```", GUIDE.read_text(), re.DOTALL)
+
+
+@pytest.fixture
+def net(tmp_path, anvil_binary):
+    command = [sys.executable, "-m", *START.split()]
+    with subprocess.Popen(command, cwd=tmp_path, stdout=subprocess.PIPE, text=True) as process:
+        try:
+            assert any("running in" in line for line in process.stdout)
+            yield tmp_path / "net"
+        finally:
+            process.terminate()
+    assert process.returncode in (0, -signal.SIGTERM)
+
+
+def keeper(*words):
+    return CliRunner().invoke(app, [str(word) for word in words])
+
+
+def answer(*words):
+    done = keeper(*words, "--json")
+    assert done.exit_code == 0, done.exception
+    return json.loads(done.stdout)
+
+
+async def balance(url, token, owner):
+    rpc, data = HttpRpc(url), encode_call("DevToken", "balanceOf", owner)
+    try:
+        call = {"to": "0x" + token.hex(), "data": "0x" + data.hex()}
+        return int(await rpc.call("eth_call", [call, "latest"]), 16)
+    finally:
+        await rpc.aclose()
+
+
+def test_the_chains_come_with_a_plan_a_faucet_prices_and_a_clock(net):
+    plan = network_plan.read(net / "mine.toml")
+    assert (plan.tick_ms, plan.payout_s, plan.timelock_s) == (500, 30, 30)
+    assert answer("network", "verify", net / "mine.toml")["unsafe_contracts"] is None
+    assert f"export HUB=31501={control.read(net).chains['31501']}\n" in (net / "env.sh").read_text()
+
+    owner = answer("devnet", "fund", "--dir", net, "--key", net / "k", "--amount", 7)["address"]
+    for chain in plan.chains:
+        assert trio.run(balance, chain.rpc[0], chain.tokens[0].address, owner) == 7 * 10**6
+    assert answer("devnet", "shock", net, "--move", "-10%")["to_e8"] == 2_700 * 10**8
+
+    for wrong in ("soon", "0s", "400d"):
+        assert "--by" in str(keeper("devnet", "advance", net, "--by", wrong).exception)
+    first, second = (answer("devnet", "advance", net, "--by", by) for by in ("1s", "14d"))
+    for chain in ("chain 31501", "chain 31502"):
+        skipped = datetime.fromisoformat(second[chain]) - datetime.fromisoformat(first[chain])
+        assert round(skipped.total_seconds() / 86_400) == 14
+    for words in (("devnet", "status", net), ("join", net)):
+        assert "runs only chains" in str(keeper(*words).exception)
+
+
+@pytest.mark.long
+@pytest.mark.libp2p
+def test_the_guide_founds_pays_and_releases_a_bond(net):
+    script = "\n".join(STEPS)
+    for usual in ("4000", "9640"):  # the guide's own ports may be in use
+        ports = " ".join(str(free_port()) for _ in range(6))
+        script = f"P{usual}=({ports})\n" + script.replace(
+            f"$(({usual} + $1))", f"${{P{usual}[$1]}}"
+        )
+    path = f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}"
+    with (net / "out").open("w") as out:
+        shell = subprocess.Popen(
+            ["bash", "-exc", script],
+            cwd=net.parent,
+            env=os.environ | {"PATH": path, "COLUMNS": "200"},
+            stdin=subprocess.PIPE,
+            stdout=out,
+            stderr=out,
+            start_new_session=True,
+        )
+        try:
+            shell.communicate(b"y\n", timeout=900)
+        finally:
+            with suppress(ProcessLookupError):
+                os.killpg(shell.pid, signal.SIGKILL)
+            shell.wait()
+    output = (net / "out").read_text()
+    assert shell.returncode == 0, output[-3000:]
+    assert re.search(r"collateral . USDC +. 3\.7", output), "a quarter of the members' fee share"
+    assert re.search(r"bond_wei +0\n", output.partition("keeper bond withdraw")[2])
