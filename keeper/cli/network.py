@@ -24,8 +24,8 @@ from keeper.chain.evm.client import EvmChain
 from keeper.chain.evm.connect import over
 from keeper.cli import first_committee
 from keeper.cli.common.onchain import read_secret
-from keeper.cli.common.output import JsonFlag, print_json, print_rows
-from keeper.cli.network_contracts import contract_versions
+from keeper.cli.common.output import JsonFlag, console, print_json, print_rows
+from keeper.cli.network_contracts import contract_versions, describe_seats
 from keeper.cli.network_costs import costs
 from keeper.cli.status import fetch
 from keeper.common.errors import ConfigError, LocalError
@@ -56,6 +56,10 @@ Key = Annotated[Path, typer.Option("--key", help="File with the deployer's key, 
 
 ROUND_DATA = ("uint80", "int256", "uint256", "uint256", "uint80")
 """The results of a Chainlink feed's `latestRoundData`; the second is the price."""
+UNSAFE = (
+    "UNSAFE: these contracts have known defects that lose funds, and must not hold real money."
+    " Deploy a new network; see docs/how-to/upgrade.md."
+)
 WAIT_S = 600.0
 """Timeout for mining one chain's contracts: fifty blocks of the slowest chain."""
 
@@ -106,8 +110,17 @@ def _checked(plan: NetworkPlan) -> tuple[dict[ChainId, BlockTiming], Parameters]
 
 
 @app.command()
-def verify(path: File, as_json: JsonFlag = False) -> None:
-    """Measure the chains and check that the network can work there; status 1 if it cannot."""
+def verify(
+    path: File,
+    strict: Annotated[
+        bool, typer.Option("--strict", help="Exit with status 1 if a known defect can lose funds.")
+    ] = False,
+    as_json: JsonFlag = False,
+) -> None:
+    """Measure the chains and check that the network can work there; status 1 if it cannot.
+
+    After `deploy`, it also identifies the contracts and lists their known defects.
+    """
     plan = network_plan.read(path)
     timings, numbers = _checked(plan)
     rows: dict[str, Any] = {
@@ -118,15 +131,15 @@ def verify(path: File, as_json: JsonFlag = False) -> None:
         plan.committee_size, numbers.rotation.seats, plan.min_bond, descriptor.RULE_SETS[-1]
     )
     rows["bond value"] = network_plan.describe_bond_value(plan, timings, numbers)
-    made = _descriptor(path)
+    made, unsafe = _descriptor(path), None
     if made.exists():
         spec = descriptor.load(made)
         deployed = Parameters.decode(spec.parameters)
         rows["bond value"] = f"{network_plan.bond_value(deployed)}, as deployed"
-        rows["a third of the seats"] = describe_takeover(
-            spec.committee_size, deployed.rotation.seats, plan.min_bond, spec.rule_set
-        )
         versions = trio.run(_versions, plan, spec)
+        hub = next(chain for chain in plan.chains if chain.id == plan.hub)
+        seats = partial(describe_seats, spec=spec)
+        rows["a third of the seats"] = trio.run(over, hub.rpc, hub.id, seats)
         rows["contracts"] = f"{sum(len(chain.contracts) for chain in spec.chains)}, as released"
         rows["release"] = releases.describe_versions(
             version for found in versions.values() for version in found.values()
@@ -134,10 +147,16 @@ def verify(path: File, as_json: JsonFlag = False) -> None:
         for chain, found in versions.items():
             if known := releases.defects(found):
                 rows[f"defects on chain {chain}"] = releases.describe(known)
+        unsafe = any(
+            one.loses_funds for found in versions.values() for one in releases.defects(found)
+        )
     if as_json:
-        print_json(rows)
+        print_json(rows | {"unsafe_contracts": unsafe})
     else:
         print_rows(plan.name, rows.items())
+    if unsafe:
+        console(err=as_json).print(f"[bold red]{UNSAFE}[/]", soft_wrap=True)
+        raise typer.Exit(int(strict))
 
 
 async def _versions(plan: NetworkPlan, spec: NetworkSpec) -> dict[ChainId, dict[str, int]]:

@@ -1,4 +1,6 @@
-"""Check a deployed network's contracts for `keeper network verify`: their code and their wiring."""
+"""Check a deployed network's contracts for `keeper network verify`: code, wiring and seats."""
+
+from typing import Any
 
 from eth_utils.address import to_checksum_address
 
@@ -6,7 +8,8 @@ from keeper.chain.evm.client import EvmChain
 from keeper.common.errors import LocalError
 from keeper.contracts import artifact
 from keeper.contracts.releases import CURRENT, release_of
-from keeper.settings.network import ChainSpec
+from keeper.node.doctor.seats import seat_cost
+from keeper.settings.network import ChainSpec, NetworkSpec
 
 _BINDINGS = (
     ("Vault", "breaker", "Breaker"),
@@ -47,3 +50,19 @@ async def contract_versions(port: EvmChain, chain: ChainSpec) -> dict[str, int]:
                 remedy="do not use this deployment: its rate limits do not apply",
             )
     return versions
+
+
+async def describe_seats(hub: EvmChain, spec: NetworkSpec) -> str:
+    """Return what a third of the seats costs with today's bonds, under the rule set in force."""
+    from keeper.chain.trio_web3 import plain_web3
+
+    eth = plain_web3(hub.endpoints).eth
+
+    async def read(address: bytes, name: str, function: str, *args: object) -> tuple[Any, ...]:
+        contract = eth.contract(to_checksum_address(address), abi=artifact(name).abi)
+        view = contract.functions[function](*args)
+        result = await view.call()
+        return (result,) if len(view.abi["outputs"]) == 1 else tuple(result)
+
+    found = await seat_cost(spec, read)
+    return "; ".join(text for one in found for text in (one.says, one.remedy) if text)

@@ -24,6 +24,7 @@ from p2p.identity import peer_id_text
 from p2p.types import Member
 from tests.support.anvil import chain_of
 from tests.support.frost_ceremony import Ceremonies
+from tests.support.released_contracts import released_code
 
 pytestmark = pytest.mark.anvil
 
@@ -89,6 +90,22 @@ async def found_by_record(hub, spec, found, monkeypatch):
     assert "already has the first key" in await invoke(*found, code=1)
 
 
+async def old_contracts_are_unsafe(hub, spec, file):
+    assert (
+        json.loads(await invoke("verify", file, "--strict", "--json"))["unsafe_contracts"] is False
+    )
+    intents = "0x" + spec.chain(HUB).contract("Intents").hex()
+    current = await hub.rpc.call("eth_getCode", [intents, "latest"])
+    await hub.rpc.call("anvil_setCode", [intents, "0x" + released_code("Intents", 2).hex()])
+    await hub.mine()
+    assert (await invoke("verify", file)).splitlines()[-1].startswith("UNSAFE")
+    words = ["network", "verify", file, "--strict", "--json"]
+    strict = await trio.to_thread.run_sync(CliRunner().invoke, app, words)
+    assert (strict.exit_code, json.loads(strict.stdout)["unsafe_contracts"]) == (1, True)
+    await hub.rpc.call("anvil_setCode", [intents, current])
+    await hub.mine()
+
+
 async def test_a_network_is_deployed_from_one_file(
     anvil_binary: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -120,6 +137,8 @@ async def test_a_network_is_deployed_from_one_file(
         verified = await invoke("verify", str(file))
         assert "as released" in verified
         assert "contract version 3" in verified
+        assert "no bonded members yet" in verified
+        await old_contracts_are_unsafe(hub, spec, str(file))
         assert "already deployed" in await invoke("deploy", str(file), "--key", str(key), code=1)
         monkeypatch.setattr(verbs, "fetch", lambda *_: {"generated": None})
         assert "no key yet" in await invoke("found", str(file), "--key", str(key), code=1)
@@ -127,6 +146,7 @@ async def test_a_network_is_deployed_from_one_file(
         said = await invoke("found", str(file), "--key", str(key), code=1)
         assert "members without an active bond" in said
         await found_by_record(hub, spec, ("found", str(file), "--key", str(key)), monkeypatch)
+        assert "the 4 members have 400" in await invoke("verify", str(file))
         other = json.loads((tmp_path / "mine.json").read_text())
         contracts: dict[str, Any] = other["chains"][0]["contracts"]
         unbound = BatchCall(None, deploy_data("Intents", contracts["Snapshots"], 60))

@@ -4,27 +4,42 @@ from dataclasses import replace
 
 import pytest
 
-from keeper.contracts.records.committee import FIRST_EPOCH
+from keeper.contracts.records.committee import FIRST_EPOCH, committee_of
 from keeper.node.doctor.finding import Grade
 from keeper.node.doctor.seats import seat_cost
 from keeper.settings.parameters import Parameters
+from p2p.types import Member
 from tests.support.clearing_model import NETWORK, A, B
-from tests.support.contracts import ETHER, build_world
+from tests.support.contracts import ETHER, build_world, members
 
 
-@pytest.mark.parametrize(("rule_set", "ether", "grade"), [(1, 2, Grade.ODD), (2, 100, Grade.FINE)])
-async def test_the_cost_follows_the_members_bonds_and_the_rule_set(rule_set, ether, grade):
+@pytest.mark.parametrize(
+    ("first", "in_force", "peer", "ether", "grade"),
+    [
+        (1, 1, b"peer", 2, Grade.ODD),
+        (2, 2, b"peer", 100, Grade.FINE),
+        (1, 2, b"peer", 100, Grade.FINE),
+        (1, 2, b"changed", 2, Grade.ODD),
+    ],
+)
+async def test_the_cost_follows_the_members_bonds_and_the_rule_set_in_force(
+    first, in_force, peer, ether, grade
+):
     world = build_world()
-    for number in range(len(world.call("Committee", "members", FIRST_EPOCH).value)):
-        join = ("Bonds", "join", world.actor("admin"), b"peer")
+    for number in range(len(members())):
+        join = ("Bonds", "join", world.actor("admin"), peer)
         world.call(*join, sender=f"operator {number}", value=100 * ETHER)
+    spec = replace(NETWORK, parameters=Parameters.devnet([A, B]).encode(), rule_set=first)
+    seated = tuple(Member(address, b"peer") for address in members())
 
     async def read(address, name, function, *args):
+        if function == "config":
+            return (committee_of(spec, FIRST_EPOCH, seated, in_force).config,)
         return world.call(name, function, *args).values
 
-    spec = replace(NETWORK, parameters=Parameters.devnet([A, B]).encode(), rule_set=rule_set)
     (finding,) = await seat_cost(spec, read)
     assert (finding.grade, f"outsider {ether} in bonds" in finding.says) == (grade, True)
+    assert ("a later rule set may be in force" in finding.says) == (peer == b"changed")
 
 
 async def test_without_bonded_members_the_cost_assumes_minimum_bonds():
