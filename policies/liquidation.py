@@ -152,9 +152,9 @@ class Liquidation:
         fault = books.breaker_fault(task) or books.price_fault(markets, self.config.max_age_ms)
         if fault:
             return fault
-        room = None
+        volume_left = None
         if self.config.max_volume:
-            room = self.config.max_volume - spending.volume(task.market)
+            volume_left = self.config.max_volume - spending.volume(task.market)
         funds = None
         if is_lending(task):
             spent = spending.funds.get((task.chain, task.market), 0)
@@ -162,7 +162,7 @@ class Liquidation:
         limits = OfferLimits(
             self.config.target_ppm,
             self.config.max_impact_ppm,
-            room,
+            volume_left,
             funds,
             self.config.close_most,
         )

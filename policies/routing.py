@@ -85,7 +85,7 @@ class Seen(msgspec.Struct, frozen=True, array_like=True):
     """When funds last left the place other than by the keeper's own transfer."""
 
 
-class Sent(msgspec.Struct, frozen=True, array_like=True):
+class ProposedMove(msgspec.Struct, frozen=True, array_like=True):
     """A move proposed in the view before."""
 
     origin: int
@@ -99,7 +99,7 @@ class Memory(msgspec.Struct, frozen=True, array_like=True):
 
     now_ms: int
     seen: tuple[Seen, ...]
-    sent: tuple[Sent, ...]
+    sent: tuple[ProposedMove, ...]
 
 
 class Routing:
@@ -272,7 +272,7 @@ def _pack(
             (step,) = decision.steps
             numbers, blobs = dict(step.numbers), dict(step.blobs)
             target = int(numbers["destination"])
-            sent.append(Sent(step.chain, target, blobs["asset"], numbers["amount"]))
+            sent.append(ProposedMove(step.chain, target, blobs["asset"], numbers["amount"]))
     return encoder().encode(Memory(view.now_ms, seen, tuple(sent)))
 
 

@@ -410,12 +410,12 @@ class Endpoints:
         answers = await self.poll(action, enough)
         if not answers:
             raise RemoteFault(
-                "endpoints", Reason.ENDPOINT_DOWN, f"no endpoint answers: {self.said}"
+                "endpoints", Reason.ENDPOINT_DOWN, f"no endpoint answers: {self.last_errors}"
             )
         return answers
 
     @property
-    def said(self) -> str:
+    def last_errors(self) -> str:
         """The last error of each endpoint."""
         return "; ".join(each.last_error for each in self.health if each.last_error)
 

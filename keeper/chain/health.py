@@ -11,7 +11,7 @@ from keeper.chain.port import (
     Chain,
     ChainEvent,
     DeepReorg,
-    Finalized,
+    FinalizedBlock,
     Retract,
     Stalled,
     Unfinal,
@@ -51,7 +51,7 @@ class ChainHealth:
 
     async def _take(self, event: ChainEvent) -> None:
         match event:
-            case Finalized(ref):
+            case FinalizedBlock(ref):
                 self.final, self.unfinal = ref, ""
             case Unfinal(_, why):
                 self.unfinal = f"nothing becomes final: {why}"

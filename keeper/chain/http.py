@@ -36,7 +36,7 @@ class _Stale(Exception):
 
 
 @dataclass(frozen=True, slots=True)
-class _Answer:
+class _HttpResponse:
     """An HTTP response; `rest_s` is its Retry-After in seconds."""
 
     status: int
@@ -90,10 +90,10 @@ class HttpRpc:
         found = self._decoded(answer)
         return rpc.outcomes(self.name, found, 0, len(requests), self._about(answer))
 
-    def _about(self, answer: _Answer) -> rpc.About:
+    def _about(self, answer: _HttpResponse) -> rpc.About:
         return rpc.About(answer.status, answer.rest_s, self._at.hide)
 
-    def _decoded(self, answer: _Answer) -> Any:
+    def _decoded(self, answer: _HttpResponse) -> Any:
         """Return the JSON of a response. A body that is not JSON is classified by its status."""
         if answer.status == 200 or answer.body.startswith((b"{", b"[")):
             return rpc.decode(self.name, answer.body)
@@ -107,7 +107,7 @@ class HttpRpc:
                 stream, _ = self._free.pop()
                 await trio.aclose_forcefully(stream)
 
-    async def _exchange(self, body: bytes, again: bool) -> _Answer:
+    async def _exchange(self, body: bytes, again: bool) -> _HttpResponse:
         try:
             self._limit.acquire_nowait()  # `acquire` lets every other task run first
         except trio.WouldBlock:
@@ -126,7 +126,7 @@ class HttpRpc:
     async def _connect(self) -> _Connection:
         return await dial(self._at, self._tls), h11.Connection(h11.CLIENT)
 
-    async def _use(self, connection: _Connection, body: bytes, kept: bool) -> _Answer:
+    async def _use(self, connection: _Connection, body: bytes, kept: bool) -> _HttpResponse:
         stream, http = connection
         reusable = False
         try:
@@ -146,7 +146,9 @@ class HttpRpc:
                 await trio.aclose_forcefully(stream)
         return answer
 
-    async def _talk(self, stream: trio.abc.Stream, http: h11.Connection, body: bytes) -> _Answer:
+    async def _talk(
+        self, stream: trio.abc.Stream, http: h11.Connection, body: bytes
+    ) -> _HttpResponse:
         headers = [*self._headers, ("Content-Length", str(len(body)))]
         if self.seal is not None:
             headers.append(self.seal(body))
@@ -174,7 +176,7 @@ class HttpRpc:
                     raise rpc.malformed(self.name, f"answer is larger than {rpc.MAX_BODY} bytes")
                 pieces.append(bytes(event.data))
             elif isinstance(event, h11.EndOfMessage):
-                return _Answer(status, b"".join(pieces), rest)
+                return _HttpResponse(status, b"".join(pieces), rest)
             elif isinstance(event, h11.ConnectionClosed):
                 raise trio.BrokenResourceError("connection closed")
 

@@ -165,7 +165,7 @@ class Retract:
 
 
 @dataclass(frozen=True, slots=True)
-class Finalized:
+class FinalizedBlock:
     """This block and all before it cannot change, by the chain's finality rule."""
 
     ref: BlockRef
@@ -201,7 +201,7 @@ class DeepReorg:
     tracked: bool
 
 
-ChainEvent = Advance | Retract | Finalized | Stalled | Unfinal | DeepReorg
+ChainEvent = Advance | Retract | FinalizedBlock | Stalled | Unfinal | DeepReorg
 Emit = Callable[[ChainEvent], Awaitable[None]]
 
 

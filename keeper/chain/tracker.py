@@ -10,7 +10,7 @@ wanted header by hash and passes it to `offer`.
 
 from dataclasses import dataclass
 
-from keeper.chain.port import Advance, DeepReorg, Finalized, Header, Retract
+from keeper.chain.port import Advance, DeepReorg, FinalizedBlock, Header, Retract
 from keeper.common.errors import RemoteFault
 from keeper.common.reasons import Reason
 
@@ -27,7 +27,7 @@ class Wants:
     hash: bytes
 
 
-Event = Advance | Retract | Finalized | DeepReorg
+Event = Advance | Retract | FinalizedBlock | DeepReorg
 
 
 class Tracker:
@@ -147,10 +147,10 @@ class Tracker:
         tracked = self.get(header.ref.hash)
         if tracked is not None:
             self.final = tracked
-            return (Finalized(tracked.ref),)
+            return (FinalizedBlock(tracked.ref),)
         if self._chain and header.ref.number < self._offset:
             self.final = header
-            return (Finalized(header.ref),)
+            return (FinalizedBlock(header.ref),)
         if header.ref.hash == self._alien:
             return ()
         if self._chain and self._offset <= header.ref.number <= self._chain[-1].ref.number:

@@ -30,7 +30,7 @@ from keeper.cli.common.output import Home, Index, JsonFlag, print_value
 from keeper.common.errors import ConfigError
 from keeper.contracts import encode_call
 from keeper.flows.certified_state import account_id, load_state
-from keeper.flows.deposits import deposit_of
+from keeper.flows.deposits import deposit_address
 from keeper.settings import config, network
 from keeper.settings.network import ChainSpec, NetworkSpec
 from keeper.transactions.batch_sender import BatchCall
@@ -98,8 +98,12 @@ def address(
     """
     state = load_state(home)
     spec = _ledger(state.spec, chain)
-    found = deposit_of(state, spec, account_id(state.spec, name, index))
-    value = {"address": found.address, "line": found.line, "least": _coins(found.least)}
+    found = deposit_address(state, spec, account_id(state.spec, name, index))
+    value = {
+        "address": found.address,
+        "line": found.recovery_descriptor,
+        "least": _coins(found.min_deposit),
+    }
     print_value("Deposit address", value, as_json=as_json)
 
 

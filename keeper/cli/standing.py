@@ -24,7 +24,7 @@ from keeper.common.errors import ConfigError
 from keeper.common.files import json_of, read_text
 from keeper.common.hashing import keccak
 from keeper.flows.standing import file as files
-from keeper.flows.standing.margin_table import MAX_BYTES, MIN_OWNERS, read_sheet
+from keeper.flows.standing.margin_table import MAX_BYTES, MIN_OWNERS, parse_table
 from keeper.flows.standing.ring import nonce_point
 from keeper.flows.standing.statement import Statement, typed_data
 from keeper.settings import config
@@ -72,7 +72,7 @@ def ask(
         raise ConfigError(body["error"], where="/margins", remedy="`keeper status` shows the cause")
     secret = secrets.token_bytes(32)
     try:
-        sheet = read_sheet(json.dumps(body))
+        sheet = parse_table(json.dumps(body))
         sealed = sheet.sealed
         percent = round(health * 100)
         claim = Statement(
@@ -128,7 +128,7 @@ def prove(
     """Turn your wallet's signature into a proof that does not reveal your account."""
     try:
         typed = json_of(read_text(folder / SIGN))
-        sheet = read_sheet(read_text(folder / MARGINS, MAX_BYTES))
+        sheet = parse_table(read_text(folder / MARGINS, MAX_BYTES))
         claim = _claim(typed["message"])
     except (OSError, KeyError, TypeError, ValueError) as error:
         raise ConfigError(
@@ -243,7 +243,7 @@ def open_(
     as_json: JsonFlag = False,
 ) -> None:
     """Identify a statement's account from the signature that its owner disclosed to you."""
-    found = files.opened(_read(file), _signature(signature))
+    found = files.identify_signer(_read(file), _signature(signature))
     if found is None:
         raise ConfigError("the signature is not of this statement", where=str(signature))
     value = {

@@ -131,7 +131,7 @@ def _split_markers(kind: Any) -> tuple[Any, tuple[Any, ...]]:
     return getattr(kind, "__supertype__", kind), tuple(markers)
 
 
-class _Item(NamedTuple):
+class _FieldSpec(NamedTuple):
     """A field of a dataclass or tuple: its accessor expression, type and default."""
 
     part: str
@@ -139,12 +139,12 @@ class _Item(NamedTuple):
     default: Any = None
 
 
-def _items(kind: Any) -> list[_Item]:
+def _items(kind: Any) -> list[_FieldSpec]:
     if not dataclasses.is_dataclass(kind):
-        return [_Item(f"[{at}]", one) for at, one in enumerate(get_args(kind))]
+        return [_FieldSpec(f"[{at}]", one) for at, one in enumerate(get_args(kind))]
     hints = get_type_hints(kind, include_extras=True)
     return [
-        _Item(
+        _FieldSpec(
             f".{field.name}",
             hints[field.name],
             field.default
@@ -330,7 +330,7 @@ class _Compiler:
         name = self._name(kind) if dataclasses.is_dataclass(kind) else ""
         return f"{name}({', '.join(made)}{'' if name else ','})"
 
-    def _truncated(self, form: _Form, later: Sequence[_Item], required: int) -> _Form:
+    def _truncated(self, form: _Form, later: Sequence[_FieldSpec], required: int) -> _Form:
         """Return the form of a list whose last items may be left out."""
         defaults = [self.functions(item.kind)[0](item.default) for item in later]
         whole, convert = self._function(form.read("v")), _converter(form.shape)

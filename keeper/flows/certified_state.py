@@ -1,4 +1,7 @@
-"""Rebuild the certified state from a home's archive and its RPC endpoints.
+"""Rebuild the certified state (the state that consensus finalized) for commands that read it.
+
+The inputs are the archive in the keeper's home directory and the RPC endpoints. A cut is one agreed
+final block per chain, and a table holds the contract records that a chain's logs produce.
 
     latest finalized view ─ cut ─▶ logs up to exactly these blocks ─▶ tables ─▶ compare the roots
 
@@ -35,7 +38,7 @@ from keeper.snapshot.archive import Archive, Archived
 from keeper.snapshot.decisions import CutBlock
 from keeper.snapshot.state import SnapshotState
 
-SPAN = 5_000
+LOG_SPAN = 5_000
 """Blocks per log query, as public endpoints allow."""
 
 
@@ -80,7 +83,7 @@ class CertifiedState:
 
 
 def open_archive(home: Path) -> tuple[config.Config, NetworkSpec, Archive]:
-    """Return settings, descriptor and the archive of a home, read only.
+    """Return a keeper's settings, its `network.json` and its archive, opened read-only.
 
     Raises:
         ConfigError: the home has no archive yet.
@@ -110,37 +113,39 @@ def account_id(spec: NetworkSpec, name: str, index: int) -> bytes:
         raise ConfigError(str(error), where="ACCOUNT", remedy=remedy) from None
 
 
-async def _table(rpc: Endpoints, spec: NetworkSpec, ref: CutBlock) -> Table:
+async def _rebuild_table(rpc: Endpoints, spec: NetworkSpec, ref: CutBlock) -> Table:
     chain = spec.chain(ref.chain)
-    known = tuple(address for _, address in chain.contracts)
+    contracts = tuple(address for _, address in chain.contracts)
     table, first = first_table(folds=chain.folds), chain.start_block
 
-    async def past(successor: bytes, at: BlockRef) -> list[Log]:
-        spans = range(chain.start_block, at.number + 1, SPAN)
-        return [log for span in spans for log in await _logs(rpc, (successor,), span, at)]
+    async def successor_logs(successor: bytes, at: BlockRef) -> list[Log]:
+        spans = range(chain.start_block, at.number + 1, LOG_SPAN)
+        return [log for span in spans for log in await _read_logs(rpc, (successor,), span, at)]
 
     while first <= ref.number:
         at = BlockRef(ref.chain, BlockNumber(ref.number), ref.hash)
-        last = min(ref.number, first + SPAN - 1)
-        last, logs, known = await take_up(last, await _logs(rpc, known, first, at), known, past)
+        last = min(ref.number, first + LOG_SPAN - 1)
+        last, logs, contracts = await take_up(
+            last, await _read_logs(rpc, contracts, first, at), contracts, successor_logs
+        )
         table = table.apply(IndexedLog(log.address, log.topics, log.data) for log in logs)
         first = last + 1
     return table
 
 
-async def _logs(
+async def _read_logs(
     rpc: Endpoints, contracts: Iterable[bytes], first: int, last: BlockRef
 ) -> tuple[Log, ...]:
     """Return the logs of one span, which ends at `last` at the latest."""
     query = {
         "address": ["0x" + address.hex() for address in contracts],
         "fromBlock": hex(first),
-        "toBlock": hex(min(last.number, first + SPAN - 1)),
+        "toBlock": hex(min(last.number, first + LOG_SPAN - 1)),
     }
     return codec.logs(last.chain, await rpc.call("eth_getLogs", [query]))
 
 
-async def _tables(
+async def _rebuild_tables(
     settings: config.Config, spec: NetworkSpec, cut: tuple[CutBlock, ...]
 ) -> dict[ChainId, Table]:
     tables = {}
@@ -154,7 +159,7 @@ async def _tables(
             continue
 
         async def read(port: EvmChain, ref: CutBlock = ref) -> Table:
-            return await _table(port.endpoints, spec, ref)
+            return await _rebuild_table(port.endpoints, spec, ref)
 
         tables[ref.chain] = await over(settings.endpoints[ref.chain], ref.chain, read)
     return tables
@@ -168,13 +173,13 @@ def load_state(home: Path) -> CertifiedState:
         RemoteFault: an endpoint does not answer.
     """
     settings, spec, archive = open_archive(home)
-    view, held = archive.newest(), archive.newest_book()
-    if view is None or held is None:
+    view, stored = archive.newest(), archive.newest_book()
+    if view is None or stored is None:
         raise ConfigError(
             "this node has no finalized view yet", where=str(home), remedy="keeper status"
         )
-    tables = trio.run(_tables, settings, spec, view.header.cut)
+    tables = trio.run(_rebuild_tables, settings, spec, view.header.cut)
     differing = tuple(
         ref.chain for ref in view.header.cut if tables[ref.chain].root != ref.account_root
     )
-    return CertifiedState(spec, view, held[1], tables, differing)
+    return CertifiedState(spec, view, stored[1], tables, differing)

@@ -1,12 +1,14 @@
 """Margin deadlines: deliver ≥ X into a margin account before its health factor can fall below h.
 
     equity, requirement, losses by time ─▶ seconds in which health stays ≥ h ─▶ fill deadline
-    MarginNeed + the user's input ─▶ Order: recipient = account, vault = its vault
+    RequiredDeposit + the user's input ─▶ Order: recipient = account, vault = its vault
 
 The user states an outcome, and fillers choose the source, bridge and swap. The worst loss within a
 time comes from the margin model's governance parameters (λ by latency bucket), so the deadline is
 as reliable as the margin requirement. The requirement is treated as constant, because it moves by
 only a small fraction of the position's loss.
+
+A filler is a third party that delivers an ERC-7683 order from its own funds.
 """
 
 from collections.abc import Sequence
@@ -18,13 +20,13 @@ from keeper.contracts.order import OnchainOrder, Order
 
 
 @dataclass(frozen=True, slots=True)
-class MarginNeed:
+class RequiredDeposit:
     """A deposit that a margin account needs.
 
     Args:
         account: the margin account, 32 bytes.
         chain: the chain whose vault receives the delivery.
-        settler: the settler there, 20 bytes.
+        settler: the ERC-7683 settlement contract on that chain, 20 bytes.
         vault: 20 bytes.
         token: 20 bytes.
         amount: the minimum delivery in the token's smallest unit.
@@ -60,7 +62,7 @@ def seconds_left(
 
 
 def make_order(
-    need: MarginNeed, input_token: bytes, input_amount: int, now: int, seconds: int
+    required: RequiredDeposit, input_token: bytes, input_amount: int, now: int, seconds: int
 ) -> OnchainOrder:
     """Return an order for a delivery within some seconds, on the destination's clock.
 
@@ -69,29 +71,29 @@ def make_order(
     """
     if seconds <= 0:
         raise ValueError("no time is left before the health floor: reduce the position instead")
-    if need.amount <= 0 or input_amount <= 0:
-        raise ValueError("an order gives and asks for something")
+    if required.amount <= 0 or input_amount <= 0:
+        raise ValueError("an order's input and output must be positive")
     order = Order(
         input_token=input_token,
         input_amount=input_amount,
-        output_token=word(need.token),
-        output_amount=need.amount,
-        recipient=need.account,
-        vault=word(need.vault),
-        destination_chain=need.chain,
-        destination_settler=word(need.settler),
+        output_token=word(required.token),
+        output_amount=required.amount,
+        recipient=required.account,
+        vault=word(required.vault),
+        destination_chain=required.chain,
+        destination_settler=word(required.settler),
     )
     return OnchainOrder(now + seconds, order.encode())
 
 
-def serves(order: Order, fill_deadline: int, need: MarginNeed, until: int) -> bool:
-    """Return whether filling an order meets an account's need by a given time."""
+def covers_deposit(order: Order, fill_deadline: int, required: RequiredDeposit, until: int) -> bool:
+    """Return whether filling an order delivers the required deposit by a given time."""
     return (
-        order.recipient == need.account
-        and order.vault == word(need.vault)
-        and order.output_token == word(need.token)
-        and order.destination_chain == need.chain
-        and order.destination_settler == word(need.settler)
-        and order.output_amount >= need.amount
+        order.recipient == required.account
+        and order.vault == word(required.vault)
+        and order.output_token == word(required.token)
+        and order.destination_chain == required.chain
+        and order.destination_settler == word(required.settler)
+        and order.output_amount >= required.amount
         and fill_deadline <= until
     )

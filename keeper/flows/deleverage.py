@@ -5,6 +5,8 @@ sufficient share is found by bisection on the margin model.
 
 Equal shares keep hedges intact, and atomicity ensures that no side is left open. Positions close at
 the mark price less the venue's fee, rounded against the account.
+
+A flow executes its legs atomically across chains, through each chain's `Escrow` contract.
 """
 
 from collections.abc import Iterable, Mapping, Sequence
@@ -34,21 +36,21 @@ class Reduction:
 
     def values(self, engine: Engine) -> dict[tuple[ChainId, bytes], int]:
         """Return the closed value per market in µUSD, rounded up, for the governance limit."""
-        found: dict[tuple[ChainId, bytes], int] = {}
+        values: dict[tuple[ChainId, bytes], int] = {}
         for leg, size in self.closes:
             rate, key = engine.marks.rate(leg), (leg.chain, leg.market)
-            found[key] = found.get(key, 0) + ceil_div(size * rate.price, rate.divisor)
-        return found
+            values[key] = values.get(key, 0) + ceil_div(size * rate.price, rate.divisor)
+        return values
 
 
-def reducible(network: NetworkSpec, legs: Iterable[Leg]) -> list[Leg]:
-    """Return the positions that a flow can reduce, by place."""
+def reducible_positions(network: NetworkSpec, legs: Iterable[Leg]) -> list[Leg]:
+    """Return the positions that a flow can reduce, sorted by chain, venue and market."""
     venues = {
         chain.id: chain.contract("Perps") for chain in network.chains if chain.contract("Escrow")
     }
-    found = (leg for leg in legs if leg.kind is LegKind.PERP and leg.size)
-    there = (leg for leg in found if venues.get(leg.chain) == leg.venue)
-    return sorted(there, key=lambda leg: leg.key)
+    positions = (leg for leg in legs if leg.kind is LegKind.PERP and leg.size)
+    at_escrow_venues = (leg for leg in positions if venues.get(leg.chain) == leg.venue)
+    return sorted(at_escrow_venues, key=lambda leg: leg.key)
 
 
 def plan(
@@ -70,14 +72,14 @@ def plan(
     Raises:
         Unpriced: a leg has no price or parameters.
     """
-    rows, places = engine.rows(legs), [legs.index(leg) for leg in positions]
+    rows, indices = engine.rows(legs), [legs.index(leg) for leg in positions]
 
     def closes(share: int) -> list[int]:
         return [ceil_div(abs(leg.size) * share, PPM) for leg in positions]
 
     def after(share: int) -> AccountMargin:
         changed = list(rows)
-        for at, leg, size in zip(places, positions, closes(share), strict=True):
+        for at, leg, size in zip(indices, positions, closes(share), strict=True):
             changed[at], _ = closed_row(rows[at], size, fees[leg.chain, leg.market])
         return engine.margin(changed)
 
@@ -96,23 +98,23 @@ def plan(
     return Reduction(tuple(zip(positions, closes(high), strict=True)), before, after(high))
 
 
-def legs_of(
-    network: NetworkSpec, found: Reduction, owner: bytes, index: int
+def reduction_legs(
+    network: NetworkSpec, reduction: Reduction, owner: bytes, index: int
 ) -> tuple[FlowLeg, ...]:
     """Return the legs of the flow that executes a plan.
 
     Args:
         network: the descriptor.
-        found: the sizes to close.
+        reduction: the sizes to close.
         owner: the 20-byte address that locks the legs.
         index: the index of the owner's margin account.
     """
-    made = []
-    for leg, size in found.closes:
+    legs = []
+    for leg, size in reduction.closes:
         escrow = network.chain(leg.chain).contract("Escrow")
         assert escrow is not None, "a reducible position is beside an escrow"
         receiver = index.to_bytes(32, "big")
-        made.append(
+        legs.append(
             FlowLeg(leg.chain, escrow, owner, NOWHERE, size, receiver, 0, leg.venue, leg.market)
         )
-    return tuple(made)
+    return tuple(legs)

@@ -1,7 +1,10 @@
-"""Derive an account's UTXO deposit address from the certified state.
+"""Derive the Bitcoin address at which a margin account deposits, from the finalized state.
 
-The address depends on the current committee's key and on the owner's registered exit key. An older
-address is never shown, because its committee may no longer exist to forward the deposit.
+The address is a Taproot output with two spending paths: the keeper committee's threshold key, and,
+after a timelock, the exit key that the account's owner registered.
+
+The address changes with the committee. An older address is never shown, because its committee may
+no longer exist to forward the deposit.
 """
 
 from dataclasses import dataclass
@@ -9,7 +12,7 @@ from dataclasses import dataclass
 from keeper.chain.bitcoin.encoding import address
 from keeper.chain.bitcoin.ledger import EXIT_KEY, VAULT_KEY
 from keeper.chain.bitcoin.networks import NETWORKS
-from keeper.chain.bitcoin.vault import home
+from keeper.chain.bitcoin.vault import vault_address
 from keeper.chain.index.table import EMPTY
 from keeper.common.errors import ConfigError
 from keeper.flows.certified_state import CertifiedState
@@ -17,23 +20,26 @@ from keeper.settings.network import ChainSpec
 
 
 @dataclass(frozen=True, slots=True)
-class Deposit:
-    """A deposit address, its recovery line for `keeper coins exit`, and the minimum deposit."""
+class DepositAddress:
+    """A deposit address, its output descriptor, and the minimum deposit in satoshis.
+
+    The owner keeps the descriptor: `keeper coins exit` needs it to recover the funds alone.
+    """
 
     address: str
-    line: str
-    least: int
+    recovery_descriptor: str
+    min_deposit: int
 
 
-def deposit_of(state: CertifiedState, spec: ChainSpec, account: bytes) -> Deposit:
+def deposit_address(state: CertifiedState, spec: ChainSpec, account: bytes) -> DepositAddress:
     """Return an account's current deposit address.
 
     Raises:
         ConfigError: the chain's state lacks the committee's key or the owner's exit key.
     """
     table, vault = state.tables.get(spec.id, EMPTY), spec.contract("Vault") or b""
-    committee, owner = table.get(vault, VAULT_KEY), table.get(vault, EXIT_KEY, account)
-    if committee is None or owner is None:
+    committee_key, exit_key = table.get(vault, VAULT_KEY), table.get(vault, EXIT_KEY, account)
+    if committee_key is None or exit_key is None:
         raise ConfigError(
             "the Bitcoin ledger has no key of this account's owner yet",
             where="0x" + account.hex(),
@@ -41,5 +47,5 @@ def deposit_of(state: CertifiedState, spec: ChainSpec, account: bytes) -> Deposi
             "an earlier deposit would not be credited",
         )
     rules = NETWORKS[spec.ledger]
-    found = home(rules, committee[:32], account, owner)
-    return Deposit(address(rules, found.locking), found.descriptor, rules.least)
+    output = vault_address(rules, committee_key[:32], account, exit_key)
+    return DepositAddress(address(rules, output.locking), output.descriptor, rules.least)

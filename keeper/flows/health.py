@@ -4,6 +4,8 @@
 
 This gives the fill deadline of a margin-deadline order (keeper/flows/deadline.py). Exposures to one
 underlying are netted across venues. Losses of different underlyings are added, with no offset.
+
+A leg is one collateral balance, debt or position. λ is the worst assumed price move within a time.
 """
 
 from collections.abc import Iterable, Mapping
@@ -24,20 +26,22 @@ def exposures(
     Raises:
         KeyError: a leg has no price, or its market has no parameters.
     """
-    found: dict[bytes, int] = {}
+    exposure: dict[bytes, int] = {}
     for leg in legs:
         if not leg.size:
             continue
         perp = leg.kind is LegKind.PERP
-        one = parameters.market_of[leg.market] if perp else parameters.asset_of[leg.market]
-        value = ceil_div(abs(leg.size) * prices[leg.market], 10 ** (one.decimals + 2))
-        owed = leg.kind is LegKind.DEBT or leg.size < 0
-        found[one.underlying] = found.get(one.underlying, 0) + (-value if owed else value)
-    return found
+        market = parameters.market_of[leg.market] if perp else parameters.asset_of[leg.market]
+        value = ceil_div(abs(leg.size) * prices[leg.market], 10 ** (market.decimals + 2))
+        is_short = leg.kind is LegKind.DEBT or leg.size < 0
+        exposure[market.underlying] = exposure.get(market.underlying, 0) + (
+            -value if is_short else value
+        )
+    return exposure
 
 
 def losses_by_time(
-    parameters: MarginParameters, exposed: Mapping[bytes, int]
+    parameters: MarginParameters, exposure: Mapping[bytes, int]
 ) -> list[tuple[int, int]]:
     """Return (seconds, largest loss within them in µUSD) for every latency bucket."""
     return [
@@ -51,7 +55,7 @@ def losses_by_time(
                     ),
                     PPM,
                 )
-                for underlying, value in sorted(exposed.items())
+                for underlying, value in sorted(exposure.items())
             ),
         )
         for seconds in parameters.latency.bucket_s

@@ -1,4 +1,6 @@
-"""Read the recent history of makers' lanes from an endpoint, up to the latest certified cut.
+"""Read the recent deliveries of each maker's lane (see lanes.py) from an RPC endpoint.
+
+Reading stops at the latest cut, which is the final block per chain that consensus agreed on.
 
     cut ─▶ recent escrow logs ─▶ flows that used a lane ─▶ timestamps of their blocks
 
@@ -17,17 +19,17 @@ from keeper.common.errors import RemoteFault
 from keeper.common.reasons import Reason
 from keeper.common.units import ChainId
 from keeper.contracts.records.escrow import PREPARED, SETTLED
-from keeper.flows.certified_state import SPAN, CertifiedState
-from keeper.flows.lane_statistics import Block, deliveries, passages
+from keeper.flows.certified_state import LOG_SPAN, CertifiedState
+from keeper.flows.lane_statistics import Block, deliveries, flows_by_lane
 from keeper.flows.lanes import MakerOffer
 from keeper.route.congestion import SeenDelivery
 from keeper.settings import config
 from keeper.settings.network import ChainSpec
 from keeper.snapshot.decisions import CutBlock
 
-LOOKBACK = 10 * SPAN
+LOOKBACK_BLOCKS = 10 * LOG_SPAN
 """Blocks before the cut whose logs are read: a week of 12-second blocks, in ten calls."""
-BATCH = 100
+BLOCKS_PER_BATCH = 100
 """Blocks asked for in one batch: what public endpoints allow."""
 
 
@@ -41,7 +43,7 @@ class _Log:
     block: int
 
 
-def seen_lately(
+def recent_deliveries(
     settings: config.Config, state: CertifiedState, offers: tuple[MakerOffer, ...]
 ) -> dict[MakerOffer, tuple[SeenDelivery, ...]]:
     """Return each lane's recent deliveries, oldest first.
@@ -49,10 +51,10 @@ def seen_lately(
     Raises:
         RemoteFault: an endpoint does not respond, or its response is malformed.
     """
-    return trio.run(_read, settings, state, offers)
+    return trio.run(_read_deliveries, settings, state, offers)
 
 
-async def _read(
+async def _read_deliveries(
     settings: config.Config, state: CertifiedState, offers: tuple[MakerOffer, ...]
 ) -> dict[MakerOffer, tuple[SeenDelivery, ...]]:
     logs: dict[ChainId, list[_Log]] = {}
@@ -60,44 +62,46 @@ async def _read(
         if state.spec.chain(ref.chain).contract("Escrow") is not None:
 
             async def read(port: EvmChain, ref: CutBlock = ref) -> list[_Log]:
-                return await _logs(port.endpoints, state.spec.chain(ref.chain), ref)
+                return await _escrow_logs(port.endpoints, state.spec.chain(ref.chain), ref)
 
             logs[ref.chain] = await over(settings.endpoints[ref.chain], ref.chain, read)
-    found = passages(state.spec, state.tables, logs, offers)
+    lane_flows = flows_by_lane(state.spec, state.tables, logs, offers)
     blocks: dict[ChainId, set[int]] = {}
-    for rows in found.values():
+    for rows in lane_flows.values():
         for chain, number in frozenset().union(*(row.blocks for row in rows)):
             blocks.setdefault(chain, set()).add(number)
     times: dict[Block, int] = {}
     for chain, numbers in sorted(blocks.items()):
 
-        async def date(
+        async def read_times(
             port: EvmChain, chain: ChainId = chain, numbers: set[int] = numbers
         ) -> dict[Block, int]:
-            return await _times(port.endpoints, chain, sorted(numbers))
+            return await _block_times(port.endpoints, chain, sorted(numbers))
 
-        times |= await over(settings.endpoints[chain], chain, date)
-    return deliveries(found, times)
+        times |= await over(settings.endpoints[chain], chain, read_times)
+    return deliveries(lane_flows, times)
 
 
-async def _logs(rpc: Endpoints, chain: ChainSpec, ref: CutBlock) -> list[_Log]:
+async def _escrow_logs(rpc: Endpoints, chain: ChainSpec, ref: CutBlock) -> list[_Log]:
     escrow = chain.contract("Escrow")
     assert escrow is not None, f"chain {chain.id} has no escrow"
     topics = ["0x" + topic.hex() for topic in (PREPARED, SETTLED)]
-    found: list[_Log] = []
-    for first in range(max(chain.start_block, ref.number + 1 - LOOKBACK), ref.number + 1, SPAN):
-        last = min(ref.number, first + SPAN - 1)
+    logs: list[_Log] = []
+    for first in range(
+        max(chain.start_block, ref.number + 1 - LOOKBACK_BLOCKS), ref.number + 1, LOG_SPAN
+    ):
+        last = min(ref.number, first + LOG_SPAN - 1)
         query = {"address": "0x" + escrow.hex(), "topics": [topics]}
         query |= {"fromBlock": hex(first), "toBlock": hex(last)}
         rows = await rpc.call("eth_getLogs", [query])
         try:
-            found += [_log(row) for row in rows]
+            logs += [_parse_log(row) for row in rows]
         except (AttributeError, KeyError, TypeError, ValueError) as error:
             raise RemoteFault("endpoints", Reason.MALFORMED, f"a log without {error}") from error
-    return found
+    return logs
 
 
-def _log(row: dict[str, Any]) -> _Log:
+def _parse_log(row: dict[str, Any]) -> _Log:
     return _Log(
         bytes.fromhex(row["address"][2:]),
         tuple(bytes.fromhex(topic[2:]) for topic in row["topics"]),
@@ -106,14 +110,14 @@ def _log(row: dict[str, Any]) -> _Log:
     )
 
 
-async def _times(rpc: Endpoints, chain: ChainId, numbers: list[int]) -> dict[Block, int]:
-    found: dict[Block, int] = {}
+async def _block_times(rpc: Endpoints, chain: ChainId, numbers: list[int]) -> dict[Block, int]:
+    times: dict[Block, int] = {}
     try:
-        for start in range(0, len(numbers), BATCH):
-            part = numbers[start : start + BATCH]
+        for start in range(0, len(numbers), BLOCKS_PER_BATCH):
+            part = numbers[start : start + BLOCKS_PER_BATCH]
             calls = [("eth_getBlockByNumber", [hex(number), False]) for number in part]
             for number, block in zip(part, await rpc.batch(calls), strict=True):
-                found[chain, number] = int(block["timestamp"], 16)
+                times[chain, number] = int(block["timestamp"], 16)
     except (KeyError, TypeError, ValueError) as error:
         raise RemoteFault("endpoints", Reason.MALFORMED, f"a block without {error}") from error
-    return found
+    return times

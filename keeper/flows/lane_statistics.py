@@ -1,10 +1,10 @@
-"""Measure the fee and the delivery time of makers' lanes from on-chain data.
+"""Measure the fee and the delivery time of makers' lanes (see lanes.py) from on-chain data.
 
     certified tables ─▶ complete, committed and paid flows ─▶ received on A, paid on B ─▶ fee
     logs, block times ─▶ the time of each step ─────────────────────────────────────────▶ time
 
-Amounts come only from certified tables. Logs supply only times, so a dishonest endpoint can distort
-nothing else.
+Amounts come only from the contract records that consensus certified. Logs supply only times, so a
+dishonest endpoint can distort nothing else.
 
 A delivery's **time** counts only the delays that its maker caused. The steps are the deposits and
 locks, ordered by block time, and each gap is charged to the party whose step ends it. The delivery
@@ -57,7 +57,7 @@ crowd out the others. Each lane always gets enough for a quantile.
 """
 
 
-class Logged(Protocol):
+class LoggedEvent(Protocol):
     """An event of a chain, and the block it is in."""
 
     @property
@@ -82,11 +82,11 @@ class Logged(Protocol):
 
 
 Block = tuple[ChainId, int]
-Logs = Mapping[ChainId, Sequence[Logged]]
+Logs = Mapping[ChainId, Sequence[LoggedEvent]]
 
 
 @dataclass(frozen=True, slots=True)
-class Passage:
+class LaneFlow:
     """A flow that used a lane, before its block times are known.
 
     Args:
@@ -106,9 +106,9 @@ class Passage:
         return frozenset((*self.own, *self.others, self.settled))
 
 
-def passages(
+def flows_by_lane(
     network: NetworkSpec, tables: Tables, logs: Logs, offers: Iterable[MakerOffer]
-) -> dict[MakerOffer, tuple[Passage, ...]]:
+) -> dict[MakerOffer, tuple[LaneFlow, ...]]:
     """Return the newest flows that went over each lane, oldest first.
 
     Args:
@@ -119,43 +119,47 @@ def passages(
     """
     lanes = tuple(dict.fromkeys(offers))
     limit = min(WINDOW, max(MIN_DELIVERIES, MAX_FLOWS // max(len(lanes), 1)))
-    steps = {chain: _steps(network.chain(chain), rows) for chain, rows in logs.items()}
-    found: dict[MakerOffer, list[tuple[int, bytes, Passage]]] = {offer: [] for offer in lanes}
-    for flow, legs in _committed(network, tables, frozenset(lane.maker for lane in lanes)):
+    steps = {chain: _step_blocks(network.chain(chain), rows) for chain, rows in logs.items()}
+    by_lane: dict[MakerOffer, list[tuple[int, bytes, LaneFlow]]] = {offer: [] for offer in lanes}
+    for flow, legs in _committed_flows(network, tables, frozenset(lane.maker for lane in lanes)):
         payers = {leg.payer for leg in legs}
         for offer in lanes:
-            fee = _fee(network, tables, flow, legs, offer) if offer.maker in payers else None
-            made = None if fee is None else _passage(steps, flow, legs, offer, fee)
-            if made is not None:
-                found[offer].append((made.settled[1], flow, made))
+            fee = (
+                _observed_fee_ppm(network, tables, flow, legs, offer)
+                if offer.maker in payers
+                else None
+            )
+            lane_flow = None if fee is None else _lane_flow(steps, flow, legs, offer, fee)
+            if lane_flow is not None:
+                by_lane[offer].append((lane_flow.settled[1], flow, lane_flow))
     return {
-        offer: tuple(made for *_, made in sorted(rows, key=lambda row: row[:2])[-limit:])
-        for offer, rows in found.items()
+        offer: tuple(lane_flow for *_, lane_flow in sorted(rows, key=lambda row: row[:2])[-limit:])
+        for offer, rows in by_lane.items()
     }
 
 
 def deliveries(
-    found: Mapping[MakerOffer, Sequence[Passage]], times: Mapping[Block, int]
+    by_lane: Mapping[MakerOffer, Sequence[LaneFlow]], times: Mapping[Block, int]
 ) -> dict[MakerOffer, tuple[SeenDelivery, ...]]:
     """Return each lane's deliveries, oldest first, without flows that lack a block time."""
     return {
         offer: tuple(
-            SeenDelivery(row.fee_ppm, _took_ms(row, times))
+            SeenDelivery(row.fee_ppm, _delivery_ms(row, times))
             for row in rows
             if row.blocks <= times.keys()
         )
-        for offer, rows in found.items()
+        for offer, rows in by_lane.items()
     }
 
 
-def _took_ms(one: Passage, times: Mapping[Block, int]) -> int:
-    own = {times[block] for block in one.own}
-    steps = sorted(own | {times[block] for block in one.others})
+def _delivery_ms(flow: LaneFlow, times: Mapping[Block, int]) -> int:
+    own = {times[block] for block in flow.own}
+    steps = sorted(own | {times[block] for block in flow.others})
     waited = sum(after - before for before, after in pairwise(steps) if after in own)
-    return (waited + max(0, times[one.settled] - steps[-1]) + 1) * 1_000
+    return (waited + max(0, times[flow.settled] - steps[-1]) + 1) * 1_000
 
 
-def _committed(
+def _committed_flows(
     network: NetworkSpec, tables: Tables, makers: frozenset[bytes]
 ) -> Iterator[tuple[bytes, tuple[FlowLeg, ...]]]:
     """Yield the payments of flows in which a maker pays, and which all their chains committed."""
@@ -163,9 +167,9 @@ def _committed(
     for spec in network.chains:
         if spec.id not in tables:
             continue
-        came = outcomes(spec, tables[spec.id])
+        flow_outcomes = outcomes(spec, tables[spec.id])
         for lock in prepared(spec, tables[spec.id]):
-            if came.get(lock.flow, (0, 0))[0] == COMMIT:
+            if flow_outcomes.get(lock.flow, (0, 0))[0] == COMMIT:
                 flows.setdefault(lock.flow, Locked()).legs[lock.index] = lock
     for flow, locked in sorted(flows.items()):
         legs = locked.agreed
@@ -175,7 +179,7 @@ def _committed(
             yield flow, legs
 
 
-def _fee(
+def _observed_fee_ppm(
     network: NetworkSpec, tables: Tables, flow: bytes, legs: Sequence[FlowLeg], offer: MakerOffer
 ) -> int | None:
     """Return the fee in ppm that a maker took, or None where the flow was not over its lane."""
@@ -185,20 +189,22 @@ def _fee(
         for token in spec.tokens
         if token.asset == offer.asset
     }
-    moved: dict[ChainId, int] = {}
+    net_by_chain: dict[ChainId, int] = {}
     for leg in legs:
         pays = leg.payer == offer.maker
-        gets = leg.vault == NOWHERE and leg.receiver == word(offer.maker)
-        if pays == gets or (leg.chain, leg.token) not in tokens:
+        receives = leg.vault == NOWHERE and leg.receiver == word(offer.maker)
+        if pays == receives or (leg.chain, leg.token) not in tokens:
             continue
         if not _is_paid(tables[leg.chain], flow, leg):
             return None
-        moved[leg.chain] = moved.get(leg.chain, 0) + (leg.amount if gets else -leg.amount)
-    if moved.get(offer.origin, 0) <= 0 or moved.get(offer.destination, 0) >= 0:
+        net_by_chain[leg.chain] = net_by_chain.get(leg.chain, 0) + (
+            leg.amount if receives else -leg.amount
+        )
+    if net_by_chain.get(offer.origin, 0) <= 0 or net_by_chain.get(offer.destination, 0) >= 0:
         return None
-    came = sum(amount for amount in moved.values() if amount > 0)
-    kept = sum(moved.values()) - offer.fee_fixed
-    return (kept - 1) * PPM // came + 1 if kept > 0 else 0
+    received = sum(amount for amount in net_by_chain.values() if amount > 0)
+    kept = sum(net_by_chain.values()) - offer.fee_fixed
+    return (kept - 1) * PPM // received + 1 if kept > 0 else 0
 
 
 def _is_paid(records: Records, flow: bytes, leg: FlowLeg) -> bool:
@@ -208,17 +214,17 @@ def _is_paid(records: Records, flow: bytes, leg: FlowLeg) -> bool:
 
 
 @dataclass(frozen=True, slots=True)
-class _Steps:
+class _StepBlocks:
     """In which blocks of one chain legs were entered, by stage, and flows were settled."""
 
     entered: Mapping[tuple[bytes, FlowLeg, int], int]
     settled: Mapping[bytes, int]
 
 
-_NONE = _Steps({}, {})
+_NO_STEPS = _StepBlocks({}, {})
 
 
-def _steps(spec: ChainSpec, logs: Iterable[Logged]) -> _Steps:
+def _step_blocks(spec: ChainSpec, logs: Iterable[LoggedEvent]) -> _StepBlocks:
     entered: dict[tuple[bytes, FlowLeg, int], int] = {}
     settled: dict[bytes, int] = {}
     escrow = spec.contract("Escrow")
@@ -227,33 +233,33 @@ def _steps(spec: ChainSpec, logs: Iterable[Logged]) -> _Steps:
             continue
         match log.topics:
             case (topic, flow, index) if topic == PREPARED and len(log.data) >= 12 * WORD:
-                one = decoded(spec.id, escrow, flow, index, log.data)
-                entered[flow, one.leg, one.stage] = log.block
+                escrowed = decoded(spec.id, escrow, flow, index, log.data)
+                entered[flow, escrowed.leg, escrowed.stage] = log.block
             case (topic, flow) if topic == SETTLED:
                 settled[flow] = log.block
             case _:
                 pass
-    return _Steps(entered, settled)
+    return _StepBlocks(entered, settled)
 
 
-def _passage(
-    steps: Mapping[ChainId, _Steps],
+def _lane_flow(
+    steps: Mapping[ChainId, _StepBlocks],
     flow: bytes,
     legs: Sequence[FlowLeg],
     offer: MakerOffer,
     fee_ppm: int,
-) -> Passage | None:
+) -> LaneFlow | None:
     """Return the blocks of a flow's steps, or None where one is not in the logs."""
     own: list[Block] = []
     others: list[Block] = []
     for leg in legs:
-        entered = steps.get(leg.chain, _NONE).entered
+        entered = steps.get(leg.chain, _NO_STEPS).entered
         blocks = {stage: entered.get((flow, leg, stage)) for stage in (PLEDGED, LOCKED)}
         if blocks[LOCKED] is None:
             return None
-        mine = own if leg.payer == offer.maker else others
-        mine += [(leg.chain, block) for block in blocks.values() if block is not None]
-    settled = steps.get(offer.destination, _NONE).settled.get(flow)
+        party = own if leg.payer == offer.maker else others
+        party += [(leg.chain, block) for block in blocks.values() if block is not None]
+    settled = steps.get(offer.destination, _NO_STEPS).settled.get(flow)
     if settled is None:
         return None
-    return Passage(fee_ppm, tuple(own), tuple(others), (offer.destination, settled))
+    return LaneFlow(fee_ppm, tuple(own), tuple(others), (offer.destination, settled))

@@ -1,13 +1,17 @@
-"""Lanes of the native escrow: makers who pay on one chain and are paid on another.
+"""Turn the offers of market makers into the lanes that the route planner can use.
+
+A maker is paid on one chain and pays the same asset on another, atomically, through the network's
+`Escrow` contracts. A lane is one maker's offer for one asset in one direction. A payer first places
+a security deposit, and then locks the amount that it pays.
 
     offers.json ─▶ Offer ─┬─ the maker's balance there, less its obligations ─▶ capacity
                           ├─ the governance limit per lane                   ─▶ capacity
                           ├─ observed deliveries (lane_statistics.py)        ─▶ fee, time
-                          └─ a breaker stop for the maker at either end      ─▶ cursed
+                          └─ a circuit breaker stops the maker at either end   ─▶ halted (`cursed`)
 
 An offer is not binding: the maker owes nothing until it places its deposit, so a false offer costs
 one attempt. The security of every such lane depends on the committee and not on the maker, so all
-of them share one verifier.
+of them count toward one exposure limit (they have the same `verifier`).
 """
 
 from collections.abc import Container, Mapping, Sequence
@@ -26,7 +30,7 @@ from keeper.settings.network import NetworkSpec
 from keeper.settings.parameters import BridgeClass
 
 MAX_OFFERS = 1_024
-"""Offers of one file: far more lanes than a route can use."""
+"""The limit of offers in one file, which is far more than a route can use."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -61,7 +65,7 @@ class MakerOffer:
 
 
 @dataclass(frozen=True, slots=True)
-class Condition:
+class LaneState:
     """The current state of a lane.
 
     Args:
@@ -81,35 +85,35 @@ class Condition:
     deliveries: tuple[SeenDelivery, ...] = ()
 
 
-def owed(
-    network: NetworkSpec, tables: Tables, but: Container[bytes] = ()
+def open_obligations(
+    network: NetworkSpec, tables: Tables, ignored_flows: Container[bytes] = ()
 ) -> dict[tuple[Place, bytes], int]:
-    """Return (place, payer) → what payers placed deposits for and have not locked yet.
+    """Return ((chain, asset), payer) → the amount pledged by a deposit and not locked yet.
 
     Args:
-        network: the descriptor.
-        tables: certified records of its chains.
-        but: flows that do not count.
+        network: the contents of `network.json`.
+        tables: the contract records of each chain, as finalized by consensus.
+        ignored_flows: flows that do not count.
     """
-    found: dict[tuple[Place, bytes], int] = {}
+    totals: dict[tuple[Place, bytes], int] = {}
     for spec in network.chains:
         records = tables.get(spec.id)
         if records is None:
             continue
         assets = {token.address: token.asset for token in spec.tokens}
-        for lock in prepared(spec, records, but):
+        for lock in prepared(spec, records, ignored_flows):
             asset = assets.get(lock.leg.token)
-            open_ = lock.stage == PLEDGED and not lock.left and not lock.leg.trades
-            if asset is not None and open_ and not outcome(spec, records, lock.flow)[0]:
+            is_open = lock.stage == PLEDGED and not lock.left and not lock.leg.trades
+            if asset is not None and is_open and not outcome(spec, records, lock.flow)[0]:
                 key = (Place(spec.id, asset), lock.leg.payer)
-                found[key] = found.get(key, 0) + lock.leg.amount
-    return found
+                totals[key] = totals.get(key, 0) + lock.leg.amount
+    return totals
 
 
-def lane_of(network: NetworkSpec, offer: MakerOffer, now: Condition) -> Lane:
-    """Return an offer's lane as it is now."""
-    free = max(0, now.funds - now.owed) * PPM // (PPM + now.deposit_ppm)
-    rounding = MAX_LEGS if now.deposit_ppm else 0  # every leg's deposit is rounded up
+def build_lane(network: NetworkSpec, offer: MakerOffer, state: LaneState) -> Lane:
+    """Return an offer as a lane, with its current capacity and its observed fee and latency."""
+    free = max(0, state.funds - state.owed) * PPM // (PPM + state.deposit_ppm)
+    rounding = MAX_LEGS if state.deposit_ppm else 0  # every leg's deposit is rounded up
     lane = Lane(
         bridge=offer.maker,
         origin=offer.origin,
@@ -119,19 +123,19 @@ def lane_of(network: NetworkSpec, offer: MakerOffer, now: Condition) -> Lane:
         fee_ppm=offer.fee_ppm,
         p50_ms=offer.p50_ms,
         p95_ms=offer.p95_ms,
-        capacity=min(max(0, free - rounding), now.limit),
+        capacity=min(max(0, free - rounding), state.limit),
         security=BridgeClass.BONDED,
         verifier=network.id,
     )
-    seen = live(lane, LaneHistory(now.deliveries, cursed=now.stopped))
+    observed = live(lane, LaneHistory(state.deliveries, cursed=state.stopped))
     # The maker's asking fee applies even if earlier deliveries were cheaper.
-    return replace(seen, fee_ppm=max(seen.fee_ppm, offer.fee_ppm))
+    return replace(observed, fee_ppm=max(observed.fee_ppm, offer.fee_ppm))
 
 
-def graph_of(network: NetworkSpec, offers: Mapping[MakerOffer, Condition]) -> Graph:
+def build_graph(network: NetworkSpec, offers: Mapping[MakerOffer, LaneState]) -> Graph:
     """Return the lanes of all offers, as they are now."""
     lanes = sorted(
-        (lane_of(network, offer, now) for offer, now in offers.items()),
+        (build_lane(network, offer, state) for offer, state in offers.items()),
         key=lambda lane: (lane.origin, lane.destination, lane.asset, lane.bridge),
     )
     return Graph(lanes=tuple(lanes))
@@ -146,7 +150,7 @@ def read_offers(rows: object, where: str) -> tuple[MakerOffer, ...]:
     try:
         if not isinstance(rows, Sequence) or len(rows) > MAX_OFFERS:
             raise ValueError(f"a list of at most {MAX_OFFERS} offers")
-        offers = tuple(_offer(row) for row in rows)
+        offers = tuple(_parse_offer(row) for row in rows)
         if len({offer.lane for offer in offers}) < len(offers):
             raise ValueError("two offers of one maker for one lane")
         return offers
@@ -159,7 +163,7 @@ def read_offers(rows: object, where: str) -> tuple[MakerOffer, ...]:
         ) from error
 
 
-def _offer(row: Mapping[str, Any]) -> MakerOffer:
+def _parse_offer(row: Mapping[str, Any]) -> MakerOffer:
     offer = MakerOffer(
         maker=read_address(row["maker"]),
         origin=ChainId(int(row["origin"])),

@@ -3,6 +3,9 @@
 leg locked, its chain settled        ─▶ pay: to the receiver, or back to the payer
 committed and paid, with a deposit   ─▶ pay again: refunds the deposit
 late leg                             ─▶ compensate: a share of its deposit to each leg that locked
+
+A flow is a set of payments (legs) that commit atomically across chains. A leg is late if its payer
+placed a security deposit but did not lock the amount in time, while another payer did.
 """
 
 from collections.abc import Iterator
@@ -31,39 +34,39 @@ def payments(spec: NetworkSpec, tables: Tables, flow: bytes) -> list[Call]:
         if lock.flow == flow
     }
     calls: list[Call] = []
-    for _, one in sorted(legs.items()):
-        records = tables[one.leg.chain]
-        came, late = outcome(spec.chain(one.leg.chain), records, flow)
-        if came == 0:
+    for _, escrowed in sorted(legs.items()):
+        records = tables[escrowed.leg.chain]
+        result, late_mask = outcome(spec.chain(escrowed.leg.chain), records, flow)
+        if result == 0:
             continue
-        if late >> one.index & 1 and one.stage != LOCKED:
-            calls += _shares(records, one, legs, late)
-        elif not one.left:
-            calls += [_pay(one)] * (2 if came == COMMIT and one.leg.deposit else 1)
-        elif came == COMMIT and one.leg.deposit and not _refunded(records, one):
-            calls.append(_pay(one))
+        if late_mask >> escrowed.index & 1 and escrowed.stage != LOCKED:
+            calls += _compensation_calls(records, escrowed, legs, late_mask)
+        elif not escrowed.left:
+            calls += [_pay_call(escrowed)] * (2 if result == COMMIT and escrowed.leg.deposit else 1)
+        elif result == COMMIT and escrowed.leg.deposit and not _is_refunded(records, escrowed):
+            calls.append(_pay_call(escrowed))
     return calls
 
 
-def _pay(one: EscrowedLeg) -> Call:
-    data = encode_call("Escrow", "pay", one.flow, one.leg.struct)
-    return Call(one.leg.chain, one.leg.escrow, data)
+def _pay_call(escrowed: EscrowedLeg) -> Call:
+    data = encode_call("Escrow", "pay", escrowed.flow, escrowed.leg.struct)
+    return Call(escrowed.leg.chain, escrowed.leg.escrow, data)
 
 
-def _refunded(records: Records, one: EscrowedLeg) -> bool:
-    place = one.index.to_bytes(32, "big")
-    return records.get(one.leg.escrow, REFUNDED, one.flow, place) is not None
+def _is_refunded(records: Records, escrowed: EscrowedLeg) -> bool:
+    index = escrowed.index.to_bytes(32, "big")
+    return records.get(escrowed.leg.escrow, REFUNDED, escrowed.flow, index) is not None
 
 
-def _shares(
-    records: Records, one: EscrowedLeg, legs: dict[int, EscrowedLeg], late: int
+def _compensation_calls(
+    records: Records, escrowed: EscrowedLeg, legs: dict[int, EscrowedLeg], late_mask: int
 ) -> Iterator[Call]:
     """Yield the unpaid shares of a forfeited deposit."""
-    terms, ordered = one.terms.struct, [legs[at].leg.struct for at in sorted(legs)]
+    terms, ordered = escrowed.terms.struct, [legs[at].leg.struct for at in sorted(legs)]
     for beneficiary, other in sorted(legs.items()):
-        mine = other.leg.payer == one.leg.payer or late >> beneficiary & 1
-        key = (one.flow, one.index.to_bytes(32, "big"), beneficiary.to_bytes(32, "big"))
-        if mine or records.get(one.leg.escrow, COMPENSATED, *key) is not None:
+        is_ineligible = other.leg.payer == escrowed.leg.payer or late_mask >> beneficiary & 1
+        key = (escrowed.flow, escrowed.index.to_bytes(32, "big"), beneficiary.to_bytes(32, "big"))
+        if is_ineligible or records.get(escrowed.leg.escrow, COMPENSATED, *key) is not None:
             continue
-        data = encode_call("Escrow", "compensate", terms, ordered, one.index, beneficiary)
-        yield Call(one.leg.chain, one.leg.escrow, data)
+        data = encode_call("Escrow", "compensate", terms, ordered, escrowed.index, beneficiary)
+        yield Call(escrowed.leg.chain, escrowed.leg.escrow, data)

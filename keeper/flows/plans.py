@@ -7,6 +7,9 @@ The file is untrusted. It holds a route plan (keeper/route/plans.py), the payer 
 cannot make its bound look tight by omitting options: it may not exclude a lane or limit a verifier,
 its deadline may not rule out a lane that is fast enough by this node's view of the account, and its
 deposits must be those that the reader expects.
+
+A flow is a set of payments (legs) that commit atomically across chains. A lane is one maker's offer
+to pay on one chain and be paid on another. The bound proves how far the route can be from the best.
 """
 
 from collections import Counter
@@ -18,7 +21,7 @@ from keeper.common.errors import ConfigError
 from keeper.common.hex_input import read_address, read_bytes
 from keeper.common.units import PPM
 from keeper.contracts.records.escrow import FlowLeg
-from keeper.flows.migration import legs_of
+from keeper.flows.migration import route_legs
 from keeper.flows.terms import MAX_LEGS
 from keeper.route.files import place_text
 from keeper.route.graph import Graph, Place
@@ -45,14 +48,14 @@ class PlannedFlow:
 
 
 @dataclass(frozen=True, slots=True)
-class Checked:
+class PlanCheck:
     """The faults of a plan and its flow, and the flow's legs outside the plan."""
 
     faults: tuple[str, ...]
     beyond: tuple[FlowLeg, ...]
 
 
-def plain_planned(planned: PlannedFlow) -> dict[str, Any]:
+def planned_to_json(planned: PlannedFlow) -> dict[str, Any]:
     """Return the JSON object that `read_planned` parses."""
     return {
         "payer": "0x" + planned.owner.hex(),
@@ -97,7 +100,7 @@ def check_plan(
     *,
     deadline_ms: int,
     allowed_ppb: int,
-) -> Checked:
+) -> PlanCheck:
     """Return the faults of a plan and of the flow that should execute it.
 
     Args:
@@ -109,42 +112,44 @@ def check_plan(
         allowed_ppb: the largest acceptable gap.
     """
     plan = planned.plan
-    faults = [*_untimely(graph, plan, deadline_ms), *overdrawn(graph, plan)]
-    answer = quote_of(graph, plan)
-    if isinstance(answer, str):
-        return Checked((*faults, answer), ())
-    wrong = check_quote(graph, plan.request, answer, allowed_ppb)
-    if wrong is not None:
-        taken = {name_of(hop.edge.way) for hop in answer.hops}
-        faults += [wrong, *(f"{name}: {why}" for name, why in answer.left_out if name in taken)]
-    if 0 < deadline_ms < answer.latency_ms:
-        late = f"{answer.latency_ms} ms on the way, and the account surely holds {deadline_ms} ms"
+    faults = [*_deadline_faults(graph, plan, deadline_ms), *overdraft_faults(graph, plan)]
+    recomputed = quote_of(graph, plan)
+    if isinstance(recomputed, str):
+        return PlanCheck((*faults, recomputed), ())
+    fault = check_quote(graph, plan.request, recomputed, allowed_ppb)
+    if fault is not None:
+        taken = {name_of(hop.edge.way) for hop in recomputed.hops}
+        faults += [fault, *(f"{name}: {why}" for name, why in recomputed.left_out if name in taken)]
+    if 0 < deadline_ms < recomputed.latency_ms:
+        late = (
+            f"{recomputed.latency_ms} ms in transit, but the account is safe for {deadline_ms} ms"
+        )
         faults.append(late)
     try:
-        due = legs_of(
+        expected = route_legs(
             network,
-            answer,
+            recomputed,
             owner=planned.owner,
             account=planned.account,
             deposit_ppm=planned.deposit_ppm,
         )
     except (KeyError, ValueError) as error:
-        return Checked((*faults, f"the plan cannot be paid: {error}"), ())
-    lacking = Counter(map(_bare, due)) - Counter(map(_bare, legs))
+        return PlanCheck((*faults, f"the plan cannot be paid: {error}"), ())
+    missing = Counter(map(_comparable, expected)) - Counter(map(_comparable, legs))
     faults += [
-        f"the flow lacks a payment of the plan: {_leg_text(leg)}" for leg in lacking.elements()
+        f"the flow lacks a payment of the plan: {_leg_text(leg)}" for leg in missing.elements()
     ]
-    rest = Counter(map(_bare, due))
+    unmatched = Counter(map(_comparable, expected))
     beyond = []
     for leg in legs:
-        if rest[_bare(leg)]:
-            rest[_bare(leg)] -= 1
+        if unmatched[_comparable(leg)]:
+            unmatched[_comparable(leg)] -= 1
         else:
             beyond.append(leg)
-    return Checked(tuple(faults), tuple(beyond))
+    return PlanCheck(tuple(faults), tuple(beyond))
 
 
-def overdrawn(graph: Graph, plan: ClaimedPlan) -> list[str]:
+def overdraft_faults(graph: Graph, plan: ClaimedPlan) -> list[str]:
     """Return a fault for each maker whose lanes to one place together exceed its funds.
 
     Each lane's capacity is the maker's whole balance there, and a solver may fill all of them.
@@ -165,7 +170,7 @@ def overdrawn(graph: Graph, plan: ClaimedPlan) -> list[str]:
     ]
 
 
-def _bare(leg: FlowLeg) -> FlowLeg:
+def _comparable(leg: FlowLeg) -> FlowLeg:
     """Return a leg without the fields that the plan leaves open: its deposit and its index."""
     return replace(leg, deposit=0, index=0)
 
@@ -174,15 +179,15 @@ def _leg_text(leg: FlowLeg) -> str:
     return f"{leg.amount} on chain {leg.chain} by 0x{leg.payer.hex()} for 0x{leg.receiver.hex()}"
 
 
-def _untimely(graph: Graph, plan: ClaimedPlan, deadline_ms: int) -> list[str]:
+def _deadline_faults(graph: Graph, plan: ClaimedPlan, deadline_ms: int) -> list[str]:
     """Return a fault for every lane that the plan's deadline shuts out and this node's does not."""
     ours, _ = usable(graph, replace(plan.request, deadline_ms=deadline_ms))
     theirs, _ = usable(graph, plan.request)
-    shut = sorted(
+    excluded = sorted(
         (lane.bridge, lane.origin, lane.destination) for lane in set(ours.lanes) - set(theirs.lanes)
     )
     return [
         f"its deadline of {plan.request.deadline_ms} ms shuts out the lane of 0x{bridge.hex()}"
         f" {origin}→{destination}, which is in time"
-        for bridge, origin, destination in shut
+        for bridge, origin, destination in excluded
     ]

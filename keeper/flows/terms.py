@@ -2,8 +2,10 @@
 
     legs.json ─▶ draft(times) ─▶ flow.json ─▶ read_flow ─▶ Flow ─▶ id
 
-Payers share flow.json, check it, then pledge and lock. Each payer computes the id from the file and
-never trusts an id that it receives.
+A flow is a set of payments or trades (legs) on several chains, which all happen or none does.
+Payers share flow.json and check it. Each places a security deposit by `arm_by`, and locks its
+amount in escrow by `lock_by`. Each payer computes the id from the file and never trusts an id that
+it receives.
 """
 
 from collections.abc import Mapping, Sequence
@@ -29,7 +31,7 @@ periods of a fast chain, so that the last depositor cannot make the others late.
 
 
 def make_flow(
-    network: bytes, terms: FlowTerms, legs: Sequence[FlowLeg], least_lock_s: int = MIN_LOCK_S
+    network: bytes, terms: FlowTerms, legs: Sequence[FlowLeg], min_lock_s: int = MIN_LOCK_S
 ) -> Flow:
     """Return the flow over these legs.
 
@@ -37,7 +39,7 @@ def make_flow(
         network: 32-byte id.
         terms: its times, epoch and number.
         legs: in order.
-        least_lock_s: minimum seconds between the deposit deadline and the lock deadline.
+        min_lock_s: minimum seconds between the deposit deadline and the lock deadline.
 
     Raises:
         ConfigError: a flow with these legs and terms could never commit.
@@ -54,11 +56,11 @@ def make_flow(
             where="arm_by",
             remedy="give at least one leg a deposit, or leave arm_by 0",
         )
-    if terms.arm_by and terms.lock_by - terms.arm_by < least_lock_s:
+    if terms.arm_by and terms.lock_by - terms.arm_by < min_lock_s:
         raise ConfigError(
             f"{terms.lock_by - terms.arm_by} s to lock after the last deposit are too few",
             where="lock_by",
-            remedy=f"at least {least_lock_s} s",
+            remedy=f"at least {min_lock_s} s",
         )
     if not 0 <= terms.number < 1 << 32 or not 0 <= terms.epoch < 1 << 32:
         raise ConfigError("epoch and number are 32-bit integers", where="terms")
@@ -85,7 +87,7 @@ def read_flow(spec: NetworkSpec, value: object, where: str) -> Flow:
     return make_flow(spec.id, terms, read_legs(spec, rows, where))
 
 
-def plain_flow(flow: Flow) -> dict[str, Any]:
+def flow_to_json(flow: Flow) -> dict[str, Any]:
     """Return a flow as the JSON object that `read_flow` reads."""
     terms = flow.terms
     return {
@@ -93,11 +95,11 @@ def plain_flow(flow: Flow) -> dict[str, Any]:
         "number": terms.number,
         "arm_by": terms.arm_by,
         "lock_by": terms.lock_by,
-        "legs": [plain_leg(leg) for leg in flow.legs],
+        "legs": [leg_to_json(leg) for leg in flow.legs],
     }
 
 
-def plain_leg(leg: FlowLeg) -> dict[str, Any]:
+def leg_to_json(leg: FlowLeg) -> dict[str, Any]:
     """Return a leg as the JSON object that `read_legs` reads."""
     row: dict[str, Any] = {
         "chain": leg.chain,
@@ -119,15 +121,15 @@ def read_legs(spec: NetworkSpec, rows: object, where: str) -> tuple[FlowLeg, ...
 
     Each has chain, payer, amount, and may have a deposit. A payment has a token and a receiver: an
     address, or an account of 32 bytes, credited by the chain's vault or by `into`, a contract's
-    name or address. A trade has a market and which of the payer's margin accounts (`account`, 0 if
-    not said), at the chain's venue or at `into`; its token is that of its deposit. It closes, or
+    name or address. A trade has a market and which of the payer's margin accounts (`account`, 0 by
+    default), at the chain's venue or at `into`; its token is that of its deposit. It closes, or
     `opens` a long or a short.
 
     Raises:
         ConfigError: a field is missing or impossible, or a chain has no escrow.
     """
     try:
-        return tuple(_leg(spec, row) for row in rows)  # type: ignore[attr-defined]  # caught below
+        return tuple(_parse_leg(spec, row) for row in rows)  # type: ignore[attr-defined]  # caught below
     except (AttributeError, KeyError, OverflowError, TypeError, ValueError) as error:
         raise ConfigError(
             f"cannot read the legs: {type(error).__name__} {error}",
@@ -136,7 +138,7 @@ def read_legs(spec: NetworkSpec, rows: object, where: str) -> tuple[FlowLeg, ...
         ) from error
 
 
-def _leg(spec: NetworkSpec, row: Mapping[str, Any]) -> FlowLeg:
+def _parse_leg(spec: NetworkSpec, row: Mapping[str, Any]) -> FlowLeg:
     chain = spec.chain(ChainId(int(row["chain"])))
     escrow = chain.contract("Escrow")
     if escrow is None:
@@ -155,11 +157,13 @@ def _leg(spec: NetworkSpec, row: Mapping[str, Any]) -> FlowLeg:
     )
     if "market" in row:
         account = row.get("account", 0)
-        sided = spec.generation == SECONDS
-        if type(account) is not int or not 0 <= account < 1 << (SIDE_BITS if sided else 256):
+        supports_sides = spec.generation == SECONDS
+        if type(account) is not int or not 0 <= account < 1 << (
+            SIDE_BITS if supports_sides else 256
+        ):
             raise ValueError("account is the number of one of the payer's margin accounts")
         side = row.get("opens")
-        if side is not None and not (sided and side in SIDES.values()):
+        if side is not None and not (supports_sides and side in SIDES.values()):
             raise ValueError("opens is long or short, at venues that take orders")
         account |= {None: 0, "long": 1, "short": 2}[side] << SIDE_BITS
         venue = _contract(chain, row.get("into", "Perps"))
@@ -189,10 +193,10 @@ def read_token(chain: ChainSpec, text: str) -> bytes:
         ValueError: it is neither.
     """
     named = {symbol_text(token.asset): token.address for token in chain.tokens}
-    plain = str(text).strip()
-    if plain in named:
-        return named[plain]
-    if len(plain) <= 32:  # no longer than a symbol, shorter than an address
+    name = str(text).strip()
+    if name in named:
+        return named[name]
+    if len(name) <= 32:  # no longer than a symbol, shorter than an address
         known = ", ".join(named) or "none"
-        raise ValueError(f"{plain!r} is no token of chain {chain.id}, which has {known}")
-    return read_address(plain)
+        raise ValueError(f"{name!r} is no token of chain {chain.id}, which has {known}")
+    return read_address(name)

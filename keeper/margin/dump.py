@@ -34,7 +34,7 @@ class TickFile:
 
 
 @dataclass(frozen=True, slots=True)
-class _File:
+class _DumpFile:
     """The file's fields in order."""
 
     magic: str
@@ -47,14 +47,14 @@ class _File:
     board: Board
 
 
-_CODEC = Codec[_File](_File)
+_CODEC = Codec[_DumpFile](_DumpFile)
 
 
 def dump(tick: TickFile) -> bytes:
     """Return the file's bytes."""
     marks = tick.marks
     contents = marks.prices, marks.funding, marks.ages, positions.dump(tick.book), tick.board
-    return _CODEC.encode(_File(MAGIC, VERSION, tick.parameters.encode(), *contents))
+    return _CODEC.encode(_DumpFile(MAGIC, VERSION, tick.parameters.encode(), *contents))
 
 
 def load(raw: bytes, where: str = "") -> TickFile:

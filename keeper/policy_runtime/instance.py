@@ -27,7 +27,7 @@ class PolicyInstance:
 
     Args:
         kind: the section of `keeper.toml` with its settings.
-        desk: its venue; empty for the network's own tasks.
+        venue: its venue; empty for the network's own tasks.
         policy: the policy to run.
         home: the node's home.
         store: stores its state.
@@ -38,7 +38,7 @@ class PolicyInstance:
     def __init__(
         self,
         kind: str,
-        desk: str,
+        venue: str,
         policy: PolicySpec,
         home: Path,
         store: Store,
@@ -51,8 +51,8 @@ class PolicyInstance:
             ("kind", "cause"),
         )
         self._last_logged = ""
-        self._kind, self._desk, self._home, self._store = kind, desk, home, store
-        self._record, self._place = record, f"{kind}/{desk}/{policy.target}"
+        self._kind, self._venue, self._home, self._store = kind, venue, home, store
+        self._record, self._place = record, f"{kind}/{venue}/{policy.target}"
         store.table(
             "policy_state", 1, "CREATE TABLE policy_state (place TEXT PRIMARY KEY, state BLOB)"
         )
@@ -79,7 +79,7 @@ class PolicyInstance:
             self._failed(view, outcome.fault)
         for decision in outcome.decisions:
             log.debug("policy", view=view.view, decision=type(decision).__name__, why=decision.why)
-        self._record(Viewed(view, self._desk, before))
+        self._record(Viewed(view, self._venue, before))
         self._record(
             Decided(
                 outcome.view,
@@ -89,7 +89,7 @@ class PolicyInstance:
                 state_hash(outcome.state),
                 outcome.fault,
                 outcome.elapsed_us,
-                self._desk,
+                self._venue,
             )
         )
         return outcome

@@ -69,7 +69,7 @@ class _Model:
 
 
 @dataclass(frozen=True, slots=True)
-class _Block:
+class _VariableBlock:
     """Where a bank's variables are: tendered and received per (slot, pool), and their units."""
 
     bank: Bank
@@ -160,7 +160,7 @@ def _reserves(bank: Curves | Pairs | WeightedPools | ConstantSumPools) -> Floats
 
 
 def _coupling(
-    model: _Model, market: PoolMarket, blocks: list[_Block], unit: Floats
+    model: _Model, market: PoolMarket, blocks: list[_VariableBlock], unit: Floats
 ) -> tuple[int, int]:
     """Add Ψ + h ≥ 0 and the limits; return their first rows."""
     terms = []
@@ -183,7 +183,7 @@ def _coupling(
     return balance, model.add(cone, np.ones(len(market.limits)), *shared)
 
 
-def _block(model: _Model, bank: Bank) -> _Block:
+def _block(model: _Model, bank: Bank) -> _VariableBlock:
     if isinstance(bank, Lanes):
         return _lanes(model, bank)
     slots, many = bank.tokens.shape
@@ -199,7 +199,7 @@ def _block(model: _Model, bank: Bank) -> _Block:
         _totals(model, bank, tendered, received)
     elif isinstance(bank, Pairs | WeightedPools):
         _means(model, bank, tendered, received)
-    return _Block(bank, tendered, received, kept / bank.gamma, kept)
+    return _VariableBlock(bank, tendered, received, kept / bank.gamma, kept)
 
 
 def _after(row: Places, a: Places, b: Places, sign: float) -> list[_Term]:
@@ -252,7 +252,7 @@ def _means(model: _Model, bank: Pairs | WeightedPools, a: Places, b: Places) -> 
     model.add(cones, right, *terms)
 
 
-def _lanes(model: _Model, bank: Lanes) -> _Block:
+def _lanes(model: _Model, bank: Lanes) -> _VariableBlock:
     many = len(bank.gain)
     sent = model.new(many)
     place = np.arange(many)
@@ -278,10 +278,10 @@ def _lanes(model: _Model, bank: Lanes) -> _Block:
     got = bank.gain * full
     pair = np.stack((sent, sent))
     zero = np.zeros(many)
-    return _Block(bank, pair, pair, np.stack((full, zero)), np.stack((zero, got)), bend)
+    return _VariableBlock(bank, pair, pair, np.stack((full, zero)), np.stack((zero, got)), bend)
 
 
-def _flows(block: _Block, point: Floats) -> Floats:
+def _flows(block: _VariableBlock, point: Floats) -> Floats:
     """Return a bank's flows; a lane's output follows from what it is sent."""
     tendered = np.maximum(point[block.tendered], 0.0)
     if isinstance(block.bank, Lanes):

@@ -43,12 +43,12 @@ def has_unmoved_coins(chains: Iterable[tuple[ChainSpec, Table]], began_s: int) -
     otherwise delay every rotation by depositing to an old address.
     """
     from keeper.chain.bitcoin.ledger import COINS, VAULT_KEY, decode_coins  # as above
-    from keeper.chain.bitcoin.vault import NOBODY
+    from keeper.chain.bitcoin.vault import NO_EXIT_KEY
 
     return any(
         coin.committee != (table.get(spec.vault, VAULT_KEY) or b"")[:32]
         and coin.value >= min_payment(spec)
-        and (coin.owner == NOBODY or coin.time <= began_s)
+        and (coin.owner == NO_EXIT_KEY or coin.time <= began_s)
         for spec, table in chains
         if spec.ledger
         for _, data in table.records(spec.vault, COINS)

@@ -18,26 +18,26 @@ ACCOUNT_NAMES = {
 """The names under which `keeper wallet` and `keeper doctor` show the accounts."""
 
 
-def account_of(keys: Keys, lane: SenderRole) -> bytes:
+def account_of(keys: Keys, role: SenderRole) -> bytes:
     """Return the address of a sender role."""
-    return keys.signer.accounts.get(lane.value) or role_address(keys.operator, lane)
+    return keys.signer.accounts.get(role.value) or role_address(keys.operator, role)
 
 
-def sender_for(keys: Keys, lane: SenderRole) -> Sender:
+def sender_for(keys: Keys, role: SenderRole) -> Sender:
     """Return the signer of a sender role.
 
     Raises:
         ConfigError: the signing service's URL is invalid.
     """
-    elsewhere = keys.signer.accounts.get(lane.value)
+    elsewhere = keys.signer.accounts.get(role.value)
     if elsewhere is not None:
         return RemoteSigner(keys.signer.url, elsewhere)
-    return Signer(role_key(keys.operator, lane))
+    return Signer(role_key(keys.operator, role))
 
 
 def senders(
-    keys: Keys, chains: Iterable[ChainId], lanes: Iterable[SenderRole] = SenderRole
+    keys: Keys, chains: Iterable[ChainId], roles: Iterable[SenderRole] = SenderRole
 ) -> dict[tuple[ChainId, SenderRole], Callable[[], Sender]]:
     """Return a signer factory for each chain and role. Each role's signer is created on demand."""
-    made = {lane: cache(partial(sender_for, keys, lane)) for lane in lanes}
-    return {(chain, lane): made[lane] for chain in chains for lane in made}
+    made = {role: cache(partial(sender_for, keys, role)) for role in roles}
+    return {(chain, role): made[role] for chain in chains for role in made}

@@ -10,13 +10,13 @@ from keeper.settings.keys import address_of
 from keeper.transactions.request import SenderRole
 
 
-def role_key(operator: bytes, lane: SenderRole) -> bytes:
+def role_key(operator: bytes, role: SenderRole) -> bytes:
     """Return a role's private key: the operator's own for urgent work, otherwise a derived one."""
-    if lane is SenderRole.URGENT:
+    if role is SenderRole.URGENT:
         return operator
-    return keccak(b"flowkeeper lane " + lane.value.encode() + operator)
+    return keccak(b"flowkeeper lane " + role.value.encode() + operator)
 
 
-def role_address(operator: bytes, lane: SenderRole) -> bytes:
+def role_address(operator: bytes, role: SenderRole) -> bytes:
     """Return the address of a sender role."""
-    return address_of(role_key(operator, lane))
+    return address_of(role_key(operator, role))

@@ -57,11 +57,11 @@ def equip(mode: Mode, keys: Mapping[Account, KeySource]) -> Equipment:
 
 def _check_owners(signers: Mapping[Account, Sender]) -> None:
     owners: dict[tuple[ChainId, bytes], SenderRole] = {}
-    for (chain, lane), signer in signers.items():
-        other = owners.setdefault((chain, signer.address), lane)
-        if other is not lane:
+    for (chain, role), signer in signers.items():
+        other = owners.setdefault((chain, signer.address), role)
+        if other is not role:
             raise ConfigError(
-                f"roles {other.value} and {lane.value} of chain {chain} share an account",
+                f"roles {other.value} and {role.value} of chain {chain} share an account",
                 remedy="give every sender role its own key, so that nonces do not collide",
             )
     if not signers:

@@ -16,7 +16,7 @@ _SCHEDULER_TURNS = 8
 
 
 @dataclass(slots=True)
-class _Batch:
+class _ReadBatch:
     reads: list[Read] = field(default_factory=list)
     done: trio.Event = field(default_factory=trio.Event)
     result: list[bytes] | RemoteFault | None = None
@@ -27,7 +27,7 @@ class BlockReader:
 
     def __init__(self, chain: Chain, head: Header) -> None:
         self.chain, self.head = chain, head
-        self._open: _Batch | None = None
+        self._open: _ReadBatch | None = None
 
     async def __call__(self, reads: Sequence[Read]) -> list[bytes]:
         """Return each read's output, which is empty if the call failed.
@@ -38,7 +38,7 @@ class BlockReader:
         if not reads:
             return []
         is_first = self._open is None
-        batch = self._open = self._open or _Batch()
+        batch = self._open = self._open or _ReadBatch()
         start = len(batch.reads)
         batch.reads += reads
         if is_first:
@@ -50,7 +50,7 @@ class BlockReader:
             raise batch.result
         return batch.result[start : start + len(reads)]
 
-    async def _send(self, batch: _Batch) -> None:
+    async def _send(self, batch: _ReadBatch) -> None:
         try:
             for _ in range(_SCHEDULER_TURNS):
                 await trio.lowlevel.checkpoint()

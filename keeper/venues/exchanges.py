@@ -19,7 +19,7 @@ import trio
 from keeper.common.errors import ConfigError, RemoteFault
 from keeper.common.reasons import Reason
 from keeper.common.text import printable
-from keeper.venues.margin_account import ONE, ZERO, Holding, MarginAccount, decimal_of
+from keeper.venues.margin_account import ONE, ZERO, MarginAccount, MarginHolding, decimal_of
 from keeper.venues.underlyings import underlying_of
 
 CROSS = "cross"
@@ -160,7 +160,7 @@ def settlement_of(account: MarginAccount) -> str:
     )
 
 
-def _holding(position: Mapping[str, Any], market: Mapping[str, Any]) -> Holding:
+def _holding(position: Mapping[str, Any], market: Mapping[str, Any]) -> MarginHolding:
     underlying, multiple = underlying_of(market["base"])
     unit = decimal_of(market["contractSize"] or 1) * multiple
     size = decimal_of(position["contracts"]) * unit * (ONE if position["side"] == "long" else -ONE)
@@ -169,7 +169,7 @@ def _holding(position: Mapping[str, Any], market: Mapping[str, Any]) -> Holding:
     margin, notional = decimal_of(position["maintenanceMargin"] or 0), abs(size) * price
     rate = max(decimal_of(position["maintenanceMarginPercentage"] or 0), margin / notional)
     reported = position["liquidationPrice"]
-    return Holding(
+    return MarginHolding(
         position["symbol"], underlying, size, price, tiers=((rate, notional * rate - margin),),
         reported=decimal_of(reported) / multiple if reported else None,
         lot=decimal_of(market["precision"]["amount"]) * unit,
@@ -205,7 +205,7 @@ def accounts_of(
 ) -> list[MarginAccount]:
     """Build the accounts from ccxt's positions and the raw answer about the balance."""
     found, unsupported = [], ""
-    crossed: dict[tuple[str, Decimal, Decimal], list[Holding]] = defaultdict(list)
+    crossed: dict[tuple[str, Decimal, Decimal], list[MarginHolding]] = defaultdict(list)
     crossed[_cross(kind, info, "USDT")] = []
     for position in positions:
         if not position["contracts"]:

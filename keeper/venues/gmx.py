@@ -20,7 +20,7 @@ from keeper.common.abi import answers, calldata
 from keeper.common.errors import RemoteFault
 from keeper.common.hashing import keccak
 from keeper.common.reasons import Reason
-from keeper.venues.margin_account import Holding, MarginAccount
+from keeper.venues.margin_account import MarginAccount, MarginHolding
 from keeper.venues.underlyings import underlying_of
 from keeper.web.client import request
 
@@ -74,11 +74,11 @@ class _Token:
     decimals: int
     prices: tuple[int, int]
 
-    def holding(self, units: int, kind: str) -> Holding:
+    def holding(self, units: int, kind: str) -> MarginHolding:
         underlying, multiple = underlying_of(self.symbol)
         size = Decimal(units).scaleb(-self.decimals) * multiple
         price = Decimal(sum(self.prices)).scaleb(self.decimals - _USD_DECIMALS) / 2 / multiple
-        return Holding(self.symbol, underlying, size, price, kind)
+        return MarginHolding(self.symbol, underlying, size, price, kind)
 
 
 async def _tokens(url: str) -> dict[str, _Token]:

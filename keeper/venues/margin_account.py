@@ -45,7 +45,7 @@ def price_text(price: Decimal) -> str:
 
 
 @dataclass(frozen=True, slots=True)
-class Holding:
+class MarginHolding:
     """A position, a collateral or a debt.
 
     Args:
@@ -104,7 +104,7 @@ class MarginAccount:
 
     venue: str
     name: str
-    holdings: tuple[Holding, ...]
+    holdings: tuple[MarginHolding, ...]
     equity: Decimal
     other_margin: Decimal = ZERO
     withdrawable: Decimal = ZERO
@@ -182,7 +182,7 @@ class MarginAccount:
         """
         return self._root(self.adverse) if self.can_be_liquidated else None
 
-    def liquidation_price(self, holding: Holding) -> Decimal | None:
+    def liquidation_price(self, holding: MarginHolding) -> Decimal | None:
         """Return the price of a holding that liquidates the account if no other price moves."""
         if self.mismatch and holding.reported is not None:
             return holding.reported or None

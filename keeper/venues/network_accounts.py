@@ -9,7 +9,7 @@ from typing import Any
 
 from keeper.common.errors import RemoteFault
 from keeper.common.reasons import Reason
-from keeper.venues.margin_account import ZERO, Holding, MarginAccount
+from keeper.venues.margin_account import ZERO, MarginAccount, MarginHolding
 from keeper.venues.underlyings import underlying_of
 from keeper.web.client import request
 
@@ -46,7 +46,7 @@ def _account(venue: str, row: Any) -> MarginAccount:
     equity, margin = (Decimal(row[key]).scaleb(-6) for key in ("equity_uusd", "mmr_uusd"))
     exposure = sum(abs(size * price) for _, underlying, size, price, _ in legs if underlying)
     rate = margin / exposure if exposure else ZERO
-    holdings = tuple(Holding(*leg, ((rate if leg[1] else ZERO, ZERO),)) for leg in legs)
+    holdings = tuple(MarginHolding(*leg, ((rate if leg[1] else ZERO, ZERO),)) for leg in legs)
     at_risk = any(one.kind != "collateral" for one in holdings)
     return MarginAccount(
         venue, f"account {row['number']}", holdings, equity, can_be_liquidated=at_risk

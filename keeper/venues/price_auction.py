@@ -57,7 +57,7 @@ class Auction:
 class PriceUpdate:
     """One event: the transaction's hash in the stream, and feed → new price."""
 
-    behind: bytes
+    tx_hash: bytes
     answers: Mapping[bytes, int]
 
 
@@ -101,7 +101,7 @@ def update_of(event: bytes, feeds: Container[bytes]) -> PriceUpdate | None:
     """Return the new answers of these feeds in an event, or None if it has none."""
     try:
         decoded = msgspec.json.decode(event, type=_Event)
-        behind = bytes.fromhex(decoded.hash.removeprefix("0x"))
+        tx_hash = bytes.fromhex(decoded.hash.removeprefix("0x"))
     except (ValueError, RecursionError):
         return None
     found = dict[bytes, int]()
@@ -110,7 +110,7 @@ def update_of(event: bytes, feeds: Container[bytes]) -> PriceUpdate | None:
             found.update(_prices_of(sent.data or "", feeds))
         except ValueError:
             continue  # a forwarded call of another kind
-    return PriceUpdate(behind, found) if found and len(behind) == 32 else None
+    return PriceUpdate(tx_hash, found) if found and len(tx_hash) == 32 else None
 
 
 def _prices_of(text: str, feeds: Container[bytes]) -> dict[bytes, int]:

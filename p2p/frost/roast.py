@@ -36,7 +36,7 @@ class SigningAttempt:
 
 
 @dataclass(slots=True)
-class _Open:
+class _OpenSession:
     attempt: SigningAttempt
     session: SigningSession
     shares: dict[Identifier, SignatureShare] = field(default_factory=dict)
@@ -64,7 +64,7 @@ class Coordinator:
         self._group, self._message, self._book = group, message, book
         rank = {identifier: place for place, identifier in enumerate(preference)}
         self._order = sorted(group.identifiers, key=lambda i: (rank.get(i, len(rank)), i))
-        self._open: dict[int, _Open] = {}
+        self._open: dict[int, _OpenSession] = {}
         self._pending: set[Identifier] = set()
         self.excluded: set[Identifier] = set()
         self.opened = 0
@@ -86,7 +86,7 @@ class Coordinator:
             session = SigningSession(self._group, package)
         except ValueError:  # a malicious signer made the commitments cancel out
             return None
-        self._open[attempt.number] = _Open(attempt, session)
+        self._open[attempt.number] = _OpenSession(attempt, session)
         self._pending.update(ready)
         return attempt
 

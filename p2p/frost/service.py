@@ -22,7 +22,7 @@ from p2p.frost.signer import (
     Broadcast,
     Effect,
     PersistLock,
-    Sealed,
+    RootSigned,
     SealSigner,
     Send,
     ShareRefused,
@@ -75,7 +75,7 @@ class SealService:
         suite: Suite,
         lock: SignLock,
         transport: FrameTransport,
-        on_seal: Callable[[Sealed], None],
+        on_seal: Callable[[RootSigned], None],
         on_fault: Callable[[int, Reason], None],
     ) -> None:
         self._signer, self._suite, self._lock, self._transport = signer, suite, lock, transport
@@ -123,7 +123,7 @@ class SealService:
                     self._transport.send(member, messages.encode(self._suite, message))
                 case Broadcast(message):
                     self._transport.broadcast(messages.encode(self._suite, message))
-                case Sealed():
+                case RootSigned():
                     self._on_seal(effect)
                 case ShareRefused(member, reason, detail):
                     log.debug("seal_refused", member=member, reason=reason, detail=detail)

@@ -127,7 +127,7 @@ class PersistLock:
 
 
 @dataclass(frozen=True, slots=True)
-class Sealed:
+class RootSigned:
     """The group signed the root of a view; the signature was checked. Once per view."""
 
     epoch: int
@@ -145,7 +145,7 @@ class ShareRefused:
     detail: str = ""
 
 
-Effect = Send | Broadcast | PersistLock | Sealed | ShareRefused
+Effect = Send | Broadcast | PersistLock | RootSigned | ShareRefused
 
 
 @dataclass(slots=True)
@@ -501,7 +501,7 @@ class SealSigner:
         self._seals[seal.view] = seal
         if (state := self._views.pop(seal.view, None)) is not None:
             self._retries.tokens = min(self._retries.burst, self._retries.tokens + state.spent)
-        return [Sealed(seal.epoch, seal.view, seal.root, seal.signature)]
+        return [RootSigned(seal.epoch, seal.view, seal.root, seal.signature)]
 
     def _done(self, effects: list[Effect]) -> tuple[Effect, ...]:
         """Prune old views, retry those that are due, and set the deadline."""

@@ -34,7 +34,7 @@ AT_ONCE = 16 << 10
 """Bytes of decisions that are decoded before yielding to the event loop."""
 
 
-class _Answer(msgspec.Struct, frozen=True, tag="answer"):
+class _UndecodedAnswer(msgspec.Struct, frozen=True, tag="answer"):
     """An answer whose decisions are still bytes."""
 
     view: int
@@ -42,7 +42,7 @@ class _Answer(msgspec.Struct, frozen=True, tag="answer"):
     state: bytes
 
 
-_Reply = api.Ready | _Answer | api.Fault
+_Reply = api.Ready | _UndecodedAnswer | api.Fault
 MAX_PRINT_TAIL = 64 << 10
 CAUSES = frozenset(
     {
@@ -238,7 +238,7 @@ class Child:
         """
         self._unsent = _framed(body)
         reply = self._read(await self._in_time(budget_s))
-        if not isinstance(reply, _Answer):
+        if not isinstance(reply, _UndecodedAnswer):
             raise PolicyFault(*_named(reply, "protocol"))
         if reply.view != view or self._buffer:
             raise PolicyFault("protocol", f"answered view {reply.view} when asked for {view}")

@@ -11,7 +11,7 @@ from scripts.benches._figure import at_most, figure
 from tests.support.anvil import CACHE
 from tests.support.newcomer import lines, newcomer
 
-MOST_S = 120
+MAX_S = 120
 
 
 async def measure(home: Path) -> None:
@@ -28,7 +28,7 @@ async def measure(home: Path) -> None:
             now = time.monotonic()
             figure(f"newcomer.{name}", now - last, "s")
             last = now
-        at_most("newcomer.first_decision", last - began, "s", MOST_S)
+        at_most("newcomer.first_decision", last - began, "s", MAX_S)
         figure("newcomer.commands", len(lines()), "lines")
 
 

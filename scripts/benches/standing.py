@@ -13,7 +13,7 @@ from keeper.common.ecdsa import sign, signer_of
 from keeper.common.hashing import keccak
 from keeper.common.merkle import merkle_root
 from keeper.flows.standing.file import fault, file_text, prove, read_file
-from keeper.flows.standing.margin_table import read_sheet, sheet_text
+from keeper.flows.standing.margin_table import parse_table, table_to_json
 from keeper.flows.standing.statement import Statement, typed_data
 from scripts.benches._figure import at_most, figure
 from tests.support.standing import EPOCH, GROUP_KEY, NETWORK, VIEW, sheet, trader
@@ -51,7 +51,7 @@ def main() -> None:
     book = sheet(ACCOUNTS, rich=34)
     _, sealing = cpu_ms(lambda: merkle_root([row.leaf(EPOCH) for row in book.rows]))
     at_most("standing.keeper.view", sealing / unit, "recoveries", 40 / RECOVERY_MS)
-    whole, reading = cpu_ms(lambda: read_sheet(sheet_text(book)), 1)
+    whole, reading = cpu_ms(lambda: parse_table(table_to_json(book)), 1)
     figure("standing.sheet.read", reading, "ms")
     for dollars in (250_000, 25_000, 1_000):
         claim = Statement(NETWORK, VIEW, dollars, 130, "A Lender", keccak(SECRET))

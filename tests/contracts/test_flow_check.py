@@ -254,7 +254,7 @@ def test_the_account_must_stay_healthy_until_the_funds_arrive(
 ) -> None:
     for seconds, why in (
         (0, "may be liquidated before anything arrives"),
-        (1, "2000 ms on the way, and the account surely holds 1000 ms"),
+        (1, "2000 ms in transit, but the account is safe for 1000 ms"),
     ):
         monkeypatch.setattr(cli_plan, "seconds_held", lambda *_, found=seconds: found)
         assert why in files.fault()

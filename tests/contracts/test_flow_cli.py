@@ -149,7 +149,7 @@ def home(deployed: list[World], tmp_path: Path, monkeypatch: pytest.MonkeyPatch)
 
         monkeypatch.setattr(Connection, "call", client_call)
         monkeypatch.setattr(Connection, "send", client_send)
-        monkeypatch.setattr(certified_state, "_tables", tables)
+        monkeypatch.setattr(certified_state, "_rebuild_tables", tables)
         monkeypatch.setattr("keeper.settings.config.load", lambda _: made)
         for module in (cli_flow, cli_intent, cli_signed, cli_bring, cli_house):
             monkeypatch.setattr(module, "send", send)
@@ -158,7 +158,9 @@ def home(deployed: list[World], tmp_path: Path, monkeypatch: pytest.MonkeyPatch)
             monkeypatch.setattr(module, "head_time", lambda *_: made.net.worlds[0].now)
         for module in (cli_plan, cli_reduce):
             monkeypatch.setattr(module, "ask", ask)
-        monkeypatch.setattr(cli_plan, "seen_lately", lambda *_: {})  # test_flow_seen.py reads logs
+        monkeypatch.setattr(
+            cli_plan, "recent_deliveries", lambda *_: {}
+        )  # test_flow_seen.py reads logs
         yield made
 
 

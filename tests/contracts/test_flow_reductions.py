@@ -10,7 +10,7 @@ from keeper.common.abi import word
 from keeper.common.units import ChainId
 from keeper.contracts.records.escrow import NOWHERE, Flow, FlowLeg, FlowTerms
 from keeper.contracts.records.perps import legs, lines
-from keeper.flows.lanes import owed
+from keeper.flows.lanes import open_obligations
 from keeper.flows.payments import payments
 from keeper.settings.parameters import Parameters
 from keeper.snapshot.settlement.flow import ABORT, COMMIT, FlowState
@@ -286,7 +286,7 @@ def test_a_deposit_of_a_reduction_comes_back(net: Net) -> None:
     world = net.worlds[0]
     deal = Deal(net, [reduction(net, 0, CLOSES[0], token=world.at["DevToken"], deposit=7)])
     deal.enter(0, "pledge")
-    assert owed(net.spec, net.records()) == {}  # a trade's size is not a token amount
+    assert open_obligations(net.spec, net.records()) == {}  # a trade's size is not a token amount
     deal.lock()
     assert net.held(0, "alice") == PURSE - 7
     deal.finish()

@@ -25,8 +25,8 @@ from keeper.contracts.records.escrow import (
     FlowTerms,
 )
 from keeper.flows import lane_history as flow_seen
-from keeper.flows.lane_statistics import MAX_FLOWS, Passage, deliveries, passages
-from keeper.flows.lanes import Condition, MakerOffer, lane_of
+from keeper.flows.lane_statistics import MAX_FLOWS, LaneFlow, deliveries, flows_by_lane
+from keeper.flows.lanes import LaneState, MakerOffer, build_lane
 from keeper.flows.payments import payments
 from keeper.route.congestion import MIN_DELIVERIES, WINDOW, SeenDelivery
 from keeper.route.graph import edges_of, gives
@@ -59,7 +59,7 @@ def lane(net: LoggedNet, maker: str = "bob", **more: Any) -> MakerOffer:
 
 def seen(net: LoggedNet, *offers: MakerOffer, spec: NetworkSpec | None = None) -> Any:
     """Return the deliveries of each offer, in their order."""
-    rows = passages(spec or net.spec, net.records(), net.logs, offers)
+    rows = flows_by_lane(spec or net.spec, net.records(), net.logs, offers)
     found = deliveries(rows, net.times)
     return [list(found[offer]) for offer in offers]
 
@@ -152,7 +152,7 @@ def test_the_observed_fee_never_exceeds_the_fee_taken(sent: int, fee_ppm: int, f
     spec = NetworkSpec(NETWORK, 0, 500, HERE, tuple(chains))
     maker = b"\x03" * 20
     offer = MakerOffer(maker, HERE, THERE, USDC, fee_ppm, 1, 1, fee_fixed=fixed)
-    one = lane_of(spec, offer, Condition(10**20, 0, 10**20))
+    one = build_lane(spec, offer, LaneState(10**20, 0, 10**20))
     paid = gives(edges_of(one)[0], sent)
     assume(paid)
     ends = ((HERE, b"\x04" * 20, maker, sent), (THERE, maker, b"\x04" * 20, paid))
@@ -166,7 +166,7 @@ def test_the_observed_fee_never_exceeds_the_fee_taken(sent: int, fee_ppm: int, f
         rows = as_logged(flow, leg)
         tables[leg.chain] = FOLDING.apply(rows)
         logs[leg.chain] = [Stamped(row.address, row.topics, row.data, 7) for row in rows]
-    ((found,),) = passages(spec, tables, logs, [offer]).values()
+    ((found,),) = flows_by_lane(spec, tables, logs, [offer]).values()
     assert found.fee_ppm <= fee_ppm
     assert gives(edges_of(replace(one, fee_ppm=found.fee_ppm))[0], sent) == paid
 
@@ -229,7 +229,7 @@ def test_a_payment_into_a_vault_is_not_a_payment_to_a_maker(
         logs = as_logged(flow, leg)
         tables[leg.chain] = tables[leg.chain].apply(logs)
         net.logs[leg.chain] = [Stamped(one.address, one.topics, one.data, 7) for one in logs]
-    assert len(passages(net.spec, tables, net.logs, [lane(net)])[lane(net)]) == count
+    assert len(flows_by_lane(net.spec, tables, net.logs, [lane(net)])[lane(net)]) == count
 
 
 def test_unlisted_tokens_and_other_escrows_are_ignored(net: LoggedNet) -> None:
@@ -272,7 +272,7 @@ def test_a_faulty_endpoint_can_distort_only_the_times(net: LoggedNet) -> None:
     net.logs[HERE] = [*cut, Stamped(honest[HERE][0].address, (), b"", 1)]
     assert seen(net, lane(net)) == [[]]  # a step is missing
     net.logs[HERE] = honest[HERE]
-    held = passages(net.spec, net.records(), net.logs, [lane(net)])
+    held = flows_by_lane(net.spec, net.records(), net.logs, [lane(net)])
     late = {block: time + 50 * (block[0] == THERE) for block, time in net.times.items()}
     (slow,) = deliveries(held, late)[lane(net)]
     assert slow.fee_ppm == fair[0].fee_ppm
@@ -292,16 +292,16 @@ def test_only_the_newest_count_and_every_lane_has_enough_of_them(
     assert seen(net, lane(net)) == [whole[1:]]
     assert MAX_FLOWS >= WINDOW
     # With enough deliveries the lane uses the observed figures, but never a fee below the offer.
-    now = Condition(10**6, 0, 10**9, deliveries=tuple(whole))
-    live = lane_of(net.spec, lane(net), now)
+    now = LaneState(10**6, 0, 10**9, deliveries=tuple(whole))
+    live = build_lane(net.spec, lane(net), now)
     assert (live.fee_ppm, live.p50_ms) == (1_000, sorted(one.latency_ms for one in whole)[4])
     slow = tuple(replace(one, fee_ppm=PPM // 10) for one in whole)
-    assert lane_of(net.spec, lane(net), replace(now, deliveries=slow)).fee_ppm == PPM // 10
+    assert build_lane(net.spec, lane(net), replace(now, deliveries=slow)).fee_ppm == PPM // 10
 
 
 def test_chains_whose_clocks_differ_make_no_negative_time() -> None:
     offer = MakerOffer(bytes([1]) * 20, HERE, THERE, USDC, 0, 1, 1)
-    one = Passage(5, ((THERE, 1),), ((HERE, 1),), (THERE, 2))
+    one = LaneFlow(5, ((THERE, 1),), ((HERE, 1),), (THERE, 2))
     times = {(HERE, 1): 1_000, (THERE, 1): 400, (THERE, 2): 410}
     assert deliveries({offer: (one,)}, times) == {offer: (SeenDelivery(5, 1_000),)}
 
@@ -357,7 +357,7 @@ def test_logs_are_read_from_endpoints_up_to_the_cut(
     async def over(urls: tuple[str, ...], _: ChainId, work: Any) -> Any:
         return await work(SimpleNamespace(endpoints=Endpoint(urls[0])))
 
-    for name, value in (("over", over), ("BATCH", 2), ("SPAN", 40)):
+    for name, value in (("over", over), ("BLOCKS_PER_BATCH", 2), ("LOG_SPAN", 40)):
         monkeypatch.setattr(flow_seen, name, value)
     ends = [world.block for world in net.worlds]
     cut = [
@@ -370,17 +370,17 @@ def test_logs_are_read_from_endpoints_up_to_the_cut(
         endpoints={spec.id: (str(spec.id),) for spec in net.spec.chains}
     )
     offers = (lane(net), lane(net, "carol"))
-    found = flow_seen.seen_lately(settings, state, offers)
+    found = flow_seen.recent_deliveries(settings, state, offers)
     assert [list(found[offer]) for offer in offers] == seen(net, *offers)
     assert len(found[offers[0]]) == 3
     assert {int(one["toBlock"], 16) for one in Endpoint.asked} >= set(ends)
-    monkeypatch.setattr(flow_seen, "LOOKBACK", 0)  # what is older does not count
-    assert flow_seen.seen_lately(settings, state, offers)[offers[0]] == ()
-    monkeypatch.setattr(flow_seen, "LOOKBACK", 50_000)
+    monkeypatch.setattr(flow_seen, "LOOKBACK_BLOCKS", 0)  # what is older does not count
+    assert flow_seen.recent_deliveries(settings, state, offers)[offers[0]] == ()
+    monkeypatch.setattr(flow_seen, "LOOKBACK_BLOCKS", 50_000)
     for lie in ({"blockNumber": "0xffff"}, {"blockNumber": None}, {"data": "0xz"}, {"topics": 5}):
         monkeypatch.setattr(Endpoint, "lie", lie)
         with pytest.RaisesGroup(RemoteFault, allow_unwrapped=True):
-            flow_seen.seen_lately(settings, state, offers)
+            flow_seen.recent_deliveries(settings, state, offers)
 
 
 def test_the_tables_of_the_net_are_those_of_its_logs(net: LoggedNet) -> None:

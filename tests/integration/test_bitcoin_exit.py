@@ -11,7 +11,7 @@ import trio
 
 from keeper.chain.bitcoin.encoding import address
 from keeper.chain.bitcoin.networks import NETWORKS
-from keeper.chain.bitcoin.vault import home
+from keeper.chain.bitcoin.vault import vault_address
 from keeper.devnet.litecoind import COIN, Litecoind, run_litecoind
 from tests.support.coins import require_litecoind
 from tests.support.frost import deal
@@ -47,7 +47,7 @@ async def test_the_owner_exits_without_keepers_after_90_days(tmp_path: Path) -> 
     again = await keeper("key", str(tmp_path / "owner.key"))
     assert again.returncode != 0  # a key is never written over
     group, _ = deal(3, 4)  # its shares are lost
-    own = home(NETWORK, group.x_only, b"\xaa" * 32, public)
+    own = vault_address(NETWORK, group.x_only, b"\xaa" * 32, public)
     async with run_litecoind(tmp_path / "litecoin") as daemon:
         now = int(time.time())
         for value in (2 * COIN, COIN):

@@ -12,7 +12,7 @@ from keeper.chain.bitcoin.ledger import INPUT_VSIZE, SPEND_VSIZE, decode_coins
 from keeper.chain.bitcoin.networks import NETWORKS
 from keeper.chain.bitcoin.payments import BitcoinPayment, decided, spends
 from keeper.chain.bitcoin.transactions import BitcoinOutput
-from keeper.chain.bitcoin.vault import home
+from keeper.chain.bitcoin.vault import vault_address
 from keeper.chain.index.table import IndexedLog, Table, first_table
 from keeper.common.errors import RemoteFault
 from keeper.common.store import Store
@@ -56,7 +56,7 @@ async def test_deposits_payments_and_fee_increases_are_recorded(tmp_path: Path) 
         hub.install(1, group)
         hub.own(account, key)
         chain = chain_of(daemon.url, hub, store)
-        own = home(NETWORK, group.x_only, account, key)
+        own = vault_address(NETWORK, group.x_only, account, key)
         await daemon.mine()
         for value in (3 * COIN, COIN, 99_999):  # the last one is too small to count
             await daemon.pay(address(NETWORK, own.locking), value)
@@ -96,7 +96,7 @@ async def test_deposits_payments_and_fee_increases_are_recorded(tmp_path: Path) 
 
         # a transfer to somebody who never named a key; a restart reads the same
         (coin,) = [coin for coin in coins(table, account) if coin.value > COIN]
-        to = home(NETWORK, group.x_only, winner)
+        to = vault_address(NETWORK, group.x_only, winner)
         leaf = b"\x22" * 32
         pay = BitcoinPayment(
             leaf, account, (coin,), BitcoinOutput(COIN, to.locking), decided(leaf, winner),

@@ -8,7 +8,7 @@ from typing import cast
 import pytest
 import trio
 
-from keeper.chain.port import Advance, Call, DeepReorg, Finalized, Level, Retract
+from keeper.chain.port import Advance, Call, DeepReorg, FinalizedBlock, Level, Retract
 from keeper.common.errors import RemoteFault
 from keeper.common.reasons import Reason
 from keeper.common.units import Wei
@@ -156,7 +156,7 @@ async def test_events_form_one_linear_history(knobs: Open) -> None:
             await watcher.until_head(at.chain)
         depths = [event.depth for event in watcher.events if isinstance(event, Retract)]
         assert depths == [1, 2, 3, 4, 1, 2]
-        finals = [event.ref.number for event in watcher.events if isinstance(event, Finalized)]
+        finals = [event.ref.number for event in watcher.events if isinstance(event, FinalizedBlock)]
         assert finals == sorted(finals)
         assert finals[0] == 2
         assert not any(isinstance(event, DeepReorg) for event in watcher.events)
@@ -170,7 +170,7 @@ async def test_breaking_finality_is_a_deep_reorg(knobs: Open) -> None:
             await at.mine(8)
             nursery.start_soon(at.chain.run, watcher.emit)
             await watcher.until_head(at.chain)
-            await watcher.until(Finalized)
+            await watcher.until(FinalizedBlock)
             await at.mine(3)
             await watcher.until_head(at.chain)
             await at.reorg(3)

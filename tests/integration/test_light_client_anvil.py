@@ -18,7 +18,7 @@ from keeper.chain.light_client.rest import BeaconRest
 from keeper.chain.light_client.service import LightClientService
 from keeper.chain.light_client.spec import BeaconSpec
 from keeper.chain.light_client.trust import TrustStore
-from keeper.chain.port import Finalized, Header
+from keeper.chain.port import FinalizedBlock, Header
 from keeper.common.reasons import Reason
 from keeper.common.store import Store
 from keeper.devnet.beacon import SimulatedBeacon
@@ -130,9 +130,9 @@ async def test_from_the_committee_of_512_to_an_account(anvil_binary: Path) -> No
         with fail_after(20):
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(chain.run, watcher.emit)
-                event = await watcher.until(Finalized)
+                event = await watcher.until(FinalizedBlock)
                 nursery.cancel_scope.cancel()
-        assert event == Finalized(final.ref)
+        assert event == FinalizedBlock(final.ref)
         block = await line.anvil.rpc.call("eth_getBlockByNumber", [hex(final.ref.number), False])
         assert codec.header(CHAIN, block).state_root == final.state_root
 
@@ -149,7 +149,7 @@ async def test_a_chain_that_the_committee_did_not_sign_is_never_final(anvil_bina
                 await twin.mine(5)
                 await watcher.until_head(chain)
                 nursery.cancel_scope.cancel()
-        assert not [event for event in watcher.events if isinstance(event, Finalized)]
+        assert not [event for event in watcher.events if isinstance(event, FinalizedBlock)]
 
 
 async def test_the_beacon_follows_block_by_block(anvil_binary: Path) -> None:

@@ -3,7 +3,7 @@
 from hypothesis import given
 from hypothesis import strategies as st
 
-from keeper.chain.port import Advance, BlockRef, DeepReorg, Finalized, Header, Retract
+from keeper.chain.port import Advance, BlockRef, DeepReorg, FinalizedBlock, Header, Retract
 from keeper.chain.tracker import Event, Tracker, Wants
 from keeper.common.hashing import keccak
 from keeper.common.units import BlockNumber, ChainId, Timestamp, Wei
@@ -77,7 +77,7 @@ def test_events_always_lead_to_the_head(moves: list[tuple[int, int]], depth: int
         final = tracker.at_depth(depth)
         assert final is not None
         settled = tracker.finalize(final)
-        finals += [event.ref.number for event in settled if isinstance(event, Finalized)]
+        finals += [event.ref.number for event in settled if isinstance(event, FinalizedBlock)]
         assert finals == sorted(set(finals))
         if broken:
             return
@@ -100,5 +100,5 @@ def test_a_final_block_that_contradicts_the_window_is_a_deep_reorg() -> None:
     assert tracker.finalize(conflicting) == (DeepReorg(conflicting.ref, tracked=True),)
     assert tracker.finalize(conflicting) == (), "it is reported only once"
     assert tracker.finalize(header(99, bytes(32), 9)) == ()
-    assert tracker.finalize(world.chain[5]) == (Finalized(world.chain[5].ref),)
+    assert tracker.finalize(world.chain[5]) == (FinalizedBlock(world.chain[5].ref),)
     assert tracker.finalize(world.chain[4]) == ()

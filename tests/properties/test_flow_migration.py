@@ -12,8 +12,13 @@ from keeper.common.abi import word
 from keeper.common.errors import ConfigError
 from keeper.common.units import PPM, ChainId, symbol, symbol_text
 from keeper.contracts.records.escrow import NOWHERE
-from keeper.flows.lanes import Condition, MakerOffer, graph_of, lane_of, read_offers
-from keeper.flows.migration import delivering, legs_of, need, units_of
+from keeper.flows.lanes import LaneState, MakerOffer, build_graph, build_lane, read_offers
+from keeper.flows.migration import (
+    collateral_shortfall,
+    quote_exact_output,
+    route_legs,
+    token_amount_for,
+)
 from keeper.route.congestion import SeenDelivery
 from keeper.route.graph import Graph, Lane, Place, SwapPool
 from keeper.route.quote import RouteRequest, check_quote, quote
@@ -55,14 +60,14 @@ def test_payments_conserve_every_wei(
     fees: list[int], held: list[int], wanted: int, deposit_ppm: int
 ) -> None:
     conditions = {
-        offer: Condition(has, 0, 10**12, deposit_ppm)
+        offer: LaneState(has, 0, 10**12, deposit_ppm)
         for offer, has in zip(offers(fees), held, strict=False)
     }
-    found = delivering(graph_of(NETWORK, conditions), RouteRequest(HERE, THERE, wanted))
+    found = quote_exact_output(build_graph(NETWORK, conditions), RouteRequest(HERE, THERE, wanted))
     if found is None:
         return
     assert found.delivered >= wanted
-    legs = legs_of(NETWORK, found, owner=OWNER, account=ACCOUNT, deposit_ppm=deposit_ppm)
+    legs = route_legs(NETWORK, found, owner=OWNER, account=ACCOUNT, deposit_ppm=deposit_ppm)
     assert len(set(legs)) == len(legs)
     for place in CHAINS:
         paid: dict[bytes, int] = {}
@@ -96,7 +101,7 @@ def test_payments_conserve_every_wei(
 def test_the_shortfall_is_the_smallest_amount_that_restores_health(
     equity: int, requirement: int, floor: int
 ) -> None:
-    short = need(equity, requirement, floor)
+    short = collateral_shortfall(equity, requirement, floor)
     assert (equity + short) * PPM >= requirement * floor
     assert short == 0 or (equity + short - 1) * PPM < requirement * floor
 
@@ -105,7 +110,7 @@ def test_the_shortfall_is_the_smallest_amount_that_restores_health(
 def test_token_units_are_the_fewest_that_cover_the_shortfall(
     micro_usd: int, price: int, decimals: int, haircut: int
 ) -> None:
-    amount = units_of(micro_usd, price, decimals, haircut)
+    amount = token_amount_for(micro_usd, price, decimals, haircut)
     counts = amount * price * (PPM - haircut)
     assert counts >= micro_usd * 10 ** (decimals + 2) * PPM
     assert (
@@ -114,9 +119,9 @@ def test_token_units_are_the_fewest_that_cover_the_shortfall(
     )
 
 
-def best(conditions: dict[MakerOffer, Condition], wanted: int = 10**6) -> list[bytes]:
-    graph = graph_of(NETWORK, conditions)
-    found = delivering(graph, RouteRequest(HERE, THERE, wanted, 60_000))
+def best(conditions: dict[MakerOffer, LaneState], wanted: int = 10**6) -> list[bytes]:
+    graph = build_graph(NETWORK, conditions)
+    found = quote_exact_output(graph, RouteRequest(HERE, THERE, wanted, 60_000))
     assert found is not None
     assert check_quote(graph, found.request, found, 10**6) is None
     assert not found.request.exclude
@@ -126,29 +131,31 @@ def best(conditions: dict[MakerOffer, Condition], wanted: int = 10**6) -> list[b
 def test_a_full_or_halted_lane_is_skipped() -> None:
     near, over, on, far = offers([300, 200, 200, 900])
     far = replace(far, maker=b"\x77" * 20)
-    now = dict.fromkeys((near, over, on, far), Condition(10**9, 0, 10**9))
+    now = dict.fromkeys((near, over, on, far), LaneState(10**9, 0, 10**9))
     assert best(now) == [near.maker]
-    assert best(now | {near: Condition(0, 0, 10**9)}) == [over.maker, on.maker]
-    assert best(now | {near: Condition(10**9, 10**9, 10**9)}) == [over.maker, on.maker]
-    stopped = Condition(10**9, 0, 10**9, stopped=True)
+    assert best(now | {near: LaneState(0, 0, 10**9)}) == [over.maker, on.maker]
+    assert best(now | {near: LaneState(10**9, 10**9, 10**9)}) == [over.maker, on.maker]
+    stopped = LaneState(10**9, 0, 10**9, stopped=True)
     assert best(now | {near: stopped}) == [over.maker, on.maker]
     assert best(now | {near: stopped, on: stopped}) == [far.maker]
     # The governance cap on a lane also applies.
-    assert set(best(now | {near: Condition(10**9, 0, 10**5)})) == {near.maker, over.maker, on.maker}
+    assert set(best(now | {near: LaneState(10**9, 0, 10**5)})) == {near.maker, over.maker, on.maker}
 
 
 def test_a_unit_lost_to_rounding_does_not_count_as_a_full_lane() -> None:
     """When a transfer is split over two paths, rounding may leave a unit unsent. Send more."""
-    now = {offer: Condition(5 * 10**8, 0, 10**9, 10_000) for offer in offers([1, 1, 1])}
-    graph = graph_of(NETWORK, now)
+    now = {offer: LaneState(5 * 10**8, 0, 10**9, 10_000) for offer in offers([1, 1, 1])}
+    graph = build_graph(NETWORK, now)
     room = sum(lane.room for lane in graph.lanes if lane.origin == HERE.chain)
     for wanted in range(6 * 10**8, 6 * 10**8 + 20):
-        found = delivering(graph, RouteRequest(HERE, THERE, wanted))
+        found = quote_exact_output(graph, RouteRequest(HERE, THERE, wanted))
         assert found is not None
         assert found.delivered >= wanted
-    assert delivering(graph, RouteRequest(HERE, THERE, room)) is None
-    steep = {offer: Condition(5 * 10**8, 0, 10**9, 10_000) for offer in offers([7_467, 328, 23])}
-    found = delivering(graph_of(NETWORK, steep), RouteRequest(HERE, THERE, 6 * 10**8, 60_000))
+    assert quote_exact_output(graph, RouteRequest(HERE, THERE, room)) is None
+    steep = {offer: LaneState(5 * 10**8, 0, 10**9, 10_000) for offer in offers([7_467, 328, 23])}
+    found = quote_exact_output(
+        build_graph(NETWORK, steep), RouteRequest(HERE, THERE, 6 * 10**8, 60_000)
+    )
     assert found is not None
     assert 0 <= found.delivered - 6 * 10**8 < 8
 
@@ -156,17 +163,17 @@ def test_a_unit_lost_to_rounding_does_not_count_as_a_full_lane() -> None:
 def test_observed_deliveries_change_a_lanes_latency_but_never_lower_its_fee() -> None:
     (offer,) = offers([500])[:1] or ()
     slow = tuple(SeenDelivery(100, 90_000) for _ in range(10))
-    lane = lane_of(NETWORK, offer, Condition(5, 0, 10, deliveries=slow))
+    lane = build_lane(NETWORK, offer, LaneState(5, 0, 10, deliveries=slow))
     assert (lane.fee_ppm, lane.p95_ms, lane.capacity) == (500, 90_000, 5)
     assert (lane.security, lane.verifier) == (BridgeClass.BONDED, NETWORK.id)
 
 
 def test_a_route_with_a_swap_cannot_become_a_flow() -> None:
-    lanes = (lane_of(NETWORK, offers([1])[0], Condition(10**9, 0, 10**9)),)
+    lanes = (build_lane(NETWORK, offers([1])[0], LaneState(10**9, 0, 10**9)),)
     pool = SwapPool(CHAINS[2], b"\x01" * 20, (USDC, WETH), (10**12, 10**21), 3_000)
     found = quote(Graph((pool,), lanes), RouteRequest(HERE, Place(CHAINS[2], WETH), 10**6))
-    with pytest.raises(ValueError, match="does not swap"):
-        legs_of(NETWORK, found, owner=OWNER, account=ACCOUNT, deposit_ppm=0)
+    with pytest.raises(ValueError, match="cannot swap"):
+        route_legs(NETWORK, found, owner=OWNER, account=ACCOUNT, deposit_ppm=0)
 
 
 def plain_offers(offers: Sequence[MakerOffer]) -> list[dict[str, Any]]:

@@ -12,14 +12,14 @@ from hypothesis import strategies as st
 from keeper.common.errors import ConfigError
 from keeper.common.units import PPM
 from keeper.contracts.records.escrow import FlowLeg
-from keeper.flows.lanes import Condition, graph_of
-from keeper.flows.migration import delivering, legs_of
+from keeper.flows.lanes import LaneState, build_graph
+from keeper.flows.migration import quote_exact_output, route_legs
 from keeper.flows.plans import (
-    Checked,
+    PlanCheck,
     PlannedFlow,
     check_plan,
-    overdrawn,
-    plain_planned,
+    overdraft_faults,
+    planned_to_json,
     read_planned,
 )
 from keeper.route.graph import Graph
@@ -39,19 +39,19 @@ rooms = st.lists(st.integers(5 * 10**8, 10**10), min_size=8, max_size=8)
 def made(fees: list[int], rooms: list[int]) -> tuple[Graph, PlannedFlow, tuple[FlowLeg, ...]]:
     """Return a graph of lanes, the best plan over it, and the legs that execute the plan."""
     now = {
-        offer: Condition(room, 0, 10**12, DEPOSIT_PPM)
+        offer: LaneState(room, 0, 10**12, DEPOSIT_PPM)
         for offer, room in zip(offers(fees), rooms, strict=False)
     }
-    graph = graph_of(NETWORK, now)
-    found = delivering(graph, RouteRequest(HERE, THERE, WANTED, 60_000))
+    graph = build_graph(NETWORK, now)
+    found = quote_exact_output(graph, RouteRequest(HERE, THERE, WANTED, 60_000))
     assert found is not None
-    legs = legs_of(NETWORK, found, owner=OWNER, account=ACCOUNT, deposit_ppm=DEPOSIT_PPM)
+    legs = route_legs(NETWORK, found, owner=OWNER, account=ACCOUNT, deposit_ppm=DEPOSIT_PPM)
     return graph, PlannedFlow(plan_of(graph, found), OWNER, ACCOUNT, DEPOSIT_PPM), legs
 
 
 def checked(
     graph: Graph, plan: PlannedFlow, legs: tuple[FlowLeg, ...], deadline_ms: int = 60_000
-) -> Checked:
+) -> PlanCheck:
     return check_plan(NETWORK, graph, plan, legs, deadline_ms=deadline_ms, allowed_ppb=PPM)
 
 
@@ -59,11 +59,11 @@ def checked(
 @given(fees, rooms, st.randoms(use_true_random=False))
 def test_an_honest_plan_passes(fees: list[int], rooms: list[int], rng: Any) -> None:
     graph, plan, legs = made(fees, rooms)
-    again = read_planned(json.loads(json.dumps(plain_planned(plan))), "plan.json")
+    again = read_planned(json.loads(json.dumps(planned_to_json(plan))), "plan.json")
     assert again == plan
     other = [replace(leg, deposit=0) for leg in legs]
     rng.shuffle(other)
-    assert checked(graph, again, tuple(other)) == Checked((), ())
+    assert checked(graph, again, tuple(other)) == PlanCheck((), ())
     more = replace(legs[0], amount=legs[0].amount + 1)
     assert checked(graph, again, (*legs, more, legs[0])).beyond == (more, legs[0])
 
@@ -131,11 +131,11 @@ def test_a_plan_that_excludes_a_better_lane_never_passes(fees: list[int], rooms:
     graph, plan, _ = made(fees, rooms)
     used = {step.ends[0] for step in plan.plan.steps}
     fewer = Graph(lanes=tuple(one for one in graph.lanes if one.bridge not in used))
-    found = delivering(fewer, RouteRequest(HERE, THERE, WANTED, 60_000))
+    found = quote_exact_output(fewer, RouteRequest(HERE, THERE, WANTED, 60_000))
     assume(found is not None)
     assert found is not None
     costlier = PlannedFlow(plan_of(fewer, found), OWNER, ACCOUNT, DEPOSIT_PPM)
-    legs = legs_of(NETWORK, found, owner=OWNER, account=ACCOUNT, deposit_ppm=DEPOSIT_PPM)
+    legs = route_legs(NETWORK, found, owner=OWNER, account=ACCOUNT, deposit_ppm=DEPOSIT_PPM)
     assert checked(fewer, costlier, legs).faults == ()
     assume((found.sent - plan.plan.sent) * 500 > plan.plan.sent)
     assert checked(graph, costlier, legs).faults
@@ -149,20 +149,20 @@ def test_a_maker_with_two_lanes_to_one_place_cannot_pay_twice() -> None:
     direct, first, second = offers([300, 200, 200])
     second = replace(second, maker=direct.maker)  # the same maker also serves the indirect path
     room = {direct: 5 * 10**8, first: 10**10, second: 5 * 10**8}
-    graph = graph_of(NETWORK, {one: Condition(has, 0, 10**12) for one, has in room.items()})
+    graph = build_graph(NETWORK, {one: LaneState(has, 0, 10**12) for one, has in room.items()})
     for wanted, faults in ((4 * 10**8, 0), (6 * 10**8, 1)):
-        found = delivering(graph, RouteRequest(HERE, THERE, wanted))
+        found = quote_exact_output(graph, RouteRequest(HERE, THERE, wanted))
         assert found is not None
         assert (
             check_quote(graph, found.request, found, PPM) is None
         )  # each lane alone has enough capacity
         plan = PlannedFlow(plan_of(graph, found), OWNER, ACCOUNT, 0)
-        legs = legs_of(NETWORK, found, owner=OWNER, account=ACCOUNT, deposit_ppm=0)
-        assert len(overdrawn(graph, plan.plan)) == faults
-        assert list(checked(graph, plan, legs, 0).faults) == overdrawn(graph, plan.plan)
+        legs = route_legs(NETWORK, found, owner=OWNER, account=ACCOUNT, deposit_ppm=0)
+        assert len(overdraft_faults(graph, plan.plan)) == faults
+        assert list(checked(graph, plan, legs, 0).faults) == overdraft_faults(graph, plan.plan)
 
 
-GOOD = plain_planned(made([300, 200, 200], [10**10] * 8)[1])
+GOOD = planned_to_json(made([300, 200, 200], [10**10] * 8)[1])
 ROUTE = GOOD["plan"]
 HOP, SEALED = ROUTE["hops"][0], ROUTE["certificate"]
 
@@ -218,7 +218,7 @@ def request(**fields: Any) -> dict[str, Any]:
     ],
 )
 def test_a_malformed_plan_is_refused(change: dict[str, Any]) -> None:
-    assert plain_planned(read_planned(GOOD, "plan.json")) == GOOD  # the control
+    assert planned_to_json(read_planned(GOOD, "plan.json")) == GOOD  # the control
     with pytest.raises(ConfigError, match="cannot read the plan"):
         read_planned(GOOD | change, "plan.json")
 

@@ -8,9 +8,9 @@ from hypothesis import strategies as st
 
 from keeper.common.units import PPM
 from keeper.contracts.order import decode_order
-from keeper.flows.deadline import MarginNeed, make_order, seconds_left, serves
+from keeper.flows.deadline import RequiredDeposit, covers_deposit, make_order, seconds_left
 
-NEED = MarginNeed(b"\x01" * 32, 31_502, b"\x02" * 20, b"\x03" * 20, b"\x04" * 20, 500, PPM)
+NEED = RequiredDeposit(b"\x01" * 32, 31_502, b"\x02" * 20, b"\x03" * 20, b"\x04" * 20, 500, PPM)
 money = st.integers(min_value=0, max_value=10**15)
 rising = st.lists(money, min_size=1, max_size=6).map(
     lambda values: list(zip((60, 300, 1_200, 3_600, 14_400, 86_400), sorted(values), strict=False))
@@ -41,8 +41,8 @@ def test_the_order_delivers_into_the_account_in_time() -> None:
     order = decode_order(made.order_data)
     assert made.fill_deadline == 1_300
     assert (order.input_token, order.input_amount) == (b"\x05" * 20, 510)
-    assert serves(order, made.fill_deadline, NEED, 1_300)
-    assert not serves(order, made.fill_deadline, NEED, 1_299)
+    assert covers_deposit(order, made.fill_deadline, NEED, 1_300)
+    assert not covers_deposit(order, made.fill_deadline, NEED, 1_299)
     for change in (
         {"recipient": b"\x09" * 32},
         {"vault": bytes(32)},
@@ -51,8 +51,8 @@ def test_the_order_delivers_into_the_account_in_time() -> None:
         {"destination_settler": b"\x09" * 32},
         {"output_amount": 499},
     ):
-        assert not serves(replace(order, **change), 1_300, NEED, 1_300)
-    assert serves(replace(order, output_amount=501), 1_300, NEED, 1_300)
+        assert not covers_deposit(replace(order, **change), 1_300, NEED, 1_300)
+    assert covers_deposit(replace(order, output_amount=501), 1_300, NEED, 1_300)
 
 
 @pytest.mark.parametrize(("amount", "given_", "seconds"), [(500, 1, 0), (0, 1, 5), (500, 0, 5)])

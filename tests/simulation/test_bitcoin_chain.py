@@ -9,7 +9,7 @@ import trio
 from keeper.chain.bitcoin import daemons
 from keeper.chain.bitcoin.client import BitcoinChain, table_at
 from keeper.chain.bitcoin.transactions import BitcoinOutput, Transaction
-from keeper.chain.bitcoin.vault import home
+from keeper.chain.bitcoin.vault import vault_address
 from keeper.chain.index.store import IndexStore
 from keeper.chain.index.watcher import Watcher
 from keeper.chain.port import Level
@@ -30,7 +30,7 @@ T0 = 1296688602
 
 
 def deposit(number: int, value: int = COIN) -> Transaction:
-    at = home(NETWORK, GROUP.x_only, ACCOUNT, OWNER)
+    at = vault_address(NETWORK, GROUP.x_only, ACCOUNT, OWNER)
     return Transaction((stranger(number),), (BitcoinOutput(value, at.locking),))
 
 

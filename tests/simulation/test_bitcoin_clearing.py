@@ -22,7 +22,7 @@ from keeper.chain.bitcoin.ledger import (
 from keeper.chain.bitcoin.networks import NETWORKS
 from keeper.chain.bitcoin.payments import spends
 from keeper.chain.bitcoin.transactions import BitcoinOutput, Transaction
-from keeper.chain.bitcoin.vault import home
+from keeper.chain.bitcoin.vault import vault_address
 from keeper.chain.index.observation import SeenHead
 from keeper.chain.index.table import IndexedLog, Table, first_table
 from keeper.common.hashing import keccak
@@ -112,7 +112,7 @@ class CoinWorld(World):
             self.bond(member, BOND)
 
     def pay_in(self, value: int, key: int = 0) -> None:
-        at = home(self.coins.network, KEYS[key], ALICE, OWNERS[0]).locking
+        at = vault_address(self.coins.network, KEYS[key], ALICE, OWNERS[0]).locking
         self.coins.waiting.append(
             Transaction((stranger(self.coins.number),), (BitcoinOutput(value, at),))
         )

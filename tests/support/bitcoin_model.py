@@ -23,7 +23,7 @@ from keeper.chain.bitcoin.ledger import (
 from keeper.chain.bitcoin.networks import NETWORKS, sha256d
 from keeper.chain.bitcoin.payments import BitcoinPayment, Spend, spends
 from keeper.chain.bitcoin.transactions import BitcoinOutput, Input, Outpoint, Transaction
-from keeper.chain.bitcoin.vault import VaultAddress, home
+from keeper.chain.bitcoin.vault import VaultAddress, vault_address
 from keeper.chain.index.table import IndexedLog, first_table
 from keeper.common.units import ChainId
 from keeper.contracts.records.events import LEAF_USED
@@ -72,7 +72,7 @@ class CoinWorld:
         self.block(asked=[NewKey(1, KEYS[0]), *asked])
 
     def home(self, account: int, committee: int = 0) -> VaultAddress:
-        return home(self.network, self.keys[committee], ACCOUNTS[account], OWNERS[account])
+        return vault_address(self.network, self.keys[committee], ACCOUNTS[account], OWNERS[account])
 
     def key(self, committee: bytes) -> None:
         """Let coins be paid to a committee whose shares the test holds."""
@@ -82,7 +82,7 @@ class CoinWorld:
     def at(self, coin: Coin) -> tuple[Coin, VaultAddress]:
         """Return a coin and where it lies."""
         account = self.ledger._coins[coin.outpoint].account
-        return coin, home(self.network, coin.committee, account, coin.owner)
+        return coin, vault_address(self.network, coin.committee, account, coin.owner)
 
     def pay(self, *outputs: tuple[int, int], committee: int = 0) -> Transaction:
         """Return a third party's payment of (account, amount) pairs."""

@@ -15,7 +15,7 @@ from keeper.chain.bitcoin.ledger import (
 from keeper.chain.bitcoin.networks import NETWORKS
 from keeper.chain.bitcoin.payments import spends
 from keeper.chain.bitcoin.transactions import BitcoinOutput, Transaction
-from keeper.chain.bitcoin.vault import home
+from keeper.chain.bitcoin.vault import vault_address
 from keeper.chain.index.table import FOLDING, IndexedLog, Table
 from keeper.common.hashing import keccak
 from keeper.contracts.records.vault import balance
@@ -80,7 +80,9 @@ class Coins:
         else:
             for account, value in self.deposits:
                 self.nonce += 1
-                to = home(self.network, self.ledger.keys[-1], account, self.ledger.owners[account])
+                to = vault_address(
+                    self.network, self.ledger.keys[-1], account, self.ledger.owners[account]
+                )
                 mined.append(
                     Transaction((stranger(self.nonce),), (BitcoinOutput(value, to.locking),))
                 )

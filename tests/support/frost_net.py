@@ -118,7 +118,7 @@ class Net:
                 case signer.PersistLock():
                     held = self.locks.setdefault((member, effect.view), effect.digest)
                     assert held == effect.digest
-                case signer.Sealed() | signer.ShareRefused():
+                case signer.RootSigned() | signer.ShareRefused():
                     pass
 
     def send(self, sender: int, receiver: int, message: SigningMessage) -> None:
@@ -190,9 +190,9 @@ class Net:
             message = messages.decode(self.group.suite, raw)
         return self.signers[receiver].receive(sender, message, Instant(self.now))
 
-    def sealed(self, member: int) -> dict[int, signer.Sealed]:
+    def sealed(self, member: int) -> dict[int, signer.RootSigned]:
         """Return the seals a member learnt, by view."""
-        return {e.view: e for e in self.effects[member] if isinstance(e, signer.Sealed)}
+        return {e.view: e for e in self.effects[member] if isinstance(e, signer.RootSigned)}
 
     def refusals(self, member: int) -> list[signer.ShareRefused]:
         """Return a member's refusals to sign."""

@@ -7,7 +7,13 @@ from coincurve import PrivateKey
 from keeper.common.hashing import keccak
 from keeper.common.merkle import Proofs, merkle_proof, merkle_root
 from keeper.contracts.leaves import HEADER, seal_message
-from keeper.flows.standing.margin_table import Row, Sheet, SheetOwner, account_of, address_of
+from keeper.flows.standing.margin_table import (
+    AccountOwner,
+    MarginRow,
+    MarginTable,
+    account_of,
+    address_of,
+)
 from keeper.margin.proof import SealedFact, Struct
 from keeper.margin.tree import WATCH_TYPE
 from keeper.snapshot.header import HEADER_TYPE
@@ -23,21 +29,23 @@ def trader(number: int) -> PrivateKey:
     return PrivateKey(keccak(b"trader %d" % number))
 
 
-def sheet(count: int, *, rich: int = 20, seed: int = 1) -> Sheet:
+def sheet(count: int, *, rich: int = 20, seed: int = 1) -> MarginTable:
     """Return the margins of `count` traders; the first `rich` have at least $250,000."""
-    draw, owners, rows = random.Random(seed), dict[bytes, SheetOwner](), []
+    draw, owners, rows = random.Random(seed), dict[bytes, AccountOwner](), []
     for number in range(count):
         key = trader(number).public_key.format()
         account = account_of(NETWORK, address_of(key), number % 3)
-        owners[account] = SheetOwner(key, number % 3)
+        owners[account] = AccountOwner(key, number % 3)
         dollars = draw.randrange(250_000, 900_000) if number < rich else draw.randrange(500, 90_000)
-        rows.append(Row(account, dollars * DOLLAR, 9, 7, draw.randrange(1_300_000, 9_000_000)))
+        rows.append(
+            MarginRow(account, dollars * DOLLAR, 9, 7, draw.randrange(1_300_000, 9_000_000))
+        )
     rows.sort(key=lambda row: row.account)
     leaves = tuple(row.leaf(EPOCH) for row in rows)
-    return Sheet(_sealed(rows[0], leaves), tuple(rows), owners, leaves)
+    return MarginTable(_sealed(rows[0], leaves), tuple(rows), owners, leaves)
 
 
-def _sealed(row: Row, leaves: tuple[bytes, ...]) -> SealedFact:
+def _sealed(row: MarginRow, leaves: tuple[bytes, ...]) -> SealedFact:
     zero, counts = bytes(32), (0, 0, 0, len(leaves))
     values = (1, EPOCH, VIEW, VIEW, *(zero,) * 5, merkle_root(leaves), zero, *counts)
     header = Struct(HEADER_TYPE, values)

@@ -16,7 +16,7 @@ import trio.testing
 
 from keeper.chain.evm import codec
 from keeper.chain.evm.client import EvmChain
-from keeper.chain.port import Advance, BlockRef, ChainEvent, Finalized, Level
+from keeper.chain.port import Advance, BlockRef, ChainEvent, FinalizedBlock, Level
 from keeper.chain.provider_limits import EndpointRefusal
 from keeper.chain.rpc import Request, RpcError, outcome
 from keeper.common.errors import RemoteFault
@@ -168,7 +168,7 @@ async def test_the_chain_is_followed_and_its_state_proofs_verify(
 
     async def emit(event: ChainEvent) -> None:
         events.append(event)
-        if isinstance(event, Finalized):
+        if isinstance(event, FinalizedBlock):
             final.set()
 
     async with trio.open_nursery() as nursery:

@@ -12,7 +12,7 @@ from keeper.common import ecdsa
 from keeper.venues.hyperliquid import signing
 from keeper.venues.hyperliquid.accounts import UserState, margin_accounts
 from keeper.venues.hyperliquid.markets import markets_of, tiers_of, wire
-from keeper.venues.margin_account import Holding, MarginAccount
+from keeper.venues.margin_account import MarginAccount, MarginHolding
 from tests.support.shared import shared_path
 
 
@@ -31,7 +31,7 @@ def test_every_recorded_liquidation_price_is_reproduced_within_a_millionth():
     assert len(rows) == 22
     for row in rows:
         size, theirs = Decimal(row["szi"]), Decimal(row["liquidationPx"] or 0)
-        holding = Holding(
+        holding = MarginHolding(
             row["coin"], row["coin"], size, Decimal(row["positionValue"]) / abs(size),
             tiers=tiers_of([(Decimal(0), int(row["maxLeverage"]))]), reported=theirs,
         )  # fmt: skip
@@ -59,7 +59,7 @@ def test_equity_equals_maintenance_margin_at_the_liquidation_price_across_tiers(
             rng.choice(tiered),
             Decimal(rng.choice((-1, 1)) * int(10 ** rng.uniform(4, 7))),
         )
-        holding = Holding("X", "X", size, Decimal(100), tiers=market.tiers)
+        holding = MarginHolding("X", "X", size, Decimal(100), tiers=market.tiers)
         account = MarginAccount("", "", (holding,), abs(holding.value) * rng.randint(20, 90) / 100)
         move = account.liquidation_price(holding) / 100 - 1
         assert abs(account.surplus({"X": move})) < Decimal("1e-9")

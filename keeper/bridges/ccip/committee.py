@@ -30,7 +30,7 @@ MAX_ARRIVED = 1024
 
 
 @dataclass(slots=True)
-class _Waiting:
+class _PendingAttestation:
     token: Ccip
     transfer: Transfer
     number: int
@@ -64,7 +64,7 @@ class MessageSigner:
             frame=CCIP_FRAME,
             head=end.selector.to_bytes(8, "big"),
         )
-        self._waiting: dict[bytes, _Waiting] = {}
+        self._waiting: dict[bytes, _PendingAttestation] = {}
         self._early: dict[bytes, list[tuple[bytes, bytes]]] = {one: [] for one in self._order}
         self._arrived: dict[bytes, None] = {}
 
@@ -85,7 +85,9 @@ class MessageSigner:
             # drop the oldest, so that an undeliverable message cannot block later ones
             del self._waiting[next(iter(self._waiting))]
         number = decode_ccip(transfer.payload).number
-        waiting = self._waiting.setdefault(transfer.id, _Waiting(token, transfer, number))
+        waiting = self._waiting.setdefault(
+            transfer.id, _PendingAttestation(token, transfer, number)
+        )
         waiting.signatures[self._me] = sign(self._key, token.digest(transfer))
         for signer, frames in self._early.items():
             for name, signature in frames:
@@ -142,10 +144,10 @@ class MessageSigner:
         if len(self._arrived) > MAX_ARRIVED:
             del self._arrived[next(iter(self._arrived))]
 
-    def _frame(self, waiting: _Waiting) -> bytes:
+    def _frame(self, waiting: _PendingAttestation) -> bytes:
         return self.watch.head + waiting.transfer.id + waiting.signatures[self._me]
 
-    def _delivery(self, name: bytes, waiting: _Waiting) -> ReadyDelivery:
+    def _delivery(self, name: bytes, waiting: _PendingAttestation) -> ReadyDelivery:
         chosen = sorted(waiting.signatures)[: self._committee.threshold]
         signatures = {signer: waiting.signatures[signer] for signer in chosen}
         turn = (self._order.index(self._me) - waiting.number) % len(self._order)

@@ -70,7 +70,7 @@ class Bring:
 
 
 @dataclass(slots=True)
-class _Waiting:
+class _PendingCheckpoint:
     message: bytes
     index: int = -1
     root: bytes = b""
@@ -106,7 +106,7 @@ class Validator:
         self._me = address_of(key)
         if self._me not in validators or not 0 < threshold <= len(validators):
             raise ValueError("this keeper is no validator, or the threshold is none")
-        self._waiting: dict[bytes, _Waiting] = {}
+        self._waiting: dict[bytes, _PendingCheckpoint] = {}
         self._early: dict[bytes, list[tuple[bytes, bytes]]] = {
             validator: [] for validator in validators
         }
@@ -122,7 +122,7 @@ class Validator:
         if len(self._waiting) >= MAX_WAITING:
             # drop the oldest, so that an undeliverable message cannot block later ones
             del self._waiting[next(iter(self._waiting))]
-        self._waiting.setdefault(message.id, _Waiting(raw))
+        self._waiting.setdefault(message.id, _PendingCheckpoint(raw))
 
     def inserted(self, message: bytes, index: int) -> bytes | None:
         """Take a leaf from a final block; return the frame to send to all other keepers.
@@ -196,14 +196,14 @@ class Validator:
         """Forget a message that has arrived."""
         self._waiting.pop(message, None)
 
-    def _digest(self, message: bytes, waiting: _Waiting) -> bytes:
+    def _digest(self, message: bytes, waiting: _PendingCheckpoint) -> bytes:
         return checkpoint_digest(self._domain, self._hook, waiting.root, waiting.index, message)
 
-    def _frame(self, message: bytes, waiting: _Waiting) -> bytes:
+    def _frame(self, message: bytes, waiting: _PendingCheckpoint) -> bytes:
         head = self._domain.to_bytes(4, "big") + waiting.index.to_bytes(4, "big")
         return head + message + waiting.root + waiting.signatures[self._me]
 
-    def _bring(self, name: bytes, waiting: _Waiting) -> Bring:
+    def _bring(self, name: bytes, waiting: _PendingCheckpoint) -> Bring:
         ordered = [validator for validator in self._validators if validator in waiting.signatures]
         chosen = [waiting.signatures[one] for one in ordered[: self._threshold]]
         metadata = metadata_of(self._hook, waiting.root, waiting.index, chosen)

@@ -26,7 +26,7 @@ from typing import Final
 from keeper.chain.bitcoin.encoding import remarked
 from keeper.chain.bitcoin.networks import BitcoinNetwork
 from keeper.chain.bitcoin.transactions import REPLACEABLE, Outpoint, Transaction
-from keeper.chain.bitcoin.vault import NOBODY, home, is_key
+from keeper.chain.bitcoin.vault import NO_EXIT_KEY, is_key, vault_address
 from keeper.common.abi import word
 from keeper.common.hashing import type_hash
 from keeper.contracts.records.events import LEAF_USED
@@ -258,7 +258,7 @@ class BitcoinLedger:
 
     def _watch(self, committee: bytes, account: bytes) -> None:
         owner = self.owners[account]
-        made = home(self.network, committee, account, owner)
+        made = vault_address(self.network, committee, account, owner)
         self._addresses[made.locking] = (committee, account, owner)
 
     def _rate(self, rate: int) -> Iterator[Record]:
@@ -291,7 +291,7 @@ class BitcoinLedger:
         receivers = set(touched) if ours else set()
         if remark is not None:
             records.append((txid, (LEAF_USED, remark.leaf), b""))
-            receivers.update({remark.to} - {NOBODY})
+            receivers.update({remark.to} - {NO_EXIT_KEY})
             records += self._served(touched, remark, txid)
         own = self._addresses_of(receivers)
         for index, output in enumerate(transaction.outputs):
@@ -313,10 +313,14 @@ class BitcoinLedger:
     def _addresses_of(self, accounts: set[bytes]) -> dict[bytes, tuple[bytes, bytes, bytes]]:
         """Return every address that a payment of ours may use for these accounts."""
         return {
-            home(self.network, committee, account, owner).locking: (committee, account, owner)
+            vault_address(self.network, committee, account, owner).locking: (
+                committee,
+                account,
+                owner,
+            )
             for account in accounts
             for committee in self.keys
-            for owner in {NOBODY, self.owners.get(account, NOBODY)}
+            for owner in {NO_EXIT_KEY, self.owners.get(account, NO_EXIT_KEY)}
         }
 
     def _served(self, payers: set[bytes], remark: Remark, txid: bytes) -> Iterator[Record]:

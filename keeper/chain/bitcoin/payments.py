@@ -16,7 +16,7 @@ from keeper.chain.bitcoin.encoding import remark
 from keeper.chain.bitcoin.ledger import INPUT_VSIZE, MIN_RATE, RULES_2, Coin, Remark
 from keeper.chain.bitcoin.networks import BitcoinNetwork, sha256d
 from keeper.chain.bitcoin.transactions import BitcoinOutput, Input, Outpoint, Transaction
-from keeper.chain.bitcoin.vault import VaultAddress, home
+from keeper.chain.bitcoin.vault import VaultAddress, vault_address
 from keeper.common.codec import Later
 
 MAX_COINS: Final = 32
@@ -137,13 +137,13 @@ def _fee(size: int, rate: int) -> int:
 
 def _payment(network: BitcoinNetwork, payment: BitcoinPayment, rate: int) -> Spend | None:
     spent = tuple(
-        (home(network, coin.committee, payment.account, coin.owner), coin.value)
+        (vault_address(network, coin.committee, payment.account, coin.owner), coin.value)
         for coin in payment.coins
     )
     inputs = tuple(Input(coin.outpoint) for coin in payment.coins)
     paid = [] if payment.payout is None else [payment.payout]
     data_outputs = [BitcoinOutput(0, remark(payment.remark))] if payment.remark else []
-    back = home(network, payment.committee, payment.account, payment.owner).locking
+    back = vault_address(network, payment.committee, payment.account, payment.owner).locking
     left = sum(coin.value for coin in payment.coins) - sum(output.value for output in paid)
     change = left - _fee(_size(inputs, [*paid, BitcoinOutput(0, back), *data_outputs]), rate)
     if change >= max(network.dust, _fee(INPUT_VSIZE, rate)):
@@ -159,7 +159,7 @@ def _child(
     network: BitcoinNetwork, payment: BitcoinPayment, before: Sequence[Spend], rate: int
 ) -> Spend | None:
     """Return a child that spends the last change output and pays the fee of the whole package."""
-    at = home(network, payment.committee, payment.account, payment.owner)
+    at = vault_address(network, payment.committee, payment.account, payment.owner)
     parent = before[-1].transaction
     places = [place for place, one in enumerate(parent.outputs) if one.locking == at.locking]
     if not places:

@@ -22,7 +22,7 @@ from p2p.frost.tweak import tweaked_key
 
 EXIT_AFTER: Final = 0x400000 | -(-90 * 86_400 // 512)
 """90 days in units of 512 s (BIP68), the same on every chain."""
-NOBODY: Final = bytes(32)
+NO_EXIT_KEY: Final = bytes(32)
 """The placeholder for a missing owner key."""
 
 
@@ -33,7 +33,7 @@ class VaultAddress:
     Args:
         committee: that key, x-only.
         account: 32-byte account id.
-        owner: the owner's exit key, x-only, or `NOBODY`.
+        owner: the owner's exit key, x-only, or `NO_EXIT_KEY`.
         inner: I, x-only.
         output: Q, 33 bytes with its parity.
         tweaks: a and t.
@@ -64,7 +64,7 @@ class VaultAddress:
     @property
     def descriptor(self) -> str:
         """The output descriptor (BIP386) from which a wallet builds the unilateral exit."""
-        if self.owner == NOBODY:
+        if self.owner == NO_EXIT_KEY:
             return f"tr({self.inner.hex()})"
         exit_path = f"and_v(v:pk({self.owner.hex()}),older({EXIT_AFTER}))"
         return f"tr({self.inner.hex()},{exit_path})"
@@ -95,8 +95,8 @@ def is_key(raw: bytes) -> bool:
 
 
 @lru_cache(maxsize=4096)
-def home(
-    network: BitcoinNetwork, committee: bytes, account: bytes, owner: bytes = NOBODY
+def vault_address(
+    network: BitcoinNetwork, committee: bytes, account: bytes, owner: bytes = NO_EXIT_KEY
 ) -> VaultAddress:
     """Derive an account's address from public, fixed-length inputs.
 
@@ -108,7 +108,7 @@ def home(
     first = int.from_bytes(tagged("flowkeeper/deposit/1", about), "big") % order
     key = SECP256K1_GROUP.decode(b"\x02" + committee)
     inner = tweaked_key(TR, key, (first,)).raw[1:]
-    root = b"" if owner == NOBODY else leaf_hash(exit_script(owner))
+    root = b"" if owner == NO_EXIT_KEY else leaf_hash(exit_script(owner))
     second = tap_tweak(inner, root)
     output = tweaked_key(TR, key, (first, second))
     return VaultAddress(committee, account, owner, inner, output.raw, (first, second))

@@ -217,7 +217,7 @@ class EvmChain:
         answers = await self.endpoints.poll(newest, enough=self.endpoints.quorum)
         quorum = self.endpoints.quorum
         if len(answers) < quorum:
-            why = f"{len(answers)} of {quorum} answer: {self.endpoints.said}"
+            why = f"{len(answers)} of {quorum} answer: {self.endpoints.last_errors}"
             raise RemoteFault("endpoints", Reason.NO_QUORUM, why)
         heads = sorted((header for _, header in answers), key=lambda h: -h.ref.number)
         if self.endpoints.failover and len(heads) > 1:

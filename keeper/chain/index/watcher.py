@@ -33,7 +33,7 @@ from keeper.chain.port import (
     Call,
     Chain,
     ChainEvent,
-    Finalized,
+    FinalizedBlock,
     Header,
     Level,
     Log,
@@ -152,7 +152,7 @@ class Watcher:
             nursery.start_soon(self._identify)
 
     def _on_event(self, event: ChainEvent) -> None:
-        if isinstance(event, Finalized):
+        if isinstance(event, FinalizedBlock):
             self._finalized.set()
 
     # the index -------------------------------------------------------------------------------

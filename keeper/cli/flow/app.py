@@ -40,7 +40,7 @@ from keeper.contracts.records import escrow
 from keeper.contracts.records.escrow import LOCKED, NOWHERE, PLEDGED, Flow, FlowLeg, FlowTerms
 from keeper.flows.certified_state import CertifiedState, load_state, open_archive
 from keeper.flows.payments import payments
-from keeper.flows.terms import MAX_WAIT_S, make_flow, plain_flow, read_flow, read_legs
+from keeper.flows.terms import MAX_WAIT_S, flow_to_json, make_flow, read_flow, read_legs
 from keeper.settings import config, network
 from keeper.settings.keys import address_of
 from keeper.settings.network import NetworkSpec
@@ -90,7 +90,7 @@ def draft(
     arm_by = now + deposits_s if any(leg.deposit for leg in wanted) else 0
     terms = FlowTerms(_epoch(settings, spec), number, arm_by, now + within_s)
     flow = make_flow(spec.id, terms, wanted)
-    out.write_text(json.dumps(plain_flow(flow), indent=2) + "\n")
+    out.write_text(json.dumps(flow_to_json(flow), indent=2) + "\n")
     _print_flow(flow, [], as_json)
 
 
@@ -161,7 +161,7 @@ def _enter(settings: config.Config, flow: Flow, secret: bytes, function: str) ->
 
 
 def _print_flow(flow: Flow, sent: list[str], as_json: bool) -> None:
-    value = {"flow": flow.id, **plain_flow(flow), "transactions": sent}
+    value = {"flow": flow.id, **flow_to_json(flow), "transactions": sent}
     if as_json:
         print_json(value)
         return

@@ -17,9 +17,9 @@ from keeper.cli.flow import plan as flow_plan
 from keeper.common.files import read_json
 from keeper.common.units import PPM
 from keeper.flows.certified_state import load_state
-from keeper.flows.lanes import graph_of, read_offers
+from keeper.flows.lanes import build_graph, read_offers
 from keeper.flows.plans import check_plan, read_planned
-from keeper.flows.terms import plain_leg, read_flow
+from keeper.flows.terms import leg_to_json, read_flow
 from keeper.settings import config
 
 
@@ -55,7 +55,7 @@ def check(
     seconds = flow_plan.seconds_held(state, planned.account)
     found = check_plan(
         state.spec,
-        graph_of(state.spec, lanes),
+        build_graph(state.spec, lanes),
         planned,
         flow.legs,
         deadline_ms=(seconds or 0) * 1000,
@@ -67,7 +67,7 @@ def check(
         faults.append(f"the plan assumes deposits of {planned.deposit_ppm} ppm, {expected}")
     if seconds == 0:
         faults.append("the account may be liquidated before anything arrives")
-    beyond = [{"index": leg.index, **plain_leg(leg)} for leg in found.beyond]
+    beyond = [{"index": leg.index, **leg_to_json(leg)} for leg in found.beyond]
     value = {
         "flow": flow.id,
         "sound": not faults,

@@ -25,11 +25,16 @@ from keeper.contracts.records.escrow import LOCKED, PLEDGED, Flow
 from keeper.contracts.records.positions import accounts
 from keeper.flows.certified_state import CertifiedState, load_state
 from keeper.flows.health import seconds_above
-from keeper.flows.lane_history import seen_lately
-from keeper.flows.lanes import Condition, MakerOffer, graph_of, owed, read_offers
-from keeper.flows.migration import delivering, legs_of, need, units_of
-from keeper.flows.plans import PlannedFlow, overdrawn, plain_planned
-from keeper.flows.terms import plain_leg
+from keeper.flows.lane_history import recent_deliveries
+from keeper.flows.lanes import LaneState, MakerOffer, build_graph, open_obligations, read_offers
+from keeper.flows.migration import (
+    collateral_shortfall,
+    quote_exact_output,
+    route_legs,
+    token_amount_for,
+)
+from keeper.flows.plans import PlannedFlow, overdraft_faults, planned_to_json
+from keeper.flows.terms import leg_to_json
 from keeper.margin.breaker import BreakerLevel, RestrictedAction
 from keeper.margin.engine import AccountMargin
 from keeper.route.files import place_of
@@ -76,8 +81,8 @@ def plan(
     places = (place_of(origin), place_of(target))
     wanted, seconds = _wanted(state, into, places[1], amount, health_ppm)
     known = read_offers(read_json(offers), str(offers))
-    graph = graph_of(state.spec, conditions(state, settings, known, places[1], deposit_ppm))
-    found = delivering(graph, RouteRequest(*places, wanted, seconds * 1000))
+    graph = build_graph(state.spec, conditions(state, settings, known, places[1], deposit_ppm))
+    found = quote_exact_output(graph, RouteRequest(*places, wanted, seconds * 1000))
     if found is None:
         raise ConfigError(
             f"no lanes bring {wanted} to {target}" + (f" in {seconds} s" if seconds else ""),
@@ -85,18 +90,18 @@ def plan(
             remedy="ask for less, or find more makers: keeper route explain shows what is left out",
         )
     try:
-        legs = legs_of(state.spec, found, owner=owner, account=into, deposit_ppm=deposit_ppm)
+        legs = route_legs(state.spec, found, owner=owner, account=into, deposit_ppm=deposit_ppm)
     except KeyError as error:
         raise ConfigError(f"the route cannot be paid: {error}", where=str(offers)) from error
     made = plan_of(graph, found)
-    if faults := overdrawn(graph, made):
+    if faults := overdraft_faults(graph, made):
         remedy = "keep only one of this maker's offers to that destination, or request less"
         raise ConfigError(faults[0], where=str(offers), remedy=remedy)
-    out.write_text(json.dumps([plain_leg(leg) for leg in legs], indent=2) + "\n")
+    out.write_text(json.dumps([leg_to_json(leg) for leg in legs], indent=2) + "\n")
     if plan_out is not None:
-        planned = plain_planned(PlannedFlow(made, owner, into, deposit_ppm))
+        planned = planned_to_json(PlannedFlow(made, owner, into, deposit_ppm))
         plan_out.write_text(json.dumps(planned, indent=2) + "\n")
-    _show(found, seconds, [plain_leg(leg) for leg in legs], as_json)
+    _show(found, seconds, [leg_to_json(leg) for leg in legs], as_json)
 
 
 def _wanted(
@@ -121,8 +126,8 @@ def _wanted(
                 f"{symbol_text(place.asset)} is not accepted as collateral, or has no price",
                 where="--to",
             )
-        short = need(margin.equity, margin.requirement, health_ppm)
-        amount = units_of(short, price.price_e8, asset.decimals, asset.haircut_ppm)
+        short = collateral_shortfall(margin.equity, margin.requirement, health_ppm)
+        amount = token_amount_for(short, price.price_e8, asset.decimals, asset.haircut_ppm)
     if not amount:
         raise ConfigError("the account already has that health factor", where="--health")
     seconds = _seconds(state, legs, margin)
@@ -167,7 +172,7 @@ def conditions(
     place: Place,
     deposit_ppm: int,
     flow: Flow | None = None,
-) -> Mapping[MakerOffer, Condition]:
+) -> Mapping[MakerOffer, LaneState]:
     """Read the state of each lane. Funds that makers committed to `flow` count as available."""
     parameters = state.parameters
     price, asset = state.book.prices.get(place.asset), parameters.margin.asset_of.get(place.asset)
@@ -188,9 +193,9 @@ def conditions(
         raise ConfigError(
             f"offers for chain {min(unknown)}, which the network does not have", where="OFFERS"
         )
-    limit = units_of(parameters.breakers.lane_capacity, price.price_e8, asset.decimals, 0)
-    promised = owed(state.spec, state.tables, () if flow is None else (flow.id,))
-    seen = seen_lately(settings, state, offers)
+    limit = token_amount_for(parameters.breakers.lane_capacity, price.price_e8, asset.decimals, 0)
+    promised = open_obligations(state.spec, state.tables, () if flow is None else (flow.id,))
+    seen = recent_deliveries(settings, state, offers)
     found = {}
     for offer in offers:
         there = state.spec.chain(offer.destination)
@@ -201,7 +206,7 @@ def conditions(
             due = promised.get((Place(there.id, offer.asset), offer.maker), 0)
             stopped = _stopped(state, settings, offer)
             deliveries = seen.get(offer, ())
-            found[offer] = Condition(held, due, limit, deposit_ppm, stopped, deliveries)
+            found[offer] = LaneState(held, due, limit, deposit_ppm, stopped, deliveries)
     return found
 
 

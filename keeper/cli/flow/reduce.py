@@ -17,8 +17,8 @@ from keeper.common.hex_input import read_address
 from keeper.common.units import PPM, symbol, symbol_text
 from keeper.contracts.records.positions import accounts
 from keeper.flows.certified_state import load_state
-from keeper.flows.deleverage import Reduction, legs_of, plan, reducible
-from keeper.flows.terms import MAX_LEGS, plain_leg
+from keeper.flows.deleverage import Reduction, plan, reducible_positions, reduction_legs
+from keeper.flows.terms import MAX_LEGS, leg_to_json
 from keeper.margin.marks import Unpriced
 from keeper.settings import config
 
@@ -50,7 +50,9 @@ def reduce(
         raise ConfigError(f"cannot plan: {error}", where="--owner or --market") from error
     account = state.spec.account(address, index)
     legs = accounts(state.spec, state.tables, state.book.rules).get(account, ())
-    positions = [leg for leg in reducible(state.spec, legs) if not only or leg.market in only]
+    positions = [
+        leg for leg in reducible_positions(state.spec, legs) if not only or leg.market in only
+    ]
     if not 0 < len(positions) <= MAX_LEGS:
         raise ConfigError(
             f"the account has {len(positions)} positions that a flow can reduce",
@@ -85,7 +87,7 @@ def reduce(
                 where="--health",
                 remedy="choose a lower --health, and repeat after the flow has settled",
             )
-    rows = [plain_leg(leg) for leg in legs_of(state.spec, found, address, index)]
+    rows = [leg_to_json(leg) for leg in reduction_legs(state.spec, found, address, index)]
     out.write_text(json.dumps(rows, indent=2) + "\n")
     _show(found, rows, as_json)
 

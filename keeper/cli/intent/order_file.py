@@ -18,7 +18,7 @@ from keeper.contracts.order import OnchainOrder, Order, ResolvedOrder
 from keeper.contracts.records.events import address
 from keeper.contracts.records.positions import accounts
 from keeper.flows.certified_state import load_state
-from keeper.flows.deadline import MarginNeed, make_order
+from keeper.flows.deadline import RequiredDeposit, make_order
 from keeper.flows.health import seconds_above
 from keeper.flows.terms import read_token
 from keeper.settings.network import ChainSpec, NetworkSpec
@@ -158,7 +158,7 @@ def asked(home: Path, row: Mapping[str, Any], order: Order, now: int) -> Onchain
     return make_order(need, order.input_token, order.input_amount, now, seconds)
 
 
-def _need(order: Order, health_ppm: int) -> MarginNeed:
+def _need(order: Order, health_ppm: int) -> RequiredDeposit:
     """Return an order's output as the margin need of the receiving account.
 
     Raises:
@@ -168,7 +168,7 @@ def _need(order: Order, health_ppm: int) -> MarginNeed:
         raise ConfigError(
             "an address has no health", where="health_ppm", remedy="name a margin account"
         )
-    return MarginNeed(
+    return RequiredDeposit(
         account=order.recipient,
         chain=order.destination_chain,
         settler=address(order.destination_settler),
@@ -179,7 +179,7 @@ def _need(order: Order, health_ppm: int) -> MarginNeed:
     )
 
 
-def _seconds(home: Path, need: MarginNeed) -> int:
+def _seconds(home: Path, need: RequiredDeposit) -> int:
     """Return the seconds for which an account's health factor is sure to stay above its floor.
 
     Raises:

@@ -19,7 +19,7 @@ from keeper.chain.bitcoin.encoding import locking_script
 from keeper.chain.bitcoin.hub_events import EXIT_KEY_TOKEN
 from keeper.chain.bitcoin.ledger import COINS, VAULT_KEY, Coin, decode_coins
 from keeper.chain.bitcoin.networks import NETWORKS
-from keeper.chain.bitcoin.vault import NOBODY, home
+from keeper.chain.bitcoin.vault import NO_EXIT_KEY, vault_address
 from keeper.common.errors import ConfigError, RemoteFault
 from keeper.common.units import PPM, symbol
 from keeper.contracts import encode_call
@@ -44,7 +44,7 @@ from keeper.devnet.scenarios.liquidation import (
 from keeper.devnet.scenarios.report import conserved
 from keeper.devnet.traders import Trader, TraderActions, make_trader, venue_chain
 from keeper.flows.certified_state import CertifiedState, load_state
-from keeper.flows.deposits import deposit_of
+from keeper.flows.deposits import deposit_address
 from keeper.transactions.batch_sender import BatchCall, BatchSender
 
 Announce = Callable[[str], None]
@@ -178,7 +178,7 @@ class _Play:
         async def known() -> bool:
             try:
                 found.append(
-                    deposit_of(await self._state(), self.spec, self.trader.account).address
+                    deposit_address(await self._state(), self.spec, self.trader.account).address
                 )
             except ConfigError:
                 return False
@@ -298,10 +298,10 @@ class _Play:
         keys = [epoch.group_key.to_bytes(32, "big") for epoch in epochs if epoch is not None]
         accounts = {account for (account,), _ in table.records(self.vault, COINS)}
         scripts = {
-            home(self.rules, key, account, owner).locking.hex()
+            vault_address(self.rules, key, account, owner).locking.hex()
             for key in keys
             for account in accounts
-            for owner in (NOBODY, self.exit_key)
+            for owner in (NO_EXIT_KEY, self.exit_key)
         }
         ours, paid_in, paid_out, fees = dict[tuple[str, int], int](), 0, 0, 0
         for height in range(self.begin + 1, await daemon.ask("getblockcount") + 1):

@@ -31,11 +31,16 @@ from keeper.devnet.scenarios.hedge import HedgedOwner, Reduced
 from keeper.devnet.scenarios.liquidation import MARKET, all_sealed, cut_passed, quiet, until
 from keeper.devnet.scenarios.report import AGES_S, unhealthy
 from keeper.devnet.traders import FIRST_ACCOUNT, USD, Trader, TraderActions, make_trader
-from keeper.flows.deadline import MarginNeed, make_order
+from keeper.flows.deadline import RequiredDeposit, make_order
 from keeper.flows.health import seconds_above
-from keeper.flows.lane_statistics import deliveries, passages
-from keeper.flows.lanes import Condition, MakerOffer, graph_of, owed
-from keeper.flows.migration import delivering, legs_of, need, units_of
+from keeper.flows.lane_statistics import deliveries, flows_by_lane
+from keeper.flows.lanes import LaneState, MakerOffer, build_graph, open_obligations
+from keeper.flows.migration import (
+    collateral_shortfall,
+    quote_exact_output,
+    route_legs,
+    token_amount_for,
+)
 from keeper.flows.payments import payments
 from keeper.flows.terms import make_flow
 from keeper.margin.engine import AccountMargin, Engine
@@ -228,17 +233,19 @@ class _Stage:
         """Move enough collateral to reach a target health, over the best current route."""
         facts = await read_chains(self.cluster)
         margin = self._margin(facts, self.owner)
-        wanted = units_of(need(margin.equity, margin.requirement, target_ppm), 10**8, 6, 0)
+        wanted = token_amount_for(
+            collateral_shortfall(margin.equity, margin.requirement, target_ppm), 10**8, 6, 0
+        )
         seconds = self._seconds(facts, margin)
-        graph = graph_of(self.cluster.spec, await self._conditions(facts))
+        graph = build_graph(self.cluster.spec, await self._conditions(facts))
         places = (Place(self.hub, ASSET), Place(self.venue, ASSET))
-        found = delivering(graph, RouteRequest(*places, wanted, seconds * 1000))
+        found = quote_exact_output(graph, RouteRequest(*places, wanted, seconds * 1000))
         if found is None:
             raise LocalError(f"no route brings {wanted} to the venue in {seconds} s")
         fault = check_quote(graph, found.request, found, GAP_PPB)
         if fault is not None:
             raise LocalError(f"a peer would refuse the route: {fault}")
-        legs = legs_of(
+        legs = route_legs(
             self.cluster.spec,
             found,
             owner=self.owner.owner,
@@ -283,7 +290,7 @@ class _Stage:
         epoch = await self.floor.ask(self.hub, committee, "Committee", "current")
         now = await self.floor.now()
         terms = FlowTerms(epoch, 0, now + arm_s if arm_s else 0, now + lock_s)
-        return make_flow(self.cluster.spec.id, terms, legs, least_lock_s=lock_s - arm_s)
+        return make_flow(self.cluster.spec.id, terms, legs, min_lock_s=lock_s - arm_s)
 
     async def _finish(self, played: Played, outcome: int, seconds: float) -> None:
         """Wait for a flow's outcome on every chain, then send the resulting payments."""
@@ -299,18 +306,18 @@ class _Stage:
         tables = {chain: one.table for chain, one in facts.items()}
         await self.floor.call(payments(self.cluster.spec, tables, flow.id), self.twin.owner)
 
-    async def _conditions(self, facts: Mapping[ChainId, ChainFacts]) -> dict[MakerOffer, Condition]:
+    async def _conditions(self, facts: Mapping[ChainId, ChainFacts]) -> dict[MakerOffer, LaneState]:
         """Read the current condition of every lane."""
         tables = {chain: one.table for chain, one in facts.items()}
-        promised = owed(self.cluster.spec, tables)
-        limit = units_of(self.cluster.parameters.breakers.lane_capacity, 10**8, 6, 0)
+        promised = open_obligations(self.cluster.spec, tables)
+        limit = token_amount_for(self.cluster.parameters.breakers.lane_capacity, 10**8, 6, 0)
         logs = {chain: one.logs for chain, one in facts.items()}
         times = {
             (chain, at): time for chain, one in facts.items() for at, time in one.times.items()
         }
-        seen = deliveries(passages(self.cluster.spec, tables, logs, self.offers), times)
+        seen = deliveries(flows_by_lane(self.cluster.spec, tables, logs, self.offers), times)
         return {
-            offer: Condition(
+            offer: LaneState(
                 await self.floor.held(offer.destination, offer.maker),
                 promised.get((Place(offer.destination, offer.asset), offer.maker), 0),
                 limit,
@@ -362,7 +369,7 @@ class _Stage:
         seconds = self._seconds(facts, self._margin(facts, self.owner))
         spec, owner = self.cluster.spec, self.owner.owner
         settler, token = self.floor.contract(self.hub, "Intents"), self.floor.token(self.hub)
-        wanted = MarginNeed(
+        wanted = RequiredDeposit(
             account=self.owner.account,
             chain=self.venue,
             settler=self.floor.contract(self.venue, "Intents"),

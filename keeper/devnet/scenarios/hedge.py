@@ -16,7 +16,7 @@ from keeper.devnet.deploy import FEE_PPM
 from keeper.devnet.flow_actors import Party
 from keeper.devnet.results import ChainFacts
 from keeper.devnet.traders import USD, TraderActions, make_trader
-from keeper.flows.deleverage import Reduction, legs_of, plan, reducible
+from keeper.flows.deleverage import Reduction, plan, reducible_positions, reduction_legs
 from keeper.margin.engine import Engine
 
 COLLATERAL, LEVERAGE_PPM = 10_000 * USD, 3 * PPM
@@ -68,7 +68,7 @@ class HedgedOwner:
 
     def positions(self, facts: Mapping[ChainId, ChainFacts]) -> list[Leg]:
         """Return the open positions according to the chains' records."""
-        return reducible(self._cluster.spec, self._legs(facts))
+        return reducible_positions(self._cluster.spec, self._legs(facts))
 
     def _legs(self, facts: Mapping[ChainId, ChainFacts]) -> tuple[Leg, ...]:
         tables = {chain: one.table for chain, one in facts.items()}
@@ -84,5 +84,5 @@ class HedgedOwner:
         fees = {(leg.chain, leg.market): FEE_PPM for leg in positions}
         found = plan(engine, legs, positions, fees, target)
         assert found is not None, "closing half of a hedged pair frees half of its requirement"
-        made = legs_of(self._cluster.spec, found, self.owner, 0)
+        made = reduction_legs(self._cluster.spec, found, self.owner, 0)
         return Reduced(self.account, found), made

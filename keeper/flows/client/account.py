@@ -100,22 +100,22 @@ class MarginInputs:
 
     def shortfall(self, limits: Mapping[Place, int]) -> int:
         """Return the µUSD of collateral that is missing for these credits; 0 if unknown."""
-        living = {place: limit for place, limit in limits.items() if limit}
-        return max(0, -(free_collateral(self.engine, self.legs, living) or 0))
+        nonzero = {place: limit for place, limit in limits.items() if limit}
+        return max(0, -(free_collateral(self.engine, self.legs, nonzero) or 0))
 
 
 def vaults(connection: Connection, chain: ChainSpec) -> list[bytes]:
     """Return a chain's vault and its successors, oldest first."""
-    found = [connection.address(chain, "Vault")]
-    while len(found) < MAX_VAULTS:
+    addresses = [connection.address(chain, "Vault")]
+    while len(addresses) < MAX_VAULTS:
         try:
-            successor, ready, _ = connection.read(chain.id, found[-1], "Vault", "successor")
+            successor, ready, _ = connection.read(chain.id, addresses[-1], "Vault", "successor")
         except RefusedError:  # contract version 1 has no successors
             break
         if not ready or connection.head(chain.id).timestamp < ready:
             break
-        found.append(bytes.fromhex(successor[2:]))
-    return found
+        addresses.append(bytes.fromhex(successor[2:]))
+    return addresses
 
 
 def prices(connection: Connection) -> dict[bytes, int]:
@@ -153,10 +153,10 @@ def read_account(connection: Connection) -> MarginInputs:
         head = connection.head(chain.id)
         final = connection.head(chain.id, max(0, head.number - chain.finality_depth))
         ages[chain.id] = head.timestamp - final.timestamp + 2
-        places = vaults(connection, chain) if chain.vault else []
+        vault_addresses = vaults(connection, chain) if chain.vault else []
         for token in chain.tokens:
             total = 0
-            for vault in places:
+            for vault in vault_addresses:
                 (held,) = connection.read(
                     chain.id, vault, "Vault", "balance_of", account, token.address
                 )
@@ -197,18 +197,18 @@ def read_account(connection: Connection) -> MarginInputs:
     state = MarginAccountState(
         account, tuple(balances), tuple(positions), tuple(venues), None, None, None, None
     )
-    reading = MarginInputs(state, tuple(sorted(legs, key=lambda leg: leg.key)), limits, engine)
-    margin = reading.margin()
+    inputs = MarginInputs(state, tuple(sorted(legs, key=lambda leg: leg.key)), limits, engine)
+    margin = inputs.margin()
     if margin is None:
-        return reading
+        return inputs
     state = replace(
         state,
         equity_uusd=margin.equity,
         requirement_uusd=margin.requirement,
-        free_collateral_uusd=free_collateral(engine, reading.legs, limits),
+        free_collateral_uusd=free_collateral(engine, inputs.legs, limits),
         health_ppm=margin.health_ppm if margin.requirement else None,
     )
-    return replace(reading, state=state)
+    return replace(inputs, state=state)
 
 
 def pending_orders(connection: Connection, chain: ChainSpec) -> int:

@@ -124,8 +124,8 @@ class Client:
     def deposit(self, amount: Amount, token: str = USDC, *, chain: Chain) -> str:
         """Deposit tokens from the wallet, and return the transaction's hash."""
         spec = self.connection.chain(chain)
-        found = self.connection.token(spec, token)
-        return vault.deposit(self.connection, spec, found, _token_units(amount, found))
+        asset = self.connection.token(spec, token)
+        return vault.deposit(self.connection, spec, asset, _token_units(amount, asset))
 
     def credit(self, amount: Amount, *, chain: Chain | None = None) -> perps.Credit:
         """Set the credit at a venue to an amount in dollars. `order` does this when necessary."""
@@ -151,10 +151,10 @@ class Client:
         """
         if short and close:
             raise ConfigError("choose either --short or --close", where="SIZE")
-        found = perps.read_market(self.connection, self._venue(chain), market)
-        units = _units(size, found.decimals, "SIZE")
+        listed = perps.read_market(self.connection, self._venue(chain), market)
+        units = _units(size, listed.decimals, "SIZE")
         trade = perps.place_order(
-            self.connection, found, -units if short else units, close=close,
+            self.connection, listed, -units if short else units, close=close,
             worst_e8=_units(_usd(worst), PRICE_DECIMALS, "--worst", zero=True),
             check=self._check, renew=wait,
         )  # fmt: skip
@@ -169,14 +169,14 @@ class Client:
     ) -> vault.Withdrawal:
         """Withdraw tokens from one chain's vault, or "all" of them, to the owner by default."""
         spec = self.connection.chain(chain)
-        found = self.connection.token(spec, token)
+        asset = self.connection.token(spec, token)
         receiver = _address(to or self.address)
         if _text(amount).strip().lower() == "all":
-            units = vault.whole_balance(self.connection, spec, found)
+            units = vault.whole_balance(self.connection, spec, asset)
         else:
-            units = _token_units(amount, found)
+            units = _token_units(amount, asset)
         request = vault.request_withdrawal(
-            self.connection, spec, found, units, receiver, check=self._check
+            self.connection, spec, asset, units, receiver, check=self._check
         )
         return vault.wait_for_payment(self.connection, request) if wait else request
 
@@ -323,15 +323,15 @@ def _secret(key: Any, password: str) -> bytes:
 
 def _endpoints(given: Any, where: str) -> dict[ChainId, tuple[str, ...]]:
     try:
-        found = {
+        endpoints = {
             ChainId(int(chain)): (urls,) if isinstance(urls, str) else tuple(map(str.strip, urls))
             for chain, urls in given.items()
         }
     except (AttributeError, TypeError, ValueError):
         raise ConfigError('"rpc" must map chain ids to lists of URLs', where=where) from None
-    if where != "rpc" and any("://" not in url for urls in found.values() for url in urls):
+    if where != "rpc" and any("://" not in url for urls in endpoints.values() for url in urls):
         raise ConfigError('"rpc" may list only HTTP and websocket URLs', where=where)
-    return found
+    return endpoints
 
 
 def _address(text: str) -> bytes:

@@ -154,24 +154,29 @@ class IntentExecution:
         status = settler.order_status(connection, origin, bytes.fromhex(step.result["order"][2:]))
         step.result["state"] = status.state
         if status.state == "filled":
-            there, filler = (
+            destination, filler = (
                 connection.chain(order.destination_chain),
                 to_checksum_address(status.filler),
             )
-            token = connection.token(there, hex_of(order.output_token[12:]))
+            token = connection.token(destination, hex_of(order.output_token[12:]))
             amount = vault.amount_text(order.output_amount, token)
             step.state = "done"
-            step.result |= {"filler": filler, "outcome": f"{amount} arrived on chain {there.id}"}
+            step.result |= {
+                "filler": filler,
+                "outcome": f"{amount} arrived on chain {destination.id}",
+            }
         elif status.state == "refunded":
             token = connection.token(origin, hex_of(order.input_token))
             settler_address = connection.address(origin, "Intents")
             (owed,) = connection.read(
                 origin.id, settler_address, "Intents", "owed", connection.owner, token.address
             )
-            place = "waits for `keeper intent collect`" if owed else "is back in your wallet"
+            whereabouts = "waits for `keeper intent collect`" if owed else "is back in your wallet"
             amount = vault.amount_text(order.input_amount, token)
             step.state = "refunded"
-            step.result["outcome"] = f"no filler delivered; {amount} {place} on chain {origin.id}"
+            step.result["outcome"] = (
+                f"no filler delivered; {amount} {whereabouts} on chain {origin.id}"
+            )
         elif status.state != "not opened":
             step.state = "sent"
         return status.state

@@ -1,6 +1,9 @@
 """Credit and orders at a `Perps` venue.
 
 order ─▶ credit too low? ─▶ request_credit ─▶ keepers grant it ─▶ order ─▶ keepers fill it
+
+A credit is the margin that the keepers allow an account to use at one venue, backed by the
+account's collateral on all chains.
 """
 
 import time

@@ -13,42 +13,46 @@ from keeper.flows.client import account, perps, settler, vault
 from keeper.flows.client.connection import LOG_SPAN, Connection, find_token, hex_of
 from keeper.flows.client.errors import RefusedError
 from keeper.flows.client.intent import IntentStep, TraderIntent
-from keeper.flows.migration import need
+from keeper.flows.migration import collateral_shortfall
 from keeper.settings.network import ChainSpec, Token
 
 MIN_WITHIN_S, MAX_WITHIN_S = 10, 30 * 86_400
 """An order's deadline. The upper bound catches a timestamp that was given as a duration."""
 
 
-def _low_fee_note(offered: int, usual: int, given: Token) -> str:
+def _low_fee_note(offered: int, usual: int, input_token: Token) -> str:
     if offered >= usual // 2:
         return ""
     return (
-        f"the fee is far below the usual {vault.amount_text(usual, given)}, so the order"
+        f"the fee is far below the usual {vault.amount_text(usual, input_token)}, so the order"
         " may expire and be refunded"
     )
 
 
 def order_fee_note(
-    origin: ChainSpec, there: ChainSpec, order: Order, planner: "Planner | None" = None
+    origin: ChainSpec, destination: ChainSpec, order: Order, planner: "Planner | None" = None
 ) -> str:
     """Return a warning if an order that is not a swap offers a low fee, or an empty text.
 
     Without a planner no chain is read. The usual fee then omits gas, and includes its fixed part
     only for a dollar token.
     """
-    given = next((one for one in origin.tokens if one.address == order.input_token), None)
-    asked = next((one for one in there.tokens if one.address == order.output_token[12:]), None)
-    if given is None or asked is None or given.asset != asked.asset:
+    input_token = next((one for one in origin.tokens if one.address == order.input_token), None)
+    output_token = next(
+        (one for one in destination.tokens if one.address == order.output_token[12:]), None
+    )
+    if input_token is None or output_token is None or input_token.asset != output_token.asset:
         return ""
-    same = ceil_div(order.output_amount * 10**given.decimals, 10**asked.decimals)
+    base_amount = ceil_div(
+        order.output_amount * 10**input_token.decimals, 10**output_token.decimals
+    )
     if planner is not None:
-        usual = planner.usual_fee(same, given, there)
-    elif symbol_text(given.asset) in DOLLAR_TOKENS:
-        usual = settler.default_fee(same, given, 10**8, 0)
+        usual = planner.usual_fee(base_amount, input_token, destination)
+    elif symbol_text(input_token.asset) in DOLLAR_TOKENS:
+        usual = settler.default_fee(base_amount, input_token, 10**8, 0)
     else:
-        usual = ppm_ceil(same, settler.FEE_PPM)
-    return _low_fee_note(order.input_amount - same, usual, given)
+        usual = ppm_ceil(base_amount, settler.FEE_PPM)
+    return _low_fee_note(order.input_amount - base_amount, usual, input_token)
 
 
 @dataclass
@@ -91,45 +95,47 @@ class Planner:
     def _value(self, amount: int, token: Token) -> int:
         return ceil_div(amount * self._price(token), 10 ** (token.decimals + 2))
 
-    def usual_fee(self, amount: int, given: Token, there: ChainSpec) -> int:
+    def usual_fee(self, amount: int, input_token: Token, destination: ChainSpec) -> int:
         """Return the default fee for a delivery on a chain, in the given token's smallest unit."""
-        gas = settler.gas_cost(self.connection, there, "fill", self.prices)
-        return settler.default_fee(amount, given, self._price(given), gas)
+        gas = settler.gas_cost(self.connection, destination, "fill", self.prices)
+        return settler.default_fee(amount, input_token, self._price(input_token), gas)
 
     def _input_for(
-        self, amount: int, asked: Token, given: Token, there: ChainSpec, fee: str
+        self, amount: int, output_token: Token, input_token: Token, destination: ChainSpec, fee: str
     ) -> int:
         """Return what an order must lock so that `amount` is delivered."""
-        same = ceil_div(amount * 10**given.decimals, 10**asked.decimals)
-        usual = self.usual_fee(same, given, there)
+        base_amount = ceil_div(amount * 10**input_token.decimals, 10**output_token.decimals)
+        usual = self.usual_fee(base_amount, input_token, destination)
         if not fee:
-            return same + usual
-        fee = without_dollar_sign(fee, symbol_text(given.asset)) or fee
-        offered = 0 if fee.strip("0. ") == "" else units_of(fee, given.decimals, "--fee")
-        if note := _low_fee_note(offered, usual, given):
+            return base_amount + usual
+        fee = without_dollar_sign(fee, symbol_text(input_token.asset)) or fee
+        offered = 0 if fee.strip("0. ") == "" else units_of(fee, input_token.decimals, "--fee")
+        if note := _low_fee_note(offered, usual, input_token):
             self.notes.append(note)
-        return same + offered
+        return base_amount + offered
 
     def _add_order(self, origin: ChainSpec, order: Order, within_s: int) -> None:
         if not MIN_WITHIN_S <= within_s <= MAX_WITHIN_S:
             raise ConfigError(f"a deadline in {within_s} s is not between 10 seconds and 30 days")
-        there = self.connection.chain(order.destination_chain)
-        given = self.connection.token(origin, hex_of(order.input_token))
-        asked = self.connection.token(there, hex_of(order.output_token[12:]))
+        destination = self.connection.chain(order.destination_chain)
+        input_token = self.connection.token(origin, hex_of(order.input_token))
+        output_token = self.connection.token(destination, hex_of(order.output_token[12:]))
         self.connection.address(origin, "Intents")
-        self.fees_uusd += self._value(order.input_amount, given) - self._value(
-            order.output_amount, asked
+        self.fees_uusd += self._value(order.input_amount, input_token) - self._value(
+            order.output_amount, output_token
         )
         text = (
-            f"lock {vault.amount_text(order.input_amount, given)} on chain {origin.id}; a filler"
-            f" delivers {vault.amount_text(order.output_amount, asked)} on chain {there.id} within"
-            f" {within_s} s, or the lock is refunded to your wallet"
+            f"lock {vault.amount_text(order.input_amount, input_token)} on chain {origin.id};"
+            f" a filler delivers {vault.amount_text(order.output_amount, output_token)}"
+            f" on chain {destination.id} within {within_s} s,"
+            " or the lock is refunded to your wallet"
         )
         terms = {"order": hex_of(order.encode()), "within_s": within_s}
         self.steps.append(IntentStep("order", origin.id, text, terms))
-        if not settler.has_recent_fills(self.connection, there):
+        if not settler.has_recent_fills(self.connection, destination):
             self.notes.append(
-                f"no filler is known: chain {there.id} had no fill in its last {LOG_SPAN} blocks"
+                f"no filler is known: chain {destination.id}"
+                f" had no fill in its last {LOG_SPAN} blocks"
             )
 
     def order(self, origin: ChainSpec, order: Order, within_s: int) -> TraderIntent:
@@ -146,7 +152,7 @@ class Planner:
         self,
         amount: str,
         name: str,
-        there: ChainSpec,
+        destination: ChainSpec,
         recipient: bytes,
         source: ChainSpec | None,
         within_s: int,
@@ -154,71 +160,82 @@ class Planner:
     ) -> TraderIntent:
         """Plan a delivery, paid from the wallet on the other chain that holds the most."""
         connection = self.connection
-        asked = connection.token(there, name)
-        name = symbol_text(asked.asset)
-        units = units_of(without_dollar_sign(amount, name), asked.decimals, "AMOUNT")
+        output_token = connection.token(destination, name)
+        name = symbol_text(output_token.asset)
+        units = units_of(without_dollar_sign(amount, name), output_token.decimals, "AMOUNT")
         sources = [
             (self._value(connection.token_balance(chain.id, token), token), chain.id)
             for chain in connection.chains
-            if chain != there and chain.contract("Intents") and (token := find_token(chain, name))
+            if chain != destination
+            and chain.contract("Intents")
+            and (token := find_token(chain, name))
         ]
         if source is None and not sources:
             raise ConfigError(f"no other chain has {name} and a settler")
         origin = source or connection.chain(max(sources)[1])
-        given = connection.token(origin, name)
-        locked = self._input_for(units, asked, given, there, fee)
-        vault.check_wallet(connection, origin, given, locked)
-        order = settler.make_order(connection, (given, locked), there, (asked, units), recipient)
+        input_token = connection.token(origin, name)
+        locked = self._input_for(units, output_token, input_token, destination, fee)
+        vault.check_wallet(connection, origin, input_token, locked)
+        order = settler.make_order(
+            connection, (input_token, locked), destination, (output_token, units), recipient
+        )
         self._add_order(origin, order, within_s)
-        what = vault.amount_text(units, asked)
-        return self._finish("deliver", f"deliver {what} to {_name(recipient)} on chain {there.id}")
+        amount_text = vault.amount_text(units, output_token)
+        return self._finish(
+            "deliver", f"deliver {amount_text} to {_name(recipient)} on chain {destination.id}"
+        )
 
     def withdraw(
-        self, amount: str, name: str, there: ChainSpec, to: bytes, within_s: int, fee: str
+        self, amount: str, name: str, destination: ChainSpec, to: bytes, within_s: int, fee: str
     ) -> TraderIntent:
         """Plan a withdrawal: from the destination's vault first, then from the largest others."""
         connection = self.connection
-        asked = connection.token(there, name)
-        name = symbol_text(asked.asset)
-        units = units_of(without_dollar_sign(amount, name), asked.decimals, "AMOUNT")
+        output_token = connection.token(destination, name)
+        name = symbol_text(output_token.asset)
+        units = units_of(without_dollar_sign(amount, name), output_token.decimals, "AMOUNT")
         holdings = [
             (chain, token, vault.largest_balance(connection, chain, token)[0])
             for chain in connection.chains
-            if (chain == there or chain.contract("Intents")) and (token := find_token(chain, name))
+            if (chain == destination or chain.contract("Intents"))
+            and (token := find_token(chain, name))
         ]
-        holdings.sort(key=lambda one: (one[0] != there, -self._value(one[2], one[1])))
+        holdings.sort(key=lambda one: (one[0] != destination, -self._value(one[2], one[1])))
         left, parts = units, []
         for chain, token, held in holdings:
-            part = taken = min(left, held * 10**asked.decimals // 10**token.decimals)
-            if part > 0 and chain != there:
-                taken = self._input_for(part, asked, token, there, fee)
+            part = taken = min(left, held * 10**output_token.decimals // 10**token.decimals)
+            if part > 0 and chain != destination:
+                taken = self._input_for(part, output_token, token, destination, fee)
                 if taken > held:  # the fee comes out of this part
-                    part -= ceil_div((taken - held) * 10**asked.decimals, 10**token.decimals)
+                    part -= ceil_div((taken - held) * 10**output_token.decimals, 10**token.decimals)
                     taken = held
             if part <= 0:
                 continue
-            receiver = to if chain == there else connection.owner
+            receiver = to if chain == destination else connection.owner
             text = (
                 f"withdraw {vault.amount_text(taken, token)} from the vault on chain {chain.id} to"
                 f" {'your wallet' if receiver == connection.owner else _name(receiver)}"
             )
             terms = {"token": name, "amount": str(taken), "to": hex_of(receiver)}
             self.steps.append(IntentStep("withdraw", chain.id, text, terms))
-            if chain != there:
-                order = settler.make_order(connection, (token, taken), there, (asked, part), to)
+            if chain != destination:
+                order = settler.make_order(
+                    connection, (token, taken), destination, (output_token, part), to
+                )
                 self._add_order(chain, order, within_s)
             parts.append((chain, token, taken))
             left -= part
         if left:
             raise RefusedError(
                 f"after fees, the account's {name} on all chains covers only"
-                f" {vault.amount_text(units - left, asked)}",
+                f" {vault.amount_text(units - left, output_token)}",
                 remedy="withdraw at most this amount",
             )
         for venue in vault.credits_to_lower(connection, parts, check=self.check):
             self.notes.append(f"unused credit on chain {venue} is given back first")
-        what = vault.amount_text(units, asked)
-        return self._finish("withdraw", f"withdraw {what} to {_name(to)} on chain {there.id}")
+        amount_text = vault.amount_text(units, output_token)
+        return self._finish(
+            "withdraw", f"withdraw {amount_text} to {_name(to)} on chain {destination.id}"
+        )
 
     def hold(self, name: str, size: str, slippage_ppm: int) -> TraderIntent:
         """Plan the trades after which the account holds a net size, all on one side."""
@@ -340,7 +357,9 @@ class Planner:
         if state.health_ppm is not None:
             note = f"the health is {state.health_ppm / PPM:.2f} now"
             if state.health_ppm < floor_ppm:
-                missing = need(state.equity_uusd or 0, state.requirement_uusd or 0, target_ppm)
+                missing = collateral_shortfall(
+                    state.equity_uusd or 0, state.requirement_uusd or 0, target_ppm
+                )
                 note += f", so {dollars(missing)} is needed at once"
             self.notes.append(note)
         self.notes.append("each deposit costs gas, and each reduction the venue's fees")

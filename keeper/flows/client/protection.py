@@ -15,7 +15,7 @@ from keeper.flows.client.account import MarginInputs, read_account
 from keeper.flows.client.connection import Connection
 from keeper.flows.client.errors import RefusedError, StillPendingError
 from keeper.flows.client.intent import IntentStep
-from keeper.flows.migration import need
+from keeper.flows.migration import collateral_shortfall
 from keeper.margin.marks import Unpriced
 
 POLL_S = 3.0
@@ -62,17 +62,17 @@ def monitor(connection: Connection, step: IntentStep, report: Callable[[str], No
 
 def _round(connection: Connection, step: IntentStep, report: Callable[[str], None]) -> str:
     """Restore the health if necessary. Return the reason if it is still too low."""
-    floor, reading = step.terms["floor_ppm"], read_account(connection)
-    if reading.state.equity_uusd is None:
+    floor, inputs = step.terms["floor_ppm"], read_account(connection)
+    if inputs.state.equity_uusd is None:
         return "the health is unknown because a price is missing"
-    health = reading.state.health_ppm
+    health = inputs.state.health_ppm
     if health is None or health >= floor:
         return ""
-    problems = _deposit(connection, step, reading, report)
-    reading = read_account(connection)
-    health = reading.state.health_ppm
+    problems = _deposit(connection, step, inputs, report)
+    inputs = read_account(connection)
+    health = inputs.state.health_ppm
     if health is not None and health < floor and step.terms["reduce"]:
-        problems += _reduce(connection, step, reading)
+        problems += _reduce(connection, step, inputs)
         health = read_account(connection).state.health_ppm
     if health is None or health >= floor:
         return ""
@@ -81,17 +81,19 @@ def _round(connection: Connection, step: IntentStep, report: Callable[[str], Non
 
 
 def _deposit(
-    connection: Connection, step: IntentStep, reading: MarginInputs, report: Callable[[str], None]
+    connection: Connection, step: IntentStep, inputs: MarginInputs, report: Callable[[str], None]
 ) -> list[str]:
     """Deposit from the wallets, least discounted token first, and return what went wrong."""
-    state, result, problems = reading.state, step.result, []
-    missing = need(state.equity_uusd or 0, state.requirement_uusd or 0, step.terms["target_ppm"])
+    state, result, problems = inputs.state, step.result, []
+    missing = collateral_shortfall(
+        state.equity_uusd or 0, state.requirement_uusd or 0, step.terms["target_ppm"]
+    )
     sources = []
     for balance in state.balances:
         chain = connection.chain(balance.chain)
         token = connection.token(chain, balance.token)
         try:
-            rate = reading.engine.marks.rate(
+            rate = inputs.engine.marks.rate(
                 Leg(chain.id, chain.vault, token.asset, LegKind.COLLATERAL, 1)
             )
         except Unpriced:
@@ -132,8 +134,8 @@ def reduction_ppm(equity: int, requirement: int, closing_fees: int, target_ppm: 
     return max(0, min(PPM, ceil_div((scaled - equity) * PPM, scaled - closing_fees)))
 
 
-def _reduce(connection: Connection, step: IntentStep, reading: MarginInputs) -> list[str]:
-    state, problems, trades = reading.state, [], []
+def _reduce(connection: Connection, step: IntentStep, inputs: MarginInputs) -> list[str]:
+    state, problems, trades = inputs.state, [], []
     if any(venue.pending_orders for venue in state.venues):
         return ["earlier orders are still pending"]
     markets = [

@@ -96,22 +96,22 @@ def credits_to_lower(
     Raises:
         RefusedError: with `check`, the positions need the collateral even then.
     """
-    reading = read_account(connection)
+    inputs = read_account(connection)
     for chain, token, amount in parts:
         vault = largest_balance(connection, chain, token)[1]
-        reading = reading.without(chain.id, vault, token.asset, amount)
-    if not reading.shortfall(reading.credits):
+        inputs = inputs.without(chain.id, vault, token.asset, amount)
+    if not inputs.shortfall(inputs.credits):
         return {}
     lowered = {}
-    for place, limit in reading.credits.items():
+    for place, limit in inputs.credits.items():
         used = credit_in_use(connection, connection.chain(place[0]))
         lowered[place] = min(limit, ppm_ceil(used, PPM + CREDIT_SLACK_PPM))
-    if check and (missing := reading.shortfall(lowered)):
+    if check and (missing := inputs.shortfall(lowered)):
         raise RefusedError(
             f"the open positions need about {dollars(missing)} of this collateral",
             remedy="withdraw that much less, or close positions first",
         )
-    return {place[0]: limit for place, limit in lowered.items() if limit < reading.credits[place]}
+    return {place[0]: limit for place, limit in lowered.items() if limit < inputs.credits[place]}
 
 
 def request_withdrawal(

@@ -4,6 +4,9 @@
                                                    └ keys ◀─ ring signature ─ statement
 
 Verification is offline and needs only the file and the committee's group key.
+
+The seal is the committee's threshold signature of a header. The watch root in that header is the
+Merkle root of all accounts' margins, and a joint proof is a Merkle multiproof.
 """
 
 import base64
@@ -18,12 +21,12 @@ from keeper.common.merkle import joint_proof, joint_root
 from keeper.flows.standing import ring
 from keeper.flows.standing.margin_table import (
     MIN_OWNERS,
-    Row,
-    Sheet,
-    SheetOwner,
+    AccountOwner,
+    MarginRow,
+    MarginTable,
     candidates,
     header_fault,
-    row_of,
+    parse_row,
     watch_root,
 )
 from keeper.flows.standing.ring import Ring
@@ -46,8 +49,8 @@ class RingCandidate:
     """A candidate account, and the index of its margin in the watch tree."""
 
     place: int
-    row: Row
-    owner: SheetOwner
+    row: MarginRow
+    owner: AccountOwner
 
 
 @dataclass(frozen=True, slots=True)
@@ -75,15 +78,15 @@ class AccountStatement:
 
 
 def prove(
-    sheet: Sheet, statement: Statement, signature: bytes, below: Callable[[int], int]
+    table: MarginTable, statement: Statement, signature: bytes, random_below: Callable[[int], int]
 ) -> AccountStatement:
     """Return a proof of a statement that does not reveal its signer.
 
     Args:
-        sheet: the margins of the statement's view.
+        table: the margins of the statement's view.
         statement: the statement that the wallet signed.
         signature: r ‖ s ‖ v.
-        below: returns a cryptographically random number below its argument.
+        random_below: returns a cryptographically random number below its argument.
 
     Raises:
         ValueError: the signature is for another statement or owner, or too few owners qualify.
@@ -91,10 +94,10 @@ def prove(
     signer = public_key_of(statement.digest(), signature[:64] + bytes([27 + signature[64] % 27]))
     if signer is None:
         raise ValueError("the signature is invalid")
-    places = candidates(sheet, statement, signer.format())
-    rows = [sheet.rows[place] for place in places]
+    places = candidates(table, statement, signer.format())
+    rows = [table.rows[place] for place in places]
     chosen = tuple(
-        RingCandidate(place, row, sheet.owners[row.account])
+        RingCandidate(place, row, table.owners[row.account])
         for place, row in zip(places, rows, strict=True)
     )
     if any(
@@ -104,11 +107,11 @@ def prove(
     keys = [candidate.owner.key for candidate in chosen]
     return AccountStatement(
         statement,
-        sheet.sealed,
-        len(sheet.leaves),
+        table.sealed,
+        len(table.leaves),
         chosen,
-        joint_proof(sheet.leaves, places),
-        ring.prove(statement.digest(), signature, keys, below),
+        joint_proof(table.leaves, places),
+        ring.prove(statement.digest(), signature, keys, random_below),
     )
 
 
@@ -121,29 +124,29 @@ def fault(file: AccountStatement, group_key: int) -> str | None:
 
 
 def _fault(file: AccountStatement, group_key: int) -> str | None:
-    sealed, claim, found = file.sealed, file.statement, file.candidates
-    wrong = header_fault(sealed)
-    if wrong is not None:
-        return wrong
+    sealed, claim, ring_members = file.sealed, file.statement, file.candidates
+    problem = header_fault(sealed)
+    if problem is not None:
+        return problem
     if sealed.group_key != group_key:
         return "it is sealed by another key than the one you trust"
     if (claim.network, claim.view) != (sealed.network, sealed.view):
         return "the statement is about another network or view"
     if len(set(file.keys)) < MIN_OWNERS:
         return f"fewer than {MIN_OWNERS} owners are candidates: it could name one of them"
-    leaves = {candidate.place: candidate.row.leaf(sealed.epoch) for candidate in found}
-    if len(leaves) != len(found) or len({candidate.row.account for candidate in found}) != len(
-        found
-    ):
+    leaves = {candidate.place: candidate.row.leaf(sealed.epoch) for candidate in ring_members}
+    if len(leaves) != len(ring_members) or len(
+        {candidate.row.account for candidate in ring_members}
+    ) != len(ring_members):
         return "a candidate is listed twice"
     if joint_root(file.accounts, leaves, file.nodes) != watch_root(sealed):
         return "a candidate's margin is not what the committee sealed"
-    for candidate in found:
+    for candidate in ring_members:
         if not claim.holds(candidate.row.equity, candidate.row.health_ppm):
             return "a candidate's margin is not as claimed"
         if candidate.owner.account(claim.network) != candidate.row.account:
             return "a candidate's key does not own its account"
-    if not ring.proves(file.ring, claim.digest(), file.keys):
+    if not ring.verify(file.ring, claim.digest(), file.keys):
         return "none of the candidates made this statement"
     return None
 
@@ -162,11 +165,11 @@ def sealed_at(file: AccountStatement, network: NetworkSpec) -> int:
     return (network.genesis_time_ms + tick * network.tick_ms) // 1_000
 
 
-def opened(file: AccountStatement, signature: bytes) -> RingCandidate | None:
+def identify_signer(file: AccountStatement, signature: bytes) -> RingCandidate | None:
     """Return the signer's candidate, for an auditor to whom the owner reveals the signature."""
     if ring.nonce_point(signature) != file.ring.point:
         return None
-    at = ring.place_of(file.statement.digest(), signature, file.keys)
+    at = ring.signer_index(file.statement.digest(), signature, file.keys)
     return None if at is None else file.candidates[at]
 
 
@@ -184,11 +187,11 @@ def file_text(file: AccountStatement) -> str:
              c.owner.index]
             for c in file.candidates
         ],
-        "keys": _packed(file.keys),
-        "nodes": _packed(file.nodes),
+        "keys": _to_base64(file.keys),
+        "nodes": _to_base64(file.nodes),
         "point": file.ring.point.hex(),
         "start": f"{file.ring.start:064x}",
-        "answers": _packed([answer.to_bytes(WORD, "big") for answer in file.ring.answers]),
+        "answers": _to_base64([answer.to_bytes(WORD, "big") for answer in file.ring.answers]),
     }  # fmt: skip
     return json.dumps(body, separators=(",", ":"), ensure_ascii=False) + "\n"
 
@@ -203,7 +206,7 @@ def read_file(text: str) -> AccountStatement:
         body = json_of(text)
         if body["format"] != FORMAT or body["version"] not in (UNNAMED_VERSION, NAMED_VERSION):
             raise ValueError("another format or version")
-        rows, keys = body["candidates"], _unpacked(body["keys"], WORD + 1)
+        rows, keys = body["candidates"], _from_base64(body["keys"], WORD + 1)
         if not len(rows) == len(keys) <= MAX_CANDIDATES:
             raise ValueError("candidates and keys do not fit")
         if not 0 < body["accounts"] <= MAX_ACCOUNTS:
@@ -223,11 +226,11 @@ def read_file(text: str) -> AccountStatement:
             loads(json.dumps(body["sealed"])),
             body["accounts"],
             tuple(_candidate(row, key) for row, key in zip(rows, keys, strict=True)),
-            tuple(_unpacked(body["nodes"], WORD)),
+            tuple(_from_base64(body["nodes"], WORD)),
             Ring(
                 bytes.fromhex(body["point"]),
                 int(body["start"], 16),
-                tuple(int.from_bytes(raw, "big") for raw in _unpacked(body["answers"], WORD)),
+                tuple(int.from_bytes(raw, "big") for raw in _from_base64(body["answers"], WORD)),
             ),
         )
     except (KeyError, TypeError, AttributeError, ValueError) as error:
@@ -238,14 +241,14 @@ def _candidate(row: list[Any], key: bytes) -> RingCandidate:
     place, *values, index = row
     if type(place) is not int or type(index) is not int:
         raise TypeError("a place is a whole number")
-    return RingCandidate(place, row_of(values), SheetOwner(key, index))
+    return RingCandidate(place, parse_row(values), AccountOwner(key, index))
 
 
-def _packed(parts: "list[bytes] | tuple[bytes, ...]") -> str:
+def _to_base64(parts: "list[bytes] | tuple[bytes, ...]") -> str:
     return base64.b64encode(b"".join(parts)).decode()
 
 
-def _unpacked(text: str, size: int) -> list[bytes]:
+def _from_base64(text: str, size: int) -> list[bytes]:
     raw = base64.b64decode(text, validate=True)
     if len(raw) % size:
         raise ValueError("bytes are cut off")

@@ -3,6 +3,9 @@
 A node serves the whole table at `/margins`, so that a request does not reveal an account. The table
 is untrusted: the margins must hash to the sealed root, and a candidate's key must hash to the owner
 from which the account id is derived.
+
+A view is one round of consensus. Its margins form a Merkle tree (the watch tree), whose root is
+sealed: signed with the committee's threshold key.
 """
 
 import json
@@ -31,7 +34,7 @@ MAX_INDEX = 256
 
 
 @dataclass(frozen=True, slots=True)
-class Row:
+class MarginRow:
     """One account as its watch leaf has it; µUSD and ppm."""
 
     account: bytes
@@ -46,7 +49,7 @@ class Row:
 
 
 @dataclass(frozen=True, slots=True)
-class SheetOwner:
+class AccountOwner:
     """An account's owner: a compressed public key, and the index among its accounts."""
 
     key: bytes
@@ -58,7 +61,7 @@ class SheetOwner:
 
 
 @dataclass(frozen=True, slots=True)
-class Sheet:
+class MarginTable:
     """The margin table of a view.
 
     Args:
@@ -69,8 +72,8 @@ class Sheet:
     """
 
     sealed: SealedFact
-    rows: tuple[Row, ...]
-    owners: Mapping[bytes, SheetOwner]
+    rows: tuple[MarginRow, ...]
+    owners: Mapping[bytes, AccountOwner]
     leaves: tuple[bytes, ...] = ()
 
 
@@ -95,21 +98,21 @@ def index_of(network: bytes, owner: bytes, account: bytes) -> int | None:
     return next(found, None)
 
 
-def sheet_text(sheet: Sheet) -> str:
+def table_to_json(table: MarginTable) -> str:
     """Return the JSON that a node serves."""
     return json.dumps(
         {
             "format": FORMAT,
             "version": VERSION,
-            "sealed": json.loads(dumps(sheet.sealed)),
-            "rows": [[r.account.hex(), r.equity, r.imr, r.mmr, r.health_ppm] for r in sheet.rows],
-            "owners": {a.hex(): [o.key.hex(), o.index] for a, o in sorted(sheet.owners.items())},
+            "sealed": json.loads(dumps(table.sealed)),
+            "rows": [[r.account.hex(), r.equity, r.imr, r.mmr, r.health_ppm] for r in table.rows],
+            "owners": {a.hex(): [o.key.hex(), o.index] for a, o in sorted(table.owners.items())},
         },
         separators=(",", ":"),
     )
 
 
-def read_sheet(text: str) -> Sheet:
+def parse_table(text: str) -> MarginTable:
     """Parse a margin table and verify that its margins are sealed.
 
     Raises:
@@ -120,22 +123,22 @@ def read_sheet(text: str) -> Sheet:
         if (body["format"], body["version"]) != (FORMAT, VERSION):
             raise ValueError("another format or version")
         sealed = loads(json.dumps(body["sealed"]))
-        rows = tuple(row_of(row) for row in body["rows"])
+        rows = tuple(parse_row(row) for row in body["rows"])
         owners = {
-            bytes.fromhex(account): SheetOwner(bytes.fromhex(key), int(index))
+            bytes.fromhex(account): AccountOwner(bytes.fromhex(key), int(index))
             for account, (key, index) in body["owners"].items()
         }
     except (KeyError, TypeError, AttributeError, ValueError) as error:
         raise ValueError(f"it has no margins of a view: {error}") from error
-    wrong, leaves = header_fault(sealed), tuple(row.leaf(sealed.epoch) for row in rows)
-    if wrong is None and merkle_root(leaves) != watch_root(sealed):
-        wrong = "the margins are not those that the committee sealed"
-    if wrong is not None:
-        raise ValueError(wrong)
-    return Sheet(sealed, rows, owners, leaves)
+    problem, leaves = header_fault(sealed), tuple(row.leaf(sealed.epoch) for row in rows)
+    if problem is None and merkle_root(leaves) != watch_root(sealed):
+        problem = "the margins are not those that the committee sealed"
+    if problem is not None:
+        raise ValueError(problem)
+    return MarginTable(sealed, rows, owners, leaves)
 
 
-def row_of(values: Sequence[Any]) -> Row:
+def parse_row(values: Sequence[Any]) -> MarginRow:
     """Parse one JSON row.
 
     Raises:
@@ -145,7 +148,7 @@ def row_of(values: Sequence[Any]) -> Row:
     raw = bytes.fromhex(account)
     if len(raw) != 32 or [type(number) for number in numbers] != [int] * 4:
         raise ValueError("a row is an account and four whole numbers")
-    return Row(raw, *numbers)
+    return MarginRow(raw, *numbers)
 
 
 def header_fault(sealed: SealedFact) -> str | None:
@@ -161,7 +164,7 @@ def watch_root(sealed: SealedFact) -> Value:
     return sealed.header.value("watch")
 
 
-def candidates(sheet: Sheet, statement: Statement, signer: bytes) -> list[int]:
+def candidates(table: MarginTable, statement: Statement, signer: bytes) -> list[int]:
     """Return the rows to hide among: one qualifying account per owner, the signer's included.
 
     Owners are grouped by the hash of their key, so every owner on the list would get the same list,
@@ -172,12 +175,12 @@ def candidates(sheet: Sheet, statement: Statement, signer: bytes) -> list[int]:
         ValueError: the signer has no qualifying account, or too few other owners have one.
     """
     first_row: dict[bytes, int] = {}
-    for at, row in enumerate(sheet.rows):
-        if row.account in sheet.owners and statement.holds(row.equity, row.health_ppm):
-            first_row.setdefault(sheet.owners[row.account].key, at)
+    for at, row in enumerate(table.rows):
+        if row.account in table.owners and statement.holds(row.equity, row.health_ppm):
+            first_row.setdefault(table.owners[row.account].key, at)
     if signer not in first_row:
         raise ValueError("the signer has no account in this view that meets the claim")
-    owners = _group_of(signer, list(first_row))
+    owners = _anonymity_group(signer, list(first_row))
     if len(owners) < MIN_OWNERS:
         raise ValueError(
             f"only {len(owners)} owners have accounts that meet the claim, "
@@ -186,7 +189,7 @@ def candidates(sheet: Sheet, statement: Statement, signer: bytes) -> list[int]:
     return [first_row[owner] for owner in owners]
 
 
-def _group_of(signer: bytes, owners: list[bytes]) -> list[bytes]:
+def _anonymity_group(signer: bytes, owners: list[bytes]) -> list[bytes]:
     hashes = {owner: int.from_bytes(keccak(owner), "big") for owner in owners}
     for bit in range(256):
         half = [owner for owner in owners if not (hashes[owner] ^ hashes[signer]) >> bit & 1]

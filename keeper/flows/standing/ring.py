@@ -41,12 +41,12 @@ class _Equations:
 
     def challenge(self, at: int, point: Element) -> int:
         """Return the challenge of place `at`, from the point of the place before it."""
-        place = (at % len(self.targets)).to_bytes(4, "big")
-        return int.from_bytes(keccak(self._seed + place + point.raw), "big") % GROUP.order
+        position = (at % len(self.targets)).to_bytes(4, "big")
+        return int.from_bytes(keccak(self._seed + position + point.raw), "big") % GROUP.order
 
-    def after(self, at: int, challenge: int, answer: int) -> int:
+    def after(self, at: int, challenge: int, response: int) -> int:
         """Return the challenge that follows place `at`."""
-        parts = GROUP.multiply(self.base, answer), GROUP.multiply(self.targets[at], challenge)
+        parts = GROUP.multiply(self.base, response), GROUP.multiply(self.targets[at], challenge)
         return self.challenge(at + 1, GROUP.sum(parts))
 
 
@@ -61,15 +61,15 @@ def nonce_point(signature: bytes) -> bytes:
     return bytes([2 + (signature[64] % 27)]) + signature[:32]
 
 
-def place_of(digest: bytes, signature: bytes, keys: Sequence[bytes]) -> int | None:
+def signer_index(digest: bytes, signature: bytes, keys: Sequence[bytes]) -> int | None:
     """Return which key signed, or None."""
     equations = _Equations(digest, nonce_point(signature), keys)
-    mine = GROUP.multiply(equations.base, int.from_bytes(signature[32:64], "big"))
-    return equations.targets.index(mine) if mine in equations.targets else None
+    signer_target = GROUP.multiply(equations.base, int.from_bytes(signature[32:64], "big"))
+    return equations.targets.index(signer_target) if signer_target in equations.targets else None
 
 
 def prove(
-    digest: bytes, signature: bytes, keys: Sequence[bytes], below: Callable[[int], int]
+    digest: bytes, signature: bytes, keys: Sequence[bytes], random_below: Callable[[int], int]
 ) -> Ring:
     """Turn a wallet's signature into a proof that does not name the wallet.
 
@@ -77,27 +77,27 @@ def prove(
         digest: what was signed.
         signature: r ‖ s ‖ v.
         keys: compressed public keys, the signer's among them.
-        below: returns a cryptographically random number from 0 to below its argument.
+        random_below: returns a cryptographically random number from 0 to below its argument.
 
     Raises:
         ValueError: the signature is by none of the keys.
     """
-    at = place_of(digest, signature, keys)
+    at = signer_index(digest, signature, keys)
     if at is None:
         raise ValueError("the signature is by none of the candidates")
     point, secret = nonce_point(signature), int.from_bytes(signature[32:64], "big")
     equations, size = _Equations(digest, point, keys), len(keys)
-    mask, *answers = [below(GROUP.order - 1) + 1 for _ in range(size + 1)]
+    mask, *answers = [random_below(GROUP.order - 1) + 1 for _ in range(size + 1)]
     challenges = [0] * size
-    running = equations.challenge(at + 1, GROUP.multiply(equations.base, mask))
-    for place in (*range(at + 1, size), *range(at)):
-        challenges[place] = running
-        running = equations.after(place, running, answers[place])
-    challenges[at], answers[at] = running, (mask - running * secret) % GROUP.order
+    challenge = equations.challenge(at + 1, GROUP.multiply(equations.base, mask))
+    for position in (*range(at + 1, size), *range(at)):
+        challenges[position] = challenge
+        challenge = equations.after(position, challenge, answers[position])
+    challenges[at], answers[at] = challenge, (mask - challenge * secret) % GROUP.order
     return Ring(point, challenges[0], tuple(answers))
 
 
-def proves(ring: Ring, digest: bytes, keys: Sequence[bytes]) -> bool:
+def verify(ring: Ring, digest: bytes, keys: Sequence[bytes]) -> bool:
     """Return whether the holder of one of the keys signed the digest.
 
     Raises:
@@ -105,7 +105,7 @@ def proves(ring: Ring, digest: bytes, keys: Sequence[bytes]) -> bool:
     """
     if not keys or len(ring.answers) != len(keys):
         return False
-    equations, running = _Equations(digest, ring.point, keys), ring.start
-    for at, answer in enumerate(ring.answers):
-        running = equations.after(at, running, answer)
-    return running == ring.start
+    equations, challenge = _Equations(digest, ring.point, keys), ring.start
+    for at, response in enumerate(ring.answers):
+        challenge = equations.after(at, challenge, response)
+    return challenge == ring.start

@@ -26,7 +26,7 @@ from keeper.guard.margin.trigger import HALF_LIFE_S, WINDOW_S, rule_for
 from keeper.guard.planner import REACTION_S, PlannedAccount
 from keeper.guard.port import AccountReading, FundingSource
 from keeper.guard.rescue import AUTO, GuardSettings, Rescue, RescueMethod
-from keeper.venues.margin_account import ZERO, Holding, MarginAccount
+from keeper.venues.margin_account import ZERO, MarginAccount, MarginHolding
 
 TICK_S, RESERVE_S, ORDER_S = 3, 30, 6
 NOTIONAL, RATE, FEE, SPREAD = 100_000.0, 0.02, 0.00045, 0.0002
@@ -86,7 +86,7 @@ def path_of(times: Floats, prices: Floats) -> PricePath:
     return PricePath(marks, SPREAD + ranges[minute] / 4)
 
 
-class _Run:
+class _SimulatedPair:
     """One guarded pair. A leg's equity is `cash + size · price`."""
 
     def __init__(self, path: PricePath, start: int, terms: PairTerms) -> None:
@@ -126,7 +126,7 @@ class _Run:
         accounts, readings = {}, {}
         for leg, key in enumerate(_KEYS):
             size = self.sizes[leg]
-            holding = Holding(
+            holding = MarginHolding(
                 "X", "X", Decimal(size), Decimal(price), tiers=((Decimal(str(RATE)), ZERO),)
             )
             equity = Decimal(self.cash[leg] + size * price)
@@ -176,7 +176,11 @@ class _Run:
 
 def replay_pair(path: PricePath, start: int, terms: PairTerms) -> PairOutcome:
     """Open a pair and its twin at one tick, and hold them until the prices end."""
-    run, tick, later = _Run(path, start, terms), start, path.prices[start:] / path.prices[start]
+    run, tick, later = (
+        _SimulatedPair(path, start, terms),
+        start,
+        path.prices[start:] / path.prices[start],
+    )
     margin = 1 / terms.leverage + terms.reserve / 2
     twin = bool(later.min() < (1 - margin) / (1 - RATE) or later.max() > (1 + margin) / (1 + RATE))
     while tick < len(path.prices):

@@ -17,7 +17,7 @@ from keeper.guard.portfolio.view import holding_text, liquidation_text, micro
 from keeper.guard.position import Position
 from keeper.guard.rescue import RescueMethod
 from keeper.guard.trigger import TriggerRule
-from keeper.venues.margin_account import ZERO, Holding, MarginAccount
+from keeper.venues.margin_account import ZERO, MarginAccount, MarginHolding
 
 REDUCE_S, REDUCE_PPM = 3, 1_500
 """The expected time of an order, and its fee and slippage."""
@@ -73,7 +73,7 @@ class MarginState:
         text = liquidation_text(self.account, main) if main else ""
         return f"{main.underlying} at ${text}" if main and text else ""
 
-    def position(self, underlying: str) -> Holding:
+    def position(self, underlying: str) -> MarginHolding:
         """Return its largest perpetual in an underlying.
 
         Raises:

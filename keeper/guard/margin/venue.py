@@ -32,7 +32,7 @@ from keeper.guard.port import (
 )
 from keeper.guard.rescue import GuardedAccount, Rescue, RescueMethod
 from keeper.guard.venues import LendingVenues
-from keeper.venues.margin_account import Holding, MarginAccount
+from keeper.venues.margin_account import MarginAccount, MarginHolding
 
 SignedAction = dict[str, Any]
 """JSON that an adapter stores with a rescue, and gets back to send it and to look it up."""
@@ -229,7 +229,7 @@ def account_name(account: GuardedAccount) -> str:
     return account.venue.partition("/")[2] or "cross"
 
 
-def order_size(holding: Holding, amount: int, minimum: Decimal) -> Decimal:
+def order_size(holding: MarginHolding, amount: int, minimum: Decimal) -> Decimal:
     """Convert µUSD to whole lots: at least the minimum order, and at most the position."""
     lot = holding.lot or abs(holding.size)
     lots = (Decimal(amount) / PPM / holding.price / lot).to_integral_value()

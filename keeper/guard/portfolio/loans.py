@@ -12,7 +12,7 @@ from keeper.common.abi import address, answers, calldata
 from keeper.common.text import printable
 from keeper.common.units import PPM
 from keeper.guard.position import TokenPosition
-from keeper.venues.margin_account import ONE, ZERO, Holding, MarginAccount
+from keeper.venues.margin_account import ONE, ZERO, MarginAccount, MarginHolding
 from keeper.venues.morpho_blue import calls as morpho
 from keeper.venues.tokens import name_of, name_read, price_read
 from keeper.venues.underlyings import underlying_of
@@ -28,12 +28,12 @@ def loan_account(
 ) -> MarginAccount:
     """Return a loan as a margin account whose surplus is zero at a health factor of 1."""
 
-    def holding(part: TokenPosition, kind: str) -> Holding:
+    def holding(part: TokenPosition, kind: str) -> MarginHolding:
         size, price = Decimal(part.amount).scaleb(-part.decimals), Decimal(part.price).scaleb(-8)
         size, rate = (
             (-size, ZERO) if kind == "debt" else (size, ONE - Decimal(part.threshold_ppm) / PPM)
         )
-        return Holding(
+        return MarginHolding(
             part.symbol, underlying_of(part.symbol)[0], size, price, kind, ((rate, ZERO),)
         )
 

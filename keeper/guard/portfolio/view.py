@@ -8,7 +8,7 @@ from typing import Any
 
 from keeper.common.units import PPM
 from keeper.guard.formatting import dollars
-from keeper.venues.margin_account import Holding, MarginAccount, net_delta, price_text
+from keeper.venues.margin_account import MarginAccount, MarginHolding, net_delta, price_text
 
 MOVES = (Decimal("-0.2"), Decimal("0.2"))
 
@@ -40,7 +40,7 @@ def outcome_text(account: MarginAccount, move: Decimal) -> str:
     return f"liquidated, lacks {dollars(micro(missing))}" if missing else "holds"
 
 
-def liquidation_text(account: MarginAccount, holding: Holding) -> str:
+def liquidation_text(account: MarginAccount, holding: MarginHolding) -> str:
     """Format a holding's liquidation price with its distance from the mark price."""
     price = account.liquidation_price(holding)
     return (
@@ -48,7 +48,7 @@ def liquidation_text(account: MarginAccount, holding: Holding) -> str:
     )
 
 
-def holding_text(holding: Holding) -> str:
+def holding_text(holding: MarginHolding) -> str:
     """Format a holding's size. A perpetual is named after its underlying."""
     if holding.kind == "perp":
         return size_text(holding.size, holding.underlying or holding.symbol)

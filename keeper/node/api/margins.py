@@ -6,7 +6,7 @@ demand, once per view.
 
 from collections.abc import Callable
 
-from keeper.flows.standing.margin_table import sheet_text
+from keeper.flows.standing.margin_table import table_to_json
 from keeper.node.api.owner_keys import OwnerKeyStore
 from keeper.node.api.snapshots import SnapshotRoutes
 from keeper.web.server import Response
@@ -32,5 +32,5 @@ class MarginsRoute:
             sheet = None if shown is None else shown.sheet(self._owners.owners)
             if sheet is None:
                 return Response(b'{"error": "no view with margins is sealed here yet"}', 404)
-            self._made = (sealed, Response(sheet_text(sheet).encode()))
+            self._made = (sealed, Response(table_to_json(sheet).encode()))
         return self._made[1]

@@ -18,7 +18,7 @@ from keeper.common.store import Store
 from keeper.common.units import BlockNumber, ChainId
 from keeper.contracts.records.events import address as address_in
 from keeper.contracts.records.vault import ACCOUNT_OWNER, vaults
-from keeper.flows.standing.margin_table import SheetOwner, address_of, index_of
+from keeper.flows.standing.margin_table import AccountOwner, address_of, index_of
 from keeper.settings.network import NetworkSpec
 
 log = structlog.get_logger(__name__)
@@ -55,7 +55,7 @@ class OwnerKeyStore:
             "CREATE TABLE account_owner_seen (vault BLOB PRIMARY KEY, block INTEGER NOT NULL)",
         )
         self.owners = {
-            account: SheetOwner(key, number)
+            account: AccountOwner(key, number)
             for account, key, number in store.read("SELECT account, key, number FROM account_owner")
         }
 
@@ -83,7 +83,7 @@ class OwnerKeyStore:
         logs = await chain.history([vault], first, last, [ACCOUNT_OWNER])
         new = {row.topics[1]: row for row in logs if row.topics[1] not in self.owners}
         rows = list(new.values())
-        found: dict[bytes, SheetOwner] = {}
+        found: dict[bytes, AccountOwner] = {}
         for at in range(0, len(rows), BATCH):
             part = rows[at : at + BATCH]
             keys = await chain.signers([row.transaction for row in part])
@@ -101,8 +101,8 @@ class OwnerKeyStore:
             )
         self.owners |= found
 
-    def _owner(self, row: Log, key: bytes) -> SheetOwner | None:
+    def _owner(self, row: Log, key: bytes) -> AccountOwner | None:
         """Return the owner in a log, if the key belongs to it."""
         account, owner = row.topics[1], address_in(row.topics[2])
         index = index_of(self._network.id, owner, account) if address_of(key) == owner else None
-        return None if index is None else SheetOwner(key, index)
+        return None if index is None else AccountOwner(key, index)

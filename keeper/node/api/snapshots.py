@@ -4,7 +4,7 @@ from collections.abc import Mapping
 from typing import Any
 
 from keeper.common.units import symbol, symbol_text
-from keeper.flows.standing.margin_table import Row, Sheet, SheetOwner
+from keeper.flows.standing.margin_table import AccountOwner, MarginRow, MarginTable
 from keeper.margin.proof import dumps
 from keeper.snapshot.archive import Archive
 from keeper.snapshot.derive import Setting, Snapshot, watched
@@ -63,7 +63,7 @@ class SnapshotRoutes:
                 found.append(value | {"number": number})
         return found
 
-    def sheet(self, owners: Mapping[bytes, SheetOwner]) -> Sheet | None:
+    def sheet(self, owners: Mapping[bytes, AccountOwner]) -> MarginTable | None:
         """Return every margin of the newest sealed snapshot, or None where none is sealed."""
         sealed = self.sealed
         archived = None if sealed is None else self._archive.get(sealed.header.view)
@@ -74,13 +74,13 @@ class SnapshotRoutes:
         if not accounts:
             return None
         rows = tuple(
-            Row(account, m.equity, m.imr, m.mmr, max(0, m.health_ppm))
+            MarginRow(account, m.equity, m.imr, m.mmr, max(0, m.health_ppm))
             for account in accounts
             for m in (margins[account],)
         )
         known = {row.account: owners[row.account] for row in rows if row.account in owners}
         fact = prove_margin(setting, sealed, archived, self._group_key, accounts[0])
-        return Sheet(fact, rows, known, ())
+        return MarginTable(fact, rows, known, ())
 
     def proof_at(self, at_ms: int) -> list[str]:
         """Return the proof file of the latest view at a time; empty if that view is not sealed."""

@@ -41,7 +41,7 @@ from p2p.consensus.voting import leader_of
 from p2p.consensus.wal import OpenedLog, StoreLog
 from p2p.frost.keys import KeyShare
 from p2p.frost.service import FinalView, MemberFrame, SealService
-from p2p.frost.signer import Sealed, Setup
+from p2p.frost.signer import RootSigned, Setup
 from p2p.frost.signer import SealSigner as SealSigner
 from p2p.frost.signlock import SqliteSignLock
 from p2p.port import Topic
@@ -401,7 +401,7 @@ class Session:
         self._seals.offer(MemberFrame(member, frame))
         return ACCEPT
 
-    def _sealed(self, sealed: Sealed) -> None:
+    def _sealed(self, sealed: RootSigned) -> None:
         self.state.take_seal(sealed.view, sealed.signature.evm())
         self._gauges.sealed.set(self.state.sealed_view)
         frame = pack_seal(sealed.epoch, sealed.view, sealed.root, sealed.signature.bip340())

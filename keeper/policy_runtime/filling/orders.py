@@ -9,9 +9,9 @@ from collections.abc import Mapping
 
 from keeper.common.units import PPM
 from keeper.contracts.records.events import address
-from keeper.flows.deadline import MarginNeed, serves
+from keeper.flows.deadline import RequiredDeposit, covers_deposit
 from keeper.flows.health import seconds_above
-from keeper.flows.migration import need, units_of
+from keeper.flows.migration import collateral_shortfall, token_amount_for
 from keeper.settings.network import NetworkSpec
 from keeper.settings.parameters import Parameters
 from keeper.snapshot.derive import Snapshot
@@ -84,18 +84,20 @@ def needed_ms(
         return 0
     if margin.health_ppm >= parameters.margin.near_ppm:
         return 0
-    short = need(margin.equity, margin.requirement, parameters.liquidation.target_health_ppm)
-    wanted = MarginNeed(
+    short = collateral_shortfall(
+        margin.equity, margin.requirement, parameters.liquidation.target_health_ppm
+    )
+    wanted = RequiredDeposit(
         account=account,
         chain=one.open.destination,
         settler=one.settler,
         vault=address(one.order.vault),
         token=address(one.order.output_token),
-        amount=units_of(short, prices[one.asked], asset.decimals, asset.haircut_ppm),
+        amount=token_amount_for(short, prices[one.asked], asset.decimals, asset.haircut_ppm),
     )
     try:
         seconds = seconds_above(parameters.margin, prices, legs, margin, PPM)
     except KeyError:
         return 0
     now = now_ms // 1000
-    return now_ms + seconds * 1000 if serves(one.order, now, wanted, now + seconds) else 0
+    return now_ms + seconds * 1000 if covers_deposit(one.order, now, wanted, now + seconds) else 0

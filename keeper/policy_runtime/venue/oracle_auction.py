@@ -231,7 +231,7 @@ class OracleAuctionBidder:
         self._bids.add(bid)
         self.ended["sent"] += 1
         with trio.fail_after(RELAY_S):
-            await self._relay.call("mev_sendBundle", [bundle(update.behind, bid)])
+            await self._relay.call("mev_sendBundle", [bundle(update.tx_hash, bid)])
 
     # outcomes
 

@@ -32,7 +32,7 @@ from keeper.chain.bitcoin.payments import (
     spends,
 )
 from keeper.chain.bitcoin.transactions import BitcoinOutput, Outpoint
-from keeper.chain.bitcoin.vault import NOBODY, home
+from keeper.chain.bitcoin.vault import NO_EXIT_KEY, vault_address
 from keeper.chain.index.table import Table
 from keeper.common.codec import Codec
 from keeper.common.units import ChainId
@@ -132,7 +132,7 @@ class _Ledger:
             memo = decided(decision.leaf, nonce=field_int(decision, 4))
         elif decision.kind == "Transfer":
             receiver, amount = field_bytes(decision, 1), field_int(decision, 3)
-            to = home(self.network, self.key, receiver, self._owner(receiver)).locking
+            to = vault_address(self.network, self.key, receiver, self._owner(receiver)).locking
             memo = decided(decision.leaf, receiver)
         else:
             return
@@ -155,7 +155,7 @@ class _Ledger:
         )
 
     def _owner(self, account: bytes) -> bytes:
-        return self.table.get(self.vault, EXIT_KEY, account) or NOBODY
+        return self.table.get(self.vault, EXIT_KEY, account) or NO_EXIT_KEY
 
 
 def _stands(payment: BitcoinPayment, unspent: set[Outpoint]) -> bool:

@@ -22,7 +22,7 @@ from keeper.common.errors import RemoteFault
 from keeper.common.reasons import Reason
 from keeper.venues.hyperliquid.client import HyperliquidClient
 from keeper.venues.hyperliquid.markets import USDC, PerpMarkets, dex_of, markets_of, tiers_of
-from keeper.venues.margin_account import ONE, ZERO, Holding, MarginAccount, decimal_of
+from keeper.venues.margin_account import ONE, ZERO, MarginAccount, MarginHolding, decimal_of
 from keeper.venues.underlyings import underlying_of
 
 CROSS, SPOT = "cross", "spot"
@@ -70,11 +70,11 @@ def dexes_sharing(dex: str, mode: str, markets: PerpMarkets) -> list[str]:
     return list(tokens) if mode == PORTFOLIO else [dex]
 
 
-def _holding(position: Mapping[str, Any], markets: PerpMarkets) -> Holding:
+def _holding(position: Mapping[str, Any], markets: PerpMarkets) -> MarginHolding:
     coin, size = position["coin"], decimal_of(position["szi"])
     underlying, multiple = underlying_of(coin)
     market = markets.by_coin.get(coin)
-    return Holding(
+    return MarginHolding(
         coin, underlying, size * multiple,
         decimal_of(position["positionValue"]) / abs(size) / multiple,
         tiers=market.tiers if market else tiers_of([(ZERO, position["maxLeverage"])]),
@@ -151,7 +151,7 @@ def spot_account(
             underlying, multiple = underlying_of(row["coin"])
             price = prices.get(token, ZERO if underlying else ONE)
             holdings.append(
-                Holding(row["coin"], underlying, size * multiple, price / multiple, SPOT)
+                MarginHolding(row["coin"], underlying, size * multiple, price / multiple, SPOT)
             )
     equity = sum((one.value for one in holdings), ZERO)
     return MarginAccount(venue, SPOT, tuple(holdings), equity, can_be_liquidated=False)

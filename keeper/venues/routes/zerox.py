@@ -36,7 +36,7 @@ class ZeroExSettings(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     url: str = "https://api.0x.org"
 
 
-class _Transaction(msgspec.Struct):
+class _SwapTransaction(msgspec.Struct):
     to: str
     data: str
 
@@ -45,7 +45,7 @@ class _Response(msgspec.Struct, rename="camel"):
     liquidity_available: bool
     buy_amount: str = "0"
     allowance_target: str | None = None
-    transaction: _Transaction | None = None
+    transaction: _SwapTransaction | None = None
 
 
 @dataclass(frozen=True, slots=True)

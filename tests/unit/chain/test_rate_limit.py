@@ -8,7 +8,7 @@ import trio
 from keeper.chain.endpoints import Endpoints
 from keeper.chain.evm.client import EvmChain
 from keeper.chain.passive_health import PassiveChainHealth
-from keeper.chain.port import Advance, Finalized
+from keeper.chain.port import Advance, FinalizedBlock
 from keeper.chain.rate_limit import Priority, priority
 from keeper.chain.reads import read
 from keeper.common.errors import RemoteFault
@@ -133,7 +133,7 @@ async def test_a_chain_with_slow_finality_is_sampled(autojump_clock):
 
     with trio.move_on_after(400):
         await chain.run(emit)
-    assert {type(event) for event in events} == {Advance, Finalized}
+    assert {type(event) for event in events} == {Advance, FinalizedBlock}
     heads = [event.ref.number for event in events if isinstance(event, Advance)]
     assert heads[-1] >= counted.chain.height - 5
     assert counted.meter.billed < 70, "200 blocks have passed"

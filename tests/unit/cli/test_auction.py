@@ -57,7 +57,7 @@ def home(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
         store_file = tmp_path / "keeper.db"
         network_file = tmp_path / "network.json"
 
-    monkeypatch.setattr(certified_state, "_tables", tables)
+    monkeypatch.setattr(certified_state, "_rebuild_tables", tables)
     monkeypatch.setattr("keeper.settings.config.load", lambda home: Settings())
     return tmp_path
 

@@ -13,7 +13,7 @@ from keeper.cli import coins
 from keeper.common.errors import ConfigError
 from keeper.common.units import ChainId
 from keeper.devnet.litecoind import CHAIN, LEDGER, ledger_spec
-from keeper.flows.deposits import deposit_of
+from keeper.flows.deposits import deposit_address
 from keeper.settings.network import ChainSpec, NetworkSpec
 from tests.support.bitcoin_model import ACCOUNTS, KEYS, CoinWorld
 from tests.support.bitcoin_model import CHAIN as CHAIN_OF_WORLD
@@ -87,11 +87,13 @@ def test_an_address_is_shown_once_the_ledger_knows_the_owner() -> None:
     spec = world.spec
     for account, tables in ((b"\x01" * 32, {CHAIN_OF_WORLD: world.table}), (ACCOUNTS[0], {})):
         with pytest.raises(ConfigError, match="has no key"):
-            deposit_of(SimpleNamespace(tables=tables), spec, account)  # type: ignore[arg-type]
+            deposit_address(SimpleNamespace(tables=tables), spec, account)  # type: ignore[arg-type]
     state = SimpleNamespace(tables={CHAIN_OF_WORLD: world.table})
-    found = deposit_of(state, spec, ACCOUNTS[0])  # type: ignore[arg-type]
+    found = deposit_address(state, spec, ACCOUNTS[0])  # type: ignore[arg-type]
     assert locking_script(world.network, found.address) == world.home(0).locking
-    assert read_line(found.line).locking == world.home(0).locking
+    assert read_line(found.recovery_descriptor).locking == world.home(0).locking
     world.key(KEYS[1])
-    later = deposit_of(SimpleNamespace(tables={CHAIN_OF_WORLD: world.table}), spec, ACCOUNTS[0])  # type: ignore[arg-type]
+    later = deposit_address(
+        SimpleNamespace(tables={CHAIN_OF_WORLD: world.table}), spec, ACCOUNTS[0]
+    )  # type: ignore[arg-type]
     assert later.address != found.address  # the old one is never shown again

@@ -11,7 +11,7 @@ from eth_account.messages import encode_typed_data
 from typer.testing import CliRunner
 
 from keeper.cli import standing
-from keeper.flows.standing.margin_table import sheet_text
+from keeper.flows.standing.margin_table import table_to_json
 from tests.support.standing import GROUP_KEY, NETWORK, VIEW, sheet, trader
 
 KEY = f"0x{GROUP_KEY:064x}"
@@ -20,7 +20,7 @@ KEY = f"0x{GROUP_KEY:064x}"
 @pytest.fixture
 def node(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(standing.config, "load", lambda home: type("Home", (), {"http": HTTP}))
-    monkeypatch.setattr(standing, "fetch", lambda *_: json.loads(sheet_text(sheet(60))))
+    monkeypatch.setattr(standing, "fetch", lambda *_: json.loads(table_to_json(sheet(60))))
 
 
 class HTTP:

@@ -9,7 +9,7 @@ import trio
 import trio.testing
 
 from keeper.chain.evm.client import EvmChain
-from keeper.chain.port import ChainEvent, Finalized, Level, Retract
+from keeper.chain.port import ChainEvent, FinalizedBlock, Level, Retract
 from keeper.common.errors import ConfigError, RemoteFault
 from keeper.common.units import ChainId
 from keeper.devnet.flaky_rpc.profile import MAINNET, forecast, load
@@ -81,7 +81,7 @@ async def test_a_chain_is_followed_through_a_bad_provider(over: Any) -> None:
 
     async def emit(event: ChainEvent) -> None:
         assert not isinstance(event, Retract), "a node that lags takes no block back"
-        if isinstance(event, Finalized):
+        if isinstance(event, FinalizedBlock):
             finals.append(event.ref.number)
             done.set()
 

@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 from keeper.common.legs import Leg, LegKind
 from keeper.common.units import PPM, ChainId, ceil_div, symbol
 from keeper.contracts.records.escrow import NOWHERE
-from keeper.flows.deleverage import Reduction, legs_of, plan, reducible
+from keeper.flows.deleverage import Reduction, plan, reducible_positions, reduction_legs
 from keeper.margin.engine import Engine
 from keeper.margin.marks import Marks
 from keeper.settings.network import ChainSpec, NetworkSpec
@@ -59,7 +59,7 @@ def cash(dollars: int) -> Leg:
 
 
 def planned(legs: list[Leg], health_ppm: int) -> Reduction | None:
-    return plan(ENGINE, legs, reducible(NETWORK, legs), FEES, health_ppm)
+    return plan(ENGINE, legs, reducible_positions(NETWORK, legs), FEES, health_ppm)
 
 
 sizes = st.integers(-50 * E8, 50 * E8)
@@ -76,7 +76,7 @@ def test_the_smallest_share_of_every_position_reaches_the_target(
     unique = {(chain, market): size for chain, market, size in rows}
     legs = [cash(dollars), *(perp(*key, size) for key, size in unique.items())]
     found = planned(legs, health_ppm)
-    positions = reducible(NETWORK, legs)
+    positions = reducible_positions(NETWORK, legs)
     if found is None:
         closed = [without(leg, abs(leg.size)) if leg in positions else leg for leg in legs]
         margin = ENGINE.margin(ENGINE.rows(closed))
@@ -123,15 +123,15 @@ def test_only_venues_beside_an_escrow_are_reduced() -> None:
     stranger = replace(perp(1, ETH, E8), venue=b"\x77" * 20)
     alone = replace(NETWORK, chains=(replace(NETWORK.chains[0], contracts=()), *NETWORK.chains[1:]))
     legs = [perp(1, BTC, E8), perp(2, ETH, E8), stranger, cash(5)]
-    assert [leg.chain for leg in reducible(NETWORK, legs)] == [1, 2]
-    assert [leg.chain for leg in reducible(alone, legs)] == [2]
+    assert [leg.chain for leg in reducible_positions(NETWORK, legs)] == [1, 2]
+    assert [leg.chain for leg in reducible_positions(alone, legs)] == [2]
 
 
 def test_the_flow_has_a_leg_for_every_reduction() -> None:
     legs = [cash(10_000), perp(1, ETH, 100 * E8), perp(2, ETH, -90 * E8), perp(3, BTC, 2 * E8)]
     found = planned(legs, 2 * PPM)
     assert found is not None
-    made = legs_of(NETWORK, found, OWNER, 3)
+    made = reduction_legs(NETWORK, found, OWNER, 3)
     assert [(leg.chain, leg.market, leg.amount) for leg in made] == [
         (leg.chain, leg.market, size) for leg, size in found.closes
     ]

@@ -7,7 +7,7 @@ import pytest
 
 from keeper.common.errors import ConfigError
 from keeper.common.units import ChainId
-from keeper.flows.terms import plain_leg, read_legs
+from keeper.flows.terms import leg_to_json, read_legs
 from keeper.settings.network import ChainSpec, NetworkSpec
 from keeper.settings.parameters import Parameters
 
@@ -49,6 +49,6 @@ LEG = {
 )
 def test_invalid_legs_are_refused(change: str) -> None:
     row: dict[str, Any] = LEG | json.loads(change)
-    assert [plain_leg(leg) for leg in read_legs(SPEC, [LEG], "legs")] == [LEG]  # the control
+    assert [leg_to_json(leg) for leg in read_legs(SPEC, [LEG], "legs")] == [LEG]  # the control
     with pytest.raises(ConfigError, match=r"cannot read the legs|chain 8"):
         read_legs(SPEC, [row], "legs")

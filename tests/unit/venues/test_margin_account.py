@@ -6,12 +6,12 @@ from decimal import Decimal
 import pytest
 
 from keeper.guard.portfolio.view import after_move, outcome_text
-from keeper.venues.margin_account import ZERO, Holding, MarginAccount
+from keeper.venues.margin_account import ZERO, MarginAccount, MarginHolding
 
 TIERS = (Decimal("0.01"), ZERO), (Decimal("0.05"), Decimal(840))
 """The second tier starts at $21,000."""
-SHORT = Holding("ETH-PERP", "ETH", Decimal(-10), Decimal(2_000), tiers=TIERS)
-SPOT = Holding("BTC", "BTC", Decimal("0.01"), Decimal(50_000), "spot")
+SHORT = MarginHolding("ETH-PERP", "ETH", Decimal(-10), Decimal(2_000), tiers=TIERS)
+SPOT = MarginHolding("BTC", "BTC", Decimal("0.01"), Decimal(50_000), "spot")
 ACCOUNT = MarginAccount("venue", "cross", (SPOT, SHORT), Decimal(2_260))
 
 

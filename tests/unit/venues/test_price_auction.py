@@ -35,7 +35,7 @@ def raw(event: object) -> bytes:
 def test_an_update_is_the_median_of_its_report() -> None:
     found = update_of(raw(update(FEED, [7, 1, 9, 5])), FEEDS)
     assert found is not None
-    assert (found.behind, dict(found.answers)) == (b"\x11" * 32, {next(iter(FEEDS)): 7})
+    assert (found.tx_hash, dict(found.answers)) == (b"\x11" * 32, {next(iter(FEEDS)): 7})
 
 
 def changed(**sent: object) -> dict[str, object]:

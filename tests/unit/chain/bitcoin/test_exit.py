@@ -6,12 +6,12 @@ from coincurve import PrivateKey, PublicKeyXOnly
 from keeper.chain.bitcoin.exit import MAX_COINS, leave, read_line
 from keeper.chain.bitcoin.networks import NETWORKS
 from keeper.chain.bitcoin.transactions import BitcoinOutput, Outpoint
-from keeper.chain.bitcoin.vault import home, leaf_hash
+from keeper.chain.bitcoin.vault import leaf_hash, vault_address
 from tests.support.bitcoin_model import ACCOUNTS, COIN, KEYS
 
 SECRET = b"\x07" * 32
 OWNER = PrivateKey(SECRET).public_key.format()[1:]
-HOME = home(NETWORKS["bitcoin"], KEYS[0], ACCOUNTS[0], OWNER)
+HOME = vault_address(NETWORKS["bitcoin"], KEYS[0], ACCOUNTS[0], OWNER)
 TO = b"\x00\x14" + b"\x99" * 20
 
 

@@ -15,7 +15,7 @@ from keeper.chain.bitcoin.transactions import (
     Transaction,
     read_transaction,
 )
-from keeper.chain.bitcoin.vault import EXIT_AFTER, NOBODY, home, is_key, leaf_hash
+from keeper.chain.bitcoin.vault import EXIT_AFTER, NO_EXIT_KEY, is_key, leaf_hash, vault_address
 from p2p.frost.aggregate import Signature, aggregate
 from p2p.frost.round1 import generate_nonces, sorted_commitments
 from p2p.frost.round2 import SigningPackage, SigningSession, sign
@@ -31,8 +31,8 @@ def test_addresses_are_those_of_the_descriptor() -> None:
     draw = seeded("addresses")
     for _ in range(8):
         group, _ = deal(2, 3, seed=draw(8))
-        for owner in (OWNER_KEY, NOBODY):
-            found = home(BITCOIN, group.x_only, draw(32), owner)
+        for owner in (OWNER_KEY, NO_EXIT_KEY):
+            found = vault_address(BITCOIN, group.x_only, draw(32), owner)
             theirs = Descriptor.from_string(found.descriptor)
             assert theirs.script_pubkey().data == found.locking
             assert theirs.address() == address(BITCOIN, found.locking)
@@ -43,11 +43,11 @@ def test_addresses_are_unique_per_network_key_account_and_owner() -> None:
     other, _ = deal(2, 3, seed=1)
     account = bytes(31) + b"\x01"
     homes = {
-        home(network, key.x_only, who, owner).locking
+        vault_address(network, key.x_only, who, owner).locking
         for network in NETWORKS.values()
         for key in (group, other)
         for who in (account, bytes(32))
-        for owner in (OWNER_KEY, NOBODY)
+        for owner in (OWNER_KEY, NO_EXIT_KEY)
     }
     assert len(homes) == len(NETWORKS) * 8
 
@@ -77,7 +77,7 @@ def test_signatures_verify_only_for_their_own_address_at_every_parity() -> None:
     draw, seen = seeded("parities"), set()
     while len(seen) < 8:
         group, shares = deal(2, 3, seed=draw(8))
-        found = home(BITCOIN, group.x_only, draw(32), OWNER_KEY)
+        found = vault_address(BITCOIN, group.x_only, draw(32), OWNER_KEY)
         inner = tweaked_group(group, found.tweaks[:1])
         outer = tweaked_group(group, found.tweaks)
         assert outer.verifying_key.raw == found.output
@@ -91,14 +91,14 @@ def test_signatures_verify_only_for_their_own_address_at_every_parity() -> None:
         signature = aggregate(session, {share.identifier: share for share in made})
         assert isinstance(signature, Signature)
         assert PublicKeyXOnly(found.output[1:]).verify(signature.bip340(), message)
-        other = home(BITCOIN, group.x_only, draw(32), OWNER_KEY)
+        other = vault_address(BITCOIN, group.x_only, draw(32), OWNER_KEY)
         assert not PublicKeyXOnly(other.output[1:]).verify(signature.bip340(), message)
         assert not PublicKeyXOnly(group.x_only).verify(signature.bip340(), message)
 
 
 def test_transactions_and_sighashes_match_embit() -> None:
     group, _ = deal(2, 3)
-    own = home(BITCOIN, group.x_only, bytes(32), OWNER_KEY)
+    own = vault_address(BITCOIN, group.x_only, bytes(32), OWNER_KEY)
     spent = [BitcoinOutput(70_000, own.locking), BitcoinOutput(5_000, own.locking)]
     inputs = tuple(Input(Outpoint(bytes([at]) * 32, at), EXIT_AFTER) for at in (1, 2))
     made = Transaction(

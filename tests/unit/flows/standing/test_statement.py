@@ -14,8 +14,15 @@ from py_ecc.secp256k1 import secp256k1 as curve
 
 from keeper.common.hashing import keccak
 from keeper.common.merkle import joint_proof, joint_root, merkle_root
-from keeper.flows.standing.file import AccountStatement, fault, file_text, opened, prove, read_file
-from keeper.flows.standing.margin_table import SheetOwner, candidates, read_sheet, sheet_text
+from keeper.flows.standing.file import (
+    AccountStatement,
+    fault,
+    file_text,
+    identify_signer,
+    prove,
+    read_file,
+)
+from keeper.flows.standing.margin_table import AccountOwner, candidates, parse_table, table_to_json
 from keeper.flows.standing.statement import Statement, typed_data
 from tests.support.standing import GROUP_KEY, NETWORK, VIEW, sheet, trader
 
@@ -103,7 +110,7 @@ def _row(**changes: int) -> AccountStatement:
         (_row(equity=10**12), "not what the committee sealed"),
         (_row(health_ppm=10**9), "not what the committee sealed"),
         (_candidate(lambda each: replace(each, place=0 if each.place else 1)), ""),
-        (_candidate(lambda each: replace(each, owner=SheetOwner(FILE.keys[0], 0))), ""),
+        (_candidate(lambda each: replace(each, owner=AccountOwner(FILE.keys[0], 0))), ""),
         (_candidate(lambda each: FILE.candidates[4]), "twice"),
         (replace(FILE, candidates=FILE.candidates[:-1]), ""),
         (replace(FILE, candidates=FILE.candidates[:15]), "fewer than 16 owners"),
@@ -153,10 +160,10 @@ def test_claims_are_round() -> None:
 
 
 def test_only_the_signature_reveals_the_signer() -> None:
-    found = opened(FILE, signature(3))
+    found = identify_signer(FILE, signature(3))
     assert found is not None
     assert found.owner.key == trader(3).public_key.format()
-    assert opened(FILE, signature(4)) is None
+    assert identify_signer(FILE, signature(4)) is None
 
 
 def test_files_of_two_signers_are_indistinguishable() -> None:
@@ -186,18 +193,18 @@ def test_the_candidate_list_does_not_identify_the_signer() -> None:
 
 
 def test_a_margin_table_round_trips_and_a_false_margin_is_rejected() -> None:
-    text = sheet_text(SHEET)
-    assert read_sheet(text) == SHEET
+    text = table_to_json(SHEET)
+    assert parse_table(text) == SHEET
     body = json.loads(text)
     body["rows"][7][1] += 1
     with pytest.raises(ValueError, match="not those that the committee sealed"):
-        read_sheet(json.dumps(body))
+        parse_table(json.dumps(body))
 
 
 def test_keys_that_do_not_own_their_accounts_are_rejected() -> None:
     row = next(row for row in SHEET.rows if row.equity > 250_000 * 10**6
                and SHEET.owners[row.account].key != trader(3).public_key.format())  # fmt: skip
-    wrong = {**SHEET.owners, row.account: SheetOwner(trader(55).public_key.format(), 0)}
+    wrong = {**SHEET.owners, row.account: AccountOwner(trader(55).public_key.format(), 0)}
     with pytest.raises(ValueError, match="do not own their accounts"):
         prove(replace(SHEET, owners=wrong), CLAIM, signature(3), random.Random(1).randrange)
 
@@ -231,7 +238,7 @@ def test_the_holder_and_the_challenge_are_signed() -> None:
 def test_owners_of_several_accounts_get_the_same_list_as_every_other_candidate() -> None:
     single = sheet(600, rich=600)
     keys = [trader(number).public_key.format() for number in range(300)]
-    owners = {row.account: SheetOwner(keys[at % 300], 0) for at, row in enumerate(single.rows)}
+    owners = {row.account: AccountOwner(keys[at % 300], 0) for at, row in enumerate(single.rows)}
     doubled = replace(single, owners=owners)
     places = candidates(doubled, CLAIM, keys[0])
     listed = [owners[doubled.rows[at].account].key for at in places]

@@ -10,7 +10,7 @@ from keeper.guard.margin.venue import MarginVenue
 from keeper.guard.port import AccountReading, VenueReading
 from keeper.node.doctor.finding import Grade
 from keeper.node.doctor.guard import _key_findings
-from keeper.venues.margin_account import Holding, MarginAccount
+from keeper.venues.margin_account import MarginAccount, MarginHolding
 from tests.support.guard_pairs import SHORT, PairWorld, alerts
 
 
@@ -19,7 +19,7 @@ class WatchOnly(MarginVenue):
         return ["cross"]
 
     async def read_accounts(self, accounts, *, urgent):
-        holding = Holding("ETH", "ETH", Decimal(-1), Decimal(2_000))
+        holding = MarginHolding("ETH", "ETH", Decimal(-1), Decimal(2_000))
         state = self.observe(MarginAccount(self.name, "cross", (holding,), Decimal(60)))
         return VenueReading({one.key: AccountReading(state, ()) for one in accounts})
 

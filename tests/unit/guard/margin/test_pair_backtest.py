@@ -10,7 +10,7 @@ from keeper.guard.margin.backtest import SPREAD, TICK_S, PairTerms, path_of, rep
 from keeper.guard.margin.state import MarginState
 from keeper.guard.margin.trigger import Swing, health_at
 from keeper.guard.planner import CASH
-from keeper.venues.margin_account import Holding, MarginAccount
+from keeper.venues.margin_account import MarginAccount, MarginHolding
 
 
 def path(prices):
@@ -26,7 +26,7 @@ def test_the_backtest_measures_the_same_swing_as_the_running_guard():
 
 @pytest.mark.parametrize("size", [50, -50])
 def test_the_needed_margin_and_the_needed_reduction_reach_the_target(size):
-    holding = Holding(
+    holding = MarginHolding(
         "ETH", "ETH", Decimal(size), Decimal(2_000), tiers=((Decimal("0.02"), Decimal(0)),)
     )
     state, target = MarginState(MarginAccount("", "", (holding,), Decimal(5_000))), health_at(0.08)

@@ -12,7 +12,7 @@ from keeper.guard.margin.state import MarginState
 from keeper.guard.planner import PlannedAccount
 from keeper.guard.port import AccountReading, FundingSource, ProfitRoute
 from keeper.guard.rescue import AUTO, GuardSettings, Rescue, RescueMethod, RescueState
-from keeper.venues.margin_account import Holding, MarginAccount
+from keeper.venues.margin_account import MarginAccount, MarginHolding
 
 NOW_S = 1_800_000_000
 PAIR = Pair(b"p", "ETH", (PairLeg(b"l", "a", Decimal(50)), PairLeg(b"s", "b", Decimal(-50))), 0)
@@ -23,7 +23,7 @@ def plan(size, rescues=(), cap=1_000 * USD, sources=()):
     """Plan for a winning long leg, and a short leg that needs more than $1,000."""
     accounts, readings = {}, {}
     for leg, equity in zip(PAIR.legs, (60_000, 8_000), strict=True):
-        holding = Holding("ETH", "ETH", Decimal(size).copy_sign(leg.size), Decimal(2_000))
+        holding = MarginHolding("ETH", "ETH", Decimal(size).copy_sign(leg.size), Decimal(2_000))
         state = MarginState(MarginAccount(leg.venue, "", (holding,) * bool(size), Decimal(equity)))
         own = sources if leg.account == b"s" else ()
         accounts[leg.account] = PlannedAccount(GuardSettings(0, AUTO, 10**12), state, own, Usage())
@@ -66,6 +66,6 @@ def test_profit_is_withdrawn_only_for_what_the_reserves_lack():
 
 @pytest.mark.parametrize(("maintenance", "at_stake"), [(0, 1_000), (2_500, 2_500)])
 def test_the_maintenance_margin_or_one_percent_of_the_value_is_at_stake(maintenance, at_stake):
-    holding = Holding("ETH", "ETH", Decimal(50), Decimal(2_000))
+    holding = MarginHolding("ETH", "ETH", Decimal(50), Decimal(2_000))
     account = MarginAccount("a", "", (holding,), Decimal(8_000), Decimal(maintenance))
     assert MarginState(account).at_stake == at_stake * USD

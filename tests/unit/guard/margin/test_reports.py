@@ -20,7 +20,7 @@ from keeper.node.dashboard.guard import GuardDashboard
 from keeper.node.doctor.finding import Grade
 from keeper.node.doctor.guard import judge
 from keeper.transactions.request import Mode
-from keeper.venues.margin_account import Holding, MarginAccount
+from keeper.venues.margin_account import MarginAccount, MarginHolding
 from tests.support.guard_memory import AWAY, USDC, World, now
 from tests.support.guard_pairs import LONG, PairWorld
 
@@ -74,7 +74,7 @@ def test_a_loan_that_cannot_follow_the_whole_short_is_reported_beforehand(
         RescueMethod.UNWIND, "unwind", "", capacity * USD, 4, threshold_ppm=830_000,
         below_ppm=below_ppm, underlying="ETH",
     )  # fmt: skip
-    holding = Holding("ETH", "ETH", Decimal(-10), Decimal(2_000))
+    holding = MarginHolding("ETH", "ETH", Decimal(-10), Decimal(2_000))
     short = MarginState(MarginAccount("hyperliquid", "cross", (holding,), Decimal(5_000)))
     legs = PairLeg(b"l", "aave", Decimal(10)), PairLeg(b"s", "hyperliquid", Decimal(-10))
     settings = GuardSettings(1_000_000, AUTO, 0)

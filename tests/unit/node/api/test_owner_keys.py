@@ -15,7 +15,7 @@ from keeper.common.hashing import keccak
 from keeper.common.store import Store
 from keeper.common.units import BlockNumber, ChainId
 from keeper.contracts.records.vault import ACCOUNT_OWNER
-from keeper.flows.standing.margin_table import SheetOwner, account_of, address_of
+from keeper.flows.standing.margin_table import AccountOwner, account_of, address_of
 from keeper.node.api.owner_keys import OwnerKeyStore
 from tests.support.snapshots import CHAIN, SPEC, VAULT
 from tests.support.standing import trader
@@ -123,7 +123,7 @@ async def test_only_a_key_that_owns_the_account_is_kept(autojump_clock: Any) -> 
     book = OwnerKeyStore(SPEC, store, {ChainId(CHAIN): chain}, {ChainId(CHAIN): watcher})
     with trio.move_on_after(35):
         await book.run()
-    assert book.owners == {mine: SheetOwner(alice, 2)}
+    assert book.owners == {mine: AccountOwner(alice, 2)}
     assert chain.asked == 1, "no block is read twice"
     again = OwnerKeyStore(SPEC, store, {}, {})
     assert again.owners == book.owners

@@ -198,7 +198,7 @@ def test_every_flipped_byte_of_every_message_is_survived() -> None:
                     assert effect.digest == net.signers[2]._views[1].digest
                 if isinstance(effect, signer.ShareRefused):
                     assert effect.member == 1
-                assert not isinstance(effect, signer.Sealed)
+                assert not isinstance(effect, signer.RootSigned)
     assert decoded > 50
 
 
