@@ -66,7 +66,7 @@ def _award(award: OpenAward) -> dict[str, Any]:
         "open_at": award.open_at,
         "last": award.last,
         "ill_ever_since": award.liable,
-        "void_on_its_way": bool(award.voiding),
+        "void_on_its_way": bool(award.void_until),
     }
 
 
@@ -129,7 +129,7 @@ def list_(home: Home = Path(), as_json: JsonFlag = False) -> None:
 
 def _award_row(award: OpenAward) -> tuple[object, ...]:
     windows = f"{award.start}…{award.start + award.exclusive}…{award.open_at}…{award.last}"
-    status = "to be voided" if award.voiding else "open"
+    status = "to be voided" if award.void_until else "open"
     winner = "0x" + award.ranks[0].hex()[:8]
     return (award.task.id.hex()[:12], winner, len(award.ranks), award.price, windows, status)
 

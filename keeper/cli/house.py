@@ -30,7 +30,7 @@ from keeper.contracts.records.positions import LEDGER_STATE, accounts, pool_acco
 from keeper.flows.certified_state import account_id, load_state
 from keeper.margin.incremental import IncrementalMargins
 from keeper.settings import config, network
-from keeper.snapshot.clearing.pool_value import PoolValue, pool_holdings, worth
+from keeper.snapshot.clearing.pool_value import PoolValue, pool_holdings, pool_value
 from keeper.transactions.batch_sender import BatchCall
 
 app = typer.Typer(
@@ -68,7 +68,11 @@ def show(name: Name = "", home: Home = Path(), index: Index = 0, as_json: JsonFl
         book = found.get(spec.id)
         if book is None:
             continue
-        value = None if book.unknown else worth(book, ledger, pool_account(state.spec, spec.id))
+        value = (
+            None
+            if book.has_unpriced
+            else pool_value(book, ledger, pool_account(state.spec, spec.id))
+        )
         shares, records = ledger.houses.get(spec.id, PoolShares()), state.tables[spec.id]
         lent = perps.credit_limit(spec, records, pool_account(state.spec, spec.id))
         rows.append(

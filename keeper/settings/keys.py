@@ -19,7 +19,7 @@ from keeper.common.files import read_json, read_text, text_of, toml_of
 from keeper.common.hashing import keccak
 from keeper.settings.config import Config
 from keeper.settings.sections import SignerSection
-from p2p.frost.keyfile import SAFE, Work, decrypt, encrypt, read_private, write_new
+from p2p.frost.keyfile import SAFE, KdfCost, decrypt, encrypt, read_private, write_new
 from p2p.identity import peer_id_of
 
 MAX_KDF_MEMORY = 2**30
@@ -107,7 +107,9 @@ def _decrypt_keystore(keystore: Any, password: str) -> bytes:
     return bytes(Account.decrypt(keystore, password))
 
 
-def create(folder: Path, password: str, work: Work = SAFE, operator: bytes | None = None) -> Keys:
+def create(
+    folder: Path, password: str, work: KdfCost = SAFE, operator: bytes | None = None
+) -> Keys:
     """Generate both keys and write them encrypted. Existing files are never replaced.
 
     Args:

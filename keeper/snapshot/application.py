@@ -25,7 +25,7 @@ from keeper.common.reasons import Reason
 from keeper.contracts.records.committee import FIRST_EPOCH
 from keeper.snapshot.decisions import AttachedObservation, Decision
 from keeper.snapshot.derive import (
-    Lacking,
+    MissingInputs,
     Setting,
     Snapshot,
     Tables,
@@ -62,13 +62,13 @@ class StateStorage(Protocol):
 BACKGROUND_ACCOUNTS = 200
 """Account count from which a view is derived in the background: it takes 10 ms or more."""
 
-Derived = tuple[Snapshot, dict[bytes, bytes]] | Lacking
+DerivationResult = tuple[Snapshot, dict[bytes, bytes]] | MissingInputs
 
 
 class DerivationWorker(Protocol):
     """Derives in the background. `keeper.node.epoch.derivation_thread` implements it."""
 
-    def ask(self, key: bytes, work: Callable[[], Derived]) -> Derived | None:
+    def ask(self, key: bytes, work: Callable[[], DerivationResult]) -> DerivationResult | None:
         """Return the result of `work`, or None while it runs. The caller then retries."""
         ...
 
@@ -86,15 +86,15 @@ class SnapshotApplication:
         setting: Setting,
         tables: Tables,
         storage: StateStorage | None = None,
-        beside: DerivationWorker | None = None,
+        worker: DerivationWorker | None = None,
     ) -> None:
         """Start an epoch. The first starts at genesis, and later ones need a call of `restore`."""
-        self.setting, self.tables, self._storage, self._worker = setting, tables, storage, beside
+        self.setting, self.tables, self._storage, self._worker = setting, tables, storage, worker
         self.bodies: dict[bytes, bytes] = {}
         self.states: dict[bytes, Snapshot] = {}
         if setting.epoch == FIRST_EPOCH:
             self.states[setting.config] = genesis(setting)
-        self.missing: dict[bytes, Missing] = {}
+        self.missing: dict[bytes, MissingState] = {}
         """Certified blocks, by digest, whose state could not be derived here."""
         self._derived: dict[bytes, Snapshot] = {}
         self.waits = False
@@ -110,10 +110,10 @@ class SnapshotApplication:
 
     def check_observation(self, signed: SignedObservation) -> Reason | None:
         """Return why an observation's body does not match its signed roots, or None."""
-        opened = _open(signed.body)
-        if opened is None or opened[0].tick != signed.tick:
+        decoded = _decode_observation(signed.body)
+        if decoded is None or decoded[0].tick != signed.tick:
             return Reason.MALFORMED
-        if opened[1] != (signed.heads_root, signed.prices_root, signed.rest_root):
+        if decoded[1] != (signed.heads_root, signed.prices_root, signed.rest_root):
             return Reason.WRONG_OBSERVATIONS
         return None
 
@@ -123,19 +123,19 @@ class SnapshotApplication:
         observed = self._observed(candidate.observations)
         if before is None or observed is None:
             return None
-        result = self._derive(_key(candidate), before, candidate, observed, dict(self.bodies))
+        result = self._derive(_cache_key(candidate), before, candidate, observed, dict(self.bodies))
         if result is None:
             return NotYet("")
-        if isinstance(result, Lacking):
+        if isinstance(result, MissingInputs):
             return None
         snapshot, attachments = result
         payload = payload_bytes(snapshot, attachments)
-        self._keep(_key(replace(candidate, payload=payload)), snapshot)
+        self._cache(_cache_key(replace(candidate, payload=payload)), snapshot)
         return Proposed(payload, snapshot.root)
 
     def validate(self, candidate: Candidate) -> Verdict:
         """Derive the payload again and compare; a difference names the field that is wrong."""
-        key = _key(candidate)
+        key = _cache_key(candidate)
         if key in self._derived:
             return Valid(self._derived[key].root)
         before = self._state(candidate.parent)
@@ -144,14 +144,14 @@ class SnapshotApplication:
         observed = self._observed(candidate.observations)
         if observed is None:
             return Wrong(Reason.WRONG_OBSERVATIONS, "a body does not match its signed roots")
-        parts = open_payload(candidate.payload)
+        parts = decode_payload(candidate.payload)
         if parts is None:
             return Wrong(Reason.MALFORMED, "payload")
         bodies = {keccak(body): body for body in parts[2]}
         result = self._derive(key, before, candidate, observed, bodies)
         if result is None:
             return NotYet("")
-        if isinstance(result, Lacking):
+        if isinstance(result, MissingInputs):
             if result.blocks:
                 names = ", ".join(f"{ref.chain}:{ref.number}" for ref in result.blocks)
                 return NotYet(f"{Reason.MISSING_BLOCK.value} {names}")
@@ -160,7 +160,7 @@ class SnapshotApplication:
         expected = payload_bytes(snapshot, attachments)
         if candidate.payload != expected:
             return _difference(candidate.payload, expected)
-        self._keep(key, snapshot)
+        self._cache(key, snapshot)
         return Valid(snapshot.root)
 
     def _derive(
@@ -170,18 +170,18 @@ class SnapshotApplication:
         block: Candidate,
         observed: Sequence[AttachedObservation],
         bodies: Mapping[bytes, bytes],
-    ) -> Derived | None:
+    ) -> DerivationResult | None:
         """Return the child of a snapshot, or None while it is being derived in the background."""
-        place = self.setting, self.tables, before, block.view, block.tick
-        work = partial(derive, *place, observed, bodies)
+        arguments = self.setting, self.tables, before, block.view, block.tick
+        work = partial(derive, *arguments, observed, bodies)
         if self._worker is None or len(before.book.registry) < BACKGROUND_ACCOUNTS:
-            made: Derived | None = work()
+            result: DerivationResult | None = work()
         else:
-            made = self._worker.ask(key, work)
-        self.waits |= made is None or isinstance(made, Lacking)
-        return made
+            result = self._worker.ask(key, work)
+        self.waits |= result is None or isinstance(result, MissingInputs)
+        return result
 
-    def complete(self, digest: bytes, raw: bytes) -> Snapshot | None:
+    def restore_missing(self, digest: bytes, raw: bytes) -> Snapshot | None:
         """Return the snapshot of a missing block from its encoded state, or None.
 
         Raises:
@@ -197,27 +197,27 @@ class SnapshotApplication:
         """Remember the state after a block under its digest."""
         if digest in self.states:
             return
-        key = _key(candidate)
+        key = _cache_key(candidate)
         if key not in self._derived:
             self.validate(candidate)
         if key in self._derived:
-            self.hold(digest, self._derived[key])
+            self.add_state(digest, self._derived[key])
         elif digest not in self.missing:
-            self._miss(digest, candidate)
+            self._record_missing(digest, candidate)
 
-    def _miss(self, digest: bytes, candidate: Candidate) -> None:
+    def _record_missing(self, digest: bytes, candidate: Candidate) -> None:
         """Record a block whose state must be fetched from a peer. Only the newest are kept."""
         views = {block.header.view: old for old, block in self.missing.items()}
         full = len(views) >= STATES_KEPT
         if full and candidate.view < min(views):
             return
-        parts = open_payload(candidate.payload)
+        parts = decode_payload(candidate.payload)
         if parts is not None:
-            self.missing[digest] = Missing(parts[0], parts[1])
+            self.missing[digest] = MissingState(parts[0], parts[1])
             if full:
                 del self.missing[views[min(views)]]
 
-    def hold(self, digest: bytes, snapshot: Snapshot) -> None:
+    def add_state(self, digest: bytes, snapshot: Snapshot) -> None:
         """Make a state, derived or checked against a certificate, a possible parent."""
         self.missing.pop(digest, None)
         self.states[digest] = snapshot
@@ -232,9 +232,9 @@ class SnapshotApplication:
     def restore(self, digest: bytes, snapshot: Snapshot) -> None:
         """Make a final snapshot the one possible parent."""
         self.states = {digest: snapshot}
-        self.settle(snapshot.header.view)
+        self.drop_missing_up_to(snapshot.header.view)
 
-    def settle(self, view: int) -> None:
+    def drop_missing_up_to(self, view: int) -> None:
         """Drop the missing states up to a final view whose state is known."""
         self.missing = {d: block for d, block in self.missing.items() if block.header.view > view}
 
@@ -246,7 +246,7 @@ class SnapshotApplication:
         self.waits |= found is None
         return found
 
-    def _keep(self, key: bytes, snapshot: Snapshot) -> None:
+    def _cache(self, key: bytes, snapshot: Snapshot) -> None:
         self._derived[key] = snapshot
         while len(self._derived) > STATES_KEPT:
             self._derived.pop(next(iter(self._derived)))
@@ -256,40 +256,40 @@ class SnapshotApplication:
     ) -> list[AttachedObservation] | None:
         observed = []
         for signed in observations:
-            opened = _open(signed.body)
-            if opened is None or self.check_observation(signed) is not None:
+            decoded = _decode_observation(signed.body)
+            if decoded is None or self.check_observation(signed) is not None:
                 return None
             member = self.setting.members[signed.signer]
-            observed.append(AttachedObservation(signed.signer, member, opened[0]))
+            observed.append(AttachedObservation(signed.signer, member, decoded[0]))
         return sorted(observed, key=lambda one: one.member)
 
 
 @lru_cache(maxsize=256)
-def _open(raw: bytes) -> tuple[ObservationBody, tuple[bytes, bytes, bytes]] | None:
+def _decode_observation(raw: bytes) -> tuple[ObservationBody, tuple[bytes, bytes, bytes]] | None:
     """Decode a body and its roots. Cached, because it is read on arrival, proposal and finality."""
     body = observation.decode(raw)
     return None if body is None else (body, body.roots())
 
 
-def _key(block: Candidate) -> bytes:
+def _cache_key(block: Candidate) -> bytes:
     """Return the cache key of a derivation: a hash of its inputs and its payload."""
     inputs = [
         keccak(observation.signer.to_bytes(8, "big") + observation.body)
         for observation in block.observations
     ]
-    place = block.view.to_bytes(8, "big") + block.tick.to_bytes(8, "big")
-    return keccak(block.parent + place + keccak(b"".join(inputs)) + block.payload)
+    position = block.view.to_bytes(8, "big") + block.tick.to_bytes(8, "big")
+    return keccak(block.parent + position + keccak(b"".join(inputs)) + block.payload)
 
 
 @dataclass(frozen=True, slots=True)
-class Missing:
+class MissingState:
     """A certified block whose state is missing. The header contains the state's hash."""
 
     header: SnapshotHeader
     decisions: tuple[Decision, ...]
 
 
-def open_payload(payload: bytes) -> Payload | None:
+def decode_payload(payload: bytes) -> Payload | None:
     """Return header, decisions and attached bodies of a payload, or None when malformed."""
     try:
         parts = PAYLOAD.decode(payload)
@@ -307,13 +307,13 @@ _FIELDS = {
 
 def _difference(payload: bytes, expected: bytes) -> Wrong:
     """Return a verdict that names the field in which a payload differs from the expected one."""
-    given, right = open_payload(payload), open_payload(expected)
-    if given is None or right is None:
+    received, correct = decode_payload(payload), decode_payload(expected)
+    if received is None or correct is None:
         return Wrong(Reason.MALFORMED, "payload")
     for name in SnapshotHeader.__slots__:
-        if getattr(given[0], name) != getattr(right[0], name):
+        if getattr(received[0], name) != getattr(correct[0], name):
             return Wrong(_FIELDS.get(name, Reason.WRONG_HEADER), name)
-    if given[1] != right[1]:
-        odd = sorted({d.kind for d in set(given[1]) ^ set(right[1])})
-        return Wrong(Reason.WRONG_DECISIONS, " ".join(odd))
+    if received[1] != correct[1]:
+        differing = sorted({d.kind for d in set(received[1]) ^ set(correct[1])})
+        return Wrong(Reason.WRONG_DECISIONS, " ".join(differing))
     return Wrong(Reason.MALFORMED, "the payload is not canonical or attaches too much")

@@ -81,7 +81,7 @@ class Archive:
             " view INTEGER NOT NULL, book BLOB NOT NULL)",
             *_DECIDED,
             _KEPT,
-            steps={(1, 2): _find_decided, (2, 3): lambda rows: rows.execute(_KEPT)},
+            steps={(1, 2): _migrate_to_leaf_index, (2, 3): lambda rows: rows.execute(_KEPT)},
         )
 
     def _select(self, where: str, arguments: tuple[object, ...] = ()) -> list[Archived]:
@@ -104,22 +104,22 @@ class Archive:
                     now_ms,
                 ),
             )
-            kept = rows.execute(
+            copied = rows.execute(
                 "INSERT OR REPLACE INTO newest_book"
                 " SELECT 1, view, book FROM kept_states WHERE digest = ?",
                 (digest,),
             )
-            if kept.rowcount < 1:
+            if copied.rowcount < 1:
                 rows.execute(
                     "INSERT OR REPLACE INTO newest_book VALUES (1, ?, ?)",
                     (header.view, snapshot.book.encode()),
                 )
             rows.execute("DELETE FROM kept_states WHERE view <= ?", (header.view,))
-            _decide(rows, header.view, [decision.leaf for decision in snapshot.decisions])
-            over = rows.execute(f"{_COUNT} WHERE view < ?", (oldest,)).fetchone()
+            _index_leaves(rows, header.view, [decision.leaf for decision in snapshot.decisions])
+            pruned = rows.execute(f"{_COUNT} WHERE view < ?", (oldest,)).fetchone()
             for table in ("snapshots", "decided"):
                 rows.execute(f"DELETE FROM {table} WHERE view < ?", (oldest,))  # noqa: S608 - our own table names
-        self._count(added.rowcount - over[0], -over[1])
+        self._count(added.rowcount - pruned[0], -pruned[1])
 
     def keep(self, digest: bytes, snapshot: Snapshot) -> None:
         """Store the state after a block that may become final."""
@@ -141,7 +141,7 @@ class Archive:
         with self._store.cached() as rows:
             rows.execute("DELETE FROM kept_states WHERE digest = ?", (digest,))
 
-    def kept(self) -> list[tuple[bytes, Snapshot]]:
+    def pending_states(self) -> list[tuple[bytes, Snapshot]]:
         """Return the states after blocks that are not final here, oldest first."""
         found = self._store.read(
             "SELECT digest, header, decisions, root, book FROM kept_states ORDER BY view, digest"
@@ -151,14 +151,14 @@ class Archive:
                 digest,
                 Snapshot(
                     HEADER.decode(header),
-                    decode_state(book),
+                    decode_state(state),
                     DECISIONS.decode(decisions),
                     {},
                     {},
                     root,
                 ),
             )
-            for digest, header, decisions, root, book in found
+            for digest, header, decisions, root, state in found
         ]
 
     def add_seal(self, view: int, seal: tuple[int, int, int], now_ms: int) -> None:
@@ -226,12 +226,12 @@ class Archive:
 
         Legs and margins are not stored, because the next view derives them again.
         """
-        newest, held = self.newest(), self.newest_book()
-        if newest is None or held is None or newest.header.view != held[0]:
+        newest, stored = self.newest(), self.newest_book()
+        if newest is None or stored is None or newest.header.view != stored[0]:
             return None
-        if held[1].hash() != newest.header.book_hash:
+        if stored[1].hash() != newest.header.book_hash:
             return None
-        snapshot = Snapshot(newest.header, held[1], newest.decisions, {}, {}, newest.root)
+        snapshot = Snapshot(newest.header, stored[1], newest.decisions, {}, {}, newest.root)
         return newest.digest, snapshot
 
     def counts(self) -> tuple[int, int]:
@@ -250,18 +250,18 @@ class Archive:
         return view, decode_state(raw)
 
 
-def _decide(rows: sqlite3.Connection, view: int, leaves: Sequence[bytes]) -> None:
+def _index_leaves(rows: sqlite3.Connection, view: int, leaves: Sequence[bytes]) -> None:
     rows.executemany(
         "INSERT OR IGNORE INTO decided VALUES (?, ?)", [(leaf, view) for leaf in leaves]
     )
 
 
-def _find_decided(rows: sqlite3.Connection) -> None:
+def _migrate_to_leaf_index(rows: sqlite3.Connection) -> None:
     """Migrate to version 2, which indexes leaves so that a lookup need not read every view."""
     for statement in _DECIDED:
         rows.execute(statement)
     for view, decisions in rows.execute("SELECT view, decisions FROM snapshots").fetchall():
-        _decide(rows, view, [decision.leaf for decision in DECISIONS.decode(decisions)])
+        _index_leaves(rows, view, [decision.leaf for decision in DECISIONS.decode(decisions)])
 
 
 def _archived(row: tuple[Any, ...]) -> Archived:

@@ -1,5 +1,7 @@
 """Estimate each chain's block rate, for contracts that measure time in blocks (clock.py).
 
+A chain's cut is its final block that the keepers agreed on in a view.
+
     cut of this view ─┐
     an older cut ─────┴─▶ blocks per second ─▶ head = cut + age of the cut · block rate
 
@@ -19,41 +21,41 @@ STATE = "pace"
 """Key of the block rates in the agreed state."""
 SPAN_S = 600
 """Minimum age of the older cut once the network has run that long, so that bursts average out."""
-SHORTEST_S = 30
+MIN_SPAN_S = 30
 """Shortest span from which a rate is estimated."""
-Mark = tuple[int, int]
+Sample = tuple[int, int]
 """Number and time of a block."""
-Marks = Mapping[ChainId, Spread[tuple[Mark, Mark]]]
-_CODEC = Codec[Marks](Marks, blank={})
-_marks = lru_cache(maxsize=8)(_CODEC.decode)
+Samples = Mapping[ChainId, Spread[tuple[Sample, Sample]]]
+_CODEC = Codec[Samples](Samples, blank={})
+_samples = lru_cache(maxsize=8)(_CODEC.decode)
 
 
 def advance(state: bytes, cut: Mapping[ChainId, CutBlock]) -> bytes:
-    """Return the state after a view: per chain an old mark, and the one that will replace it."""
-    marks = dict(_marks(state))
-    for chain, ref in cut.items():
-        here = (ref.number, ref.timestamp)
-        old, new = marks.get(chain, (here, here))
-        if ref.timestamp >= new[1] + SPAN_S:
-            old, new = new, here
-        marks[chain] = old, new
-    return _CODEC.encode(marks)
+    """Return the state after a view: per chain an old sample, and the one that will replace it."""
+    samples = dict(_samples(state))
+    for chain, block in cut.items():
+        current = (block.number, block.timestamp)
+        old, new = samples.get(chain, (current, current))
+        if block.timestamp >= new[1] + SPAN_S:
+            old, new = new, current
+        samples[chain] = old, new
+    return _CODEC.encode(samples)
 
 
 def blocks_in(context: Context, chain: ChainId, seconds: int) -> int:
     """Return the blocks that a chain produces in a time, rounded up; 0 if the rate is unknown."""
-    ref, known = context.cut[chain], _marks(context.block_rates).get(chain)
-    number, at = known[0] if known else (ref.number, ref.timestamp)
-    passed = ref.timestamp - at
-    return 0 if passed < SHORTEST_S else ceil_div(seconds * (ref.number - number), passed)
+    block, pair = context.cut[chain], _samples(context.block_rates).get(chain)
+    number, at = pair[0] if pair else (block.number, block.timestamp)
+    elapsed = block.timestamp - at
+    return 0 if elapsed < MIN_SPAN_S else ceil_div(seconds * (block.number - number), elapsed)
 
 
-def seconds_of(context: Context, chain: ChainId, blocks: int) -> int:
+def seconds_for(context: Context, chain: ChainId, blocks: int) -> int:
     """Return the seconds that some blocks take, rounded up; 0 if the rate is unknown."""
-    ref, known = context.cut[chain], _marks(context.block_rates).get(chain)
-    number, at = known[0] if known else (ref.number, ref.timestamp)
-    passed, made = ref.timestamp - at, ref.number - number
-    return 0 if passed < SHORTEST_S or not made else ceil_div(blocks * passed, made)
+    block, pair = context.cut[chain], _samples(context.block_rates).get(chain)
+    number, at = pair[0] if pair else (block.number, block.timestamp)
+    elapsed, produced = block.timestamp - at, block.number - number
+    return 0 if elapsed < MIN_SPAN_S or not produced else ceil_div(blocks * elapsed, produced)
 
 
 def head(context: Context, chain: ChainId) -> int:
@@ -62,7 +64,7 @@ def head(context: Context, chain: ChainId) -> int:
     The extrapolation is capped at the hard age limit. An older chain may have halted, and its
     collateral no longer counts anyway.
     """
-    ref, limits = context.cut[chain], context.parameters.breakers
-    lag = ceil_div(context.now_ms, 1000) - ref.timestamp
+    block, limits = context.cut[chain], context.parameters.breakers
+    lag = ceil_div(context.now_ms, 1000) - block.timestamp
     ahead = blocks_in(context, chain, max(0, min(lag, limits.state_hard_age_s)))
-    return ref.number + max(ahead, context.network.chain(chain).finality_depth)
+    return block.number + max(ahead, context.network.chain(chain).finality_depth)

@@ -1,5 +1,7 @@
 """Limit the decisions in flight per kind, and order requests fairly when not all can be served.
 
+A decision is in flight from the view that makes it until its contract executes it or it expires.
+
 Each kind has its own limit in `IN_FLIGHT`, so requests of one kind cannot starve another, and the
 limits sum to less than the agreed state can hold. Untrusted requests are ordered by a hash of the
 view, so no account can choose to be first.
@@ -35,7 +37,7 @@ MAX_EVALUATED = 256
 MAX_PER_ACCOUNT = 4
 """Maximum decisions of one kind in flight for one account. Its further requests wait."""
 
-Asked = TypeVar("Asked")
+Request = TypeVar("Request")
 
 
 def free_slots(context: Context, kind: str, limit: int) -> int:
@@ -46,8 +48,8 @@ def free_slots(context: Context, kind: str, limit: int) -> int:
 
 
 def shuffled(
-    context: Context, requests: Iterable[Asked], name: Callable[[Asked], bytes]
-) -> list[Asked]:
+    context: Context, requests: Iterable[Request], name: Callable[[Request], bytes]
+) -> list[Request]:
     """Return the requests in a pseudo-random order that changes with every view."""
     view = context.view.to_bytes(8, "big")
     return sorted(requests, key=lambda one: keccak(view + name(one)))

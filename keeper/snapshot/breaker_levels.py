@@ -50,36 +50,36 @@ def level(
     context: Context, action: RestrictedAction, chain: ChainId, *scopes: bytes
 ) -> BreakerLevel:
     """Return the strictest level of an action on a chain."""
-    asked = {EVERYWHERE, chain_scope(chain), *scopes}
-    found = [
+    relevant = {EVERYWHERE, chain_scope(chain), *scopes}
+    levels = [
         BreakerLevel(decision.fields[2])
         for decision in context.outstanding
         if decision.kind == "BreakerChange"
         and decision.chain == chain
-        and decision.fields[0] in asked
+        and decision.fields[0] in relevant
         and decision.fields[1] == action
         and isinstance(decision.fields[2], int)
     ]
-    found += _in_force(context, action, chain, asked)
-    return max(found, default=BreakerLevel.CLOSED)
+    levels += _in_force(context, action, chain, relevant)
+    return max(levels, default=BreakerLevel.CLOSED)
 
 
-def countable(context: Context, engine: Engine, legs: Iterable[Leg]) -> tuple[Leg, ...]:
+def reliable_legs(context: Context, engine: Engine, legs: Iterable[Leg]) -> tuple[Leg, ...]:
     """Return the legs without the collateral and gains on unreliable chains.
 
     A chain is unreliable if it broke finality or its state exceeds the hard age limit. Its
     collateral and gains secure no new obligations, but its debts still count. Bitcoin collateral
     counts only as far as the committee's bonds cover it.
     """
-    hard = context.parameters.breakers.state_hard_age_s
-    gone = {
+    hard_age_s = context.parameters.breakers.state_hard_age_s
+    unreliable = {
         chain
         for chain in context.cut
-        if age_s(context, chain) > hard or stopped(context, RestrictedAction.SIGN, chain)
+        if age_s(context, chain) > hard_age_s or stopped(context, RestrictedAction.SIGN, chain)
     }
     kept = []
     for leg in legs:
-        if leg.chain not in gone:
+        if leg.chain not in unreliable:
             kept.append(backed(context, leg))
         elif leg.kind is LegKind.PERP:
             kept.append(without_gain(engine, leg))

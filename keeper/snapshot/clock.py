@@ -13,9 +13,9 @@ from keeper.settings.network import SECONDS
 from keeper.snapshot import block_rate
 from keeper.snapshot.decisions import Context
 
-MIN_LIFE_S = 120
+MIN_LIFETIME_S = 120
 """Minimum lifetime of a decision: enough to seal, send and mine it on a busy day."""
-DEFAULT_LIFE_S = 600
+DEFAULT_LIFETIME_S = 600
 """Lifetime of decisions that have no parameter for it. Even a slow chain makes dozens of blocks."""
 TURN_S, TURN_BLOCKS = 4, 3
 """Minimum length of a keeper's turn at a task, so that one missed block does not cost its bond."""
@@ -28,7 +28,7 @@ def at_cut(context: Context, chain: ChainId) -> int:
     return context.clocks[chain]
 
 
-def present(context: Context, chain: ChainId) -> int:
+def now_on(context: Context, chain: ChainId) -> int:
     """Return the current time on the clock of a chain's contracts."""
     if context.network.generation == SECONDS:
         return ceil_div(context.now_ms, 1000)
@@ -42,23 +42,23 @@ def duration(context: Context, chain: ChainId, seconds: int) -> int:
     return block_rate.blocks_in(context, chain, seconds)
 
 
-def until(context: Context, chain: ChainId, life: int) -> int:
-    """Return the expiry of a decision that is made now with lifetime `life`, on this clock."""
+def expiry_after(context: Context, chain: ChainId, lifetime: int) -> int:
+    """Return the expiry of a decision that is made now with lifetime `lifetime`, on this clock."""
     if context.network.chain(chain).ledger:
         return NEVER
-    return present(context, chain) + max(life, duration(context, chain, MIN_LIFE_S))
+    return now_on(context, chain) + max(lifetime, duration(context, chain, MIN_LIFETIME_S))
 
 
 def default_expiry(context: Context, chain: ChainId, blocks: int) -> int:
     """Return the expiry of a decision without a lifetime parameter; generation 1 uses `blocks`."""
-    life = DEFAULT_LIFE_S if context.network.generation == SECONDS else blocks
-    return until(context, chain, life)
+    lifetime = DEFAULT_LIFETIME_S if context.network.generation == SECONDS else blocks
+    return expiry_after(context, chain, lifetime)
 
 
-def turn(context: Context, chain: ChainId) -> int:
+def min_turn(context: Context, chain: ChainId) -> int:
     """Return the minimum length of a keeper's turn, on this clock."""
     if context.network.generation == SECONDS:
-        return max(TURN_S, block_rate.seconds_of(context, chain, TURN_BLOCKS))
+        return max(TURN_S, block_rate.seconds_for(context, chain, TURN_BLOCKS))
     return duration(context, chain, TURN_S)
 
 
@@ -67,5 +67,5 @@ def stalled(context: Context, chain: ChainId, start: int, end: int, turn_s: int)
     before, now = context.previous_cut.get(chain), context.cut[chain]
     if not before or now.timestamp < start or before.timestamp > end:
         return False
-    usual = block_rate.seconds_of(context, chain, now.number - before.number)
+    usual = block_rate.seconds_for(context, chain, now.number - before.number)
     return usual > 0 and 2 * (now.timestamp - before.timestamp - usual) >= turn_s

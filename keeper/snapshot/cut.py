@@ -1,5 +1,7 @@
 """Choose the cut: one finalised block per chain that enough members observed.
 
+The cut is the set of blocks at which a snapshot reads the chains.
+
     member 0   ── 7 ── 8 ── 9          8 is named by three and passed by all four;
     member 1   ── 7 ── 8               9 is named by one only:  the cut is 8
     member 2   ── 7 ── 8
@@ -43,18 +45,18 @@ def _choose(
     faults: int,
     quorum: int,
 ) -> CutBlock | None:
-    named: dict[SeenHead, int] = defaultdict(int)
+    reports: dict[SeenHead, int] = defaultdict(int)
     heights: list[int] = []
     for observation in observed:
         heads = [head for head in observation.body.heads if head.chain == chain]
         for head in heads:
-            named[head] += 1
+            reports[head] += 1
         if heads:
             heights.append(max(head.number for head in heads))
     floor = -1 if parent is None else parent.number
     eligible = [
         head
-        for head, count in named.items()
+        for head, count in reports.items()
         if count > faults
         and head.number > floor
         and sum(height >= head.number for height in heights) >= quorum

@@ -1,5 +1,9 @@
 """Decisions, and the interface and inputs of the rules that derive them.
 
+A decision is an instruction for a contract, such as paying a withdrawal. The contract accepts it as
+a Merkle leaf under a root that carries the committee's threshold signature (the seal). The cut is
+the agreed final block of each chain.
+
     parent's state + agreed observations + agreed chain tables ─▶ rule ─▶ decisions, its new state
 
 A rule is pure: every keeper derives the same decisions from the same inputs, and validates a
@@ -95,7 +99,7 @@ class Context:
     Args:
         network: the descriptor.
         parameters: the set in force.
-        governed: state of `keeper.snapshot.governance` after this view.
+        governance_state: state of `keeper.snapshot.governance` after this view.
         block_rates: state of `keeper.snapshot.block_rate` after this view.
         epoch: committee epoch.
         rule_set: number of the rules in force; a rule that changed branches on it
@@ -110,18 +114,18 @@ class Context:
         prices: agreed price per market.
         legs: the legs of every account that has any, sorted inside.
         engine: values any legs at this view's prices, for what-if calculations.
-        live: the margins, and cached values derived from them.
+        incremental: the margins, and cached values derived from them.
         observed: the attached observations, by member.
         attachments: bodies the proposal carries for hashes in the observations, by hash.
         outstanding: decisions sealed but not yet seen or expired, rules before this one included.
         forgery: the known forged decisions.
         previous_cut: the parent's cut.
-        carried: decisions that this view's cut is the first to show as carried out.
+        executed: decisions that this view's cut is the first to show as carried out.
     """
 
     network: NetworkSpec
     parameters: Parameters
-    governed: bytes
+    governance_state: bytes
     block_rates: bytes
     epoch: int
     rule_set: int
@@ -135,23 +139,23 @@ class Context:
     prices: Mapping[bytes, AgreedPrice]
     legs: Mapping[bytes, tuple[Leg, ...]]
     engine: Engine
-    live: IncrementalMargins
+    incremental: IncrementalMargins
     observed: tuple[AttachedObservation, ...]
     attachments: Mapping[bytes, bytes]
     outstanding: tuple[Decision, ...]
     forgery: Forgery = field(default_factory=Forgery)
     previous_cut: Mapping[ChainId, CutBlock] = field(default_factory=dict)
-    carried: tuple[Decision, ...] = ()
+    executed: tuple[Decision, ...] = ()
 
     @property
     def margins(self) -> Mapping[bytes, AccountMargin]:
         """The evaluated margin of every account with legs."""
-        return self.live.margins
+        return self.incremental.margins
 
     @property
-    def stakes(self) -> Mapping[bytes, AccountMargin]:
+    def exposed_margins(self) -> Mapping[bytes, AccountMargin]:
         """The margins of accounts with positions or debts. No other account has a requirement."""
-        return self.live.stakes
+        return self.incremental.stakes
 
     @property
     def clocks(self) -> dict[ChainId, int]:
@@ -180,7 +184,7 @@ class Context:
             if table is not None and spec.id in self.cut:
                 yield spec, table
 
-    def seen_vaults(self) -> Iterator[tuple[ChainSpec, Table]]:
+    def vaults_at_cut(self) -> Iterator[tuple[ChainSpec, Table]]:
         """Yield the same for each vault. A chain has several after a vault was replaced."""
         for spec, table in self.seen_chains():
             for vault in vaults(spec, table):
@@ -199,7 +203,7 @@ class DecisionRule(Protocol):
         """Return the state before the first view; many rules have none."""
         return b""
 
-    def wanted(self, context: Context, state: bytes) -> frozenset[bytes]:
+    def required_bodies(self, context: Context, state: bytes) -> frozenset[bytes]:
         """Return hashes of bodies a proposal must attach for this rule; most rules need none."""
         return frozenset()
 

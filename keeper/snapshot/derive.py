@@ -1,5 +1,8 @@
 """Derive the next snapshot from the parent's state and the agreed inputs.
 
+A view is one round of consensus. Its cut is the agreed final block of each chain, and a leg is one
+collateral balance, position or debt of an account.
+
     observations ─▶ cut, prices ─▶ tables at the cut ─▶ legs ─▶ margins ─┐
     parent's state ──────────────────────────────────────────────────────┴─▶ rules ─▶ decisions
                                                         header ─▶ Header leaf + decisions ─▶ root
@@ -41,7 +44,7 @@ from keeper.snapshot.decisions import (
 from keeper.snapshot.header import PAYLOAD, VERSION, SnapshotHeader, Totals
 from keeper.snapshot.holdings import LegSources, legs_at
 from keeper.snapshot.marks import engine_of
-from keeper.snapshot.outstanding import is_expired, is_used, repeated, still_outstanding
+from keeper.snapshot.outstanding import decisions_to_repeat, is_expired, is_used, still_outstanding
 from keeper.snapshot.prices import agree_prices, longest_ages_ms
 from keeper.snapshot.registry import register, state_tree, without_empty
 from keeper.snapshot.state import EMPTY_STATE, MAX_OUTSTANDING, SnapshotState
@@ -88,11 +91,11 @@ class Setting:
 
 
 @dataclass(frozen=True, slots=True)
-class Known:
+class DerivationCache:
     """A view's margins and the inputs of its legs, so that the next view is incremental."""
 
-    live: IncrementalMargins
-    read: LegSources
+    margins: IncrementalMargins
+    sources: LegSources
 
 
 @dataclass(frozen=True, slots=True)
@@ -106,7 +109,7 @@ class Snapshot:
         legs, margins: every account that holds something.
         root: decision root, what the committee seals.
         tree: the state tree; empty if the state was fetched from a peer.
-        known: inputs for incremental derivation; None if the state was fetched from a peer.
+        cache: inputs for incremental derivation; None if the state was fetched from a peer.
         failures: one message for each rule that raised in this view and therefore decided nothing.
     """
 
@@ -117,7 +120,7 @@ class Snapshot:
     margins: Mapping[bytes, AccountMargin]
     root: bytes
     tree: Tree = field(default_factory=Tree, compare=False, repr=False)
-    known: Known | None = field(default=None, compare=False, repr=False)
+    cache: DerivationCache | None = field(default=None, compare=False, repr=False)
     failures: tuple[str, ...] = field(default=(), compare=False, repr=False)
 
     def parameters(self, setting: Setting) -> Parameters:
@@ -135,7 +138,7 @@ class Snapshot:
 
 
 @dataclass(frozen=True, slots=True)
-class Lacking:
+class MissingInputs:
     """The inputs that this node lacks: blocks of its index, or bodies by hash."""
 
     blocks: tuple[CutBlock, ...] = ()
@@ -145,7 +148,7 @@ class Lacking:
 def genesis(setting: Setting) -> Snapshot:
     """Return the state before the first view."""
     rules = {rule.name: rule.initial() for rule in setting.rules} | {governance.STATE: b""}
-    book = replace(EMPTY_STATE, rules=rules)
+    state = replace(EMPTY_STATE, rules=rules)
     zero = bytes(32)
     header = SnapshotHeader(
         VERSION,
@@ -158,18 +161,18 @@ def genesis(setting: Setting) -> Snapshot:
         zero,
         zero,
         zero,
-        book.hash(),
+        state.hash(),
         Totals(0, 0, 0, 0),
     )
-    return Snapshot(header, book, (), {}, {}, zero)
+    return Snapshot(header, state, (), {}, {}, zero)
 
 
 def decision_leaves(
     setting: Setting, header: SnapshotHeader, decisions: Sequence[Decision]
 ) -> list[bytes]:
     """Return the Header leaf, then one leaf a decision."""
-    top = header_leaf(setting.network.id, header.epoch, header.view, header.hash())
-    return [top, *(decision.leaf for decision in decisions)]
+    header_hash = header_leaf(setting.network.id, header.epoch, header.view, header.hash())
+    return [header_hash, *(decision.leaf for decision in decisions)]
 
 
 def derive(
@@ -180,7 +183,7 @@ def derive(
     tick: int,
     observed: Sequence[AttachedObservation],
     bodies: Mapping[bytes, bytes],
-) -> tuple[Snapshot, dict[bytes, bytes]] | Lacking:
+) -> tuple[Snapshot, dict[bytes, bytes]] | MissingInputs:
     """Return the next snapshot and the bodies it needs attached, or what is missing for it.
 
     Args:
@@ -195,30 +198,30 @@ def derive(
     if parent.header.epoch == setting.epoch and setting.is_last(parent.book):
         return _after_the_last(setting, parent, view, tick), {}
     prepared = _context(setting, tables, parent, view, tick, observed)
-    if isinstance(prepared, Lacking):
+    if isinstance(prepared, MissingInputs):
         return prepared
     context, sources, states = prepared
-    held = parent.book.rules
-    before = {rule.name: rule.initial() for rule in setting.rules if rule.name not in held}
-    before |= held
+    parent_states = parent.book.rules
+    before = {rule.name: rule.initial() for rule in setting.rules if rule.name not in parent_states}
+    before |= parent_states
     wanted: set[bytes] = set()
     for rule in setting.rules:
-        wanted |= rule.wanted(context, before[rule.name])
-    absent = frozenset(wanted - bodies.keys())
-    if absent:
-        return Lacking(bodies=absent)
+        wanted |= rule.required_bodies(context, before[rule.name])
+    missing_bodies = frozenset(wanted - bodies.keys())
+    if missing_bodies:
+        return MissingInputs(bodies=missing_bodies)
     attachments = {digest: bodies[digest] for digest in sorted(wanted)}
     context = replace(context, attachments=attachments)
-    made, failures, again = list[Decision](), list[str](), repeated(context)
+    new_decisions, failures, repeats = list[Decision](), list[str](), decisions_to_repeat(context)
     for rule in setting.rules:
         states[rule.name], decisions = _run(rule, context, before[rule.name], failures)
         if decisions:
-            made += decisions
+            new_decisions += decisions
             context = replace(context, outstanding=context.outstanding + decisions)
-    made += again[: max(0, MAX_DECISIONS - len(made))]
-    snapshot = _assemble(setting, parent, context, states, made)
-    known = Known(context.live, sources)
-    return replace(snapshot, known=known, failures=tuple(failures)), attachments
+    new_decisions += repeats[: max(0, MAX_DECISIONS - len(new_decisions))]
+    snapshot = _assemble(setting, parent, context, states, new_decisions)
+    cache = DerivationCache(context.incremental, sources)
+    return replace(snapshot, cache=cache, failures=tuple(failures)), attachments
 
 
 def _run(
@@ -247,7 +250,7 @@ def _after_the_last(setting: Setting, parent: Snapshot, view: int, tick: int) ->
     return replace(parent, header=header, decisions=(), root=root, failures=())
 
 
-def _inherited(
+def _in_flight_after(
     setting: Setting, parent: Snapshot, tables: Mapping[ChainId, Table]
 ) -> tuple[Decision, ...]:
     """Return the decisions that were in flight after the parent.
@@ -277,7 +280,7 @@ def _context(
     view: int,
     tick: int,
     observed: Sequence[AttachedObservation],
-) -> tuple[Context, LegSources, dict[str, bytes]] | Lacking:
+) -> tuple[Context, LegSources, dict[str, bytes]] | MissingInputs:
     """Return the rules' inputs, the inputs of the legs, and the states that belong to no rule."""
     network = setting.network
     cut = choose_cut(
@@ -287,21 +290,21 @@ def _context(
         faults=setting.faults,
         quorum=setting.quorum,
     )
-    held: dict[ChainId, Table] = {}
-    lacking = []
+    at_cut: dict[ChainId, Table] = {}
+    missing_blocks = []
     for chain, ref in cut.items():
         table, last = tables.at(ref), parent.cut.get(chain)
         if table is None or (last is not None and last.number < table.complete_after):
-            lacking.append(ref)  # not indexed yet, or already pruned past the parent's cut
+            missing_blocks.append(ref)  # not indexed yet, or already pruned past the parent's cut
         else:
-            held[chain] = table if last is None else table.since(last.number)
-    if lacking:
-        return Lacking(blocks=tuple(lacking))
+            at_cut[chain] = table if last is None else table.since(last.number)
+    if missing_blocks:
+        return MissingInputs(blocks=tuple(missing_blocks))
     now_ms = network.genesis_time_ms + tick * network.tick_ms
     state = governance.advance(
         parent.book.rules.get(governance.STATE, b""),
         network,
-        held,
+        at_cut,
         now_ms // 1000,
         setting.parameters,
         setting.rule_set,
@@ -314,25 +317,27 @@ def _context(
         quorum=setting.quorum,
         now_ms=now_ms,
     )
-    before, in_flight = parent.book.rules, _inherited(setting, parent, held)
+    before, in_flight = parent.book.rules, _in_flight_after(setting, parent, at_cut)
     unspent = before.get(forgery.UNSPENT, b"")
-    ours = concatenate((decision.leaf for decision in in_flight), forgery.unspent_leaves(unspent))
-    forged = forgery.advance(before.get(forgery.STATE, b""), held, ours, now_ms // 1000)
-    sources = LegSources(held, before.get(LEDGER_STATE, b""))
+    legitimate = concatenate(
+        (decision.leaf for decision in in_flight), forgery.unspent_leaves(unspent)
+    )
+    forged = forgery.advance(before.get(forgery.STATE, b""), at_cut, legitimate, now_ms // 1000)
+    sources = LegSources(at_cut, before.get(LEDGER_STATE, b""))
     if setting.rule_set >= 2:
         sources = replace(
             sources,
-            corrections=misplaced(network, held, forged, before),
+            corrections=misplaced(network, at_cut, forged, before),
             dust=dust.advance(before.get(dust.STATE, b""), parameters, prices),
         )
-    known = parent.known
-    live = known.live if known else None
-    legs = legs_at(network, sources, (known.read, known.live.legs) if known else None)
-    engine = engine_of(network, parameters.margin, prices, held, cut, now_ms)
+    cache = parent.cache
+    live = cache.margins if cache else None
+    legs = legs_at(network, sources, (cache.sources, cache.margins.legs) if cache else None)
+    engine = engine_of(network, parameters.margin, prices, at_cut, cut, now_ms)
     context = Context(
         network=network,
         parameters=parameters,
-        governed=state,
+        governance_state=state,
         block_rates=block_rate.advance(parent.book.rules.get(block_rate.STATE, b""), cut),
         epoch=setting.epoch,
         rule_set=setting.rule_set,
@@ -342,11 +347,11 @@ def _context(
         faults=setting.faults,
         members=setting.members,
         cut=cut,
-        tables=held,
+        tables=at_cut,
         prices=prices,
         legs=legs,
         engine=engine,
-        live=IncrementalMargins(engine, legs, live),
+        incremental=IncrementalMargins(engine, legs, live),
         observed=tuple(observed),
         attachments={},
         outstanding=(),
@@ -355,8 +360,10 @@ def _context(
     )
     clocks = context.clocks
     if setting.rule_set >= 2:
-        lasting = (one for one in in_flight if one.kind in forgery.WITHOUT_EXPIRY)
-        unspent = forgery.with_unspent(unspent, [d.leaf for d in lasting if is_expired(d, clocks)])
+        without_expiry = (one for one in in_flight if one.kind in forgery.WITHOUT_EXPIRY)
+        unspent = forgery.with_unspent(
+            unspent, [d.leaf for d in without_expiry if is_expired(d, clocks)]
+        )
     optional = {
         forgery.STATE: forged.encode(),
         forgery.UNSPENT: unspent,
@@ -364,10 +371,12 @@ def _context(
     }
     states = {governance.STATE: state, block_rate.STATE: context.block_rates}
     states |= {name: encoded for name, encoded in optional.items() if encoded}
-    outstanding = still_outstanding(in_flight, held, clocks)
-    left = {decision.leaf for decision in outstanding}
-    carried = tuple(one for one in in_flight if one.leaf not in left and is_used(one, held))
-    return replace(context, outstanding=outstanding, carried=carried), sources, states
+    outstanding = still_outstanding(in_flight, at_cut, clocks)
+    still_open = {decision.leaf for decision in outstanding}
+    executed = tuple(
+        one for one in in_flight if one.leaf not in still_open and is_used(one, at_cut)
+    )
+    return replace(context, outstanding=outstanding, executed=executed), sources, states
 
 
 def _assemble(
@@ -375,9 +384,9 @@ def _assemble(
     parent: Snapshot,
     context: Context,
     states: Mapping[str, bytes],
-    made: Sequence[Decision],
+    new_decisions: Sequence[Decision],
 ) -> Snapshot:
-    decisions = tuple(sorted(made, key=lambda decision: decision.order))
+    decisions = tuple(sorted(new_decisions, key=lambda decision: decision.order))
     outstanding = context.outstanding
     if len(decisions) > MAX_DECISIONS or len(outstanding) > MAX_OUTSTANDING:
         raise AssertionError("rules made more decisions than their bounds allow")
@@ -386,8 +395,8 @@ def _assemble(
     if context.rule_set >= 2:
         registry = without_empty(registry, context.legs)
     tree = state_tree(parent.tree, before, registry)
-    book = SnapshotState(context.prices, registry, dict(states), outstanding)
-    live = context.live
+    state = SnapshotState(context.prices, registry, dict(states), outstanding)
+    live = context.incremental
     equity, imr, mmr = live.total("totals", (), 3, partial(_sums, context.margins))
     header = SnapshotHeader(
         VERSION,
@@ -395,16 +404,16 @@ def _assemble(
         context.view,
         context.tick,
         parent.header.hash(),
-        governance.digest_of(setting.digest, context.governed),
+        governance.digest_of(setting.digest, context.governance_state),
         tuple(context.cut[chain] for chain in sorted(context.cut)),
         merkle_root(price_leaves(context.prices)),
         tree.root,
         watch_root(context),
-        book.hash(),
+        state.hash(),
         Totals(equity, imr, mmr, len(context.legs)),
     )
     root = merkle_root(decision_leaves(setting, header, decisions))
-    return Snapshot(header, book, decisions, live.legs, live.margins, root, tree)
+    return Snapshot(header, state, decisions, live.legs, live.margins, root, tree)
 
 
 def _sums(margins: Mapping[bytes, AccountMargin], account: bytes) -> tuple[int, ...]:
@@ -457,21 +466,21 @@ def watch_root(context: Context) -> bytes:
         leaves = watch_leaves(parameters, epoch, margins)
         return {account: at for at, account in enumerate(sorted(margins))}, KeptTree(leaves)
 
-    def renew(known: Watch, changed: frozenset[bytes]) -> Watch:
-        places, tree = known
+    def renew(cache: Watch, changed: frozenset[bytes]) -> Watch:
+        indices, tree = cache
         if (
-            len(margins) != len(places)
+            len(margins) != len(indices)
             or not margins.keys() >= changed
-            or not places.keys() >= changed
+            or not indices.keys() >= changed
         ):
             return make()
-        return places, tree.changed(
-            {places[one]: _watch_leaf(epoch, one, margins[one]) for one in changed}
+        return indices, tree.changed(
+            {indices[one]: _watch_leaf(epoch, one, margins[one]) for one in changed}
         )
 
     if parameters.margin.watch_health_ppm < SEAL_ALL:
-        return merkle_root(watch_leaves(parameters, epoch, context.stakes))
-    return context.live.once(f"watch root {epoch}", (parameters,), make, renew)[1].root
+        return merkle_root(watch_leaves(parameters, epoch, context.exposed_margins))
+    return context.incremental.once(f"watch root {epoch}", (parameters,), make, renew)[1].root
 
 
 def payload_bytes(snapshot: Snapshot, attachments: Mapping[bytes, bytes]) -> bytes:

@@ -36,7 +36,7 @@ class DustFilter:
     tokens: Mapping[bytes, Wide]
     result: int
 
-    def kept(self, legs: Sequence[Leg]) -> tuple[Leg, ...]:
+    def apply(self, legs: Sequence[Leg]) -> tuple[Leg, ...]:
         """Return the legs of an account that enter the agreed state: none if all are dust.
 
         Collateral that never had a price is always left out. One unit of it, which anyone can
@@ -45,9 +45,9 @@ class DustFilter:
         priced = tuple(
             leg for leg in legs if leg.kind is not LegKind.COLLATERAL or leg.market in self.tokens
         )
-        return priced if any(map(self._counts, priced)) else ()
+        return priced if any(map(self._exceeds_threshold, priced)) else ()
 
-    def _counts(self, leg: Leg) -> bool:
+    def _exceeds_threshold(self, leg: Leg) -> bool:
         if leg.kind is LegKind.COLLATERAL:
             return leg.size >= self.tokens[leg.market]
         return leg.size != 0 or abs(leg.quote) >= self.result

@@ -21,12 +21,12 @@ from keeper.contracts.records.events import GIVEN, WORD, address_at, unsigned
 
 STATE = "forged"
 """Key of the forgeries in the agreed state. It is absent until there is one."""
-TOUCHED_S = 7 * 86_400
+BLOCK_RELEASES_S = 7 * 86_400
 """An account that received a forged credit or bonus gets no release for this long, which gives
 operators time to investigate. The exit rule is faster for an account that owes nothing."""
 RECOVERY_S = 3_600
 """The same for an account that received tokens. They are collected again in less time."""
-MAX_TOUCHED = 4_096
+MAX_RECIPIENTS = 4_096
 """Maximum affected accounts that are tracked. Each costs the attacker a transaction."""
 UNSPENT = "unspent"
 """Key in the agreed state of the leaves that were given up but can still be used."""
@@ -71,41 +71,48 @@ class Forgery:
 
     Args:
         found: those that this view sees first.
-        touched: account → unix second until which nothing is released to it.
+        recipients: account → unix second until which nothing is released to it.
     """
 
     found: tuple[SealEffect, ...] = ()
-    touched: Mapping[bytes, int] = field(default_factory=dict)
+    recipients: Mapping[bytes, int] = field(default_factory=dict)
 
-    def is_fresh(self, account: bytes, now_s: int) -> bool:
-        """Return whether an account was touched within the last `RECOVERY_S`."""
-        left = self.touched.get(account, 0) - now_s
-        return 0 < left <= RECOVERY_S or left > TOUCHED_S - RECOVERY_S
+    def is_recent(self, account: bytes, now_s: int) -> bool:
+        """Return whether an account received a forged decision within the last `RECOVERY_S`."""
+        left = self.recipients.get(account, 0) - now_s
+        return 0 < left <= RECOVERY_S or left > BLOCK_RELEASES_S - RECOVERY_S
 
     def encode(self) -> bytes:
         """Return the bytes for the agreed state; empty if no account is affected."""
-        return _CODEC.encode(self.touched) if self.touched else b""
+        return _CODEC.encode(self.recipients) if self.recipients else b""
 
 
 def advance(
-    state: bytes, tables: Mapping[ChainId, Table], ours: Iterable[bytes], now_s: int
+    state: bytes, tables: Mapping[ChainId, Table], legitimate: Iterable[bytes], now_s: int
 ) -> Forgery:
     """Return the known forgeries after a view.
 
     Args:
         state: the parent's encoded forgery state.
         tables: the tables at this cut, whose finished records are only those since the parent's.
-        ours: leaves that were in flight after the parent, and unspent ones. Read only if needed.
+        legitimate: leaves that were in flight after the parent, and unspent ones. Read only if
+            needed.
         now_s: the view's time.
     """
-    given = [given for chain, table in sorted(tables.items()) for given in _given(chain, table)]
-    known = frozenset(ours if given else ())
-    found = tuple(one for one in given if one.leaf not in known)
-    touched = {who: until for who, until in _CODEC.decode(state).items() if until > now_s}
+    effects = [
+        effects
+        for chain, table in sorted(tables.items())
+        for effects in _logged_effects(chain, table)
+    ]
+    known = frozenset(legitimate if effects else ())
+    found = tuple(one for one in effects if one.leaf not in known)
+    recipients = {
+        account: until for account, until in _CODEC.decode(state).items() if until > now_s
+    }
     for one in found:
-        until = now_s + (RECOVERY_S if one.token.strip(b"\0") else TOUCHED_S)
-        touched[one.account] = max(until, touched.get(one.account, 0))
-    latest = sorted(touched.items(), key=lambda row: (-row[1], row[0]))[:MAX_TOUCHED]
+        until = now_s + (RECOVERY_S if one.token.strip(b"\0") else BLOCK_RELEASES_S)
+        recipients[one.account] = max(until, recipients.get(one.account, 0))
+    latest = sorted(recipients.items(), key=lambda row: (-row[1], row[0]))[:MAX_RECIPIENTS]
     return Forgery(found, dict(sorted(latest)))
 
 
@@ -116,7 +123,7 @@ def with_unspent(state: bytes, given_up: Sequence[bytes]) -> bytes:
     return _UNSPENT.encode(tuple(dict.fromkeys((*given_up, *unspent_leaves(state))))[:MAX_UNSPENT])
 
 
-def _given(chain: ChainId, table: Table) -> Iterator[SealEffect]:
+def _logged_effects(chain: ChainId, table: Table) -> Iterator[SealEffect]:
     for event, rows in sorted(table.over.items()):
         if event[_ADDRESS:] != GIVEN:
             continue

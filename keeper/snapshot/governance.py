@@ -37,7 +37,7 @@ _ANNOUNCED = Codec[tuple[str, int, int]](tuple[str, int, int])
 
 
 @dataclass(frozen=True, slots=True)
-class Governed:
+class GovernanceState:
     """The outcome of governance proposals so far.
 
     Args:
@@ -58,12 +58,12 @@ class Governed:
         """Return the bytes for the agreed state."""
         return _CODEC.encode(self)
 
-    def follows(self, rule_set: int) -> bool:
+    def announces_next(self, rule_set: int) -> bool:
         """Return whether the very next rule set is announced. Rule sets cannot be skipped."""
         return self.rule_set == rule_set + 1
 
 
-_CODEC = Codec(Governed, blank=Governed())
+_CODEC = Codec(GovernanceState, blank=GovernanceState())
 decode = lru_cache(maxsize=8)(_CODEC.decode)
 
 
@@ -72,7 +72,7 @@ def advance(
     network: NetworkSpec,
     tables: Mapping[ChainId, Table],
     now: int,
-    first: Parameters,
+    initial: Parameters,
     rule_set: int = 1,
 ) -> bytes:
     """Return the state after a view.
@@ -82,7 +82,7 @@ def advance(
         network: the descriptor, which names the hub's Breaker.
         tables: the records of each chain at the cut.
         now: agreed time, seconds.
-        first: the descriptor's set.
+        initial: the descriptor's set.
         rule_set: the rule set in force.
     """
     found = proposal(network, tables)
@@ -93,16 +93,16 @@ def advance(
     settled = digest_of_proposal(at, raw)
     if not raw or settled == before.settled:
         return state
-    current = in_force(first, state)
+    current = in_force(initial, state)
     rules = announced(raw)
     if rules is not None:
-        number, asked = rules
-        due = max(asked, at + NOTICE * current.breakers.step_delay_s)
+        number, requested_due = rules
+        due = max(requested_due, at + NOTICE * current.breakers.step_delay_s)
         return replace(before, settled=settled, why="", rule_set=number, due=due).encode()
-    left = wait_s(at, now, current.breakers)
-    if left is None:
+    wait = wait_s(at, now, current.breakers)
+    if wait is None:
         return replace(before, settled=settled, why="it expired before it was agreed on").encode()
-    if left:
+    if wait:
         return state
     try:
         why = refused_change(current, _proposed(raw, rule_set))
@@ -132,10 +132,10 @@ def announcement(rule_set: int, due: int) -> bytes:
 def announced(raw: bytes) -> tuple[int, int] | None:
     """Return (number, time) of an announced rule set, or None for a parameter proposal."""
     try:
-        word, number, due = _ANNOUNCED.decode(raw)
+        label, number, due = _ANNOUNCED.decode(raw)
     except ValueError:
         return None
-    return (number, due) if word == _RULES else None
+    return (number, due) if label == _RULES else None
 
 
 def digest_of_proposal(at: int, raw: bytes) -> bytes:
@@ -156,15 +156,15 @@ def proposal(network: NetworkSpec, tables: Mapping[ChainId, Table]) -> tuple[int
     return at, raw
 
 
-def in_force(first: Parameters, state: bytes) -> Parameters:
+def in_force(initial: Parameters, state: bytes) -> Parameters:
     """Return the set in force.
 
     Args:
-        first: the descriptor's.
+        initial: the descriptor's.
         state: the snapshot's own governance state.
     """
     adopted = decode(state).adopted
-    return _decoded(adopted) if adopted else first
+    return _decoded(adopted) if adopted else initial
 
 
 @lru_cache(maxsize=8)

@@ -1,9 +1,14 @@
-"""Read the legs of all accounts at the cut, re-reading only the accounts whose records changed.
+"""Read every account's legs, re-reading only the accounts whose contract records changed.
+
+A leg is one collateral balance, position or debt of an account at one venue. Legs are read at the
+cut, the final block of each chain that the keepers agreed on. A chain's table holds the newest
+event of each kind and key (a record). The parent is the previous snapshot.
 
     parent's tables ─┐
-    tables at the cut ┴─▶ changed records ─▶ accounts ─▶ readers ─▶ corrections ─▶ dust filter
+    tables at the cut ┴─▶ changed records ─▶ accounts ─▶ legs ─▶ corrections ─▶ dust filter
 
-The incremental read gives the same legs as a full read.
+Corrections undo forged transfers (clearing/recovery.py), and the dust filter drops accounts that
+hold almost nothing (dust.py). The incremental read gives the same legs as a full read.
 """
 
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
@@ -57,7 +62,7 @@ class LegSources:
     Args:
         tables: the records of each chain at the cut.
         ledger: the clearing ledger in the parent's state.
-        corrections: account → collateral to add, negative to subtract (`recovery.misplaced`).
+        corrections: account → collateral to add, negative to subtract (see recovery.py).
         dust: the dust filter; None under rule set 1.
     """
 
@@ -67,35 +72,41 @@ class LegSources:
     dust: DustFilter | None = None
 
 
-def legs_at(network: NetworkSpec, now: LegSources, before: tuple[LegSources, Legs] | None) -> Legs:
+def legs_at(
+    network: NetworkSpec, current: LegSources, before: tuple[LegSources, Legs] | None
+) -> Legs:
     """Return account → legs sorted by key, sorted by account.
 
     Args:
         network: the descriptor.
-        now: the inputs of this view.
+        current: the inputs of this view.
         before: the parent's inputs and legs, or None if they are not known.
     """
-    rules, tables = {LEDGER_STATE: now.ledger}, now.tables
-    touched = None if before is None else _touched(network, now, before[0])
-    if before is None or touched is None:
-        read = accounts(network, tables, rules)
-        every = sorted(read.keys() | now.corrections.keys())
-        return {one: held for one in every if (held := _agreed(now, one, read.get(one, ())))}
-    known = before[1]
-    if not touched:
-        return known
-    some = {chain: AccountRecords(table, touched) for chain, table in tables.items()}
-    read, legs = accounts(network, some, rules, whole=tables), dict(known)
-    for account in touched:
-        if held := _agreed(now, account, read.get(account, ())):
-            legs[account] = held
+    rules, tables = {LEDGER_STATE: current.ledger}, current.tables
+    changed = None if before is None else _changed_accounts(network, current, before[0])
+    if before is None or changed is None:
+        from_records = accounts(network, tables, rules)
+        all_accounts = sorted(from_records.keys() | current.corrections.keys())
+        return {
+            owner: account_legs
+            for owner in all_accounts
+            if (account_legs := _adjusted(current, owner, from_records.get(owner, ())))
+        }
+    old_legs = before[1]
+    if not changed:
+        return old_legs
+    filtered = {chain: AccountRecords(table, changed) for chain, table in tables.items()}
+    from_records, legs = accounts(network, filtered, rules, whole=tables), dict(old_legs)
+    for account in changed:
+        if account_legs := _adjusted(current, account, from_records.get(account, ())):
+            legs[account] = account_legs
         else:
             legs.pop(account, None)
-    return legs if legs.keys() <= known.keys() else dict(sorted(legs.items()))
+    return legs if legs.keys() <= old_legs.keys() else dict(sorted(legs.items()))
 
 
-def _agreed(sources: LegSources, account: bytes, legs: tuple[Leg, ...]) -> tuple[Leg, ...]:
-    """Return the legs that the agreed state holds for an account whose records show `legs`."""
+def _adjusted(sources: LegSources, account: bytes, legs: tuple[Leg, ...]) -> tuple[Leg, ...]:
+    """Return an account's legs after corrections, the dust filter and clamping to 128 bits."""
     if corrections := sources.corrections.get(account):
         by_key = {leg.key: leg for leg in legs}
         for change in corrections:
@@ -104,7 +115,7 @@ def _agreed(sources: LegSources, account: bytes, legs: tuple[Leg, ...]) -> tuple
                 by_key[change.key] = replace(held, size=held.size + change.size)
         legs = tuple(leg for _, leg in sorted(by_key.items()))
     if sources.dust is not None:
-        legs = sources.dust.kept(legs)
+        legs = sources.dust.apply(legs)
     if any(leg.size > MAX_LEG or abs(leg.quote) > MAX_LEG for leg in legs):
         return tuple(replace(leg, size=_clamp(leg.size), quote=_clamp(leg.quote)) for leg in legs)
     return legs
@@ -114,28 +125,30 @@ def _clamp(number: int) -> int:
     return max(-MAX_LEG - 1, min(MAX_LEG, number))
 
 
-def _touched(network: NetworkSpec, now: LegSources, before: LegSources) -> set[bytes] | None:
+def _changed_accounts(
+    network: NetworkSpec, current: LegSources, before: LegSources
+) -> set[bytes] | None:
     """Return the accounts whose legs may have changed, or None if all must be read again."""
-    if now.tables.keys() != before.tables.keys() or now.dust != before.dust:
+    if current.tables.keys() != before.tables.keys() or current.dust != before.dust:
         return None
-    touched = {account for (_, _, account), _, _ in _ledger_rows(before) ^ _ledger_rows(now)}
-    touched |= now.corrections.keys() | before.corrections.keys()
-    for chain, table in now.tables.items():
-        known = before.tables[chain]
-        if table.events is known.events:
+    changed = {account for (_, _, account), _, _ in _ledger_rows(before) ^ _ledger_rows(current)}
+    changed |= current.corrections.keys() | before.corrections.keys()
+    for chain, table in current.tables.items():
+        old_table = before.tables[chain]
+        if table.events is old_table.events:
             continue
         for event, rows in table.events.items():
-            was = known.events.get(event, _NONE)
-            if rows is was:
+            old_rows = old_table.events.get(event, _NO_ROWS)
+            if rows is old_rows:
                 continue
             if event[20:] == vault.SUCCEEDED:
                 return None
             if event[20:] in LEG_EVENTS:
-                touched |= {topics[0] for topics in rows.changed(was) if topics}
+                changed |= {topics[0] for topics in rows.changed(old_rows) if topics}
         spec = network.chain(chain)
-        if perps.markets(spec, table)[:1] != perps.markets(spec, known)[:1]:
+        if perps.markets(spec, table)[:1] != perps.markets(spec, old_table)[:1]:
             return None  # the leg of an unsettled result names the venue's first market
-    return touched
+    return changed
 
 
 def _ledger_rows(sources: LegSources) -> set[tuple[Key, int, bool]]:
@@ -145,4 +158,4 @@ def _ledger_rows(sources: LegSources) -> set[tuple[Key, int, bool]]:
     return settled | {(key, amount, True) for key, amount in ledger.in_transit().items()}
 
 
-_NONE = Rows()
+_NO_ROWS = Rows()

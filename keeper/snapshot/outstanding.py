@@ -1,4 +1,4 @@
-"""Track which sealed decisions are still in flight.
+"""Track which decisions the committee has signed (sealed) and no contract has executed yet.
 
     sealed ──▶ outstanding ──▶ used (the table of its chain shows it)
                            └─▶ expired (its chain's clock is past it at the cut)
@@ -60,7 +60,7 @@ def still_outstanding(
     return tuple(d for d in decisions if not is_used(d, tables) and not is_expired(d, clocks))
 
 
-def repeated(context: Context) -> list[Decision]:
+def decisions_to_repeat(context: Context) -> list[Decision]:
     """Return the outstanding decisions of this epoch that this view contains again.
 
     A view that is finalized only by a descendant has no finality votes. Without repetition, its
@@ -70,9 +70,11 @@ def repeated(context: Context) -> list[Decision]:
         return []
     network, epoch = context.network.id, context.epoch
     return [
-        one
-        for one in context.outstanding
-        if one.kind in NEED_VOTES
-        and one.leaf
-        == NEED_VOTES[one.kind].leaf(network, epoch, one.chain, one.contract, *one.fields)
+        decision
+        for decision in context.outstanding
+        if decision.kind in NEED_VOTES
+        and decision.leaf
+        == NEED_VOTES[decision.kind].leaf(
+            network, epoch, decision.chain, decision.contract, *decision.fields
+        )
     ]

@@ -28,11 +28,15 @@ def register(before: Registry, known_legs: Legs, legs: Legs) -> Registry:
     if legs is known_legs and before:
         return before
     after = dict(before)
-    there = known_legs or before  # without known legs, any registered account may have had some
-    differ = [account for account, held in legs.items() if known_legs.get(account) is not held]
-    for account in sorted({*differ, *(there.keys() - legs.keys())}):
-        held, known = legs.get(account, ()), before.get(account)
-        digest = legs_hash(held)
+    previous = known_legs or before  # without known legs, any registered account may have had some
+    changed = [
+        account
+        for account, account_legs in legs.items()
+        if known_legs.get(account) is not account_legs
+    ]
+    for account in sorted({*changed, *(previous.keys() - legs.keys())}):
+        account_legs, known = legs.get(account, ()), before.get(account)
+        digest = legs_hash(account_legs)
         if known is None:
             after[account] = Registered(len(after), 1, digest)
         elif known.legs_hash != digest:
@@ -56,7 +60,7 @@ def _leaf(account: bytes, entry: Registered) -> bytes:
     return state_leaf(entry.index, account, entry.sequence, entry.legs_hash)
 
 
-def whole_tree(registry: Registry) -> Tree:
+def build_tree(registry: Registry) -> Tree:
     """Build the state tree from scratch."""
     ordered = sorted(registry.items(), key=lambda item: item[1].index)
     return Tree(_leaf(account, entry) for account, entry in ordered)
@@ -71,7 +75,7 @@ def state_tree(tree: Tree, before: Registry, after: Registry) -> Tree:
         after: this view's, made of it by `register` and `without_empty`.
     """
     if len(tree) != len(before) or len(after) < len(before):
-        return whole_tree(after)
+        return build_tree(after)
     if after is before:
         return tree
     next_tree = tree.copy()

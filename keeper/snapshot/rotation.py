@@ -1,10 +1,10 @@
 """Committee rotation: select the next committee, agree on its key, and close the epoch.
 
-    bonds at the cut ─▶ new members? ─ stable for settle_ticks ─▶ called ─▶ key ceremony
+    bonds at the cut ─▶ new members? ─ stable for settle_ticks ─▶ selected ─▶ key ceremony
         f + 1 members report one key ─▶ CommitteeChange leaf per chain ─▶ timelock ─▶ activate
         installed on every chain at the cut ─▶ closed: the next epoch starts from this snapshot
 
-    ceremony timeout (ceremony_ticks) ─▶ absent keepers are barred for a time, others are called
+    ceremony timeout (ceremony_ticks) ─▶ absent keepers are excluded for a time, others selected
     an announced rule set is due ─▶ a committee of the keepers that support it, if there are enough
     key stolen ─▶ Revocation leaf per chain; the same or the next members generate a new key
 
@@ -41,8 +41,8 @@ from p2p.types import Committee, Member
 
 NAME = "committee"
 KIND = COMMITTEE_CHANGE.name
-MAX_BARRED = 64
-CHANGE_BLOCKS = 60
+MAX_EXCLUDED = 64
+DELIVERY_BLOCKS = 60
 """Blocks a sealed change has to reach its chain before it is sealed again."""
 MAX_PER_VIEW = 16
 """Revocations and committee changes in one view; further chains get theirs in the next view."""
@@ -59,22 +59,22 @@ class Rotation:
     Args:
         epoch: the committee it is about.
         since: first tick of this epoch.
-        called: members of the next committee by address; empty if no change is wanted.
+        selected: members of the next committee by address; empty if no change is wanted.
         begins: tick in which their ceremony begins, if the bonds stay as they are until then.
         group_key: x coordinate of the key they made; 0 while it is not agreed.
-        barred: (address, tick) pairs by address: not to be called before that tick.
+        excluded: (address, tick) pairs by address: not to be selected before that tick.
         closed: every chain has installed the next epoch.
-        rule_set: number of the rules of the committee called; 1 if none is called.
+        rule_set: number of the rules of the selected committee; 1 if there is none.
         ready: members whose release has the rules that are announced, by address.
         stolen: the epochs (this or the previous one) whose group key was stolen.
     """
 
     epoch: int
     since: int
-    called: tuple[Member, ...] = ()
+    selected: tuple[Member, ...] = ()
     begins: int = 0
     group_key: Word = 0
-    barred: tuple[tuple[bytes, int], ...] = ()
+    excluded: tuple[tuple[bytes, int], ...] = ()
     closed: bool = False
     rule_set: Later[int] = 1
     ready: Later[tuple[bytes, ...]] = ()
@@ -85,12 +85,12 @@ class Rotation:
         return _CODEC.encode(self)
 
     def next_committee(self, network: NetworkSpec) -> Committee:
-        """Return the committee that has been called."""
-        return committee_of(network, self.epoch + 1, self.called, self.rule_set)
+        """Return the committee that has been selected."""
+        return committee_of(network, self.epoch + 1, self.selected, self.rule_set)
 
     def in_ceremony(self, tick: int) -> bool:
-        """Return whether the called members should be generating their key now."""
-        return bool(self.called) and not self.closed and tick >= self.begins
+        """Return whether the selected members should be generating their key now."""
+        return bool(self.selected) and not self.closed and tick >= self.begins
 
 
 _CODEC = Codec[Rotation](Rotation)
@@ -104,14 +104,14 @@ def decode(state: bytes) -> Rotation | None:
     return _CODEC.decode(state) if state else None
 
 
-def of_book(book: SnapshotState) -> Rotation | None:
+def rotation_of(agreed: SnapshotState) -> Rotation | None:
     """Return the rotation state within an agreed state."""
-    return decode(book.rules.get(NAME, b""))
+    return decode(agreed.rules.get(NAME, b""))
 
 
-def is_closed(epoch: int, book: SnapshotState) -> bool:
+def is_closed(epoch: int, agreed: SnapshotState) -> bool:
     """Return whether this agreed state is the last of an epoch."""
-    state = of_book(book)
+    state = rotation_of(agreed)
     return state is not None and state.closed and state.epoch == epoch
 
 
@@ -123,114 +123,122 @@ class CommitteeRule(DecisionRule):
 
     def derive(self, context: Context, state: bytes) -> tuple[bytes, tuple[Decision, ...]]:
         """Return the next state and this view's revocations and committee changes."""
-        now = decode(state)
-        if now is None or now.epoch != context.epoch:
-            before = now or Rotation(context.epoch, context.tick)
-            now = Rotation(context.epoch, context.tick, barred=before.barred, stolen=before.stolen)
-        shown = {given.epoch for given in context.forgery.found} | set(now.stolen)
-        stolen = tuple(sorted(epoch for epoch in shown if epoch >= context.epoch - 1))
-        now = replace(now, stolen=stolen)
+        current = decode(state)
+        if current is None or current.epoch != context.epoch:
+            before = current or Rotation(context.epoch, context.tick)
+            current = Rotation(
+                context.epoch, context.tick, excluded=before.excluded, stolen=before.stolen
+            )
+        forged_epochs = {effect.epoch for effect in context.forgery.found} | set(current.stolen)
+        stolen = tuple(sorted(epoch for epoch in forged_epochs if epoch >= context.epoch - 1))
+        current = replace(current, stolen=stolen)
         if registered_as(context.network, context.tables, context.epoch + 1) is not None:
-            return replace(now, closed=True).encode(), ()
-        if not now.group_key:
-            now = _call(context, now)
-        decisions = _revocations(context, now) + (_changes(context, now) if now.group_key else ())
+            return replace(current, closed=True).encode(), ()
+        if not current.group_key:
+            current = _advance_selection(context, current)
+        decisions = _revocations(context, current) + (
+            _changes(context, current) if current.group_key else ()
+        )
         if context.rule_set >= 2:
             decisions = decisions[:MAX_PER_VIEW]
-        return now.encode(), tuple(sorted(decisions, key=lambda decision: decision.order))
+        return current.encode(), tuple(sorted(decisions, key=lambda decision: decision.order))
 
 
-def _call(context: Context, now: Rotation) -> Rotation:
+def _advance_selection(context: Context, current: Rotation) -> Rotation:
     """Return the state after one more view in which no key is agreed yet."""
-    if not now.in_ceremony(context.tick):
-        return _settle(context, now)
-    committee = now.next_committee(context.network)
-    key = _named_key(context, committee)
+    if not current.in_ceremony(context.tick):
+        return _select(context, current)
+    committee = current.next_committee(context.network)
+    key = _reported_key(context, committee)
     if key:
-        return replace(now, group_key=key)
+        return replace(current, group_key=key)
     rules = context.parameters.rotation
-    if context.tick < now.begins + rules.ceremony_ticks:
-        return now
+    if context.tick < current.begins + rules.ceremony_ticks:
+        return current
     until = context.tick + rules.barred_ticks
-    barred = dict(now.barred) | dict.fromkeys(_missing(context, committee), until)
-    longest = sorted(barred.items(), key=lambda one: (-one[1], one[0]))[:MAX_BARRED]
-    return replace(now, called=(), begins=0, rule_set=1, barred=tuple(sorted(longest)))
+    excluded = dict(current.excluded) | dict.fromkeys(_to_blame(context, committee), until)
+    longest = sorted(excluded.items(), key=lambda one: (-one[1], one[0]))[:MAX_EXCLUDED]
+    return replace(current, selected=(), begins=0, rule_set=1, excluded=tuple(sorted(longest)))
 
 
-def _settle(context: Context, now: Rotation) -> Rotation:
-    barred = tuple(bar for bar in now.barred if bar[1] > context.tick)
+def _select(context: Context, current: Rotation) -> Rotation:
+    excluded = tuple(entry for entry in current.excluded if entry[1] > context.tick)
     rules = context.parameters.rotation
-    ready, due = _ready(context, now)
-    now = replace(now, barred=barred, ready=ready)
-    early = context.tick < now.since + rules.epoch_ticks or _coins_must_move(context, now)
-    early = early and context.epoch not in now.stolen
-    wanted, rule_set = ((), 1) if early else _wanted(context, now, due)
-    if (wanted, rule_set) == (now.called, now.rule_set):
-        return now
+    ready, due = _ready(context, current)
+    current = replace(current, excluded=excluded, ready=ready)
+    too_early = context.tick < current.since + rules.epoch_ticks or _coins_must_move(
+        context, current
+    )
+    too_early = too_early and context.epoch not in current.stolen
+    members, rule_set = ((), 1) if too_early else _candidates(context, current, due)
+    if (members, rule_set) == (current.selected, current.rule_set):
+        return current
     begins = context.tick + rules.settle_ticks
-    return replace(now, called=wanted, begins=begins, rule_set=rule_set)
+    return replace(current, selected=members, begins=begins, rule_set=rule_set)
 
 
-def _coins_must_move(context: Context, now: Rotation) -> bool:
+def _coins_must_move(context: Context, current: Rotation) -> bool:
     """Return whether another rotation would strand coins that are still under the previous key."""
     if context.rule_set < 2 or not context.network.has_coins:
         return False
-    began_s = (context.network.genesis_time_ms + now.since * context.network.tick_ms) // 1000
-    waits = context.now_ms // 1000 < began_s + COIN_WAIT_S
-    return waits and has_unmoved_coins(context.seen_chains(), began_s)
+    began_s = (context.network.genesis_time_ms + current.since * context.network.tick_ms) // 1000
+    within_wait = context.now_ms // 1000 < began_s + COIN_WAIT_S
+    return within_wait and has_unmoved_coins(context.seen_chains(), began_s)
 
 
-def _wanted(context: Context, now: Rotation, due: bool) -> tuple[tuple[Member, ...], int]:
+def _candidates(context: Context, current: Rotation, due: bool) -> tuple[tuple[Member, ...], int]:
     """Return the members that the bonds select, and the rule set that they will use.
 
     That is the next rule set if it is due and enough keepers support it.
     """
-    barred = frozenset(address for address, _ in now.barred)
+    excluded = frozenset(address for address, _ in current.excluded)
     if due:
-        lacking = frozenset(context.members).difference(now.ready)
-        wanted = next_members(context, barred | lacking, now.called, renew=True)
-        if wanted:
-            return wanted, context.rule_set + 1
-    wanted = next_members(context, barred, now.called, renew=context.epoch in now.stolen)
-    return wanted, context.rule_set if wanted else 1
+        outdated = frozenset(context.members).difference(current.ready)
+        members = next_members(context, excluded | outdated, current.selected, renew=True)
+        if members:
+            return members, context.rule_set + 1
+    members = next_members(
+        context, excluded, current.selected, renew=context.epoch in current.stolen
+    )
+    return members, context.rule_set if members else 1
 
 
-def _revocations(context: Context, now: Rotation) -> tuple[Decision, ...]:
+def _revocations(context: Context, current: Rotation) -> tuple[Decision, ...]:
     """Return revocations of stolen keys for every chain that still accepts them."""
     in_flight = {
         decision.key for decision in context.outstanding if decision.kind == REVOCATION.name
     }
-    made = []
-    for epoch in now.stolen:
+    decisions = []
+    for epoch in current.stolen:
         for spec, table in context.seen_chains():
             contract = spec.contract("Committee")
             key = spec.id.to_bytes(8, "big") + epoch.to_bytes(4, "big")
             if contract is None or epoch in revoked(spec, table) or key in in_flight:
                 continue
-            until = clock.default_expiry(context, spec.id, CHANGE_BLOCKS)
-            made.append(context.decide(REVOCATION, spec.id, contract, key, (epoch,), until))
-    return tuple(made[: free_slots(context, REVOCATION.name, len(made))])
+            until = clock.default_expiry(context, spec.id, DELIVERY_BLOCKS)
+            decisions.append(context.decide(REVOCATION, spec.id, contract, key, (epoch,), until))
+    return tuple(decisions[: free_slots(context, REVOCATION.name, len(decisions))])
 
 
-def _ready(context: Context, now: Rotation) -> tuple[tuple[bytes, ...], bool]:
+def _ready(context: Context, current: Rotation) -> tuple[tuple[bytes, ...], bool]:
     """Return the members that have the announced rules, and whether these are due."""
-    news = governance.decode(context.governed)
-    if not news.follows(context.rule_set):
+    announced = governance.decode(context.governance_state)
+    if not announced.announces_next(context.rule_set):
         return (), False
     supports = {
-        observation.address: observation.body.rule_set >= news.rule_set
+        observation.address: observation.body.rule_set >= announced.rule_set
         for observation in context.observed
     }
-    ready = {member for member in now.ready if supports.get(member, True)} | {
+    ready = {member for member in current.ready if supports.get(member, True)} | {
         k for k, has in supports.items() if has
     }
-    return tuple(sorted(ready)), context.now_ms >= news.due * 1000
+    return tuple(sorted(ready)), context.now_ms >= announced.due * 1000
 
 
 def next_members(
     context: Context,
-    barred: frozenset[bytes],
-    called: Sequence[Member] = (),
+    excluded: frozenset[bytes],
+    selected: Sequence[Member] = (),
     *,
     renew: bool = False,
 ) -> tuple[Member, ...]:
@@ -238,8 +246,8 @@ def next_members(
 
     Args:
         context: the view being decided.
-        barred: keepers that must not be seated.
-        called: members that are already called, with their peer ids at that time. A larger bond
+        excluded: keepers that must not be seated.
+        selected: members that are already selected, with their peer ids at that time. A larger bond
             or a changed peer id no longer takes these seats. Otherwise rivals, or one keeper
             that claims others' peer ids in turn, could prevent every rotation.
         renew: return the current committee too, if it is selected again.
@@ -247,21 +255,21 @@ def next_members(
     network, old = context.network, context.members
     if network.hub not in context.tables:
         return ()
-    kept = {member.address: member.peer_id for member in called}
+    selected_peers = {member.address: member.peer_id for member in selected}
     bonds = bonded(network, context.tables)
     price = seat_price([bonds[member][0] for member in old if member in bonds], context.rule_set)
-    free = {
-        keeper: (stake, kept.get(keeper, peer))
+    eligible = {
+        keeper: (stake, selected_peers.get(keeper, peer))
         for keeper, (stake, peer) in bonds.items()
-        if keeper not in barred and (stake >= price or keeper in old or keeper in kept)
+        if keeper not in excluded and (stake >= price or keeper in old or keeper in selected_peers)
     }
-    found = one_a_peer(free, kept, old)
+    candidates = one_a_peer(eligible, selected_peers, old)
 
     def rank(keeper: bytes) -> tuple[bool, int, bool, bytes]:
-        return (keeper not in kept, -found[keeper][0], keeper not in old, keeper)
+        return (keeper not in selected_peers, -candidates[keeper][0], keeper not in old, keeper)
 
-    staying = [keeper for keeper in old if keeper in found]
-    newcomers = sorted((keeper for keeper in found if keeper not in old), key=rank)
+    staying = [keeper for keeper in old if keeper in candidates]
+    newcomers = sorted((keeper for keeper in candidates if keeper not in old), key=rank)
     # A large reduction in seats is spread over several epochs.
     limit = max(context.parameters.rotation.seats, network.committee_size, quorum(len(old)))
     for joining in range(len(newcomers), -1, -1):
@@ -272,7 +280,7 @@ def next_members(
             return (
                 ()
                 if same and not renew
-                else tuple(Member(keeper, found[keeper][1]) for keeper in chosen)
+                else tuple(Member(keeper, candidates[keeper][1]) for keeper in chosen)
             )
     return ()
 
@@ -283,19 +291,19 @@ def _is_safe_change(old: Sequence[bytes], seats: Sequence[bytes]) -> bool:
     return staying >= quorum(len(old)) and len(seats) - staying <= faults(len(seats))
 
 
-def _named_key(context: Context, committee: Committee) -> int:
+def _reported_key(context: Context, committee: Committee) -> int:
     """Return the generated key that f + 1 members report, or 0."""
-    named = Counter(
+    reports = Counter(
         observation.body.next_key.group_key
         for observation in context.observed
         if observation.body.next_key is not None
         and observation.body.next_key.config == committee.config
     )
-    del named[0]
-    return max((key for key, count in named.items() if count > context.faults), default=0)
+    del reports[0]
+    return max((key for key, count in reports.items() if count > context.faults), default=0)
 
 
-def _missing(context: Context, committee: Committee) -> tuple[bytes, ...]:
+def _to_blame(context: Context, committee: Committee) -> tuple[bytes, ...]:
     """Return the keepers to blame for a ceremony that timed out.
 
     These are the keepers that f + 1 members report absent. If there are none, it is the newcomer
@@ -303,50 +311,50 @@ def _missing(context: Context, committee: Committee) -> tuple[bytes, ...]:
     that takes part in consensus is not blamed if a newcomer is missing too: the fault may be the
     link between the two.
     """
-    called = {member.address for member in committee.members}
+    selected = {member.address for member in committee.members}
     missed = Counter(
         address
         for observation in context.observed
         if observation.body.next_key is not None
         and observation.body.next_key.config == committee.config
         for address in observation.body.next_key.absent
-        if address in called
+        if address in selected
     )
-    by_many = tuple(sorted(one for one, count in missed.items() if count > context.faults))
-    if context.rule_set >= 2 and set(by_many) - set(context.members):
+    reported = tuple(sorted(one for one, count in missed.items() if count > context.faults))
+    if context.rule_set >= 2 and set(reported) - set(context.members):
         voting = {observation.address for observation in context.observed}
-        return tuple(one for one in by_many if one not in voting)
-    if by_many:
-        return by_many
-    newcomers = sorted(called - set(context.members), key=lambda one: (-missed[one], one))
+        return tuple(one for one in reported if one not in voting)
+    if reported:
+        return reported
+    newcomers = sorted(selected - set(context.members), key=lambda one: (-missed[one], one))
     return tuple(newcomers[:1])
 
 
-def _changes(context: Context, now: Rotation) -> tuple[Decision, ...]:
+def _changes(context: Context, current: Rotation) -> tuple[Decision, ...]:
     """Return a committee change for every chain that does not have it yet."""
     in_flight = {decision.chain for decision in context.outstanding if decision.kind == KIND}
-    made = []
+    decisions = []
     for spec in context.network.chains:
         contract = spec.contract("Committee")
         if contract is None or spec.id not in context.cut or spec.id in in_flight:
             continue
         proposed = pending(spec, context.tables[spec.id], context.epoch + 1)
-        if proposed is None or proposed.group_key != now.group_key:
-            made.append(_change(context, spec, contract, now))
-    limit = free_slots(context, KIND, len(made))
-    return tuple(sorted(made, key=lambda decision: decision.order)[:limit])
+        if proposed is None or proposed.group_key != current.group_key:
+            decisions.append(_change(context, spec, contract, current))
+    limit = free_slots(context, KIND, len(decisions))
+    return tuple(sorted(decisions, key=lambda decision: decision.order)[:limit])
 
 
-def _change(context: Context, spec: ChainSpec, contract: bytes, now: Rotation) -> Decision:
-    committee = now.next_committee(context.network)
-    addresses = ["0x" + member.address.hex() for member in now.called]
+def _change(context: Context, spec: ChainSpec, contract: bytes, current: Rotation) -> Decision:
+    committee = current.next_committee(context.network)
+    addresses = ["0x" + member.address.hex() for member in current.selected]
     members_hash = abi_hash(("address[]",), (addresses,))
-    fields = (context.epoch + 1, now.group_key, committee.config, members_hash, NO_EXPIRY)
+    fields = (context.epoch + 1, current.group_key, committee.config, members_hash, NO_EXPIRY)
     return context.decide(
         COMMITTEE_CHANGE,
         spec.id,
         contract,
         key=spec.id.to_bytes(8, "big"),
         fields=fields,
-        expiry=clock.default_expiry(context, spec.id, CHANGE_BLOCKS),
+        expiry=clock.default_expiry(context, spec.id, DELIVERY_BLOCKS),
     )

@@ -1,5 +1,7 @@
 """Prove a decision to a contract: a seal or the members' votes, plus the leaf's Merkle proof.
 
+A seal is the committee's threshold signature of the Merkle root over one view's decisions.
+
 Votes are the stronger proof. Only they can change a committee. After a group key is revoked, a
 contract accepts a root that `Snapshots` stored by votes, and `seal` then only identifies it.
 """
@@ -19,12 +21,12 @@ from p2p.frost.aggregate import Signature, verify_signature
 from p2p.frost.suite import TR
 from p2p.types import Kind
 
-VIEWS_READ = 64
+CACHED_VIEWS = 64
 """Cached views: half a minute of half-second ticks, more than are relayed at one time."""
 
 
 @dataclass(frozen=True, slots=True)
-class Certified:
+class ProvenDecision:
     """A decision with what proves it: the `Seal` struct in field order, and its proof."""
 
     decision: Decision
@@ -46,8 +48,8 @@ def seal_tuple(archived: Archived) -> tuple[int, int, bytes, int, int, int]:
 def leaves_of(network: bytes, archived: Archived) -> Sequence[bytes]:
     """Return the leaves under the root in order: the header, then the decisions."""
     header = archived.header
-    top = header_leaf(network, header.epoch, header.view, header.hash())
-    return [top, *(decision.leaf for decision in archived.decisions)]
+    header_hash = header_leaf(network, header.epoch, header.view, header.hash())
+    return [header_hash, *(decision.leaf for decision in archived.decisions)]
 
 
 class SealedView:
@@ -67,8 +69,8 @@ class SealedView:
     ) -> None:
         self.archived, self.votes = archived, votes
         header = archived.header
-        kept = (header.epoch, header.view, archived.root, 0, 0, 0)
-        self.seal = seal_tuple(archived) if votes is None else kept
+        unsigned_seal = (header.epoch, header.view, archived.root, 0, 0, 0)
+        self.seal = seal_tuple(archived) if votes is None else unsigned_seal
         self._leaves = leaves_of(network, archived)
         self._proofs = Proofs(self._leaves)
 
@@ -76,14 +78,14 @@ class SealedView:
         """Return the proof of the header, the first leaf."""
         return self._proofs.of(0)
 
-    def certify(self, leaf: bytes) -> Certified:
+    def certify(self, leaf: bytes) -> ProvenDecision:
         """Return a decision with its proof.
 
         Raises:
             ValueError: the view did not decide this.
         """
         index = self._leaves.index(leaf)
-        return Certified(self.archived.decisions[index - 1], self.seal, self._proofs.of(index))
+        return ProvenDecision(self.archived.decisions[index - 1], self.seal, self._proofs.of(index))
 
 
 class SealedViews:
@@ -96,22 +98,22 @@ class SealedViews:
 
     def __init__(self, network: bytes, archive: Archive) -> None:
         self._network, self._archive = network, archive
-        self._read: OrderedDict[int, SealedView] = OrderedDict()
+        self._cache: OrderedDict[int, SealedView] = OrderedDict()
 
     def view(self, number: int) -> SealedView | None:
         """Return a view, or None while it is not sealed here."""
-        found = self._read.get(number)
+        found = self._cache.get(number)
         if found is None:
             archived = self._archive.get(number)
             if archived is None or archived.seal is None:
                 return None
-            found = self._read[number] = SealedView(self._network, archived)
-            if len(self._read) > VIEWS_READ:
-                self._read.popitem(last=False)
-        self._read.move_to_end(number)
+            found = self._cache[number] = SealedView(self._network, archived)
+            if len(self._cache) > CACHED_VIEWS:
+                self._cache.popitem(last=False)
+        self._cache.move_to_end(number)
         return found
 
-    def deciding(self, leaf: bytes, from_view: int = 0) -> SealedView | None:
+    def containing(self, leaf: bytes, from_view: int = 0) -> SealedView | None:
         """Return the view, not before `from_view`, that decided a leaf and is sealed here."""
         number = self._archive.sealed_in(leaf, from_view)
         return None if number is None else self.view(number)
@@ -123,7 +125,7 @@ def voted_view(
     """Return a view that decided a leaf, with the votes that finalized it, or None.
 
     A view that was finalized only by a descendant has no such votes. A later view then contains
-    the same decision (`keeper.snapshot.outstanding.repeated`).
+    the same decision (`keeper.snapshot.outstanding.decisions_to_repeat`).
     """
     for number in archive.decided_in(leaf, from_view):
         archived = archive.get(number)

@@ -20,7 +20,7 @@ from keeper.snapshot.derive import (
     watched,
 )
 from keeper.snapshot.header import HEADER_TYPE, header_values
-from keeper.snapshot.registry import whole_tree
+from keeper.snapshot.registry import build_tree
 
 
 def summary(archived: Archived) -> dict[str, Any]:
@@ -108,7 +108,7 @@ def prove_account(
     if archived.seal is None or entry is None:
         raise ValueError("the view is not sealed here, or does not know the account")
     registry = snapshot.book.registry
-    tree = snapshot.tree if len(snapshot.tree) == len(registry) else whole_tree(registry)
+    tree = snapshot.tree if len(snapshot.tree) == len(registry) else build_tree(registry)
     fact = Struct(STATE_TYPE, (entry.index, account, entry.sequence, entry.legs_hash, 0))
     facts = [_fact(setting, archived, group_key, "state", fact, tuple(tree.proof(entry.index)))]
     if account in watched(snapshot.parameters(setting), snapshot.margins):

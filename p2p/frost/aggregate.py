@@ -67,17 +67,17 @@ def verify_signature(
     if signature.suite is not suite or signature.z == 0:
         return False
     key = suite.normal(verifying_key)
-    return _opens(suite, signature.nonce_point, key, message, signature.z)
+    return _verifies(suite, signature.nonce_point, key, message, signature.z)
 
 
-def _opens(suite: Suite, nonce_point: Element, key: Element, message: bytes, z: int) -> bool:
+def _verifies(suite: Suite, nonce_point: Element, key: Element, message: bytes, z: int) -> bool:
     if not suite.is_even(nonce_point):
         return False
     challenge = suite.challenge(nonce_point, key, message)
-    return _equation(suite, z, nonce_point, key, challenge)
+    return _equation_holds(suite, z, nonce_point, key, challenge)
 
 
-def _equation(suite: Suite, z: int, nonce_point: Element, key: Element, factor: int) -> bool:
+def _equation_holds(suite: Suite, z: int, nonce_point: Element, key: Element, factor: int) -> bool:
     group = suite.group
     try:
         return group.base_public(z) == group.sum([nonce_point, group.multiply(key, factor)])
@@ -91,7 +91,9 @@ def verify_share(session: SigningSession, share: SignatureShare) -> bool:
         return False
     point = session.nonce_point(share.identifier)
     key = session.group.verifying_shares[share.identifier]
-    return _equation(session.group.suite, share.z, point, key, session.weight(share.identifier))
+    return _equation_holds(
+        session.group.suite, share.z, point, key, session.weight(share.identifier)
+    )
 
 
 def aggregate(
@@ -107,7 +109,7 @@ def aggregate(
     suite = session.group.suite
     z = sum(share.z for share in shares.values()) % suite.group.order
     nonce_point = suite.normal(session.group_commitment)
-    if z and _equation(suite, z, nonce_point, session.verifying_key, session.challenge):
+    if z and _equation_holds(suite, z, nonce_point, session.verifying_key, session.challenge):
         return Signature(suite, nonce_point, z)
     bad = (i for i in session.identifiers if not verify_share(session, shares[i]))
     return Culprits(tuple(bad))

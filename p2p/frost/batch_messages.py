@@ -20,7 +20,7 @@ from p2p.frost.suite import Identifier
 
 VERSION: Final = 1
 MAX_FRAME: Final = 320 * 1024
-"""A call for 32 digests to 128 signers."""
+"""A share request for 32 digests to 128 signers."""
 _PAIR, _SCALAR = 2 * GROUP.element_size, GROUP.scalar_size
 
 Points = tuple[tuple[Element, Element], ...]
@@ -110,29 +110,29 @@ def decode(raw: bytes, culprit: str = "peer") -> BatchMessage:
         )
         message = _message(tag, (epoch, name, attempt), rest)
         numbers = (version, epoch, attempt)
-        right = all(type(n) is int and 0 <= n < 1 << 32 for n in numbers)
-        right = right and type(name) is bytes and len(name) == 32
-        if version != VERSION or not right or encode(message) != raw:
+        is_valid = all(type(n) is int and 0 <= n < 1 << 32 for n in numbers)
+        is_valid = is_valid and type(name) is bytes and len(name) == 32
+        if version != VERSION or not is_valid or encode(message) != raw:
             raise ValueError("not canonical")
     except (ValueError, TypeError, OverflowError, msgpack.UnpackException) as error:
         raise RemoteFault(culprit, Reason.MALFORMED, f"{len(raw)} bytes") from error
     return message
 
 
-def _message(tag: Any, about: tuple[int, bytes, int], rest: list[Any]) -> BatchMessage:
+def _message(tag: Any, header: tuple[int, bytes, int], rest: list[Any]) -> BatchMessage:
     match tag, rest:
         case 1, []:
-            return Ask(*about)
+            return Ask(*header)
         case 2, [bytes() as points]:
-            return Offer(*about, _points(points))
+            return Offer(*header, _points(points))
         case 3, [list() as entries]:
             found = tuple([(Identifier(i), _points(points)) for i, points in entries])
             order = [i for i, _ in found]
             if any(type(i) is not int for i in order) or order != sorted(set(order)):
                 raise ValueError("entries out of order")
-            return ShareRequest(*about, found)
+            return ShareRequest(*header, found)
         case 4, [bytes() as scalars]:
             parts = [scalars[at : at + _SCALAR] for at in range(0, len(scalars), _SCALAR)]
-            return Shares(*about, tuple([GROUP.decode_scalar(part) for part in parts]))
+            return Shares(*header, tuple([GROUP.decode_scalar(part) for part in parts]))
         case _:
             raise ValueError("unknown message")

@@ -26,33 +26,33 @@ def _nonce(ephemeral: bytes, receiver: bytes) -> bytes:
 
 
 @lru_cache(maxsize=128)
-def _curve(host: bytes) -> bytes:
+def _x25519_key(host: bytes) -> bytes:
     return bytes(sodium.crypto_sign_ed25519_pk_to_curve25519(host))
 
 
-def seal(plain: Secret, host: bytes, random_bytes: RandomBytes) -> tuple[bytes, Secret]:
-    """Return a box for an Ed25519 host key, and the ephemeral secret that opens it in public."""
-    receiver, ephemeral = _curve(host), Secret(random_bytes(32))
+def encrypt(plain: Secret, host: bytes, random_bytes: RandomBytes) -> tuple[bytes, Secret]:
+    """Return a box for an Ed25519 host key, and the ephemeral secret that also decrypts it."""
+    receiver, ephemeral = _x25519_key(host), Secret(random_bytes(32))
     public = sodium.crypto_scalarmult_base(ephemeral.reveal())
     nonce = _nonce(public, receiver)
     box = sodium.crypto_box(plain.reveal(), nonce, receiver, ephemeral.reveal())
     return public + box, ephemeral
 
 
-def open_own(box: bytes, host: bytes, host_seed: Secret) -> Secret | None:
+def decrypt(box: bytes, host: bytes, host_seed: Secret) -> Secret | None:
     """Return the content of a box for one's own host key, or None."""
     secret = sodium.crypto_sign_ed25519_sk_to_curve25519(host_seed.reveal() + host)
     try:
-        return Secret(sodium.crypto_box_seal_open(box, _curve(host), secret))
+        return Secret(sodium.crypto_box_seal_open(box, _x25519_key(host), secret))
     except (CryptoError, TypeError, ValueError):
         return None
 
 
-def open_public(box: bytes, host: bytes, ephemeral: bytes) -> Secret | None:
+def decrypt_revealed(box: bytes, host: bytes, ephemeral: bytes) -> Secret | None:
     """Decrypt a box with its sender's ephemeral secret, or return None if that is wrong."""
     if len(ephemeral) != 32 or len(box) <= OVERHEAD:
         return None
-    receiver = _curve(host)
+    receiver = _x25519_key(host)
     try:
         if sodium.crypto_scalarmult_base(ephemeral) != box[:32]:
             return None

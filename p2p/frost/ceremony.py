@@ -38,7 +38,7 @@ from p2p.frost import boxes
 from p2p.frost.dkg import Blame, CeremonyFault, Participant, share_fits
 from p2p.frost.group import RandomBytes
 from p2p.frost.keys import KeyShare
-from p2p.frost.reshare import Reshaper
+from p2p.frost.reshare import ReshareParticipant
 from p2p.frost.secret import Secret
 from p2p.frost.suite import Identifier
 from p2p.frost.transcript import (
@@ -132,7 +132,7 @@ class Ceremony:
 
         `hello_number` must grow with every start of this member: the time in nanoseconds does.
         """
-        self._number = hello_number
+        self._hello_number = hello_number
         self._ticks_in_step = 0
         self._restarted_at: dict[int, Instant] = {}
         self._late_hellos: dict[int, CeremonyMessage] = {}
@@ -141,7 +141,7 @@ class Ceremony:
         self._seed, self._random_bytes = host_seed, random_bytes
         self._timing = timing or CeremonyTiming()
         self.me = terms.hosts.index(identity.peer_id_of(host_seed.reveal()))
-        self._participant: Participant | Reshaper | None = None
+        self._participant: Participant | ReshareParticipant | None = None
         self._session = NO_SESSION
         self._old_hellos: dict[int, list[bytes]] = {}
         """The superseded hellos of members that restarted."""
@@ -151,10 +151,10 @@ class Ceremony:
         self._ephemeral: dict[int, Secret] = {}
         self._revealed: dict[tuple[int, int], Secret | None] = {}
         self._accused: dict[int, set[int]] = {}
-        self._deviants: set[int] = set()
+        self._disagreeing: set[int] = set()
         self._step = MessageKind.HELLO
         self._share: KeyShare | None = None
-        self._now, self._ends = Instant(0.0), Instant(0.0)
+        self._now, self._step_deadline = Instant(0.0), Instant(0.0)
         self.outcome: Completed | Failed | None = None
         self.deadline: Instant | None = None
 
@@ -178,10 +178,12 @@ class Ceremony:
 
     def start(self, now: Instant) -> tuple[Effect, ...]:
         """Broadcast this member's hello. Call it once."""
-        self._now, self._ends = now, Instant(now + self._timing.join_s)
-        number = b"" if self._number is None else self._number.to_bytes(_NUMBER_BYTES, "big")
+        self._now, self._step_deadline = now, Instant(now + self._timing.join_s)
+        number = (
+            b"" if self._hello_number is None else self._hello_number.to_bytes(_NUMBER_BYTES, "big")
+        )
         hello = pack([self.terms.digest(), number + self._random_bytes(32 - len(number))])
-        return self._after([self._broadcast(MessageKind.HELLO, hello)])
+        return self._advance([self._broadcast(MessageKind.HELLO, hello)])
 
     def receive(self, member: int, message: CeremonyMessage) -> tuple[Effect, ...]:
         """Handle a message from a member that is either its author or a relay."""
@@ -195,9 +197,9 @@ class Ceremony:
         if self._step is MessageKind.HELLO and message.kind is not MessageKind.HELLO:
             self._early[message.kind, member] = message
             return ()
-        return self._after(self._take(member, message))
+        return self._advance(self._handle(member, message))
 
-    def _take(self, member: int, message: CeremonyMessage) -> list[Effect]:
+    def _handle(self, member: int, message: CeremonyMessage) -> list[Effect]:
         session = NO_SESSION if message.kind is MessageKind.HELLO else self._session
         if not message.is_by(self.terms.hosts[member], session):
             author = self._relayed_author(message, session)
@@ -206,16 +208,16 @@ class Ceremony:
             member = author
         try:
             if message.kind is MessageKind.HELLO:
-                return self._hello(member, message)
+                return self._on_hello(member, message)
             if message.kind in _STEPS:
-                return self._hold(member, message)
-            return self._dispute(member, message)
+                return self._store(member, message)
+            return self._on_dispute(member, message)
         except (ValueError, TypeError):
             return self._fail([(member, CeremonyFault.BAD_MESSAGE)])
 
     def _relayed_author(self, message: CeremonyMessage, session: bytes) -> int | None:
         """Return the author of a relayed message of this ceremony, or None."""
-        if self._number is None or message.kind not in _STEPS:
+        if self._hello_number is None or message.kind not in _STEPS:
             return None
         if message.kind is MessageKind.HELLO and self.terms.digest() not in message.body:
             return None  # an honest member may have signed it for another ceremony
@@ -226,13 +228,13 @@ class Ceremony:
         """Return the other members' messages that a member who is behind may lack."""
         self._ticks_in_step += 1
         stuck = self.outcome is None and self._ticks_in_step % RELAY_AFTER == 0
-        if self._number is None or self._step is MessageKind.HELLO or not stuck:
+        if self._hello_number is None or self._step is MessageKind.HELLO or not stuck:
             return []
         kinds = (MessageKind.HELLO, _STEPS[_STEPS.index(self._step) - 1])
-        held = sorted(self._messages.items())
+        stored = sorted(self._messages.items())
         return [
             signed_message
-            for (kind, member), signed_message in held
+            for (kind, member), signed_message in stored
             if kind in kinds and member != self.me
         ]
 
@@ -240,16 +242,16 @@ class Ceremony:
         """Resend this member's messages, or fail if the step has timed out."""
         late = now - (self.deadline or now)
         if late > self._timing.resend_s:  # we stalled, so messages may still be unread
-            self._ends = Instant(self._ends + late)
+            self._step_deadline = Instant(self._step_deadline + late)
         self._now = now
-        if self.outcome is None and now >= self._ends:
-            return self._after(self._expire())
+        if self.outcome is None and now >= self._step_deadline:
+            return self._advance(self._expire())
         own = [
             signed_message
             for (_, member), signed_message in sorted(self._messages.items())
             if member == self.me
         ]
-        return self._after(
+        return self._advance(
             [
                 Broadcast(signed_message)
                 for signed_message in (*own[-2:], *self._disputes, *self._to_relay())
@@ -267,36 +269,36 @@ class Ceremony:
             self._disputes.append(signed)
         return Broadcast(signed)
 
-    def _hello(self, member: int, message: CeremonyMessage) -> list[Effect]:
+    def _on_hello(self, member: int, message: CeremonyMessage) -> list[Effect]:
         """Handle a hello. A restarted member sends a new one, which starts a new session."""
         if unpack_hello(message.body)[0] != self.terms.digest():
             return self._fail([(member, CeremonyFault.WRONG_CONFIG)])
-        held = self._messages.get((MessageKind.HELLO, member), message)
-        if self._number is not None and held is not message:
-            if held.body == message.body or _number_of(message) < _number_of(held):
+        stored = self._messages.get((MessageKind.HELLO, member), message)
+        if self._hello_number is not None and stored is not message:
+            if stored.body == message.body or _number_of(message) < _number_of(stored):
                 return []
-            if _number_of(message) == _number_of(held):
-                self._disputes += [held, message]
-                proof: list[Effect] = [Broadcast(held), Broadcast(message)]
+            if _number_of(message) == _number_of(stored):
+                self._disputes += [stored, message]
+                proof: list[Effect] = [Broadcast(stored), Broadcast(message)]
                 return proof + self._fail([(member, CeremonyFault.EQUIVOCATION)])
             if self._step is MessageKind.CONFIRM:
                 self._late_hellos[member] = message
-        left = self._old_hellos.setdefault(member, [])
-        if self._step is MessageKind.CONFIRM or message.body in left:
+        superseded = self._old_hellos.setdefault(member, [])
+        if self._step is MessageKind.CONFIRM or message.body in superseded:
             return []  # others may have completed with our confirm
         self._messages[MessageKind.HELLO, member] = message
         if self._step is MessageKind.HELLO:
             return []
         # a relay may replay old hellos in a burst, so numbered ones count once per tick
-        if self._number is None or self._restarted_at.get(member) != self._now:
-            left.append(held.body)
+        if self._hello_number is None or self._restarted_at.get(member) != self._now:
+            superseded.append(stored.body)
         self._restarted_at[member] = self._now
-        if len(left) > MAX_RESTARTS:
+        if len(superseded) > MAX_RESTARTS:
             return self._fail([(member, CeremonyFault.RESTARTED)])
-        self._forget_session()
+        self._reset_session()
         return []
 
-    def _forget_session(self) -> None:
+    def _reset_session(self) -> None:
         """Return to the hello step, so that a new session is derived from the current hellos.
 
         Waiting for this session to fail would not work: each member would restart at a different
@@ -306,11 +308,11 @@ class Ceremony:
         self._step = MessageKind.HELLO
         hellos = [key for key in self._messages if key[0] is MessageKind.HELLO]
         self._messages = {key: self._messages[key] for key in hellos}
-        for held in (self._early, self._disputes, self._ephemeral, self._revealed, self._accused):
-            held.clear()
-        self._deviants = set()
+        for stored in (self._early, self._disputes, self._ephemeral, self._revealed, self._accused):
+            stored.clear()
+        self._disagreeing = set()
 
-    def _hold(self, author: int, signed_message: CeremonyMessage) -> list[Effect]:
+    def _store(self, author: int, signed_message: CeremonyMessage) -> list[Effect]:
         """Store a signed message. A second, different one fails the ceremony.
 
         Of two confirms, the one that matches ours counts, since others may have completed with it.
@@ -318,19 +320,19 @@ class Ceremony:
         if author not in self._senders(signed_message.kind):
             return []
         if (signed_message.kind, author) not in self._messages:
-            self._ends = max(self._ends, Instant(self._now + self._timing.step_s))
-        held = self._messages.setdefault((signed_message.kind, author), signed_message)
-        if held.body == signed_message.body:
+            self._step_deadline = max(self._step_deadline, Instant(self._now + self._timing.step_s))
+        stored = self._messages.setdefault((signed_message.kind, author), signed_message)
+        if stored.body == signed_message.body:
             return []
         if signed_message.kind is MessageKind.CONFIRM:
             own = self._messages.get((MessageKind.CONFIRM, self.me))
             if own is not None and own.body == signed_message.body:
                 self._messages[MessageKind.CONFIRM, author] = signed_message
             return []
-        shown = self._broadcast(MessageKind.EXPOSE, pack([author, *self._show(held)]))
-        return [shown, *self._fail([(author, CeremonyFault.EQUIVOCATION)])]
+        exposed = self._broadcast(MessageKind.EXPOSE, pack([author, *self._fields_of(stored)]))
+        return [exposed, *self._fail([(author, CeremonyFault.EQUIVOCATION)])]
 
-    def _after(self, effects: list[Effect]) -> tuple[Effect, ...]:
+    def _advance(self, effects: list[Effect]) -> tuple[Effect, ...]:
         """Advance through every completed step, then set the deadline."""
         while self.outcome is None and not self.missing and not self._accused:
             step = self._step
@@ -341,16 +343,16 @@ class Ceremony:
             self.deadline = None
         else:
             resend = Instant(self._now + self._timing.resend_s)
-            self.deadline = min(resend, self._ends) if self.outcome is None else resend
+            self.deadline = min(resend, self._step_deadline) if self.outcome is None else resend
         return tuple(effects)
 
     @property
     def _is_over(self) -> bool:
-        return self.outcome is not None and self._now >= self._ends
+        return self.outcome is not None and self._now >= self._step_deadline
 
     def _enter(self, step: MessageKind, body: bytes | None) -> list[Effect]:
         self._step, self._ticks_in_step = step, 0
-        self._ends = Instant(self._now + self._timing.step_s)
+        self._step_deadline = Instant(self._now + self._timing.step_s)
         return [] if body is None else [self._broadcast(step, body)]
 
     def _complete(self, step: MessageKind) -> list[Effect]:
@@ -371,15 +373,15 @@ class Ceremony:
     def _commit(self) -> list[Effect]:
         self._session = session_of(self.terms, self._all(MessageKind.HELLO))
         self._participant = self._new_participant()
-        deals = self.me in self.terms.dealing
-        body = pack_package(self._participant.round1()) if deals else None
+        is_dealer = self.me in self.terms.dealing
+        body = pack_package(self._participant.round1()) if is_dealer else None
         effects = self._enter(MessageKind.COMMIT, body)
         for (_, member), message in sorted(self._early.items()):
-            effects += self._take(member, message)
+            effects += self._handle(member, message)
         self._early.clear()
         return effects
 
-    def _new_participant(self) -> Participant | Reshaper:
+    def _new_participant(self) -> Participant | ReshareParticipant:
         terms, me = self.terms, Identifier(self.me + 1)
         if terms.old is None:
             return Participant(
@@ -390,7 +392,7 @@ class Ceremony:
                 self._random_bytes,
                 context=self._session,
             )
-        return Reshaper(
+        return ReshareParticipant(
             terms.old,
             self._old_share,
             me,
@@ -413,18 +415,18 @@ class Ceremony:
             except ValueError:
                 bad.append((i - 1, CeremonyFault.BAD_MESSAGE))
         if bad:
-            return self._denounce(MessageKind.COMMIT, bad)
+            return self._expose_and_fail(MessageKind.COMMIT, bad)
         shares = self._participant.round2(packages)
         if isinstance(shares, Blame):
             faults = [(i - 1, fault) for i, fault in shares.faults]
-            return self._denounce(MessageKind.COMMIT, faults)
+            return self._expose_and_fail(MessageKind.COMMIT, faults)
         if self.me not in self.terms.dealing:
             return self._enter(MessageKind.DEAL, None)
         encrypted = []
         for i in self.terms.identifiers:
             share = shares[i] if i - 1 != self.me else self._participant.own_share()
             host = identity.public_key_of(self.terms.hosts[i - 1])
-            box, ephemeral = boxes.seal(share, host, self._random_bytes)
+            box, ephemeral = boxes.encrypt(share, host, self._random_bytes)
             encrypted.append(box)
             self._ephemeral[i - 1] = ephemeral
             share.wipe()
@@ -434,7 +436,7 @@ class Ceremony:
         assert self._participant is not None
         host, shares = identity.public_key_of(self.terms.hosts[self.me]), {}
         bad: list[tuple[int, CeremonyFault]] = []
-        doubtful: list[int] = []
+        suspects: list[int] = []
         for dealer in self.terms.dealing:
             i = Identifier(dealer + 1)
             try:
@@ -442,14 +444,14 @@ class Ceremony:
             except ValueError:
                 bad.append((i - 1, CeremonyFault.BAD_MESSAGE))
                 continue
-            share = open_share(self.terms.suite, boxes.open_own(box, host, self._seed))
+            share = open_share(self.terms.suite, boxes.decrypt(box, host, self._seed))
             if share is None:
-                doubtful.append(i - 1)
+                suspects.append(i - 1)
             else:
                 shares[i] = share
         if bad:
-            return self._denounce(MessageKind.DEAL, bad)
-        if not doubtful:
+            return self._expose_and_fail(MessageKind.DEAL, bad)
+        if not suspects:
             result = self._participant.finalize(shares)
             if isinstance(result, KeyShare):
                 self._share = result
@@ -457,30 +459,33 @@ class Ceremony:
                     self.terms, self._all(MessageKind.COMMIT), self._all(MessageKind.DEAL)
                 )
                 return self._enter(MessageKind.CONFIRM, pack(seen))
-            doubtful = [i - 1 for i, _ in result.faults]
-        return [self._accuse(dealer) for dealer in doubtful]
+            suspects = [i - 1 for i, _ in result.faults]
+        return [self._accuse(dealer) for dealer in suspects]
 
     def _compare(self) -> list[Effect]:
         """Compare what all members saw of every dealer."""
         own = unpack_confirm(self.terms, self._message(MessageKind.CONFIRM, self.me).body)
-        differing, deviants = set(), set()
+        differing, disagreeing = set(), set()
         for member in range(len(self.terms.hosts)):
             try:
                 seen = unpack_confirm(self.terms, self._message(MessageKind.CONFIRM, member).body)
             except ValueError:
-                deviants.add(member)
+                disagreeing.add(member)
                 continue
             other = {
                 i for i, (mine, theirs) in enumerate(zip(own, seen, strict=True)) if mine != theirs
             }
             differing |= other
-            deviants |= {member} if other else set()
-        if not deviants:
+            disagreeing |= {member} if other else set()
+        if not disagreeing:
             return self._finish()
-        if deviants != self._deviants:
-            self._deviants = deviants
+        if disagreeing != self._disagreeing:
+            self._disagreeing = disagreeing
             dealers = sorted(differing.intersection(self.terms.dealing))
-            return [self._broadcast(MessageKind.EXPOSE, self._copies(dealer)) for dealer in dealers]
+            return [
+                self._broadcast(MessageKind.EXPOSE, self._dealer_messages(dealer))
+                for dealer in dealers
+            ]
         return []
 
     def _finish(self) -> list[Effect]:
@@ -493,14 +498,14 @@ class Ceremony:
             self._all(MessageKind.CONFIRM),
         )
         self.outcome = Completed(self._share, recovery)
-        self._ends = Instant(self._now + self._timing.linger_s)
+        self._step_deadline = Instant(self._now + self._timing.linger_s)
         self._wipe()
         certificate = self._broadcast(
             MessageKind.CERTIFICATE, pack(pack_messages(recovery.confirms))
         )
         return [certificate, self.outcome]
 
-    def _certified(self, body: bytes) -> list[Effect]:
+    def _on_certificate(self, body: bytes) -> list[Effect]:
         """Accept all n confirms from a member that has completed."""
         own = self._messages.get((MessageKind.CONFIRM, self.me))
         signed_messages = unpack_messages(MessageKind.CONFIRM, unpack(body))
@@ -516,34 +521,36 @@ class Ceremony:
     # ---- disputes
 
     @staticmethod
-    def _show(signed_message: CeremonyMessage) -> list[object]:
+    def _fields_of(signed_message: CeremonyMessage) -> list[object]:
         return [int(signed_message.kind), signed_message.body, signed_message.signature]
 
-    def _copies(self, dealer: int) -> bytes:
+    def _dealer_messages(self, dealer: int) -> bytes:
         """Return a dealer's two messages as this member holds them."""
-        held = self._message(MessageKind.COMMIT, dealer), self._message(MessageKind.DEAL, dealer)
-        return pack([dealer, *self._show(held[0]), *self._show(held[1])])
+        stored = self._message(MessageKind.COMMIT, dealer), self._message(MessageKind.DEAL, dealer)
+        return pack([dealer, *self._fields_of(stored[0]), *self._fields_of(stored[1])])
 
-    def _denounce(self, kind: MessageKind, faults: list[tuple[int, CeremonyFault]]) -> list[Effect]:
+    def _expose_and_fail(
+        self, kind: MessageKind, faults: list[tuple[int, CeremonyFault]]
+    ) -> list[Effect]:
         """Fail over invalid broadcasts, and republish them in case others got different ones."""
-        shown = [
+        exposed = [
             self._broadcast(
-                MessageKind.EXPOSE, pack([member, *self._show(self._message(kind, member))])
+                MessageKind.EXPOSE, pack([member, *self._fields_of(self._message(kind, member))])
             )
             for member, _ in faults
         ]
-        return [*shown, *self._fail(faults)]
+        return [*exposed, *self._fail(faults)]
 
     def _accuse(self, dealer: int) -> Effect:
         self._accused.setdefault(dealer, set()).add(self.me)
-        self._ends = Instant(self._now + self._timing.step_s)
-        return self._broadcast(MessageKind.COMPLAINT, self._copies(dealer))
+        self._step_deadline = Instant(self._now + self._timing.step_s)
+        return self._broadcast(MessageKind.COMPLAINT, self._dealer_messages(dealer))
 
-    def _dispute(self, member: int, message: CeremonyMessage) -> list[Effect]:
+    def _on_dispute(self, member: int, message: CeremonyMessage) -> list[Effect]:
         if message.kind is MessageKind.REVEAL:
-            return self._revealed_by(member, message.body)
+            return self._on_reveal(member, message.body)
         if message.kind is MessageKind.CERTIFICATE:
-            return self._certified(message.body)
+            return self._on_certificate(message.body)
         dealer, *fields = unpack(message.body)
         if type(dealer) is not int or not 0 <= dealer < len(self.terms.hosts):
             raise ValueError("the dispute names an unknown member")
@@ -558,7 +565,7 @@ class Ceremony:
                 self.terms.hosts[dealer], self._session
             ):
                 raise ValueError("shows what the dealer did not sign")
-            if found := self._hold(dealer, signed_message):
+            if found := self._store(dealer, signed_message):
                 return found
         if message.kind is MessageKind.EXPOSE or member in self._accused.get(dealer, ()):
             return []
@@ -568,13 +575,13 @@ class Ceremony:
         ]:
             raise ValueError("the complaint lacks the dealer's commit and deal")
         self._accused.setdefault(dealer, set()).add(member)
-        self._ends = Instant(self._now + self._timing.step_s)
+        self._step_deadline = Instant(self._now + self._timing.step_s)
         if dealer != self.me:
             return self._settle_complaint(dealer, member)
         body = pack([member, self._ephemeral[member].reveal()])
-        return [self._broadcast(MessageKind.REVEAL, body), *self._revealed_by(self.me, body)]
+        return [self._broadcast(MessageKind.REVEAL, body), *self._on_reveal(self.me, body)]
 
-    def _revealed_by(self, dealer: int, body: bytes) -> list[Effect]:
+    def _on_reveal(self, dealer: int, body: bytes) -> list[Effect]:
         """Decrypt the disputed box with the secret that the dealer revealed."""
         accuser, ephemeral = unpack(body)
         if type(accuser) is not int or not 0 <= accuser < len(self.terms.hosts):
@@ -584,7 +591,7 @@ class Ceremony:
             raise ValueError("reveals a box it did not deal")
         box = unpack_deal(self.terms, deal.body)[accuser]
         host = identity.public_key_of(self.terms.hosts[accuser])
-        plain = boxes.open_public(box, host, ephemeral)
+        plain = boxes.decrypt_revealed(box, host, ephemeral)
         self._revealed[dealer, accuser] = open_share(self.terms.suite, plain)
         return self._settle_complaint(dealer, accuser)
 
@@ -611,13 +618,13 @@ class Ceremony:
         if self.missing:
             return self._fail((member, CeremonyFault.MISSING) for member in self.missing)
         # They confirmed another transcript, and there is no proof that a dealer equivocated.
-        return self._fail((member, CeremonyFault.FALSE_CONFIRM) for member in self._deviants)
+        return self._fail((member, CeremonyFault.FALSE_CONFIRM) for member in self._disagreeing)
 
     def _fail(self, faults: Iterable[tuple[int, CeremonyFault]]) -> list[Effect]:
         if self.outcome is not None:
             return []
         self.outcome = Failed(tuple(sorted(set(faults))))
-        self._ends = Instant(self._now + self._timing.linger_s)
+        self._step_deadline = Instant(self._now + self._timing.linger_s)
         self._wipe()
         return [self.outcome]
 

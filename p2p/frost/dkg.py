@@ -84,8 +84,8 @@ def verify_proof(suite: Suite, package: Round1Package, context: bytes = b"") -> 
     preimage = group.encode_scalar(package.identifier) + public.raw + proof.nonce_point.raw
     challenge = suite.hdkg(preimage + context)
     try:
-        right = group.sum([proof.nonce_point, group.multiply(public, challenge)])
-        return proof.suite is suite and group.base_public(proof.z) == right
+        expected = group.sum([proof.nonce_point, group.multiply(public, challenge)])
+        return proof.suite is suite and group.base_public(proof.z) == expected
     except ValueError:
         return False
 
@@ -239,9 +239,9 @@ def combine(
         return Blame(tuple((i, CeremonyFault.BAD_SHARE) for i in bad))
     public = {i: polynomial.evaluate(group, total, i) for i in dealers}
     present = {i: element for i, element in public.items() if element is not None}
-    made = GroupKey(suite, len(total), total[0], make_shares(present.items()))
-    share = KeyShare(identifier, Secret(secret.buffer), made)
+    group_key = GroupKey(suite, len(total), total[0], make_shares(present.items()))
+    share = KeyShare(identifier, Secret(secret.buffer), group_key)
     if not suite.even_y:
         return share
     tweaks = (suite.taptweak(suite.normal(total[0])),)  # an empty script tree (BIP341, BIP386)
-    return tweaked_share(share, tweaked_group(made, tweaks), tweaks)
+    return tweaked_share(share, tweaked_group(group_key, tweaks), tweaks)

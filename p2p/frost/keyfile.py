@@ -34,30 +34,30 @@ _BOM: Final = b"\xef\xbb\xbf"
 
 
 @dataclass(frozen=True, slots=True)
-class Work:
+class KdfCost:
     """How expensive one guess of the passphrase is (argon2id)."""
 
     operations: int
     memory: int
 
 
-SAFE: Final = Work(argon2id.OPSLIMIT_MODERATE, argon2id.MEMLIMIT_MODERATE)
+SAFE: Final = KdfCost(argon2id.OPSLIMIT_MODERATE, argon2id.MEMLIMIT_MODERATE)
 """About 0.7 s and 256 MiB a guess."""
-QUICK: Final = Work(argon2id.OPSLIMIT_MIN, argon2id.MEMLIMIT_MIN)
+QUICK: Final = KdfCost(argon2id.OPSLIMIT_MIN, argon2id.MEMLIMIT_MIN)
 """For devnets and tests, whose keys protect nothing."""
 
 
-def _header(work: Work, salt: bytes, nonce: bytes, tag: bytes) -> bytes:
+def _header(work: KdfCost, salt: bytes, nonce: bytes, tag: bytes) -> bytes:
     fields = [_LABEL, _VERSION, work.operations, work.memory, salt, nonce, tag]
     return bytes(msgpack.packb(fields))
 
 
-def _key(passphrase: bytes, work: Work, salt: bytes) -> bytes:
+def _key(passphrase: bytes, work: KdfCost, salt: bytes) -> bytes:
     return bytes(argon2id.kdf(32, passphrase, salt, work.operations, work.memory))
 
 
 def encrypt(
-    plain: bytes, passphrase: bytes, tag: bytes, random_bytes: RandomBytes, work: Work = SAFE
+    plain: bytes, passphrase: bytes, tag: bytes, random_bytes: RandomBytes, work: KdfCost = SAFE
 ) -> bytes:
     """Return the bytes of an encrypted file. `tag` is authenticated but not encrypted."""
     salt, nonce = random_bytes(argon2id.SALTBYTES), random_bytes(_NONCE_SIZE)
@@ -81,7 +81,7 @@ def decrypt(raw: bytes, passphrase: bytes, where: str = "") -> tuple[bytes, byte
             raise ValueError("another format")
         if not (0 < operations <= _MAX_OPERATIONS and 0 < memory <= _MAX_MEMORY):
             raise ValueError("its key derivation cost is out of range")
-        key = _key(passphrase, Work(operations, memory), salt)
+        key = _key(passphrase, KdfCost(operations, memory), salt)
     except (ValueError, TypeError, msgpack.UnpackException, CryptoError) as error:
         raise KeyFileError(
             f"not an encrypted key file: {error}", where=where, remedy="restore it from a backup"
@@ -150,7 +150,7 @@ def read_private(path: Path) -> bytes:
 
 
 def save_key_share(
-    path: Path, share: KeyShare, passphrase: bytes, random_bytes: RandomBytes, work: Work = SAFE
+    path: Path, share: KeyShare, passphrase: bytes, random_bytes: RandomBytes, work: KdfCost = SAFE
 ) -> None:
     """Encrypt a key share into a new file.
 

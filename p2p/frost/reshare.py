@@ -80,11 +80,11 @@ def accept_reshare(
         return secret
     total = polynomial.add_all(group, [commitments[i] for i in dealers])
     public = {i: polynomial.evaluate(group, total, i) for i in receivers}
-    key = GroupKey(old.suite, min_signers, old.verifying_key, _present(public))
+    key = GroupKey(old.suite, min_signers, old.verifying_key, _non_identity(public))
     return KeyShare(identifier, secret, key)
 
 
-class Reshaper:
+class ReshareParticipant:
     """One member's side of a reshare, with the steps of `p2p.frost.dkg.Participant`.
 
     A dealer holds an old share; any other receiver only checks and takes. Identifiers keep their
@@ -176,7 +176,7 @@ class Reshaper:
         return f"Reshaper({self.identifier}, hidden)"
 
     def __reduce_ex__(self, protocol: object) -> str:
-        raise TypeError("a reshaper is never pickled or copied")
+        raise TypeError("a reshare participant is never pickled or copied")
 
 
 def _deal(
@@ -210,5 +210,5 @@ def _sum_checked(
     return total
 
 
-def _present(public: Mapping[Identifier, Element | None]) -> dict[Identifier, Element]:
+def _non_identity(public: Mapping[Identifier, Element | None]) -> dict[Identifier, Element]:
     return make_shares((i, element) for i, element in public.items() if element is not None)

@@ -122,15 +122,15 @@ def sign(session: SigningSession, share: KeyShare, nonces: SigningNonces) -> Sig
         raise ValueError("own commitments are not in the session")
     group = share.group.suite.group
     hiding, binding = nonces.take()
-    made = [hiding, binding]
+    secrets = [hiding, binding]
     try:
         nonce = group.multiply_add(hiding, binding, session.binding_factors[share.identifier])
-        made.append(nonce)
+        secrets.append(nonce)
         if session.negates_nonces:
             nonce = group.negate_secret(nonce)
-            made.append(nonce)
+            secrets.append(nonce)
         z = group.multiply_add(nonce, share.signing_share, session.weight(share.identifier))
         return SignatureShare(share.identifier, group.decode_scalar(z.reveal()))
     finally:
-        for secret in made:
+        for secret in secrets:
             secret.wipe()

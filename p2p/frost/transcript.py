@@ -386,7 +386,7 @@ def open_all(
         i = terms.identifiers[dealer]
         commitments[i] = unpack_package(suite, i, commit.body).commitment
         box = unpack_deal(terms, deal.body)[index]
-        share = open_share(suite, boxes.open_own(box, host, host_seed))
+        share = open_share(suite, boxes.decrypt(box, host, host_seed))
         if share is None:
             raise ValueError(f"the box of participant {i} does not open")
         shares[i] = share

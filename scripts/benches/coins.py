@@ -9,7 +9,7 @@ As in every payment, the UTXOs belong to one account and share an address.
 import time
 
 from keeper.common.units import Instant
-from p2p.frost.batch import MAX_DIGESTS, BatchSigner, Effect, Item, Send, Signed, SigningJob
+from p2p.frost.batch import MAX_DIGESTS, BatchSigner, Effect, Send, Signed, SigningItem, SigningJob
 from p2p.frost.batch_messages import BatchMessage, decode, encode
 from scripts.benches._figure import at_most, figure
 from scripts.benches.agreement import recovery_ms
@@ -28,12 +28,12 @@ def spent_ms(t: int, n: int, count: int) -> tuple[float, float, int]:
     best, sent = [float("inf"), float("inf")], 0
     for run in range(RUNS):
         members = [BatchSigner(shares[i], 1, seeded((run, i))) for i in group.identifiers]
-        job = SigningJob(draw(32), tuple(Item(draw(32), tweaks) for _ in range(count)))
+        job = SigningJob(draw(32), tuple(SigningItem(draw(32), tweaks) for _ in range(count)))
         for one in members:
-            one.want(job)
+            one.allow(job)
         used, read = [0.0] * n, [0] * n
         start = time.process_time()
-        effects = members[0].lead(Instant(0.0), job.name)
+        effects = members[0].coordinate(Instant(0.0), job.name)
         used[0] += time.process_time() - start
         queue: list[tuple[int, Effect]] = [(0, one) for one in effects]
         done = False

@@ -30,8 +30,8 @@ from keeper.snapshot.competition.award import REVEAL_VIEWS, AwardRule
 from keeper.snapshot.competition.bids import Bid, make_vector
 from keeper.snapshot.competition.state import AwardState, decode
 from keeper.snapshot.decisions import AttachedObservation, CutBlock, Decision
-from keeper.snapshot.derive import Lacking, Setting, Snapshot, derive, genesis
-from keeper.snapshot.rotation import CommitteeRule, of_book
+from keeper.snapshot.derive import MissingInputs, Setting, Snapshot, derive, genesis
+from keeper.snapshot.rotation import CommitteeRule, rotation_of
 from keeper.transactions.batch_sender import created
 from tests.support.contracts import (
     E8,
@@ -136,7 +136,7 @@ class Net:
         result = derive(
             self.setting, self, self.snapshot, self.number, self.tick, observed, self.bodies
         )
-        assert not isinstance(result, Lacking)
+        assert not isinstance(result, MissingInputs)
         self.snapshot, _ = result
         rules = self.snapshot.book.rules
         assert imbalances(self.network, {self.chain: self.table}, rules) == ()
@@ -145,7 +145,7 @@ class Net:
     @property
     def thefts(self) -> tuple[int, ...]:
         """The epochs whose group key is known to be stolen."""
-        state = of_book(self.snapshot.book)
+        state = rotation_of(self.snapshot.book)
         return () if state is None else state.stolen
 
     def only(self, kind: str) -> Decision:

@@ -7,7 +7,7 @@ import pytest
 from keeper.chain.index.observation import ObservationBody, SeenHead, encode
 from keeper.common.hashing import keccak
 from keeper.common.units import ChainId
-from keeper.snapshot.competition.false_heads import FalseHead, contradicted
+from keeper.snapshot.competition.false_heads import FalseHead, find_false_heads
 from p2p.consensus.signing import EcdsaSigner, sign_observation
 from p2p.types import Committee, Member, SignedObservation
 from tests.support.contracts import EPOCH, NETWORK, World, members
@@ -44,7 +44,7 @@ def signed(
 
 def found(world: World, observation: SignedObservation) -> FalseHead:
     """Return the evidence that a keeper following only this chain would find."""
-    (one,) = contradicted(
+    (one,) = find_false_heads(
         [observation], lambda chain, number: keccak(b"own") if chain == world.chain else None
     )
     return one
@@ -63,8 +63,8 @@ def test_a_false_head_is_found_and_confirmed_by_the_chain(past: World) -> None:
 
 def test_a_correct_head_cannot_be_accused(past: World) -> None:
     right = signed(past, TRUE)
-    assert list(contradicted([right], lambda chain, number: None)) == []
-    assert list(contradicted([right], lambda c, n: TRUE if c == past.chain else None)) == []
+    assert list(find_false_heads([right], lambda chain, number: None)) == []
+    assert list(find_false_heads([right], lambda c, n: TRUE if c == past.chain else None)) == []
     with past.reverts("heads: the head is right"):  # the accuser's own endpoint was wrong
         accuse(past, found(past, right))
 

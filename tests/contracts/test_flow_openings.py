@@ -88,7 +88,7 @@ def seen(net: Net) -> Any:
     clocks = {ChainId(world.chain): world.now for world in net.worlds}
     live = SimpleNamespace(once=lambda name, given, make: make())
     tables = net.records()
-    return SimpleNamespace(network=net.spec, tables=tables, clocks=clocks, cut={}, live=live)
+    return SimpleNamespace(network=net.spec, tables=tables, clocks=clocks, cut={}, incremental=live)
 
 
 def spoil(net: Net) -> None:

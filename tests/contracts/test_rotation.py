@@ -21,7 +21,7 @@ from keeper.devnet.deploy import Delays
 from keeper.settings.parameters.devnet import ROTATION
 from keeper.snapshot import governance
 from keeper.snapshot.decisions import Decision
-from keeper.snapshot.rotation import CommitteeRule, Rotation, _missing, is_closed, of_book
+from keeper.snapshot.rotation import CommitteeRule, Rotation, _to_blame, is_closed, rotation_of
 from keeper.snapshot.settlement.flow import FlowRule
 from p2p.identity import peer_id_of
 from p2p.types import Committee, Member
@@ -56,7 +56,7 @@ class RotationNet(Net):
 
     @property
     def rotation(self) -> Rotation:
-        state = of_book(self.snapshot.book)
+        state = rotation_of(self.snapshot.book)
         assert state is not None
         return state
 
@@ -94,7 +94,7 @@ class RotationNet(Net):
             self.mine()
 
     def activate(self, at: int) -> None:
-        members = [hexed(member.address) for member in self.rotation.called]
+        members = [hexed(member.address) for member in self.rotation.selected]
         self.send(at, "Committee", "activate", members, sender="anyone")
 
     def hand_over(self) -> None:
@@ -147,15 +147,15 @@ def network(deployed: list[World]) -> Iterator[RotationNet]:
 def test_unchanged_bonds_cause_no_rotation(network: RotationNet) -> None:
     network.tick += ROTATION.epoch_ticks + ROTATION.settle_ticks
     network.settle_down()
-    assert network.rotation.called == ()
+    assert network.rotation.selected == ()
 
 
 def test_a_newcomer_is_seated_by_the_old_key_on_every_chain(network: RotationNet) -> None:
     network.bonds(bond(NEWCOMER))
     network.settle_down()
-    assert network.rotation.called == (), "an epoch lasts a while"
+    assert network.rotation.selected == (), "an epoch lasts a while"
     network.until_called()
-    assert network.rotation.called == tuple(
+    assert network.rotation.selected == tuple(
         Member(keeper, peer_of(keeper)) for keeper in sorted((*network.members, NEWCOMER))
     )
     assert network.changes() == [], "no key is named yet"
@@ -286,14 +286,14 @@ def test_a_selected_keeper_that_misses_key_generation_is_barred(network: Rotatio
     network.until_called()
     network.named = NextKey(network.next_committee().config, 0, (NEWCOMER,))
     network.settle_down(1)
-    assert network.rotation.called
+    assert network.rotation.selected
     network.tick += ROTATION.ceremony_ticks
     network.settle_down(1)
-    assert network.rotation.called == ()
-    assert [keeper for keeper, _ in network.rotation.barred] == [NEWCOMER]
+    assert network.rotation.selected == ()
+    assert [keeper for keeper, _ in network.rotation.excluded] == [NEWCOMER]
     network.tick += ROTATION.settle_ticks
     network.settle_down()
-    assert network.rotation.called == (), "not called again for a while"
+    assert network.rotation.selected == (), "not called again for a while"
 
 
 @pytest.mark.parametrize(
@@ -308,7 +308,7 @@ def test_a_voting_member_is_not_barred_for_a_link_to_a_newcomer(rule_set, absent
     sitting = (b"a", b"b", b"c", b"d")
     context = SimpleNamespace(rule_set=rule_set, members=sitting, observed=observed, faults=1)
     called = [SimpleNamespace(address=name) for name in (*sitting, b"e")]
-    found = _missing(context, SimpleNamespace(members=called, config=b"config"))
+    found = _to_blame(context, SimpleNamespace(members=called, config=b"config"))
     assert b"".join(found).decode() == barred
 
 
@@ -323,27 +323,27 @@ def test_an_announced_rule_set_starts_with_a_committee_that_supports_it(
     network.releases = dict.fromkeys(network.members, 2)
     network.tick += ROTATION.epoch_ticks + ROTATION.settle_ticks
     network.settle_down()
-    assert network.rotation.called == (), "not before its date"
+    assert network.rotation.selected == (), "not before its date"
     network.tick += 2 * notice
     network.settle_down(1)
     network.tick += ROTATION.settle_ticks
     network.settle_down(1)
-    assert [member.address for member in network.rotation.called] == list(network.members)
+    assert [member.address for member in network.rotation.selected] == list(network.members)
     assert rule_set_of(network.spec, network.next_committee()) == 2
     network.hand_over()
     tables = {c.id: t for c, t in zip(network.spec.chains, network.tables, strict=True)}
     epoch = registered_as(network.spec, tables, EPOCH + 1)
     assert epoch is not None
     assert (
-        registered_committee(network.spec, epoch, network.rotation.called)
+        registered_committee(network.spec, epoch, network.rotation.selected)
         == network.next_committee()
     )
-    old = committee_of(network.spec, EPOCH + 1, network.rotation.called, 1)
+    old = committee_of(network.spec, EPOCH + 1, network.rotation.selected, 1)
     assert old.config != epoch.config, "who votes by other rules votes for another committee"
     network.epoch, network.rule_set, network.named = EPOCH + 1, 2, None
     network.tick += ROTATION.epoch_ticks + ROTATION.settle_ticks
     network.settle_down()
-    assert network.rotation.called == (), "they are in force now"
+    assert network.rotation.selected == (), "they are in force now"
 
 
 def test_a_keeper_without_the_rule_set_loses_its_seat_or_delays_activation(
@@ -356,12 +356,12 @@ def test_a_keeper_without_the_rule_set_loses_its_seat_or_delays_activation(
     network.settle_down()
     network.tick += ROTATION.settle_ticks
     network.settle_down()
-    assert network.rotation.called == (), "three are no committee of four: the rules stay"
+    assert network.rotation.selected == (), "three are no committee of four: the rules stay"
     network.bonds(bond(NEWCOMER))
     network.settle_down()
     network.tick += ROTATION.settle_ticks
     network.settle_down(1)
-    assert [member.address for member in network.rotation.called] == sorted((*others, NEWCOMER))
+    assert [member.address for member in network.rotation.selected] == sorted((*others, NEWCOMER))
     assert rule_set_of(network.spec, network.next_committee()) == 2
     network.releases[old] = 2  # it was upgraded in time
     network.tick += ROTATION.ceremony_ticks
@@ -369,7 +369,7 @@ def test_a_keeper_without_the_rule_set_loses_its_seat_or_delays_activation(
     network.settle_down()
     network.tick += ROTATION.settle_ticks
     network.settle_down(1)
-    assert [member.address for member in network.rotation.called] == list(network.members)
+    assert [member.address for member in network.rotation.selected] == list(network.members)
 
 
 def test_a_rule_set_that_skips_a_version_never_activates(network: RotationNet) -> None:
@@ -379,4 +379,4 @@ def test_a_rule_set_that_skips_a_version_never_activates(network: RotationNet) -
     network.settle_down()
     network.tick += ROTATION.settle_ticks
     network.settle_down()
-    assert network.rotation.called == ()
+    assert network.rotation.selected == ()

@@ -17,7 +17,7 @@ from keeper.common.hashing import keccak
 from keeper.common.units import ChainId
 from keeper.contracts import encode_call
 from keeper.contracts.records.positions import pool_account
-from keeper.snapshot.competition.false_heads import contradicted
+from keeper.snapshot.competition.false_heads import find_false_heads
 from keeper.snapshot.decisions import Decision
 from keeper.transactions.batch_sender import BatchCall
 from tests.support.two_chains import BOND, E8, ETH, HUB, USD, VENUE, TwoChains, two_chains
@@ -182,7 +182,7 @@ async def test_a_false_head_of_the_venue_takes_the_bond_on_the_hub(anvil_binary:
         def known(chain: int, number: int) -> bytes | None:
             return next((h for n, h in net.indexes[ChainId(chain)].heads if n == number), None)
 
-        (found,) = contradicted(net.observed, known)
+        (found,) = find_false_heads(net.observed, known)
         assert net.committee.members[found.signed.signer].address == liar.address
         await net.send(
             VENUE,

@@ -16,7 +16,7 @@ from keeper.common.units import ChainId
 from keeper.contracts.records.ledger import decode
 from keeper.contracts.records.positions import pool_account
 from keeper.snapshot.clearing import write_off
-from keeper.snapshot.clearing.transfer import Clearing
+from keeper.snapshot.clearing.transfer import VenueClearing
 from keeper.snapshot.decisions import Decision
 from tests.properties.test_clear_conservation import HARMLESS, ROUNDING, attempt
 from tests.support.clearing_model import E8, ETH, INSURANCE, NETWORK, UNIT, USD, A, B, World, trader
@@ -138,7 +138,7 @@ def test_insurance_never_funds_a_gain() -> None:
 
 
 def test_control_insuring_each_venue_separately_is_caught(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(Clearing, "_take_over", lambda *_: 0)
+    monkeypatch.setattr(VenueClearing, "_take_over", lambda *_: 0)
     monkeypatch.setattr(write_off, "incoming", lambda *_: 0)
     with pytest.raises(AssertionError, match="with a net gain"):
         evening(seed=0, rounds=20)

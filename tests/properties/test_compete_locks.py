@@ -16,7 +16,7 @@ from keeper.snapshot.competition.bids import BidVector
 from keeper.snapshot.competition.state import decode
 from keeper.snapshot.competition.task import Target
 from keeper.snapshot.decisions import Decision
-from keeper.snapshot.derive import Lacking, derive
+from keeper.snapshot.derive import MissingInputs, derive
 from tests.support.clearing_model import (
     E8,
     ETH,
@@ -122,8 +122,8 @@ class Run:
             for _ in range(2)
         ]
         first, second = results
-        assert not isinstance(first, Lacking)
-        assert not isinstance(second, Lacking)
+        assert not isinstance(first, MissingInputs)
+        assert not isinstance(second, MissingInputs)
         assert first[0].root == second[0].root
 
     def check(self, nonce: int) -> None:

@@ -134,7 +134,7 @@ def test_two_keepers_with_the_same_peer_id_are_never_both_members() -> None:
 def decided(view: Any, tick: int, before: Rotation) -> Rotation:
     """Return the rotation state after a view of epoch 2 at this tick."""
     vars(view).update(epoch=2, tick=tick, observed=(), outstanding=(), forgery=Forgery())
-    vars(view).update(governed=b"", rule_set=1, now_ms=0)
+    vars(view).update(governance_state=b"", rule_set=1, now_ms=0)
     after = decode(CommitteeRule().derive(view, before.encode())[0])
     assert after is not None
     return after
@@ -143,10 +143,10 @@ def decided(view: Any, tick: int, before: Rotation) -> Rotation:
 def test_a_keeper_that_stalled_a_key_ceremony_stays_barred_in_the_next_epoch() -> None:
     old, missing = tuple(bytes([one]) * 20 for one in range(1, 5)), b"\x09" * 20
     view = context(old, dict.fromkeys((*old, missing), (100, 1)))
-    state = Rotation(1, 0, barred=((missing, 700),), closed=True)
+    state = Rotation(1, 0, excluded=((missing, 700),), closed=True)
     for tick, called in ((500, False), (600, False), (700, True)):
         state = decided(view, tick, state)
-        assert (state.epoch, bool(state.called)) == (2, called)
+        assert (state.epoch, bool(state.selected)) == (2, called)
 
 
 def test_registering_other_keepers_peer_ids_in_turn_cannot_block_rotation() -> None:
@@ -158,7 +158,7 @@ def test_registering_other_keepers_peer_ids_in_turn_cannot_block_rotation() -> N
         view = context(old, bonds, {thief: honest if tick % 2 else old[0]})
         state = decided(view, tick, state)
         assert tick <= ROTATION.epoch_ticks + ROTATION.settle_ticks + 1
-    assert len({member.peer_id for member in state.called}) == len(state.called) == 5
+    assert len({member.peer_id for member in state.selected}) == len(state.selected) == 5
 
 
 @pytest.mark.parametrize("outbid", [False, True])
@@ -175,7 +175,7 @@ def test_changing_a_bond_in_every_view_cannot_block_rotation(outbid: bool) -> No
             view = context(old, bonds | {rivals[0]: (100, 1)}, {rivals[0]: bytes([tick]) * 20})
         state = decided(view, tick, state)
         assert tick <= ROTATION.epoch_ticks + ROTATION.settle_ticks + 1
-    assert len(state.called) == 5
+    assert len(state.selected) == 5
 
 
 def test_the_first_committee_has_no_duplicate_peer_id() -> None:
@@ -194,10 +194,12 @@ def test_the_first_committee_has_no_duplicate_peer_id() -> None:
         Rotation,
         epoch=st.integers(1, 2**32 - 1),
         since=st.integers(0, 2**63),
-        called=st.lists(st.builds(Member, keepers, st.binary(min_size=38, max_size=38))).map(tuple),
+        selected=st.lists(st.builds(Member, keepers, st.binary(min_size=38, max_size=38))).map(
+            tuple
+        ),
         begins=st.integers(0, 2**63),
         group_key=st.integers(0, 2**256 - 1),
-        barred=st.lists(st.tuples(keepers, st.integers(0, 2**63))).map(tuple),
+        excluded=st.lists(st.tuples(keepers, st.integers(0, 2**63))).map(tuple),
         closed=st.booleans(),
     )
 )

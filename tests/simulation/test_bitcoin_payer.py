@@ -111,7 +111,7 @@ class Members:
         self.world.view()
         shown = SimpleNamespace(
             book=SimpleNamespace(rules={NAME: self.world.state}),
-            known=SimpleNamespace(read=SimpleNamespace(tables={CHAIN: self.world.table})),
+            cache=SimpleNamespace(sources=SimpleNamespace(tables={CHAIN: self.world.table})),
         )
         for payer in self.payers:
             payer.on_final(shown)
@@ -160,7 +160,7 @@ async def test_a_view_without_payments_on_one_chain_releases_no_lock_on_another(
         payer.on_final(
             SimpleNamespace(
                 book=SimpleNamespace(rules={NAME: state}),
-                known=SimpleNamespace(read=SimpleNamespace(tables=tables)),
+                cache=SimpleNamespace(sources=SimpleNamespace(tables=tables)),
             )
         )
     unspent = payer._unspent(tables)

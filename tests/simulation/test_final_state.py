@@ -11,7 +11,7 @@ from trio.testing import MockClock
 from keeper.common.hashing import keccak
 from keeper.common.store import Store
 from keeper.node.epoch.final_state import LOST_KEPT, FinalState
-from keeper.snapshot.application import STATES_KEPT, Missing, SnapshotApplication
+from keeper.snapshot.application import STATES_KEPT, MissingState, SnapshotApplication
 from keeper.snapshot.archive import Archive
 from keeper.snapshot.derive import Snapshot
 from keeper.snapshot.state import Registered
@@ -97,7 +97,7 @@ def test_a_block_can_extend_an_unfinalized_parent_after_a_restart() -> None:
 def test_control_without_persisted_states_nobody_can_propose() -> None:
     machine, later = lonely(), blocks(1, 2, 3)
     machine.agree(views=4, final=2)
-    for kept, _ in machine.archive.kept():
+    for kept, _ in machine.archive.pending_states():
         machine.archive.drop(kept)
     machine.boot(later)
     assert machine.application.propose(after(digest(4), 5, later, 3)) is None
@@ -111,9 +111,9 @@ def test_persisted_states_are_bounded_and_a_parent_outlives_its_failed_children(
         candidate = proposed(application, after(digest(1), view, tables, 1))
         application.adopt(digest(view), candidate)
     assert len(application.states) == STATES_KEPT
-    assert len(machine.archive.kept()) <= STATES_KEPT
+    assert len(machine.archive.pending_states()) <= STATES_KEPT
     machine.archive.add(digest(view), application.states[digest(view)], 0)
-    assert machine.archive.kept() == []
+    assert machine.archive.pending_states() == []
 
 
 def test_finalized_blocks_without_a_state_are_bounded() -> None:
@@ -146,7 +146,7 @@ def test_state_transfer_works_for_any_number_of_accounts(accounts: int) -> None:
         wanted = crowded(giver.application.states[digest(1)], accounts)
         giver.application.states[digest(1)] = wanted
         liar.application.states[digest(1)] = crowded(wanted, accounts + 1)
-        taker.application.missing[digest(1)] = Missing(wanted.header, wanted.decisions)
+        taker.application.missing[digest(1)] = MissingState(wanted.header, wanted.decisions)
         async with trio.open_nursery() as nursery:
             nursery.start_soon(world.run)
             for network in networks:

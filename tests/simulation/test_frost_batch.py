@@ -14,10 +14,10 @@ from p2p.frost.batch import (
     TIMEOUT_S,
     BatchSigner,
     Effect,
-    Item,
     Refused,
     Send,
     Signed,
+    SigningItem,
     SigningJob,
 )
 from p2p.frost.batch_messages import BatchMessage, Offer, ShareRequest, Shares, decode, encode
@@ -43,7 +43,7 @@ class Members:
         draw = seeded(("job", seed))
         order = self.group.suite.group.order
         tweaks = [int.from_bytes(draw(32), "big") % order for _ in range(2 * count)]
-        items = [Item(draw(32), (tweaks[2 * at], tweaks[2 * at + 1])) for at in range(count)]
+        items = [SigningItem(draw(32), (tweaks[2 * at], tweaks[2 * at + 1])) for at in range(count)]
         return SigningJob(draw(32), tuple(items))
 
     def play(self, member: int, effects: tuple[Effect, ...], now: Instant) -> Signed | None:
@@ -80,11 +80,11 @@ def test_a_full_batch_takes_as_many_messages_as_one_digest(early: bool, messages
         members = Members(3, 4)
         job = members.job(size)
         for one in members.all:
-            one.want(job)
+            one.allow(job)
         for at, one in enumerate(members.all if early else ()):
             members.play(at, one.offer(0, job.name), Instant(0.0))
         members.sent.clear()
-        done = members.play(0, members.all[0].lead(Instant(0.0), job.name), Instant(0.0))
+        done = members.play(0, members.all[0].coordinate(Instant(0.0), job.name), Instant(0.0))
         assert done is not None
         members.check(job, done)
         counts.append(len(members.sent))
@@ -95,13 +95,13 @@ def test_nonces_of_restarted_members_are_requested_again() -> None:
     members = Members(3, 4)
     job = members.job(2)
     for one in members.all:
-        one.want(job)
+        one.allow(job)
     for at in (1, 2):
         members.play(at, members.all[at].offer(0, job.name), Instant(0.0))
-        members.all[at].keep(())  # a restart: the nonces are gone
-        members.all[at].want(job)
+        members.all[at].retain(())  # a restart: the nonces are gone
+        members.all[at].allow(job)
     now = Instant(0.0)
-    assert members.play(0, members.all[0].lead(now, job.name), now) is None
+    assert members.play(0, members.all[0].coordinate(now, job.name), now) is None
     now = Instant(TIMEOUT_S)
     done = members.play(0, members.all[0].tick(now), now)
     assert done is not None
@@ -112,15 +112,15 @@ def test_a_member_signs_only_jobs_it_has_approved() -> None:
     members = Members(3, 4)
     job, other = members.job(2), members.job(2, seed=1)
     for one in members.all[:2]:
-        one.want(job)
+        one.allow(job)
     now = Instant(0.0)
-    assert members.play(0, members.all[0].lead(now, job.name), now) is None
-    assert members.all[0].lead(now, other.name) == ()
+    assert members.play(0, members.all[0].coordinate(now, job.name), now) is None
+    assert members.all[0].coordinate(now, other.name) == ()
     # a different digest under the same job name gives invalid shares that identify the sender
-    members.all[2].want(SigningJob(job.name, other.items))
+    members.all[2].allow(SigningJob(job.name, other.items))
     assert members.play(0, members.all[0].tick(Instant(TIMEOUT_S)), Instant(TIMEOUT_S)) is None
     assert Refused(2, Reason.BAD_SHARE) in members.refused
-    members.all[3].want(job)
+    members.all[3].allow(job)
     now = Instant(60.0)
     done = members.play(0, members.all[0].tick(now), now)
     assert done is not None
@@ -146,9 +146,9 @@ def test_a_bad_member_costs_one_attempt(fault: str) -> None:
 
     members.change[1] = bad
     for one in members.all:
-        one.want(job)
+        one.allow(job)
     now, done = Instant(0.0), None
-    effects = members.all[0].lead(now, job.name)
+    effects = members.all[0].coordinate(now, job.name)
     for _ in range(2):
         done = members.play(0, effects, now) or done
         if done is None:
@@ -162,8 +162,8 @@ def test_a_nonce_is_used_for_only_one_share() -> None:
     members = Members(3, 4)
     job = members.job(1)
     for one in members.all:
-        one.want(job)
-    assert members.play(0, members.all[0].lead(Instant(0.0), job.name), Instant(0.0))
+        one.allow(job)
+    assert members.play(0, members.all[0].coordinate(Instant(0.0), job.name), Instant(0.0))
     call = next(message for message in members.sent if isinstance(message, ShareRequest))
     for signer in (1, 2):
         (again,) = members.all[signer].receive(0, call, Instant(0.0))
@@ -174,8 +174,8 @@ def test_malformed_frames_are_rejected() -> None:
     members = Members(3, 4)
     job = members.job(2)
     for one in members.all:
-        one.want(job)
-    members.play(0, members.all[0].lead(Instant(0.0), job.name), Instant(0.0))
+        one.allow(job)
+    members.play(0, members.all[0].coordinate(Instant(0.0), job.name), Instant(0.0))
     for message in members.sent:
         raw = encode(message)
         assert decode(raw) == message

@@ -279,7 +279,7 @@ def test_a_false_accuser_is_blamed() -> None:
         net: Ceremonies, sender: int, receiver: int, message: CeremonyMessage
     ) -> Sequence[CeremonyMessage]:
         if sender == 1 and message.kind is MessageKind.CONFIRM:
-            body = net.members[1]._copies(2)
+            body = net.members[1]._dealer_messages(2)
             session = net.members[1]._session
             return (CeremonyMessage.make(session, MessageKind.COMPLAINT, body, net.seeds[1]),)
         return (message,)

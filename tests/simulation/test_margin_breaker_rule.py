@@ -18,11 +18,11 @@ from keeper.margin.breaker import (
     chain_scope,
 )
 from keeper.settings.parameters import Parameters
-from keeper.snapshot.clearing.breakers import HELD_S, BreakerMemory, BreakerRule, decode
+from keeper.snapshot.clearing.breakers import RESTRICTION_S, BreakerMemory, BreakerRule, decode
 from keeper.snapshot.clearing.credit import CreditRule
 from keeper.snapshot.clearing.release import ReleaseRule
 from keeper.snapshot.clearing.transfer import TransferRule
-from keeper.snapshot.clock import MIN_LIFE_S
+from keeper.snapshot.clock import MIN_LIFETIME_S
 from keeper.snapshot.competition.award import AwardRule
 from keeper.snapshot.decisions import AttachedObservation, Decision
 from tests.support.clearing_model import (
@@ -226,7 +226,7 @@ def stopped_world() -> tuple[BreakerWorld, tuple[Decision, ...]]:
 def later(net: BreakerWorld) -> tuple[Decision, ...]:
     """Finalize a view after a delay. Eighty such delays outlast an undelivered decision."""
     for chain in net.chains.values():
-        chain.elapse(MIN_LIFE_S // 30)
+        chain.elapse(MIN_LIFETIME_S // 30)
     return net.view().decisions
 
 
@@ -249,12 +249,12 @@ def test_an_undelivered_stop_is_superseded_once_the_breaker_resets() -> None:
 def test_a_stop_expires_and_is_renewed_while_its_cause_persists() -> None:
     net, stops = stopped_world()
     for one in stops:
-        assert 0 < fields(one)[4] - net.chains[one.chain].now <= HELD_S + 5
+        assert 0 < fields(one)[4] - net.chains[one.chain].now <= RESTRICTION_S + 5
         net.tell(one)
     assert not [one for one in net.view().decisions if fields(one)[1] == RestrictedAction.WITHDRAW]
     net.chains[B].set_position(ALICE, ETH, 0, -9_000 * USD)
     for chain in net.chains.values():
-        chain.number += chain.a_second * HELD_S * 3 // 4
+        chain.number += chain.a_second * RESTRICTION_S * 3 // 4
     again = [one for one in net.view().decisions if fields(one)[1] == RestrictedAction.WITHDRAW]
     assert {fields(one)[2:4] for one in again} == {(2, 2)}
 
@@ -475,7 +475,7 @@ def test_a_price_far_from_its_mean_blocks_accounts_exposed_to_it() -> None:
     assert "Credit" not in kinds(net)
     net.prices[ETH] = net.prices[ETH] * 100 // 120
     for chain in net.chains.values():
-        chain.elapse(2 * MIN_LIFE_S)  # the undelivered stop expires
+        chain.elapse(2 * MIN_LIFETIME_S)  # the undelivered stop expires
     for _ in range(60):
         net.view()
     assert ALICE in {fields(d)[0] for d in net.sealed if d.kind == "Release"}

@@ -56,7 +56,7 @@ def in_force(net: World) -> Parameters:
     return found
 
 
-def state(net: World) -> governance.Governed:
+def state(net: World) -> governance.GovernanceState:
     return governance.decode(net.snapshot.book.rules[governance.STATE])
 
 
@@ -110,7 +110,7 @@ def test_the_next_step_is_measured_from_the_current_parameters() -> None:
 def test_an_invalid_proposal_is_rejected_with_its_reason(raw: bytes, why: str) -> None:
     net = world()
     propose(net, raw)
-    assert state(net) == governance.Governed()
+    assert state(net) == governance.GovernanceState()
     wait(net, DELAY)
     assert in_force(net) == BASE
     assert why in state(net).why

@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 
 from keeper.margin.tree import Tree
-from keeper.snapshot.derive import Lacking, derive
+from keeper.snapshot.derive import MissingInputs, derive
 from tests.properties import test_clear_conservation
 from tests.support import campaign, clearing_model
 
@@ -14,10 +14,10 @@ from tests.support import campaign, clearing_model
 def both_ways(setting: Any, tables: Any, parent: Any, *more: Any) -> Any:
     """Derive with the parent's caches and without them, as after state transfer, and compare."""
     made = derive(setting, tables, parent, *more)
-    bare = replace(parent, legs={}, margins={}, tree=Tree(), known=None)
+    bare = replace(parent, legs={}, margins={}, tree=Tree(), cache=None)
     anew = derive(setting, tables, bare, *more)
-    assert not isinstance(made, Lacking)
-    assert not isinstance(anew, Lacking)
+    assert not isinstance(made, MissingInputs)
+    assert not isinstance(anew, MissingInputs)
     assert made[0].legs == anew[0].legs
     assert list(made[0].margins.items()) == list(anew[0].margins.items())
     assert made[0] == anew[0]

@@ -34,8 +34,8 @@ from keeper.settings.parameters import Parameters
 from keeper.snapshot.breaker_levels import GRADED
 from keeper.snapshot.clearing.breakers import decode
 from keeper.snapshot.decisions import AttachedObservation, CutBlock, Decision
-from keeper.snapshot.derive import Lacking, Setting, Snapshot, derive, genesis
-from keeper.snapshot.rotation import is_closed, of_book
+from keeper.snapshot.derive import MissingInputs, Setting, Snapshot, derive, genesis
+from keeper.snapshot.rotation import is_closed, rotation_of
 from p2p.consensus.quorum import faults, quorum
 from tests.support.campaign_attackers import Attackers
 from tests.support.campaign_chains import CAP, HOUR, START, USDC, Chain, deploy
@@ -263,7 +263,7 @@ class Campaign:
         self.view_number += 1
         marks = sorted({ETH_USD: self.price * E8, USDC: E8, LTC: 80 * E8}.items())
         seen = tuple(SeenPrice(market, price, self.now) for market, price in marks)
-        named = self.council.named(self.network, of_book(self.snapshot.book), self.tick)
+        named = self.council.named(self.network, rotation_of(self.snapshot.book), self.tick)
         bids = (self.orders.commitments, tuple(sorted(self.orders.bodies)))
         body = ObservationBody(self.tick, heads, seen, *bids, next_key=named)
         observed = [AttachedObservation(i, who, body) for i, who in enumerate(self.setting.members)]
@@ -272,7 +272,7 @@ class Campaign:
             made = derive(*inputs, self.orders.bodies)
         except (ArithmeticError, LookupError, ValueError) as error:
             raise Violation("derivation", repr(error)) from error
-        assert not isinstance(made, Lacking)
+        assert not isinstance(made, MissingInputs)
         self.snapshot, _ = made
         require(not self.snapshot.failures, "derivation", str(self.snapshot.failures))
         for chain, ref in zip(self._followed, self.snapshot.header.cut, strict=True):
@@ -316,10 +316,10 @@ class Campaign:
 
     def _rotate(self) -> None:
         """Activate the next committee where its timelock is over, and begin its epoch."""
-        rotation = of_book(self.snapshot.book)
+        rotation = rotation_of(self.snapshot.book)
         if rotation is None or not rotation.group_key:
             return
-        seats = [member.address for member in rotation.called]
+        seats = [member.address for member in rotation.selected]
         for at in range(len(self.chains)):
             self.counts["seated"] += not self.send(at, "Committee", "activate", seats)
         if rotation.closed:

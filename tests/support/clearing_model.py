@@ -38,7 +38,7 @@ from keeper.snapshot.competition.award import AwardRule
 from keeper.snapshot.competition.bids import Bid, BidVector, make_vector
 from keeper.snapshot.competition.state import AwardState, decode
 from keeper.snapshot.decisions import AttachedObservation, CutBlock, Decision, DecisionRule
-from keeper.snapshot.derive import Lacking, Setting, Snapshot, derive, genesis
+from keeper.snapshot.derive import MissingInputs, Setting, Snapshot, derive, genesis
 from keeper.snapshot.outstanding import NEED_VOTES
 
 A, B = ChainId(31501), ChainId(31502)
@@ -279,7 +279,7 @@ class World:
             self.observed(self.tick),
             self.bodies,
         )
-        assert not isinstance(result, Lacking), result
+        assert not isinstance(result, MissingInputs), result
         self.snapshot, _ = result
         assert not self.snapshot.failures
         self.sealed += [  # a repetition has the same leaf, which a contract uses once

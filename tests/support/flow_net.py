@@ -27,7 +27,7 @@ from keeper.settings.network import SECONDS, ChainSpec, Feed, NetworkSpec, Token
 from keeper.settings.parameters import Parameters
 from keeper.snapshot.breaker_levels import GRADED
 from keeper.snapshot.decisions import AttachedObservation, CutBlock, Decision, DecisionRule
-from keeper.snapshot.derive import Lacking, Setting, Snapshot, derive, genesis
+from keeper.snapshot.derive import MissingInputs, Setting, Snapshot, derive, genesis
 from keeper.snapshot.settlement.attest import AttestationRule
 from keeper.snapshot.settlement.flow import FlowRule
 from keeper.snapshot.state import SnapshotState
@@ -252,7 +252,7 @@ class Net:
             for i, who in enumerate(self.members)
         ]
         result = derive(self.setting, self, self.snapshot, self.number, self.tick, observed, {})
-        assert not isinstance(result, Lacking)
+        assert not isinstance(result, MissingInputs)
         self.snapshot, _ = result
         top = header_leaf(NETWORK, self.epoch, self.number, self.snapshot.header.hash())
         leaves = (top, *(decision.leaf for decision in self.snapshot.decisions))

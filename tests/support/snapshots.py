@@ -109,7 +109,7 @@ class EchoRule:
         """Return the count zero."""
         return b"\0"
 
-    def wanted(self, context: Context, state: bytes) -> frozenset[bytes]:
+    def required_bodies(self, context: Context, state: bytes) -> frozenset[bytes]:
         """Return every reveal that f + 1 members report."""
         reports = [reveal for one in context.observed for reveal in one.body.reveals]
         return frozenset(r for r in reports if reports.count(r) > context.faults)

@@ -15,12 +15,12 @@ from keeper.snapshot import governance, rotation
 from keeper.snapshot.clearing import breakers
 from keeper.snapshot.clearing.breakers import BreakerMemory
 from keeper.snapshot.competition import state
-from keeper.snapshot.competition.missed_turns import Missed
-from keeper.snapshot.competition.payout import Payout
+from keeper.snapshot.competition.missed_turns import MissedTurns
+from keeper.snapshot.competition.payout import PayoutState
 from keeper.snapshot.competition.state import AwardState, Charge, OpenAward, Round, SealedCharge
 from keeper.snapshot.competition.task import LiquidationTask, Target
 from keeper.snapshot.decisions import AgreedPrice, CutBlock, Decision
-from keeper.snapshot.governance import Governed
+from keeper.snapshot.governance import GovernanceState
 from keeper.snapshot.header import DECISIONS, HEADER, PAYLOAD, SnapshotHeader, Totals
 from keeper.snapshot.rotation import Rotation
 from keeper.snapshot.settlement.flow import FlowRow, FlowState
@@ -55,7 +55,7 @@ COMPETITION = AwardState(
         OpenAward(TASKS[0], word(4), (address(1), address(2)), 7, BIG, 1, 2, 3, 4, 5, False, 6),
     ),
     recent=(address(1),),
-    missed=(Missed(address(1), 2), Missed(address(2), 1, 1_700_000_000, BIG)),
+    missed=(MissedTurns(address(1), 2), MissedTurns(address(2), 1, 1_700_000_000, BIG)),
     windows=((CHAIN, word(3), 9, BIG),),
     charges=(CHARGE,),
     in_flight=(SealedCharge(CHARGE, word(8), 99),),
@@ -105,12 +105,12 @@ HEAD = SnapshotHeader(
         ("breakers", BreakerMemory.encode, breakers.decode, BREAKERS),
         ("transfer", LossLedger.encode, ledger.decode, LEDGER),
         ("committee", Rotation.encode, rotation.decode, ROTATION),
-        ("parameters", Governed.encode, governance.decode, Governed(b"set", word(1))),
+        ("parameters", GovernanceState.encode, governance.decode, GovernanceState(b"set", word(1))),
         (
             *("flow", FlowState.encode, FlowState.decode),
             FlowState((FlowRow(word(1), 1), FlowRow(word(2), 2, 5)), ((CHAIN, word(1), 3, 4),)),
         ),
-        ("payout", Payout.encode, None, Payout(1, (2, 3), 4, 5, ((address(1), BIG),))),
+        ("payout", PayoutState.encode, None, PayoutState(1, (2, 3), 4, 5, ((address(1), BIG),))),
         ("book", SnapshotState.encode, decode_state, BOOK),
         ("payload", PAYLOAD.encode, PAYLOAD.decode, (HEAD, DECIDED, (b"one", b"two"))),
     ],

@@ -16,7 +16,7 @@ from keeper.devnet.drill.forks import ChainForks
 from keeper.snapshot.competition.bids import Commit
 from keeper.snapshot.competition.state import AwardState, decode
 from keeper.snapshot.decisions import AttachedObservation, CutBlock, Decision
-from keeper.snapshot.derive import Lacking, Setting, Snapshot, derive
+from keeper.snapshot.derive import MissingInputs, Setting, Snapshot, derive
 
 SIGNATURE = (1, 1, 1)
 """A placeholder signature, which the fork's committee contract accepts."""
@@ -78,7 +78,7 @@ class SoloCommittee:
         found = derive(
             self.setting, self, self.snapshot, header.view + 1, tick, observed, self.bodies
         )
-        if isinstance(found, Lacking):
+        if isinstance(found, MissingInputs):
             raise LocalError(f"the drill lacks {found}", where="copies of the chains")
         self.snapshot = found[0]
         return self.snapshot

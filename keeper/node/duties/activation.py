@@ -26,7 +26,7 @@ from keeper.contracts.port import Call
 from keeper.contracts.records.committee import PendingChange, installed, pending
 from keeper.settings.network import ChainSpec, NetworkSpec
 from keeper.snapshot.derive import Snapshot
-from keeper.snapshot.rotation import Rotation, of_book
+from keeper.snapshot.rotation import Rotation, rotation_of
 from keeper.transactions.executor import Executor
 from keeper.transactions.profiles import ACTIVATE
 
@@ -77,7 +77,7 @@ class Activator:
 
     def on_final(self, snapshot: Snapshot) -> None:
         """Read the next committee from a finalized snapshot."""
-        self._rotation = of_book(snapshot.book)
+        self._rotation = rotation_of(snapshot.book)
 
     async def run(self) -> None:
         """Activate ready changes until cancelled."""
@@ -109,7 +109,7 @@ class Activator:
     async def _activate(self, spec: ChainSpec, rotation: Rotation, change: PendingChange) -> None:
         contract = spec.contract("Committee")
         assert contract is not None, f"chain {spec.id} has no committee"
-        members = ["0x" + member.address.hex() for member in rotation.called]
+        members = ["0x" + member.address.hex() for member in rotation.selected]
         deadline = self._watchers[spec.id].time + ACTIVATE.life_s
         place = spec.id.to_bytes(8, "big") + deadline.to_bytes(8, "big")
         call = Call(spec.id, contract, encode_call("Committee", "activate", members))

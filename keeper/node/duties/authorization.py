@@ -62,7 +62,7 @@ class Authorizations:
 
     def deciding(self, chain: ChainId, leaf: bytes, from_view: int = 0) -> SealedView | None:
         """Return a view that decided a leaf, with a proof that this chain accepts; or None."""
-        view = self._sealed.deciding(leaf, from_view)
+        view = self._sealed.containing(leaf, from_view)
         revoked_epochs = self._shut(chain)
         if not revoked_epochs or (
             view is not None and view.archived.header.epoch not in revoked_epochs

@@ -25,7 +25,7 @@ from keeper.settings.network import NetworkSpec
 from keeper.snapshot.derive import Snapshot
 from keeper.snapshot.settlement.bitcoin import NAME, payments_of
 from keeper.transactions.bitcoin_lock import BitcoinLock, Claim
-from p2p.frost.batch import BatchSigner, Effect, Item, Refused, Send, Signed, SigningJob
+from p2p.frost.batch import BatchSigner, Effect, Refused, Send, Signed, SigningItem, SigningJob
 from p2p.frost.batch_messages import decode, encode
 from p2p.frost.keys import KeyShare
 from p2p.port import Network
@@ -119,7 +119,7 @@ class Payer:
     def on_final(self, snapshot: Snapshot) -> None:
         """Take the payments of a final snapshot; those that may be signed are locked first."""
         known = payments_of(snapshot.book.rules.get(NAME, b""))
-        tables = {} if snapshot.known is None else snapshot.known.read.tables
+        tables = {} if snapshot.cache is None else snapshot.cache.sources.tables
         found = dict[bytes, _Open]()
         for chain, payments in known.items():
             if chain not in tables:
@@ -140,7 +140,7 @@ class Payer:
             self._lock.forget(self._unspent(tables))
         made = {name: spend for held in found.values() for name, spend in held.spends.items()}
         for ring in self._rings:
-            ring.signer.keep(tuple(made))
+            ring.signer.retain(tuple(made))
             own = [name for name, spend in made.items() if self._ring(spend) is ring]
             ring.turns.keep(own, _now())
         self._poke()
@@ -192,7 +192,7 @@ class Payer:
         for spend in made:
             ring = self._ring(spend)
             if ring is not None:
-                ring.signer.want(_job(spend))
+                ring.signer.allow(_job(spend))
                 first = _first(payment) % ring.committee.size
                 self._perform(ring, ring.signer.offer(first, spend.transaction.txid))
 
@@ -286,7 +286,7 @@ class Payer:
         ring = self._ring(held.spends[name])
         if ring is not None and self._is_due(held, name):
             ring.turns.tried(name, _now())
-            self._perform(ring, ring.signer.lead(_now(), name))
+            self._perform(ring, ring.signer.coordinate(_now(), name))
         return False
 
     def _is_due(self, held: _Open, name: bytes) -> bool:
@@ -305,7 +305,9 @@ def _first(payment: BitcoinPayment) -> int:
 
 def _job(spend: Spend) -> SigningJob:
     digests = spend.transaction.sighashes(spend.outputs)
-    items = [Item(digest, at.tweaks) for digest, (at, _) in zip(digests, spend.spent, strict=True)]
+    items = [
+        SigningItem(digest, at.tweaks) for digest, (at, _) in zip(digests, spend.spent, strict=True)
+    ]
     return SigningJob(spend.transaction.txid, tuple(items))
 
 

@@ -17,7 +17,7 @@ from keeper.common.units import ChainId
 from keeper.contracts import encode_call
 from keeper.contracts.port import Call
 from keeper.settings.network import NetworkSpec
-from keeper.snapshot.competition.false_heads import FalseHead, contradicted
+from keeper.snapshot.competition.false_heads import FalseHead, find_false_heads
 from keeper.transactions.executor import Executor
 from keeper.transactions.profiles import REPORT
 from p2p.types import SignedObservation
@@ -45,7 +45,7 @@ class HeadWatch:
     def look(self, observations: Sequence[SignedObservation]) -> None:
         """Take the observations of a final view."""
         fresh = [signed for signed in observations if signed.signer not in self._accused]
-        for head in contradicted(fresh, self._known):
+        for head in find_false_heads(fresh, self._known):
             try:
                 self._put.send_nowait(head)
             except trio.WouldBlock:

@@ -33,7 +33,7 @@ from keeper.contracts.records.vault import (
 )
 from keeper.settings.network import ChainSpec, NetworkSpec
 from keeper.settings.parameters import Parameters
-from keeper.snapshot.clearing.veto import made_here
+from keeper.snapshot.clearing.veto import legitimate_leaves
 from keeper.snapshot.derive import Snapshot
 from keeper.transactions.executor import Executor
 from keeper.transactions.profiles import TEND
@@ -109,7 +109,7 @@ class VaultUpkeep:
 
     def _found(self, snapshot: Snapshot) -> Iterator[tuple[UpkeepCall, bool]]:
         """Yield the needed calls, each with whether it should be delayed."""
-        ours = made_here(snapshot.book.rules)
+        ours = legitimate_leaves(snapshot.book.rules)
         for spec in self._network.chains:
             newest = self._watchers[spec.id].index.newest
             if newest is None or spec.ledger:

@@ -26,7 +26,7 @@ from keeper.node.epoch.committee_files import Files
 from keeper.settings.keys import Keys
 from keeper.settings.network import NetworkSpec
 from p2p.frost.ceremony import Broadcast, Ceremony, Completed, Effect, Failed
-from p2p.frost.keyfile import SAFE, Work, load_key_share
+from p2p.frost.keyfile import SAFE, KdfCost, load_key_share
 from p2p.frost.keys import KeyShare
 from p2p.frost.secret import Secret
 from p2p.frost.suite import TR
@@ -223,7 +223,7 @@ def _is_of(files: Files, committee: Committee) -> bool:
     return Recovery.decode(files.record.read_bytes()).terms.config == committee.config
 
 
-def keep_share(folder: Path, epoch: int, made: Made, password: str, work: Work = SAFE) -> None:
+def keep_share(folder: Path, epoch: int, made: Made, password: str, work: KdfCost = SAFE) -> None:
     """Write the encrypted share, and the public record that restores it with the identity key.
 
     Existing files of this epoch are retired: those of a committee that was never installed, or

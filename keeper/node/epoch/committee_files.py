@@ -281,7 +281,7 @@ class Files:
                 )
 
     def save(
-        self, share: KeyShare, recovery: Recovery, password: bytes, work: keyfile.Work
+        self, share: KeyShare, recovery: Recovery, password: bytes, work: keyfile.KdfCost
     ) -> None:
         """Write the encrypted share, then the public files. Raises KeyFileError."""
         keyfile.save_key_share(self.share, share, password, os.urandom, work)
@@ -307,7 +307,7 @@ class Files:
         return False
 
     def replace(
-        self, share: KeyShare, recovery: Recovery, password: bytes, work: keyfile.Work
+        self, share: KeyShare, recovery: Recovery, password: bytes, work: keyfile.KdfCost
     ) -> tuple[Path, ...]:
         """Write the new files to a staging folder, retire the old ones, and move the new ones in.
 

@@ -11,8 +11,8 @@ from collections.abc import Awaitable, Callable
 
 import trio
 
-from keeper.snapshot.application import Derived
-from keeper.snapshot.derive import Lacking
+from keeper.snapshot.application import DerivationResult
+from keeper.snapshot.derive import MissingInputs
 
 HELD = 8
 """The limit of stored results and of queued requests: one per view, plus competing proposals."""
@@ -25,13 +25,13 @@ class DerivationThread:
     """
 
     def __init__(self) -> None:
-        self._asked: dict[bytes, Callable[[], Derived]] = {}
-        self._made: dict[bytes, Derived | Exception] = {}
+        self._asked: dict[bytes, Callable[[], DerivationResult]] = {}
+        self._made: dict[bytes, DerivationResult | Exception] = {}
         self._at = b""
         """The key of the running derivation."""
         self._wake = trio.Event()
 
-    def ask(self, key: bytes, work: Callable[[], Derived]) -> Derived | None:
+    def ask(self, key: bytes, work: Callable[[], DerivationResult]) -> DerivationResult | None:
         """Return the result for a key, or queue it and return None. Newer requests may evict it."""
         made = self._made.pop(key, None)
         if isinstance(made, Exception):
@@ -53,14 +53,14 @@ class DerivationThread:
             self._wake = trio.Event()
             while self._asked:
                 key, work = self._asked.popitem()
-                made: Derived | Exception
+                made: DerivationResult | Exception
                 self._at = key
                 try:
                     made = await trio.to_thread.run_sync(work)
                 except Exception as error:  # noqa: BLE001 - from a peer's payload: the caller handles it
                     made = error
                 self._at = b""
-                if isinstance(made, Lacking) and made.blocks:
+                if isinstance(made, MissingInputs) and made.blocks:
                     continue  # the request is repeated when the block is indexed
                 self._made[key] = made
                 if len(self._made) > HELD:

@@ -130,7 +130,7 @@ class FinalState:
         held = self._archive.state()
         if held is not None:
             self._go_on(epoch, *held)
-        for kept, later in self._archive.kept():
+        for kept, later in self._archive.pending_states():
             if later.header.epoch == epoch and later.header.view > self.view:
                 self.application.states[kept] = later
 
@@ -186,7 +186,7 @@ class FinalState:
         view = snapshot.header.view
         for older in [lost for lost in self._lost if lost <= view]:
             del self._lost[older]
-        self.application.settle(view)
+        self.application.drop_missing_up_to(view)
         if view <= self.view:
             return
         self._archive.add(digest, snapshot, _now_ms())
@@ -244,7 +244,7 @@ class FinalState:
             except (trio.TooSlowError, RemoteFault):
                 silent.append(peer_id_text(peer))
                 continue
-            snapshot = self.application.complete(digest, raw)
+            snapshot = self.application.restore_missing(digest, raw)
             if snapshot is not None:
                 self._vain -= {peer}
                 self._restore(digest, snapshot)
@@ -281,7 +281,7 @@ class FinalState:
             self.application.restore(digest, snapshot)
             self._finish(digest, snapshot)
         else:
-            self.application.hold(digest, snapshot)
+            self.application.add_state(digest, snapshot)
         log.info("state_restored", view=view)
         self.restored.set()
         self.restored = trio.Event()

@@ -65,7 +65,7 @@ class FollowerWork:
         self.shown = SnapshotRoutes(self.setting, parts.archive, epoch.group_key)
         self._apart = DerivationThread()
         self.state = FinalState(
-            SnapshotApplication(self.setting, IndexTables(parts.watchers), beside=self._apart),
+            SnapshotApplication(self.setting, IndexTables(parts.watchers), worker=self._apart),
             parts.archive,
             parts.p2p,
             self._sources,

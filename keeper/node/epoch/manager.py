@@ -45,7 +45,7 @@ from keeper.settings.keys import Keys
 from keeper.settings.network import RULE_SETS
 from keeper.snapshot.rotation import is_closed
 from p2p.consensus.journal import Journal
-from p2p.frost.keyfile import Work
+from p2p.frost.keyfile import KdfCost
 from p2p.frost.keys import KeyShare
 from p2p.frost.transcript import Recovery
 from p2p.identity import peer_id_text
@@ -61,7 +61,7 @@ RECORD_TRIES = 20
 class EpochManager:
     """Runs the current epoch."""
 
-    def __init__(self, parts: NodeComponents, config: Config, sealing: Work) -> None:
+    def __init__(self, parts: NodeComponents, config: Config, sealing: KdfCost) -> None:
         """Store the dependencies.
 
         Args:

@@ -25,9 +25,9 @@ from keeper.node.epoch.ceremony import (
 )
 from keeper.settings.network import RULE_SETS
 from keeper.snapshot.derive import Snapshot
-from keeper.snapshot.rotation import of_book
+from keeper.snapshot.rotation import rotation_of
 from p2p.consensus.journal import Journal
-from p2p.frost.keyfile import Work
+from p2p.frost.keyfile import KdfCost
 from p2p.identity import peer_id_text
 from p2p.port import StreamProtocol
 from p2p.scoring import ACCEPT, Verdict
@@ -43,7 +43,7 @@ class NextCommitteeKeygen:
     """
 
     def __init__(
-        self, parts: NodeComponents, folder: Path, password: Callable[[], str], work: Work
+        self, parts: NodeComponents, folder: Path, password: Callable[[], str], work: KdfCost
     ) -> None:
         """Store the dependencies.
 
@@ -65,8 +65,8 @@ class NextCommitteeKeygen:
 
     def on_final(self, snapshot: Snapshot) -> None:
         """Read the next committee from a finalized snapshot."""
-        state, called, starts = of_book(snapshot.book), None, False
-        if state is not None and state.called:
+        state, called, starts = rotation_of(snapshot.book), None, False
+        if state is not None and state.selected:
             called = state.next_committee(self._parts.network)
             starts = state.in_ceremony(snapshot.header.tick) or state.closed
             starts = starts and state.rule_set in RULE_SETS

@@ -24,7 +24,9 @@ def ending(network: NetworkSpec, epochs: EpochManager) -> str:
     if newest is None or epochs.committee is None:
         return ""
     news = governance.decode(newest.book.rules.get(governance.STATE, b""))
-    if news.rule_set in (0, *RULE_SETS) or not news.follows(rule_set_of(network, epochs.committee)):
+    if news.rule_set in (0, *RULE_SETS) or not news.announces_next(
+        rule_set_of(network, epochs.committee)
+    ):
         return ""
     due = datetime.fromtimestamp(news.due, UTC)
     return (

@@ -14,7 +14,7 @@ from keeper.contracts.records.committee import bonded, one_a_peer, pending
 from keeper.settings.network import SECONDS, NetworkSpec
 from keeper.snapshot.bitcoin import has_unmoved_coins
 from keeper.snapshot.derive import Setting, Snapshot
-from keeper.snapshot.rotation import COIN_WAIT_S, Rotation, of_book
+from keeper.snapshot.rotation import COIN_WAIT_S, Rotation, rotation_of
 from keeper.snapshot.seats import seat_price
 from p2p.consensus.quorum import faults, quorum
 from p2p.identity import peer_id_text
@@ -85,7 +85,7 @@ class SeatWaits:
         self._setting, self._tables, self._me = setting, tables, me
         self._network, self._tick = setting.network, snapshot.header.tick
         self._rules = snapshot.parameters(setting).rotation
-        self._rotation = of_book(snapshot.book)
+        self._rotation = rotation_of(snapshot.book)
 
     def all(self, missing: Sequence[bytes], links: Links) -> list[Wait]:
         """Return the waits; `missing` are the peers that a running ceremony waits for."""
@@ -98,10 +98,10 @@ class SeatWaits:
                 f"{self._name(address)} missed a key ceremony and is barred from the next one",
                 self._time(until),
             )
-            for address, until in state.barred
+            for address, until in state.excluded
             if until > self._tick
         ]
-        change = self._change(state, missing, links) if state.called else None
+        change = self._change(state, missing, links) if state.selected else None
         return [*bars, *filter(None, (change, self._seat(state)))]
 
     def _name(self, address: bytes) -> str:
@@ -111,7 +111,7 @@ class SeatWaits:
         return (self._network.genesis_time_ms + tick * self._network.tick_ms) // 1000
 
     def _change(self, state: Rotation, missing: Sequence[bytes], links: Links) -> Wait:
-        seated = any(member.address == self._me for member in state.called)
+        seated = any(member.address == self._me for member in state.selected)
         who = f"the next committee, {'with' if seated else 'without'} this keeper,"
         if not state.in_ceremony(self._tick) and not state.group_key:
             return Wait("settling", f"{who} waits for its key ceremony", self._time(state.begins))
@@ -131,12 +131,12 @@ class SeatWaits:
     def _seat(self, state: Rotation) -> Wait | None:
         """Return why this keeper is neither a member nor called, or None if it is one of these."""
         members = self._setting.members
-        if self._me in members or any(one.address == self._me for one in state.called):
+        if self._me in members or any(one.address == self._me for one in state.selected):
             return None
         bonds = bonded(self._network, self._tables)
         if self._me not in bonds:
             return Wait("bond", "this keeper has no final, active bond, so it does not bid")
-        barred = {address for address, until in state.barred if until > self._tick}
+        barred = {address for address, until in state.excluded if until > self._tick}
         if self._me in barred:
             return None  # the bar is a wait of its own
         sitting = [bonds[member][0] for member in members if member in bonds]
@@ -185,7 +185,7 @@ class SeatWaits:
     def _delay(self, state: Rotation) -> Wait:
         """Return the wait of a keeper that qualifies for a seat."""
         start = "this keeper waits for a seat"
-        if state.called:
+        if state.selected:
             return Wait("selection", f"{start} in a later committee than the next one")
         if self._tick < (earliest := state.since + self._rules.epoch_ticks):
             return Wait("epoch", f"{start}: the epoch lasts", self._time(earliest))

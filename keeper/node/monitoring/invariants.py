@@ -20,7 +20,7 @@ from keeper.common.metrics import Metrics
 from keeper.common.units import BlockNumber, ChainId
 from keeper.contracts.records.vault import vaults
 from keeper.settings.network import NetworkSpec
-from keeper.snapshot.clearing.conservation import clearing_sums, faults
+from keeper.snapshot.clearing.conservation import clearing_sums, violations
 from keeper.snapshot.derive import Snapshot
 
 log = structlog.get_logger(__name__)
@@ -67,7 +67,7 @@ class Conservation:
             place: min(amount, sums.held.get(place, 0))
             for place, amount in (await self._held(snapshot, tables)).items()
         }
-        found = faults(self._network, sums, held)
+        found = violations(self._network, sums, held)
         for text in found:
             log.error("not_conserved", view=snapshot.header.view, what=text)
         self._faults.set(len(found))

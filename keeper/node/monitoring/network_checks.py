@@ -21,7 +21,7 @@ from keeper.node.epoch.rule_versions import ending, outdated
 from keeper.node.monitoring.alerts import Alert, Remedy
 from keeper.node.monitoring.reachability import Reach
 from keeper.snapshot.clearing import breakers
-from keeper.snapshot.rotation import of_book
+from keeper.snapshot.rotation import rotation_of
 from keeper.snapshot.state import SnapshotState
 
 PHASES = {
@@ -195,7 +195,7 @@ class NetworkFaults:
 
     def _stolen(self) -> Iterator[Alert]:
         book = self._book()
-        rotation = None if book is None else of_book(book)
+        rotation = None if book is None else rotation_of(book)
         if rotation is not None and rotation.stolen:
             why = (
                 "the key sealed a decision that no keeper made. The members' votes revoke it,"

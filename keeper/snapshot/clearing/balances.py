@@ -54,50 +54,60 @@ class VaultBalances:
     """
 
     def __init__(self, find: Callable[[bytes], Iterable[VaultBalance]]) -> None:
-        self._left: dict[Holding, int] = {}
+        self._remaining: dict[Holding, int] = {}
         self._balances: dict[bytes, list[VaultBalance]] = {}
         self._find = find
 
     def _of(self, account: bytes) -> list[VaultBalance]:
         if account not in self._balances:
-            found = self._balances[account] = list(self._find(account))
-            self._left |= {(p.chain, p.vault, p.account, p.token): p.amount for p in found}
+            balances = self._balances[account] = list(self._find(account))
+            self._remaining |= {(p.chain, p.vault, p.account, p.token): p.amount for p in balances}
         return self._balances[account]
 
     def of(
-        self, account: bytes, home: ChainId, receiver: bytes | None = None
+        self, account: bytes, venue_chain: ChainId, receiver: bytes | None = None
     ) -> list[VaultBalance]:
         """Return the balances that an account can still pay with, best first.
 
         Args:
             account: the payer.
-            home: chain of the venue, preferred.
+            venue_chain: chain of the venue, preferred.
             receiver: the payee; chains where it already has a balance are preferred.
         """
-        liked = {source.chain for source in self._of(receiver)} if receiver else set[ChainId]()
-        found = []
+        preferred = {source.chain for source in self._of(receiver)} if receiver else set[ChainId]()
+        balances = []
         for source in self._of(account):
-            left = self._left[source.chain, source.vault, source.account, source.token]
-            if left:
-                found.append(replace(source, amount=left))
-        found.sort(
-            key=lambda p: (p.rank, p.chain not in liked, p.chain != home, p.chain, p.token, p.vault)
+            remaining = self._remaining[source.chain, source.vault, source.account, source.token]
+            if remaining:
+                balances.append(replace(source, amount=remaining))
+        balances.sort(
+            key=lambda p: (
+                p.rank,
+                p.chain not in preferred,
+                p.chain != venue_chain,
+                p.chain,
+                p.token,
+                p.vault,
+            )
         )
-        return found
+        return balances
 
     def take(self, source: VaultBalance, amount: int) -> None:
         """Deduct an amount and its fee from a balance."""
         key = (source.chain, source.vault, source.account, source.token)
-        assert amount <= self._left[key], "a balance paid more than it holds"
-        self._left[key] = max(0, self._left[key] - amount - source.fee)
+        assert amount <= self._remaining[key], "a balance paid more than it holds"
+        self._remaining[key] = max(0, self._remaining[key] - amount - source.fee)
 
 
 def min_transfer(context: Context, chain: ChainId) -> int:
     """Return the smallest transfer that members deliver to a chain's vault, µUSD."""
     if context.rule_set < 2:
         return 0
-    own = context.parameters.margin.chain_of.get(chain)
-    return max(context.parameters.clearing.transfer_minimum, own.transfer_minimum if own else 0)
+    chain_parameters = context.parameters.margin.chain_of.get(chain)
+    return max(
+        context.parameters.clearing.transfer_minimum,
+        chain_parameters.transfer_minimum if chain_parameters else 0,
+    )
 
 
 def available(context: Context, taken: Mapping[Holding, int]) -> VaultBalances:
@@ -106,11 +116,11 @@ def available(context: Context, taken: Mapping[Holding, int]) -> VaultBalances:
     order = {asset: rank for rank, asset in enumerate(clearing.settlement_assets)}
 
     def find(account: bytes) -> Iterator[VaultBalance]:
-        for spec, records in context.seen_vaults():
+        for spec, records in context.vaults_at_cut():
             for token in spec.tokens:
-                place = (spec.id, spec.vault, account, token.address)
-                left = balance(spec, records, account, token.address) - taken.get(place, 0)
-                if left <= 0:
+                holding = (spec.id, spec.vault, account, token.address)
+                remaining = balance(spec, records, account, token.address) - taken.get(holding, 0)
+                if remaining <= 0:
                     continue
                 divisor = 10 ** (token.decimals + PRICE_DECIMALS - QUOTE_DECIMALS)
                 rank, price, haircut = order.get(token.asset, -1), PAR_E8, 0
@@ -122,7 +132,7 @@ def available(context: Context, taken: Mapping[Holding, int]) -> VaultBalances:
                     price, haircut = mark.price_e8, asset.haircut_ppm
                 minimum = max(min_payment(spec), min_transfer(context, spec.id) * divisor // price)
                 fee = reserved_fee(context, spec.id)
-                yield VaultBalance(*place, rank, left, divisor, price, haircut, minimum, fee)
+                yield VaultBalance(*holding, rank, remaining, divisor, price, haircut, minimum, fee)
 
     return VaultBalances(find)
 

@@ -15,9 +15,10 @@ network blocks nothing forever. The contract has no expiry for these leaves, so 
 change could be submitted after the breaker has reset. The rule therefore remembers its nonce and
 seals a newer change to supersede it.
 
-A curse is not changed once the chain has it: governance lifts it there, and the board follows. A
-global pause on the hub pauses the network. On another chain it pauses only that chain, as does a
-pause of one scope there. A chain is not sent its own pauses. See docs/explanation/margin.md.
+A curse (the stop after a chain broke finality) is not changed once the chain has it: governance
+lifts it there, and the board follows. A global pause on the hub pauses the network. On another
+chain it pauses only that chain, as does a pause of one scope there. A chain is not sent its own
+pauses. See docs/explanation/margin.md.
 """
 
 from collections.abc import Mapping
@@ -46,9 +47,9 @@ from keeper.snapshot.clearing.readings import ChainLevel, Cuts, Key, Samples
 from keeper.snapshot.decisions import MAX_NONCE, Context, Decision, DecisionRule
 
 MAX_PER_VIEW = 64
-FLIGHT_BLOCKS = 40
+DELIVERY_BLOCKS = 40
 """After so many blocks an undelivered change is forgotten and, if still needed, decided again."""
-HELD_S = 86_400
+RESTRICTION_S = 86_400
 """A restriction on a chain expires after a day unless it is renewed."""
 UNSET = ChainLevel(0, 0, 0)
 KEPT_CUTS = 32
@@ -71,12 +72,12 @@ class BreakerRule(DecisionRule):
         board, cuts = memory.board, dict(memory.cuts)
         now = context.now_ms // 1000
         samples = readings.sample(context, memory.samples, now)
-        windows = outflow.follow(context, memory.windows, now)
-        known = {spec.id: _known(context, spec) for spec in context.network.chains}
+        windows = outflow.advance(context, memory.windows, now)
+        chain_levels = {spec.id: _levels_on_chain(context, spec) for spec in context.network.chains}
         inputs = [
-            *readings.lifted(context, board, known),
-            *readings.broken(context, cuts),
-            *readings.paused(context),
+            *readings.lifted_curses(context, board, chain_levels),
+            *readings.finality_breaks(context, cuts),
+            *readings.pauses(context),
             *readings.readings_of(context, samples),
             *outflow.readings(context, windows),
         ]
@@ -84,20 +85,20 @@ class BreakerRule(DecisionRule):
         sealed = {
             (chain, key): nonce
             for (chain, key), nonce in memory.sealed.items()
-            if nonce > known[chain].get(key, UNSET).nonce
+            if nonce > chain_levels[chain].get(key, UNSET).nonce
         }
-        made: list[Decision] = []
+        decisions: list[Decision] = []
         for spec in context.network.chains:
-            made += _changes(context, spec, board, known[spec.id], sealed)
+            decisions += _changes(context, spec, board, chain_levels[spec.id], sealed)
         for chain, block in context.cut.items():
             kept = [pair for pair in cuts.get(chain, ()) if pair[0] != block.number]
             cuts[chain] = (*kept, (block.number, block.hash))[-KEPT_CUTS:]
-        made.sort(key=lambda decision: decision.order)
-        made = made[: free_slots(context, "BreakerChange", MAX_PER_VIEW)]
-        for decision in made:
+        decisions.sort(key=lambda decision: decision.order)
+        decisions = decisions[: free_slots(context, "BreakerChange", MAX_PER_VIEW)]
+        for decision in decisions:
             scope, action, _, nonce, _ = _fields(decision)
             sealed[decision.chain, (scope, action)] = nonce
-        return BreakerMemory(board, samples, cuts, windows, sealed).encode(), tuple(made)
+        return BreakerMemory(board, samples, cuts, windows, sealed).encode(), tuple(decisions)
 
 
 @dataclass(frozen=True, slots=True)
@@ -125,7 +126,7 @@ _CODEC = Codec[BreakerMemory](BreakerMemory)
 decode = lru_cache(maxsize=8)(_CODEC.decode)
 
 
-def _own_pauses_apart(context: Context, board: Board, chain: ChainId) -> Board:
+def _without_own_pauses(context: Context, board: Board, chain: ChainId) -> Board:
     """Return the board without the pauses that this chain declared itself."""
     hub = chain == context.network.hub
     return tuple(
@@ -135,15 +136,15 @@ def _own_pauses_apart(context: Context, board: Board, chain: ChainId) -> Board:
     )
 
 
-def _known(context: Context, spec: ChainSpec) -> dict[Key, ChainLevel]:
+def _levels_on_chain(context: Context, spec: ChainSpec) -> dict[Key, ChainLevel]:
     """Return the state of the chain's Breaker contract per (scope, action)."""
     records, now = context.tables.get(spec.id), context.clocks.get(spec.id)
     if records is None or now is None:
         return {}
 
     def on_chain(level: int, nonce: int, until: int) -> ChainLevel:
-        over = until != 0 and until < now
-        return ChainLevel(int(BreakerLevel.CLOSED) if over else level, nonce, until)
+        expired = until != 0 and until < now
+        return ChainLevel(int(BreakerLevel.CLOSED) if expired else level, nonce, until)
 
     return {
         (scope, int.from_bytes(action, "big")): on_chain(*(unsigned(data, at) for at in range(3)))
@@ -155,7 +156,7 @@ def _changes(
     context: Context,
     spec: ChainSpec,
     board: Board,
-    known: Mapping[Key, ChainLevel],
+    chain_levels: Mapping[Key, ChainLevel],
     sealed: Mapping[tuple[ChainId, Key], int],
 ) -> list[Decision]:
     """Return the level changes to send to one chain."""
@@ -164,37 +165,42 @@ def _changes(
     if contract is None or now is None or parameters is None:
         return []
     others = _tokens_elsewhere(context, spec)
-    trips = [t for t in _own_pauses_apart(context, board, spec.id) if t.scope not in others]
+    trips = [t for t in _without_own_pauses(context, board, spec.id) if t.scope not in others]
     wanted = grades_on(tuple(trips), spec.id, parameters.bridge_class)
     in_flight = _in_flight(context, spec.id)
-    made = []
+    decisions = []
     day = (
-        clock.duration(context, spec.id, HELD_S) or HELD_S
+        clock.duration(context, spec.id, RESTRICTION_S) or RESTRICTION_S
     )  # unknown block rate: assume one a second
-    mine = {key for chain, key in sealed if chain == spec.id}
-    keys = {(scope, int(action)) for scope, action in wanted} | set(known) | set(in_flight) | mine
+    sealed_keys = {key for chain, key in sealed if chain == spec.id}
+    keys = (
+        {(scope, int(action)) for scope, action in wanted}
+        | set(chain_levels)
+        | set(in_flight)
+        | sealed_keys
+    )
     for key in sorted(keys):
         scope, action = key
         level = int(wanted.get((scope, RestrictedAction(action)), BreakerLevel.CLOSED))
-        on_chain, newest = known.get(key, UNSET), sealed.get((spec.id, key), 0)
+        on_chain, newest = chain_levels.get(key, UNSET), sealed.get((spec.id, key), 0)
         if on_chain.level == BreakerLevel.CURSED:
             continue
         if key in in_flight:
-            on_way, nonce = in_flight[key]
-            needed = level > on_way
+            pending_level, nonce = in_flight[key]
+            needed = level > pending_level
             newest = max(newest, nonce)
         else:
-            ends = level != BreakerLevel.CLOSED and on_chain.until < now + day // 2
-            needed = level != on_chain.level or newest > 0 or ends
+            expires_soon = level != BreakerLevel.CLOSED and on_chain.until < now + day // 2
+            needed = level != on_chain.level or newest > 0 or expires_soon
         if needed and max(on_chain.nonce, newest) < MAX_NONCE:
             until = (
-                clock.present(context, spec.id) + day
+                clock.now_on(context, spec.id) + day
                 if level in (BreakerLevel.SLOW, BreakerLevel.STOP)
                 else 0
             )
             fields = (scope, action, level, max(on_chain.nonce, newest) + 1, until)
-            made.append(_decision(context, spec, contract, fields))
-    return made
+            decisions.append(_decision(context, spec, contract, fields))
+    return decisions
 
 
 def _in_flight(context: Context, chain: ChainId) -> dict[Key, tuple[int, int]]:
@@ -222,8 +228,8 @@ def _fields(decision: Decision) -> tuple[bytes, int, int, int, int]:
 def _tokens_elsewhere(context: Context, spec: ChainSpec) -> set[bytes]:
     """Return the scopes of tokens that only other chains have."""
     own = {token.address for token in spec.tokens}
-    every = {token.address for chain in context.network.chains for token in chain.tokens}
-    return {outflow.token_scope(token) for token in every - own}
+    all_tokens = {token.address for chain in context.network.chains for token in chain.tokens}
+    return {outflow.token_scope(token) for token in all_tokens - own}
 
 
 def _decision(
@@ -236,5 +242,7 @@ def _decision(
         contract,
         key=spec.id.to_bytes(8, "big") + scope + bytes([action]) + nonce.to_bytes(8, "big"),
         fields=fields,
-        expiry=0 if level == BreakerLevel.CURSED else clock.until(context, spec.id, FLIGHT_BLOCKS),
+        expiry=0
+        if level == BreakerLevel.CURSED
+        else clock.expiry_after(context, spec.id, DELIVERY_BLOCKS),
     )

@@ -24,7 +24,7 @@ from keeper.settings.network import NetworkSpec
 
 
 @dataclass(frozen=True, slots=True)
-class Sums:
+class ClearingSums:
     """Both sides of the clearing sum at one cut.
 
     Args:
@@ -44,7 +44,7 @@ class Sums:
     unsettled: int
 
 
-def clearing_sums(network: NetworkSpec, tables: Tables, rules: Mapping[str, bytes]) -> Sums:
+def clearing_sums(network: NetworkSpec, tables: Tables, rules: Mapping[str, bytes]) -> ClearingSums:
     """Return the sums at a cut.
 
     Args:
@@ -88,7 +88,7 @@ def clearing_sums(network: NetworkSpec, tables: Tables, rules: Mapping[str, byte
                 assets[leg.market] = assets.get(leg.market, 0) + leg.size
             elif vaults.get(leg.chain) == leg.venue:
                 unsettled += leg.quote
-    return Sums(held, assets, queued, realised, settled, unsettled)
+    return ClearingSums(held, assets, queued, realised, settled, unsettled)
 
 
 def imbalances(
@@ -105,25 +105,27 @@ def imbalances(
         rules: states of the decision rules in the parent's state.
         held: each vault's balances at the cut according to the token contracts, if queried.
     """
-    return faults(network, clearing_sums(network, tables, rules), held)
+    return violations(network, clearing_sums(network, tables, rules), held)
 
 
-def faults(
-    network: NetworkSpec, sums: Sums, held: Mapping[tuple[ChainId, bytes], int] | None = None
+def violations(
+    network: NetworkSpec,
+    sums: ClearingSums,
+    held: Mapping[tuple[ChainId, bytes], int] | None = None,
 ) -> tuple[str, ...]:
     """Return the violated invariants of sums that are already computed; see `imbalances`."""
-    found = [
+    messages = [
         f"chain {chain}: realised results sum to {total}, not 0"
         for chain, total in sorted(sums.realised.items())
         if total
     ]
-    found += [
+    messages += [
         f"chain {chain}: settled results sum to {total}, not 0"
         for chain, total in sorted(sums.settled.items())
         if total
     ]
     if sums.unsettled:
-        found.append(f"unsettled results sum to {sums.unsettled}, not 0")
+        messages.append(f"unsettled results sum to {sums.unsettled}, not 0")
     listed = {token.asset for spec in network.chains for token in spec.tokens}
     for asset in sorted(listed | sums.assets.keys() | sums.queued.keys()):
         legs = sums.assets.get(asset, 0) + sums.queued.get(asset, 0)
@@ -134,11 +136,11 @@ def faults(
             if token.asset == asset
         )
         if legs != vaults:
-            found.append(f"{symbol_text(asset)}: accounts hold {legs}, vaults {vaults}")
+            messages.append(f"{symbol_text(asset)}: accounts hold {legs}, vaults {vaults}")
     for (chain, token), amount in sorted((held or {}).items()):
         counted = sums.held.get((chain, token), 0)
         if counted != amount:
-            found.append(
+            messages.append(
                 f"chain {chain}: the vault holds {amount} of 0x{token.hex()}, accounts {counted}"
             )
-    return tuple(found)
+    return tuple(messages)

@@ -28,7 +28,7 @@ from keeper.margin.breaker import RestrictedAction
 from keeper.settings.network import SECONDS, ChainSpec
 from keeper.snapshot import clock
 from keeper.snapshot.bounds import MAX_EVALUATED, MAX_PER_ACCOUNT, free_slots, shuffled
-from keeper.snapshot.breaker_levels import countable, slowed, stopped
+from keeper.snapshot.breaker_levels import reliable_legs, slowed, stopped
 from keeper.snapshot.clearing.outstanding import (
     active_limits,
     field_bytes,
@@ -59,44 +59,54 @@ class CreditRule(DecisionRule):
         engine = context.engine
         limits = active_limits(context, context.outstanding)
         capacity = free_slots(context, "Credit", MAX_PER_VIEW)
-        shut = cache(partial(stopped, context, RestrictedAction.INCREASE))
+        increase_stopped = cache(partial(stopped, context, RestrictedAction.INCREASE))
         forged = _forged(context, state)
-        made = _revocations(context, forged)[:capacity]
-        asked = [
+        decisions = _revocations(context, forged)[:capacity]
+        requests = [
             request
             for spec, records in context.seen_chains()
             for request in _open_requests(context, spec, records)
         ]
         if context.rule_set >= 2:  # an account without legs would only waste a request slot
-            unasked = {(decision.chain, decision.fields[0]) for decision in made} | forged.keys()
-            asked = [
+            revoked = {
+                (decision.chain, decision.fields[0]) for decision in decisions
+            } | forged.keys()
+            requests = [
                 request
-                for request in asked
+                for request in requests
                 if (request.account in context.legs or not request.limit)
-                and (request.chain, request.account) not in unasked
+                and (request.chain, request.account) not in revoked
             ]
-        for request in shuffled(context, asked, lambda one: one.account)[:MAX_EVALUATED]:
-            if len(made) >= capacity:
+        for request in shuffled(context, requests, lambda one: one.account)[:MAX_EVALUATED]:
+            if len(decisions) >= capacity:
                 break
             place = (request.chain, request.venue)
-            lent = dict(limits.get(request.account, {}))
-            lent[place] = max(request.limit, lent.get(place, 0))
+            account_limits = dict(limits.get(request.account, {}))
+            account_limits[place] = max(request.limit, account_limits.get(place, 0))
             legs = context.legs.get(request.account, ())
             legs = legs_after_releases(context.network, request.account, legs, context.outstanding)
-            sure = [leg for leg in legs if _counts(context, leg, shut(request.chain, leg.market))]
-            free = free_collateral(engine, countable(context, engine, sure), lent)
-            if free is None or free < _extra(context, request) or not is_fresh(context, sure):
+            counted = [
+                leg
+                for leg in legs
+                if _is_counted(context, leg, increase_stopped(request.chain, leg.market))
+            ]
+            free = free_collateral(engine, reliable_legs(context, engine, counted), account_limits)
+            if (
+                free is None
+                or free < _extra_collateral(context, request)
+                or not is_fresh(context, counted)
+            ):
                 continue
-            if any(leg.size and shut(request.chain, leg.market) for leg in sure):
+            if any(leg.size and increase_stopped(request.chain, leg.market) for leg in counted):
                 continue
-            if leaving(context, request.account):
+            if is_exiting(context, request.account):
                 continue
-            limits[request.account] = lent
-            made.append(_decision(context, request))
-        return _FORGED.encode(forged), tuple(sorted(made, key=lambda decision: decision.order))
+            limits[request.account] = account_limits
+            decisions.append(_decision(context, request))
+        return _FORGED.encode(forged), tuple(sorted(decisions, key=lambda decision: decision.order))
 
 
-def _counts(context: Context, leg: Leg, is_shut: bool) -> bool:
+def _is_counted(context: Context, leg: Leg, is_stopped: bool) -> bool:
     """Return whether a leg counts in a credit decision.
 
     Collateral with a doubtful price is left out and does not block the credit, because anyone can
@@ -104,7 +114,7 @@ def _counts(context: Context, leg: Leg, is_shut: bool) -> bool:
     """
     if leg.kind is not LegKind.COLLATERAL:
         return True
-    return leg.size > 0 and not is_shut and is_fresh(context, (leg,))
+    return leg.size > 0 and not is_stopped and is_fresh(context, (leg,))
 
 
 def _forged(context: Context, state: bytes) -> Forged:
@@ -113,15 +123,15 @@ def _forged(context: Context, state: bytes) -> Forged:
         return {}
     known, found = _FORGED.decode(state), {}
     new = {
-        (given.chain, given.account)
-        for given in context.forgery.found
-        if given.contract == context.network.chain(given.chain).contract("Perps")
+        (effect.chain, effect.account)
+        for effect in context.forgery.found
+        if effect.contract == context.network.chain(effect.chain).contract("Perps")
     }
     for chain, account in sorted(new | known.keys()):
         credit = perps.credit_limit(context.network.chain(chain), context.tables[chain], account)
-        stands = (chain, account) in new or credit.nonce == known[chain, account]
-        lives = credit.limit and credit.expiry >= clock.at_cut(context, chain)
-        if stands and lives and account not in system_accounts(context.network):
+        is_forged = (chain, account) in new or credit.nonce == known[chain, account]
+        is_active = credit.limit and credit.expiry >= clock.at_cut(context, chain)
+        if is_forged and is_active and account not in system_accounts(context.network):
             found[chain, account] = credit.nonce
     return found
 
@@ -133,24 +143,24 @@ def _revocations(context: Context, forged: Forged) -> list[Decision]:
         for decision in context.outstanding
         if decision.kind == CREDIT.name
     }
-    made, system = [], system_accounts(context.network)
+    decisions, system = [], system_accounts(context.network)
     for spec, records in context.seen_chains():
-        now, asked = clock.at_cut(context, spec.id), perps.credit_request_index(spec, records)
+        now, requests = clock.at_cut(context, spec.id), perps.credit_request_index(spec, records)
         latest = latest_expiry(context, spec.id, context.parameters.clearing.credit_blocks)
-        for account, given in perps.credit_limits(spec, records).items():
+        for account, credit in perps.credit_limits(spec, records).items():
             place = (spec.id, account)
-            if account in system or not given.limit or now > given.expiry or place in in_flight:
+            if account in system or not credit.limit or now > credit.expiry or place in in_flight:
                 continue
-            if place not in forged and given.expiry <= latest and not _insolvent(context, account):
+            if place not in forged and credit.expiry <= latest and not _insolvent(context, account):
                 continue
-            nonce = max(given.nonce + 1, asked[account].nonce if account in asked else 0)
+            nonce = max(credit.nonce + 1, requests[account].nonce if account in requests else 0)
             if nonce <= MAX_NONCE:
-                request = CreditRequest(spec.id, given.venue, account, 0, nonce)
-                made.append(_decision(context, request))
-    return made
+                request = CreditRequest(spec.id, credit.venue, account, 0, nonce)
+                decisions.append(_decision(context, request))
+    return decisions
 
 
-def latest_expiry(context: Context, chain: ChainId, life: int) -> int:
+def latest_expiry(context: Context, chain: ChainId, lifetime: int) -> int:
     """Return an expiry that no honest credit with this life exceeds; a later one is forged.
 
     This finds credits that were forged before rule set 2 began. Twice the life leaves room for
@@ -158,7 +168,7 @@ def latest_expiry(context: Context, chain: ChainId, life: int) -> int:
     """
     if context.rule_set < 2 or context.network.generation != SECONDS:
         return MAX_NONCE
-    return clock.until(context, chain, 2 * life)
+    return clock.expiry_after(context, chain, 2 * lifetime)
 
 
 def _insolvent(context: Context, account: bytes) -> bool:
@@ -169,7 +179,7 @@ def _insolvent(context: Context, account: bytes) -> bool:
     return not has_positions(context, account)
 
 
-def _extra(context: Context, request: CreditRequest) -> int:
+def _extra_collateral(context: Context, request: CreditRequest) -> int:
     """Return the additional free collateral required while increases are slowed, µUSD."""
     slow = slowed(context, RestrictedAction.INCREASE, request.chain)
     return (
@@ -185,30 +195,39 @@ def _open_requests(context: Context, spec: ChainSpec, records: Records) -> list[
     """
     if stopped(context, RestrictedAction.INCREASE, spec.id):
         return []
-    given = perps.credit_limits(spec, records)
+    granted = perps.credit_limits(spec, records)
     in_flight = {
         (field_bytes(decision, 0), field_int(decision, 2))
         for decision in context.outstanding
         if decision.kind == "Credit" and decision.chain == spec.id
     }
-    busy = Counter(account for account, _ in in_flight)
+    in_flight_count = Counter(account for account, _ in in_flight)
     found, index = [], perps.credit_request_index(spec, records)
     accounts: Iterable[bytes] = index
     if context.rule_set >= 2:  # an account without legs can only give a credit back
-        with_credit = {account for account, known in given.items() if known.limit}
-        groups = (context.legs, with_credit, busy)
+        with_credit = {account for account, known in granted.items() if known.limit}
+        groups = (context.legs, with_credit, in_flight_count)
         accounts = sorted({account for group in groups for account in among(index, group)})
     for request in map(index.__getitem__, accounts):
-        known = given.get(request.account)
+        known = granted.get(request.account)
         new = known is None or request.nonce > known.nonce
-        useful = request.limit or request.account in busy or (known is not None and known.limit)
-        waits = (request.account, request.nonce) in in_flight
-        if new and useful and not waits and busy[request.account] < MAX_PER_ACCOUNT:
+        has_effect = (
+            request.limit
+            or request.account in in_flight_count
+            or (known is not None and known.limit)
+        )
+        is_in_flight = (request.account, request.nonce) in in_flight
+        if (
+            new
+            and has_effect
+            and not is_in_flight
+            and in_flight_count[request.account] < MAX_PER_ACCOUNT
+        ):
             found.append(request)
     return found
 
 
-def leaving(context: Context, account: bytes) -> bool:
+def is_exiting(context: Context, account: bytes) -> bool:
     """Return whether the account is exiting any vault, which may remove its collateral."""
     return any(
         exiting(context.network.chain(chain), records, account)
@@ -217,7 +236,7 @@ def leaving(context: Context, account: bytes) -> bool:
 
 
 def _decision(context: Context, request: CreditRequest) -> Decision:
-    expiry = clock.until(context, request.chain, context.parameters.clearing.credit_blocks)
+    expiry = clock.expiry_after(context, request.chain, context.parameters.clearing.credit_blocks)
     return context.decide(
         CREDIT,
         request.chain,

@@ -26,7 +26,7 @@ from keeper.snapshot.decisions import Context, Decision, DecisionRule
 KIND = "Stay"
 MAX_PER_VIEW = 16
 """Maximum exits challenged per view, earliest ready time first. The rest follow in later views."""
-STAY_BLOCKS = 60
+DELIVERY_BLOCKS = 60
 """Blocks a decision is given to reach its vault before it is sealed again."""
 
 
@@ -38,27 +38,29 @@ class ExitChallengeRule(DecisionRule):
 
     def derive(self, context: Context, state: bytes) -> tuple[bytes, tuple[Decision, ...]]:
         """Return this view's exit challenges."""
-        leaving = [
+        open_exits = [
             (spec, *exit_)
-            for spec, records in context.seen_vaults()
+            for spec, records in context.vaults_at_cut()
             for exit_ in exits(spec, records)
         ]
-        if not leaving:
+        if not open_exits:
             return b"", ()
         in_flight = {decision.key for decision in context.outstanding if decision.kind == KIND}
         limits = active_limits(context, context.outstanding)
-        found = [
+        challenges = [
             (ready, _decision(context, spec, account, ready))
-            for spec, account, ready in leaving
-            if _owes(context, account, limits.get(account, {}))
+            for spec, account, ready in open_exits
+            if _has_obligations(context, account, limits.get(account, {}))
         ]
-        found = [one for one in found if one[1].key not in in_flight]
-        found.sort(key=lambda one: (one[0], one[1].key))
-        made = [decision for _, decision in found[: free_slots(context, KIND, MAX_PER_VIEW)]]
-        return b"", tuple(sorted(made, key=lambda decision: decision.order))
+        challenges = [one for one in challenges if one[1].key not in in_flight]
+        challenges.sort(key=lambda one: (one[0], one[1].key))
+        decisions = [
+            decision for _, decision in challenges[: free_slots(context, KIND, MAX_PER_VIEW)]
+        ]
+        return b"", tuple(sorted(decisions, key=lambda decision: decision.order))
 
 
-def _owes(context: Context, account: bytes, limits: Mapping[Place, int]) -> bool:
+def _has_obligations(context: Context, account: bytes, limits: Mapping[Place, int]) -> bool:
     """Return whether an account has a position, a credit for one, a debt, or an uncleared loss."""
     legs = context.legs.get(account, ())
     if any(limits.values()) or any(leg.size for leg in legs if leg.kind is not LegKind.COLLATERAL):
@@ -78,5 +80,5 @@ def _decision(context: Context, spec: ChainSpec, account: bytes, ready: int) -> 
         key=spec.id.to_bytes(8, "big") + account + ready.to_bytes(8, "big") + vault,
         leaf=CREDIT.leaf(context.network.id, context.epoch, spec.id, vault, *credit),
         fields=(spec.id, vault, *credit),
-        expiry=clock.default_expiry(context, spec.id, STAY_BLOCKS),
+        expiry=clock.default_expiry(context, spec.id, DELIVERY_BLOCKS),
     )

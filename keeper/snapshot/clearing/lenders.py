@@ -28,9 +28,9 @@ from keeper.margin.breaker import RestrictedAction
 from keeper.settings.network import ChainSpec
 from keeper.snapshot import clock
 from keeper.snapshot.bounds import MAX_EVALUATED
-from keeper.snapshot.breaker_levels import countable, stopped
+from keeper.snapshot.breaker_levels import reliable_legs, stopped
 from keeper.snapshot.clearing.balances import VaultBalances, paying_value
-from keeper.snapshot.clearing.credit import leaving
+from keeper.snapshot.clearing.credit import is_exiting
 from keeper.snapshot.clearing.outstanding import (
     Limits,
     active_limits,
@@ -41,9 +41,9 @@ from keeper.snapshot.clearing.pool_value import PoolValue
 from keeper.snapshot.decisions import Context
 from keeper.snapshot.dust import DUST
 
-SURE = 100
+BAD_DEBT_DIVISOR = 100
 """Requests wait while bad debts exceed a hundredth of the pool: insurance may still pay them."""
-DOUBT_S = 2 * 3_600
+BAD_DEBT_WAIT_S = 2 * 3_600
 """The longest such wait. The debts then count as lost, and loans are refused. Insurance usually
 pays much earlier, once the debtor's credit has expired."""
 
@@ -59,8 +59,8 @@ class Lenders:
         self._lent = Counter[bytes]()
         """The amount that each account lends in this view."""
 
-    def answer(
-        self, spec: ChainSpec, records: Records, ledger: LossLedger, worth: PoolValue, needed: int
+    def serve(
+        self, spec: ChainSpec, records: Records, ledger: LossLedger, value: PoolValue, needed: int
     ) -> tuple[LossLedger, PoolValue]:
         """Serve the requests about one pool; return the ledger and the pool's value afterwards.
 
@@ -68,44 +68,46 @@ class Lenders:
             spec: the venue's chain.
             records: of that chain.
             ledger: as transfers have cleared it.
-            worth: the pool's value before these requests.
+            value: the pool's value before these requests.
             needed: the part of it that cannot be withdrawn.
         """
         before = ledger.houses.get(spec.id, PoolShares())
-        unsure = 0 <= worth.high < SURE * (worth.high - worth.low)
-        shares = replace(before, doubted=(before.doubted or self._final_time) if unsure else 0)
-        ledger = _with(ledger, spec, shares)
-        waits = unsure and self._final_time < shares.doubted + DOUBT_S
-        if waits or stopped(self.context, RestrictedAction.WITHDRAW, spec.id):
-            return ledger, worth
-        booked = Counter[bytes]()
+        has_bad_debt = 0 <= value.high < BAD_DEBT_DIVISOR * (value.high - value.low)
+        shares = replace(
+            before, doubted=(before.doubted or self._final_time) if has_bad_debt else 0
+        )
+        ledger = _with_shares(ledger, spec, shares)
+        must_wait = has_bad_debt and self._final_time < shares.doubted + BAD_DEBT_WAIT_S
+        if must_wait or stopped(self.context, RestrictedAction.WITHDRAW, spec.id):
+            return ledger, value
+        debts = Counter[bytes]()
         due = self._due(spec, records, before.answered)
-        two_steps, sound = self.context.rule_set >= 2, worth.high >= 0 and not unsure
+        two_steps, is_solvent = self.context.rule_set >= 2, value.high >= 0 and not has_bad_debt
         matured = [request for request in shares.committed if request.at < self._final_time]
         committed = list(shares.committed[len(matured) :])
         for request in matured:
-            if request.part or sound:
-                shares, worth = _served(shares, worth, request)
+            if request.part or is_solvent:
+                shares, value = _apply_request(shares, value, request)
             else:
-                booked[request.account] -= request.lend  # refunded
+                debts[request.account] -= request.lend  # refunded
         for request in due:
             if not request.part:
-                if not sound or not self._can_lend(request):
+                if not is_solvent or not self._can_lend(request):
                     continue
-                booked[request.account] += request.lend
+                debts[request.account] += request.lend
                 self._lent[request.account] += request.lend
             if two_steps and (
                 request.lend or any(one.account == request.account for one in committed)
             ):
-                committed.append(replace(request, at=clock.present(self.context, spec.id)))
+                committed.append(replace(request, at=clock.now_on(self.context, spec.id)))
             else:
-                shares, worth = _served(shares, worth, request)
+                shares, value = _apply_request(shares, value, request)
         answered = due[-1].at + 1 if due else shares.answered
         shares = replace(shares, answered=answered, committed=tuple(committed))
-        shares, paid = shares.paid(worth.low, worth.low - needed, small_first=two_steps)
-        booked.subtract(paid)
-        ledger = self._book(spec, _with(ledger, spec, shares), booked)
-        return ledger, worth.with_more(-sum(paid.values()))
+        shares, paid = shares.paid(value.low, value.low - needed, small_first=two_steps)
+        debts.subtract(paid)
+        ledger = self._book_debts(spec, _with_shares(ledger, spec, shares), debts)
+        return ledger, value.plus(-sum(paid.values()))
 
     def _due(self, spec: ChainSpec, records: Records, answered: int) -> Sequence[PoolRequest]:
         """Return the requests that every cut has passed, oldest first and in whole seconds."""
@@ -142,13 +144,13 @@ class Lenders:
             return False  # the debt of a dust account would count as unsecured, and be written off
         if request.lend < clearing.transfer_minimum or amount > held - owed:
             return False
-        if account in self._asking or leaving(self.context, account):
+        if account in self._with_open_requests or is_exiting(self.context, account):
             return False
         limits = self._limits.get(account, {})
         if not any(limits.values()) and not any(leg.size for leg in results):
             return True
         free = free_collateral(
-            self.context.engine, countable(self.context, self.context.engine, legs), limits
+            self.context.engine, reliable_legs(self.context, self.context.engine, legs), limits
         )
         return free is not None and free >= amount and is_fresh(self.context, legs)
 
@@ -157,42 +159,42 @@ class Lenders:
         return active_limits(self.context, self.context.outstanding)
 
     @cached_property
-    def _asking(self) -> frozenset[bytes]:
+    def _with_open_requests(self) -> frozenset[bytes]:
         """The accounts with an open request for a credit or a withdrawal.
 
         Such a request may be granted in this view, based on legs that do not include the loan yet.
         """
         found = set[bytes]()
         for spec, records in self.context.seen_chains():
-            given = perps.credit_limits(spec, records)
+            granted = perps.credit_limits(spec, records)
             for request in perps.credit_requests(spec, records):
-                known = given.get(request.account)
+                known = granted.get(request.account)
                 if request.limit and (known is None or request.nonce > known.nonce):
                     found.add(request.account)
-        for spec, records in self.context.seen_vaults():
+        for spec, records in self.context.vaults_at_cut():
             found |= {request.account for request in withdraw_requests(spec, records)}
         return frozenset(found)
 
-    def _book(self, spec: ChainSpec, ledger: LossLedger, booked: Counter[bytes]) -> LossLedger:
+    def _book_debts(self, spec: ChainSpec, ledger: LossLedger, debts: Counter[bytes]) -> LossLedger:
         """Book what each account now owes the pool; a negative amount is owed to the account."""
         venue, pool = spec.contract("Perps"), pool_account(self.context.network, spec.id)
         assert venue is not None, f"chain {spec.id} has no venue"
         entries: list[tuple[Key, int]] = []
-        for account, amount in booked.items():
+        for account, amount in debts.items():
             entries += [((spec.id, venue, account), amount), ((spec.id, venue, pool), -amount)]
         return ledger.book(tuple(entries)) if entries else ledger
 
 
-def _served(
-    shares: PoolShares, worth: PoolValue, request: PoolRequest
+def _apply_request(
+    shares: PoolShares, value: PoolValue, request: PoolRequest
 ) -> tuple[PoolShares, PoolValue]:
     """Return the shares and the pool's value after one request."""
     if request.part:
-        return shares.asked(request.account, request.part), worth
-    return shares.joined(request.account, request.lend, worth.high), worth.with_more(request.lend)
+        return shares.asked(request.account, request.part), value
+    return shares.joined(request.account, request.lend, value.high), value.plus(request.lend)
 
 
-def _with(ledger: LossLedger, spec: ChainSpec, shares: PoolShares) -> LossLedger:
+def _with_shares(ledger: LossLedger, spec: ChainSpec, shares: PoolShares) -> LossLedger:
     """Return the ledger with the shares of one venue's pool replaced."""
     if shares == ledger.houses.get(spec.id, PoolShares()):
         return ledger

@@ -29,7 +29,7 @@ def token_scope(token: bytes) -> bytes:
     return token.rjust(32, b"\0")
 
 
-def follow(context: Context, windows: Windows, now: int) -> dict[Place, Window]:
+def advance(context: Context, windows: Windows, now: int) -> dict[Place, Window]:
     """Return the windows after a view. A new token's window starts at its current balance."""
     after = dict(windows)
     for spec, records in context.seen_chains():
@@ -37,8 +37,8 @@ def follow(context: Context, windows: Windows, now: int) -> dict[Place, Window]:
         for token in spec.tokens:
             total, place = held.get(token.address, 0), (spec.id, token.address)
             known = NetOutflow(token.address, *windows.get(place, (now, total, total)))
-            flowed = known.flow(total - known.left, now, context.parameters.breakers)
-            after[place] = flowed.began, flowed.before, flowed.left
+            updated = known.flow(total - known.left, now, context.parameters.breakers)
+            after[place] = updated.began, updated.before, updated.left
     return after
 
 
@@ -51,5 +51,5 @@ def readings(context: Context, windows: Windows) -> Iterable[OutflowReading]:
             continue
         divisor = 10 ** (token.decimals + PRICE_DECIMALS - QUOTE_DECIMALS)
         before, left = (amount * price.price_e8 // divisor for amount in amounts)
-        valued = NetOutflow(token_scope(address), began, before, left)
-        yield valued.reading(context.parameters.breakers)
+        in_usd = NetOutflow(token_scope(address), began, before, left)
+        yield in_usd.reading(context.parameters.breakers)

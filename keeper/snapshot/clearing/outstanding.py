@@ -85,24 +85,24 @@ def legs_after_releases(
     network: NetworkSpec, account: bytes, legs: Sequence[Leg], decisions: Iterable[Decision]
 ) -> tuple[Leg, ...]:
     """Return an account's legs as if every release and rebate in flight had left."""
-    gone: dict[tuple[ChainId, bytes, bytes], int] = {}
+    withdrawn: dict[tuple[ChainId, bytes, bytes], int] = {}
     for decision in decisions:
         rebate = decision.kind == "Transfer" and decision.key.startswith(REBATE_KEY)
         if (rebate or decision.kind == "Release") and field_bytes(decision, 0) == account:
             at = 2 if rebate else 1  # the token's field; the amount follows it
             asset = asset_of(network.chain(decision.chain), field_bytes(decision, at))
             key = (decision.chain, decision.contract, asset)
-            gone[key] = gone.get(key, 0) + field_int(decision, at + 1)
-    if not gone:
+            withdrawn[key] = withdrawn.get(key, 0) + field_int(decision, at + 1)
+    if not withdrawn:
         return tuple(legs)
-    left = []
+    remaining = []
     for leg in legs:
         if leg.kind is LegKind.COLLATERAL:
-            amount = gone.get((leg.chain, leg.venue, leg.market), 0)
-            left.append(replace(leg, size=max(0, leg.size - amount)))
+            amount = withdrawn.get((leg.chain, leg.venue, leg.market), 0)
+            remaining.append(replace(leg, size=max(0, leg.size - amount)))
         else:
-            left.append(leg)
-    return tuple(left)
+            remaining.append(leg)
+    return tuple(remaining)
 
 
 def asset_of(spec: ChainSpec, token: bytes) -> bytes:
@@ -115,8 +115,8 @@ Limits = Mapping[Place, int]
 
 def active_limits(context: Context, decisions: Iterable[Decision]) -> dict[bytes, Limits]:
     """Return account → (chain, venue) → the largest limit that is, or may still come, in force."""
-    given = context.tables, context.cut
-    found = dict(context.live.once("limits", given, lambda: _limits_in_force(context)))
+    cache_key = context.tables, context.cut
+    found = dict(context.incremental.once("limits", cache_key, lambda: _limits_in_force(context)))
     for decision in decisions:
         if decision.kind == "Credit":
             account, place = field_bytes(decision, 0), (decision.chain, decision.contract)
@@ -146,7 +146,7 @@ def _limits_in_force(context: Context) -> Mapping[bytes, Limits]:
     return found
 
 
-def _largest(engine: Engine, place: Place, limit: int) -> list[Leg]:
+def _largest_positions(engine: Engine, place: Place, limit: int) -> list[Leg]:
     """Return, per priced market and side, the largest position a limit allows at a venue."""
     legs = []
     for market in engine.parameters.markets:
@@ -160,7 +160,7 @@ def _largest(engine: Engine, place: Place, limit: int) -> list[Leg]:
     return legs
 
 
-def _needed(engine: Engine, legs: Iterable[Leg]) -> int:
+def _opening_requirement(engine: Engine, legs: Iterable[Leg]) -> int:
     """Return the larger of the gross and the portfolio requirement to open."""
     margin = engine.margin(engine.rows(legs))
     return max(margin.imr, margin.initial_requirement)
@@ -176,25 +176,25 @@ def worst_requirement(engine: Engine, legs: Sequence[Leg], limits: Mapping[Place
     Raises:
         Unpriced: a leg has no price, or no market has.
     """
-    rest = [leg for leg in legs if (leg.chain, leg.venue) not in limits]
-    spare = (len(engine.parameters.markets) - 1) * engine.parameters.leg_cost
-    alone = engine.margin(engine.rows(rest)).initial_requirement
-    together: list[list[Leg]] = []
+    other_legs = [leg for leg in legs if (leg.chain, leg.venue) not in limits]
+    leg_costs = (len(engine.parameters.markets) - 1) * engine.parameters.leg_cost
+    sum_of_venues = engine.margin(engine.rows(other_legs)).initial_requirement
+    largest_by_venue: list[list[Leg]] = []
     for place, limit in sorted(limits.items()):
         if limit == 0:
             continue
-        largest = _largest(engine, place, limit)
+        largest = _largest_positions(engine, place, limit)
         if not largest:
             raise Unpriced("no market has a price")
         held = [leg for leg in legs if (leg.chain, leg.venue) == place]
-        worst = max(_needed(engine, (leg,)) for leg in largest)
-        alone += max(worst, _needed(engine, held)) + spare
-        together.append(largest)
+        worst = max(_opening_requirement(engine, (leg,)) for leg in largest)
+        sum_of_venues += max(worst, _opening_requirement(engine, held)) + leg_costs
+        largest_by_venue.append(largest)
     joint = [
-        engine.margin(engine.rows([*rest, *aligned])).initial_requirement
-        for aligned in zip(*together, strict=True)
+        engine.margin(engine.rows([*other_legs, *same_side])).initial_requirement
+        for same_side in zip(*largest_by_venue, strict=True)
     ]
-    return max([alone, *(need + spare * len(together) for need in joint)])
+    return max([sum_of_venues, *(need + leg_costs * len(largest_by_venue) for need in joint)])
 
 
 def free_collateral(engine: Engine, legs: Sequence[Leg], limits: Mapping[Place, int]) -> int | None:
@@ -206,11 +206,11 @@ def free_collateral(engine: Engine, legs: Sequence[Leg], limits: Mapping[Place, 
         limits: active credits of the account per (chain, venue).
     """
     try:
-        whole = engine.margin(engine.rows(legs))
+        margin = engine.margin(engine.rows(legs))
         worst = worst_requirement(engine, legs, limits)
     except Unpriced:
         return None
-    return whole.initial_equity - max(whole.initial_requirement, worst)
+    return margin.initial_equity - max(margin.initial_requirement, worst)
 
 
 def is_fresh(context: Context, legs: Iterable[Leg]) -> bool:

@@ -24,7 +24,7 @@ from keeper.snapshot.clearing.balances import VaultBalances
 from keeper.snapshot.clearing.credit import latest_expiry
 from keeper.snapshot.clearing.lenders import Lenders
 from keeper.snapshot.clearing.outstanding import field_int
-from keeper.snapshot.clearing.pool_value import PoolHoldings, pool_holdings, worth
+from keeper.snapshot.clearing.pool_value import PoolHoldings, pool_holdings, pool_value
 from keeper.snapshot.decisions import MAX_NONCE, Context, Decision
 
 LIFE_S = 3_600
@@ -37,7 +37,7 @@ MAX_PER_VIEW = 16
 """Maximum pool credits per view. The rest follow in the next view."""
 
 
-def lend(
+def serve_pools(
     context: Context, ledger: LossLedger, balances: VaultBalances
 ) -> tuple[list[Decision], LossLedger, dict[ChainId, int]]:
     """Serve liquidity providers, and issue the pools' credits.
@@ -46,55 +46,60 @@ def lend(
         The credits, the ledger including the loans, and each pool's resulting value by chain. The
         values omit generation 1 venues and pools that depend on a stale price.
     """
-    made, values = list[Decision](), dict[ChainId, int]()
+    decisions, values = list[Decision](), dict[ChainId, int]()
     if context.network.generation != SECONDS:
-        return made, ledger, values
+        return decisions, ledger, values
     capacity, lenders = free_slots(context, CREDIT.name, MAX_PER_VIEW), Lenders(context, balances)
     network, found = context.network, _holdings(context)
     for spec, records in context.seen_chains():
         holdings = found.get(spec.id)
         if holdings is None:
             continue
-        if holdings.unknown:
-            if context.rule_set >= 2 and len(made) < capacity:
-                made += _credit(context, spec, _credits(context, spec, records), 0)
+        if holdings.has_unpriced:
+            if context.rule_set >= 2 and len(decisions) < capacity:
+                decisions += _renewal(context, spec, _credits(context, spec, records), 0)
             continue
-        unsure = _in_doubt(context, holdings.held)
-        value = worth(holdings, ledger, pool_account(network, spec.id)).without(unsure)
-        doubt, given = _in_doubt(context, holdings.priced), _credits(context, spec, records)
-        if not doubt:
+        stale_holdings = _stale_value(context, holdings.asset_values)
+        value = pool_value(holdings, ledger, pool_account(network, spec.id)).without(stale_holdings)
+        stale_positions, granted = (
+            _stale_value(context, holdings.held_back),
+            _credits(context, spec, records),
+        )
+        if not stale_positions:
             now = clock.at_cut(context, spec.id)
-            alive = max((limit.limit for limit in given if limit.expiry >= now), default=0)
-            needed = max(alive, perps.at_risk(spec, records))
-            ledger, value = lenders.answer(spec, records, ledger, value, needed)
-            values[spec.id] = value.low + unsure
-        if len(made) < capacity:
-            line = ledger.houses.get(spec.id, PoolShares()).line(value.low)
-            made += _credit(context, spec, given, max(0, value.low - sum(line.values()) - doubt))
-    return made, ledger, values
+            active_limit = max((limit.limit for limit in granted if limit.expiry >= now), default=0)
+            needed = max(active_limit, perps.at_risk(spec, records))
+            ledger, value = lenders.serve(spec, records, ledger, value, needed)
+            values[spec.id] = value.low + stale_holdings
+        if len(decisions) < capacity:
+            queued = ledger.houses.get(spec.id, PoolShares()).line(value.low)
+            decisions += _renewal(
+                context, spec, granted, max(0, value.low - sum(queued.values()) - stale_positions)
+            )
+    return decisions, ledger, values
 
 
-def while_cursed(context: Context) -> list[Decision]:
+def zero_credits(context: Context) -> list[Decision]:
     """Return credits of 0 for all pools: none can be valued while a chain is cursed."""
     if context.rule_set < 2 or context.network.generation != SECONDS:
         return []
-    made = [
+    decisions = [
         decision
         for spec, records in context.seen_chains()
         if spec.contract("Perps") is not None
-        for decision in _credit(context, spec, _credits(context, spec, records), 0)
+        for decision in _renewal(context, spec, _credits(context, spec, records), 0)
     ]
-    return made[: free_slots(context, CREDIT.name, MAX_PER_VIEW)]
+    return decisions[: free_slots(context, CREDIT.name, MAX_PER_VIEW)]
 
 
 def _holdings(context: Context) -> Mapping[ChainId, PoolHoldings]:
-    network, parameters, live = context.network, context.parameters, context.live
+    network, parameters, live = context.network, context.parameters, context.incremental
     return live.once(
         "houses", (parameters,), lambda: pool_holdings(network, parameters, live, context.engine)
     )
 
 
-def _in_doubt(context: Context, values: Mapping[bytes, int]) -> int:
+def _stale_value(context: Context, values: Mapping[bytes, int]) -> int:
     """Return the total of the values whose market has no fresh agreed price, µUSD."""
     fresh = {market for market, price in context.prices.items() if not price.stale}
     return sum(value for market, value in values.items() if market not in fresh)
@@ -103,7 +108,7 @@ def _in_doubt(context: Context, values: Mapping[bytes, int]) -> int:
 def _credits(context: Context, spec: ChainSpec, records: Records) -> list[CreditLimit]:
     """Return a pool's current credit and newer ones in flight."""
     pool = pool_account(context.network, spec.id)
-    given = perps.credit_limit(spec, records, pool)
+    granted = perps.credit_limit(spec, records, pool)
     in_flight = (
         CreditLimit(
             spec.id, decision.contract, pool, *(field_int(decision, at) for at in (1, 2, 3))
@@ -111,28 +116,30 @@ def _credits(context: Context, spec: ChainSpec, records: Records) -> list[Credit
         for decision in context.outstanding
         if decision.kind == CREDIT.name and decision.chain == spec.id and decision.fields[0] == pool
     )
-    return [given, *(limit for limit in in_flight if limit.nonce > given.nonce)]
+    return [granted, *(limit for limit in in_flight if limit.nonce > granted.nonce)]
 
 
-def _credit(
-    context: Context, spec: ChainSpec, given: Sequence[CreditLimit], free: int
+def _renewal(
+    context: Context, spec: ChainSpec, granted: Sequence[CreditLimit], free: int
 ) -> list[Decision]:
     """Return a new credit if the newest one expires soon, is too large, or is much too small."""
-    newest = max(given, key=lambda one: one.nonce)
+    newest = max(granted, key=lambda one: one.nonce)
     limit = free * (PPM - RESERVE_PPM) // PPM
-    lasts = newest.expiry - clock.present(context, spec.id) > LIFE_S // 2
+    has_time_left = newest.expiry - clock.now_on(context, spec.id) > LIFE_S // 2
     fits = newest.limit <= free and 4 * limit <= 5 * newest.limit
-    honest = newest.expiry <= latest_expiry(context, spec.id, LIFE_S)
+    not_forged = newest.expiry <= latest_expiry(context, spec.id, LIFE_S)
     holdings = _holdings(context)[spec.id]
     must_renew = (
-        context.rule_set >= 2 and newest.nonce > 0 and (holdings.unknown or bool(holdings.priced))
+        context.rule_set >= 2
+        and newest.nonce > 0
+        and (holdings.has_unpriced or bool(holdings.held_back))
     )
     idle = newest.limit == limit == 0 and not must_renew
-    if honest and ((lasts and fits) or idle):
+    if not_forged and ((has_time_left and fits) or idle):
         return []
-    if len(given) > MAX_PER_ACCOUNT or newest.nonce == MAX_NONCE:
+    if len(granted) > MAX_PER_ACCOUNT or newest.nonce == MAX_NONCE:
         return []
-    expiry = clock.until(context, spec.id, LIFE_S)
+    expiry = clock.expiry_after(context, spec.id, LIFE_S)
     return [
         context.decide(
             CREDIT,

@@ -22,7 +22,7 @@ from keeper.margin.marks import Unpriced
 from keeper.settings.network import NetworkSpec
 from keeper.settings.parameters import Parameters
 from keeper.snapshot.clearing.balances import PAR_E8
-from keeper.snapshot.clearing.release import DOUBTED_TIMES
+from keeper.snapshot.clearing.release import STALE_HOLDBACK_MULTIPLE
 
 
 @dataclass(frozen=True, slots=True)
@@ -39,7 +39,7 @@ class PoolValue:
         """Return the value with an uncertain amount removed from the low estimate."""
         return PoolValue(self.low - amount, self.high)
 
-    def with_more(self, amount: int) -> "PoolValue":
+    def plus(self, amount: int) -> "PoolValue":
         """Return the value with an amount added."""
         return PoolValue(self.low + amount, self.high + amount)
 
@@ -50,21 +50,21 @@ class PoolHoldings:
 
     Args:
         chain: the venue's chain.
-        own: tokens, plus what is owed to the pool, minus what it owes.
-        won: the gain of open positions; negative for a loss.
-        missing: what accounts with a result at the venue owe and cannot pay.
-        held: asset → value of the pool's holding.
-        priced: market → amount to hold back if its price is stale.
-        unknown: whether a position has no price at all.
+        assets: tokens, plus what is owed to the pool, minus what it owes.
+        unrealised_gain: the gain of open positions; negative for a loss.
+        bad_debt: what accounts with a result at the venue owe and cannot pay.
+        asset_values: asset → value of the pool's holding.
+        held_back: market → amount to hold back if its price is stale.
+        has_unpriced: whether a position has no price at all.
     """
 
     chain: ChainId
-    own: int = 0
-    won: int = 0
-    missing: int = 0
-    held: Counter[bytes] = field(default_factory=Counter)
-    priced: Counter[bytes] = field(default_factory=Counter)
-    unknown: bool = False
+    assets: int = 0
+    unrealised_gain: int = 0
+    bad_debt: int = 0
+    asset_values: Counter[bytes] = field(default_factory=Counter)
+    held_back: Counter[bytes] = field(default_factory=Counter)
+    has_unpriced: bool = False
 
 
 def pool_holdings(
@@ -78,58 +78,64 @@ def pool_holdings(
     }
     for chain, holdings in found.items():
         for leg in live.legs.get(pool_account(network, chain), ()):
-            _own(holdings, parameters, engine, leg)
+            _add_own_leg(holdings, parameters, engine, leg)
     system = system_accounts(network)
     for account in live.holders:
-        results = [leg for leg in live.legs[account] if leg.chain in found and _is_result(leg)]
+        perp_legs = [leg for leg in live.legs[account] if leg.chain in found and _is_perp(leg)]
         if account in system:
             continue
-        for leg in results:
-            _open(found[leg.chain], engine, leg)
+        for leg in perp_legs:
+            _add_position(found[leg.chain], engine, leg)
         margin = live.margins.get(account)
         if margin is not None and margin.equity < 0:
-            for chain in {leg.chain for leg in results}:
-                found[chain].missing -= margin.equity
+            for chain in {leg.chain for leg in perp_legs}:
+                found[chain].bad_debt -= margin.equity
     return found
 
 
-def _is_result(leg: Leg) -> bool:
+def _is_perp(leg: Leg) -> bool:
     return leg.kind is LegKind.PERP
 
 
-def _own(holdings: PoolHoldings, parameters: Parameters, engine: Engine, leg: Leg) -> None:
+def _add_own_leg(holdings: PoolHoldings, parameters: Parameters, engine: Engine, leg: Leg) -> None:
     """Add one of the pool's own legs."""
-    if _is_result(leg):
-        holdings.own += leg.quote
+    if _is_perp(leg):
+        holdings.assets += leg.quote
         return
     at_par = leg.market in parameters.clearing.settlement_assets
     price = PAR_E8 if at_par else engine.marks.prices.get(leg.market, 0)
     asset = parameters.margin.asset_of.get(leg.market)
     value = leg.size * price // 10 ** (asset.decimals + 2) if asset is not None else 0
-    holdings.own += value
+    holdings.assets += value
     if value and not at_par:
-        holdings.held[leg.market] += value
+        holdings.asset_values[leg.market] += value
 
 
-def _open(holdings: PoolHoldings, engine: Engine, leg: Leg) -> None:
+def _add_position(holdings: PoolHoldings, engine: Engine, leg: Leg) -> None:
     """Add a trader's position. Realised results are already in the pool's own legs."""
     if not leg.size:
         return
     try:
         rate = engine.marks.rate(leg)
     except Unpriced:
-        holdings.unknown = True
+        holdings.has_unpriced = True
         return
     paid = -leg.size * (rate.funding - leg.funding) // FUNDING_UNIT
-    holdings.won += leg.size * rate.price // rate.divisor + leg.quote + paid
-    holdings.priced[leg.market] += DOUBTED_TIMES * ceil_div(
+    holdings.unrealised_gain += leg.size * rate.price // rate.divisor + leg.quote + paid
+    holdings.held_back[leg.market] += STALE_HOLDBACK_MULTIPLE * ceil_div(
         abs(leg.size) * rate.price, rate.divisor
     )
 
 
-def worth(holdings: PoolHoldings, ledger: LossLedger, pool: bytes) -> PoolValue:
+def pool_value(holdings: PoolHoldings, ledger: LossLedger, pool: bytes) -> PoolValue:
     """Return a pool's value at the prices of its holdings."""
-    own = holdings.own - holdings.won - ledger.houses.get(holdings.chain, PoolShares()).joining()
+    own = (
+        holdings.assets
+        - holdings.unrealised_gain
+        - ledger.houses.get(holdings.chain, PoolShares()).joining()
+    )
     for transfer in () if ledger.credits_queued else ledger.queued:  # else its legs include them
-        own += sum(max(0, amount) for (_, _, who), amount in transfer.entries if who == pool)
-    return PoolValue(own - holdings.missing, own)
+        own += sum(
+            max(0, amount) for (_, _, account), amount in transfer.entries if account == pool
+        )
+    return PoolValue(own - holdings.bad_debt, own)

@@ -69,7 +69,7 @@ class ChainLevel:
     until: int
 
 
-def broken(context: Context, cuts: Cuts) -> Iterable[Reading]:
+def finality_breaks(context: Context, cuts: Cuts) -> Iterable[Reading]:
     """Yield the chains on which more than f members saw a cut block replaced."""
     reported = {
         (head.chain, head.number)
@@ -92,22 +92,22 @@ def broken(context: Context, cuts: Cuts) -> Iterable[Reading]:
                 break
 
 
-def paused(context: Context) -> Iterable[Reading]:
+def pauses(context: Context) -> Iterable[Reading]:
     """Yield the governance pauses that the chains' Breaker contracts show."""
     for spec, records in context.seen_chains():
         hub, reported = spec.id == context.network.hub, 0
         for (scope,), data in rows(records, spec.contract("Breaker"), PAUSE_CHANGED, 1, 2):
             if not hub and scope != EVERYWHERE:
                 continue
-            about = scope if hub else chain_scope(spec.id)
+            reported_scope = scope if hub else chain_scope(spec.id)
             if not unsigned(data, 0):
-                yield Unpaused(about)
+                yield Unpaused(reported_scope)
             elif reported < MAX_PAUSED:
                 reported += 1
-                yield Paused(about)
+                yield Paused(reported_scope)
 
 
-def lifted(
+def lifted_curses(
     context: Context, board: Board, known: Mapping[ChainId, Mapping[Key, ChainLevel]]
 ) -> Iterable[Reading]:
     """Yield the curses that reached their chain and that governance has lifted there."""
@@ -128,16 +128,20 @@ def sample(context: Context, samples: Samples, now: int) -> Samples:
     """Return the agreed fresh prices of the last five minutes, thinned."""
     after = dict(samples)
     for market, price in sorted(context.prices.items()):
-        taken = tuple(sample for sample in samples.get(market, ()) if sample[0] > now - MEAN_S)
-        thin = taken and now - taken[-1][0] < MEAN_S // MAX_SAMPLES
-        if not price.stale and not thin:
-            taken = (*taken, (now, price.price_e8))
-        after[market] = taken[-MAX_SAMPLES:]
+        history = tuple(sample for sample in samples.get(market, ()) if sample[0] > now - MEAN_S)
+        too_soon = history and now - history[-1][0] < MEAN_S // MAX_SAMPLES
+        if not price.stale and not too_soon:
+            history = (*history, (now, price.price_e8))
+        after[market] = history[-MAX_SAMPLES:]
     return after
 
 
 def _oracle(
-    price: AgreedPrice, taken: Sequence[tuple[int, int]], seen: Sequence[int], faults: int, now: int
+    price: AgreedPrice,
+    history: Sequence[tuple[int, int]],
+    answers: Sequence[int],
+    faults: int,
+    now: int,
 ) -> Reading:
     """Return a market's oracle reading.
 
@@ -146,51 +150,56 @@ def _oracle(
 
     Args:
         price: agreed.
-        taken: (time, price) of the last five minutes.
-        seen: every member's fresh answer of this view, ascending.
+        history: (time, price) of the last five minutes.
+        answers: every member's fresh answer of this view, ascending.
         faults: f.
         now: agreed time, seconds.
     """
-    if not taken:
+    if not history:
         return OracleReading(price.market, price.price_e8, MEAN_S, price.price_e8)
-    age = now - taken[-1][0] if price.stale else 0
-    mean = sum(value for _, value in taken) // len(taken)
-    kept = seen[faults : len(seen) - faults]
-    apart = (kept[-1] - kept[0]) * PPM // max(1, kept[0]) if kept else 0
-    return OracleReading(price.market, price.price_e8, age, mean, apart)
+    age = now - history[-1][0] if price.stale else 0
+    mean = sum(value for _, value in history) // len(history)
+    trimmed = answers[faults : len(answers) - faults]
+    spread = (trimmed[-1] - trimmed[0]) * PPM // max(1, trimmed[0]) if trimmed else 0
+    return OracleReading(price.market, price.price_e8, age, mean, spread)
 
 
 def readings_of(context: Context, samples: Samples) -> list[Reading]:
     """Return the view's breaker readings in a deterministic order."""
     found: list[Reading] = []
     for chain in sorted(context.cut):
-        age, there = age_s(context, chain), clock.at_cut(context, chain)
-        found += [AgeReading(chain, age), ClockReading(chain, there)]
+        age, chain_time = age_s(context, chain), clock.at_cut(context, chain)
+        found += [AgeReading(chain, age), ClockReading(chain, chain_time)]
     now = context.now_ms // 1000
     ages_ms = longest_ages_ms(context.network, context.parameters.breakers.oracle_age_s)
     answers = fresh_answers(ages_ms, context.observed, now_ms=context.now_ms)
     for market, price in sorted(context.prices.items()):
         seen = answers.get(market, [])
         found.append(_oracle(price, samples[market], seen, context.faults, now))
-    apart, fund = system_accounts(context.network), _insurance(context)
+    system, fund = system_accounts(context.network), _insurance(context)
     minimum = MIN_DEFICIT if context.rule_set >= 2 else 0
-    deficits = (-margin.equity for who, margin in context.stakes.items() if who not in apart)
+    deficits = (
+        -margin.equity
+        for account, margin in context.exposed_margins.items()
+        if account not in system
+    )
     owed = sum(deficit for deficit in deficits if deficit >= minimum)
     found += [
-        Shortfall(chain, there, owed, fund) for chain, there in sorted(context.clocks.items())
+        Shortfall(chain, chain_time, owed, fund)
+        for chain, chain_time in sorted(context.clocks.items())
     ]
-    live, given = context.live, (context.parameters,)
+    live, cache_key = context.incremental, (context.parameters,)
     found += [
         ExposureReading(_exposure(context)),
-        live.once("cascade", given, lambda: cascade_of(context)),
+        live.once("cascade", cache_key, lambda: cascade_of(context)),
     ]
     return found
 
 
 def cascade_of(context: Context) -> CascadeReading:
     """Return whether liquidations would cascade, and whether insurance covers the shortfall."""
-    engine, apart = context.engine, system_accounts(context.network)
-    traders = [account for account in context.stakes if account not in apart]
+    engine, system = context.engine, system_accounts(context.network)
+    traders = [account for account in context.exposed_margins if account not in system]
     exposed = _exposures(context)
     margins = cascade.margins_of([(context.margins[one], *exposed[one]) for one in traders])
     sizes = cascade.sizes(leg for account in traders for leg in context.legs[account])
@@ -212,10 +221,10 @@ def _exposures(context: Context) -> Mapping[bytes, tuple[int, int]]:
             account: known[account]
             if account in known and account not in changed
             else exposures(context.engine.rows(context.legs[account]))
-            for account in context.stakes
+            for account in context.exposed_margins
         }
 
-    return context.live.once("exposures", (), lambda: renew({}, frozenset()), renew)
+    return context.incremental.once("exposures", (), lambda: renew({}, frozenset()), renew)
 
 
 def _insurance(context: Context) -> int:
@@ -238,4 +247,4 @@ def _exposure(context: Context) -> tuple[int, ...]:
                 classes[table.chain_of[leg.chain].bridge_class] += value
         return tuple(classes)
 
-    return context.live.total("exposure", (context.parameters,), width, held)
+    return context.incremental.total("exposure", (context.parameters,), width, held)

@@ -20,34 +20,36 @@ from keeper.margin.adl import pro_rata
 from keeper.settings.network import NetworkSpec, Token
 from keeper.snapshot.clearing.balances import PAR_E8
 from keeper.snapshot.clearing.outstanding import asset_of
-from keeper.snapshot.clearing.veto import made_here
+from keeper.snapshot.clearing.veto import legitimate_leaves
 from keeper.snapshot.decisions import Context
 from keeper.snapshot.forgery import Forgery
 
 
-def recovered(context: Context) -> tuple[tuple[Key, int], ...]:
+def recovery_entries(context: Context) -> tuple[tuple[Key, int], ...]:
     """Return entries of the ledger for what this view sees first; they sum to zero."""
-    moved = [given for given in context.forgery.found if given.amount and given.source.strip(b"\0")]
+    moved = [
+        effect for effect in context.forgery.found if effect.amount and effect.source.strip(b"\0")
+    ]
     venue = next((s for s in context.network.chains if s.contract("Perps") is not None), None)
     if not moved or venue is None:
         return ()
     at, entries = venue.contract("Perps") or b"", list[tuple[Key, int]]()
-    for given in moved if context.rule_set >= 2 else ():
-        spec = context.network.chain(given.chain)
-        if given.contract == spec.contract("Awards") and (perps := spec.contract("Perps")):
-            entries.append(((spec.id, perps, given.account), given.amount))
-            entries.append(((spec.id, perps, given.source), -given.amount))
-    for spec, records in context.seen_vaults():
+    for effect in moved if context.rule_set >= 2 else ():
+        spec = context.network.chain(effect.chain)
+        if effect.contract == spec.contract("Awards") and (perps := spec.contract("Perps")):
+            entries.append(((spec.id, perps, effect.account), effect.amount))
+            entries.append(((spec.id, perps, effect.source), -effect.amount))
+    for spec, records in context.vaults_at_cut():
         for token in spec.tokens:
             place = (spec.id, spec.vault, token.address)
             sums = Counter[bytes]()
-            for given in moved:
-                waits = records.get(spec.vault, QUEUED, given.leaf, given.source) is not None
-                if (given.chain, given.contract, given.token) == place and not waits:
-                    sums[given.account] += given.amount
-                    sums[given.source] -= given.amount
-            for who, value in _debts(context, token, sums):
-                entries.append(((venue.id, at, who), value))
+            for effect in moved:
+                is_queued = records.get(spec.vault, QUEUED, effect.leaf, effect.source) is not None
+                if (effect.chain, effect.contract, effect.token) == place and not is_queued:
+                    sums[effect.account] += effect.amount
+                    sums[effect.source] -= effect.amount
+            for account, value in _debts(context, token, sums):
+                entries.append(((venue.id, at, account), value))
     return tuple(entries)
 
 
@@ -73,14 +75,14 @@ def misplaced(
     for chain, records in sorted(tables.items()):
         for spec in vaults(network.chain(chain), records):
             queued = queued_leaves(records, spec.vault)
-            ours = made_here(rules) if queued else frozenset()
-            moves = [row for leaf, row in queued.items() if leaf not in ours]
-            for given in forgery.found:
-                here = (given.chain, given.contract) == (chain, spec.vault)
-                waited = records.get(spec.vault, QUEUED, given.leaf, given.source) is not None
-                if here and given.source.strip(b"\0") and not waited:
-                    moves.append((given.source, given.token, given.amount))
-                    moves.append((given.account, given.token, -given.amount))
+            legitimate = legitimate_leaves(rules) if queued else frozenset()
+            moves = [row for leaf, row in queued.items() if leaf not in legitimate]
+            for effect in forgery.found:
+                in_this_vault = (effect.chain, effect.contract) == (chain, spec.vault)
+                is_queued = records.get(spec.vault, QUEUED, effect.leaf, effect.source) is not None
+                if in_this_vault and effect.source.strip(b"\0") and not is_queued:
+                    moves.append((effect.source, effect.token, effect.amount))
+                    moves.append((effect.account, effect.token, -effect.amount))
             for account, token, amount in moves:
                 if asset := asset_of(spec, token):
                     sums[account, chain, spec.vault, asset] += amount
@@ -100,8 +102,12 @@ def _debts(
     if token.asset in context.parameters.clearing.settlement_assets:
         price = PAR_E8
     unit = 10 ** (token.decimals + PRICE_DECIMALS - QUOTE_DECIMALS)
-    owed = {who: got * price // unit for who, got in sorted(sums.items()) if got > 0}
+    owed = {
+        account: received * price // unit
+        for account, received in sorted(sums.items())
+        if received > 0
+    }
     yield from owed.items()
-    lost = {who: -got * price for who, got in sums.items()}
-    for who, value in pro_rata(sum(owed.values()), lost).items():
-        yield who, -value
+    lost = {account: -received * price for account, received in sums.items()}
+    for account, value in pro_rata(sum(owed.values()), lost).items():
+        yield account, -value

@@ -29,8 +29,8 @@ from keeper.margin.marks import Unpriced
 from keeper.snapshot import clock
 from keeper.snapshot.bitcoin import min_payment
 from keeper.snapshot.bounds import MAX_EVALUATED, MAX_PER_ACCOUNT, free_slots, shuffled
-from keeper.snapshot.breaker_levels import countable, stopped, without_gain
-from keeper.snapshot.clearing.backoff import Tries, answered, decode, encode, name_of
+from keeper.snapshot.breaker_levels import reliable_legs, stopped, without_gain
+from keeper.snapshot.clearing.backoff import Backoffs, after_answer, decode, encode, request_id
 from keeper.snapshot.clearing.outflow import token_scope
 from keeper.snapshot.clearing.outstanding import (
     Place,
@@ -48,7 +48,7 @@ from keeper.snapshot.decisions import Context, Decision, DecisionRule
 
 MAX_PER_VIEW = 48
 """Releases of one view; the rest waits for the next."""
-DOUBTED_TIMES = 3
+STALE_HOLDBACK_MULTIPLE = 3
 """A position with a doubtful price holds back this multiple of its current or entry value, because
 a short can lose more than its value.
 """
@@ -65,24 +65,24 @@ class ReleaseRule(DecisionRule):
         engine = context.engine
         limits = active_limits(context, context.outstanding)
         capacity = free_slots(context, "Release", MAX_PER_VIEW)
-        tries, standing = decode(state), _standing(context)
+        backoffs, requests = decode(state), _open_requests(context)
         in_flight = payments_of(context.outstanding)
-        made: list[Decision] = []
-        for name, request in _due(context, standing, tries):
-            if len(made) >= capacity:
+        decisions: list[Decision] = []
+        for name, request in _due(context, requests, backoffs):
+            if len(decisions) >= capacity:
                 break
-            decision, lent = _decision(context, request), limits.get(request.account, {})
-            mine = in_flight.setdefault(request.account, [])
-            if _allowed(context, engine, mine, decision, request, lent):
-                made.append(decision)
-                mine.append(decision)
-                life = context.parameters.clearing.release_blocks
-                tries[name] = answered(tries.get(name), decision.expiry, life)
-        after = encode(tries, standing)
-        return after, tuple(sorted(made, key=lambda decision: decision.order))
+            decision, account_limits = _decision(context, request), limits.get(request.account, {})
+            account_payments = in_flight.setdefault(request.account, [])
+            if _allowed(context, engine, account_payments, decision, request, account_limits):
+                decisions.append(decision)
+                account_payments.append(decision)
+                lifetime = context.parameters.clearing.release_blocks
+                backoffs[name] = after_answer(backoffs.get(name), decision.expiry, lifetime)
+        after = encode(backoffs, requests)
+        return after, tuple(sorted(decisions, key=lambda decision: decision.order))
 
 
-def _standing(context: Context) -> dict[bytes, WithdrawRequest]:
+def _open_requests(context: Context) -> dict[bytes, WithdrawRequest]:
     """Return the requests by name, for tokens that the descriptor names.
 
     Members pay the gas of every release, and an unknown token could make that arbitrarily high.
@@ -91,8 +91,8 @@ def _standing(context: Context) -> dict[bytes, WithdrawRequest]:
     """
     funded = context.legs if context.rule_set >= 2 else None
     return {
-        name_of(request): request
-        for spec, records in context.seen_vaults()
+        request_id(request): request
+        for spec, records in context.vaults_at_cut()
         for request in (
             withdraw_requests(spec, records)
             if funded is None
@@ -108,7 +108,7 @@ def _standing(context: Context) -> dict[bytes, WithdrawRequest]:
 
 
 def _due(
-    context: Context, standing: Mapping[bytes, WithdrawRequest], tries: Tries
+    context: Context, requests: Mapping[bytes, WithdrawRequest], backoffs: Backoffs
 ) -> list[tuple[bytes, WithdrawRequest]]:
     """Return the requests to evaluate in this view, those with the fewest answers first."""
     in_flight = {
@@ -116,25 +116,25 @@ def _due(
         for decision in context.outstanding
         if decision.kind == "Release"
     }
-    busy = Counter(account for _, _, account, _ in in_flight)
-    shut = {
+    in_flight_count = Counter(account for _, _, account, _ in in_flight)
+    stopped_chains = {
         spec.id
         for spec, _ in context.seen_chains()
         if stopped(context, RestrictedAction.WITHDRAW, spec.id)
     }
     found = [
         (name, request)
-        for name, request in standing.items()
-        if request.chain not in shut
+        for name, request in requests.items()
+        if request.chain not in stopped_chains
         and (request.chain, request.vault, request.account, request.nonce) not in in_flight
-        and busy[request.account] < MAX_PER_ACCOUNT
-        and request.account not in context.forgery.touched
-        and clock.at_cut(context, request.chain) >= tries.get(name, (0, 0))[1]
+        and in_flight_count[request.account] < MAX_PER_ACCOUNT
+        and request.account not in context.forgery.recipients
+        and clock.at_cut(context, request.chain) >= backoffs.get(name, (0, 0))[1]
     ]
     found = shuffled(context, found, lambda one: one[0])
     if context.rule_set >= 2:  # else requests that always fail would starve all retries
         found = found[:MAX_EVALUATED]
-    return sorted(found, key=lambda one: tries.get(one[0], (0, 0))[0])[:MAX_EVALUATED]
+    return sorted(found, key=lambda one: backoffs.get(one[0], (0, 0))[0])[:MAX_EVALUATED]
 
 
 def _allowed(
@@ -143,7 +143,7 @@ def _allowed(
     in_flight: Sequence[Decision],
     decision: Decision,
     request: WithdrawRequest,
-    lent: Mapping[Place, int],
+    account_limits: Mapping[Place, int],
 ) -> bool:
     spec, records = context.network.chain(request.chain), context.tables[request.chain]
     place = (request.chain, request.vault, request.account, request.token)
@@ -152,21 +152,23 @@ def _allowed(
     if held - taken < request.amount:
         return False
     legs = context.legs.get(request.account, ())
-    left = legs_after_releases(context.network, request.account, legs, (*in_flight, decision))
-    engaged = bool(lent) or any(leg.kind is not LegKind.COLLATERAL and leg.size for leg in left)
+    remaining = legs_after_releases(context.network, request.account, legs, (*in_flight, decision))
+    has_exposure = bool(account_limits) or any(
+        leg.kind is not LegKind.COLLATERAL and leg.size for leg in remaining
+    )
     if stopped(context, RestrictedAction.WITHDRAW, request.chain, token_scope(request.token)):
         return False
-    kept = 0
-    if engaged:
+    held_back = 0
+    if has_exposure:
         try:
-            left, kept = _without_doubt(context, engine, request.chain, left)
+            remaining, held_back = _discount_stale_legs(context, engine, request.chain, remaining)
         except Unpriced:
             return False
-    free = free_collateral(engine, countable(context, engine, left), lent)
-    return free is not None and free >= kept
+    free = free_collateral(engine, reliable_legs(context, engine, remaining), account_limits)
+    return free is not None and free >= held_back
 
 
-def _without_doubt(
+def _discount_stale_legs(
     context: Context, engine: Engine, chain: ChainId, legs: Sequence[Leg]
 ) -> tuple[tuple[Leg, ...], int]:
     """Return the legs that count despite doubtful prices, and the amount held back, µUSD.
@@ -179,23 +181,23 @@ def _without_doubt(
     Raises:
         Unpriced: a position has no price at all.
     """
-    sure, kept = [], 0
+    counted, held_back = [], 0
     for leg in legs:
         if not leg.size or (
             is_fresh(context, (leg,))
             and not stopped(context, RestrictedAction.WITHDRAW, chain, leg.market)
         ):
-            sure.append(leg)
+            counted.append(leg)
         elif leg.kind is not LegKind.COLLATERAL:
-            sure.append(without_gain(engine, leg))
+            counted.append(without_gain(engine, leg))
             rate = engine.marks.rate(leg)
             value = ceil_div(abs(leg.size) * rate.price, rate.divisor)
-            kept += DOUBTED_TIMES * max(value, abs(leg.quote))
-    return tuple(sure), kept
+            held_back += STALE_HOLDBACK_MULTIPLE * max(value, abs(leg.quote))
+    return tuple(counted), held_back
 
 
 def _decision(context: Context, request: WithdrawRequest) -> Decision:
-    expiry = clock.until(context, request.chain, context.parameters.clearing.release_blocks)
+    expiry = clock.expiry_after(context, request.chain, context.parameters.clearing.release_blocks)
     asked = (request.account, request.token, request.amount, request.to, request.nonce)
     return context.decide(
         RELEASE,

@@ -48,7 +48,7 @@ from keeper.snapshot.clearing.balances import (
     paying_value,
 )
 from keeper.snapshot.clearing.outstanding import active_limits, taken_tokens
-from keeper.snapshot.clearing.recovery import recovered
+from keeper.snapshot.clearing.recovery import recovery_entries
 from keeper.snapshot.decisions import Context, Decision, DecisionRule
 
 MAX_PER_VIEW = 96
@@ -78,9 +78,9 @@ class TransferRule(DecisionRule):
 
     def derive(self, context: Context, state: bytes) -> tuple[bytes, tuple[Decision, ...]]:
         """Return the next ledger, the transfers of this view, and the pools' credits."""
-        ledger, made = self._clear(context, _advanced(context, state))
+        ledger, decisions = self._clear(context, _advanced(context, state))
         ledger = replace(ledger, credits_queued=context.rule_set >= 2)
-        return ledger.encode(), tuple(sorted(made, key=lambda decision: decision.order))
+        return ledger.encode(), tuple(sorted(decisions, key=lambda decision: decision.order))
 
     def after_failure(self, context: Context, state: bytes) -> bytes:
         """Return the ledger with the transfers that arrived, so that none is collected twice."""
@@ -91,24 +91,24 @@ class TransferRule(DecisionRule):
         if window <= ledger.window:
             return ledger, []
         if any(stopped(context, RestrictedAction.SIGN, chain) for chain in context.cut):
-            return ledger, pool_credit.while_cursed(context)  # balances there are unreliable
+            return ledger, pool_credit.zero_credits(context)  # balances there are unreliable
         capacity = free_slots(context, "Transfer", MAX_PER_VIEW)
         balances = available(context, taken_tokens(context, context.outstanding))
-        made, ledger, worths = pool_credit.lend(context, ledger, balances)
+        made, ledger, pool_values = pool_credit.serve_pools(context, ledger, balances)
         venues = [spec for spec, _ in context.seen_chains() if spec.contract("Perps") is not None]
         for spec in shuffled(context, venues, lambda one: one.id.to_bytes(8, "big")):
-            worth = worths.get(spec.id)
-            venue = Clearing(context, spec, ledger, balances, capacity - len(made), worth)
+            pool_value = pool_values.get(spec.id)
+            venue = VenueClearing(context, spec, ledger, balances, capacity - len(made), pool_value)
             decisions, ledger = venue.clear()
             made += decisions
         return replace(ledger, window=window), made
 
 
 def _advanced(context: Context, state: bytes) -> LossLedger:
-    return decode(state).advance(context.tables, context.clocks).book(recovered(context))
+    return decode(state).advance(context.tables, context.clocks).book(recovery_entries(context))
 
 
-class Clearing:
+class VenueClearing:
     """One venue's netting in one view.
 
     Invariants: no balance pays more than it holds after what is in flight; every movement's entries
@@ -122,10 +122,10 @@ class Clearing:
         ledger: LossLedger,
         balances: VaultBalances,
         capacity: int,
-        worth: int | None,
+        pool_value: int | None,
     ) -> None:
         self.context, self.spec, self.ledger, self.balances = context, spec, ledger, balances
-        self.capacity, self.worth = capacity, worth
+        self.capacity, self.pool_value = capacity, pool_value
         self.limits = active_limits(context, context.outstanding)
         self.pool = pool_account(context.network, spec.id)
         self.insurance = system_account(context.network, SystemAccount.INSURANCE)
@@ -142,13 +142,13 @@ class Clearing:
             for account, amount in due_at(self.context, self.spec, self.ledger).items()
             if account not in system and abs(amount) >= minimum
         }
-        made, shares = list[Decision](), self._shares(due)
+        decisions, shares = list[Decision](), self._payouts(due)
         for account in shuffled(self.context, due, bytes):  # fair order if not all fit in this view
             if due[account] < 0:
-                made += self._issue(self._collect(venue, account, -due[account]))
+                decisions += self._issue(self._collect(venue, account, -due[account]))
             elif account in shares:
-                made += self._issue(self._pay(venue, account, shares[account]))
-        return made, self.ledger
+                decisions += self._issue(self._pay(venue, account, shares[account]))
+        return decisions, self.ledger
 
     def _entries(self, venue: bytes, account: bytes, value: int) -> tuple[tuple[Key, int], ...]:
         """Return the entries that settle `value` of the account against the pool."""
@@ -159,47 +159,53 @@ class Clearing:
 
     def _collect(self, venue: bytes, account: bytes, owed: int) -> Iterator[Movement]:
         """Yield payments of a loss: own collateral, then insurance, then the shared loss."""
-        left = owed
-        for movement in self._draw(venue, account, account, left):
-            left -= movement.value
+        remaining = owed
+        for movement in self._pay_from(venue, account, account, remaining):
+            remaining -= movement.value
             yield movement
-        if left == 0 or self._is_open(account):
+        if remaining == 0 or self._may_still_gain(account):
             return
-        if self.context.forgery.is_fresh(account, self.context.now_ms // 1000):
+        if self.context.forgery.is_recent(account, self.context.now_ms // 1000):
             return  # further forged transfers may still be found, and may reduce its debt
-        left -= write_off.still_payable(self.context, account, left)
-        if left == 0:
+        remaining -= write_off.still_payable(self.context, account, remaining)
+        if remaining == 0:
             return
-        left -= self._take_over(venue, account, left)
-        left -= write_off.incoming(self.context, self.ledger, account, left)
-        for movement in self._draw(venue, self.insurance, account, left):
-            left -= movement.value
+        remaining -= self._assign_claims(venue, account, remaining)
+        remaining -= write_off.incoming(self.context, self.ledger, account, remaining)
+        for movement in self._pay_from(venue, self.insurance, account, remaining):
+            remaining -= movement.value
             yield movement
-        if left := left - self._insured_later(left):
-            self._share_loss(venue, account, left)
+        if remaining := remaining - self._pending_insurance(remaining):
+            self._share_loss(venue, account, remaining)
 
-    def _insured_later(self, debt: int) -> int:
+    def _pending_insurance(self, debt: int) -> int:
         """Return how much of a debt insurance may still pay with tokens in flight or unpriced."""
         if self.context.rule_set < 2:
             return write_off.still_payable(self.context, self.insurance, debt)
-        at_hand = sum(map(paying_value, self.balances.of(self.insurance, self.spec.id)))
-        return min(debt, max(0, write_off.collateral_value(self.context, self.insurance) - at_hand))
+        spendable = sum(map(paying_value, self.balances.of(self.insurance, self.spec.id)))
+        return min(
+            debt, max(0, write_off.collateral_value(self.context, self.insurance) - spendable)
+        )
 
-    def _take_over(self, venue: bytes, account: bytes, owed: int) -> int:
+    def _assign_claims(self, venue: bytes, account: bytes, owed: int) -> int:
         """Assign a loser's claims at other venues to the pool, and return the µUSD settled."""
-        left = owed
+        remaining = owed
         for spec in self.context.network.chains:
             at = spec.contract("Perps")
             if at is None or at == venue or spec.id not in self.context.tables:
                 continue
-            claim = min(left, due_at(self.context, spec, self.ledger).get(account, 0))
+            claim = min(remaining, due_at(self.context, spec, self.ledger).get(account, 0))
             if claim > 0:
-                left -= claim
-                there = (((spec.id, at, account), claim), ((spec.id, at, self.pool), -claim))
-                self.ledger = self.ledger.book((*there, *self._entries(venue, account, -claim)))
-        return owed - left
+                remaining -= claim
+                other_venue = (((spec.id, at, account), claim), ((spec.id, at, self.pool), -claim))
+                self.ledger = self.ledger.book(
+                    (*other_venue, *self._entries(venue, account, -claim))
+                )
+        return owed - remaining
 
-    def _draw(self, venue: bytes, payer: bytes, account: bytes, owed: int) -> Iterator[Movement]:
+    def _pay_from(
+        self, venue: bytes, payer: bytes, account: bytes, owed: int
+    ) -> Iterator[Movement]:
         """Yield movements from a payer's balances to the pool that settle a loss of `account`."""
         for source in self.balances.of(payer, self.spec.id):
             if owed == 0:
@@ -210,7 +216,7 @@ class Clearing:
             owed -= value
             yield Movement(source, self.pool, amount, value, self._entries(venue, account, -value))
 
-    def _is_open(self, account: bytes) -> bool:
+    def _may_still_gain(self, account: bytes) -> bool:
         """Return whether an account has a position, or credit for one: it may still win."""
         has_credit = any(self.limits.get(account, {}).values())
         return has_credit or write_off.has_positions(self.context, account)
@@ -220,12 +226,12 @@ class Clearing:
 
         Traders' profits bear the rest pro rata, and all of it if the pool cannot have lenders.
         """
-        if self.worth is not None:
-            borne = max(
-                0, min(loss, self.worth + loss)
+        if self.pool_value is not None:
+            pool_loss = max(
+                0, min(loss, self.pool_value + loss)
             )  # the pool's value already excludes this loss
-            self.ledger = self.ledger.book(self._entries(venue, account, -borne))
-            self.worth, loss = self.worth + loss - borne, loss - borne
+            self.ledger = self.ledger.book(self._entries(venue, account, -pool_loss))
+            self.pool_value, loss = self.pool_value + loss - pool_loss, loss - pool_loss
         elif self.context.network.generation == SECONDS:
             return  # a price is in doubt: the pool's value is not known yet
         if not loss:
@@ -235,7 +241,9 @@ class Clearing:
         shares = pro_rata(loss, profits)
         shared = sum(shares.values())
         entries = [((self.spec.id, venue, account), -shared)]
-        entries += [((self.spec.id, venue, who), share) for who, share in shares.items() if share]
+        entries += [
+            ((self.spec.id, venue, trader), share) for trader, share in shares.items() if share
+        ]
         self.ledger = self.ledger.book(tuple(entries))
 
     def _profits(self) -> dict[bytes, int]:
@@ -267,7 +275,7 @@ class Clearing:
                     found[account] = None
         return found
 
-    def _shares(self, due: Mapping[bytes, int]) -> dict[bytes, int]:
+    def _payouts(self, due: Mapping[bytes, int]) -> dict[bytes, int]:
         """Return the winners' payouts, pro rata if the pool holds too little for all."""
         held = sum(paying_value(source) for source in self.balances.of(self.pool, self.spec.id))
         profits = {account: amount for account, amount in due.items() if amount > 0}
@@ -275,21 +283,21 @@ class Clearing:
             profits.pop(bytes(32), None)
         return pro_rata(min(held, sum(profits.values())), profits)
 
-    def _pay(self, venue: bytes, account: bytes, left: int) -> Iterator[Movement]:
+    def _pay(self, venue: bytes, account: bytes, remaining: int) -> Iterator[Movement]:
         """Yield payments of a profit."""
         for source in self.balances.of(self.pool, self.spec.id, account):
-            if left == 0:
+            if remaining == 0:
                 break
-            amount, value = paying_amount(source, left, to_owner=True)
+            amount, value = paying_amount(source, remaining, to_owner=True)
             if value == 0:
                 continue
-            left -= value
+            remaining -= value
             entries = self._entries(venue, account, value)
             yield Movement(source, account, amount, value, entries)
 
     def _issue(self, movements: Iterable[Movement]) -> list[Decision]:
         """Return numbered decisions for the movements, and reserve their tokens."""
-        made = []
+        decisions = []
         for movement in movements:
             if self.capacity <= 0:
                 break
@@ -308,13 +316,13 @@ class Clearing:
                 pending=(*self.ledger.pending, pending),
                 nonce=self.ledger.nonce + 1,
             )
-            made.append(decision)
-        return made
+            decisions.append(decision)
+        return decisions
 
     def _decision(self, movement: Movement) -> Decision:
         source, nonce = movement.source, self.ledger.nonce
         blocks = self.context.parameters.clearing.transfer_blocks
-        expiry = clock.until(self.context, source.chain, blocks)
+        expiry = clock.expiry_after(self.context, source.chain, blocks)
         return self.context.decide(
             TRANSFER,
             source.chain,

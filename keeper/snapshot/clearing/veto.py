@@ -23,12 +23,12 @@ from keeper.snapshot.decisions import Context, Decision, DecisionRule
 STOP = type_hash("Stop(bytes32 leaf)")
 MAX_PER_VIEW = 16
 """Maximum vetoes per view. The rest follow in the next views, long before a queue delay ends."""
-STOP_BLOCKS = 60
+DELIVERY_BLOCKS = 60
 """Blocks an attestation is given to reach its vault before it is sealed again."""
 _CODEC = Codec[tuple[bytes, ...]](tuple[bytes, ...])
 
 
-def made_here(rules: Mapping[str, bytes]) -> frozenset[bytes]:
+def legitimate_leaves(rules: Mapping[str, bytes]) -> frozenset[bytes]:
     """Return the leaves that the agreed state made and that may still wait in a vault.
 
     Args:
@@ -50,26 +50,26 @@ class VetoRule(DecisionRule):
 
     def derive(self, context: Context, state: bytes) -> tuple[bytes, tuple[Decision, ...]]:
         """Return the known legitimate leaves and this view's vetoes."""
-        ours = frozenset(_CODEC.decode(state))
+        legitimate = frozenset(_CODEC.decode(state))
         capacity = free_slots(context, "Stop", MAX_PER_VIEW)
-        made: list[Decision] = []
+        vetoes: list[Decision] = []
         waiting: set[bytes] = set()
         in_flight = {decision.leaf for decision in context.outstanding}
-        seen = tuple(context.seen_vaults())
-        if len({spec.id for spec, _ in seen}) < len(context.network.chains):
-            waiting |= ours  # a chain has no cut, so keep every leaf
-        for spec, records in seen:
+        vaults = tuple(context.vaults_at_cut())
+        if len({spec.id for spec, _ in vaults}) < len(context.network.chains):
+            waiting |= legitimate  # a chain has no cut, so keep every leaf
+        for spec, records in vaults:
             vault = spec.vault
             for leaf in sorted(queued_leaves(records, vault)):
                 waiting.add(leaf)
-                if leaf in ours or len(made) >= capacity:
+                if leaf in legitimate or len(vetoes) >= capacity:
                     continue
                 decision = _stop(context, spec, vault, leaf)
                 if decision.leaf not in in_flight:
-                    made.append(decision)
+                    vetoes.append(decision)
         sealed = {d.leaf for d in context.outstanding if d.kind in ("Release", "Transfer")}
-        decisions = tuple(sorted(made, key=lambda decision: decision.order))
-        return _CODEC.encode(tuple(sorted(sealed | (ours & waiting)))), decisions
+        decisions = tuple(sorted(vetoes, key=lambda decision: decision.order))
+        return _CODEC.encode(tuple(sorted(sealed | (legitimate & waiting)))), decisions
 
 
 def _stop(context: Context, spec: ChainSpec, vault: bytes, leaf: bytes) -> Decision:
@@ -81,5 +81,5 @@ def _stop(context: Context, spec: ChainSpec, vault: bytes, leaf: bytes) -> Decis
         key=spec.id.to_bytes(8, "big") + leaf,
         leaf=ATTESTATION.leaf(context.network.id, context.epoch, spec.id, vault, event),
         fields=(leaf,),
-        expiry=clock.default_expiry(context, spec.id, STOP_BLOCKS),
+        expiry=clock.default_expiry(context, spec.id, DELIVERY_BLOCKS),
     )

@@ -24,16 +24,16 @@ MAX_OPENED = 32
 
 
 @dataclass(frozen=True, slots=True)
-class Frozen:
-    """A round's commitments, sorted by bidder. `cheats` made two different commitments."""
+class FrozenCommitments:
+    """A round's commitments, sorted by bidder. `equivocations` made two different commitments."""
 
     commitments: tuple[tuple[bytes, bytes], ...]
-    cheats: tuple[tuple[bytes, bytes], ...]
+    equivocations: tuple[tuple[bytes, bytes], ...]
 
 
 def freeze(
     observed: Iterable[AttachedObservation], view: int, faults: int, eligible: Mapping[bytes, int]
-) -> Frozen:
+) -> FrozenCommitments:
     """Return a round's commitments that f + 1 observers report, for the largest free bonds.
 
     Args:
@@ -54,7 +54,7 @@ def freeze(
             certified.setdefault(bidder, []).append(commitment)
     single = {bidder: seen[0] for bidder, seen in certified.items() if len(seen) == 1}
     largest = sorted(single, key=lambda bidder: (-eligible[bidder], bidder))[:MAX_BIDDERS]
-    return Frozen(
+    return FrozenCommitments(
         tuple((bidder, single[bidder]) for bidder in sorted(largest)),
         tuple((bidder, seen[0]) for bidder, seen in certified.items() if len(seen) > 1),
     )
@@ -73,11 +73,11 @@ def reported_reveals(
 
 @dataclass(frozen=True, slots=True)
 class EligibleBid:
-    """One eligible bid for one task, µUSD. A bid that is `behind` ranks after all others."""
+    """One eligible bid for one task, µUSD. A bid that is `in_cooldown` ranks after all others."""
 
     bidder: bytes
     price: int
-    behind: bool = False
+    in_cooldown: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -106,11 +106,11 @@ def settle(
     """
     order = sorted(
         (offer for offer in offers if offer.price >= reserve),
-        key=lambda offer: (offer.behind, -offer.price, keccak(task + offer.bidder)),
+        key=lambda offer: (offer.in_cooldown, -offer.price, keccak(task + offer.bidder)),
     )
     if not order:
         return None
-    first = _first(order, recent, rules)
+    first = _winner_index(order, recent, rules)
     order = [order[first], *order[:first], *order[first + 1 :]]
     winner = order[0]
     others = [offer.price for offer in order[1:] if offer.price <= winner.price]
@@ -118,7 +118,7 @@ def settle(
     return AuctionOutcome(tuple(offer.bidder for offer in order[: rules.ranks]), price)
 
 
-def _first(
+def _winner_index(
     order: Sequence[EligibleBid], recent: Sequence[bytes], rules: CompetitionParameters
 ) -> int:
     """Return the index of the winner: the best bid, unless its bidder has more than its share."""
@@ -131,7 +131,7 @@ def _first(
         return 0
     threshold = order[0].price * (PPM - rules.rival_ppm)
     for index, offer in enumerate(order):
-        if offer.behind is not order[0].behind:
+        if offer.in_cooldown is not order[0].in_cooldown:
             break
         if offer.price * PPM >= threshold and not above_share(offer.bidder):
             return index

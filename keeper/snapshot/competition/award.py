@@ -1,5 +1,8 @@
 """Award liquidation tasks to keepers by auction, inside the agreed payload.
 
+A task is a position that must be reduced. An award gives the highest bidders exclusive time
+windows, in rank order, to execute it. A view is one round of consensus.
+
     view v     unhealthy in the snapshot ─▶ task, round v opened         bidders commit
     view v+1   commitments with f + 1 reports ─▶ frozen                  bidders reveal
     view v+2   reveals with f + 1 reports, bodies attached ─▶ Award      winner executes
@@ -38,11 +41,11 @@ from keeper.snapshot.competition.auction import (
     settle,
 )
 from keeper.snapshot.competition.bids import BidVector, decode_reveal
-from keeper.snapshot.competition.bond import Stakes, stakes
+from keeper.snapshot.competition.bond import FreeBonds, free_bonds_of
 from keeper.snapshot.competition.decisions import award_decision, healed_decision, penalty_decision
 from keeper.snapshot.competition.false_heads import accusations
-from keeper.snapshot.competition.handover import inherited
-from keeper.snapshot.competition.missed_turns import Missed, behind, remembered
+from keeper.snapshot.competition.handover import carried_over
+from keeper.snapshot.competition.missed_turns import MissedTurns, keepers_in_cooldown, unexpired
 from keeper.snapshot.competition.state import (
     MAX_CHARGES,
     AwardState,
@@ -69,7 +72,7 @@ PAYABLE_PPM = 800_000
 """Cap on the price as a share of the largest bonus, for generation 1 contracts, which revert if the
 bonus cannot pay it. An award then survives a price fall of a fifth.
 """
-FLIGHT_BLOCKS = 600
+DELIVERY_BLOCKS = 600
 """Blocks after which an undelivered attestation or penalty is sealed again."""
 
 
@@ -83,11 +86,11 @@ class AwardRule(DecisionRule):
         """Return the state before the first view."""
         return AwardState().encode()
 
-    def wanted(self, context: Context, state: bytes) -> frozenset[bytes]:
+    def required_bodies(self, context: Context, state: bytes) -> frozenset[bytes]:
         """Return the reveals of frozen commitments that f + 1 observers hold, oldest first."""
         needed: list[bytes] = []
-        for round_ in inherited(context, decode(state)).revealing:
-            needed += sorted(_to_open(context, round_))
+        for round_ in carried_over(context, decode(state)).revealing:
+            needed += sorted(_reveals_to_attach(context, round_))
         return frozenset(needed[:MAX_OPENED])
 
     def derive(self, context: Context, state: bytes) -> tuple[bytes, tuple[Decision, ...]]:
@@ -103,9 +106,9 @@ class AwardRule(DecisionRule):
         return replace(before, awards=awards, orders=after).encode()
 
 
-def _to_open(context: Context, one: Round) -> frozenset[bytes]:
-    opened = {bidder for bidder, _ in one.opened}
-    missing = [commitment for bidder, commitment in one.frozen if bidder not in opened]
+def _reveals_to_attach(context: Context, round_: Round) -> frozenset[bytes]:
+    opened = {bidder for bidder, _ in round_.opened}
+    missing = [commitment for bidder, commitment in round_.frozen if bidder not in opened]
     return reported_reveals(context.observed, missing, context.faults)
 
 
@@ -117,40 +120,44 @@ class CompetitionStep:
     """
 
     def __init__(self, context: Context, before: AwardState) -> None:
-        self.context, self.before = context, inherited(context, before)
+        self.context, self.before = context, carried_over(context, before)
         before = self.before
         self.rules = context.parameters.competition
-        self.made: list[Decision] = []
-        self.voids = free_slots(context, "Attestation", MAX_VOIDS_PER_VIEW)
-        self.in_flight, lost = self._follow_penalties()
-        self.penalties: list[Charge] = [*lost, *before.charges]
+        self.decisions: list[Decision] = []
+        self.voids_left = free_slots(context, "Attestation", MAX_VOIDS_PER_VIEW)
+        self.in_flight, expired = self._follow_penalties()
+        self.penalties: list[Charge] = [*expired, *before.charges]
         charged = (*(decision.charge for decision in self.in_flight), *self.penalties)
         accused, self.excused = accusations(context, charged, before.excused)
         self.penalties += accused
         self.now_s = context.now_ms // 1000
-        self.missed = remembered(before.missed, self.now_s)
+        self.missed = unexpired(before.missed, self.now_s)
         self.recent = list(before.recent)
-        self.used = {(chain, market): (at, amount) for chain, market, at, amount in before.windows}
+        self.window_usage = {
+            (chain, market): (at, amount) for chain, market, at, amount in before.windows
+        }
 
     def run(self) -> tuple[AwardState, list[Decision]]:
         """Return the state after this view and its decisions."""
         awards = self._follow_awards()
-        filling = orders.OrderStep(
-            self.context, self.before.orders, self._charge_turn, self._default
+        order_step = orders.OrderStep(
+            self.context, self.before.orders, self._charge_turn, self._charge_default
         )
-        filling.follow()
-        self.made += filling.payer.made
+        order_step.follow()
+        self.decisions += order_step.payer.transfers
         revealing, vectors = self._reveal()
-        stake = stakes(self.context, awards, self.penalties, filling.state.locks())
-        late = self._freeze(stake, revealing)
+        free_bonds = free_bonds_of(self.context, awards, self.penalties, order_step.state.locks())
+        late = self._freeze(free_bonds, revealing)
         engine = self.context.engine
-        tasks = self._tasks(engine, awards, stake)
-        tasks, won = self._award(tasks, vectors, stake)
+        tasks = self._tasks(engine, awards, free_bonds)
+        tasks, won = self._award(tasks, vectors, free_bonds)
         awards = sorted([*awards, *won], key=lambda award: award.task.id)
-        filling.auction(vectors, stake, behind(self.missed, self.rules.jail_after, self.now_s))
-        made = self._charge()
-        open_tasks = bool(tasks or filling.state.tasks)
-        needed = len(revealing) < MAX_REVEALING and (open_tasks or self._anyone_near())
+        order_step.auction(
+            vectors, free_bonds, keepers_in_cooldown(self.missed, self.rules.jail_after, self.now_s)
+        )
+        issued = self._issue_penalties()
+        open_tasks = bool(tasks or order_step.state.tasks)
+        needed = len(revealing) < MAX_REVEALING and (open_tasks or self._any_near_liquidation())
         state = AwardState(
             collecting=self.context.view if needed else 0,
             late=late,
@@ -159,38 +166,38 @@ class CompetitionStep:
             awards=tuple(awards),
             recent=tuple(self.recent[-self.rules.recent_awards :]),
             missed=tuple(one for _, one in sorted(self.missed.items())),
-            windows=tuple((*key, *value) for key, value in sorted(self.used.items())),
-            charges=tuple(self.penalties[made:][:MAX_CHARGES]),
+            windows=tuple((*key, *value) for key, value in sorted(self.window_usage.items())),
+            charges=tuple(self.penalties[issued:][:MAX_CHARGES]),
             in_flight=tuple(self.in_flight),
-            nonce=self.before.nonce + made,
+            nonce=self.before.nonce + issued,
             epoch=self.context.epoch,
             excused=self.excused,
-            orders=filling.state,
+            orders=order_step.state,
         )
-        return state, self.made
+        return state, self.decisions
 
     # --- awards that are under way
 
     def _follow_awards(self) -> list[OpenAward]:
         """Return the awards that are still open according to their chains."""
-        left = []
+        remaining = []
         for award in self.before.awards:
             chain = award.task.target.chain
             records, now = self.context.tables.get(chain), self.context.clocks.get(chain)
             at = self.context.network.chain(chain).contract("Awards")
             if records is None or now is None or at is None:
-                left.append(award)
+                remaining.append(award)
                 continue
             if self._stalled(award):
                 award = replace(award, liable=False)
             if leaf_used(records, at, award.leaf):
-                self._ended(award, at)
+                self._on_executed(award, at)
             elif records.get(at, VOIDED, award.task.id) is None:
                 if now > award.last:
-                    self._lapsed(award)
+                    self._on_expired(award)
                 else:
-                    left.append(self._age(award, now))
-        return left
+                    remaining.append(self._update_award(award, now))
+        return remaining
 
     def _stalled(self, award: OpenAward) -> bool:
         """Return whether the chain lacked blocks for half the winner's turn since the last cut."""
@@ -199,26 +206,28 @@ class CompetitionStep:
         chain = award.task.target.chain
         return clock.stalled(self.context, chain, award.start, award.last, award.exclusive)
 
-    def _ended(self, award: OpenAward, at: bytes) -> None:
+    def _on_executed(self, award: OpenAward, at: bytes) -> None:
         """Handle an executed award, and charge the winner if another rank had to execute it."""
         target, winner = award.task.target, award.ranks[0]
         records = self.context.tables[target.chain]
         if records.get(at, NO_SHOW, award.task.id, word(winner)) is None:
             if winner in self.missed:
-                self.missed[winner] = self.missed[winner].redeemed()
+                self.missed[winner] = self.missed[winner].after_success()
             return
-        substitute, bonus = self._stand_in(award, at)
+        substitute, bonus = self._substitute(award, at)
         if not award.liable or bonus < award.price:
             return  # a void was in flight, a breaker blocked it, or the venue refused it
         hub = self.context.network.chain(self.context.network.hub)
         if target.chain == hub.id and (
             self.context.rule_set < 2 or is_punished(hub, records, winner, award.task.id)
         ):
-            self._miss(winner, award.lock)  # an older Bonds contract has charged it itself
+            self._count_missed_turn(
+                winner, award.lock
+            )  # an older Bonds contract has charged it itself
             return
-        self._no_show(award, substitute)
+        self._charge_no_show(award, substitute)
 
-    def _stand_in(self, award: OpenAward, at: bytes) -> tuple[bytes, int]:
+    def _substitute(self, award: OpenAward, at: bytes) -> tuple[bytes, int]:
         """Return the keeper that executed instead of the winner, and the bonus paid, µUSD."""
         target = award.task.target
         records = self.context.tables[target.chain]
@@ -228,10 +237,10 @@ class CompetitionStep:
                 return keeper, unsigned(data, 3)
         return bytes(20), award.price
 
-    def _lapsed(self, award: OpenAward) -> None:
+    def _on_expired(self, award: OpenAward) -> None:
         """Charge a winner whose award expired although it was executable throughout."""
         if award.liable and not self._healthy(award) and self._bonus_now(award) >= award.price:
-            self._no_show(award, bytes(20))
+            self._charge_no_show(award, bytes(20))
 
     def _bonus_now(self, award: OpenAward) -> int:
         """Return the largest bonus that closing what is left of an awarded position pays, µUSD."""
@@ -252,45 +261,47 @@ class CompetitionStep:
             return task.bonus_ppm  # the award names it
         return self.context.parameters.liquidation.bonus_max_ppm
 
-    def _no_show(self, award: OpenAward, substitute: bytes) -> None:
+    def _charge_no_show(self, award: OpenAward, substitute: bytes) -> None:
         self._charge_turn(Charge(award.task.id, award.ranks[0], award.lock, substitute))
 
     def _charge_turn(self, charge: Charge) -> None:
         """Charge a missed turn, minus what was already charged for the same incident."""
-        amount = self._miss(charge.keeper, charge.amount)
+        amount = self._count_missed_turn(charge.keeper, charge.amount)
         if amount:
             self.penalties.append(replace(charge, amount=amount))
 
-    def _default(self, charge: Charge) -> None:
+    def _charge_default(self, charge: Charge) -> None:
         """Charge an unpaid rebate in full, even within an incident: it compensates the user."""
-        self._miss(charge.keeper, 0)
+        self._count_missed_turn(charge.keeper, 0)
         self.penalties.append(charge)
 
-    def _miss(self, keeper: bytes, cost: int) -> int:
+    def _count_missed_turn(self, keeper: bytes, cost: int) -> int:
         """Count a missed turn and return what of its cost is still to be charged."""
-        known = self.missed.get(keeper, Missed(keeper, 0))
-        self.missed[keeper], left = known.again(cost, self.now_s)
-        return left
+        known = self.missed.get(keeper, MissedTurns(keeper, 0))
+        self.missed[keeper], remaining = known.after_miss(cost, self.now_s)
+        return remaining
 
     def _healthy(self, award: OpenAward) -> bool:
         margin = self.context.margins.get(award.task.target.account)
         return margin is None or margin.healthy
 
-    def _age(self, award: OpenAward, now: int) -> OpenAward:
+    def _update_award(self, award: OpenAward, now: int) -> OpenAward:
         """Update an open award, and void it if the account has become healthy."""
         healthy, target = self._healthy(award), award.task.target
-        soft = self.context.parameters.breakers.state_soft_age_s
-        held_back = age_s(self.context, target.chain) > soft or stopped(
+        soft_age_s = self.context.parameters.breakers.state_soft_age_s
+        blocked = age_s(self.context, target.chain) > soft_age_s or stopped(
             self.context, RestrictedAction.LIQUIDATE, target.chain, target.market
         )
-        award = replace(award, liable=award.liable and not healthy and not held_back)
-        if not healthy and not award.voiding:
+        award = replace(award, liable=award.liable and not healthy and not blocked)
+        if not healthy and not award.void_until:
             return award
-        if now > award.voiding and self.voids:
-            self.voids -= 1
-            until = min(clock.default_expiry(self.context, target.chain, FLIGHT_BLOCKS), award.last)
-            self.made.append(healed_decision(self.context, award.task, until))
-            award = replace(award, voiding=until)
+        if now > award.void_until and self.voids_left:
+            self.voids_left -= 1
+            until = min(
+                clock.default_expiry(self.context, target.chain, DELIVERY_BLOCKS), award.last
+            )
+            self.decisions.append(healed_decision(self.context, award.task, until))
+            award = replace(award, void_until=until)
         return award
 
     # --- rounds
@@ -300,7 +311,7 @@ class CompetitionStep:
         waiting: list[Round] = []
         vectors: list[BidVector] = []
         for round_ in self.before.revealing:
-            to_open = _to_open(self.context, round_)
+            to_open = _reveals_to_attach(self.context, round_)
             fresh = [
                 (bidder, self.context.attachments[commitment])
                 for bidder, commitment in round_.frozen
@@ -312,33 +323,33 @@ class CompetitionStep:
             if len(opened) < len(round_.frozen) and round_.age < REVEAL_VIEWS:
                 waiting.append(round_)
             else:
-                vectors += self._conclude(round_)
+                vectors += self._close_round(round_)
         return waiting, vectors
 
-    def _conclude(self, one: Round) -> list[BidVector]:
+    def _close_round(self, round_: Round) -> list[BidVector]:
         """Return a round's valid vectors, and fine each bidder that did not reveal one."""
-        bodies = dict(one.opened)
+        bodies = dict(round_.opened)
         vectors = []
-        for bidder, commitment in one.frozen:
+        for bidder, commitment in round_.frozen:
             vector = decode_reveal(bodies.get(bidder, b""))
-            if vector is not None and (vector.view, vector.bidder) == (one.view, bidder):
+            if vector is not None and (vector.view, vector.bidder) == (round_.view, bidder):
                 vectors.append(vector)
             else:
                 self._fine(bidder, commitment)
         return vectors
 
-    def _freeze(self, stake: Stakes, revealing: list[Round]) -> tuple[int, ...]:
+    def _freeze(self, free_bonds: FreeBonds, revealing: list[Round]) -> tuple[int, ...]:
         """Freeze every round that has commitments, and return the rounds that still wait."""
         waiting = []
         for view in (*self.before.late, self.before.collecting):
             if view == 0:
                 continue
-            frozen = freeze(self.context.observed, view, self.context.faults, stake.eligible())
-            for bidder, commitment in frozen.cheats:
+            frozen = freeze(self.context.observed, view, self.context.faults, free_bonds.eligible())
+            for bidder, commitment in frozen.equivocations:
                 self._fine(bidder, commitment)
             if frozen.commitments:
                 revealing.append(Round(view, frozen.commitments))
-            elif not frozen.cheats:
+            elif not frozen.equivocations:
                 waiting.append(view)
         return tuple(waiting[1 - COMMIT_VIEWS :])
 
@@ -349,7 +360,7 @@ class CompetitionStep:
     # --- tasks and awards
 
     def _tasks(
-        self, engine: Engine, awards: Sequence[OpenAward], stake: Stakes
+        self, engine: Engine, awards: Sequence[OpenAward], free_bonds: FreeBonds
     ) -> list[LiquidationTask]:
         """Return the open tasks of this view, riskiest first.
 
@@ -359,7 +370,11 @@ class CompetitionStep:
         known = {task.target: task for task in self.before.tasks}
         tasks = []
         for part in open_targets(
-            self.context, engine, self._window_capacity(), awarded, self._backed(stake)
+            self.context,
+            engine,
+            self._window_capacity(),
+            awarded,
+            self._max_bonded_value(free_bonds),
         ):
             old = known.get(part.target)
             view = self.context.view if old is None else old.view
@@ -369,9 +384,9 @@ class CompetitionStep:
             tasks.append(task)
         return tasks
 
-    def _backed(self, stake: Stakes) -> int | None:
+    def _max_bonded_value(self, free_bonds: FreeBonds) -> int | None:
         """Return the largest position value that any bond covers, µUSD; None if unlimited."""
-        units = stake.largest // self.rules.bond_per_unit
+        units = free_bonds.largest // self.rules.bond_per_unit
         if units < self.rules.lock_minimum or not self.rules.lock_value_ppm:
             return None  # no keeper can win, or locks do not depend on the value
         return units * PPM // self.rules.lock_value_ppm
@@ -386,7 +401,7 @@ class CompetitionStep:
         found = {}
         for chain in self.context.cut:
             for market in self.context.parameters.margin.markets:
-                at, amount = self.used.get((chain, market.symbol), (0, 0))
+                at, amount = self.window_usage.get((chain, market.symbol), (0, 0))
                 used = amount if at == self._window(chain) else 0
                 slow = slowed(self.context, RestrictedAction.LIQUIDATE, chain, market.symbol)
                 slowed_limit = limit * self.context.parameters.breakers.slow_window_ppm // PPM
@@ -394,39 +409,44 @@ class CompetitionStep:
         return found
 
     def _award(
-        self, tasks: list[LiquidationTask], vectors: Sequence[BidVector], stake: Stakes
+        self, tasks: list[LiquidationTask], vectors: Sequence[BidVector], free_bonds: FreeBonds
     ) -> tuple[list[LiquidationTask], list[OpenAward]]:
         """Return tasks that stay open, and the awards of this view."""
         limit = free_slots(self.context, "Award", MAX_AWARDS_PER_VIEW)
-        left: list[LiquidationTask] = []
+        remaining: list[LiquidationTask] = []
         won: list[OpenAward] = []
         for task in tasks:
-            award = self._settle(task, vectors, stake) if len(won) < limit else None
+            award = self._auction(task, vectors, free_bonds) if len(won) < limit else None
             if award is None:
-                left.append(task)
+                remaining.append(task)
                 continue
             won.append(award)
-            stake.take(award.ranks[0], award.lock)
+            free_bonds.take(award.ranks[0], award.lock)
             self.recent.append(award.ranks[0])
-            self._count(task)
-        return left, won
+            self._add_to_window(task)
+        return remaining, won
 
-    def _settle(
-        self, task: LiquidationTask, vectors: Sequence[BidVector], stake: Stakes
+    def _auction(
+        self, task: LiquidationTask, vectors: Sequence[BidVector], free_bonds: FreeBonds
     ) -> OpenAward | None:
         subject = task.target.subject
         limit = task.value * self._max_bonus_ppm(task) // PPM
-        last = behind(self.missed, self.rules.jail_after, self.now_s)
+        cooling_down = keepers_in_cooldown(self.missed, self.rules.jail_after, self.now_s)
         offers: dict[bytes, EligibleBid] = {}
         for vector in vectors:
             price = vector.price_of(subject)
-            if price is None or stake.held.get(vector.bidder, 0) >= self.rules.open_awards:
+            if (
+                price is None
+                or free_bonds.award_counts.get(vector.bidder, 0) >= self.rules.open_awards
+            ):
                 continue
             if price > limit:  # exceeds the maximum bonus, so the winner could not execute
                 continue
             needed = bond_lock(task.value, price, self.context.parameters)
-            if stake.free.get(vector.bidder, 0) >= needed:
-                offers[vector.bidder] = EligibleBid(vector.bidder, price, vector.bidder in last)
+            if free_bonds.free.get(vector.bidder, 0) >= needed:
+                offers[vector.bidder] = EligibleBid(
+                    vector.bidder, price, vector.bidder in cooling_down
+                )
         outcome = settle(task.id, list(offers.values()), task.reserve, self.recent, self.rules)
         if outcome is None:
             return None
@@ -435,9 +455,9 @@ class CompetitionStep:
         owed = max(task.reserve, min(outcome.price, limit))
         lock = bond_lock(task.value, owed, self.context.parameters)
         chain = task.target.chain
-        turn = clock.turn(self.context, chain)
+        turn = clock.min_turn(self.context, chain)
         exclusive, step = max(self.rules.exclusive_blocks, turn), max(self.rules.step_blocks, turn)
-        start = clock.present(self.context, chain) + self.rules.start_blocks
+        start = clock.now_on(self.context, chain) + self.rules.start_blocks
         open_at = start + exclusive + max(0, len(outcome.ranks) - 1) * step
         award = OpenAward(
             task=replace(task, lock=lock),
@@ -452,24 +472,24 @@ class CompetitionStep:
             last=open_at + max(self.rules.lapse_blocks, 10 * turn),
         )
         decision = award_decision(self.context, award)
-        self.made.append(decision)
+        self.decisions.append(decision)
         return replace(award, leaf=decision.leaf)
 
-    def _count(self, task: LiquidationTask) -> None:
+    def _add_to_window(self, task: LiquidationTask) -> None:
         """Add an awarded task to its market's window."""
         chain = task.target.chain
         key, now = (chain, task.target.market), self._window(chain)
-        at, amount = self.used.get(key, (now, 0))
-        self.used[key] = (now, task.value + (amount if at == now else 0))
+        at, amount = self.window_usage.get(key, (now, 0))
+        self.window_usage[key] = (now, task.value + (amount if at == now else 0))
 
-    def _anyone_near(self) -> bool:
+    def _any_near_liquidation(self) -> bool:
         """Return whether some account is close enough for standing bids."""
         system = system_accounts(self.context.network)
         return any(
             margin.requirement > 0
             and margin.health_ppm < self.rules.standing_health_ppm
             and account not in system
-            for account, margin in self.context.stakes.items()
+            for account, margin in self.context.exposed_margins.items()
         )
 
     # --- charges
@@ -480,25 +500,25 @@ class CompetitionStep:
         records = self.context.tables.get(hub)
         if records is None:
             return list(self.before.in_flight), []
-        spec, left, lost = self.context.network.chain(hub), [], []
+        spec, remaining, expired = self.context.network.chain(hub), [], []
         outstanding = {decision.leaf for decision in self.context.outstanding}
         for one in self.before.in_flight:
             if is_punished(spec, records, one.charge.keeper, one.charge.task):
                 continue
             if one.leaf in outstanding:
-                left.append(one)
+                remaining.append(one)
             else:
-                lost.append(one.charge)
-        return left, lost
+                expired.append(one.charge)
+        return remaining, expired
 
-    def _charge(self) -> int:
+    def _issue_penalties(self) -> int:
         """Make the penalties of this view and return how many."""
         if self.context.network.hub not in self.context.cut:
             return 0
-        until = clock.default_expiry(self.context, self.context.network.hub, FLIGHT_BLOCKS)
+        until = clock.default_expiry(self.context, self.context.network.hub, DELIVERY_BLOCKS)
         due = self.penalties[: free_slots(self.context, "Penalty", MAX_PENALTIES_PER_VIEW)]
         for nonce, charge in enumerate(due, self.before.nonce):
             decision = penalty_decision(self.context, charge, nonce, until)
-            self.made.append(decision)
+            self.decisions.append(decision)
             self.in_flight.append(SealedCharge(charge, decision.leaf, until))
         return len(due)

@@ -18,19 +18,19 @@ from keeper.snapshot.decisions import Context, Decision
 
 
 @dataclass(frozen=True, slots=True)
-class Stakes:
+class FreeBonds:
     """The free bond per keeper, in bond units, as the awards of one view lock it.
 
     Args:
         free: the amount that each keeper can still lock.
-        held: the number of awards that each keeper holds.
+        award_counts: the number of awards that each keeper holds.
         largest: the largest bond, including its locked part.
 
     Invariants: no more than the free amount is ever locked.
     """
 
     free: dict[bytes, int]
-    held: dict[bytes, int]
+    award_counts: dict[bytes, int]
     largest: int = 0
 
     def eligible(self) -> dict[bytes, int]:
@@ -40,16 +40,16 @@ class Stakes:
     def take(self, keeper: bytes, amount: int) -> None:
         """Lock an amount for one more award."""
         self.free[keeper] -= amount
-        self.held[keeper] = self.held.get(keeper, 0) + 1
+        self.award_counts[keeper] = self.award_counts.get(keeper, 0) + 1
         assert self.free[keeper] >= 0, "locks exceed the bond"
 
 
-def stakes(
+def free_bonds_of(
     context: Context,
     awards: Iterable[OpenAward],
     charges: Iterable[Charge],
     order_locks: Mapping[bytes, int],
-) -> Stakes:
+) -> FreeBonds:
     """Return every bonded keeper's free bond. `charges` are penalties not yet sealed."""
     hub = context.network.hub
     records = context.tables.get(hub)
@@ -57,20 +57,20 @@ def stakes(
     if records is not None:
         known = bonds(context.network.chain(hub), records)
     locked = dict(order_locks)
-    held: dict[bytes, int] = {}
+    award_counts: dict[bytes, int] = {}
     for award in awards:
         keeper = award.ranks[0]
         locked[keeper] = locked.get(keeper, 0) + award.lock
-        held[keeper] = held.get(keeper, 0) + 1
+        award_counts[keeper] = award_counts.get(keeper, 0) + 1
     charged = penalties_in_flight(context.outstanding)
     for charge in charges:
         charged[charge.keeper] = charged.get(charge.keeper, 0) + charge.amount
-    staying = {keeper: bond.amount for keeper, bond in known.items() if bond.status.stays}
+    active = {keeper: bond.amount for keeper, bond in known.items() if bond.status.stays}
     free = {
         keeper: max(0, amount - locked.get(keeper, 0) - charged.get(keeper, 0))
-        for keeper, amount in staying.items()
+        for keeper, amount in active.items()
     }
-    return Stakes(free, held, max(staying.values(), default=0))
+    return FreeBonds(free, award_counts, max(active.values(), default=0))
 
 
 def penalties_in_flight(decisions: Iterable[Decision]) -> dict[bytes, int]:

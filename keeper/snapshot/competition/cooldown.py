@@ -6,7 +6,7 @@ from datetime import UTC, datetime
 from keeper.settings.network import NetworkSpec
 from keeper.settings.parameters import Parameters
 from keeper.snapshot import governance
-from keeper.snapshot.competition.missed_turns import remembered
+from keeper.snapshot.competition.missed_turns import unexpired
 from keeper.snapshot.competition.state import decode
 from keeper.snapshot.state import SnapshotState
 
@@ -26,24 +26,24 @@ class Cooldown:
 
 
 def cooldown_of(
-    network: NetworkSpec, book: SnapshotState, keeper: bytes, now: int
+    network: NetworkSpec, agreed: SnapshotState, keeper: bytes, now: int
 ) -> Cooldown | None:
     """Return a keeper's current cooldown, or None.
 
     Args:
         network: the descriptor.
-        book: the agreed state of the newest final view.
+        agreed: the agreed state of the newest final view.
         keeper: its operator address.
         now: unix seconds.
     """
-    state = book.rules.get("award", b"")
-    one = remembered(decode(state).missed, now).get(keeper) if state else None
-    if one is None:
+    state = agreed.rules.get("award", b"")
+    record = unexpired(decode(state).missed, now).get(keeper) if state else None
+    if record is None:
         return None
-    first = Parameters.decode(network.parameters)
-    rules = governance.in_force(first, book.rules.get(governance.STATE, b"")).competition
-    until = one.behind_until(rules.jail_after)
+    initial = Parameters.decode(network.parameters)
+    rules = governance.in_force(initial, agreed.rules.get(governance.STATE, b"")).competition
+    until = record.cooldown_end(rules.jail_after)
     if now >= until:
         return None
-    times = "once" if one.count == 1 else f"{one.count} times"
+    times = "once" if record.count == 1 else f"{record.count} times"
     return Cooldown(until, f"missed its turn {times}; it wins only what nobody else bids for")

@@ -26,10 +26,10 @@ def award_decision(context: Context, award: OpenAward) -> Decision:
     """Return the leaf that lets the ranks execute."""
     target, windows = award.task.target, (award.start, award.exclusive, award.step, award.open_at)
     position = (award.task.id, target.account, target.venue, target.market, award.task.size)
-    named = context.network.generation == SECONDS
-    bonus = (award.task.bonus_ppm,) if named else ()
+    names_bonus = context.network.generation == SECONDS
+    bonus = (award.task.bonus_ppm,) if names_bonus else ()
     return context.decide(
-        AWARD if named else FIRST_AWARD,
+        AWARD if names_bonus else FIRST_AWARD,
         target.chain,
         _contract(context, target.chain, "Awards"),
         key=award.task.id,

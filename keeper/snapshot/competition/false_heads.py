@@ -35,7 +35,7 @@ FORK_BLOCKS = 1_024
 _ALL = b""
 _Proven = tuple[bytes, bytes, ChainId, int]
 """(member, block hash, chain, block number)."""
-Known = Callable[[ChainId, int], bytes | None]
+HashLookup = Callable[[ChainId, int], bytes | None]
 """Returns the hash of a final block in our own index, or None if it is not held."""
 
 
@@ -49,14 +49,16 @@ class FalseHead:
 
     def arguments(self) -> tuple[object, ...]:
         """Return the arguments of `Bonds.slash_head` and `Committee.accuse_head`."""
-        one = self.signed
-        roots = (one.heads_root, one.prices_root, one.rest_root)
-        signature = (one.signature[:32], one.signature[32:])
-        observation = (one.epoch, one.config, one.tick, *roots)
+        signed = self.signed
+        roots = (signed.heads_root, signed.prices_root, signed.rest_root)
+        signature = (signed.signature[:32], signed.signature[32:])
+        observation = (signed.epoch, signed.config, signed.tick, *roots)
         return (observation, signature, self.head.number, self.head.hash, self.proof)
 
 
-def contradicted(observations: Iterable[SignedObservation], known: Known) -> Iterator[FalseHead]:
+def find_false_heads(
+    observations: Iterable[SignedObservation], known: HashLookup
+) -> Iterator[FalseHead]:
     """Yield, for every observation with one, its first head that is not our chain's block.
 
     Args:
@@ -98,18 +100,18 @@ def accusations(
     spec = context.network.chain(hub)
     at_stake = {keeper: bond.amount for keeper, bond in bonds(spec, records).items()}
     pending = {(charge.keeper, charge.task) for charge in charges}
-    busy = {keeper for keeper, head, _, _ in found if (keeper, head) in pending}
-    made = []
+    charged = {keeper for keeper, head, _, _ in found if (keeper, head) in pending}
+    new_charges = []
     for keeper, head, chain, number in found:
-        if number <= max(excused.get((chain, who), -1) for who in (_ALL, keeper)):
+        if number <= max(excused.get((chain, member), -1) for member in (_ALL, keeper)):
             continue
         amount = at_stake.get(keeper, 0)
-        if amount and keeper not in busy and not is_punished(spec, records, keeper, head):
-            busy.add(keeper)
-            made.append(Charge(head, keeper, amount, bytes(20)))
+        if amount and keeper not in charged and not is_punished(spec, records, keeper, head):
+            charged.add(keeper)
+            new_charges.append(Charge(head, keeper, amount, bytes(20)))
             if context.rule_set >= 2:
                 excused[chain, keeper] = context.cut[chain].number
-    return made, excused
+    return new_charges, excused
 
 
 def _excused(
@@ -118,9 +120,9 @@ def _excused(
     """Return the excused heads, extended for each chain that has broken its finality."""
     excused = dict(known)
     for chain, block in context.cut.items() if context.rule_set >= 2 else ():
-        signers = Counter(head for _, head, where, _ in found if where == chain)
-        shared = max(signers.values(), default=0) > context.faults
-        if shared or stopped(context, RestrictedAction.SIGN, chain):
+        signers = Counter(head for _, head, signed_chain, _ in found if signed_chain == chain)
+        is_fork = max(signers.values(), default=0) > context.faults
+        if is_fork or stopped(context, RestrictedAction.SIGN, chain):
             excused[chain, _ALL] = block.number + FORK_BLOCKS
     return excused
 

@@ -16,19 +16,21 @@ from keeper.snapshot.competition.state import AwardState, OpenAward
 from keeper.snapshot.decisions import Context
 
 
-def inherited(context: Context, before: AwardState) -> AwardState:
+def carried_over(context: Context, before: AwardState) -> AwardState:
     """Return the state that this view starts from. It changes only when the epoch does."""
     if before.epoch == context.epoch:
         return before
-    ends = {decision.leaf: decision.expiry for decision in context.outstanding}
+    expiries = {decision.leaf: decision.expiry for decision in context.outstanding}
     awards = []
     for award in before.awards:
         if _is_used(context, award):
             awards.append(award)
             continue
-        last = min(award.last, ends.get(award.leaf, 0))  # not outstanding: its key has ended
-        served = award.liable and last + 1 >= award.start + award.exclusive
-        awards.append(replace(award, last=last, liable=served, voiding=min(award.voiding, 1)))
+        last = min(award.last, expiries.get(award.leaf, 0))  # not outstanding: its key has ended
+        had_full_turn = award.liable and last + 1 >= award.start + award.exclusive
+        awards.append(
+            replace(award, last=last, liable=had_full_turn, void_until=min(award.void_until, 1))
+        )
     excused = tuple(replace(award, liable=False) for award in before.orders.awards)
     orders = replace(before.orders, awards=excused)
     return replace(before, collecting=0, late=(), revealing=(), awards=tuple(awards), orders=orders)

@@ -23,14 +23,14 @@ COOLDOWN_S = 600
 """Cooldown after a first incident: long enough that a keeper cannot stall auction after auction,
 and short enough that a restart costs an honest keeper little.
 """
-FORGOTTEN_S = 86_400
+EXPIRY_S = 86_400
 """A keeper's record is cleared after a day without an incident."""
 MAX_DOUBLINGS = 6
 """Keeps the longest cooldown below a day, regardless of governance."""
 
 
 @dataclass(frozen=True, slots=True)
-class Missed:
+class MissedTurns:
     """A keeper's last incident.
 
     Args:
@@ -45,18 +45,18 @@ class Missed:
     began: Later[int] = 0
     cost: Later[Wide] = 0
 
-    def again(self, cost: int, now: int) -> tuple["Missed", int]:
+    def after_miss(self, cost: int, now: int) -> tuple["MissedTurns", int]:
         """Return the record after one more missed turn, and what is to be charged for it."""
         if now >= self.began + INCIDENT_S:
-            return Missed(self.keeper, self.count + 1, now, cost), cost
+            return MissedTurns(self.keeper, self.count + 1, now, cost), cost
         after = replace(self, count=max(1, self.count), cost=max(cost, self.cost))
         return after, after.cost - self.cost
 
-    def redeemed(self) -> "Missed":
+    def after_success(self) -> "MissedTurns":
         """Return the record after an award that was carried out in its own turn."""
         return replace(self, count=max(0, self.count - 1))
 
-    def behind_until(self, doublings: int) -> int:
+    def cooldown_end(self, doublings: int) -> int:
         """Return the unix second at which the keeper's cooldown ends.
 
         Args:
@@ -67,15 +67,17 @@ class Missed:
         return self.began + (COOLDOWN_S << min(self.count - 1, doublings, MAX_DOUBLINGS))
 
 
-def remembered(records: Iterable[Missed], now: int) -> dict[bytes, Missed]:
+def unexpired(records: Iterable[MissedTurns], now: int) -> dict[bytes, MissedTurns]:
     """Return keeper → record of those that are not forgotten yet."""
     return {
         record.keeper: record
         for record in records
-        if now < record.began + (FORGOTTEN_S if record.count else INCIDENT_S)
+        if now < record.began + (EXPIRY_S if record.count else INCIDENT_S)
     }
 
 
-def behind(records: Mapping[bytes, Missed], doublings: int, now: int) -> frozenset[bytes]:
+def keepers_in_cooldown(
+    records: Mapping[bytes, MissedTurns], doublings: int, now: int
+) -> frozenset[bytes]:
     """Return the keepers that are in cooldown now."""
-    return frozenset(k for k, one in records.items() if now < one.behind_until(doublings))
+    return frozenset(k for k, record in records.items() if now < record.cooldown_end(doublings))

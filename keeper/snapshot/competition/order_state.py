@@ -53,7 +53,7 @@ class OrderAward:
         turn: the index of the rank that delivers now.
         until: the end of that rank's window.
         lock: the bond that this rank loses if it does not deliver; 0 for later ranks.
-        seen: the time of the latest view.
+        last_view_s: the time of the latest view.
         liable: whether nothing outside the winner's control has hindered it so far.
     """
 
@@ -65,7 +65,7 @@ class OrderAward:
     turn: int
     until: int
     lock: Wide
-    seen: int
+    last_view_s: int
     liable: bool = True
 
     @property

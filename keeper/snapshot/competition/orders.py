@@ -27,7 +27,7 @@ from keeper.snapshot.bitcoin import age_s
 from keeper.snapshot.breaker_levels import stopped
 from keeper.snapshot.competition.auction import EligibleBid, settle
 from keeper.snapshot.competition.bids import MAX_PRICE, BidVector
-from keeper.snapshot.competition.bond import Stakes
+from keeper.snapshot.competition.bond import FreeBonds
 from keeper.snapshot.competition.order_state import (
     AwardOutcome,
     OrderAuctions,
@@ -60,7 +60,7 @@ def order_lock(value: int, rebate: int, parameters: Parameters) -> int:
 
 def after_failure(context: Context, before: OrderAuctions) -> OrderAuctions:
     """Return the state after a view whose rule raised: none is liable, and none pays twice."""
-    paid = {decision.leaf for decision in context.carried}
+    paid = {decision.leaf for decision in context.executed}
     return replace(
         before,
         awards=tuple(replace(award, liable=False) for award in before.awards),
@@ -93,7 +93,7 @@ class OrderStep:
         self.payer = RebatePayer(context)
 
     @cached_property
-    def _open(self) -> dict[bytes, OpenOrder]:
+    def _orders(self) -> dict[bytes, OpenOrder]:
         """The orders by id, including those that this view is the first to see closed."""
         return {
             order.id: order
@@ -113,7 +113,7 @@ class OrderStep:
             self._pay()
 
     def _follow(self, award: OrderAward) -> OrderAward | None:
-        order, chain = self._open.get(award.task.order), award.destination
+        order, chain = self._orders.get(award.task.order), award.destination
         result = OrderResult(
             award.task.order,
             award.task.view,
@@ -128,37 +128,37 @@ class OrderStep:
             self._fills[chain] = fills(
                 self.context.network.chain(chain), self.context.tables[chain]
             )
-        if self._cursed(order):  # its records prove neither a fill nor a missed turn
+        if self._broke_finality(order):  # its records prove neither a fill nor a missed turn
             return replace(award, liable=False)
         if (payee := self._fills[chain].get((order.id, order.data_hash))) is not None:
-            self._filled(award, order, payee, result)
+            self._on_filled(award, order, payee, result)
             return None
-        liable = award.liable and not self._hindered(award)
+        liable = award.liable and not self._was_stalled(award)
         if self.context.cut[chain].timestamp <= award.until:
-            return replace(award, liable=liable, seen=self._now)
+            return replace(award, liable=liable, last_view_s=self._now)
         if liable and award.lock:
             self._missed_turn(Charge(award.id, award.keeper, award.lock, bytes(20)))
         for turn in range(award.turn + 1, len(award.ranks)):
-            until = self._until(award.ranks[turn].keeper, chain)
+            until = self._window_end(award.ranks[turn].keeper, chain)
             if until <= order.fill_deadline:
-                return replace(award, turn=turn, until=until, lock=0, seen=self._now)
+                return replace(award, turn=turn, until=until, lock=0, last_view_s=self._now)
         self._record(result)
         return None
 
-    def _cursed(self, order: OpenOrder) -> bool:
+    def _broke_finality(self, order: OpenOrder) -> bool:
         chains = (order.origin, order.destination)
         return any(stopped(self.context, RestrictedAction.SIGN, chain) for chain in chains)
 
-    def _hindered(self, award: OrderAward) -> bool:
+    def _was_stalled(self, award: OrderAward) -> bool:
         """Return whether consensus or the destination chain stalled during the window."""
         context, chain, window = self.context, award.destination, self._window(award.destination)
-        if award.seen < award.until and 2 * (self._now - award.seen) >= window:
+        if award.last_view_s < award.until and 2 * (self._now - award.last_view_s) >= window:
             return True
         if age_s(context, chain) > context.parameters.breakers.state_soft_age_s:
             return True
         return clock.stalled(context, chain, award.until - window, award.until, window)
 
-    def _filled(
+    def _on_filled(
         self, award: OrderAward, order: OpenOrder, payee: bytes, result: OrderResult
     ) -> None:
         """Record a fill. The rank whose payee receives the order's input owes its rebate."""
@@ -180,20 +180,20 @@ class OrderStep:
         self.state = replace(self.state, rebates=(*self.state.rebates, owed))
 
     def _pay(self) -> None:
-        paid = {decision.leaf for decision in self.context.carried}
+        paid = {decision.leaf for decision in self.context.executed}
         in_flight = {decision.leaf for decision in self.context.outstanding}
-        left = []
+        remaining = []
         for one in self.state.rebates:
             if one.leaf in paid:
                 self._record(one.result)
             elif one.leaf in in_flight:
-                left.append(one)
+                remaining.append(one)
             elif (after := self.payer.send(replace(one, leaf=b""))) is not None:
-                left.append(after)
+                remaining.append(after)
             else:
                 self._defaulted(Charge(one.id, one.result.keeper, one.lock, one.user))
                 self._record(replace(one.result, outcome=AwardOutcome.UNPAID))
-        self.state = replace(self.state, rebates=tuple(left))
+        self.state = replace(self.state, rebates=tuple(remaining))
 
     def _record(self, result: OrderResult) -> None:
         self.state = replace(self.state, results=(*self.state.results, result)[-MAX_RESULTS:])
@@ -201,13 +201,13 @@ class OrderStep:
     # --- windows
 
     def _window(self, chain: ChainId) -> int:
-        return CALLS * max(self._rules.exclusive_blocks, clock.turn(self.context, chain))
+        return CALLS * max(self._rules.exclusive_blocks, clock.min_turn(self.context, chain))
 
-    def _until(self, keeper: bytes, chain: ChainId) -> int:
+    def _window_end(self, keeper: bytes, chain: ChainId) -> int:
         """Return the end of a new window. A keeper delivers its orders one after the other."""
-        start = clock.present(self.context, chain) + self._rules.start_blocks
+        start = clock.now_on(self.context, chain) + self._rules.start_blocks
         queued = [
-            award.until + CALLS * clock.turn(self.context, chain)
+            award.until + CALLS * clock.min_turn(self.context, chain)
             for award in self.state.awards
             if (award.keeper, award.destination) == (keeper, chain)
         ]
@@ -216,24 +216,24 @@ class OrderStep:
     # --- tasks and new awards
 
     def auction(
-        self, vectors: Sequence[BidVector], stake: Stakes, behind: Collection[bytes]
+        self, vectors: Sequence[BidVector], free_bonds: FreeBonds, cooling_down: Collection[bytes]
     ) -> None:
         """Update the tasks, and award those that the revealed vectors bid for.
 
         Args:
             vectors: of the rounds that conclude in this view, oldest first.
-            stake: the free bonds after this view's liquidation awards.
-            behind: keepers that rank last because they missed a turn.
+            free_bonds: the free bonds after this view's liquidation awards.
+            cooling_down: keepers that rank last because they missed a turn.
         """
-        left = []
+        remaining = []
         for task, order in self._tasks():
-            award = self._award(task, order, vectors, stake, behind)
+            award = self._award(task, order, vectors, free_bonds, cooling_down)
             if award is None:
-                left.append(task)
+                remaining.append(task)
             else:
-                stake.free[award.keeper] -= award.lock
+                free_bonds.free[award.keeper] -= award.lock
                 self.state = replace(self.state, awards=(*self.state.awards, award))
-        self.state = replace(self.state, tasks=tuple(left))
+        self.state = replace(self.state, tasks=tuple(remaining))
 
     def _tasks(self) -> list[tuple[OrderTask, OpenOrder]]:
         context = self.context
@@ -245,26 +245,31 @@ class OrderStep:
         for one in deliverable(context.network, context.tables):
             order = one.open
             if (lane := (order.origin, order.destination)) not in earliest:
-                usable = order.destination in context.cut and not self._cursed(order)
-                earliest[lane] = self._until(b"", order.destination) if usable else None
+                usable = order.destination in context.cut and not self._broke_finality(order)
+                earliest[lane] = self._window_end(b"", order.destination) if usable else None
             until, values = earliest[lane], self._values(one)
             if order.id in awarded or until is None or until > order.fill_deadline or not values:
                 continue
-            given, asked = values
-            if given > asked:
-                view, spread = since.get(order.id, context.view), min(given - asked, MAX_PRICE - 1)
-                found.append((OrderTask(order.id, view, asked, spread), order))
+            input_side, output_side = values
+            if input_side > output_side:
+                view, spread = (
+                    since.get(order.id, context.view),
+                    min(input_side - output_side, MAX_PRICE - 1),
+                )
+                found.append((OrderTask(order.id, view, output_side, spread), order))
         return sorted(found, key=lambda row: (-row[0].spread, row[0].order))[:MAX_TASKS]
 
     def _values(self, one: Deliverable) -> tuple[int, int] | None:
         """Return the value of an order's input and output, or None without fresh prices."""
-        given, asked = (self.context.prices.get(asset) for asset in (one.given, one.asked))
-        if given is None or asked is None or given.stale or asked.stale:
+        input_side, output_side = (
+            self.context.prices.get(asset) for asset in (one.given, one.asked)
+        )
+        if input_side is None or output_side is None or input_side.stale or output_side.stale:
             return None
         unit_in, unit_out = (10 ** (d + PRICE_DECIMALS - QUOTE_DECIMALS) for d in one.decimals)
         return (
-            one.order.input_amount * given.price_e8 // unit_in,
-            ceil_div(one.order.output_amount * asked.price_e8, unit_out),
+            one.order.input_amount * input_side.price_e8 // unit_in,
+            ceil_div(one.order.output_amount * output_side.price_e8, unit_out),
         )
 
     def _award(
@@ -272,8 +277,8 @@ class OrderStep:
         task: OrderTask,
         order: OpenOrder,
         vectors: Sequence[BidVector],
-        stake: Stakes,
-        behind: Collection[bytes],
+        free_bonds: FreeBonds,
+        cooling_down: Collection[bytes],
     ) -> OrderAward | None:
         if not vectors or len(self.state.awards) + len(self.state.rebates) >= MAX_OPEN:
             return None
@@ -283,11 +288,14 @@ class OrderStep:
             bid, payee, keeper = vector.price_of(task.order), vector.payee, vector.bidder
             if bid is None or payee is None:
                 continue
-            bid = self._funded(keeper, min(bid, task.spread))
+            bid = self._payable_bid(keeper, min(bid, task.spread))
             lock = order_lock(task.value, bid, self.context.parameters)
-            in_time = self._until(keeper, order.destination) <= order.fill_deadline
-            if in_time and self._backs(keeper, lock, stake):
-                offers[keeper], payees[keeper] = EligibleBid(keeper, bid, keeper in behind), payee
+            in_time = self._window_end(keeper, order.destination) <= order.fill_deadline
+            if in_time and self._has_bond_for(keeper, lock, free_bonds):
+                offers[keeper], payees[keeper] = (
+                    EligibleBid(keeper, bid, keeper in cooling_down),
+                    payee,
+                )
         id_ = keccak(b"order" + task.order + self.context.view.to_bytes(8, "big"))
         ranks: list[Rank] = []
         while len(ranks) < self._rules.ranks and (
@@ -305,12 +313,12 @@ class OrderStep:
             destination=order.destination,
             ranks=tuple(ranks),
             turn=0,
-            until=self._until(ranks[0].keeper, order.destination),
+            until=self._window_end(ranks[0].keeper, order.destination),
             lock=order_lock(task.value, ranks[0].rebate, self.context.parameters),
-            seen=self._now,
+            last_view_s=self._now,
         )
 
-    def _funded(self, keeper: bytes, bid: int) -> int:
+    def _payable_bid(self, keeper: bytes, bid: int) -> int:
         """Return the part of a bid that the keeper's account can pay in one transfer."""
         if keeper not in self._funds:
             self._funds[keeper] = self.payer.funds(keeper)
@@ -318,7 +326,7 @@ class OrderStep:
         bid = min(bid, funds.maximum - self.state.promised(keeper))
         return bid if bid >= funds.minimum else 0
 
-    def _backs(self, keeper: bytes, lock: int, stake: Stakes) -> bool:
+    def _has_bond_for(self, keeper: bytes, lock: int, free_bonds: FreeBonds) -> bool:
         """Return whether a keeper can take one more order. Half of its free bond stays free.
 
         Anyone can open orders, and they must not use up the bond that liquidations need.
@@ -326,4 +334,4 @@ class OrderStep:
         held = sum(award.keeper == keeper for award in self.state.awards)
         held += sum(one.result.keeper == keeper for one in self.state.rebates)
         locked = self.state.locks().get(keeper, 0) + lock
-        return held < self._rules.open_awards and locked <= stake.free.get(keeper, 0) - lock
+        return held < self._rules.open_awards and locked <= free_bonds.free.get(keeper, 0) - lock

@@ -35,16 +35,16 @@ MAX_PER_VIEW = 48
 class TrackRecord:
     """A keeper's all-time record: awards executed, awards missed, and gas to refund in µUSD."""
 
-    kept: int = 0
+    executed: int = 0
     missed: int = 0
     gas: Wide = 0
 
 
-_NOTHING = TrackRecord()
+_EMPTY_RECORD = TrackRecord()
 
 
 @dataclass(frozen=True, slots=True)
-class Payout:
+class PayoutState:
     """The rule's state.
 
     Args:
@@ -53,7 +53,8 @@ class Payout:
         window: the last period that was paid for.
         nonce: numbers payments.
         refunded: keeper → µUSD of gas refunded over all time, sorted.
-        deeds: keepers' records from chains whose tables drop old events; other chains keep them.
+        track_records: keepers' records from chains whose tables drop old events; other chains keep
+            them.
     """
 
     epoch: int = 0
@@ -61,14 +62,14 @@ class Payout:
     window: int = 0
     nonce: int = 0
     refunded: tuple[tuple[bytes, Wide], ...] = ()
-    deeds: Later[Mapping[bytes, Spread[TrackRecord]]] = field(default_factory=dict)
+    track_records: Later[Mapping[bytes, Spread[TrackRecord]]] = field(default_factory=dict)
 
     def encode(self) -> bytes:
         """Return the canonical bytes."""
         return _CODEC.encode(self)
 
 
-_CODEC = Codec[Payout](Payout)
+_CODEC = Codec[PayoutState](PayoutState)
 
 
 @dataclass(frozen=True, slots=True)
@@ -88,7 +89,7 @@ class PayoutRule(DecisionRule):
 
     def initial(self) -> bytes:
         """Return the state before the first view."""
-        return Payout().encode()
+        return PayoutState().encode()
 
     def derive(self, context: Context, state: bytes) -> tuple[bytes, tuple[Decision, ...]]:
         """Return the counts after this view, and the payments when their time has come."""
@@ -97,43 +98,47 @@ class PayoutRule(DecisionRule):
         bitmap = sum(1 << observation.member for observation in context.observed)
         known = before.epoch == context.epoch and len(before.counts) == size
         counts = before.counts if known else (0,) * size
-        seen = participation((bitmap,), size)
-        now = tuple(a + b for a, b in zip(counts, seen, strict=True))
-        deeds = _with(context, before.deeds, folds=True)
+        participated = participation((bitmap,), size)
+        total_counts = tuple(a + b for a, b in zip(counts, participated, strict=True))
+        track_records = _add_executions(context, before.track_records, folds=True)
         if context.rule_set >= 2:
-            _add_relaying(context, deeds)
-        due = context.tick // context.parameters.competition.reward_ticks
-        if due <= before.window:
-            after = replace(before, epoch=context.epoch, counts=now, deeds=deeds)
+            _add_relaying(context, track_records)
+        period = context.tick // context.parameters.competition.reward_ticks
+        if period <= before.window:
+            after = replace(
+                before, epoch=context.epoch, counts=total_counts, track_records=track_records
+            )
             return after.encode(), ()
         refunded = dict(before.refunded)
-        every = sorted(_with(context, deeds, folds=False).items())
-        owed = {keeper: max(0, one.gas - refunded.get(keeper, 0)) for keeper, one in every}
-        promises = {keeper: consistency(one.kept, one.missed) for keeper, one in every}
+        records = sorted(_add_executions(context, track_records, folds=False).items())
+        owed = {keeper: max(0, one.gas - refunded.get(keeper, 0)) for keeper, one in records}
+        reliability = {keeper: consistency(one.executed, one.missed) for keeper, one in records}
         pools = (
-            (SystemAccount.COMMITTEE, dict(zip(context.members, now, strict=True)), False),
+            (SystemAccount.COMMITTEE, dict(zip(context.members, total_counts, strict=True)), False),
             (SystemAccount.PROTOCOL, owed, True),
-            (SystemAccount.CONSISTENCY, promises, False),
+            (SystemAccount.CONSISTENCY, reliability, False),
         )
         capacity = free_slots(context, "Transfer", MAX_PER_VIEW)
-        made: list[Payment] = []
+        all_payments: list[Payment] = []
         paid: dict[SystemAccount, list[Payment]] = {}
         for pool, weights, capped in pools:
-            payments = _pay(context, pool, weights, before.nonce + len(made), capped)
-            paid[pool] = payments[: capacity - len(made)]
-            made += paid[pool]
+            payments = _pay(context, pool, weights, before.nonce + len(all_payments), capped)
+            paid[pool] = payments[: capacity - len(all_payments)]
+            all_payments += paid[pool]
         for payment in paid[SystemAccount.PROTOCOL]:
             refunded[payment.keeper] = refunded.get(payment.keeper, 0) + payment.value
-        left = (0,) * size if paid[SystemAccount.COMMITTEE] else now
-        nonce = before.nonce + len(made)
-        after = Payout(context.epoch, left, due, nonce, tuple(sorted(refunded.items())), deeds)
+        left = (0,) * size if paid[SystemAccount.COMMITTEE] else total_counts
+        nonce = before.nonce + len(all_payments)
+        after = PayoutState(
+            context.epoch, left, period, nonce, tuple(sorted(refunded.items())), track_records
+        )
         decisions = sorted(
-            (payment.decision for payment in made), key=lambda decision: decision.order
+            (payment.decision for payment in all_payments), key=lambda decision: decision.order
         )
         return after.encode(), tuple(decisions)
 
 
-def _with(
+def _add_executions(
     context: Context, known: Mapping[bytes, TrackRecord], *, folds: bool
 ) -> dict[bytes, TrackRecord]:
     """Add the executions and no-shows of the chains whose `folds` setting equals `folds`."""
@@ -145,28 +150,30 @@ def _with(
             if execution.rank == 0:
                 spent = execution.spent // rules.bond_per_unit
                 refund = gas_refund(spent, rules.gas_allowance, execution.bonus)
-                mine = after.get(execution.keeper, _NOTHING)
-                after[execution.keeper] = replace(mine, kept=mine.kept + 1, gas=mine.gas + refund)
+                record = after.get(execution.keeper, _EMPTY_RECORD)
+                after[execution.keeper] = replace(
+                    record, executed=record.executed + 1, gas=record.gas + refund
+                )
         for absent in absences(spec, records):
-            mine = after.get(absent.keeper, _NOTHING)
-            after[absent.keeper] = replace(mine, missed=mine.missed + 1)
+            record = after.get(absent.keeper, _EMPTY_RECORD)
+            after[absent.keeper] = replace(record, missed=record.missed + 1)
     return after
 
 
-def _add_relaying(context: Context, deeds: dict[bytes, TrackRecord]) -> None:
+def _add_relaying(context: Context, track_records: dict[bytes, TrackRecord]) -> None:
     """Add a gas refund for each decision that has just reached its chain.
 
     The contracts do not record the sender. The refund goes to the member that had the first turn
     to relay the decision, among the members that take part in this view.
     """
     size, present = len(context.members), [one.member for one in context.observed]
-    for decision in context.carried if present else ():
+    for decision in context.executed if present else ():
         cost = context.parameters.margin.chain_of[decision.chain].transaction_cost
         if cost and decision.kind != "Award":
             first = int.from_bytes(decision.leaf[:4], "big")
             keeper = context.members[min(present, key=partial(turn_of, size=size, first=first))]
-            mine = deeds.get(keeper, _NOTHING)
-            deeds[keeper] = replace(mine, gas=mine.gas + cost)
+            record = track_records.get(keeper, _EMPTY_RECORD)
+            track_records[keeper] = replace(record, gas=record.gas + cost)
 
 
 def _pay(
@@ -187,8 +194,8 @@ def _pay(
     """
     account, left = system_account(context.network, pool), dict(weights)
     assets = context.parameters.clearing.settlement_assets
-    made: list[Payment] = []
-    for spec, records in context.seen_vaults():
+    payments: list[Payment] = []
+    for spec, records in context.vaults_at_cut():
         vault = spec.vault
         minimum = max(context.parameters.clearing.transfer_minimum, min_transfer(context, spec.id))
         units = {t.address: 10**t.decimals for t in spec.tokens if t.asset in assets}
@@ -196,16 +203,18 @@ def _pay(
             if owner != account or token not in units:
                 continue
             free = max(0, held - _in_flight(context, (spec.id, vault, token), account))
-            worth = free * PPM // units[token]
-            shares = pool_shares(min(worth, sum(left.values())) if capped else worth, left)
+            free_value = free * PPM // units[token]
+            shares = pool_shares(
+                min(free_value, sum(left.values())) if capped else free_value, left
+            )
             for keeper, value in shares.items():
                 if value >= minimum:
                     to = context.network.account(keeper)
                     at, amount = (spec.id, vault, token), value * units[token] // PPM
-                    decision = _transfer(context, at, account, to, amount, nonce + len(made))
-                    made.append(Payment(keeper, value, decision))
+                    decision = _transfer(context, at, account, to, amount, nonce + len(payments))
+                    payments.append(Payment(keeper, value, decision))
                     left[keeper] -= value if capped else 0
-    return made
+    return payments
 
 
 def _in_flight(context: Context, at: tuple[ChainId, bytes, bytes], account: bytes) -> int:
@@ -229,7 +238,7 @@ def _transfer(
     nonce: int,
 ) -> Decision:
     chain, vault, token = at
-    expiry = clock.until(context, chain, context.parameters.clearing.transfer_blocks)
+    expiry = clock.expiry_after(context, chain, context.parameters.clearing.transfer_blocks)
     return context.decide(
         TRANSFER,
         chain,

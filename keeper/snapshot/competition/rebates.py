@@ -15,7 +15,7 @@ from keeper.contracts.leaves import TRANSFER
 from keeper.margin.breaker import RestrictedAction
 from keeper.snapshot import clock
 from keeper.snapshot.bounds import free_slots
-from keeper.snapshot.breaker_levels import countable, stopped
+from keeper.snapshot.breaker_levels import reliable_legs, stopped
 from keeper.snapshot.clearing.balances import VaultBalance, VaultBalances, available, paying_value
 from keeper.snapshot.clearing.outstanding import (
     REBATE_KEY,
@@ -44,11 +44,11 @@ class RebateFunds:
 
 
 class RebatePayer:
-    """The keepers' accounts in one view. `made` collects the transfers."""
+    """The keepers' accounts in one view. `transfers` collects the transfers."""
 
     def __init__(self, context: Context) -> None:
         self.context = context
-        self.made: list[Decision] = []
+        self.transfers: list[Decision] = []
 
     @cached_property
     def _balances(self) -> VaultBalances:
@@ -69,13 +69,15 @@ class RebatePayer:
 
     def _free(self, account: bytes) -> int | None:
         """Return an account's free collateral in µUSD, or None while a price is missing."""
-        context, flying = self.context, (*self.context.outstanding, *self.made)
-        if account in context.forgery.touched:
+        context, in_flight = self.context, (*self.context.outstanding, *self.transfers)
+        if account in context.forgery.recipients:
             return 0
-        legs = legs_after_releases(context.network, account, context.legs.get(account, ()), flying)
+        legs = legs_after_releases(
+            context.network, account, context.legs.get(account, ()), in_flight
+        )
         if not is_fresh(context, legs):
             return None
-        counted = countable(context, context.engine, legs)
+        counted = reliable_legs(context, context.engine, legs)
         return free_collateral(context.engine, counted, self._limits.get(account, {}))
 
     def funds(self, keeper: bytes) -> RebateFunds:
@@ -91,7 +93,7 @@ class RebatePayer:
         """Return the rebate after this view, or None if the keeper has defaulted on it."""
         context, value = self.context, rebate.result.rebate
         account, now = context.network.account(rebate.result.keeper), context.now_ms // 1000
-        if len(self.made) >= free_slots(context, "Transfer", MAX_PER_VIEW):
+        if len(self.transfers) >= free_slots(context, "Transfer", MAX_PER_VIEW):
             return rebate
         free = self._free(account)
         if free is None or any(
@@ -106,7 +108,9 @@ class RebatePayer:
         )
         amount = _tokens(source, value)
         self._balances.take(source, amount)
-        expiry = clock.until(context, source.chain, context.parameters.clearing.transfer_blocks)
+        expiry = clock.expiry_after(
+            context, source.chain, context.parameters.clearing.transfer_blocks
+        )
         nonce = int.from_bytes(rebate.id[:7], "big")
         user = context.network.account(rebate.user)
         transfer = context.decide(
@@ -117,7 +121,7 @@ class RebatePayer:
             fields=(account, user, source.token, amount, nonce, expiry),
             expiry=expiry,
         )
-        self.made.append(transfer)
+        self.transfers.append(transfer)
         return replace(rebate, leaf=transfer.leaf)
 
 

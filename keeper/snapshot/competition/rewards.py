@@ -48,6 +48,6 @@ def pool_shares(amount: int, weights: Mapping[bytes, int]) -> dict[bytes, int]:
     }
 
 
-def consistency(kept: int, missed: int) -> int:
+def consistency(executed: int, missed: int) -> int:
     """Return a keeper's weight: executions squared over awards, so that one miss costs twice."""
-    return kept**2 * PPM // (kept + missed) if kept else 0
+    return executed**2 * PPM // (executed + missed) if executed else 0

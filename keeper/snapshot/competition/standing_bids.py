@@ -76,10 +76,10 @@ def _task(
     notional = ceil_div(abs(leg.size) * price.price_e8, divisor)
     if not notional:
         return
-    fallen, rules = margin.requirement, parameters.liquidation
-    freed_ppm = ceil_div(fallen * PPM, notional)  # closing a leg frees no more than all of it
-    wanted = size_position(notional, fallen, fallen, freed_ppm, rules)
-    value = min(notional, wanted.value)
+    requirement, rules = margin.requirement, parameters.liquidation
+    freed_ppm = ceil_div(requirement * PPM, notional)  # closing a leg frees no more than all of it
+    close = size_position(notional, requirement, requirement, freed_ppm, rules)
+    value = min(notional, close.value)
     size = min(abs(leg.size), ceil_div(value * divisor, price.price_e8))
     target = Target(leg.chain, account, leg.venue, leg.market)
     bonus = value * rules.bonus_ppm // PPM

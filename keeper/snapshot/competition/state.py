@@ -13,7 +13,7 @@ from typing import Annotated
 
 from keeper.common.codec import Codec, Later, Spread, Together, Wide
 from keeper.common.units import ChainId
-from keeper.snapshot.competition.missed_turns import Missed
+from keeper.snapshot.competition.missed_turns import MissedTurns
 from keeper.snapshot.competition.order_state import NO_ORDERS, OrderAuctions
 from keeper.snapshot.competition.task import LiquidationTask
 
@@ -56,7 +56,7 @@ class OpenAward:
         start, exclusive, step, open_at, last: windows by the target chain's clock.
         liable: whether the winner can be charged: in every view since the award, the account was
             unhealthy, liquidations were allowed, and the state of its chain was not old.
-        voiding: block until which an attestation that ends it is on its way; 0: none.
+        void_until: block until which an attestation that ends it is on its way; 0: none.
     """
 
     task: LiquidationTask
@@ -70,7 +70,7 @@ class OpenAward:
     open_at: _Window
     last: _Window
     liable: Annotated[bool, Together("liability")] = True
-    voiding: Annotated[int, Together("liability")] = 0
+    void_until: Annotated[int, Together("liability")] = 0
 
 
 @dataclass(frozen=True, slots=True)
@@ -119,7 +119,7 @@ class AwardState:
     tasks: tuple[LiquidationTask, ...] = ()
     awards: tuple[OpenAward, ...] = ()
     recent: tuple[bytes, ...] = ()
-    missed: tuple[Missed, ...] = ()
+    missed: tuple[MissedTurns, ...] = ()
     windows: tuple[tuple[ChainId, bytes, int, Wide], ...] = ()
     charges: tuple[Charge, ...] = ()
     in_flight: tuple[SealedCharge, ...] = ()

@@ -139,7 +139,7 @@ def open_targets(
     system = system_accounts(context.network)
     liquidatable = {
         account: margin
-        for account, margin in context.stakes.items()
+        for account, margin in context.exposed_margins.items()
         if not margin.healthy and account not in system
     }
     if not liquidatable:  # the usual case, which needs no breaker lookups
@@ -150,16 +150,18 @@ def open_targets(
         (-margin.mmr, account)
         for account, margin in liquidatable.items()
         if any(
-            _is_open(leg, with_capacity) and _target(account, leg) not in awarded
+            _is_closable(leg, with_capacity) and _target(account, leg) not in awarded
             for leg in context.legs[account]
         )
     ]
     largest = [account for _, account in sorted(closable)[:MAX_TASKS]]
-    largest.sort(key=lambda account: (context.stakes[account].health_ppm, account))
-    left = dict(windows)
+    largest.sort(key=lambda account: (context.exposed_margins[account].health_ppm, account))
+    capacity_left = dict(windows)
     found: list[RequiredClose] = []
     for account in largest:
-        found += _account_targets(context, engine, account, markets, left, awarded, max_value)
+        found += _account_targets(
+            context, engine, account, markets, capacity_left, awarded, max_value
+        )
         if len(found) >= MAX_TASKS:
             break
     return found[:MAX_TASKS]
@@ -181,7 +183,7 @@ def _markets(context: Context) -> frozenset[Market]:
     return frozenset(found)
 
 
-def _is_open(leg: Leg, markets: AbstractSet[Market]) -> bool:
+def _is_closable(leg: Leg, markets: AbstractSet[Market]) -> bool:
     is_position = leg.kind is LegKind.PERP and leg.size != 0
     return is_position and (leg.chain, leg.venue, leg.market) in markets
 
@@ -195,16 +197,16 @@ def _account_targets(
     engine: Engine,
     account: bytes,
     markets: AbstractSet[Market],
-    left: dict[tuple[ChainId, bytes], int],
+    capacity_left: dict[tuple[ChainId, bytes], int],
     awarded: Mapping[Target, int],
     max_value: int | None,
 ) -> Iterator[RequiredClose]:
-    """Yield the closes that make one account healthy, and deduct them from `left`."""
+    """Yield the closes that make one account healthy, and deduct them from `capacity_left`."""
     legs = list(context.legs[account])
-    places = [at for at, leg in enumerate(legs) if _is_open(leg, markets)]
+    closable_legs = [at for at, leg in enumerate(legs) if _is_closable(leg, markets)]
     for _ in range(MAX_LEGS):
         margin = engine.margin(engine.rows(legs))
-        best = None if margin.healthy else _best_leg(engine, legs, places, margin)
+        best = None if margin.healthy else _best_leg(engine, legs, closable_legs, margin)
         if best is None:
             return
         at, freed = best
@@ -214,19 +216,20 @@ def _account_targets(
         else:
             place = (leg.chain, leg.market)
             capacity = min(
-                (one for one in (left.get(place), max_value) if one is not None), default=None
+                (one for one in (capacity_left.get(place), max_value) if one is not None),
+                default=None,
             )
             value, size, bonus = _size(context, engine, leg, freed, margin, capacity)
             if size == 0:
                 return
-            if place in left:
-                left[place] -= value
+            if place in capacity_left:
+                capacity_left[place] -= value
             yield RequiredClose(target, size, value, bonus)
-        places.remove(at)
-        legs[at] = _closed(engine, leg, size)
+        closable_legs.remove(at)
+        legs[at] = _after_close(engine, leg, size)
 
 
-def _closed(engine: Engine, leg: Leg, size: int) -> Leg:
+def _after_close(engine: Engine, leg: Leg, size: int) -> Leg:
     """Return the leg after closing `size` at the mark: what it was worth stays in its quote."""
     rate = engine.marks.rate(leg)
     part = size if leg.size > 0 else -size
@@ -234,21 +237,21 @@ def _closed(engine: Engine, leg: Leg, size: int) -> Leg:
 
 
 def _best_leg(
-    engine: Engine, legs: Sequence[Leg], places: Sequence[int], margin: AccountMargin
+    engine: Engine, legs: Sequence[Leg], closable_legs: Sequence[int], margin: AccountMargin
 ) -> tuple[int, int] | None:
     """Return which leg frees most requirement when it is closed, and how much, or None."""
     best: tuple[int, Leg, int] | None = None
-    for at in places:
+    for at in closable_legs:
         leg = legs[at]
-        without = [*legs[:at], _closed(engine, leg, abs(leg.size)), *legs[at + 1 :]]
+        without = [*legs[:at], _after_close(engine, leg, abs(leg.size)), *legs[at + 1 :]]
         after = engine.margin(engine.rows(without))
-        freed = max(0, _needed(margin, leg)[1] - _needed(after, leg)[1])
+        freed = max(0, _shortfall_basis(margin, leg)[1] - _shortfall_basis(after, leg)[1])
         if best is None or (freed, leg.key) > (best[0], best[1].key):
             best = (freed, leg, at)
     return None if best is None else (best[2], best[0])
 
 
-def _needed(margin: AccountMargin, leg: Leg) -> tuple[int, int]:
+def _shortfall_basis(margin: AccountMargin, leg: Leg) -> tuple[int, int]:
     """Return (equity, requirement) that closing this leg is meant to repair."""
     if margin.healthy_global:
         for part in margin.venues:
@@ -270,8 +273,8 @@ def _size(
     notional = ceil_div(abs(leg.size) * rate.price, rate.divisor)
     if notional == 0:
         return 0, abs(leg.size), 0
-    equity, requirement = _needed(margin, leg)
-    wanted = size_position(
+    equity, requirement = _shortfall_basis(margin, leg)
+    close = size_position(
         notional,
         equity,
         requirement,
@@ -279,12 +282,12 @@ def _size(
         context.parameters.liquidation,
         capacity,
     )
-    if wanted.value == 0:
+    if close.value == 0:
         return 0, 0, 0
-    if wanted.value >= notional or wanted.bound in (Bound.SMALL, Bound.WHOLE):
-        return notional, abs(leg.size), wanted.bonus_ppm
-    size = min(abs(leg.size), ceil_div(wanted.value * rate.divisor, rate.price))
-    return wanted.value, size, wanted.bonus_ppm
+    if close.value >= notional or close.bound in (Bound.SMALL, Bound.WHOLE):
+        return notional, abs(leg.size), close.bonus_ppm
+    size = min(abs(leg.size), ceil_div(close.value * rate.divisor, rate.price))
+    return close.value, size, close.bonus_ppm
 
 
 def make_task(context: Context, view: int, part: RequiredClose) -> LiquidationTask:
@@ -295,8 +298,8 @@ def make_task(context: Context, view: int, part: RequiredClose) -> LiquidationTa
     """
     target, value = part.target, part.value
     min_bonus = value * context.parameters.liquidation.bonus_ppm // PPM
-    named = context.network.generation == SECONDS
-    bonus = value * part.bonus_ppm // PPM if named else min_bonus
+    names_bonus = context.network.generation == SECONDS
+    bonus = value * part.bonus_ppm // PPM if names_bonus else min_bonus
     reserve = ceil_div(min_bonus * context.parameters.competition.reserve_ppm, PPM)
     return LiquidationTask(
         id=task_id(context.network.id, context.epoch, view, target.subject),

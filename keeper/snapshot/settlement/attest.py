@@ -32,7 +32,7 @@ from keeper.snapshot.decisions import Context, Decision, DecisionRule
 
 MAX_PER_VIEW = 32
 """Attestations of one view: a small part of what a proposal carries."""
-ATTEST_BLOCKS = 600
+DELIVERY_BLOCKS = 600
 """Blocks an attestation is given to reach its origin before it is sealed again."""
 
 Fills = dict[tuple[bytes, bytes], bytes]
@@ -47,15 +47,15 @@ class AttestationRule(DecisionRule):
     def derive(self, context: Context, state: bytes) -> tuple[bytes, tuple[Decision, ...]]:
         """Return the attestations of this view."""
         in_flight = {decision.leaf for decision in context.outstanding}
-        left = {kind: free_slots(context, kind, MAX_PER_VIEW) for kind in ("Filled", "Unfilled")}
-        made: list[Decision] = []
+        slots = {kind: free_slots(context, kind, MAX_PER_VIEW) for kind in ("Filled", "Unfilled")}
+        decisions: list[Decision] = []
         for decision in _due(context):
-            if len(made) >= MAX_PER_VIEW:
+            if len(decisions) >= MAX_PER_VIEW:
                 break
-            if decision.leaf not in in_flight and left[decision.kind]:
-                left[decision.kind] -= 1
-                made.append(decision)
-        return b"", tuple(sorted(made, key=lambda decision: decision.order))
+            if decision.leaf not in in_flight and slots[decision.kind]:
+                slots[decision.kind] -= 1
+                decisions.append(decision)
+        return b"", tuple(sorted(decisions, key=lambda decision: decision.order))
 
 
 def _due(context: Context) -> Iterator[Decision]:
@@ -74,12 +74,12 @@ def _due(context: Context) -> Iterator[Decision]:
         and any(token.address == order.input_token for token in spec.tokens)
     ]
     for order in shuffled(context, waiting, lambda one: one.id):
-        decision = _answer(context, order, delivered[order.destination])
+        decision = _attestation(context, order, delivered[order.destination])
         if decision is not None:
             yield decision
 
 
-def _answer(context: Context, order: OpenOrder, delivered: Fills) -> Decision | None:
+def _attestation(context: Context, order: OpenOrder, delivered: Fills) -> Decision | None:
     """Return an order's attestation, or None while its outcome is open."""
     settler = context.network.chain(order.destination).contract("Intents")
     if settler is None or order.settler != word(settler):
@@ -115,5 +115,5 @@ def _decision(
         key=order.origin.to_bytes(8, "big") + order.id,
         leaf=ATTESTATION.leaf(context.network.id, context.epoch, order.destination, settler, event),
         fields=fields,
-        expiry=clock.default_expiry(context, order.origin, ATTEST_BLOCKS),
+        expiry=clock.default_expiry(context, order.origin, DELIVERY_BLOCKS),
     )

@@ -36,9 +36,9 @@ class Deliverable:
     def calls(self, payee: bytes) -> tuple[Call, Call]:
         """Return the approval and the fill that deliver the order from the sender's tokens."""
         chain, token = self.open.destination, address(self.order.output_token)
-        pull = calldata("approve(address,uint256)", self.settler, self.order.output_amount)
+        approve = calldata("approve(address,uint256)", self.settler, self.order.output_amount)
         fill = calldata("fill(bytes32,bytes,bytes)", self.open.id, self.open.data, word(payee))
-        return Call(chain, token, pull), Call(chain, self.settler, fill)
+        return Call(chain, token, approve), Call(chain, self.settler, fill)
 
 
 def deliverable(network: NetworkSpec, tables: Tables) -> Iterator[Deliverable]:
@@ -48,36 +48,43 @@ def deliverable(network: NetworkSpec, tables: Tables) -> Iterator[Deliverable]:
     known: dict[ChainId, set[bytes]] = {}
     for origin in network.chains:
         for order in orders(origin, tables[origin.id]) if origin.id in tables else ():
-            there = specs.get(order.destination)
-            if there is None or there.contract("Intents") is None:
+            destination = specs.get(order.destination)
+            if destination is None or destination.contract("Intents") is None:
                 continue
-            if there.id not in delivered:
-                table = tables.get(there.id)
-                delivered[there.id] = () if table is None else fills(there, table)
-                every = (there,) if table is None else vaults(there, table)
-                known[there.id] = {word(at) for one in every if (at := one.contract("Vault"))}
-            if (order.id, order.data_hash) not in delivered[there.id] and (
-                found := _decoded(origin, there, order, known[there.id])
+            if destination.id not in delivered:
+                table = tables.get(destination.id)
+                delivered[destination.id] = () if table is None else fills(destination, table)
+                vault_specs = (destination,) if table is None else vaults(destination, table)
+                known[destination.id] = {
+                    word(at) for one in vault_specs if (at := one.contract("Vault"))
+                }
+            if (order.id, order.data_hash) not in delivered[destination.id] and (
+                found := _decoded(origin, destination, order, known[destination.id])
             ):
                 yield found
 
 
 def _decoded(
-    origin: ChainSpec, there: ChainSpec, one: OpenOrder, known_vaults: Collection[bytes]
+    origin: ChainSpec, destination: ChainSpec, one: OpenOrder, known_vaults: Collection[bytes]
 ) -> Deliverable | None:
-    settler = there.contract("Intents")
+    settler = destination.contract("Intents")
     try:
-        token, amount, recipient, into, deadline = _delivery(one.data)
+        token, amount, recipient, vault, deadline = _delivery(one.data)
     except ValueError:
         return None
-    given, asked = _token(origin, word(one.input_token)), _token(there, token)
-    if settler is None or given is None or asked is None or one.settler != word(settler):
+    input_token, output_token = _token(origin, word(one.input_token)), _token(destination, token)
+    if (
+        settler is None
+        or input_token is None
+        or output_token is None
+        or one.settler != word(settler)
+    ):
         return None
     if (token, amount, deadline) != (one.token, one.amount, one.fill_deadline):
         return None
     if not (0 < amount <= MAX_AMOUNT and one.input_amount <= MAX_AMOUNT and any(recipient)):
         return None
-    if not (into in known_vaults if any(into) else recipient == word(address(recipient))):
+    if not (vault in known_vaults if any(vault) else recipient == word(address(recipient))):
         return None
     order = Order(
         input_token=one.input_token,
@@ -85,12 +92,12 @@ def _decoded(
         output_token=token,
         output_amount=amount,
         recipient=recipient,
-        vault=into,
-        destination_chain=there.id,
+        vault=vault,
+        destination_chain=destination.id,
         destination_settler=one.settler,
     )
-    decimals = (given.decimals, asked.decimals)
-    return Deliverable(one, order, given.asset, asked.asset, settler, decimals)
+    decimals = (input_token.decimals, output_token.decimals)
+    return Deliverable(one, order, input_token.asset, output_token.asset, settler, decimals)
 
 
 def _token(spec: ChainSpec, token: bytes) -> Token | None:

@@ -1,5 +1,8 @@
 """Decide atomic flows: each flow id gets one permanent outcome for all chains.
 
+A flow is a set of payments or trades (its legs) on several chains that all happen or all fail. The
+cut is the agreed final block of each chain.
+
     Prepared on some chain ─▶ waiting ─┬─ every leg is locked and final at the cut ─▶ COMMIT
                                        └─ a leg is not, and its chain's clock at
                                           the cut is past the time to lock it      ─▶ ABORT, late
@@ -41,7 +44,12 @@ from keeper.snapshot import clock
 from keeper.snapshot.bounds import free_slots, shuffled
 from keeper.snapshot.breaker_levels import stopped
 from keeper.snapshot.decisions import Context, Decision, DecisionRule
-from keeper.snapshot.settlement.reductions import Windows, possible, running, take
+from keeper.snapshot.settlement.reductions import (
+    Windows,
+    current_windows,
+    is_tradable,
+    reserve_capacity,
+)
 
 COMMIT, ABORT = 1, 2
 STALL_S = 3_600
@@ -54,7 +62,7 @@ MAX_NEW = 128
 """Undecided flows evaluated per view, in shuffled order, so spam can delay but not block others."""
 MAX_PER_VIEW = 32
 """Outcomes of one view: a small part of what a proposal carries."""
-OUTCOME_BLOCKS = 600
+DELIVERY_BLOCKS = 600
 """Blocks an outcome is given to reach its chain before it is sealed again."""
 
 
@@ -100,7 +108,7 @@ class Locked:
         return next(iter(self.legs.values())).terms
 
     @property
-    def waiting(self) -> tuple[ChainId, ...]:
+    def waiting_chains(self) -> tuple[ChainId, ...]:
         """The chains that hold a part of the flow and have no outcome yet, sorted."""
         found = {leg.leg.chain for leg in self.legs.values() if not leg.left}
         return tuple(sorted(found - self.settled.keys()))
@@ -111,7 +119,7 @@ class Locked:
         return tuple(leg.leg for leg in self.legs.values())
 
     @property
-    def missing(self) -> tuple[EscrowedLeg, ...]:
+    def unlocked(self) -> tuple[EscrowedLeg, ...]:
         """Known legs that are not locked."""
         return tuple(leg for leg in self.legs.values() if leg.stage != LOCKED)
 
@@ -124,61 +132,67 @@ class Locked:
 
     def late(self) -> int:
         """Return a bit per leg that is not locked while one of another payer is."""
-        waited = {leg.leg.payer for leg in self.legs.values() if leg.stage == LOCKED}
-        return sum(1 << lock.index for lock in self.missing if waited - {lock.leg.payer})
+        locked_payers = {leg.leg.payer for leg in self.legs.values() if leg.stage == LOCKED}
+        return sum(1 << lock.index for lock in self.unlocked if locked_payers - {lock.leg.payer})
 
 
-def locked_flows(context: Context) -> dict[bytes, Locked]:
+def pending_flows(context: Context) -> dict[bytes, Locked]:
     """Return the flows that some chain of the cut waits for; what is settled there is skipped."""
     settled = {spec.id: outcomes(spec, table) for spec, table in context.seen_chains()}
     found: dict[bytes, Locked] = {}
     for spec, table in context.seen_chains():
         for lock in prepared(spec, table, settled[spec.id]):
             found.setdefault(lock.flow, Locked()).legs[lock.index] = lock
-    for chain, came in settled.items():
-        for flow in came.keys() & found.keys():
-            found[flow].settled[chain] = came[flow]
-    return {flow: one for flow, one in found.items() if one.waiting}
+    for chain, recorded in settled.items():
+        for flow in recorded.keys() & found.keys():
+            found[flow].settled[chain] = recorded[flow]
+    return {flow: records for flow, records in found.items() if records.waiting_chains}
 
 
-def judge(context: Context, flow: bytes, one: Locked) -> FlowRow | None:
+def decide_outcome(context: Context, flow: bytes, records: Locked) -> FlowRow | None:
     """Return the outcome of a flow that has none here, or None while it waits."""
-    if one.settled:  # decided and forgotten before this leg came
-        return FlowRow(flow, *min(one.settled.values()))
-    terms, missing = one.terms, one.missing
-    known = one.is_known(context.network.id, flow)
+    if records.settled:  # decided and forgotten before this leg came
+        return FlowRow(flow, *min(records.settled.values()))
+    terms, missing = records.terms, records.unlocked
+    known = records.is_known(context.network.id, flow)
     if known and not missing:
         fresh = terms.epoch in (context.epoch, context.epoch - 1)
-        whole = fresh and not any(leg.left for leg in one.legs.values())
-        able = whole and possible(context, one.agreed)
-        return FlowRow(flow, COMMIT if able else ABORT)
+        intact = fresh and not any(leg.left for leg in records.legs.values())
+        can_commit = intact and is_tradable(context, records.agreed)
+        return FlowRow(flow, COMMIT if can_commit else ABORT)
     chains = {leg.leg.chain for leg in missing}
     if not known:  # what is not announced may be on any chain
         chains = {spec.id for spec in context.network.chains if spec.contract("Escrow")}
     until = terms.lock_by if known or not terms.arm_by else terms.arm_by
-    if _passed(context, chains, until):
-        return FlowRow(flow, ABORT, one.late() if known and terms.arm_by else 0)
+    if _deadline_passed(context, chains, until):
+        return FlowRow(flow, ABORT, records.late() if known and terms.arm_by else 0)
     if context.now_ms > (until + STALL_S) * 1000:
         return FlowRow(flow, ABORT)
     return None
 
 
-def _passed(context: Context, chains: Iterable[ChainId], until: int) -> bool:
+def _deadline_passed(context: Context, chains: Iterable[ChainId], until: int) -> bool:
     """Return whether the clocks of these chains are past a time at the cut."""
     return all(chain in context.cut and context.cut[chain].timestamp > until for chain in chains)
 
 
-def limited(context: Context, row: FlowRow, one: Locked, windows: Windows) -> FlowRow | None:
+def apply_limits(
+    context: Context, row: FlowRow, records: Locked, windows: Windows
+) -> FlowRow | None:
     """Return a flow's outcome, or None while it waits to commit.
 
     It waits while one of its chains is cursed, or while governance's limit is used up.
     """
-    chains = {leg.chain for leg in one.agreed}
+    chains = {leg.chain for leg in records.agreed}
     cursed = any(stopped(context, RestrictedAction.SIGN, chain) for chain in chains)
-    if row.outcome == ABORT or one.settled or (not cursed and take(context, windows, one.agreed)):
+    if (
+        row.outcome == ABORT
+        or records.settled
+        or (not cursed and reserve_capacity(context, windows, records.agreed))
+    ):
         return row
-    stalled = context.now_ms > (one.terms.lock_by + STALL_S) * 1000
-    late = stalled or _passed(context, chains, one.terms.lock_by)
+    stalled = context.now_ms > (records.terms.lock_by + STALL_S) * 1000
+    late = stalled or _deadline_passed(context, chains, records.terms.lock_by)
     return FlowRow(row.flow, ABORT) if late else None
 
 
@@ -197,29 +211,29 @@ class FlowRule(DecisionRule):
 
     def derive(self, context: Context, state: bytes) -> tuple[bytes, tuple[Decision, ...]]:
         """Return the outcomes that are still waited for, and the decisions of this view."""
-        waiting, before = locked_flows(context), FlowState.decode(state)
+        waiting, before = pending_flows(context), FlowState.decode(state)
         rows = [row for row in before.rows if row.flow in waiting]
-        windows = running(context, {(at, name): one for at, name, *one in before.windows})
+        windows = current_windows(context, {(at, name): one for at, name, *one in before.windows})
         known = {row.flow for row in rows}
         fresh = shuffled(context, waiting.keys() - known, bytes)
-        judged = (judge(context, flow, waiting[flow]) for flow in fresh[:MAX_NEW])
-        for row in sorted(filter(None, judged), key=lambda row: row.outcome):
+        outcomes_now = (decide_outcome(context, flow, waiting[flow]) for flow in fresh[:MAX_NEW])
+        for row in sorted(filter(None, outcomes_now), key=lambda row: row.outcome):
             if len(rows) < (MAX_FLOWS if row.outcome == COMMIT else MAX_FLOWS // 2):
-                allowed = limited(context, row, waiting[row.flow], windows)
+                allowed = apply_limits(context, row, waiting[row.flow], windows)
                 rows += [] if allowed is None else [allowed]
         in_flight = {decision.leaf for decision in context.outstanding}
         capacity = free_slots(context, "FlowOutcome", MAX_PER_VIEW)
-        made: list[Decision] = []
+        decisions: list[Decision] = []
         rows = shuffled(context, rows, lambda row: row.flow)
         for row in sorted(rows, key=lambda row: row.outcome):
-            for chain in waiting[row.flow].waiting:
+            for chain in waiting[row.flow].waiting_chains:
                 decision = outcome_decision(context, chain, row)
-                if decision.leaf not in in_flight and len(made) < capacity:
-                    made.append(decision)
+                if decision.leaf not in in_flight and len(decisions) < capacity:
+                    decisions.append(decision)
         rows.sort(key=lambda row: row.flow)
         kept = tuple((*key, *one) for key, one in sorted(windows.items()))
         after = FlowState(tuple(rows), kept)
-        return after.encode(), tuple(sorted(made, key=lambda decision: decision.order))
+        return after.encode(), tuple(sorted(decisions, key=lambda decision: decision.order))
 
 
 def outcome_decision(context: Context, chain: ChainId, row: FlowRow) -> Decision:
@@ -232,5 +246,5 @@ def outcome_decision(context: Context, chain: ChainId, row: FlowRow) -> Decision
         escrow,
         key=chain.to_bytes(8, "big") + row.flow,
         fields=(row.flow, row.outcome, row.late),
-        expiry=clock.default_expiry(context, chain, OUTCOME_BLOCKS),
+        expiry=clock.default_expiry(context, chain, DELIVERY_BLOCKS),
     )

@@ -23,7 +23,7 @@ Windows = dict[Market, tuple[int, int]]
 """Chain and market → the window by its number, and what flows have traded in it, µUSD."""
 
 
-def possible(context: Context, legs: Iterable[FlowLeg]) -> bool:
+def is_tradable(context: Context, legs: Iterable[FlowLeg]) -> bool:
     """Return whether the venues of the network can ever trade what the legs ask for.
 
     A leg at an unknown venue would count as executed without ever trading.
@@ -37,12 +37,12 @@ def possible(context: Context, legs: Iterable[FlowLeg]) -> bool:
             margin = context.margins.get(_account(context, leg))
             if margin is not None and not margin.healthy:
                 return False
-    found = closed(context, legs)
+    found = traded_values(context, legs)
     limit = context.parameters.liquidation.window_value
     return found is None or all(value <= limit for value in found.values())
 
 
-def closed(context: Context, legs: Iterable[FlowLeg]) -> dict[Market, int] | None:
+def traded_values(context: Context, legs: Iterable[FlowLeg]) -> dict[Market, int] | None:
     """Return the value that legs trade per market, in µUSD rounded up; None if a price is stale.
 
     A close counts only up to the open position, so a leg without a position uses no capacity.
@@ -56,7 +56,7 @@ def closed(context: Context, legs: Iterable[FlowLeg]) -> dict[Market, int] | Non
             return None
         unit = 10 ** (context.parameters.margin.market_of[leg.market].decimals + 2)
         key = (leg.chain, leg.market)
-        size = leg.amount if _opens(context, leg) else min(leg.amount, _open(context, leg))
+        size = leg.amount if _opens(context, leg) else min(leg.amount, _position_size(context, leg))
         found[key] = found.get(key, 0) + ceil_div(size * price.price_e8, unit)
     return found
 
@@ -71,7 +71,7 @@ def _account(context: Context, leg: FlowLeg) -> bytes:
     return context.network.account(leg.payer, number)
 
 
-def _open(context: Context, leg: FlowLeg) -> int:
+def _position_size(context: Context, leg: FlowLeg) -> int:
     account = _account(context, leg)
     place = (leg.chain, leg.vault, leg.market, LegKind.PERP)
     for one in context.legs.get(account, ()):
@@ -80,29 +80,29 @@ def _open(context: Context, leg: FlowLeg) -> int:
     return 0
 
 
-def running(context: Context, windows: Mapping[Market, Sequence[int]]) -> Windows:
+def current_windows(context: Context, windows: Mapping[Market, Sequence[int]]) -> Windows:
     """Return the current windows and drop the others, leaving at most one per market."""
     return {
         key: (number, value)
         for key, (number, value) in windows.items()
-        if number == _number(context, key[0])
+        if number == _window_number(context, key[0])
     }
 
 
-def take(context: Context, windows: Windows, legs: Iterable[FlowLeg]) -> bool:
+def reserve_capacity(context: Context, windows: Windows, legs: Iterable[FlowLeg]) -> bool:
     """Return whether the legs' trades fit in the windows, and reserve the capacity if so."""
-    found = closed(context, legs)
+    found = traded_values(context, legs)
     if found is None:
         return False
     limit = context.parameters.liquidation.window_value
     after = {key: value + windows.get(key, (0, 0))[1] for key, value in found.items()}
     if any(value > limit for value in after.values()):
         return False
-    windows |= {key: (_number(context, key[0]), value) for key, value in after.items()}
+    windows |= {key: (_window_number(context, key[0]), value) for key, value in after.items()}
     return True
 
 
-def _number(context: Context, chain: ChainId) -> int:
+def _window_number(context: Context, chain: ChainId) -> int:
     now = context.clocks.get(chain)
     blocks = context.parameters.liquidation.window_blocks
     return -1 if now is None else now // blocks

@@ -7,7 +7,7 @@ import pytest
 
 from keeper.settings.network import NetworkSpec
 from keeper.settings.parameters import Parameters
-from keeper.snapshot.clock import MIN_LIFE_S
+from keeper.snapshot.clock import MIN_LIFETIME_S
 from tests.support.clearing_model import (
     FIRST_NETWORK,
     NETWORK,
@@ -48,7 +48,9 @@ def test_decisions_do_not_expire_early_when_finality_lags(
     world.request_withdraw(ALICE, A, 10 * USD)
     (release,) = world.view().decisions
     model = world.chains[A]
-    model.number += (lag_s + MIN_LIFE_S - 20) * a_second  # the head, when a member brings it late
+    model.number += (
+        lag_s + MIN_LIFETIME_S - 20
+    ) * a_second  # the head, when a member brings it late
     world.bring(release)
     assert world.balance(ALICE, A) == 90 * USD
 

@@ -119,7 +119,7 @@ def test_an_honest_leaf_that_is_delivered_late_is_no_forgery(honest):
     assert change not in world.view().book.outstanding
     assert forgery.unspent_leaves(world.snapshot.book.rules[forgery.UNSPENT]) == (change.leaf,)
     given(world, "Breaker", change.leaf if honest else b"\1" * 32)
-    assert rotation.of_book(world.view().book).stolen == (() if honest else (1,))
+    assert rotation.rotation_of(world.view().book).stolen == (() if honest else (1,))
 
 
 @pytest.mark.parametrize(("rule_set", "renewals"), [(1, 0), (2, 1)])

@@ -5,7 +5,7 @@ import random
 from keeper.common.hashing import keccak
 from keeper.common.legs import Leg, legs_hash
 from keeper.margin.tree import Tree
-from keeper.snapshot.registry import register, state_tree, whole_tree
+from keeper.snapshot.registry import build_tree, register, state_tree
 from keeper.snapshot.state import Registered
 from tests.support import margin_books as support
 
@@ -37,7 +37,7 @@ def test_an_incremental_tree_equals_a_rebuilt_one() -> None:
         grown = state_tree(tree, before, registry)
         assert tree.root == old_root  # the parent's other children need it as it was
         tree, legs = grown, after
-        assert tree.root == whole_tree(registry).root
+        assert tree.root == build_tree(registry).root
         assert sorted(entry.index for entry in registry.values()) == list(range(len(registry)))
         assert list(registry) == sorted(registry)
     assert len(registry) > 25

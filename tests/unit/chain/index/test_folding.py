@@ -20,7 +20,7 @@ from keeper.common.units import ChainId
 from keeper.contracts.records.events import LEAF_USED
 from keeper.contracts.records.terminal_events import HEADS
 from keeper.settings.network import ChainSpec
-from keeper.snapshot.derive import Lacking, Snapshot, derive
+from keeper.snapshot.derive import MissingInputs, Snapshot, derive
 from tests.properties import test_clear_conservation
 from tests.support.clearing_model import World, trader
 
@@ -78,7 +78,9 @@ def test_a_view_is_not_derived_from_a_parent_older_than_the_pruned_records() -> 
     world.view()
     number = world.number + 1
     observed = world.observed(number)
-    assert isinstance(derive(world.setting, world, before, number, number, observed, {}), Lacking)
+    assert isinstance(
+        derive(world.setting, world, before, number, number, observed, {}), MissingInputs
+    )
 
 
 def test_the_root_commits_to_folded_events_and_is_unaffected_by_pruning() -> None:

@@ -55,7 +55,7 @@ class Epochs:
 def test_a_release_without_the_next_rules_says_so_before_and_after_their_date():
     members = (Member(b"a" * 20, b"peer"),)
     last, next_ = RULE_SETS[-1], RULE_SETS[-1] + 1
-    news = governance.Governed(settled=b"s", rule_set=next_, due=1_800_000_000)
+    news = governance.GovernanceState(settled=b"s", rule_set=next_, due=1_800_000_000)
     book = replace(EMPTY_STATE, rules={governance.STATE: news.encode()})
     snapshot = type("Snapshot", (), {"book": book})()
     at_work: Any = Epochs("member", committee_of(SPEC, 1, members, last), snapshot)

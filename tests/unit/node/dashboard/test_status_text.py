@@ -13,7 +13,7 @@ from keeper.cli import status
 from keeper.cli.main import app
 from keeper.node.dashboard.status_text import rows
 from keeper.settings.parameters import Parameters
-from keeper.snapshot.competition.state import AwardState, Missed
+from keeper.snapshot.competition.state import AwardState, MissedTurns
 from keeper.snapshot.state import EMPTY_STATE
 from tests.support.clearing_model import A, B
 from tests.support.page import ME, Shop
@@ -66,7 +66,7 @@ async def test_readyz_says_until_when_a_keeper_is_held_back(tmp_path: Path) -> N
     shop = Shop(tmp_path)
     shop.work.session = SimpleNamespace(committee=shop.committee, last_error="")
     assert "behind" not in dict(shop.status.health().notes)
-    state = AwardState(missed=(Missed(ME, 2, int(time.time()), 100),))
+    state = AwardState(missed=(MissedTurns(ME, 2, int(time.time()), 100),))
     book = replace(EMPTY_STATE, rules={"award": state.encode()})
     shop.epochs.shown = SimpleNamespace(newest=SimpleNamespace(book=book))
     network = replace(shop.parts.network, parameters=Parameters.devnet((A, B)).encode())

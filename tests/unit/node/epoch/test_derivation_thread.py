@@ -12,7 +12,7 @@ from keeper.common.reasons import Reason
 from keeper.node.epoch.derivation_thread import HELD, DerivationThread
 from keeper.snapshot import application as module
 from keeper.snapshot.application import SnapshotApplication
-from keeper.snapshot.derive import Lacking
+from keeper.snapshot.derive import MissingInputs
 from p2p.consensus.application import Candidate, NotYet, Proposed, Valid, Wrong
 from tests.support.snapshots import (
     CONFIG,
@@ -50,7 +50,7 @@ async def with_apart(
     made, done = trio.open_memory_channel[None](9)
     async with trio.open_nursery() as nursery:
         nursery.start_soon(apart.run, lambda: made.send(None))
-        await play(SnapshotApplication(setting((rule,)), tables, beside=apart), done.receive)
+        await play(SnapshotApplication(setting((rule,)), tables, worker=apart), done.receive)
         nursery.cancel_scope.cancel()
     return rule.seen
 
@@ -75,7 +75,7 @@ async def test_results_are_asynchronous_and_unchanged() -> None:
         assert one.propose(asked) == NotYet("")
         await derived()
         assert one.propose(asked) == right
-        other = SnapshotApplication(one.setting, one.tables, beside=one._worker)
+        other = SnapshotApplication(one.setting, one.tables, worker=one._worker)
         assert other.validate(block) == NotYet("")
         await derived()
         assert other.validate(block) == Valid(right.root)
@@ -112,9 +112,9 @@ async def test_a_missing_block_is_awaited_without_repeated_requests() -> None:
 async def test_the_newest_request_comes_first_and_the_oldest_are_dropped() -> None:
     apart, order = DerivationThread(), list[int]()
 
-    def work(number: int) -> Lacking:
+    def work(number: int) -> MissingInputs:
         order.append(number)
-        return Lacking(bodies=frozenset({bytes(32)}))
+        return MissingInputs(bodies=frozenset({bytes(32)}))
 
     for number in range(HELD + 2):
         assert apart.ask(bytes([number]), partial(work, number)) is None

@@ -42,7 +42,7 @@ def test_nominees_survive_a_restart_even_if_their_bonds_name_new_peers(
     parts = SimpleNamespace(
         keys=MINE, p2p=SimpleNamespace(serve=lambda road, answer: None), store=store, network=SPEC
     )
-    state = Rotation(1, 0, called=tuple(members), begins=9)
+    state = Rotation(1, 0, selected=tuple(members), begins=9)
     book = replace(EMPTY_STATE, rules={NAME: state.encode()})
     calling = NextCommitteeKeygen(cast(Any, parts), tmp_path, lambda: "", SAFE)
     calling.on_final(cast(Any, SimpleNamespace(book=book, header=SimpleNamespace(tick=1))))

@@ -31,7 +31,7 @@ def seen(size, *, left=0, bond=100, peers=None, **rotation):
         parameters=lambda _: rules.parameters,
         book=SimpleNamespace(rules={NAME: state.encode()}),
     )
-    chosen = next_members(rules, frozenset(address for address, _ in state.barred))
+    chosen = next_members(rules, frozenset(address for address, _ in state.excluded))
     waits = SeatWaits(rules, snapshot, rules.tables, ME).all((), {})
     return waits, any(member.address == ME for member in chosen)
 
@@ -48,7 +48,7 @@ def seen(size, *, left=0, bond=100, peers=None, **rotation):
         (4, {"bond": 0}, "bond", False),
         (4, {"bond": 49}, "seat_price", False),
         (4, {"peers": {ME: keepers(1)[0]}}, "peer_id", False),
-        (4, {"barred": ((ME, TICK + 1),)}, "barred", False),
+        (4, {"excluded": ((ME, TICK + 1),)}, "barred", False),
         (4, {"since": TICK}, "epoch", True),
     ],
 )
@@ -60,5 +60,5 @@ def test_the_wait_agrees_with_the_selection_rule(size, situation, code, selected
 
 def test_a_keeper_that_is_left_out_of_a_change_sees_its_own_reason_too():
     called = tuple(Member(one, peer_of(one)) for one in keepers(5))
-    waits, _ = seen(4, bond=49, called=called, begins=TICK + 5)
+    waits, _ = seen(4, bond=49, selected=called, begins=TICK + 5)
     assert [wait.code for wait in waits] == ["settling", "seat_price"]

@@ -128,6 +128,6 @@ def test_an_undeliverable_release_backs_off_exponentially() -> None:
 def test_the_backoff_state_is_bounded() -> None:
     many = {number.to_bytes(16, "big"): (1 + number % 3, 7) for number in range(3_000)}
     kept = backoff.decode(backoff.encode(many, many))
-    assert len(kept) == backoff.MAX_TRIES
+    assert len(kept) == backoff.MAX_TRACKED
     assert sum(times == 1 for times, _ in kept.values()) == 48
     assert backoff.encode(many, ()) == b""

@@ -7,7 +7,7 @@ import pytest
 
 from keeper.contracts.records.positions import pool_account
 from keeper.margin.engine import Engine
-from keeper.snapshot.registry import whole_tree
+from keeper.snapshot.registry import build_tree
 from tests.support.clearing_model import ETH, NETWORK, UNIT, USD, WETH, A, B, World, trader
 
 DUST = 500
@@ -49,7 +49,7 @@ def test_dust_and_emptied_accounts_leave_the_agreed_state(rule_set: int, registe
         world.deposit(trader(number), A, -USD)
     registry = world.view().book.registry
     assert sorted(entry.index for entry in registry.values()) == list(range(registered))
-    assert world.snapshot.header.state_root == whole_tree(registry).root
+    assert world.snapshot.header.state_root == build_tree(registry).root
 
 
 def test_the_switch_to_rule_set_2_removes_dust_and_a_deposit_brings_an_account_back() -> None:

@@ -138,9 +138,11 @@ def test_the_clearing_sums_count_every_accounts_collateral():
     tables = {chain: model.table for chain, model in world.chains.items()}
     sums = conservation.clearing_sums(world.network, tables, {})
     assert sums.assets == {USDC: 12 * USD, WETH: 10**18}
-    assert conservation.faults(world.network, sums) == ()
+    assert conservation.violations(world.network, sums) == ()
     short = replace(sums, assets={USDC: 12 * USD})
-    assert conservation.faults(world.network, short) == (f"WETH: accounts hold 0, vaults {10**18}",)
+    assert conservation.violations(world.network, short) == (
+        f"WETH: accounts hold 0, vaults {10**18}",
+    )
 
 
 def test_a_credit_that_is_being_revoked_is_not_also_renewed_in_the_same_view():

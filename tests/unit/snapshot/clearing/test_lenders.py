@@ -3,7 +3,7 @@
 import pytest
 
 from keeper.contracts.records.ledger import decode
-from keeper.snapshot.clearing.lenders import DOUBT_S
+from keeper.snapshot.clearing.lenders import BAD_DEBT_WAIT_S
 from keeper.snapshot.clearing.pool_credit import LIFE_S
 from tests.support.clearing_model import (
     ETH,
@@ -188,7 +188,7 @@ def test_a_pool_token_with_a_retired_feed_does_not_trap_lenders(
     world.wish(LENA, part=ALL)
     live(world, 30)
     assert (own(world, LENA) == 0) is waits
-    elapse(world, DOUBT_S)
+    elapse(world, BAD_DEBT_WAIT_S)
     live(world, 30)
     assert own(world, LENA) > least * USD, "her part of what is sure"
 
@@ -257,7 +257,7 @@ def test_a_withdrawal_waits_two_hours_for_a_bad_debt_and_then_bears_its_share() 
     world.wish(LENA, part=ALL)
     world.wish(LEO, lend=4_000 * USD)
     live(world)
-    elapse(world, DOUBT_S - 60)
+    elapse(world, BAD_DEBT_WAIT_S - 60)
     live(world)
     assert own(world, LENA) == 0
     elapse(world, 60)

@@ -21,7 +21,7 @@ ALICE, VENUE = trader(1), b"\x07" * 20
 def test_an_exit_is_challenged_for_a_credit_or_a_position_but_not_for_collateral(limit, size, owes):
     legs = Leg(B, VENUE, USDC, LegKind.COLLATERAL, USD), Leg(B, VENUE, ETH, LegKind.PERP, size)
     context = SimpleNamespace(legs={ALICE: legs}, parameters=Parameters.devnet((A, B)))
-    assert exit_challenge._owes(context, ALICE, {(B, VENUE): limit}) is owes
+    assert exit_challenge._has_obligations(context, ALICE, {(B, VENUE): limit}) is owes
 
 
 @pytest.mark.parametrize(("rule_set", "share"), [(1, 50), (2, 100)])
@@ -35,7 +35,7 @@ def test_the_zero_account_takes_no_share_of_a_short_pool_from_rule_set_2(
         spec=SimpleNamespace(id=B),
         context=SimpleNamespace(rule_set=rule_set),
     )
-    shares = transfer.Clearing._shares(clearing, {ALICE: 200 * USD, bytes(32): 200 * USD})
+    shares = transfer.VenueClearing._payouts(clearing, {ALICE: 200 * USD, bytes(32): 200 * USD})
     assert shares[ALICE] == share * USD
 
 

@@ -14,7 +14,7 @@ class Probe(DecisionRule):
     seen: list = field(default_factory=list)
 
     def derive(self, context, state):
-        anew = replace(context, live=IncrementalMargins(context.engine, context.legs))
+        anew = replace(context, incremental=IncrementalMargins(context.engine, context.legs))
         self.seen.append((cascade_of(context), cascade_of(anew)))
         return b"", ()
 

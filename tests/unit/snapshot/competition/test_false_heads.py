@@ -11,7 +11,7 @@ from keeper.chain.index.observation import ObservationBody, SeenHead, encode
 from keeper.common.hashing import keccak
 from keeper.margin.breaker import BreakerLevel, RestrictedAction
 from keeper.node.duties.false_heads import HeadWatch
-from keeper.snapshot.competition.false_heads import FalseHead, contradicted
+from keeper.snapshot.competition.false_heads import FalseHead, find_false_heads
 from keeper.transactions.request import Status
 from p2p.consensus.signing import EcdsaSigner, sign_observation
 from p2p.types import Committee, Member, SignedObservation
@@ -142,7 +142,7 @@ def test_the_evidence_holds_the_one_head_that_is_false() -> None:
     heads = tuple(SeenHead(B, n, HEAD if n == 9 else OURS, bytes(32), 1) for n in (8, 9, 10))
     body = ObservationBody(4, heads)
     signed = sign_observation(COMMITTEE, SIGNERS[1], 4, body.roots(), encode(body))
-    (one,) = contradicted([signed], lambda chain, number: OURS)
+    (one,) = find_false_heads([signed], lambda chain, number: OURS)
     assert isinstance(one, FalseHead)
     assert one.head == heads[1]
 

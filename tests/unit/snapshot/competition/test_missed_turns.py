@@ -9,11 +9,11 @@ from keeper.settings.parameters import Parameters
 from keeper.snapshot.competition.cooldown import cooldown_of
 from keeper.snapshot.competition.missed_turns import (
     COOLDOWN_S,
-    FORGOTTEN_S,
+    EXPIRY_S,
     INCIDENT_S,
-    Missed,
-    behind,
-    remembered,
+    MissedTurns,
+    keepers_in_cooldown,
+    unexpired,
 )
 from keeper.snapshot.competition.state import AwardState, decode
 from keeper.snapshot.competition.task import Target
@@ -117,28 +117,28 @@ def test_an_award_carried_out_in_its_turn_takes_an_incident_back() -> None:
     world.view()
     ((one),) = world.competition.missed
     assert one.count == 0
-    assert one.behind_until(3) == 0
+    assert one.cooldown_end(3) == 0
 
 
 def test_incidents_double_the_cooldown_and_expire() -> None:
-    one, first = Missed(K[0], 0).again(10, NOW)
-    assert (first, one.behind_until(3)) == (10, NOW + COOLDOWN_S)
-    one, more = one.again(25, NOW + 1)
-    one, none = one.again(20, NOW + 2)
+    one, first = MissedTurns(K[0], 0).after_miss(10, NOW)
+    assert (first, one.cooldown_end(3)) == (10, NOW + COOLDOWN_S)
+    one, more = one.after_miss(25, NOW + 1)
+    one, none = one.after_miss(20, NOW + 2)
     assert (more, none, one.count, one.cost) == (15, 0, 1, 25)
     for count, doubled in ((2, 2), (3, 4), (4, 8), (5, 8)):
-        one, cost = one.again(10, one.began + INCIDENT_S)
+        one, cost = one.after_miss(10, one.began + INCIDENT_S)
         assert (cost, one.count) == (10, count)
-        assert one.behind_until(3) - one.began == COOLDOWN_S * doubled
-    assert behind({K[0]: one}, 3, one.began) == {K[0]}
-    assert remembered([one], one.began + FORGOTTEN_S - 1) == {K[0]: one}
-    assert remembered([one], one.began + FORGOTTEN_S) == {}
-    assert one.behind_until(10**9) < one.began + FORGOTTEN_S
+        assert one.cooldown_end(3) - one.began == COOLDOWN_S * doubled
+    assert keepers_in_cooldown({K[0]: one}, 3, one.began) == {K[0]}
+    assert unexpired([one], one.began + EXPIRY_S - 1) == {K[0]: one}
+    assert unexpired([one], one.began + EXPIRY_S) == {}
+    assert one.cooldown_end(10**9) < one.began + EXPIRY_S
 
 
 def test_the_cooldown_report_gives_its_end_and_cause() -> None:
     network = replace(NETWORK, parameters=Parameters.devnet((A, B)).encode())
-    state = AwardState(missed=(Missed(K[0], 2, NOW, BOND),))
+    state = AwardState(missed=(MissedTurns(K[0], 2, NOW, BOND),))
     book = replace(EMPTY_STATE, rules={"award": state.encode()})
     cooldown = cooldown_of(network, book, K[0], NOW)
     assert cooldown is not None
@@ -151,13 +151,13 @@ def test_the_cooldown_report_gives_its_end_and_cause() -> None:
 
 
 def test_an_old_state_without_incident_times_decodes_and_its_counts_expire() -> None:
-    now = replace(AwardState(), missed=(Missed(K[0], 2, NOW, BOND),), nonce=7)
+    now = replace(AwardState(), missed=(MissedTurns(K[0], 2, NOW, BOND),), nonce=7)
     assert decode(now.encode()) == now
     row = msgpack.unpackb(now.encode())
     row[6] = [[K[0], 3], [K[1], 1]]
     old = decode(msgpack.packb(row))
     assert (old.nonce, [one.count for one in old.missed]) == (7, [3, 1])
-    assert remembered(old.missed, NOW) == {}
+    assert unexpired(old.missed, NOW) == {}
 
 
 def dear_award(world: World) -> Decision:
