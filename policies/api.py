@@ -234,7 +234,7 @@ class Order(msgspec.Struct, frozen=True, array_like=True):
     max_rebate: int = 0
     """The highest useful bid in µUSD: the order's spread, or what this keeper's account can pay."""
     gas_units: int = 0
-    """The most gas that this keeper's recent deliveries on the destination used; 0: none yet."""
+    """The keeper's estimate of the gas of a delivery on the destination; 0: unknown."""
 
 
 class Venue(msgspec.Struct, frozen=True, array_like=True):

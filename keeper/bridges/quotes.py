@@ -26,7 +26,7 @@ from keeper.bridges.port import (
 )
 from keeper.bridges.reader import read_all, read_heads
 from keeper.bridges.services import Fetch, QuotingBridge, fetch_json
-from keeper.chain import gas_budgets
+from keeper.chain.gas_estimates import CallKind, GasEstimates
 from keeper.chain.port import BlockRef, Call, Chain
 from keeper.common.abi import balance_of, calldata
 from keeper.common.errors import RemoteFault
@@ -37,11 +37,10 @@ _APPROVE = "approve(address,uint256)"
 
 @dataclass(frozen=True, slots=True)
 class GasFunds:
-    """An account's native balance on a chain and the gas price there in wei, and its schedule."""
+    """An account's native balance on a chain and the gas price there in wei."""
 
     balance: int
     price: int
-    amsterdam: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -148,15 +147,18 @@ def token_mismatch(bridge: Bridge, crossing: Crossing, token: bytes, symbol: str
     )
 
 
-async def read_gas(chains: Mapping[ChainId, Chain], account: bytes) -> dict[ChainId, GasFunds]:
-    """Return the account's gas funds on each chain that answers."""
+async def read_gas(
+    chains: Mapping[ChainId, Chain], account: bytes, estimates: GasEstimates
+) -> dict[ChainId, GasFunds]:
+    """Return the account's gas funds on each chain that answers, and note its gas schedule."""
     found = {}
     for chain, port in chains.items():
         try:
             (balance,), fees = await port.balances([account]), await port.fees()
         except RemoteFault:
             continue  # the callers report a chain that is missing here
-        found[chain] = GasFunds(balance, fees.base + fees.tip, fees.amsterdam)
+        estimates.observe(chain, fees.amsterdam)
+        found[chain] = GasFunds(balance, fees.base + fees.tip)
     return found
 
 
@@ -167,6 +169,7 @@ async def check_routes(
     heads: Mapping[ChainId, BlockRef] | None = None,
     gas: Mapping[ChainId, GasFunds] | None = None,
     fetch: Fetch = fetch_json,
+    estimates: GasEstimates | None = None,
 ) -> list[RouteQuote]:
     """Return a quote for each (bridge, crossing, amount). An amount of 0 means the whole balance.
 
@@ -177,11 +180,13 @@ async def check_routes(
         heads: the blocks to read; they are requested if not given.
         gas: the account's gas funds; they are requested if not given.
         fetch: queries the bridges' services.
+        estimates: the gas that the account must be able to pay for.
     """
+    estimates = estimates or GasEstimates()
     ends = {chain for _, crossing, _ in routes for chain in (crossing.origin, crossing.destination)}
     used = {chain: port for chain, port in chains.items() if chain in ends}
     heads = await read_heads(used) if heads is None else heads
-    funds = await read_gas(used, account) if gas is None else gas
+    funds = await read_gas(used, account, estimates) if gas is None else gas
     reads = [_reads(bridge, crossing, account) for bridge, crossing, _ in routes]
     replies = iter(await read_all(used, [read for group in reads for read in group], heads))
     quotes = [
@@ -191,7 +196,7 @@ async def check_routes(
 
     async def finish(index: int) -> None:
         quote = await _with_service(quotes[index], routes[index][2], fetch)
-        quotes[index] = quote.unusable(_missing_gas(quote, funds))
+        quotes[index] = quote.unusable(_missing_gas(quote, funds, estimates))
 
     async with trio.open_nursery() as nursery:
         for index, quote in enumerate(quotes):
@@ -252,14 +257,20 @@ async def _with_service(quote: RouteQuote, amount: int, fetch: Fetch) -> RouteQu
     return quote
 
 
-def _missing_gas(quote: RouteQuote, funds: Mapping[ChainId, GasFunds]) -> str:
-    needs = [(quote.crossing.origin, gas_budgets.BRIDGE_SEND, quote.terms.value, "send")]
+def _missing_gas(
+    quote: RouteQuote, funds: Mapping[ChainId, GasFunds], estimates: GasEstimates
+) -> str:
+    origin, destination = quote.crossing.origin, quote.crossing.destination
+    bridge = quote.bridge.address(quote.crossing)
+    send = estimates.with_approval(origin, CallKind.BRIDGE_SEND, bridge)
+    needs = [(origin, send, quote.terms.value, "send")]
     if isinstance(quote.bridge, Proven):
-        needs.append((quote.crossing.destination, gas_budgets.BRIDGE_DELIVERY, 0, "deliver"))
-    for chain, budget, value, action in needs:
+        delivery = estimates.units(destination, CallKind.BRIDGE_DELIVERY, bridge)
+        needs.append((destination, delivery, 0, "deliver"))
+    for chain, gas, value, action in needs:
         if chain not in funds:
             return f"the gas balance on {known.chain_name(chain)} is unknown"
-        needed = budget.units(funds[chain].amsterdam) * funds[chain].price + value
+        needed = gas * funds[chain].price + value
         if funds[chain].balance < needed:
             return (
                 f"{to_checksum_address(quote.account)} needs {amount_text(needed, 18)} of the"

@@ -5,17 +5,13 @@ from typing import Annotated
 
 import typer
 
+from keeper.chain.gas_estimates import CallKind
 from keeper.cli.common.output import JsonFlag, print_json, print_rows
 from keeper.common.units import PPM
-from keeper.contracts.gas import amsterdam_increase
 from keeper.contracts.records.perps import MEMBER_FEE_PERCENT
 from keeper.devnet.deploy import FEE_PPM
 
 DAYS = 30
-HEADER_GAS, TRANSFER_GAS, CREDIT_GAS = 65_000, 110_000, 57_000
-"""Gas of posting a header, of a vault transfer and of a credit under Osaka, rounded up."""
-INCREASES = ("Snapshots.ensure_votes, n = 64", "Vault.transfer", "Perps.apply_credit")
-"""The operations whose increase under Amsterdam is added. The first stores a root like a header."""
 CREDITS_A_DAY = 48
 """Renewals of the liquidity pool's credit, which the members share."""
 
@@ -49,8 +45,8 @@ def member_costs(
     none.
     """
     header, transfer, credit = (
-        gas + (amsterdam_increase(name) if amsterdam else 0)
-        for gas, name in zip((HEADER_GAS, TRANSFER_GAS, CREDIT_GAS), INCREASES, strict=True)
+        kind.measured(amsterdam)
+        for kind in (CallKind.HEADER, CallKind.VAULT_TRANSFER, CallKind.CREDIT_RENEWAL)
     )
     hub = (header + transfer) * hub_gas
     venue = (header + CREDITS_A_DAY * credit / members) * venue_gas

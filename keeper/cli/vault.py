@@ -20,6 +20,7 @@ import typer
 
 from keeper.chain.evm.client import EvmChain
 from keeper.chain.evm.connect import over
+from keeper.chain.gas_estimates import CallKind
 from keeper.chain.port import Call
 from keeper.cli.common.onchain import ask, read_secret, send
 from keeper.cli.common.output import (
@@ -46,8 +47,9 @@ app = typer.Typer(no_args_is_help=True, help="Inspect a vault and migrate to its
 
 Chain = Annotated[int, typer.Option("--chain", help="Which chain.")]
 Key = Annotated[Path, typer.Option("--key", help="File with the key that pays and signs.")]
-MIN_GAS = 200_000
-"""The deciding vote costs 50 % more than an estimate made before the other votes arrived."""
+MIN_GAS = CallKind.DECIDING_VOTE.assumed(amsterdam=True)
+"""A vote costs more than its estimate if other votes arrive first and make it the deciding one.
+Unused gas costs nothing, so the higher schedule's figure serves for both."""
 AT_ONCE = 20
 """Balances moved per batch: about 2 million gas."""
 

@@ -4,19 +4,17 @@ On a chain with guarded accounts, the balances are part of the call that reads t
 chain that only holds funds is read every `IDLE_S`, which is 576 calls a day.
 """
 
-from collections.abc import Callable, Hashable, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 
 import trio
 
-from keeper.chain import gas_budgets
-from keeper.chain.measured_gas import MeasuredGas
+from keeper.chain.gas_estimates import GasEstimates
 from keeper.chain.port import Call, Chain, Fees
 from keeper.chain.reads import read
 from keeper.common.abi import balance_of
 from keeper.common.errors import RemoteFault
 from keeper.common.units import ChainId, ceil_div
-from keeper.guard.rescue import RescueMethod
 
 IDLE_S, URGENT_S, RETRY_S = 150, 6, 20
 FEES_IDLE_S, FEES_URGENT_S = 1_800, 60
@@ -56,10 +54,15 @@ class Balances:
         chains: those that have endpoints.
         account: the address that holds the guard's funds on each of them.
         clock: returns unix seconds.
+        gas: the keeper's gas estimates.
     """
 
     def __init__(
-        self, chains: Mapping[ChainId, Chain], account: bytes, clock: Callable[[], float]
+        self,
+        chains: Mapping[ChainId, Chain],
+        account: bytes,
+        clock: Callable[[], float],
+        gas: GasEstimates | None = None,
     ) -> None:
         self.chains, self.account, self._clock = chains, account, clock
         self.funds = {chain: ChainFunds() for chain in chains}
@@ -67,7 +70,7 @@ class Balances:
         self._tracked: dict[ChainId, dict[bytes, Call]] = {}
         self._fees: dict[ChainId, tuple[Fees, float]] = {}
         self._urgent_until = NEVER
-        self._used = MeasuredGas(0)
+        self.gas = gas or GasEstimates()
 
     def track(self, chain: ChainId, token: bytes) -> bool:
         """Include a token in the readings of a chain; return whether it is new."""
@@ -136,47 +139,9 @@ class Balances:
                     funds, _ = await self.read(chain)
                 if not funds.error and now - fees_at >= (FEES_URGENT_S if urgent else FEES_IDLE_S):
                     self._fees[chain] = await self.chains[chain].fees(), now
+                    self.gas.observe(chain, self._fees[chain][0].amsterdam)
         except (RemoteFault, trio.TooSlowError) as fault:
             self._failed(chain, str(fault) or f"no answer within {TIMEOUT_S} s")
-
-    def is_amsterdam(self, chain: ChainId) -> bool:
-        """Return whether a chain had Amsterdam's gas schedule when its fees were last read."""
-        return chain in self._fees and self._fees[chain][0].amsterdam
-
-    def note_send(self, bridge: str, origin: ChainId, gas_used: int) -> None:
-        """Record the gas of a deposit or burn from its receipt, plus the budget of an approval."""
-        approval = gas_budgets.APPROVAL.units(self.is_amsterdam(origin))
-        self._used.record((origin, ("send", bridge)), gas_used + approval)
-
-    async def measure_delivery(self, bridge: bytes, chain: ChainId, transaction: bytes) -> None:
-        """Record the gas of a delivery from its receipt; `bridge` is its address on the origin."""
-        await self._used.measure((chain, ("deliver", bridge)), self.chains[chain], [transaction])
-
-    async def measure_rescue(
-        self, method: RescueMethod, chain: ChainId, transactions: Sequence[bytes]
-    ) -> None:
-        """Record the gas of a repayment or a margin deposit, with its approvals."""
-        await self._used.measure((chain, method), self.chains[chain], transactions)
-
-    def send_gas(self, bridge: str, origin: ChainId) -> int:
-        """Return the gas of sending a transfer."""
-        return self._gas(origin, ("send", bridge), gas_budgets.BRIDGE_SEND)
-
-    def delivery_gas(self, bridge: bytes, destination: ChainId) -> int:
-        """Return the gas of delivering a transfer; `bridge` is its address on the origin."""
-        return self._gas(destination, ("deliver", bridge), gas_budgets.BRIDGE_DELIVERY)
-
-    def repay_gas(self, chain: ChainId) -> int:
-        """Return the gas of a repayment with its approval."""
-        return self._gas(chain, RescueMethod.REPAY, gas_budgets.REPAYMENT)
-
-    def deposit_gas(self, chain: ChainId) -> int:
-        """Return the gas of a deposit to a derivatives venue, with its approval."""
-        return self._gas(chain, RescueMethod.BRING, gas_budgets.MARGIN_DEPOSIT)
-
-    def _gas(self, chain: ChainId, kind: Hashable, budget: gas_budgets.GasBudget) -> int:
-        """Return the budget under the chain's schedule, or more if recent receipts show more."""
-        return max(budget.units(self.is_amsterdam(chain)), self._used.units((chain, kind)))
 
     def gas_price(self, chain: ChainId) -> int:
         """Return the current price of gas in wei."""

@@ -15,6 +15,7 @@ import trio
 
 from keeper.bridges.port import Bridge, BridgeCall, Proven, Stage, Transfer
 from keeper.bridges.services import Fetch, fetch_proof
+from keeper.chain.gas_estimates import CallKind
 from keeper.chain.port import Call, Level
 from keeper.common.errors import RemoteFault
 from keeper.common.units import ChainId, Wei
@@ -31,14 +32,11 @@ log = structlog.get_logger(__name__)
 
 LIFETIME_S = 300
 """A transaction that is not mined within this time is cancelled, and the guard decides again."""
-MIN_GAS = {
-    RescueMethod.REPAY: 700_000,
-    RescueMethod.BRING: 500_000,
-    RescueMethod.UNWIND: 1_500_000,
+_KINDS = {
+    RescueMethod.REPAY: CallKind.REPAYMENT,
+    RescueMethod.BRING: CallKind.BRIDGE_SEND,
+    RescueMethod.UNWIND: CallKind.UNWIND,
 }
-"""For a call that follows an approval. The executor raises the limit to its simulation of the whole
-sequence, so these amounts decide only at an endpoint that cannot estimate with a state override."""
-MIN_APPROVAL_GAS = 200_000
 POLL_S, SLOW_POLL_S = 1.0, 10.0
 FINALITY_POLL_S = 10.0
 RENEW_S = 60.0
@@ -120,22 +118,14 @@ class RescueTracker:
         if rescue.sends[-1].chain not in self._balances.chains:
             raise ValueError(f"keeper.toml has no endpoint of chain {rescue.sends[-1].chain}")
         last = len(rescue.sends) - 1
-        limits = [MIN_APPROVAL_GAS] * last + [MIN_GAS[rescue.method]]
         intents = [
-            _intent(rescue, index, call, limits[index] if index else 0)
+            _intent(rescue, index, call, _KINDS[rescue.method] if index == last else None)
             for index, call in enumerate(rescue.sends)
         ]
         outcomes = await self._executor.submit_together(intents, settled=False)
         refused = [outcome for outcome in outcomes if outcome.status is Status.REFUSED]
         if refused:
             self._refusals[rescue.id] = refused[0].detail or "the simulation failed"
-        elif (
-            rescue.crossing is None  # `_find_transfer` reads the receipt of a transfer
-            and rescue.method is not RescueMethod.UNWIND  # its quote has a simulation
-            and all(outcome.succeeded for outcome in outcomes)
-        ):
-            mined = [outcome.transaction for outcome in outcomes]
-            await self._balances.measure_rescue(rescue.method, rescue.sends[-1].chain, mined)
 
     def _flight(self, rescue: Rescue) -> _Flight:
         return self._flights.setdefault(rescue.id, _Flight(attempt=len(rescue.sends)))
@@ -182,7 +172,6 @@ class RescueTracker:
         found = bridge.sent(rescue.crossing, receipt.logs) if receipt else ()
         if receipt is not None and found:
             flight.transfer, flight.block_hash, flight.delay = found[0], receipt.block.hash, ""
-            self._balances.note_send(bridge.name, rescue.crossing.origin, receipt.gas_used)
 
     async def _deliver(self, rescue: Rescue, bridge: Proven, flight: _Flight) -> None:
         """Submit the attested transfer on its destination, unless that was done already."""
@@ -196,11 +185,10 @@ class RescueTracker:
             deadline=self.deadline(call.chain),
             fee_cap=self._balances.to_wei(call.chain, rescue.amount),
         )
-        outcome = await self._executor.submit(_intent(terms, flight.attempt, call), settled=False)
+        intent = _intent(terms, flight.attempt, call, CallKind.BRIDGE_DELIVERY)
+        outcome = await self._executor.submit(intent, settled=False)
         log.info("guard_delivery", rescue=rescue.id.hex(), status=outcome.status.value)
         flight.delay = "" if outcome.succeeded else f"the delivery failed: {outcome.detail}"
-        if outcome.succeeded:
-            await self._balances.measure_delivery(rescue.bridge, call.chain, outcome.transaction)
         if url := bridge.renewal_url(flight.transfer, outcome.detail):
             flight.transfer = None
             if self._clock() - flight.renewed_at >= RENEW_S:
@@ -322,9 +310,9 @@ def had_no_effect(task: LedgerTask) -> bool:
     return (task.state in MINED or not task.open or task.released) and not task.outcome.succeeded
 
 
-def _intent(rescue: Rescue, index: int, call: BridgeCall, gas: int = 0) -> Intent:
+def _intent(rescue: Rescue, index: int, call: BridgeCall, kind: CallKind | None) -> Intent:
     return Intent(
         key=rescue.key(index), chain=call.chain, lane=SenderRole.SETTLEMENT, to=call.to,
         data=call.data, deadline=rescue.deadline, fee_cap=Wei(rescue.fee_cap), value=call.value,
-        why=rescue.why, gas=gas, urgent=True,
+        why=rescue.why, kind=kind, bridge=rescue.bridge if rescue.crossing else b"", urgent=True,
     )  # fmt: skip

@@ -10,6 +10,7 @@ from dataclasses import dataclass, replace
 from keeper.bridges.known import chain_name
 from keeper.bridges.port import BridgeCall, brings, lane_of
 from keeper.bridges.quotes import token_mismatch
+from keeper.chain.gas_estimates import CallKind
 from keeper.common.abi import calldata
 from keeper.common.units import PPM, ChainId, ceil_div, symbol_text
 from keeper.guard.balances import Balances, ChainFunds
@@ -18,7 +19,6 @@ from keeper.guard.port import FundingSource, Reserve
 from keeper.guard.position import Position, TokenPosition
 from keeper.guard.quotes import BridgeRoute, RouteQuotes
 from keeper.guard.rescue import GuardedAccount, Rescue, RescueMethod, reserve_id
-from keeper.guard.unwind_quote import GAS as UNWIND_GAS
 from keeper.guard.unwind_quote import UnwindQuote
 from keeper.route.risk import failure_ppm
 from keeper.venues.underlyings import underlying_of
@@ -62,7 +62,8 @@ class SourceFinder:
     ) -> None:
         self._chain, self._funds, self._seconds = chain, funds, seconds
         self._balances, self._routes = balances, routes
-        self._repay_gas = balances.repay_gas(chain)
+        self._repay_gas = balances.gas.with_approval(chain, CallKind.REPAYMENT)
+        self._unwind_gas = balances.gas.units(chain, CallKind.UNWIND)
         self._offers: dict[tuple[bytes, str], list[_Offer]] = {}
         self.reserves: dict[str, Reserve] = {}
 
@@ -137,9 +138,10 @@ class SourceFinder:
             return replace(source, unusable=quote.reason if quote else "it was not checked yet")
         terms, repays = quote.terms, quote.can_call
         fixed = debt.value_of(terms.fee_fixed)
-        send_gas = balances.send_gas(route.bridge.name, crossing.origin)
+        bridge = route.bridge.address(crossing)
+        send_gas = balances.gas.with_approval(crossing.origin, CallKind.BRIDGE_SEND, bridge)
         fixed += balances.gas_cost(crossing.origin, send_gas, terms.value)
-        delivery_gas = balances.delivery_gas(route.bridge.address(crossing), self._chain)
+        delivery_gas = balances.gas.units(self._chain, CallKind.BRIDGE_DELIVERY, bridge)
         fixed += 0 if repays else balances.gas_cost(self._chain, delivery_gas)
         return replace(
             source,
@@ -166,11 +168,11 @@ class SourceFinder:
             source,
             name=f"a sale of the position's {sold.symbol}",
             capacity=quote.value(position),
-            fixed_cost=self._balances.gas_cost(self._chain, quote.gas),
+            fixed_cost=self._balances.gas_cost(self._chain, quote.gas or self._unwind_gas),
             cost_ppm=quote.cost_ppm,
             unusable=_closed(debt)
             or _closed(sold)
-            or self._gas_missing(min(quote.gas, UNWIND_GAS)),
+            or self._gas_missing(min(quote.gas or self._unwind_gas, self._unwind_gas)),
             threshold_ppm=sold.threshold_ppm,
             below_ppm=order.below_ppm,
             above_ppm=order.above_ppm,

@@ -14,6 +14,7 @@ import trio
 
 from keeper.bridges.known import chain_name
 from keeper.chain.concurrent import gather
+from keeper.chain.gas_estimates import CallKind
 from keeper.chain.port import Call
 from keeper.common.abi import calldata
 from keeper.common.errors import RemoteFault
@@ -94,12 +95,13 @@ class LendingChain:
         That concerns this chain, and the origin of each transfer that has funds.
         """
         balances = self._services.balances
-        needed = {self.chain: balances.repay_gas(self.chain) * balances.gas_price(self.chain)}
+        gas = balances.gas.with_approval(self.chain, CallKind.REPAYMENT)
+        needed = {self.chain: gas * balances.gas_price(self.chain)}
         for source in sources:
             route = self._services.routes.by_id.get(source.id)
             if route is not None and route.quote is not None and route.quote.balance:
-                origin = route.crossing.origin
-                gas = balances.send_gas(route.bridge.name, origin)
+                origin, bridge = route.crossing.origin, route.bridge.address(route.crossing)
+                gas = balances.gas.with_approval(origin, CallKind.BRIDGE_SEND, bridge)
                 wei = gas * balances.gas_price(origin) + route.quote.terms.value
                 needed[origin] = max(needed.get(origin, 0), wei)
         return [

@@ -105,13 +105,18 @@ class RouteQuotes:
         """Check routes now, each for an amount in token units; 0 stands for the whole balance."""
         balances = self._balances
         gas = {
-            chain: GasFunds(funds.native, balances.gas_price(chain), balances.is_amsterdam(chain))
+            chain: GasFunds(funds.native, balances.gas_price(chain))
             for chain, funds in balances.funds.items()
             if funds.number
         }
         asked = [(route.bridge, route.crossing, amount) for route, amount in amounts]
         quotes = await check_routes(
-            balances.chains, asked, balances.account, gas=gas, fetch=self._fetch
+            balances.chains,
+            asked,
+            balances.account,
+            gas=gas,
+            fetch=self._fetch,
+            estimates=balances.gas,
         )
         for (route, _), quote in zip(amounts, quotes, strict=True):
             route.quote, route.checked_at, route.inputs = quote, self._clock(), self._inputs(route)

@@ -35,8 +35,6 @@ from keeper.venues.routes.port import RouteSource
 from keeper.venues.tokens import name_of, name_read
 from keeper.venues.uniswap_v3 import Dex, candidates, quoted, router_read
 
-GAS = 1_000_000
-"""Gas budget for an unwind that could not be simulated."""
 _DIVISORS = (1, 2, 4, 10, 30, 100)
 """The largest possible amount is quoted in these fractions."""
 _PRICE_MARGIN_PPM = 5_000
@@ -80,7 +78,8 @@ class UnwindQuote:
     offers: tuple[SaleOffer, ...] = ()
     needs_permit: bool = False
     router02: bool = True
-    gas: int = GAS
+    gas: int = 0
+    """The gas of its simulation; 0 if it could not be simulated."""
     whole_only: bool = False
     warning: str = ""
     proceeds: TokenPosition | None = None
@@ -451,7 +450,7 @@ async def _simulated(
         return replace(quote, reason=str(error))
     result = await chain.simulate(Call(signed.helper, data, signed.order.owner), at)
     if result.ok:
-        return replace(quote, gas=result.gas or GAS)
+        return replace(quote, gas=result.gas)
     return replace(quote, reason=f"the simulated unwind failed: {result.reason}")
 
 

@@ -58,7 +58,7 @@ class LendingVenues:
     ) -> None:
         self._market_of, self._store = market_of, store
         self.funding_address: str = to_checksum_address(account)
-        self.balances = Balances(chains, account, clock)
+        self.balances = Balances(chains, account, clock, executor.gas)
         self.routes = RouteQuotes(bridges, self.balances, clock, fetch)
         self._order_quotes = OrderQuotes(account, clock)
         self._orders: dict[bytes, SignedOrder] = {}

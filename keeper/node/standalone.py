@@ -59,8 +59,9 @@ class StandaloneNode(BaseNode):
         config, keys = self.config, self.keys
         self.chains = {chain: self._evm_chain(chain, failover=True) for chain in config.endpoints}
         count_calls(self.metrics, self.chains)
+        ledger = TransactionLedger(self.store)
         self.executor = Executor(
-            TransactionLedger(self.store),
+            ledger,
             self.chains,
             Mode(config.node.mode),
             senders(keys, self.chains, LANES),
@@ -81,7 +82,7 @@ class StandaloneNode(BaseNode):
             {SenderRole.URGENT.value: account_of(keys, SenderRole.URGENT)},
             self._venues,
             self._events,
-            TransactionLedger(self.store),
+            ledger,
             self.executor.unsigned,
             self._guard_page.coin_price,
         )

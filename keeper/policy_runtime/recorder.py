@@ -21,7 +21,6 @@ from keeper.common.errors import RemoteFault
 from keeper.common.metrics import Metrics
 from keeper.common.units import ChainId, ceil_div
 from keeper.contracts.records.awards import EXECUTED
-from keeper.policy_runtime.auction.execution_gas import ExecutionGas
 from keeper.snapshot.archive import Archive
 from keeper.snapshot.competition.bids import decode_reveal
 from keeper.snapshot.competition.state import OpenAward
@@ -85,8 +84,6 @@ class CompetitionRecorder:
         self._missed = False
         self.heard: Callable[[Entry], None] = lambda _: None
         """Called with every entry; the dashboard sums earnings from it."""
-        self.execution_gas = ExecutionGas()
-        """The gas in this keeper's receipts, which the bidders of all epochs use."""
         self._folder: RecordFolder | None = None
         try:
             self._folder = RecordFolder(folder, head)
@@ -204,8 +201,6 @@ class CompetitionRecorder:
             receipt = None
         place = (target.subject, "execute", int(target.chain), outcome.transaction)
         self.put(Sent(*place))
-        if receipt is not None:
-            self.execution_gas.note(target.chain, receipt)
         if receipt is None or not coin:
             return  # without a price, the gas would be recorded as free
         price = award.price if rank == 0 else 0

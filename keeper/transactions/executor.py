@@ -66,6 +66,7 @@ class Executor:
     ) -> None:
         self.mode, self._chains, self._native_price = mode, chains, coin_price
         self._urgent = schedules.get(SenderRole.URGENT, SCHEDULES[SenderRole.URGENT])
+        self.gas = ledger.gas
         self._equipment = equip(mode, keys)
         self._journal = GroupCommit(ledger, clock)
         tally = SenderTally(metrics or Metrics())
@@ -147,18 +148,16 @@ class Executor:
         """Send dependent calls, such as an approval and a repayment, at once and in nonce order.
 
         A later intent cannot be estimated alone. Its gas limit is the estimate for the whole
-        sequence plus the usual margin, and at least `Intent.gas`, which also serves an endpoint
-        without state overrides. If an intent is refused or dropped before it is signed, the later
-        ones are not sent.
+        sequence plus the usual margin. If the sequence cannot be estimated, as at an endpoint
+        without state overrides, each intent is estimated and sent once the one before is mined. If
+        an intent is refused or dropped before it is signed, the later ones are not sent.
 
         Raises:
-            ValueError: the intents have different senders, or a later one has no gas limit.
+            ValueError: the intents have different senders.
             LocalError, RemoteFault: as in `submit`.
         """
         if len({(each.chain, each.lane) for each in intents}) != 1:
             raise ValueError("intents that are sent together need the same chain and sender")
-        if not all(each.gas > 0 for each in intents[1:]):
-            raise ValueError("every intent after the first needs a gas limit")
         return await self._submit(intents, None, settled, None)
 
     async def _submit(
@@ -195,15 +194,19 @@ class Executor:
         for index, (each, task) in enumerate(zip(intents, stored, strict=True)):
             if task is None or task.open:
                 schedule = self._urgent if each.urgent else lane.schedule
-                gas = dependent_gas(schedule, prepared.sequence_gas if prepared else 0, each.gas)
+                gas = dependent_gas(schedule, prepared.sequence_gas if prepared else 0)
                 lane.hints[each.key] = (
                     Hints(schedule, after=intents[index - 1].key, gas=gas)
                     if index
                     else Hints(schedule, prepared)
                 )
-        await self._journal.write(*(Planned(self._capped(each)) for each in intents))
+        await self._journal.write(*map(self._planned, intents))
         lane.hurry()
         return [await self.wait(each.key, settled=settled) for each in intents]
+
+    def _planned(self, intent: Intent) -> Planned:
+        label = self.gas.label(intent.chain, intent.kind, intent.bridge, intent.data)
+        return Planned(self._capped(intent), label)
 
     def _capped(self, intent: Intent) -> Intent:
         """Return the intent with its dollar fee cap converted to the native token."""

@@ -59,13 +59,13 @@ def gas_limit(estimate: int, wanted: int) -> int:
     return min(wanted, MAX_GAS) if estimate <= MAX_GAS else wanted
 
 
-def dependent_gas(schedule: Schedule, sequence_gas: int, minimum: int) -> int:
+def dependent_gas(schedule: Schedule, sequence_gas: int) -> int:
     """Return the gas limit of a dependent call, from the estimate for its whole sequence.
 
     A call is cheaper within the simulated sequence than alone, because earlier calls have already
     touched its storage. Its own share of the estimate would therefore be too low.
     """
-    return max(minimum, ppm_ceil(sequence_gas, schedule.gas_ppm))
+    return ppm_ceil(sequence_gas, schedule.gas_ppm)
 
 
 def cautious(hint: Fees, head_base: Wei) -> Fees:

@@ -19,13 +19,17 @@ newest nonce and the total fees.
 
 import sqlite3
 from collections.abc import Iterable
+from contextlib import closing
 from dataclasses import dataclass
+from pathlib import Path
 
+from keeper.chain.gas_estimates import GasEstimates
 from keeper.chain.port import Receipt
-from keeper.common.errors import LocalError
+from keeper.common.errors import LocalError, StoreError
 from keeper.common.reasons import Reason
-from keeper.common.store import Store
+from keeper.common.store import Steps, Store
 from keeper.common.units import ChainId, Wei
+from keeper.transactions import gas_history
 from keeper.transactions.fees import FeeOffer
 from keeper.transactions.request import (
     CLOSED,
@@ -38,7 +42,7 @@ from keeper.transactions.request import (
     TaskState,
 )
 
-_VERSION = 2
+_VERSION = 3
 _PAID = """CREATE TABLE tx_paid (
     chain INTEGER PRIMARY KEY, times INTEGER NOT NULL, gwei INTEGER NOT NULL)"""
 """The gas fees of pruned tasks."""
@@ -63,6 +67,7 @@ _TABLES = (
         text TEXT NOT NULL)""",
     "CREATE INDEX tx_story ON tx_event (key)",
     _PAID,
+    gas_history.TABLE,
 )
 
 RETENTION_S = 2 * 24 * 3600
@@ -121,9 +126,10 @@ class Attempt:
 
 @dataclass(frozen=True, slots=True)
 class Planned:
-    """A new task."""
+    """A new task. The gas of its receipt is stored under `gas_label`, unless that is empty."""
 
     intent: Intent
+    gas_label: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -209,8 +215,14 @@ class TransactionLedger:
         self._store = store
         self._first_write_at: int | None = None
         """The time of this process's first write."""
-        steps = {(1, 2): lambda rows: rows.execute(_PAID)}
+        steps: Steps = {
+            (1, 2): lambda rows: rows.execute(_PAID),
+            (2, 3): lambda rows: rows.execute(gas_history.TABLE),
+        }
         store.table("execution", _VERSION, *_TABLES, steps=steps)
+        self._gas_used, self._gas_changed = gas_history.recent(store), False
+        self.gas = GasEstimates(lambda: self._gas_used)
+        """Follows the receipts that are stored, without reading the database."""
 
     def apply(self, changes: Iterable[Change], at: int) -> None:
         """Write changes in order; they are on disk when this returns.
@@ -225,17 +237,19 @@ class TransactionLedger:
         with self._store.durable() as rows:
             for change in changes:
                 match change:
-                    case Planned(intent):
-                        self._plan(rows, intent, at)
+                    case Planned():
+                        self._plan(rows, change, at)
                     case SignedTransaction():
                         self._sign(rows, change, at)
                     case StateChange():
                         self._move(rows, change, at)
                     case NonceReleased():
                         self._release(rows, change, at)
+        if self._gas_changed:
+            self._gas_used, self._gas_changed = gas_history.recent(self._store), False
 
-    def _plan(self, rows: sqlite3.Connection, intent: Intent, at: int) -> None:
-        effect = intent.effect
+    def _plan(self, rows: sqlite3.Connection, change: Planned, at: int) -> None:
+        intent, effect = change.intent, change.intent.effect
         probe = (None,) * 3 if effect is None else (effect.to, effect.data, effect.expect)
         added = rows.execute(
             "INSERT INTO tx_task (key, digest, chain, lane, recipient, data, value, deadline,"
@@ -248,6 +262,8 @@ class TransactionLedger:
             ),
         )
         if added.rowcount == 1:
+            if change.gas_label:
+                gas_history.expect(rows, intent.key, intent.chain, change.gas_label, at)
             self._record_event(rows, intent.key, at, TaskState.PLANNED, intent.why)
             self._first_write_at = at if self._first_write_at is None else self._first_write_at
             if at >= self._first_write_at + PRUNE_DELAY_S:
@@ -328,6 +344,9 @@ class TransactionLedger:
                 *(*mined, change.key),
             ),
         )
+        succeeded = _status(change.state, mined[3], change.reason) is Status.SUCCEEDED
+        used = seen.gas_used if seen is not None and succeeded else None
+        self._gas_changed |= gas_history.update(rows, change.key, used, change.state in CLOSED)
         text = change.detail or (change.reason.value if change.reason else "")
         if seen is not None:
             how = "succeeded" if seen.succeeded else "reverted"
@@ -456,6 +475,15 @@ class TransactionLedger:
         )
         attempts, updated_at = self._attempts(intent.key), values[22]
         return LedgerTask(intent, state, sender, nonce, attempts, outcome, updated_at)  # type: ignore[arg-type]
+
+
+def stored_gas_estimates(path: Path) -> GasEstimates:
+    """Return the estimates of a keeper's database, for a command that runs beside the keeper."""
+    try:
+        with closing(Store(path, read_only=True)) as store:
+            return TransactionLedger(store).gas
+    except StoreError:  # the keeper has never run; `keeper doctor` reports a damaged file
+        return GasEstimates()
 
 
 def _status(state: TaskState, success: object, reason: object) -> Status:

@@ -8,6 +8,7 @@ If an action has a value of its own, the cap is derived from that value instead.
 from dataclasses import dataclass
 from typing import Protocol
 
+from keeper.chain.gas_estimates import CallKind
 from keeper.common.units import ChainId, Wei
 from keeper.transactions.request import Intent, SenderRole
 
@@ -42,14 +43,23 @@ class TransactionProfile:
         lane: the sender role whose account sends it.
         life_s: seconds within which it must be mined.
         cap_usd: the maximum gas cost in dollars.
+        kind: the gas estimate that its receipts update.
     """
 
     lane: SenderRole
     life_s: int
     cap_usd: int
+    kind: CallKind | None = None
 
     def intent(
-        self, key: bytes, call: Sending, deadline: int, why: str, *, value: int = 0
+        self,
+        key: bytes,
+        call: Sending,
+        deadline: int,
+        why: str,
+        *,
+        value: int = 0,
+        bridge: bytes = b"",
     ) -> Intent:
         """Return the intent for the executor.
 
@@ -59,6 +69,7 @@ class TransactionProfile:
             deadline: in block time; `now + life_s` unless the action has its own expiry.
             why: one sentence for the operator.
             value: native token sent along.
+            bridge: a transfer's contract on its origin, which has a gas estimate of its own.
         """
         return Intent(
             key,
@@ -71,26 +82,28 @@ class TransactionProfile:
             value,
             why,
             cap_usd=self.cap_usd,
+            kind=self.kind,
+            bridge=bridge,
         )
 
 
 SETTLE = TransactionProfile(SenderRole.SETTLEMENT, 600, 150)
 """Submits a sealed decision. The lifetime applies only to decisions without an expiry."""
-EXECUTE = TransactionProfile(SenderRole.URGENT, 60, 150)
+EXECUTE = TransactionProfile(SenderRole.URGENT, 60, 150, CallKind.AWARD)
 """Liquidates. An award expires with its window instead, and then passes to another keeper."""
 ACTIVATE = TransactionProfile(SenderRole.SETTLEMENT, 600, 300)
 """Activates a new committee after its timelock, which writes every member's seat."""
 REPORT = TransactionProfile(SenderRole.URGENT, 3_600, 150)
 """Reports misbehaviour. The reward is a tenth of the bond, and the evidence stays valid."""
-DELIVER = TransactionProfile(SenderRole.SETTLEMENT, 600, 300)
+DELIVER = TransactionProfile(SenderRole.SETTLEMENT, 600, 300, CallKind.BRIDGE_DELIVERY)
 """Delivers a bridge message: 140,000 gas, or 250,000 for CCIP tokens. Costly at 400 gwei."""
-FILL = TransactionProfile(SenderRole.SETTLEMENT, 600, 150)
+FILL = TransactionProfile(SenderRole.SETTLEMENT, 600, 150, CallKind.FILL_ORDER)
 """Delivers an order."""
 TRADE = TransactionProfile(SenderRole.SETTLEMENT, 120, 20)
 """Fills a trader's order at a venue, for its fee."""
 TEND = TransactionProfile(SenderRole.SETTLEMENT, 600, 50)
 """Completes a delayed large decision, or moves a balance to the next vault: 110,000 gas."""
-SHIP = TransactionProfile(SenderRole.SETTLEMENT, 1_200, 150)
+SHIP = TransactionProfile(SenderRole.SETTLEMENT, 1_200, 150, CallKind.BRIDGE_SEND)
 """Bridges the keeper's own funds. The lifetime is a hundred blocks of the slowest chain."""
 REDUCE = TransactionProfile(SenderRole.URGENT, 300, 150)
 """Reduces one of the keeper's positions. If it expires, the next view requests it again."""

@@ -9,6 +9,7 @@ id. Submitting the same intent again joins the first task, so nothing is execute
 from dataclasses import dataclass
 from enum import StrEnum
 
+from keeper.chain.gas_estimates import CallKind
 from keeper.common.hashing import keccak
 from keeper.common.reasons import Reason
 from keeper.common.units import ChainId, Wei
@@ -75,7 +76,7 @@ class Intent:
         cap_usd: replaces `fee_cap` when the native token's price is known; 0 for none.
         sender: the account to simulate from, in a mode that loads no key.
         code: a code override for `to` in such a mode, if the contract is not deployed yet.
-        gas: the minimum gas limit of a call that depends on an earlier one of `submit_together`.
+        kind, bridge: name the gas estimate that its receipt updates; see `GasEstimates.units`.
         urgent: offer the fees of the urgent sender, whichever account sends it.
     """
 
@@ -92,7 +93,8 @@ class Intent:
     cap_usd: int = 0
     sender: bytes = bytes(20)
     code: bytes = b""
-    gas: int = 0
+    kind: CallKind | None = None
+    bridge: bytes = b""
     urgent: bool = False
 
     def __post_init__(self) -> None:

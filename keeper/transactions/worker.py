@@ -73,7 +73,7 @@ class Hints:
         prepared: the submitter's simulation, which is used once.
         after: the key of the task that must be mined first. Without this hint the task is
             simulated, and is dropped if it depends on a transaction that is not mined yet.
-        gas: the gas limit of a task with `after`.
+        gas: the gas limit of a task with `after`; 0 to estimate it once that task is mined.
     """
 
     schedule: Schedule
@@ -314,7 +314,7 @@ class SenderWorker:
     async def _start_planned(self) -> bool:
         """Simulate and start waiting tasks; return whether every simulation could be read."""
         tasks = await self._open_tasks()
-        planned = [task for task in tasks if not task.attempts and not self._hints(task).after]
+        planned = [task for task in tasks if not task.attempts and await self._can_simulate(task)]
         chosen = [task.intent for task in planned[: _capacity(tasks)]]
         state, prepared = await self.preparer.all(chosen)
         await self._start(tasks, state, prepared)
@@ -322,6 +322,14 @@ class SenderWorker:
         for fault in faults:
             self.tally.faults.labels(fault.reason.value).inc()
         return not faults
+
+    async def _can_simulate(self, task: LedgerTask) -> bool:
+        """Return whether a task needs a simulation, and its predecessor, if any, has succeeded."""
+        hints = self._hints(task)
+        if not hints.after:
+            return True
+        before = None if hints.gas else await self.journal.task(hints.after)
+        return before is not None and before.outcome.succeeded
 
     async def _start(
         self, tasks: Sequence[LedgerTask], state: Preflight, prepared: Mapping[bytes, Prepared]
@@ -372,15 +380,19 @@ class SenderWorker:
         self, hints: Hints, prepared: Prepared | None, signed: Mapping[bytes, SignedTransaction]
     ) -> Simulation | None:
         """Return whether a task is expected to succeed, or None if that is not known yet."""
-        if not hints.after:
-            found = prepared and prepared.simulation
-            return found if isinstance(found, Simulation) else None
-        before = None if hints.after in signed else await self.journal.task(hints.after)
-        if before is None or before.outcome.succeeded:
+        if hints.after and hints.after not in signed:
+            before = await self.journal.task(hints.after)
+            if before is not None and not before.outcome.succeeded:
+                if before.outcome.status is not Status.RECORDED:
+                    return Simulation(
+                        False, b"", 0, "the transaction that it depends on has failed"
+                    )
+                if not before.attempts:
+                    return None
+        if hints.gas:
             return Simulation(True, b"")
-        if before.outcome.status is not Status.RECORDED:
-            return Simulation(False, b"", 0, "the transaction that it depends on has failed")
-        return Simulation(True, b"") if before.attempts else None
+        found = prepared and prepared.simulation
+        return found if isinstance(found, Simulation) else None
 
     async def _sign(
         self,

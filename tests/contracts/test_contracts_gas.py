@@ -5,11 +5,12 @@ from types import SimpleNamespace
 
 import pytest
 
+from keeper.chain.gas_estimates import CallKind
 from keeper.common.units import symbol
-from keeper.contracts.gas import MEASURED
 from keeper.flows.client.connection import Connection
 from keeper.flows.client.settler import gas_cost
-from tests.support.contract_gas import DOCS, documented, measure
+from tests.support.amsterdam import assert_figures
+from tests.support.contract_gas import DOCS, documented, measure, measure_amsterdam
 
 
 def test_the_documented_gas_is_measured_and_within_its_limits() -> None:
@@ -24,18 +25,32 @@ def test_the_documented_gas_is_measured_and_within_its_limits() -> None:
         assert abs(shown[row.name] - row.gas) <= row.gas // 100, f"stale: {row}"
 
 
-def test_the_estimates_use_the_documented_measurements() -> None:
+ROWS = {
+    CallKind.AWARD: "Awards.execute: winner, n = 4",
+    CallKind.OPEN_ORDER: "Intents.open",
+    CallKind.FILL_ORDER: "Intents.fill",
+    CallKind.WITHDRAWAL_REQUEST: "Vault.request_withdraw",
+    CallKind.CREDIT_REQUEST: "Perps.request_credit",
+    CallKind.CREDIT_RENEWAL: "Perps.apply_credit: renewal",
+    CallKind.TRADE: "Perps.order to grow: two markets held",
+    CallKind.VAULT_TRANSFER: "Vault.transfer",
+    CallKind.HEADER: "Snapshots.record_header",
+    CallKind.DECIDING_VOTE: "Vault.hand_over: the vote that decides",
+}
+
+
+@pytest.mark.npm
+def test_the_estimates_and_the_amsterdam_column_are_measured() -> None:
     lines = (line.strip("| ").split(" | ") for line in DOCS.read_text().splitlines())
     shown = {name: cells[:2] for name, *cells in lines}
-    for name, figures in MEASURED.items():
-        assert [int(cell.replace(",", "")) for cell in shown[name]] == pytest.approx(
-            figures, rel=0.01
-        )
+    for row in measure_amsterdam():
+        if row.gas:
+            assert row.gas == pytest.approx(int(shown[row.name][1].replace(",", "")), rel=0.01), row
+    for kind, name in ROWS.items():
+        assert_figures(kind, *(int(cell.replace(",", "")) for cell in shown[name]))
 
 
-@pytest.mark.parametrize(
-    ("amsterdam", "gas"), [(False, 350_000), (True, 350_000 + 89_120 + 800_280)]
-)
+@pytest.mark.parametrize(("amsterdam", "gas"), [(False, 374_466), (True, 1_477_216)])
 def test_a_plan_prices_gas_by_the_chains_schedule(amsterdam: bool, gas: int) -> None:
     block = {"number": "0x1", "timestamp": "0x1"} | (
         {"blockAccessListHash": "0x01"} if amsterdam else {}

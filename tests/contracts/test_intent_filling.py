@@ -7,6 +7,7 @@ from typing import Any
 import pytest
 import trio
 
+from keeper.chain.gas_estimates import GasEstimates
 from keeper.common.abi import word
 from keeper.common.hashing import keccak
 from keeper.common.legs import Leg, LegKind
@@ -155,6 +156,7 @@ class Bank:
     sent: list[Intent] = field(default_factory=list)
     fail: Status | None = None
     mode: Mode = Mode.LIVE
+    gas: GasEstimates = field(default_factory=GasEstimates)
 
     async def submit(self, intent: Intent, *, settled: bool = True) -> TaskOutcome:
         assert not settled
@@ -196,9 +198,6 @@ class Seen:
     @property
     def ref(self) -> None:
         return None
-
-    async def receipts(self, transactions: Sequence[bytes]) -> list[None]:
-        return [None] * len(transactions)
 
     async def call(self, to: bytes, data: bytes, at: Any) -> bytes:
         who = data[-20:]

@@ -4,29 +4,80 @@ The calls run on anvil under Osaka. The whole chain is then replayed under Amste
 """
 
 import pytest
+from eth_utils.address import to_checksum_address
 
 from keeper.bridges.across.lane import Across, AcrossEnd
+from keeper.bridges.cctp.message import FAST
 from keeper.bridges.port import BridgeCall, Crossing, LaneTerms, LaneTiming
+from keeper.chain.gas_estimates import CallKind
 from keeper.chain.sequence import in_sequence
 from keeper.common.abi import calldata, word
 from keeper.common.units import symbol
+from keeper.devnet.cctp_attester import CctpAttester
 from keeper.guard import repay_helper
-from keeper.guard.execution import MIN_APPROVAL_GAS, MIN_GAS
 from keeper.guard.funding import UNLIMITED, approvals
-from keeper.guard.rescue import RescueMethod
 from keeper.guard.unwind_order import permit_call, unwind_call
+from keeper.settings.keys import address_of
 from keeper.transactions.fees import Schedule, dependent_gas
 from tests.integration.test_guard_unwind_orders import GUARD, OWNER, v2_order
 from tests.support.across_contracts import spoke
-from tests.support.amsterdam import Machine, Transaction, node_process, replay, replay_on
+from tests.support.amsterdam import (
+    Machine,
+    Transaction,
+    assert_figures,
+    node_process,
+    regular_blocks,
+    replay_on,
+    under_both,
+)
 from tests.support.guard_chains import order_of, signed_by
 from tests.support.lending import ETHER, USD, lending
 
 pytestmark = [pytest.mark.anvil, pytest.mark.npm]
+CCTP_BURN, CCTP_DELIVERY = 169_914, 237_401
+"""Circle's estimates from live transactions, in `@circle-fin/provider-cctp-v2` 1.14.0."""
+NEW_HOLDER = "0x" + "77" * 20
+
+
+async def across_deposit(world, sender):
+    """Return the approval and the deposit of a transfer over Across."""
+    chain, usdc = world.shop.anvil.chain, world.usdc.raw
+    ends = [AcrossEnd(chain, (await spoke(world.shop)).raw, usdc), AcrossEnd(10, bytes(20), usdc)]
+    timing = LaneTiming(5_000, 20_000)
+    across = Across(symbol("USDC"), ends, 0, 1_000, 600, verifier=bytes(32), timing=timing)
+    return across.sends(Crossing(chain, 10, symbol("USDC")), 100 * USD, sender, sender, LaneTerms())
+
+
+async def conditional_repayment(world, debtor):
+    chain, helper = world.shop.anvil.chain, await world.shop.own(repay_helper.NAME)
+    pool, usdc = world.aave.pool.raw, world.usdc.raw
+    data = repay_helper.repay_aave(chain, pool, debtor, usdc, USD, 2_000_000).data
+    call = BridgeCall(chain, helper.raw, data)
+    return [*approvals(call, usdc, 0, UNLIMITED), call]
+
+
+async def cctp_transfer(world):
+    """Return the receipts of a burn and of its delivery, on the devnet's stand-in for CCTP."""
+    shop, key = world.shop, b"\x07" * 32
+    token = await shop.own("DevToken", "USDC", "USDC", 6)
+    attester = "0x" + address_of(key).hex()
+    here, there = [await shop.own("DevCctp", at, token.address, attester) for at in (0, 1)]
+    await here.tx("addRemoteTokenMessenger", 1, word(there.raw))
+    await there.tx("addRemoteTokenMessenger", 0, word(here.raw))
+    await token.tx("mint", shop.me, 2 * USD)
+    await token.tx("approve", here.address, USD)
+    recipient = word(bytes.fromhex(NEW_HOLDER[2:]))
+    burn = await here.tx("depositForBurn", USD, 1, recipient, token.address, bytes(32), 100, FAST)
+    service, log = CctpAttester(key, {}), burn["logs"][-1]
+    service._attest([{"data": log["data"].to_0x_hex(), "transactionHash": "burn", "logIndex": ""}])
+    (row,) = service.attested["burn"]
+    proof = (bytes.fromhex(row[name][2:]) for name in ("message", "attestation"))
+    return burn, await there.tx("receiveMessage", *proof)
 
 
 async def test_the_lending_helpers_work_under_amsterdam(anvil_binary):
     async with lending(anvil_binary) as world:
+        await regular_blocks(world.shop.anvil)
         shop, pool, sent = world.shop, world.aave.pool.address, {}
         owner, guard = shop.people[OWNER], shop.people[GUARD]
         await world.aave.borrow(owner, world.weth, 10 * ETHER, world.usdc, 15_500 * USD)
@@ -60,15 +111,34 @@ async def test_the_lending_helpers_work_under_amsterdam(anvil_binary):
         sale = (world.dex.router02.address, True, path)
         sent["Close"] = await close.tx("close", job, sale, pool, 1, USD, sender=guard)
 
-        used = await replay(shop.anvil)
-    for name, receipt in sent.items():
-        osaka, amsterdam = receipt["gasUsed"], used[receipt["transactionHash"].to_0x_hex()]
-        print(f"{name}: {osaka:,} gas under Osaka, {amsterdam:,} under Amsterdam")
-        assert osaka < amsterdam
+        await world.usdc.tx("mint", guard, 1_000 * USD)
+        sent["transfer"] = await world.usdc.tx("transfer", NEW_HOLDER, USD, sender=guard)
+        sequences = {
+            "repayment": await conditional_repayment(world, debtor[12:]),
+            "Across": await across_deposit(world, bytes.fromhex(guard[2:])),
+        }
+        for name, calls in sequences.items():
+            sent["approval"], sent[name] = [
+                await shop.send(to_checksum_address(call.to), "0x" + call.data.hex(), guard)
+                for call in calls
+            ]
+        sent["burn"], sent["delivery"] = await cctp_transfer(world)
+
+        used = await under_both(shop.anvil, sent)
+    increase = {name: amsterdam - osaka for name, (osaka, amsterdam) in used.items()}
+    assert min(increase.values()) > 0
+    assert_figures(CallKind.APPROVAL, *used["approval"])
+    assert_figures(CallKind.TOKEN_TRANSFER, *used["transfer"])
+    assert_figures(CallKind.REPAYMENT, *used["repayment"])
+    assert_figures(CallKind.LIQUIDATION, *used["Close"])
+    assert used["Across"][0] < CCTP_BURN
+    most = max(increase["Across"], increase["burn"])
+    assert_figures(CallKind.BRIDGE_SEND, CCTP_BURN, CCTP_BURN + most)
+    assert_figures(CallKind.BRIDGE_DELIVERY, CCTP_DELIVERY, CCTP_DELIVERY + increase["delivery"])
 
 
 async def test_the_guards_dependent_calls_get_enough_gas_under_amsterdam(anvil_binary):
-    """The limit that follows from the simulated sequence is enough, and so is the minimum alone."""
+    """The limit that follows from the simulated sequence is enough."""
     async with lending(anvil_binary) as world:
         shop, pool, chain = world.shop, world.aave.pool, world.shop.anvil.chain
         owner, guard = shop.people[OWNER], shop.people[GUARD]
@@ -80,42 +150,21 @@ async def test_the_guards_dependent_calls_get_enough_gas_under_amsterdam(anvil_b
 
         data = calldata("repay(address,uint256,uint256,address)", usdc, USD, 2, debtor)
         direct = BridgeCall(chain, pool.raw, data)
-        helper = await shop.own(repay_helper.NAME)
-        conditional = repay_helper.repay_aave(chain, pool.raw, debtor, usdc, USD, 2_000_000)
-        conditional = BridgeCall(chain, helper.raw, conditional.data)
-        ends = [AcrossEnd(chain, (await spoke(shop)).raw, usdc), AcrossEnd(10, bytes(20), usdc)]
-        across = Across(
-            symbol("USDC"),
-            ends,
-            0,
-            1_000,
-            600,
-            verifier=bytes(32),
-            timing=LaneTiming(5_000, 20_000),
-        )
+        conditional = await conditional_repayment(world, debtor)
+        deposit = await across_deposit(world, sender)
         unwind = await shop.own("Unwind", pool.address)
         signed = await signed_by(world, OWNER, order_of(world, OWNER), unwind)
         swap = (await world.dex.pool(world.weth, world.usdc)).raw
         block = await shop.anvil.rpc.call("eth_getBlockByNumber", ["latest", False])
         at = 0, int(block["number"], 16) + 1, int(block["timestamp"], 16) + 1
-        crossing = Crossing(chain, 10, symbol("USDC"))
         sequences = {
-            "repayment": (RescueMethod.REPAY, [*approvals(direct, usdc, 1, USD), direct]),
-            "conditional repayment": (
-                RescueMethod.REPAY,
-                [*approvals(conditional, usdc, 0, UNLIMITED), conditional],
-            ),
-            "Across deposit": (
-                RescueMethod.BRING,
-                across.sends(crossing, 100 * USD, sender, sender, LaneTerms()),
-            ),
-            "unwind": (
-                RescueMethod.UNWIND,
-                [
-                    BridgeCall(chain, signed.share, permit_call(signed)),
-                    BridgeCall(chain, unwind.raw, unwind_call(signed, 500 * USD, swap)),
-                ],
-            ),
+            "repayment": [*approvals(direct, usdc, 1, USD), direct],
+            "conditional repayment": conditional,
+            "Across deposit": deposit,
+            "unwind": [
+                BridgeCall(chain, signed.share, permit_call(signed)),
+                BridgeCall(chain, unwind.raw, unwind_call(signed, 500 * USD, swap)),
+            ],
         }
 
         def transaction(source, call, code=b""):
@@ -125,14 +174,12 @@ async def test_the_guards_dependent_calls_get_enough_gas_under_amsterdam(anvil_b
         with node_process() as process:
             machine = Machine(process, "amsterdam", chain)
             await replay_on(machine, shop.anvil)
-            for name, (method, calls) in sequences.items():
+            for name, calls in sequences.items():
                 whole = in_sequence(sender, calls)
                 estimate = machine.estimate(transaction(whole.sender, whole, whole.code))
-                limit = dependent_gas(Schedule(), estimate, 0)
+                limit = dependent_gas(Schedule(), estimate)
                 assert not machine.run(transaction(sender, calls[0])).error
                 for call in calls[1:]:
                     needed = machine.estimate(transaction(sender, call))
-                    minimum = MIN_GAS[method] if call is calls[-1] else MIN_APPROVAL_GAS
-                    print(f"{name}: needs {needed:,}, gets {limit:,}, minimum {minimum:,}")
+                    print(f"{name}: needs {needed:,}, gets {limit:,}")
                     assert not machine.run(transaction(sender, call), limit).error
-                    assert needed <= minimum

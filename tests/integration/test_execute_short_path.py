@@ -24,7 +24,7 @@ pytestmark = pytest.mark.anvil
 
 CHAIN, KEY = 31501, mnemonic_key(0)
 FIRST = Intent(b"first", CHAIN, SenderRole.URGENT, b"\xa0" * 20, b"", 10**6, 10**18)
-SECOND = replace(FIRST, key=b"second", gas=50_000)
+SECOND = replace(FIRST, key=b"second")
 
 
 @asynccontextmanager
@@ -62,7 +62,7 @@ async def test_a_dependent_call_gets_the_gas_that_it_needs(anvil_binary, monkeyp
     async with running(anvil_binary, monkeypatch) as (anvil, _, _, executor, nursery):
         # Stores 1 in the slot that the length of the call data names.
         await anvil.rpc.call("anvil_setCode", ["0x" + FIRST.to.hex(), "0x6001365500"])
-        second = replace(SECOND, data=b"\x01", gas=22_000)
+        second = replace(SECOND, data=b"\x01")
         nursery.start_soon(executor.submit_together, [FIRST, second])
         await until(executor, FIRST, TaskState.SENT)
         await until(executor, second, TaskState.SENT)

@@ -4,6 +4,7 @@ import pytest
 import trio
 
 from keeper.chain.evm.connect import over
+from keeper.chain.gas_estimates import CallKind
 from keeper.common.abi import calldata
 from keeper.common.store import Store
 from keeper.common.units import symbol
@@ -23,7 +24,7 @@ from keeper.venues.uniswap_v3 import Dex
 from tests.integration.test_guard_unwind_orders import GUARD, OWNER, STRANGER, raw, send, v2_order
 from tests.integration.test_venue_routes import SHARE, swap_api
 from tests.support.aave_crowd import compiled
-from tests.support.amsterdam import replay
+from tests.support.amsterdam import assert_figures, regular_blocks, under_both
 from tests.support.guard_chains import (
     WISH,
     closed,
@@ -218,20 +219,18 @@ async def test_each_kind_of_route_unwinds_a_loan(anvil_binary, monkeypatch):
 
 async def test_an_unwind_through_a_vault_works_under_amsterdam(anvil_binary):
     async with lending(anvil_binary) as world:
+        await regular_blocks(world.shop.anvil)
         shop, sent = world.shop, {}
         unwind = await shop.own("UnwindV2", world.aave.pool.address)
         token = await loan(world, VAULT)
         await world.fall(1_890)
         signed = await signed_by(world, OWNER, v2_order(world, collateral=token.raw), unwind, token)
-        for name in ("first, with the permit and the sandbox's creation", "later"):
+        for name in ("first", "later"):
             position, quote = await quoted(world, signed, token, 1_890)
             (call,) = await quote.calls(position, 500 * USD)
             sent[name] = await shop.send(unwind.address, "0x" + call.data.hex(), shop.people[GUARD])
-        used = await replay(shop.anvil)
-    for name, receipt in sent.items():
-        osaka, amsterdam = receipt["gasUsed"], used[receipt["transactionHash"].to_0x_hex()]
-        print(f"{name}: {osaka:,} gas under Osaka, {amsterdam:,} under Amsterdam")
-        assert osaka < amsterdam
+        used = await under_both(shop.anvil, sent)
+    assert_figures(CallKind.UNWIND, *used["first"])  # with the permit and the sandbox's creation
 
 
 async def test_the_guard_unwinds_through_a_plug_in(anvil_binary, tmp_path, monkeypatch):

@@ -9,6 +9,7 @@ from typing import Any, cast
 import pytest
 import trio
 
+from keeper.chain.gas_estimates import GasEstimates
 from keeper.common.hashing import keccak
 from keeper.common.metrics import Metrics
 from keeper.common.store import Store
@@ -16,7 +17,6 @@ from keeper.devnet.drill.forks import ChainForks, copies_of
 from keeper.devnet.drill.solo_committee import SoloCommittee
 from keeper.node.components import NodeComponents
 from keeper.policy_runtime.auction.bid_pool import COMMIT, REVEAL
-from keeper.policy_runtime.auction.execution_gas import ExecutionGas
 from keeper.policy_runtime.auction.runner import AuctionRunner
 from keeper.settings.keys import address_of
 from keeper.settings.parameters import Parameters
@@ -44,7 +44,6 @@ class Road:
     frames: list[bytes] = field(default_factory=list)
     entries: list[Entry] = field(default_factory=list)
     revealed: list[bytes] = field(default_factory=list)
-    execution_gas: ExecutionGas = field(default_factory=ExecutionGas)
 
     def publish(self, topic: Topic, frame: bytes) -> None:
         assert topic is Topic.BIDS
@@ -74,7 +73,7 @@ def parts_of(
         p2p=road,
         recorder=road,
         watchers={chain: copy.watcher for chain, copy in copies.by_chain.items()},
-        executor=SimpleNamespace(mode=mode),
+        executor=SimpleNamespace(mode=mode, gas=GasEstimates()),
         random_bytes=lambda size: b"\x07" * size,
     )
     return cast(NodeComponents, found)

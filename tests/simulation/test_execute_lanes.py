@@ -10,6 +10,7 @@ import trio.lowlevel
 
 from keeper.chain.evm import rlp
 from keeper.chain.finality import DepthFinality
+from keeper.chain.gas_estimates import CallKind
 from keeper.chain.port import BlockRef, Call, Fees, Level, Receipt, Simulation
 from keeper.chain.simulated import CallFrame, Reverted, SimulatedChain
 from keeper.common.errors import LocalError, RemoteFault
@@ -505,22 +506,34 @@ def gate(frame: CallFrame) -> bytes:
     return b""
 
 
-async def test_dependent_calls_are_sent_together_and_mined_in_one_block() -> None:
-    pair = [intent(32, to=FUSED, data=b"approve"), intent(33, to=FUSED, data=b"use", gas=90_000)]
+async def test_without_state_overrides_a_dependent_call_is_estimated_after_the_first() -> None:
+    pair = [intent(32, to=FUSED, data=b"approve"), intent(33, to=FUSED, data=b"use")]
     async with rig() as at, trio.open_nursery() as nursery:
         at.chain.contracts[FUSED] = gate
         nursery.start_soon(at.executor.submit_together, pair)
-        tasks = [await sent(at, each) for each in pair]
-        assert [task.nonce for task in tasks] == [0, 1]
-        assert tasks[1].attempts[0].gas == 90_000
+        await sent(at, pair[0])
+        assert at.state(pair[1]) is TaskState.PLANNED
+        await at.block()
+        assert (await sent(at, pair[1])).nonce == 1
         await at.block(4)
         first, second = await at.executor.submit_together(pair)
-        assert (first.succeeded, second.succeeded, first.block) == (True, True, second.block)
+        assert (first.succeeded, second.succeeded, first.block + 1) == (True, True, second.block)
         assert at.executor._workers[CHAIN, SenderRole.URGENT].hints == {}
 
 
+async def test_a_receipt_updates_the_estimate_of_its_kind() -> None:
+    async with rig() as at, trio.open_nursery() as nursery:
+        delivery = intent(36, kind=CallKind.BRIDGE_DELIVERY, bridge=b"b")
+        nursery.start_soon(at.executor.submit, delivery)
+        task = await sent(at, delivery)
+        await at.block(4)
+        receipt = await at.chain.receipt(task.attempts[0].hash)
+        assert receipt is not None
+        assert at.executor.gas.units(CHAIN, CallKind.BRIDGE_DELIVERY, b"b") == receipt.gas_used
+
+
 async def test_a_dependent_call_is_not_sent_without_its_predecessor() -> None:
-    pair = [intent(34, fee_cap=Wei(1), deadline=4), intent(35, gas=90_000)]
+    pair = [intent(34, fee_cap=Wei(1), deadline=4), intent(35)]
     async with rig() as at, trio.open_nursery() as nursery:
         nursery.start_soon(at.executor.submit_together, pair)
         while at.state(pair[1]) is None:

@@ -8,7 +8,7 @@ import json
 import shutil
 import subprocess
 import tempfile
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import asdict, dataclass
 from itertools import count
@@ -17,6 +17,7 @@ from typing import Any
 
 import pytest
 
+from keeper.chain.gas_estimates import MEASURED, CallKind
 from keeper.devnet.chains import Anvil
 
 VERSION = "10.1.3"
@@ -145,6 +146,26 @@ def node_process() -> Iterator[subprocess.Popen[str]]:
     pipes: dict[str, Any] = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
     with subprocess.Popen(command, cwd=HOME, text=True, **pipes) as process:
         yield process
+
+
+def assert_figures(kind: CallKind, osaka: int, amsterdam: int) -> None:
+    """Check the figures behind the keeper's estimate against a measurement, within 1 %."""
+    assert (osaka, amsterdam) == pytest.approx(MEASURED[kind], rel=0.01), kind
+
+
+async def regular_blocks(anvil: Anvil) -> None:
+    """Give blocks a fixed interval, because the gas of a lending pool depends on its interest."""
+    await anvil.rpc.call("anvil_setBlockTimestampInterval", [12])
+
+
+async def under_both(anvil: Anvil, receipts: Mapping[str, Any]) -> dict[str, tuple[int, int]]:
+    """Print and return the gas of named transactions under Osaka and under Amsterdam."""
+    used, found = await replay(anvil), {}
+    for name, receipt in receipts.items():
+        osaka, amsterdam = receipt["gasUsed"], used[receipt["transactionHash"].to_0x_hex()]
+        print(f"{name}: {osaka:,} gas under Osaka, {amsterdam:,} under Amsterdam")
+        found[name] = osaka, amsterdam
+    return found
 
 
 async def replay(anvil: Anvil) -> dict[str, int]:

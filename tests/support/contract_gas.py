@@ -28,6 +28,7 @@ from tests.support.contracts import (
     ETH_USD,
     ETHER,
     HAND_OVER,
+    NETWORK,
     NEVER,
     USD,
     Receipt,
@@ -205,11 +206,21 @@ def account_rows(evm: Evm) -> Iterator[Row]:
     }
     leaf = leaves.CREDIT.leaf(*world.place("Perps"), **credit)
     yield Row("Perps.apply_credit", bring(world, "Perps", "apply_credit", leaf, credit).gas)
+    credit["nonce"] = 3
+    leaf = leaves.CREDIT.leaf(*world.place("Perps"), **credit)
+    renewed = bring(world, "Perps", "apply_credit", leaf, credit)
+    yield Row("Perps.apply_credit: renewal", renewed.gas)
     for closes, name in ((False, "to grow: two markets held"), (True, "to close")):
         order = ("Perps", "order", 0, ETH_USD, E8, closes, 0)
         yield Row(f"Perps.order {name}", world.call(*order, sender="other").gas)
         tell_again(world)
         yield Row(f"Perps.fill {name}", fill(world, "other").gas)
+    for text in (b"first", b"later"):
+        leaf = leaves.header_leaf(NETWORK, EPOCH, world.view + 1, keccak(text))
+        sealed = world.seal(leaf, keccak(b"decision"), *FILLER)
+        header = (sealed.seal, sealed.proof(leaf), keccak(text))
+        recorded = world.call("Snapshots", "record_header", *header)
+    yield Row("Snapshots.record_header", recorded.gas)
 
 
 def withdrawal(world: World, nonce: int) -> tuple[Receipt, Receipt]:

@@ -23,6 +23,7 @@ from keeper.bridges.port import (
     brings,
 )
 from keeper.bridges.services import ServiceAnswer
+from keeper.chain.gas_estimates import GasEstimates
 from keeper.chain.port import BlockRef, Call, Fees, Header, Level, Log, Receipt, Simulation
 from keeper.chain.reads import ReadResults
 from keeper.common.abi import balance_of, calldata
@@ -291,7 +292,7 @@ class MemoryExecutor:
     """A durable ledger that learns about blocks and reorgs only when `follow` is called."""
 
     def __init__(self, world: "World", mode: Mode) -> None:
-        self._world, self.mode = world, mode
+        self._world, self.mode, self.gas = world, mode, GasEstimates()
         self.tasks: dict[bytes, LedgerTask] = {}
         self.planned_at: dict[bytes, float] = {}
         self._changed = trio.Event()

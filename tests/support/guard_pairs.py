@@ -4,10 +4,12 @@ from collections.abc import AsyncIterator, Mapping
 from contextlib import asynccontextmanager
 from decimal import Decimal
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any, cast
 
 import trio
 
+from keeper.chain.gas_estimates import GasEstimates
 from keeper.common.metrics import Metrics
 from keeper.common.store import Store
 from keeper.common.units import PPM
@@ -71,7 +73,8 @@ class PairWorld:
         self.home = Path()
 
     def context(self, *, live: bool = True, name: str = "hyperliquid") -> VenueContext:
-        evm = LendingVenues({}, cast(Any, None), (), cast(Any, None), FUNDS, self.store, clock=now)
+        executor = cast(Any, SimpleNamespace(gas=GasEstimates()))
+        evm = LendingVenues({}, cast(Any, None), (), executor, FUNDS, self.store, clock=now)
         return VenueContext(
             name, self.section, self.home, live, self.margin, evm, lambda: OPERATOR, lambda: "", now
         )

@@ -13,6 +13,7 @@ from unittest.mock import Mock
 
 import trio
 
+from keeper.chain.gas_estimates import GasEstimates
 from keeper.chain.index.accounts import Indexed
 from keeper.common.metrics import Metrics
 from keeper.common.store import Store
@@ -122,7 +123,7 @@ class Shop:
                 archive=self.archive,
                 p2p=SimpleNamespace(peers=lambda: self.peers),
                 recorder=SimpleNamespace(heard=None),
-                executor=SimpleNamespace(unsigned=dict),
+                executor=SimpleNamespace(unsigned=dict, gas=GasEstimates()),
                 watchers={chain: Watched(chain, self.active_alerts) for chain in (A, B)},
             ),
         )

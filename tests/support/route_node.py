@@ -53,7 +53,7 @@ async def run(home: Path, me: int, ports: list[int]) -> None:
     start = genesis(setting)
     prices = {market: AgreedPrice(market, price, False) for market, price in PRICES.items()}
     snapshot = replace(start, book=replace(start.book, prices=prices))
-    costs = ExecutionCosts(spec, chains, settings.coins, ())
+    costs = ExecutionCosts(spec, chains, settings.coins, (), parts.executor.gas)
     bridge_relayers = BridgeRelayers(cast(Any, parts), settings)
     work = routing_of(cast(Any, parts), settings, setting, costs, dict, bridge_relayers.traffic)
     assert work is not None

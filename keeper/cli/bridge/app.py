@@ -26,6 +26,7 @@ from keeper.common.units import ChainId, symbol_text
 from keeper.settings import config, keys
 from keeper.settings.home import write_settings
 from keeper.transactions.accounts import account_of
+from keeper.transactions.ledger import stored_gas_estimates
 from keeper.transactions.request import SenderRole
 
 app = typer.Typer(no_args_is_help=True, help="Add, check and test bridges for the guard's funds.")
@@ -155,8 +156,11 @@ def list_(home: Home = Path(), as_json: JsonFlag = False) -> None:
     if routes:
         account = account_of(keys.of(settings), SenderRole.SETTLEMENT)
         asked = [(bridge, crossing, 0) for _, bridge, crossing in routes]
+        gas = stored_gas_estimates(settings.store_file)
         quotes = trio.run(
-            over_all, settings.endpoints, lambda ports: check_routes(ports, asked, account)
+            over_all,
+            settings.endpoints,
+            lambda ports: check_routes(ports, asked, account, estimates=gas),
         )
         rows = [_plain(route[0], quote) for route, quote in zip(routes, quotes, strict=True)]
     if as_json:

@@ -31,6 +31,7 @@ from keeper.settings import config, keys
 from keeper.transactions.accounts import sender_for
 from keeper.transactions.batch_sender import BatchCall
 from keeper.transactions.cli_sender import CliSender
+from keeper.transactions.ledger import stored_gas_estimates
 from keeper.transactions.request import SenderRole
 from keeper.transactions.signer import Sender
 
@@ -78,9 +79,11 @@ def send_test_transfer(
     else:
 
         def check(units: int) -> RouteQuote:
-            route = [(bridge, crossing, units)]
+            route, gas = [(bridge, crossing, units)], stored_gas_estimates(settings.store_file)
             quotes: list[RouteQuote] = trio.run(
-                over_all, endpoints, lambda ports: check_routes(ports, route, sender.address)
+                over_all,
+                endpoints,
+                lambda ports: check_routes(ports, route, sender.address, estimates=gas),
             )
             return quotes[0]
 

@@ -4,15 +4,16 @@ from collections import Counter
 from collections.abc import Mapping, Sequence
 from contextlib import closing, suppress
 from dataclasses import dataclass, replace
+from functools import partial
 
 import trio
 
 from keeper.bridges import known
 from keeper.bridges.quotes import amount_text
 from keeper.bridges.settings import bridges_of_home
-from keeper.chain import gas_budgets
 from keeper.chain.evm.client import EvmChain
 from keeper.chain.evm.connect import over_all
+from keeper.chain.gas_estimates import CallKind, GasEstimates
 from keeper.chain.port import BlockRef, Call
 from keeper.common.abi import address, answers, balance_of, calldata
 from keeper.common.errors import ConfigError, RemoteFault
@@ -23,11 +24,11 @@ from keeper.common.units import ChainId
 from keeper.guard.formatting import dollars
 from keeper.guard.rescue import RescueState
 from keeper.guard.store import GuardStore
-from keeper.guard.unwind_quote import GAS as RESCUE_GAS
 from keeper.node.monitoring import gas_balance
 from keeper.settings import network
 from keeper.settings.config import Config
 from keeper.transactions.accounts import ACCOUNT_NAMES
+from keeper.transactions.ledger import stored_gas_estimates
 from keeper.venues.port import outputs
 
 ACCOUNTS = {name: role for role, name in ACCOUNT_NAMES.items()}
@@ -124,12 +125,13 @@ def read_holdings(
     """Return each account's holding on each chain. A chain that fails does not hide the others."""
     guarded, incoming = _read_guard(settings)
     tokens = {chain: [*_configured_tokens(settings, chain), *extra_tokens] for chain in chains}
+    estimates = stored_gas_estimates(settings.store_file)
     found: dict[ChainId, list[AccountBalances]] = {}
 
     async def read(port: EvmChain) -> None:
         try:
             found[port.id] = await _read_chain(
-                settings, port, accounts, tokens[port.id], guarded, incoming[port.id]
+                settings, port, accounts, tokens[port.id], guarded, incoming[port.id], estimates
             )
         except RemoteFault as fault:
             found[port.id] = [
@@ -214,6 +216,7 @@ async def _read_chain(
     tokens: Sequence[bytes],
     guarded: set[str],
     incoming: int,
+    estimates: GasEstimates,
 ) -> list[AccountBalances]:
     at = (await port.head()).ref
     tokens = list(dict.fromkeys([*tokens, *await _venue_tokens(settings, port, guarded, at)]))
@@ -229,18 +232,15 @@ async def _read_chain(
             if balance:
                 held[owner].append((WalletToken(token, name, min(decimals, 255)), balance))
     natives, fees = await port.balances(list(accounts.values())), await port.fees()
+    estimates.observe(port.id, fees.amsterdam)
     found = []
     for (name, account), native in zip(accounts.items(), natives, strict=True):
         holding = AccountBalances(name, account, port.id, native, tuple(held[name]))
         holding = replace(holding, incoming=incoming if name == "guard" else 0)
-        purpose, gas, actions = _gas_need(settings, holding, guarded, fees.amsterdam)
+        purpose, gas, actions = _gas_need(settings, holding, guarded, estimates)
         wei = actions * (gas * (fees.base + fees.tip) + fees.data)
         if purpose in _MONITORED:
-            wei += (
-                gas_balance.FEW
-                * gas_budgets.TRANSACTION.units(fees.amsterdam)
-                * (2 * fees.base + fees.tip)
-            )
+            wei += gas_balance.FEW * estimates.largest(port.id) * (2 * fees.base + fees.tip)
         found.append(replace(holding, purpose=purpose, recommended=_rounded_up(wei)))
     return found
 
@@ -253,33 +253,31 @@ def _symbol(reply: bytes) -> str:
 
 
 def _gas_need(
-    settings: Config, holding: AccountBalances, guarded: set[str], amsterdam: bool
+    settings: Config, holding: AccountBalances, guarded: set[str], estimates: GasEstimates
 ) -> tuple[str, int, int]:
     """Return why an account needs gas on a chain, the gas of one action, and how many actions."""
     here = {name: row for name, row in settings.venues.items() if row.get("chain") == holding.chain}
+    gas = partial(estimates.largest, holding.chain)
     if holding.name == "guard" and guarded:
         if any(venue.partition("/")[0] in here for venue in guarded):
-            return "rescues", RESCUE_GAS + gas_budgets.BRIDGE_DELIVERY.units(amsterdam), RESERVE
+            return "rescues", gas(CallKind.UNWIND) + gas(CallKind.BRIDGE_DELIVERY), RESERVE
         origins = {way.origin for one in bridges_of_home(settings) for way in one.crossings()}
         if holding.chain in origins:
-            return "sending funds over a bridge", gas_budgets.BRIDGE_SEND.units(amsterdam), RESERVE
+            send = gas(CallKind.APPROVAL) + gas(CallKind.BRIDGE_SEND)
+            return "sending funds over a bridge", send, RESERVE
     if holding.incoming:
-        return "delivering a transfer", gas_budgets.BRIDGE_DELIVERY.units(amsterdam), RESERVE
+        return "delivering a transfer", gas(CallKind.BRIDGE_DELIVERY), RESERVE
     if not settings.alone:
-        return "network duties", gas_budgets.DUTY.units(amsterdam), RESERVE
+        return "network duties", gas(), RESERVE
     liquidates = settings.modes.get("liquidation") != "off"
     if (
         holding.name == "operator"
         and liquidates
         and any(row.get("liquidate", True) for row in here.values())
     ):
-        return "liquidations", gas_budgets.DUTY.units(amsterdam), RESERVE
+        return "liquidations", gas(), RESERVE
     if holding.tokens:
-        return (
-            "withdrawing its tokens",
-            gas_budgets.TOKEN_TRANSFER.units(amsterdam),
-            2 * len(holding.tokens),
-        )
+        return "withdrawing its tokens", gas(CallKind.TOKEN_TRANSFER), 2 * len(holding.tokens)
     return "", 0, 0
 
 

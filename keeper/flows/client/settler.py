@@ -2,11 +2,11 @@
 
 from dataclasses import dataclass
 
+from keeper.chain.gas_estimates import CallKind
 from keeper.common.abi import word
 from keeper.common.hashing import keccak
 from keeper.common.units import ceil_div, ppm_ceil, symbol
 from keeper.contracts import encode_call, topic
-from keeper.contracts.gas import APPROVAL, amsterdam_increase
 from keeper.contracts.order import OnchainOrder, Order, resolve
 from keeper.contracts.records.events import address
 from keeper.flows.client.account import vaults
@@ -16,21 +16,15 @@ from keeper.settings.network import ChainSpec, Token
 
 FEE_PPM, FEE_UUSD = 2_000, 50_000
 """The default offer, before gas. It is about three times the built-in filler's minimum."""
-_GAS = {
-    "monitor": (0, 0),
-    "withdraw": (100_000, amsterdam_increase("Vault.request_withdraw")),
-    "order": (350_000, amsterdam_increase(APPROVAL, "Intents.open")),
-    "trade": (
-        250_000,
-        amsterdam_increase("Perps.request_credit", "Perps.order to grow: two markets held"),
-    ),
-    "fill": (500_000, 2 * amsterdam_increase(APPROVAL, "Intents.fill")),
+_CALLS = {
+    "monitor": (),
+    "withdraw": (CallKind.WITHDRAWAL_REQUEST,),
+    "order": (CallKind.APPROVAL, CallKind.OPEN_ORDER),
+    "trade": (CallKind.CREDIT_REQUEST, CallKind.TRADE),
+    "fill": (CallKind.APPROVAL, CallKind.FILL_ORDER) * 3,
 }
-"""Action → its gas under Osaka, rounded up, and the increase under Amsterdam.
-
-An action includes its approval or credit request. A fill counts twice, because the gas price may
-rise before it.
-"""
+"""The calls that each action pays for. A fill counts three times, because the gas price may rise
+before it."""
 _GAS_COINS = (symbol("ETH-USD"), symbol("WETH"))
 
 
@@ -50,9 +44,8 @@ def gas_cost(
     connection: Connection, chain: ChainSpec, action: str, prices: dict[bytes, int]
 ) -> int:
     """Return an action's gas cost in µUSD, valued as ether; 0 if the network has no ether price."""
-    gas, increase = _GAS[action]
-    if connection.head(chain.id).amsterdam:
-        gas += increase
+    amsterdam = connection.head(chain.id).amsterdam
+    gas = sum(kind.assumed(amsterdam) for kind in _CALLS[action])
     coin_e8 = next((prices[name] for name in _GAS_COINS if name in prices), 0)
     return ceil_div(gas * int(connection.request(chain.id, "eth_gasPrice"), 16) * coin_e8, 10**20)
 

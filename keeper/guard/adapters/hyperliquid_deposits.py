@@ -20,6 +20,7 @@ from keeper.bridges.cctp.fees import BURN_LIMIT
 from keeper.bridges.cctp.message import FAST
 from keeper.bridges.port import BridgeCall
 from keeper.bridges.services import Fetch
+from keeper.chain.gas_estimates import CallKind
 from keeper.common.abi import calldata, word
 from keeper.common.hex_input import read_address
 from keeper.common.units import PPM, ChainId, ppm_ceil, symbol
@@ -143,7 +144,7 @@ class HookDeposits:
             if account.sources and (chain, symbol("USDC")) not in account.sources:
                 continue
             funds, where = balances.funds[chain], known.chain_name(chain)
-            gas = balances.deposit_gas(chain)
+            gas = balances.gas.with_approval(chain, CallKind.BRIDGE_SEND)
             source = FundingSource(
                 RescueMethod.BRING,
                 f"deposit {chain}",

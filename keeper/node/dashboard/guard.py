@@ -5,7 +5,6 @@ from collections import defaultdict, deque
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Any
 
-from keeper.chain import gas_budgets
 from keeper.common.units import PPM, ChainId
 from keeper.guard.history import phase_of
 from keeper.guard.margin.directory import lending_of
@@ -194,7 +193,7 @@ class GuardDashboard:
             funds = venues.balances.funds[chain]
             if funds.number and (venues.chains[chain].has_accounts or any(funds.tokens.values())):
                 price = max(venues.balances.gas_price(chain), 1)
-                units = gas_budgets.TRANSACTION.units(venues.balances.is_amsterdam(chain))
+                units = venues.balances.gas.largest(chain)
                 yield chain, funds.native, funds.native // (price * units)
 
     def coin_price(self, chain: ChainId) -> int:

@@ -69,7 +69,7 @@ class NetworkDashboard:
         lanes = SenderRole if config.node.mode == "live" else ()
         senders = {lane.value: account_of(parts.keys, lane) for lane in lanes}
         self._gas_balances = GasBalanceMonitor(
-            chains, senders, time.time, parts.executor.unsigned, GAS_S
+            chains, senders, time.time, parts.executor.unsigned, GAS_S, parts.executor.gas
         )
         self._money = Earnings(
             event_log, TransactionLedger(parts.store), self._gas_balances, self._coin

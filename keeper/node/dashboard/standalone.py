@@ -60,7 +60,12 @@ class StandaloneDashboard:
         # The guard reads its own gas with its other balances, so only liquidators are polled here.
         polled = {chain: chains[chain] for chain in liquidator_chains(config) if chain in chains}
         self._gas_balances = GasBalanceMonitor(
-            polled, paying, time.time, unsigned, LIQUIDATOR_EVERY_S if paying else CLOCK_EVERY_S
+            polled,
+            paying,
+            time.time,
+            unsigned,
+            LIQUIDATOR_EVERY_S if paying else CLOCK_EVERY_S,
+            ledger.gas,
         )
         self._money = Earnings(event_log, ledger, self._gas_balances, coin_price)
         self._event_log = event_log

@@ -19,8 +19,8 @@ from eth_abi.exceptions import DecodingError
 from eth_utils.address import to_checksum_address
 
 from keeper.bridges.known import chain_name
-from keeper.chain import gas_budgets
 from keeper.chain.evm import codec
+from keeper.chain.gas_estimates import GasEstimates
 from keeper.chain.provider_limits import RESTS
 from keeper.chain.rpc import RpcError
 from keeper.common.endpoint_url import shown
@@ -40,6 +40,7 @@ from keeper.settings.keys import Keys
 from keeper.settings.network import ChainSpec, NetworkSpec
 from keeper.settings.parameters import Parameters
 from keeper.transactions.accounts import ACCOUNT_NAMES, account_of
+from keeper.transactions.ledger import stored_gas_estimates
 from keeper.transactions.request import SenderRole
 
 SLOW_S = 1.0
@@ -152,10 +153,10 @@ def gas(
     balance: int,
     price: int,
     live: bool,
-    amsterdam: bool = False,
+    units: int,
 ) -> Finding:
-    """Check that an account can pay for its transactions."""
-    check, one = f"chain_{chain}_gas", max(1, price * gas_budgets.TRANSACTION.units(amsterdam))
+    """Check that an account can pay for its transactions of `units` gas each."""
+    check, one = f"chain_{chain}_gas", max(1, price * units)
     text = f"{lane} 0x{address.hex()} can pay for {balance // one} transactions"
     remedy = f"send the native token on {chain_name(chain)} to {to_checksum_address(address)}"
     if balance < one:
@@ -264,7 +265,8 @@ async def _chain(
         seen.found += await _history(chain, works, ask)
         lanes = tuple(SenderRole) if chain.contracts else lanes_of(settings, chain.id)
         live = settings.node.mode == "live"
-        seen.found += await _contents(spec, chain, mine, lanes, live, running, call)
+        estimates = stored_gas_estimates(settings.store_file)
+        seen.found += await _contents(spec, chain, mine, lanes, live, running, call, estimates)
     except (FlowkeeperError, DecodingError, ArithmeticError, *_MALFORMED) as error:
         text = f"{shown(best)} returned a malformed response: {type(error).__name__} {error}"
         remedy = "use another endpoint"
@@ -434,6 +436,7 @@ async def _contents(
     live: bool,
     running: bool,
     call: Call,
+    estimates: GasEstimates,
 ) -> list[Finding]:
     codes = {
         name: bytes.fromhex((await call("eth_getCode", to_checksum_address(at), "latest"))[2:])
@@ -456,12 +459,13 @@ async def _contents(
         found += await seat_cost(spec, partial(_read, call))
     if mine is None:
         return found
-    price = int(await call("eth_gasPrice"), 16)
+    estimates.observe(chain.id, amsterdam)
+    price, units = int(await call("eth_gasPrice"), 16), estimates.largest(chain.id)
     for lane in lanes:
         address = account_of(mine, lane)
         who = to_checksum_address(address)
         balance = int(await call("eth_getBalance", who, "latest"), 16)
-        found.append(gas(chain.id, ACCOUNT_NAMES[lane], address, balance, price, live, amsterdam))
+        found.append(gas(chain.id, ACCOUNT_NAMES[lane], address, balance, price, live, units))
         mined, pending = [
             int(await call("eth_getTransactionCount", who, tag), 16)
             for tag in ("latest", "pending")

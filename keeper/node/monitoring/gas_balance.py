@@ -7,7 +7,7 @@ from dataclasses import dataclass
 
 import trio
 
-from keeper.chain import gas_budgets
+from keeper.chain.gas_estimates import GasEstimates
 from keeper.chain.port import Chain, Fees
 from keeper.chain.reads import ReadResults, read
 from keeper.common.aligned_sleep import rest
@@ -58,6 +58,7 @@ class GasBalanceMonitor:
         clock: returns unix seconds.
         unsigned: returns the accounts that cannot sign now, with the reasons.
         every_s: the time between two reads.
+        estimates: provides the gas of one transaction.
     """
 
     def __init__(
@@ -67,8 +68,9 @@ class GasBalanceMonitor:
         clock: Callable[[], float],
         unsigned: Callable[[], Mapping[bytes, str]] = dict,
         every_s: float = EVERY_S,
+        estimates: GasEstimates | None = None,
     ) -> None:
-        self._every_s = every_s
+        self._every_s, self._estimates = every_s, estimates or GasEstimates()
         self._fees: dict[ChainId, tuple[float, Fees]] = {}
         self._chains, self._senders, self._clock = chains, senders, clock
         self._unsigned = unsigned
@@ -107,7 +109,8 @@ class GasBalanceMonitor:
         if fees is None or trio.current_time() - read_at > _FEES_S:
             fees = await chain.fees()
             self._fees[chain.id] = trio.current_time(), fees
-        units = gas_budgets.TRANSACTION.units(fees.amsterdam)
+            self._estimates.observe(chain.id, fees.amsterdam)
+        units = self._estimates.largest(chain.id)
         one = max(1, (2 * (reading.base_fee or fees.base) + fees.tip) * units)
         return {
             name: GasBalance(address, wei, wei // one)

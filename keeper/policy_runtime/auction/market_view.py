@@ -14,6 +14,7 @@ from contextlib import suppress
 
 import trio
 
+from keeper.chain.gas_estimates import CallKind, GasEstimates
 from keeper.chain.port import Call, Chain
 from keeper.common.aligned_sleep import rest
 from keeper.common.errors import RemoteFault
@@ -23,12 +24,11 @@ from keeper.common.units import ChainId
 from keeper.contracts import encode_call
 from keeper.contracts.records.events import WORD, unsigned
 from keeper.policy_runtime.auction.bidder import DesiredBid
-from keeper.policy_runtime.auction.execution_gas import ExecutionGas
 from keeper.settings.network import SECONDS, NetworkSpec
 from keeper.snapshot.clearing import breakers
 from keeper.snapshot.competition.task import LiquidationTask
 from keeper.snapshot.derive import Setting, Snapshot, near_limit
-from keeper.venues.port import gas_of
+from keeper.venues.port import urgent_price
 from policies import api
 
 BONUS_FIELD = 7
@@ -79,6 +79,7 @@ class ExecutionCosts:
         chains: queried for fees and bonuses.
         coins: the market that prices each chain's native token.
         markets: the markets whose bonuses are read.
+        estimates: receives each chain's gas schedule.
     """
 
     def __init__(
@@ -87,9 +88,10 @@ class ExecutionCosts:
         chains: Mapping[ChainId, Chain],
         coins: Mapping[ChainId, bytes],
         markets: Collection[bytes],
+        estimates: GasEstimates,
     ) -> None:
         self._network, self._chains, self._coins = network, chains, coins
-        self._markets = markets
+        self._markets, self._estimates = markets, estimates
         self._seen: dict[ChainId, tuple[int, float]] = {}
         self.bonuses: dict[Place, int] = {}
         self._wanted_at = self._refreshed_at = -math.inf
@@ -126,10 +128,11 @@ class ExecutionCosts:
     async def look(self, chain: Chain) -> None:
         """Read one chain's fees. If it does not respond, the previous value ages."""
         try:
-            found = await gas_of(chain, 0)
+            fees = await chain.fees()
         except RemoteFault:
             return
-        self._seen[chain.id] = found.price_wei, trio.current_time()
+        self._estimates.observe(chain.id, fees.amsterdam)
+        self._seen[chain.id] = urgent_price(fees), trio.current_time()
 
     def coin_price(self, chain: ChainId, snapshot: Snapshot) -> int:
         """Return the agreed price of a chain's native token in 10**-8 USD, or 0 if unknown."""
@@ -156,7 +159,7 @@ def market_view(
     bond_free: int,
     margin_account: bytes,
     watched: Collection[bytes] = (),
-    execution_gas: ExecutionGas | None = None,
+    estimates: GasEstimates | None = None,
 ) -> api.MarketView:
     """Return the market view of a finalized snapshot.
 
@@ -169,9 +172,9 @@ def market_view(
         bond_free: this keeper's free bond, in its smallest unit.
         margin_account: this keeper's margin account, whose collateral is its inventory.
         watched: accounts to include regardless of their health.
-        execution_gas: the measured gas of executions, for the tasks' cost.
+        estimates: provides the gas of executing a task.
     """
-    measured = execution_gas or ExecutionGas()
+    estimates = estimates or GasEstimates()
     parameters = snapshot.parameters(setting)
     margin, per_unit = parameters.margin, parameters.competition.bond_per_unit
     decimals = {market.symbol: market.decimals for market in margin.markets}
@@ -201,7 +204,8 @@ def market_view(
             if leg.kind is LegKind.COLLATERAL and leg.size > 0
         ),
         tasks=tuple(
-            _task(task, per_unit, bonuses, measured.units(task.target.chain)) for task in tasks
+            _task(task, per_unit, bonuses, estimates.units(task.target.chain, CallKind.AWARD))
+            for task in tasks
         ),
         breakers=_breakers(snapshot),
         heads=tuple((ref.chain, ref.number) for ref in snapshot.header.cut),

@@ -85,6 +85,7 @@ class AuctionRunner:
             {chain: watcher.chain for chain, watcher in parts.watchers.items()},
             coins,
             [market.symbol for market in parts.parameters.margin.markets],
+            parts.executor.gas,
         )
         self._offer_body, self._on_state = offer_body, on_state
         self._mode = mode or parts.executor.mode
@@ -215,7 +216,7 @@ class AuctionRunner:
             self.costs.bonuses,
             self._free_bond(),
             self._parts.network.account(self._parts.keys.address),
-            execution_gas=self._parts.recorder.execution_gas,
+            estimates=self._parts.executor.gas,
         )
 
     def _free_bond(self) -> int:

@@ -19,8 +19,8 @@ import msgspec
 import structlog
 import trio
 
+from keeper.chain.gas_estimates import CallKind
 from keeper.chain.index.watcher import Watcher
-from keeper.chain.measured_gas import MeasuredGas
 from keeper.common.errors import RemoteFault
 from keeper.common.hashing import keccak
 from keeper.common.metrics import Metrics
@@ -98,7 +98,6 @@ class Filler(PolicyLoop):
         self._busy: dict[bytes, Deliverable] = {}
         self._delivered: set[bytes] = set()
         self._failures = Counter[bytes]()
-        self._gas = MeasuredGas(0)
         self._refused: dict[bytes, str] = {}
         self._bids: list[DesiredBid] = []
         self._free: dict[Place, int] = {}
@@ -234,8 +233,11 @@ class Filler(PolicyLoop):
         self._free = {(ChainId(r.chain), r.asset): r.available - r.reserved for r in rows}
         self._counted = counted
         orders = orders_of(self._network, self._in_force(snapshot), snapshot, found, turns, rebates)
+        gas = self._executor.gas.with_approval
         orders = tuple(
-            msgspec.structs.replace(one, gas_units=self._gas.units(one.destination))
+            msgspec.structs.replace(
+                one, gas_units=gas(ChainId(one.destination), CallKind.FILL_ORDER)
+            )
             for one in orders
         )
         return msgspec.structs.replace(shown, inventory=rows, orders=orders, bridges=self.lanes())
@@ -317,7 +319,7 @@ class Filler(PolicyLoop):
         approve, fill = one.calls(self._account)
         try:
             async with lock:
-                approval = outcome = await self._submit(one, approve, deadline)
+                outcome = await self._submit(one, approve, deadline)
                 if outcome.succeeded:
                     outcome = await self._submit(one, fill, deadline)
         except RemoteFault as fault:
@@ -334,9 +336,6 @@ class Filler(PolicyLoop):
         log.info(
             "order_delivery", order=order.hex(), status=outcome.status.value, detail=outcome.detail
         )
-        if outcome.succeeded:
-            sent = (approval.transaction, outcome.transaction)
-            await self._gas.measure(chain, self._watchers[chain].chain, sent)
 
     async def _submit(self, one: Deliverable, call: Call, deadline: int) -> TaskOutcome:
         attempt = deadline.to_bytes(8, "big") + bytes([self._failures[one.open.id]])

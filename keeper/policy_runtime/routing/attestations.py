@@ -67,7 +67,9 @@ class AttestedDeliveries:
         call = bridge.brought(transfer)
         deadline = (await self._chains[call.chain].head()).timestamp + DELIVER.life_s
         key = keccak(b"attested" + one.id + deadline.to_bytes(8, "big"))
-        intent = DELIVER.intent(key, call, deadline, "deliver an own transfer", value=call.value)
+        intent = DELIVER.intent(
+            key, call, deadline, "deliver an own transfer", value=call.value, bridge=one.bridge
+        )
         outcome = await self._executor.submit(intent, settled=False)
         if outcome.succeeded:
             self.delays.pop(one.id, None)

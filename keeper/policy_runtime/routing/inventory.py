@@ -19,8 +19,6 @@ from policies import api
 
 log = structlog.get_logger(__name__)
 
-GAS_UNITS = 300_000
-"""The gas of an approval and a transfer, until a lane has a measurement."""
 STOPPED = 2
 """The breaker level that stops a lane."""
 _MAX_WIDE, _MAX_INT64 = (1 << 127) - 1, (1 << 63) - 1
@@ -78,7 +76,7 @@ def stops(shown: api.MarketView) -> Callable[[Quoted], bool]:
 
 
 def coin_cost(
-    gas: api.Gas | None, price: AssetPrice | None, value: int, gas_units: int = GAS_UNITS
+    gas: api.Gas | None, price: AssetPrice | None, value: int, gas_units: int
 ) -> int | None:
     """Return a transfer's native token cost in the asset's unit, rounded up; None if unknown."""
     if gas is None or price is None or price.price <= 0:

@@ -23,7 +23,7 @@ from keeper.bridges.settings import bridges_of
 from keeper.bridges.shipment_store import ShipmentStore
 from keeper.bridges.shipments import Place, Shipment, busy, stocks
 from keeper.bridges.statistics import LaneTraffic, lane_now, seen_of
-from keeper.chain.measured_gas import MeasuredGas
+from keeper.chain.gas_estimates import CallKind
 from keeper.chain.port import Call, Chain
 from keeper.common.errors import RemoteFault
 from keeper.common.metrics import Metrics
@@ -115,8 +115,6 @@ class RoutingRunner(PolicyLoop):
         self.follower = ShipmentFollower(
             executor, chains, bridges, account, limits, book, tokens, metrics
         )
-        self.gas = MeasuredGas(inventory.GAS_UNITS)
-        """The gas of sending a transfer, by bridge address and crossing."""
         self.quotes: tuple[api.BridgeQuote, ...] = ()
         """The lanes of the latest round. The filler prices the way back with them."""
         self._refused_tasks: set[bytes] = set()
@@ -188,7 +186,7 @@ class RoutingRunner(PolicyLoop):
                 gas.get(crossing.origin),
                 prices.get(crossing.asset),
                 terms.value,
-                self.gas.units((address, crossing)),
+                self._executor.gas.with_approval(crossing.origin, CallKind.BRIDGE_SEND, address),
             )
             lane = lane_now(bridge, crossing, terms, seen)
             doubt = self.follower.doubt(bridge)
@@ -280,14 +278,19 @@ class RoutingRunner(PolicyLoop):
 
     async def _send(self, found: Permit) -> None:
         """Send the transactions in order. The tracker follows the outcome of the last one."""
-        one, sent = found.shipment, list[bytes]()
+        one = found.shipment
         try:
             head = await self._chains[one.crossing.origin].head()
             deadline = head.timestamp + SHIP.life_s
             for place, send in enumerate(found.sends):
                 last = place == len(found.sends) - 1
                 intent = SHIP.intent(
-                    one.key(place, last), send, deadline, one.why, value=send.value
+                    one.key(place, last),
+                    send,
+                    deadline,
+                    one.why,
+                    value=send.value,
+                    bridge=one.bridge,
                 )
                 outcome = await self._executor.submit(intent, settled=False)
                 if not outcome.succeeded:
@@ -296,13 +299,10 @@ class RoutingRunner(PolicyLoop):
                         detail=outcome.detail,
                     )  # fmt: skip
                     return
-                sent.append(outcome.transaction)
         except RemoteFault as fault:
             log.warning("shipment_not_sent", shipment=one.id.hex(), error=str(fault))
-            return
         finally:
             self.follower.handed_over(one)
-        await self.gas.measure((one.bridge, one.crossing), self._chains[one.crossing.origin], sent)
 
 
 def routing_of(

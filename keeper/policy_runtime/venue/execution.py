@@ -15,6 +15,7 @@ from typing import TypeVar
 
 import msgpack
 
+from keeper.chain.gas_estimates import CallKind
 from keeper.chain.port import Call as Read
 from keeper.chain.port import Fees, Receipt, Simulation
 from keeper.common.errors import RemoteFault
@@ -328,6 +329,7 @@ class _Work:
             why=self.begun.act.why,
             sender=self.keeper,
             code=code,
+            kind=CallKind.LIQUIDATION,
         )
         return await self.executor.submit(intent, settled=False, on_simulated=on_simulated)
 

@@ -23,7 +23,7 @@ def test_small_trades_on_an_expensive_hub_never_break_even():
     assert costs("--trade", "1000")["break_even_volume"] is None
 
 
-def test_amsterdam_adds_the_measured_increase():
+def test_amsterdam_has_its_own_measurements():
     prices = ("--venue-gwei", "0", "--token-price", "1000")
-    assert costs(*prices)["gas"] == pytest.approx(30 * 0.175)
-    assert costs(*prices, "--amsterdam")["gas"] == pytest.approx(30 * (0.175 + 0.08242 + 0.104032))
+    assert costs(*prices)["gas"] == pytest.approx(30 * (0.06272 + 0.095449))
+    assert costs(*prices, "--amsterdam")["gas"] == pytest.approx(30 * (0.071508 + 0.199481))

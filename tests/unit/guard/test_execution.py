@@ -5,6 +5,7 @@ from types import SimpleNamespace
 import pytest
 
 from keeper.bridges.port import BridgeCall
+from keeper.chain.gas_estimates import CallKind
 from keeper.guard.adapters.hyperliquid_deposits import HookDeposits
 from keeper.guard.balances import Balances, ChainFunds
 from keeper.guard.execution import LIFETIME_S, RescueTracker, _Flight
@@ -109,57 +110,21 @@ async def test_a_delivery_is_sent_again_only_if_the_last_one_had_no_effect(state
     bridge = SimpleNamespace(brought=lambda _: REPAY.sends[0], renewal_url=lambda *_: "")
     await tracker_of(executor)._deliver(REPAY, bridge, _Flight(transfer="attested", attempt=1))
     assert [intent.key for intent in executor.submitted] == [REPAY.key(at) for at in indexes]
-
-
-def mining_tracker(gas_used):
-    """Return a tracker and its balances on a chain where every transaction succeeds."""
-
-    class Mining(Executor):
-        async def submit_together(self, intents, *, settled):
-            return [TaskOutcome(one.key, Status.SUCCEEDED, transaction=one.key) for one in intents]
-
-    async def receipts(transactions):
-        return [SimpleNamespace(succeeded=True, gas_used=gas_used) for _ in transactions]
-
-    balances = Balances({CHAIN: SimpleNamespace(receipts=receipts)}, bytes(20), float)
-    return RescueTracker(Mining(), balances, None, float, None), balances
+    assert all(intent.kind is CallKind.BRIDGE_DELIVERY for intent in executor.submitted)
 
 
 @pytest.mark.parametrize(
-    ("method", "gas_used", "repay", "deposit"),
+    ("method", "kind"),
     [
-        (RescueMethod.REPAY, 400_000, 800_000, 300_000),
-        (RescueMethod.REPAY, 50_000, 300_000, 300_000),
-        (RescueMethod.BRING, 400_000, 300_000, 800_000),
-        (RescueMethod.UNWIND, 400_000, 300_000, 300_000),
+        (RescueMethod.REPAY, CallKind.REPAYMENT),
+        (RescueMethod.BRING, CallKind.BRIDGE_SEND),
+        (RescueMethod.UNWIND, CallKind.UNWIND),
     ],
 )
-async def test_the_receipts_of_a_call_and_its_approval_price_the_next_one(
-    method, gas_used, repay, deposit
-):
-    tracker, balances = mining_tracker(gas_used)
-    await tracker.execute(REPAY.changed(method=method, sends=REPAY.sends * 2))
-    assert (balances.repay_gas(CHAIN), balances.deposit_gas(CHAIN)) == (repay, deposit)
-
-
-async def test_the_receipt_of_a_delivery_prices_the_next_one_over_that_bridge():
-    tracker, balances = mining_tracker(700_000)
-    bridge = SimpleNamespace(brought=lambda _: REPAY.sends[0], renewal_url=lambda *_: "")
-    await tracker._deliver(REPAY, bridge, _Flight(transfer="attested", attempt=1))
-    assert [balances.delivery_gas(at, CHAIN) for at in (REPAY.bridge, b"other")] == [
-        700_000,
-        300_000,
-    ]
-
-
-async def test_a_reverted_repayment_does_not_price_the_next_one():
-    async def reverting(intents, *, settled):
-        return [TaskOutcome(one.key, Status.REVERTED, transaction=one.key) for one in intents]
-
-    tracker, balances = mining_tracker(700_000)
-    tracker._executor.submit_together = reverting
-    await tracker.execute(REPAY)
-    assert balances.repay_gas(CHAIN) == 300_000
+async def test_the_last_call_of_a_rescue_names_its_gas_estimate(method, kind):
+    executor = Executor()
+    await tracker_of(executor).execute(REPAY.changed(method=method, sends=REPAY.sends * 2))
+    assert [intent.kind for intent in executor.submitted] == [None, kind]
 
 
 @pytest.mark.parametrize(

@@ -5,7 +5,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from keeper.chain import gas_budgets
+from keeper.chain.gas_estimates import CallKind, GasEstimates
 from keeper.chain.port import Fees
 from keeper.common.units import symbol
 from keeper.guard.balances import Balances, ChainFunds
@@ -16,7 +16,8 @@ from keeper.guard.quotes import RouteQuotes
 from keeper.guard.rescue import GuardedAccount, RescueMethod
 from tests.support.guard_memory import AWAY, GWEI, HOME, KEEPER, SETTINGS, USDC, MemoryBridge
 
-REPAY_GAS, SEND_GAS = gas_budgets.REPAYMENT.osaka, gas_budgets.BRIDGE_SEND.osaka
+REPAY_GAS = GasEstimates().with_approval(1, CallKind.REPAYMENT)
+SEND_GAS = GasEstimates().with_approval(1, CallKind.BRIDGE_SEND)
 ACCOUNT = GuardedAccount(bytes(20), "market", SETTINGS)
 DEBT = TokenPosition(USDC, "USDC", 6, 10**9, 10**8)
 
@@ -78,7 +79,9 @@ def test_gas_is_needed_at_the_loan_and_wherever_a_transfer_has_funds(
     assert venue.chains_without_gas([route, SimpleNamespace(id="local")]) == lacking
 
 
-@pytest.mark.parametrize(("amsterdam", "gas"), [(False, 300_000), (True, 613_000)])
+@pytest.mark.parametrize(
+    ("amsterdam", "gas"), [(False, 57_239 + 272_888), (True, 159_639 + 344_263)]
+)
 async def test_a_repayment_is_priced_by_the_chains_gas_schedule(balances, amsterdam, gas):
     async def fees():
         return Fees(GWEI, 0, amsterdam=amsterdam)

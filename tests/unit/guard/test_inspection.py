@@ -52,6 +52,9 @@ async def test_an_origin_that_hangs_delays_a_command_by_five_seconds(autojump_cl
         await trio.sleep_forever()
 
     task = SimpleNamespace(state=TaskState.SENT, intent=SimpleNamespace(chain=AWAY), attempts=())
-    ledger, chain = SimpleNamespace(task=lambda key: task), SimpleNamespace(receipts=receipts)
+    ledger, chain = (
+        SimpleNamespace(task=lambda key: task, gas=None),
+        SimpleNamespace(receipts=receipts),
+    )
     assert await ReadOnlyExecutor(ledger, {AWAY: chain}).look(b"key") is task
     assert trio.current_time() == 5

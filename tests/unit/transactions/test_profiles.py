@@ -1,6 +1,7 @@
 """The lifetime and the fee cap of each kind of transaction."""
 
 import re
+from dataclasses import replace
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -25,4 +26,4 @@ def test_the_documented_lifetimes_and_fee_caps_are_in_force():
         for kind, sender, life_s, cap in rows
     }
     in_force = {n: one for n, one in vars(profiles).items() if isinstance(one, TransactionProfile)}
-    assert documented == in_force
+    assert documented == {name: replace(one, kind=None) for name, one in in_force.items()}

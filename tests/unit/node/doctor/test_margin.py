@@ -46,7 +46,7 @@ def together(*numbers: int, hashes: Sequence[str] = ("0xaa", "0xaa")) -> Finding
 
 
 def gas(balance: int, live: bool = True) -> Finding:
-    return chains.gas(A, "urgent", bytes(20), balance, 10, live)
+    return chains.gas(A, "urgent", bytes(20), balance, 10, live, 500_000)
 
 
 JUDGED: list[tuple[str, Grade, Callable[[], Finding]]] = [
@@ -79,7 +79,7 @@ JUDGED: list[tuple[str, Grade, Callable[[], Finding]]] = [
     ("breaker", ODD, lambda: chains.breakers(A, {}, paused=True)),
     ("gas", FINE, lambda: gas(100_000_000)),
     ("gas", ODD, lambda: gas(99_999_999)),
-    ("gas", ODD, lambda: chains.gas(A, "urgent", bytes(20), 100_000_000, 10, True, amsterdam=True)),
+    ("gas", ODD, lambda: chains.gas(A, "urgent", bytes(20), 100_000_000, 10, True, 650_000)),
     ("gas", BAD, lambda: gas(4_999_999)),
     ("gas", ODD, lambda: gas(0, live=False)),
     ("bond", FINE, lambda: chains.bond(BondStatus.ACTIVE, 10, 10)),

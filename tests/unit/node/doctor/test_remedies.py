@@ -2,6 +2,7 @@
 
 from types import SimpleNamespace
 
+from keeper.chain.gas_estimates import GasEstimates
 from keeper.node.doctor import chains
 from keeper.node.doctor.chains import Sample, endpoints, gas
 from keeper.transactions.request import SenderRole
@@ -13,7 +14,9 @@ def test_an_endpoint_of_another_chain_is_to_be_replaced():
 
 
 def test_missing_gas_is_asked_for_on_a_named_chain():
-    assert "native token on base (8453)" in gas(8453, "", bytes(20), 0, 1, live=True).remedy
+    assert (
+        "native token on base (8453)" in gas(8453, "", bytes(20), 0, 1, live=True, units=1).remedy
+    )
 
 
 async def test_accounts_have_the_names_that_the_wallet_shows(monkeypatch):
@@ -25,7 +28,9 @@ async def test_accounts_have_the_names_that_the_wallet_shows(monkeypatch):
     monkeypatch.setattr(chains, "account_of", lambda *_: bytes(20))
     chain = SimpleNamespace(id=8453, contracts=(), contract=lambda _: None)
     roles = SenderRole.SETTLEMENT, SenderRole.URGENT
-    found = await chains._contents(SimpleNamespace(hub=0), chain, "keys", roles, True, False, call)
+    found = await chains._contents(
+        SimpleNamespace(hub=0), chain, "keys", roles, True, False, call, GasEstimates()
+    )
     assert [one.check for one in found] == ["chain_8453_gas", "chain_8453_nonces"] * 2
     for one, name in zip(found, ("guard", "guard", "operator", "operator"), strict=True):
         assert name in one.says.split()

@@ -1,11 +1,13 @@
 """What a keeper can pay with, and whether its clock is right, also where it sends nothing."""
 
+import time
 from types import SimpleNamespace
 from typing import Any
 
 import pytest
 import trio
 
+from keeper.chain.gas_estimates import GasEstimates
 from keeper.chain.port import Fees
 from keeper.common.units import ChainId, Wei
 from keeper.node.monitoring.gas_balance import LIQUIDATOR_EVERY_S, GasBalanceMonitor
@@ -49,7 +51,7 @@ async def test_a_slow_clock_is_reported_in_every_mode(autojump_clock: object) ->
     ("wei", "found"),
     [
         (10**18, []),
-        (10**16, [("little_gas", "0.01 ETH on Base, enough for 10 transactions")]),
+        (10**16, [("little_gas", "0.01 ETH on Base, enough for 8 transactions")]),
         (0, [("gas", "0 ETH on Base, enough for no transaction")]),
     ],
 )
@@ -82,4 +84,12 @@ async def test_a_balance_pays_for_fewer_transactions_under_amsterdam(autojump_cl
 
     monitor = GasBalanceMonitor({BASE: Forked(10**16)}, {"urgent": b"\1" * 20}, lambda: 100.0)
     ((_, why),) = await looked(monitor)
-    assert why.endswith("enough for 7 transactions")
+    assert why.endswith("enough for 5 transactions")
+
+
+async def test_a_balance_pays_for_fewer_transactions_after_an_expensive_one(autojump_clock):
+    estimates = GasEstimates(lambda: {(BASE, "osaka/liquidation/"): [(time.time(), 2_500_000)]})
+    chains, senders = {BASE: Chain(10**16)}, {"urgent": b"\1" * 20}
+    monitor = GasBalanceMonitor(chains, senders, lambda: 100.0, estimates=estimates)
+    ((_, why),) = await looked(monitor)
+    assert why.endswith("enough for 2 transactions")

@@ -5,15 +5,16 @@ from unittest.mock import AsyncMock
 
 import trio
 
+from keeper.chain.gas_estimates import GasEstimates
+from keeper.chain.port import Fees
 from keeper.policy_runtime.auction import market_view
 from keeper.policy_runtime.auction.market_view import ExecutionCosts
 
 
 async def test_fees_are_read_only_while_they_are_used(autojump_clock, monkeypatch):
-    read = AsyncMock(return_value=SimpleNamespace(price_wei=7))
-    monkeypatch.setattr(market_view, "gas_of", read)
+    read = AsyncMock(return_value=Fees(5, 1))
     monkeypatch.setattr(market_view, "bonuses_of", AsyncMock(return_value={}))
-    costs = ExecutionCosts(None, {1: SimpleNamespace(id=1)}, {}, ())
+    costs = ExecutionCosts(None, {1: SimpleNamespace(id=1, fees=read)}, {}, (), GasEstimates())
     monkeypatch.setattr(costs, "coin_price", lambda *_: 1)
     async with trio.open_nursery() as nursery:
         nursery.start_soon(costs.run)

@@ -8,6 +8,7 @@ import pytest
 import trio
 import trio.testing
 
+from keeper.chain.gas_estimates import GasEstimates
 from keeper.chain.port import Simulation
 from keeper.common.metrics import Metrics
 from keeper.common.store import Store
@@ -33,6 +34,7 @@ class Node:
 
     def __init__(self, mode=Mode.LIVE):
         self.world = world = OrderWorld()
+        self.gas = GasEstimates()
         self.mode, self.tokens, self.blocked, self.status = (
             mode,
             1_000 * USD,
@@ -61,9 +63,6 @@ class Node:
 
     async def simulate(self, call):
         return Simulation(not self.blocked, b"", reason="blocked")
-
-    async def receipts(self, transactions):
-        return [SimpleNamespace(succeeded=True, gas_used=200_000) for _ in transactions]
 
     async def submit(self, intent, settled):
         self.sent.append(intent)

@@ -69,10 +69,14 @@ def test_a_breaker_stops_all_lanes_one_chain_or_one_bridge() -> None:
 
 def test_gas_cost_is_converted_to_the_assets_unit_and_rounded_up() -> None:
     gas, price = api.Gas(HOME, 10**9, 2_000 * 10**8), AssetPrice(10**8, 6)
-    assert inventory.coin_cost(gas, price, 0) == 600_000
-    assert inventory.coin_cost(gas, price, 1) == 600_001
-    assert inventory.coin_cost(None, price, 1) is inventory.coin_cost(gas, None, 1) is None
-    assert inventory.coin_cost(gas, AssetPrice(0, 6), 1) is None
+    assert inventory.coin_cost(gas, price, 0, 300_000) == 600_000
+    assert inventory.coin_cost(gas, price, 1, 300_000) == 600_001
+    assert (
+        inventory.coin_cost(None, price, 1, 300_000)
+        is inventory.coin_cost(gas, None, 1, 300_000)
+        is None
+    )
+    assert inventory.coin_cost(gas, AssetPrice(0, 6), 1, 300_000) is None
 
 
 def test_the_view_fits_into_a_frame() -> None:
