@@ -220,7 +220,8 @@ def account_rows(evm: Evm) -> Iterator[Row]:
         sealed = world.seal(leaf, keccak(b"decision"), *FILLER)
         header = (sealed.seal, sealed.proof(leaf), keccak(text))
         recorded = world.call("Snapshots", "record_header", *header)
-    yield Row("Snapshots.record_header", recorded.gas)
+        if text == b"later":
+            yield Row("Snapshots.record_header", recorded.gas)
 
 
 def withdrawal(world: World, nonce: int) -> tuple[Receipt, Receipt]:
