@@ -71,8 +71,8 @@ def _raw(text: str) -> bytes:
     return bytes.fromhex(text[2:])
 
 
-async def read_chain(rpc: HttpRpc, spec: ChainSpec) -> ChainFacts:
-    """Read a chain from its contracts' first block to its head."""
+async def read_events(rpc: HttpRpc, spec: ChainSpec) -> ChainFacts:
+    """Read only a chain's logs and its account table, up to its head."""
     facts = ChainFacts(spec)
     addresses = ["0x" + address.hex() for _, address in spec.contracts]
     rows = await rpc.call(
@@ -91,6 +91,12 @@ async def read_chain(rpc: HttpRpc, spec: ChainSpec) -> ChainFacts:
         )
     before = first_table(folds=spec.folds)
     facts.table = before.apply(IndexedLog(log.address, log.topics, log.data) for log in facts.logs)
+    return facts
+
+
+async def read_chain(rpc: HttpRpc, spec: ChainSpec) -> ChainFacts:
+    """Read a chain from its contracts' first block to its head."""
+    facts = await read_events(rpc, spec)
     await _read_blocks(rpc, facts)
     await _read_receipts(rpc, facts)
     vault = spec.contract("Vault")

@@ -155,7 +155,15 @@ class TraderActions:
 
     async def deposit_and_ask(self) -> None:
         """Deposit on every chain, and ask for credit at the venue."""
+        await self.deposit()
+        await self.ask_for_credit()
+
+    async def deposit(self) -> None:
+        """Deposit on every chain."""
         await gather([partial(self._deposit_on, chain) for chain in self.cluster.contracts])
+
+    async def ask_for_credit(self) -> None:
+        """Ask for credit at the venue."""
         perps = _contract(self.venue, "Perps")
         await self._each(
             self.venue.id,

@@ -7,15 +7,17 @@ some close ─▶ their result is cleared ─▶ certified withdrawals
 
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from dataclasses import dataclass, replace
+from functools import partial
 from typing import Any
 
 import trio
 
+from keeper.chain.concurrent import gather
 from keeper.common.errors import LocalError
 from keeper.common.units import PPM, symbol
 from keeper.devnet.cluster import Cluster, patient
 from keeper.devnet.feeds import Feeds, publishing_prices
-from keeper.devnet.results import read_chains, read_store
+from keeper.devnet.results import read_chains, read_events, read_store
 from keeper.devnet.scenarios.report import RunStory, make_report, unhealthy
 from keeper.devnet.traders import Trader, TraderActions, make_traders
 
@@ -79,16 +81,32 @@ async def take_positions(
     announce: Announce,
 ) -> None:
     """Make the deposits of `everybody`, then open the positions of `actions` with credit."""
-    if len(actions.traders) > AT_ONCE:
-        for at in range(0, len(actions.traders), AT_ONCE):
-            part = TraderActions(cluster, actions.traders[at : at + AT_ONCE], actions.venue)
-            await take_positions(
-                cluster, part, part, replace(options, traders=len(part.traders)), announce
-            )
-        return
     announce(f"views are sealed; {options.traders} traders deposit and ask for credit")
-    await everybody.fund()
-    await everybody.deposit_and_ask()
+    if len(actions.traders) <= AT_ONCE:
+        await everybody.fund()
+        await everybody.deposit_and_ask()
+        await _open_with_credit(cluster, actions, options, announce)
+        return
+    depositing, opening = trio.Lock(), trio.Lock()
+
+    async def take(traders: Sequence[Trader]) -> None:  # one batch deposits while another opens
+        batch = TraderActions(cluster, traders, actions.venue)
+        async with depositing:
+            await batch.fund()
+            await batch.deposit()
+        async with opening:
+            await batch.ask_for_credit()
+            await _open_with_credit(
+                cluster, batch, replace(options, traders=len(traders)), announce
+            )
+
+    starts = range(0, len(actions.traders), AT_ONCE)
+    await gather([partial(take, actions.traders[at : at + AT_ONCE]) for at in starts])
+
+
+async def _open_with_credit(
+    cluster: Cluster, actions: TraderActions, options: Options, announce: Announce
+) -> None:
     await until(
         f"{len(actions.traders)} certified credits",
         lambda: _credited(actions),
@@ -154,18 +172,24 @@ async def until(what: str, holds: Callable[[], Any], seconds: float) -> None:
 
 
 async def _shock(cluster: Cluster, feeds: Feeds, options: Options, announce: Announce) -> RunStory:
-    """Move the price and return the expected results."""
+    """Move the price and return the expected results.
+
+    The accounts are read first, because keepers start to liquidate them as soon as the price moves.
+    """
+    if not (options.prices or options.shock_ppm):
+        return RunStory(0, frozenset(), 0, (0, 0))
+    facts = {
+        chain: await read_events(anvil.rpc, cluster.spec.chain(chain))
+        for chain, anvil in cluster.chains.items()
+    }
     if options.prices:
         announce(f"replaying {len(options.prices)} prices")
         for price in options.prices:
             await feeds.set(MARKET, price)
-    elif options.shock_ppm:
+    else:
         announce(f"{MARKET} moves by {options.shock_ppm * 100 / PPM:+.1f} %")
         await feeds.move(MARKET, options.shock_ppm)
-    else:
-        return RunStory(0, frozenset(), 0, (0, 0))
     block = await cluster.hub.rpc.call("eth_getBlockByNumber", ["latest", False])
-    facts = await read_chains(cluster)
     prices = {symbol(name): price for name, price in feeds.prices.items()}
     sick = unhealthy(cluster, facts, prices)
     announce(f"{len(sick)} accounts are below maintenance")
