@@ -8,6 +8,7 @@ import structlog
 import trio
 
 from keeper.common.legs import LegKind
+from keeper.common.memoize import once
 from keeper.contracts.records.positions import system_accounts
 from keeper.node.api.snapshots import SnapshotRoutes
 from keeper.node.components import NodeComponents
@@ -122,6 +123,7 @@ class MemberWork:
 
             self.payer = payer_of(parts, ((committee, share), *earlier))
         self._apart = system_accounts(parts.network)
+        self._view_status = once(self._describe, 1)
         self.session = Session(
             parts,
             committee,
@@ -285,6 +287,29 @@ class MemberWork:
             for leg in legs
         )
 
+    def _describe(self, snapshot: Snapshot) -> dict[str, Any]:
+        """Return the figures of a final view. This visits every account."""
+        state = decode_state(snapshot.book.rules["award"])
+        return {
+            "accounts": snapshot.header.totals.accounts,
+            "equity_uusd": snapshot.header.totals.equity,
+            "unhealthy": sum(
+                not margin.healthy
+                for account, margin in snapshot.margins.items()
+                if account not in self._apart
+            ),
+            "outstanding": len(snapshot.book.outstanding),
+            "rule_failures": list(snapshot.failures),
+            "unsettled": self._unsettled(snapshot),
+            "tasks": len(state.tasks),
+            "awards": len(state.awards),
+            "cut": {str(ref.chain): ref.number for ref in snapshot.header.cut},
+            "prices": {
+                market.rstrip(b"\0").decode(): price.price_e8
+                for market, price in snapshot.book.prices.items()
+            },
+        }
+
     def status(self) -> dict[str, Any]:
         """Return this epoch's part of the status page."""
         session, newest = self.session, self.shown.newest
@@ -303,24 +328,5 @@ class MemberWork:
             "hedging": None if self.hedger is None else self.hedger.status(),
         }
         if newest is not None:
-            state = decode_state(newest.book.rules["award"])
-            value |= {
-                "accounts": newest.header.totals.accounts,
-                "equity_uusd": newest.header.totals.equity,
-                "unhealthy": sum(
-                    not margin.healthy
-                    for account, margin in newest.margins.items()
-                    if account not in self._apart
-                ),
-                "outstanding": len(newest.book.outstanding),
-                "rule_failures": list(newest.failures),
-                "unsettled": self._unsettled(newest),
-                "tasks": len(state.tasks),
-                "awards": len(state.awards),
-                "cut": {str(ref.chain): ref.number for ref in newest.header.cut},
-                "prices": {
-                    market.rstrip(b"\0").decode(): price.price_e8
-                    for market, price in newest.book.prices.items()
-                },
-            }
+            value |= self._view_status(newest)
         return value

@@ -10,6 +10,7 @@ one reveal. Bytes from a peer are accepted only in their canonical encoding.
 
 from collections.abc import Sequence
 from dataclasses import dataclass
+from functools import lru_cache
 from itertools import pairwise
 
 from eth_abi.abi import decode as abi_decode
@@ -82,8 +83,11 @@ class BidVector:
 
 def decode_reveal(raw: bytes) -> BidVector | None:
     """Return the vector of a revealed body, or None when it is not exactly what `encode` writes."""
-    if len(raw) > MAX_REVEAL_BYTES:
-        return None
+    return _decoded(raw) if len(raw) <= MAX_REVEAL_BYTES else None
+
+
+@lru_cache(maxsize=64)  # a body is read by the bid pool, by the recorder and by each derivation
+def _decoded(raw: bytes) -> BidVector | None:
     try:
         view, bidder, rows, salt = abi_decode(_TYPES, raw)
         bids = tuple(Bid(subject, price) for subject, price in rows)
