@@ -119,12 +119,14 @@ class Fees:
     `data` is the additional L1 data fee for one of our transactions on an OP stack rollup.
     `amsterdam` is whether that fork's gas schedule applies. Only `Chain.fees` reads it, because a
     transaction that is about to be signed has a simulation.
+    `congested` is false if all recent blocks are known to have had room for more transactions.
     """
 
     base: Wei
     tip: Wei
     data: Wei = Wei(0)  # noqa: RUF009 a NewType of an int is immutable
     amsterdam: bool = False
+    congested: bool = True
 
 
 @dataclass(frozen=True, slots=True)

@@ -194,6 +194,8 @@ class Executor:
         for index, (each, task) in enumerate(zip(intents, stored, strict=True)):
             if task is None or task.open:
                 schedule = self._urgent if each.urgent else lane.schedule
+                if each.exclusive:
+                    schedule = replace(schedule, races=False)
                 gas = dependent_gas(schedule, prepared.sequence_gas if prepared else 0)
                 lane.hints[each.key] = (
                     Hints(schedule, after=intents[index - 1].key, gas=gas)

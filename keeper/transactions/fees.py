@@ -36,6 +36,9 @@ class Schedule:
         bump_ppm: the fee increase of each replacement.
         replace_after: an attempt is replaced after this many blocks, and seconds, without progress.
         gas_ppm: gas limit as a share of the estimate.
+        races: whether the position within a block matters. If not, a tip above the median is
+            offered only while blocks are full. On a quiet chain the median is the keepers' own tip,
+            and outbidding it would double it every few blocks until it exceeds the fee cap.
     """
 
     tip_ppm: int = PPM
@@ -44,6 +47,7 @@ class Schedule:
     bump_ppm: int = 1_130_000
     replace_after: int = 3
     gas_ppm: int = 1_250_000
+    races: bool = True
 
     def __post_init__(self) -> None:
         if self.bump_ppm < 1_125_000:
@@ -75,7 +79,8 @@ def cautious(hint: Fees, head_base: Wei) -> Fees:
 
 def first(schedule: Schedule, market: Fees) -> FeeOffer:
     """Return the opening offer."""
-    tip = max(ppm_ceil(market.tip, schedule.tip_ppm), schedule.tip_floor)
+    share = schedule.tip_ppm if schedule.races or market.congested else min(schedule.tip_ppm, PPM)
+    tip = max(ppm_ceil(market.tip, share), schedule.tip_floor)
     return FeeOffer(Wei(tip), Wei(ppm_ceil(market.base, schedule.headroom_ppm) + tip))
 
 

@@ -5,10 +5,13 @@
     write(changes) ─┘                                               └─▶ waiters are woken
 
 `write` returns only after its changes are on disk. A rejected change fails only its own writer.
+The thread that commits also reads the changed tasks, so that neither writers nor waiters need a
+thread switch for each task.
 """
 
 import time
 from collections.abc import Callable, Sequence
+from dataclasses import dataclass, field
 
 import trio
 
@@ -23,7 +26,20 @@ from keeper.transactions.ledger import (
     TransactionLedger,
 )
 
-_Write = tuple[Sequence[Change], trio.Event, list[LocalError]]
+
+@dataclass(slots=True)
+class _Write:
+    changes: Sequence[Change]
+    done: trio.Event = field(default_factory=trio.Event)
+    error: LocalError | None = None
+    moved: list[LedgerTask] = field(default_factory=list)
+
+
+@dataclass(slots=True, eq=False)
+class _Waiter:
+    holds: Callable[[LedgerTask], bool]
+    done: trio.Event = field(default_factory=trio.Event)
+    task: LedgerTask | None = None
 
 
 class GroupCommit:
@@ -39,7 +55,7 @@ class GroupCommit:
         self._gathered: list[_Write] = []
         self._work = trio.Event()
         self._limit = trio.CapacityLimiter(1)
-        self._waiters: dict[bytes, trio.Event] = {}
+        self._waiters: dict[bytes, list[_Waiter]] = {}
 
     async def run(self) -> None:
         """Write until cancelled."""
@@ -48,35 +64,40 @@ class GroupCommit:
             self._work = trio.Event()
             batch, self._gathered = self._gathered, []
             await trio.to_thread.run_sync(self._commit, batch, limiter=self._limit)
-            for changes, done, _ in batch:
-                done.set()
-                for change in changes:
-                    if isinstance(change, StateChange | NonceReleased):
-                        self._wake_waiters(change.key)
+            for write in batch:
+                write.done.set()
+                for task in write.moved:
+                    self._wake_waiters(task)
 
     def _commit(self, batch: Sequence[_Write]) -> None:
         now = int(self._clock())
         try:
-            self._ledger.apply([change for changes, _, _ in batch for change in changes], now)
+            self._ledger.apply([change for write in batch for change in write.changes], now)
         except LocalError:
-            for changes, _, errors in batch:
+            for write in batch:
                 try:
-                    self._ledger.apply(changes, now)
+                    self._ledger.apply(write.changes, now)
                 except LocalError as error:
-                    errors.append(error)
+                    write.error = error
+        for write in batch:
+            for change in write.changes:
+                if isinstance(change, StateChange | NonceReleased):
+                    task = self._ledger.task(change.key)
+                    write.moved += [task] if task else []
 
-    async def write(self, *changes: Change) -> None:
-        """Return when the changes are on disk.
+    async def write(self, *changes: Change) -> list[LedgerTask]:
+        """Write changes to disk, and return the tasks that they moved or whose nonce they released.
 
         Raises:
             LocalError: the ledger refuses them.
         """
-        done, errors = trio.Event(), list[LocalError]()
-        self._gathered.append((changes, done, errors))
+        write = _Write(changes)
+        self._gathered.append(write)
         self._work.set()
-        await done.wait()
-        if errors:
-            raise errors[0]
+        await write.done.wait()
+        if write.error is not None:
+            raise write.error
+        return write.moved
 
     async def task(self, key: bytes) -> LedgerTask | None:
         """Return a task as it is on disk."""
@@ -99,18 +120,22 @@ class GroupCommit:
         Raises:
             LocalError: there is no such task.
         """
-        while True:
-            moved = self._waiters.setdefault(key, trio.Event())
+        waiter = _Waiter(holds)
+        self._waiters.setdefault(key, []).append(waiter)
+        try:
             task = await self.task(key)
-            if task is None or holds(task):
-                self._wake_waiters(key)
-                if task is None:
-                    raise LocalError("no such task", where=key.hex())
-                return task
-            await moved.wait()
+            if task is None:
+                raise LocalError("no such task", where=key.hex())
+            if not holds(task):
+                await waiter.done.wait()
+            return waiter.task or task
+        finally:
+            self._waiters[key].remove(waiter)
+            if not self._waiters[key]:
+                del self._waiters[key]
 
-    def _wake_waiters(self, key: bytes) -> None:
-        """Wake all waiters of a task, so that each checks its own predicate."""
-        event = self._waiters.pop(key, None)
-        if event is not None:
-            event.set()
+    def _wake_waiters(self, task: LedgerTask) -> None:
+        for waiter in self._waiters.get(task.intent.key, ()):
+            if waiter.holds(task):
+                waiter.task = task
+                waiter.done.set()

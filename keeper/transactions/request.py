@@ -78,6 +78,7 @@ class Intent:
         code: a code override for `to` in such a mode, if the contract is not deployed yet.
         kind, bridge: name the gas estimate that its receipt updates; see `GasEstimates.units`.
         urgent: offer the fees of the urgent sender, whichever account sends it.
+        exclusive: other senders wait for their turn, so its position within a block is irrelevant.
     """
 
     key: bytes
@@ -96,6 +97,7 @@ class Intent:
     kind: CallKind | None = None
     bridge: bytes = b""
     urgent: bool = False
+    exclusive: bool = False
 
     def __post_init__(self) -> None:
         if not 1 <= len(self.key) <= 64:

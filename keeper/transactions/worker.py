@@ -36,7 +36,7 @@ from keeper.transactions.ledger import (
 )
 from keeper.transactions.observer import SenderObserver
 from keeper.transactions.preparation import Prepared, Preparer
-from keeper.transactions.request import Intent, SenderRole, Status, TaskState, passed
+from keeper.transactions.request import Intent, SenderRole, Status, TaskOutcome, TaskState, passed
 from keeper.transactions.signer import Sender, UnsignedTransaction
 
 log = structlog.get_logger(__name__)
@@ -213,19 +213,24 @@ class SenderWorker:
         self._accepted &= pending
         self._settling = not pending and len(tasks) == len(self._states)
         reclaimed = frozenset[int]()
+        actions = []
         for task, known in pairs:
             current = replace(known, held=known.held | reclaimed)
             action = lifecycle.decide(task, current, self._hints(task).schedule)
             if isinstance(action, lifecycle.Cancel):
                 reclaimed |= {task.nonce or 0}
+            actions.append((task, action))
+        # One commit for all: a commit for each would take longer than a block in a backlog.
+        await self._move(
+            *(one.change for _, one in actions if isinstance(one, lifecycle.WriteDown))
+        )
+        for task, action in actions:
             await self._act(task, action, head)
 
     async def _act(self, task: LedgerTask, action: lifecycle.Action, head: Header) -> None:
         match action:
-            case lifecycle.NoAction():
+            case lifecycle.NoAction() | lifecycle.WriteDown():
                 pass
-            case lifecycle.WriteDown(change):
-                await self._move(change)
             case lifecycle.Resend(attempt):
                 await self._send(task, attempt, fresh=task.state is TaskState.SIGNED)
             case lifecycle.Replace(offer, gas):
@@ -245,13 +250,13 @@ class SenderWorker:
             return _PLAIN_GAS
         return ppm_ceil(ran.gas, self.schedule.gas_ppm)
 
-    async def _move(self, change: StateChange | NonceReleased) -> None:
-        await self.journal.write(change)
-        task = await self.journal.task(change.key)
-        if task is None or task.open:
-            return
-        self.hints.pop(change.key, None)
-        outcome = task.outcome
+    async def _move(self, *changes: StateChange | NonceReleased) -> None:
+        for task in await self.journal.write(*changes) if changes else ():
+            if not task.open:
+                self._closed(task.outcome)
+
+    def _closed(self, outcome: TaskOutcome) -> None:
+        self.hints.pop(outcome.key, None)
         self.tally.closed.labels(self.lane.value, outcome.status.value).inc()
         log.info(
             "task_closed",

@@ -115,6 +115,47 @@ async def test_a_task_submitted_many_times_is_executed_once() -> None:
         assert at.executor._journal._waiters == {}, "waiters are cleaned up"
 
 
+@pytest.mark.parametrize(
+    ("exclusive", "congested", "tip"), [(True, False, 7), (True, True, 14), (False, False, 14)]
+)
+async def test_an_exclusive_task_outbids_the_median_tip_only_in_full_blocks(
+    exclusive, congested, tip, monkeypatch
+):
+    async def fees(chain):
+        return Fees(chain.base_fee, Wei(7), congested=congested)
+
+    monkeypatch.setattr(SimulatedChain, "fees", fees)
+    task = intent(1, exclusive=exclusive)
+    async with rig() as at, trio.open_nursery() as nursery:
+        nursery.start_soon(at.executor.submit, task)
+        while at.state(task) is not TaskState.SENT:
+            await at.settle()
+        assert at.ledger.task(task.key).attempts[0].offer.tip == tip
+        nursery.cancel_scope.cancel()
+
+
+async def test_the_receipts_of_one_block_are_stored_in_one_commit(monkeypatch):
+    commits, apply = [], TransactionLedger.apply
+
+    def counted(ledger, changes, now):
+        commits.append([getattr(change, "state", None) for change in changes])
+        apply(ledger, changes, now)
+
+    monkeypatch.setattr(TransactionLedger, "apply", counted)
+    tasks = [intent(number) for number in range(MAX_IN_FLIGHT)]
+    async with rig() as at, trio.open_nursery() as nursery:
+        for task in tasks:
+            nursery.start_soon(at.executor.submit, task)
+        while any(at.state(task) is not TaskState.SENT for task in tasks):
+            await at.settle()
+        await at.settle()
+        await at.block()
+        while any(at.state(task) is not TaskState.MINED for task in tasks):
+            await at.settle()
+        assert [TaskState.MINED] * MAX_IN_FLIGHT in commits
+        nursery.cancel_scope.cancel()
+
+
 async def test_stuck_housekeeping_transactions_do_not_delay_an_urgent_one() -> None:
     async with rig() as at, trio.open_nursery() as nursery:
         stuck = [intent(n, SenderRole.HOUSEKEEPING, fee_cap=Wei(10**14)) for n in range(100)]

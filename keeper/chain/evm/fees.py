@@ -17,6 +17,8 @@ from keeper.common.abi import calldata
 from keeper.common.units import Wei
 
 _FEE_BLOCKS = 5
+_FULL = 0.9
+"""The share of the gas limit from which a block may have left out transactions."""
 _DATA_FEES = "0x420000000000000000000000000000000000000f"
 _DATA_FEE_OF_OURS = "0x" + calldata("getL1FeeUpperBound(uint256)", 1_000).hex()
 """The OP stack's upper bound for publishing 1,000 bytes, the size of our longest transactions."""
@@ -66,6 +68,7 @@ def median(answers: Sequence[Fees]) -> Fees:
         sorted(fees.base for fees in answers)[middle],
         sorted(fees.tip for fees in answers)[middle],
         sorted(fees.data for fees in answers)[middle],
+        congested=any(fees.congested for fees in answers),
     )
 
 
@@ -90,6 +93,7 @@ def decode(rpc: Rpc, results: Sequence[Any]) -> Fees:
         if not tip and isinstance(suggested, str):
             tip = codec.quantity(suggested)
         known = isinstance(data, str) and len(data) == 2 + 64
-        return Fees(Wei(base), Wei(tip), Wei(int(data, 16) if known else 0))
+        room = all(isinstance(share, int | float) and share < _FULL for share in used)
+        return Fees(Wei(base), Wei(tip), Wei(int(data, 16) if known else 0), congested=not room)
 
     return decoded(rpc, read)

@@ -7,10 +7,15 @@
 
 The call names this keeper's own margin account, and the contract checks the sender, so another
 account cannot reuse the calldata.
+
+A sender has at most `MAX_IN_FLIGHT` unmined transactions. Further awards wait here, where the most
+pressing one is chosen next: those that this keeper has won, because a missed window costs its bond.
 """
 
 import math
+from collections import Counter
 from collections.abc import Awaitable, Callable, Mapping
+from dataclasses import replace
 
 import structlog
 import trio
@@ -25,13 +30,16 @@ from keeper.settings.network import NetworkSpec
 from keeper.snapshot.competition.state import AwardState, OpenAward
 from keeper.snapshot.seals import SealedView
 from keeper.transactions.executor import Executor
+from keeper.transactions.lifecycle import MAX_IN_FLIGHT
 from keeper.transactions.profiles import EXECUTE
-from keeper.transactions.request import TaskOutcome
+from keeper.transactions.request import Status, TaskOutcome
 
 log = structlog.get_logger(__name__)
 
 LOOK_S = 0.25
 """The poll interval for new heads while an award waits for its window."""
+_SIGNED = (Status.SUCCEEDED, Status.REVERTED, Status.SUPERSEDED)
+"""Outcomes that can still change until their block is final."""
 
 
 def window_start(award: OpenAward, rank: int) -> int:
@@ -67,6 +75,7 @@ class AwardRunner:
         self._account, self._on_outcome = network.account(address), told
         self._open: dict[bytes, tuple[OpenAward, int]] = {}
         self._tried: set[bytes] = set()
+        self._unmined = Counter[ChainId]()
         self._wake = trio.Event()
         self._ended = metrics.counter(
             "keeper_awards_executed_total", "Awards this keeper tried, by rank.", ("rank", "status")
@@ -74,11 +83,13 @@ class AwardRunner:
 
     def on_state(self, state: AwardState) -> None:
         """Take the open awards of a final view."""
-        self._open = {
-            award.task.id: (award, award.ranks.index(self._address))
+        ranked = [
+            (award, award.ranks.index(self._address))
             for award in state.awards
             if self._address in award.ranks
-        }
+        ]
+        ranked.sort(key=lambda one: (one[1], one[0].start))
+        self._open = {award.task.id: (award, rank) for award, rank in ranked}
         self._tried &= set(self._open)
         self.poke()
 
@@ -92,8 +103,11 @@ class AwardRunner:
             while True:
                 self._wake = trio.Event()
                 for task, (award, rank) in list(self._open.items()):
-                    if task not in self._tried and self._due(award, rank):
+                    chain = award.task.target.chain
+                    waits = task in self._tried or self._unmined[chain] >= MAX_IN_FLIGHT
+                    if not waits and self._due(award, rank):
                         self._tried.add(task)
+                        self._unmined[chain] += 1
                         nursery.start_soon(self._execute, award, rank)
                 with trio.move_on_after(LOOK_S if self._open else math.inf):
                     await self._wake.wait()
@@ -109,9 +123,28 @@ class AwardRunner:
         return self._authorizations.deciding(award.task.target.chain, award.leaf, award.task.view)
 
     async def _execute(self, award: OpenAward, rank: int) -> None:
+        try:
+            outcome = await self._submit(award, rank)
+        except RemoteFault as fault:
+            log.warning("award_failed", rank=rank, error=str(fault))
+            self._tried.discard(award.task.id)
+            return
+        finally:
+            self._unmined[award.task.target.chain] -= 1
+        self.poke()
+        if outcome is None:
+            return
+        if outcome.status in _SIGNED:
+            outcome = await self._executor.wait(outcome.key)
+        self._ended.labels(str(rank), outcome.status.value).inc()
+        await self._on_outcome(award, rank, outcome)
+        log.info("award_run", rank=rank, status=outcome.status.value, detail=outcome.detail)
+
+    async def _submit(self, award: OpenAward, rank: int) -> TaskOutcome | None:
+        """Return the outcome as soon as the transaction is mined; None without a sealed view."""
         view = self._view(award)
         if view is None:
-            return
+            return None
         certified = view.certify(award.leaf)
         call = execute(
             certified.decision, certified.seal, certified.proof, award.task.size, self._account
@@ -122,13 +155,5 @@ class AwardRunner:
             window_end(award, rank),
             f"execute award of rank {rank}",
         )
-        try:
-            await self._authorizations.prepare(certified.decision, view, intent.deadline)
-            outcome = await self._executor.submit(intent)
-        except RemoteFault as fault:
-            log.warning("award_failed", rank=rank, error=str(fault))
-            self._tried.discard(award.task.id)
-            return
-        self._ended.labels(str(rank), outcome.status.value).inc()
-        await self._on_outcome(award, rank, outcome)
-        log.info("award_run", rank=rank, status=outcome.status.value, detail=outcome.detail)
+        await self._authorizations.prepare(certified.decision, view, intent.deadline)
+        return await self._executor.submit(replace(intent, exclusive=True), settled=False)

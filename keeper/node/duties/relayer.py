@@ -45,8 +45,6 @@ log = structlog.get_logger(__name__)
 
 HEADER_S = 6 * 3600.0
 """The interval for posting a header to each chain. Only external readers need these headers."""
-AT_ONCE = 32
-"""Decisions simulated, signed and sent concurrently: about as many as fit into a block."""
 LOOKED_AT = 64
 """Decisions checked before yielding to other tasks. Each check is one query by key."""
 MAX_PAUSE_S = 300.0
@@ -63,7 +61,7 @@ CARRIED = frozenset(
 """The relayed kinds. Awards are executed by their winners (keeper/node/duties/awards.py)."""
 
 
-@dataclass(slots=True)
+@dataclass(slots=True, eq=False)
 class _Item:
     decision: Decision
     since: float
@@ -113,7 +111,8 @@ class DecisionRelayer:
         self._me, self._size, self._clock = me, size, clock
         self._items: dict[bytes, _Item] = {}
         self._turns = RoundRobin[bytes](size, batch=MAX_IN_FLIGHT)
-        self._slots = trio.CapacityLimiter(AT_ONCE)
+        self._slots = {chain.id: trio.CapacityLimiter(MAX_IN_FLIGHT) for chain in network.chains}
+        """Unmined decisions per chain. More would wait at the sender, and be simulated twice."""
         self._wake = trio.Event()
         self._mine = 0
         """The latest sealed view whose header this member should post."""
@@ -159,16 +158,15 @@ class DecisionRelayer:
                     await self._wake.wait()
 
     async def _bring_due(self, nursery: trio.Nursery) -> None:
-        """Start relaying each decision whose turn has come, as soon as a slot is free."""
-        due = [item for item in self._items.values() if self._due(item)]
+        """Start relaying the decisions that are due longest, while their chains have slots."""
+        due = sorted(filter(self._due, self._items.values()), key=self._due_at)
         for number, item in enumerate(due, 1):
-            leaf = item.decision.leaf
+            leaf, slots = item.decision.leaf, self._slots[item.decision.chain]
+            if not slots.available_tokens or leaf not in self._items:
+                continue
             view = self._authorizations.of(item.decision)
             if view is not None:
-                await self._slots.acquire_on_behalf_of(leaf)
-                if leaf not in self._items:  # another member relayed it during the wait
-                    self._slots.release_on_behalf_of(leaf)
-                    continue
+                slots.acquire_on_behalf_of_nowait(item)
                 item.busy = True
                 now = self._clock()
                 self._turns.tried(leaf, now, min((now - item.since) / 2, MAX_PAUSE_S))
@@ -177,11 +175,13 @@ class DecisionRelayer:
                 await trio.lowlevel.checkpoint()
 
     def _due(self, item: _Item) -> bool:
-        if item.busy:
+        if item.busy or not self._slots[item.decision.chain].available_tokens:
             return False
+        return self._clock() >= self._due_at(item)
+
+    def _due_at(self, item: _Item) -> float:
         leaf = item.decision.leaf
-        turn = turn_of(self._me, self._size, int.from_bytes(leaf[:4], "big"))
-        return self._clock() >= self._turns.at(leaf, turn)
+        return self._turns.at(leaf, turn_of(self._me, self._size, int.from_bytes(leaf[:4], "big")))
 
     async def _carry(self, item: _Item, view: SealedView) -> None:
         try:
@@ -192,9 +192,10 @@ class DecisionRelayer:
                     if voted is not None:
                         intent, outcome = await self._submit(item.decision, voted)
             finally:
-                self._slots.release_on_behalf_of(item.decision.leaf)
+                self._slots[item.decision.chain].release_on_behalf_of(item)
+                self._wake.set()
             if outcome.transaction:  # mined: wait for finality without holding a slot
-                outcome = await self._executor.submit(intent)
+                outcome = await self._executor.wait(intent.key)
             self._brought.labels(item.decision.kind, outcome.status.value).inc()
             log.debug("brought", kind=item.decision.kind, status=outcome.status.value)
         except RemoteFault as fault:

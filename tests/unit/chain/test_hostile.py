@@ -179,6 +179,17 @@ def told(base: int, tip: int) -> dict[str, Any]:
     return {"eth_feeHistory": {"baseFeePerGas": [hex(base)], "reward": [[hex(tip)]]}}
 
 
+@pytest.mark.parametrize(
+    ("used", "congested"), [([0, 0.4, 0.8], False), ([0.1, 0.95, 0.1], True), ([None], True)]
+)
+async def test_a_chain_is_congested_unless_all_recent_blocks_had_room(
+    used, congested, autojump_clock
+):
+    history = told(30, 2)["eth_feeHistory"] | {"gasUsedRatio": used}
+    chain = chain_of(Scripted("a", {"eth_feeHistory": history}))
+    assert (await chain.fees()).congested is congested
+
+
 @pytest.mark.parametrize("lie", [(10**30, 10**30), (0, 0)])
 async def test_one_endpoint_does_not_make_the_price(
     lie: tuple[int, int], autojump_clock: trio.testing.MockClock

@@ -15,12 +15,13 @@ from keeper.common.store import Store
 from keeper.contracts.calls import NEEDS_VOTES, bring
 from keeper.node.duties import authorization
 from keeper.node.duties.authorization import Authorizations
-from keeper.node.duties.relayer import AT_ONCE, DecisionRelayer
+from keeper.node.duties.relayer import DecisionRelayer
 from keeper.snapshot.archive import Archive, Archived
 from keeper.snapshot.decisions import Decision
 from keeper.snapshot.derive import Snapshot, genesis
 from keeper.snapshot.seals import SealedView
 from keeper.transactions.ledger import Planned, TransactionLedger
+from keeper.transactions.lifecycle import MAX_IN_FLIGHT
 from keeper.transactions.request import Intent, Status, TaskOutcome
 from p2p.consensus.wal import MemoryLog
 from tests.support.snapshots import CHAIN, SPEC, VAULT, setting
@@ -47,15 +48,16 @@ class Chain:
     most: int = 0
 
     async def submit(self, intent: Intent, *, settled: bool = True) -> TaskOutcome:
-        if settled:
-            await trio.sleep(9)
-        else:
-            self.begun.append(intent)
-            self.unmined += 1
-            self.most = max(self.most, self.unmined)
-            await trio.sleep(1)
-            self.unmined -= 1
+        self.begun.append(intent)
+        self.unmined += 1
+        self.most = max(self.most, self.unmined)
+        await trio.sleep(1)
+        self.unmined -= 1
         return TaskOutcome(intent.key, Status.SUCCEEDED, transaction=b"\1" * 32)
+
+    async def wait(self, key: bytes) -> TaskOutcome:
+        await trio.sleep(9)
+        return TaskOutcome(key, Status.SUCCEEDED, transaction=b"\1" * 32)
 
 
 def made(view: int, count: int) -> list[Decision]:
@@ -109,7 +111,7 @@ async def test_hundreds_of_decisions_read_each_sealed_view_once(autojump_clock: 
     assert {one.key for one in chain.begun} == {
         keccak(one.leaf + snapshots[0].root) for one in sealed
     }
-    assert chain.most == AT_ONCE
+    assert chain.most == MAX_IN_FLIGHT
 
 
 async def test_decisions_go_on_by_votes_when_a_stolen_key_is_revoked(
