@@ -20,8 +20,9 @@ from keeper.common.store import Store
 from keeper.common.units import PPM, ChainId
 from keeper.contracts.port import Call
 from keeper.devnet.chains import Anvil
-from keeper.devnet.cluster import Cluster, KeeperProcess
-from keeper.devnet.drill.aave import drill, target_of
+from keeper.devnet.cluster import Cluster, KeeperProcess, patient
+from keeper.devnet.drill.aave import DrillTarget, drill, target_of
+from keeper.devnet.drill.report import Drill
 from keeper.devnet.launch import run_cluster
 from keeper.policy_runtime.venue.runner import RunnerServices, VenueRunner
 from keeper.transactions.executor import Executor
@@ -29,7 +30,8 @@ from keeper.transactions.key_derivation import role_address
 from keeper.transactions.ledger import TransactionLedger
 from keeper.transactions.request import Mode, SenderRole
 from keeper.venues.settings import open_venue, venues_of
-from policies.records.format import Decided, Entry, Received, RecordReader, Sealed
+from policies.api import Act, MarketView
+from policies.records.format import Decided, Entry, Received, RecordReader, Sealed, Viewed
 from policies.sandbox.host import PolicySpec
 from tests.support.anvil import CACHE, anvil_binary, chain_of
 from tests.support.policy_contracts import (
@@ -53,8 +55,6 @@ from tests.support.waiting import fail_after
 pytestmark = [pytest.mark.anvil, pytest.mark.npm]
 __all__ = ["anvil_binary"]
 CHAIN = ChainId(31777)
-QUIET_BLOCKS = 12
-"""Empty blocks after a burst of ours: the tip a keeper reckons with is then the one it pays."""
 USD = 10**6
 ETHER = 10**18
 
@@ -240,7 +240,9 @@ async def test_an_untrusted_policy_cannot_spend_beyond_the_task(anvil_binary: Pa
         assert await made.usdc.call("balanceOf", bench.keeper) == 100_000 * USD
 
 
-async def test_a_drill_liquidates_all_fifty_accounts_of_a_copy(anvil_binary: Path) -> None:
+async def test_a_drill_liquidates_all_fifty_accounts_of_a_copy(
+    anvil_binary: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     async with bench_of(anvil_binary, extra=("--auto-impersonate",)) as bench:
         shop = bench.shop
         made = await lending(shop)
@@ -270,6 +272,24 @@ async def test_a_drill_liquidates_all_fifty_accounts_of_a_copy(anvil_binary: Pat
         assert all(line.health_before_ppm < PPM <= line.health_after_ppm for line in report.lines)
         assert json.loads(json.dumps(report.as_json()))["complete"]
         assert await shop.anvil.rpc.call("eth_blockNumber") == here, "the original is untouched"
+        await repeats_on_a_slow_machine(report, target, spec, monkeypatch)
+
+
+async def repeats_on_a_slow_machine(
+    report: Drill, target: DrillTarget, spec: PolicySpec, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Repeat the first price steps while an hour passes after every batch of blocks."""
+    mine = Anvil.mine
+
+    async def stalled(anvil: Anvil, blocks: int = 1) -> None:
+        await mine(anvil, blocks)
+        await anvil.rpc.call("evm_increaseTime", [3_600])
+
+    monkeypatch.setattr(Anvil, "mine", stalled)
+    monkeypatch.setattr("keeper.devnet.drill.aave.MAX_STEPS", 5)
+    closed = {line for line in (await drill(target, spec, CACHE)).lines if line.liquidated}
+    assert closed
+    assert closed <= set(report.lines)
 
 
 # the whole node
@@ -329,7 +349,7 @@ def toml(sections: dict[str, dict[str, Any]]) -> str:
 async def liquidated_on(keeper: KeeperProcess, *venues: str) -> Any:
     """Return the status of each venue by name, once all of `venues` have had a liquidation."""
     desks: dict[str, Any] = {}
-    with trio.move_on_after(60):
+    with trio.move_on_after(patient(60)):
         while not all(desks.get(name, {}).get("acts", {}).get("succeeded") for name in venues):
             await trio.sleep(0.3)
             found = await keeper.status() or {}
@@ -343,6 +363,35 @@ def recorded(keeper: KeeperProcess) -> list[Entry]:
     """Return the node's record."""
     (file,) = (keeper.home / "records").glob("*.fkrec")
     return list(RecordReader(file))
+
+
+def viewed_for(entries: Sequence[Entry], result: Received) -> Viewed:
+    """Return the view on which the policy predicted a result's profit."""
+    views = {(one.desk, one.view.view): one for one in entries if isinstance(one, Viewed)}
+    return next(
+        views[entry.desk, entry.view]
+        for entry in entries
+        if isinstance(entry, Decided)
+        for act in entry.decisions
+        if isinstance(act, Act) and (act.task, act.profit) == (result.task, result.predicted)
+    )
+
+
+def check_prediction(entries: Sequence[Entry], result: Received, view: MarketView) -> None:
+    """Compare the profit before gas, and the gas units, with the policy's prediction.
+
+    The gas price is left out. The keeper offers twice the usual tip, and on this chain its own
+    transactions set the usual tip. The price therefore doubles with each of them that is mined
+    between a decision and its signing.
+    """
+    (gas,) = view.gas
+    units = next(task.gas_units for task in view.tasks if task.task == result.task)
+    receipts = [one for one in entries if isinstance(one, Received) and one.task == result.task]
+    paid = sum(one.gas_used * one.gas_price for one in receipts) * gas.coin_price // 10**20
+    expected = units * gas.price_wei * gas.coin_price // 10**20
+    assert result.status == 1
+    assert within(result.realised + paid, result.predicted + expected), (result, paid, expected)
+    assert within(sum(one.gas_used for one in receipts), units, 200_000), (receipts, units)
 
 
 async def test_the_node_liquidates_on_aave_and_perpetual_protocol_live(
@@ -381,18 +430,10 @@ async def works_on_venues(cluster: Cluster) -> None:
     with (keeper.home / "keeper.toml").open("a") as file:
         file.write(toml({"aave": made.section(), "perp": perps}))
     async with mining_at_once(anvil):
+        await made.feed.tx("updateAnswer", 1_750 * 10**8)
         await fall(shop, perp)
-        await anvil.mine(QUIET_BLOCKS)
     await keeper.start()
-    # The keeper is the only sender, so its own transactions move the usual tip. One venue therefore
-    # liquidates at a time, and the one with the small profit goes first.
-    await liquidated_on(keeper, "perp")
-    await anvil.mine(QUIET_BLOCKS)
-    await made.feed.tx("updateAnswer", 1_750 * 10**8)
     desks = await liquidated_on(keeper, "perp", "aave")
-    for desk in desks.values():
-        assert within(desk["realised_uusd"], desk["predicted_uusd"], 30_000), json.dumps(desk)
-        assert desk["realised_uusd"] > 0
     assert (await made.aave.pool.call("getUserAccountData", user))[5] >= ETHER
     assert await made.weth.call("balanceOf", me) == 0, "what was seized is sold"
     assert await made.usdc.call("balanceOf", me) > 100_000 * USD
@@ -401,8 +442,12 @@ async def works_on_venues(cluster: Cluster) -> None:
     assert left < await perp.balance.call("getTakerPositionSize", me, perp.base.address) * 2
     await keeper.stop()
     entries = recorded(keeper)
-    last = [one for one in entries if isinstance(one, Received) and one.realised]
-    assert len(last) >= 2
-    assert all(one.status == 1 and within(one.realised, one.predicted, 30_000) for one in last)
-    assert {one.desk for one in entries if isinstance(one, Decided)} >= {"aave", "perp"}
+    results = [one for one in entries if isinstance(one, Received) and one.realised]
+    views = {one.task: viewed_for(entries, one) for one in results}
+    for result in results:
+        check_prediction(entries, result, views[result.task].view)
+    for name, desk in desks.items():
+        own = [one for one in results if views[one.task].desk == name][: desk["acts"]["succeeded"]]
+        assert desk["predicted_uusd"] == sum(one.predicted for one in own) > 0
+        assert desk["realised_uusd"] == sum(one.realised for one in own)
     assert any(isinstance(one, Sealed) for one in entries)
