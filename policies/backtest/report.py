@@ -157,7 +157,7 @@ def hints(scores: Sequence[Sequence[Score]], settings: Settings | None) -> list[
         if first.refused:
             found.append(
                 f"{first.policy}: {first.refused:,} acts were refused, as a node would: they repay"
-                " more than the own funds, or nothing"
+                " more than the own funds, close nothing, or have no steps"
             )
         if first.executed or first.no_shows:
             continue

@@ -76,7 +76,7 @@ class Score:
     void: int = 0
     no_shows: int = 0
     refused: int = 0
-    """Acts that a node would not try: of no size, or repaying more than the own funds."""
+    """Acts that a node would not try: without a size or steps, or above the own funds."""
     volume: int = 0
     gross: int = 0
     paid: int = 0

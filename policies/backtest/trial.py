@@ -329,10 +329,14 @@ class Trial:
         return score
 
 
-def possible(view: MarketView, decisions: tuple[api.Decision, ...]) -> tuple[dict[bytes, Act], int]:
+def possible(
+    view: MarketView, decisions: tuple[api.Decision, ...], *, external: bool = False
+) -> tuple[dict[bytes, Act], int]:
     """Return the acts that a node would try, and how many it would refuse.
 
-    A node tries one action per task, and all of them together repay no more than its funds.
+    A node tries one action per task, and all of them together repay no more than its funds. It
+    needs an act's steps on an `external` venue, which every lending market is. The network's awards
+    are executed without them.
     """
     if not decisions:
         return {}, 0
@@ -349,7 +353,8 @@ def possible(view: MarketView, decisions: tuple[api.Decision, ...]) -> tuple[dic
             continue
         fund = (task.chain, task.market)
         repaid = int(act.size) if is_lending(task) and act.size > task.loan else 0
-        if act.size <= 0 or repaid > free.get(fund, 0):
+        lacks_steps = not act.steps and (external or is_lending(task))
+        if act.size <= 0 or lacks_steps or repaid > free.get(fund, 0):
             refused += 1
             continue
         if repaid:

@@ -163,6 +163,8 @@ class InventorySimulator:
         for act in decisions:
             if not isinstance(act, Act):
                 continue
+            if act.task in self._orders:  # a node delivers an order without reading the steps
+                self._deliver(self._orders.pop(act.task).order, act)
             for step in act.steps:
                 numbers = dict(step.numbers)
                 if step.kind == "bridge":
@@ -171,8 +173,6 @@ class InventorySimulator:
                     )
                     if lane is not None and step.chain == lane.origin:
                         self._move(lane, int(numbers.get("amount", 0)), act)
-                elif step.kind == "fill" and act.task in self._orders:
-                    self._deliver(self._orders.pop(act.task).order, act)
 
     def _move(self, lane: BridgeQuote, amount: int, act: Act) -> None:
         fee = ceil_div(amount * lane.fee_ppm, PPM) + lane.fee_fixed + lane.coin_cost

@@ -9,13 +9,25 @@ import msgspec
 import pytest
 
 from keeper.common.units import PPM
-from policies.api import Account, Act, Decision, Leg, MarketView, Task, Wide, legs_of, pack_legs
+from policies.api import (
+    Account,
+    Act,
+    Decision,
+    Kind,
+    Leg,
+    MarketView,
+    Task,
+    Wide,
+    legs_of,
+    pack_legs,
+)
 from policies.backtest.recorded import best_of
 from policies.backtest.report import as_json, hints, money, page, plot, rows
 from policies.backtest.rivals import Field, Rival, fit, read_rivals, written
 from policies.backtest.runner import MAX_POINTS, Score, Settings, load
 from policies.backtest.score import CURVES
 from policies.backtest.simulators.deleverage import DeleverageSimulator
+from policies.backtest.simulators.inventory import InventorySimulator
 from policies.backtest.simulators.market import MarketSimulator
 from policies.backtest.trial import Trial
 from policies.closer import Closer
@@ -256,6 +268,31 @@ def test_nobody_repays_more_than_he_has() -> None:
     assert blind.net <= careful.net
     assert "acts were refused, as a node would" in hints([[blind]], Settings())[0]
     assert played(Closer(), 10**12) == played(Blind(), 10**12)
+
+
+class WithoutSteps(Closer):
+    """Bids like `Closer`, but names no steps."""
+
+    def decide(self, view: MarketView, state: bytes) -> tuple[Sequence[Decision], bytes]:
+        decisions, state = super().decide(view, state)
+        acts = [one for one in decisions if isinstance(one, Act)]
+        return [msgspec.structs.replace(act, steps=()) for act in acts], state
+
+
+def test_an_act_without_steps_is_refused_on_a_lending_market_as_on_a_node() -> None:
+    score = played(WithoutSteps(), 10**12)
+    assert {close.kind for close in score.closes if close.result == "executed"} == {"perp"}
+    assert "have no steps" in hints([[score]], Settings())[0]
+
+
+def test_an_order_is_delivered_without_steps_as_on_a_node() -> None:
+    start = book_of(2_000 * PRICE_UNIT, 0, 10, 1)
+    simulator, offered = InventorySimulator("it", start, Kind.FILLING, 1), 0
+    for minute in range(1, 30):
+        view = simulator.view(minute * 60_000, prices_at(2_000))
+        offered += len(view.orders)
+        simulator.award(view, tuple(Act(one.order, 0, Wide(1), 1, "") for one in view.orders))
+    assert 0 < simulator.score.executed == offered - simulator.score.void
 
 
 def test_a_close_takes_no_time_from_those_who_owe_too_much() -> None:
