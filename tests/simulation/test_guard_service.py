@@ -252,6 +252,16 @@ async def test_a_used_up_limit_is_named_before_it_matters_and_can_be_raised(auto
         assert world.health() // 1_000 == 1_600
 
 
+async def test_a_commands_change_is_taken_up_within_a_second(autojump_clock):
+    async with World(5_000).run() as world:
+        for _ in range(3):
+            await trio.sleep(0.7)
+            for change, count in ((world.store.leave, 0), (world.store.guard, 1)):
+                change(world.accounts[0])
+                await trio.sleep(1.01)
+                assert len(world.guard.owners) == count
+
+
 async def test_the_start_of_a_rescue_is_no_all_clear(autojump_clock):
     async with World().run() as world:
         world.price = FALL

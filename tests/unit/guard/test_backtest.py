@@ -140,3 +140,10 @@ def test_an_unwind_assumes_a_threshold_of_83_percent_and_a_cost_of_35_basis_poin
     health = 1.089999  # the collateral is valued rounding down
     expected = case.debt * (target - health) / (target - 0.83 * 1.0035)
     assert outcomes.moved[RescueMethod.UNWIND].amount == pytest.approx(expected, rel=1e-9)
+
+
+def test_the_worst_health_factor_is_that_of_the_loans_that_survive() -> None:
+    prices = [(10 * at, (2_000 - at) * 10**8) for at in range(201)]
+    lost, safe = (Case(health, 0, 0, (5,), order=False) for health in (1_050_000, 2_000_000))
+    ended = replay([lost, safe], WISH, prices)
+    assert (ended.lost, ended.worst_ppm) == (1, 1_800_000)

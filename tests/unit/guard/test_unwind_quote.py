@@ -9,6 +9,7 @@ from keeper.common.abi import answers
 from keeper.guard.position import Position, TokenPosition
 from keeper.guard.unwind_order import UNLIMITED, SignedOrder, UnwindOrder, order_data
 from keeper.guard.unwind_quote import UnwindQuote, quote_unwind
+from keeper.venues.close_contract import sandbox_address
 from tests.support.stub_lenders import (
     ALICE,
     BOB,
@@ -155,3 +156,65 @@ async def test_a_sale_is_also_quoted_through_the_wrapped_native_token(uniswap):
     await quote(uniswap, position, collateral=other)
     quoted = [call.data for call in uniswap.chain.asked if call.to == DEX.quoter]
     assert any(WETH_TOKEN in data for data in quoted)
+
+
+async def test_one_unwind_is_worth_its_capacity_or_the_debt_that_it_can_close(uniswap):
+    assert (await quote(uniswap, allow_full=True)).value(POSITION) == DEBT.value
+    uniswap.max_output = 5_000 * 10**6
+    found = await quote(uniswap, allow_full=True)
+    assert (found.value(POSITION), found.value(replace(POSITION, debts=()))) == (3_750 * 10**6, 0)
+
+
+async def test_a_hedge_order_sells_collateral_after_the_loan_is_repaid(uniswap):
+    repaid_loan = replace(POSITION, debts=())
+    uniswap.chain.on(HELPER, f"sellable({ORDER_TYPE})", 101 * WAD // 100)
+    assert "no longer has" in (await quote(uniswap, repaid_loan, max_sold=WAD)).reason
+    uniswap.chain.on(HELPER, "price(address)", DOLLAR)
+    found = await quote(uniswap, repaid_loan, max_sold=WAD)
+    assert found.proceeds == replace(DEBT, amount=0)
+    assert found.value(repaid_loan) == pytest.approx(2_000 * 10**6, abs=1)
+    assert repaid(await found.calls(repaid_loan, 10**12)) == [found.capacity]
+    assert repaid(await found.calls(repaid_loan, 77)) == [77]
+
+
+VAULT = b"\x54" * 20
+IN_VAULT = replace(POSITION, collaterals=(replace(HELD, token=VAULT),))
+WITH_SWAPS = "(address,address,address,uint256,bytes)[]", "bytes"
+
+
+@pytest.fixture
+def vault(uniswap):
+    """The collateral is a vault of WETH without a pool. A flash loan costs 0.05 %."""
+    uniswap.chain.on(VAULT, "asset()", [WETH_TOKEN])
+    uniswap.chain.on(VAULT, "previewRedeem(uint256)", lambda shares: shares)
+    uniswap.chain.on(POOL, "FLASHLOAN_PREMIUM_TOTAL()", 5)
+    uniswap.chain.on(HELPER, f"with_swaps({','.join(WITH_SWAPS)})", Simulation(True, b"", 777))
+    return uniswap
+
+
+async def test_collateral_without_a_pool_is_redeemed_and_sold_in_the_senders_sandbox(vault):
+    found = await quote(vault, IN_VAULT, collateral=VAULT)
+    assert (found.reason, found.gas, found.capacity) == ("", 777, DEBT.amount)
+    assert found.cost_ppm == 2_506, "1.0005 / 0.998 - 1, rounded up"
+    assert found.sale.collateral_for(2_000 * 10**6) == 101 * WAD // 100
+    (call,) = await found.calls(IN_VAULT, 10**9)
+    (redeem, sale), action = answers(WITH_SWAPS, call.data[4:])
+    assert [redeem[2], sale[2]] == ["0x" + VAULT.hex(), "0x" + DEX.router.hex()]
+    assert sandbox_address(KEEPER, HELPER) in redeem[4]
+    assert answers(ARGUMENTS, action[4:])[2] == 10**9
+
+
+async def test_a_route_whose_simulation_fails_is_named_and_not_used(vault):
+    failure = Simulation(False, b"", reason="cooldown")
+    vault.chain.on(HELPER, f"with_swaps({','.join(WITH_SWAPS)})", failure)
+    found = await quote(vault, IN_VAULT, collateral=VAULT)
+    assert found.reason.endswith("route erc4626: the simulated unwind failed: cooldown")
+    assert found.capacity == 0
+
+
+async def test_outside_services_are_loaded_only_if_the_chains_routes_are_not_enough(vault):
+    signed = SignedOrder(replace(ORDER, collateral=VAULT), bytes(64) + b"\x1b", HELPER, SHARE)
+    for loss_ppm, asked in ((2_000, False), (20_000, True)):
+        vault.loss_ppm = loss_ppm
+        found = await quote_unwind(vault.chain, signed, IN_VAULT, DEX, KEEPER, {"unknown": {}})
+        assert ("route unknown" in found.reason + found.warning) is asked

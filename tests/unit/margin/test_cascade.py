@@ -101,3 +101,11 @@ def test_sums_beyond_64_bits_stay_exact() -> None:
 def test_a_book_of_stable_debts_has_no_traded_market() -> None:
     legs = [Leg(A, VENUE, symbol("USDC"), LegKind.DEBT, 10**6)]
     assert cascade.sizes(legs) == {}
+
+
+@pytest.mark.parametrize(("falling", "liquidated"), [(True, 0), (False, 1_000)])
+def test_a_short_exactly_at_its_requirement_is_liquidated_only_by_a_rise(falling, liquidated):
+    margins = Margins.empty(1)
+    margins.equity[0] = margins.requirement[0] = 50
+    margins.gross[0], margins.direction[0] = 1_000, -1_000
+    assert stress.curve(margins, falling).liquidated(100_000) == liquidated

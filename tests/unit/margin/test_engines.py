@@ -2,6 +2,7 @@
 
 from dataclasses import replace
 
+import msgpack
 import pytest
 
 from keeper.common.legs import Leg, LegKind
@@ -85,3 +86,11 @@ def test_a_quote_on_a_collateral_leg_has_no_value(engine):
     rows = [(bytes([n]) * 32, 0, 0, [replace(leg, quote=n * 10**6)]) for n in (0, 1)]
     margins = evaluate_book(positions.build(rows), support.marks(), engine)
     assert margins.row(0) == margins.row(1)
+
+
+def test_a_file_of_positions_in_format_1_still_loads():
+    book = positions.build(support.accounts(3, 4))
+    magic, _, *body = msgpack.unpackb(positions.dump(book))
+    assert positions.load(msgpack.packb([magic, 1, *body])).legs(1) == book.legs(1)
+    with pytest.raises(ValueError, match="version 2"):
+        positions.load(msgpack.packb([magic, 2, *body]))

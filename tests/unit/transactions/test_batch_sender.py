@@ -6,12 +6,17 @@ from typing import Any
 import pytest
 import trio
 import trio.testing
+from eth_account import Account
+from eth_account.typed_transactions import TypedTransaction
+from hexbytes import HexBytes
 
 from keeper.chain.rpc import Request, RpcError
 from keeper.common.abi import calldata
 from keeper.common.errors import LocalError
 from keeper.common.hashing import keccak
 from keeper.transactions.batch_sender import BatchCall, BatchSender, MinedCall, broadcast
+
+GWEI, KEY, TO = 10**9, b"\x01" * 32, b"\x02" * 20
 
 
 class Provider:
@@ -104,3 +109,68 @@ async def test_a_batch_has_gas_margins_and_ends_before_the_first_call_that_rever
     call, reverting = BatchCall(b"\x02" * 20), BatchCall(b"\x02" * 20, value=1)
     ready = await BatchSender(Estimator(), 1, b"\x01" * 32)._ready([call, call, reverting, call])
     assert [one.gas for one in ready] == [125_000, 200_000]
+
+
+class Node(Estimator):
+    """Mines at once, at a gas price of 10 gwei and a tip of 2. No contract has code."""
+
+    def __init__(self, tip="0x77359400", gas_limit=30_000_000):
+        self.tip, self.gas_limit, self.batches = tip, gas_limit, []
+
+    async def call(self, method, params=()):
+        if method == "eth_getTransactionCount":
+            return hex(17 + sum(map(len, self.batches)))
+        if method == "eth_getBlockByNumber":
+            return {"gasLimit": hex(self.gas_limit)}
+        return "0x" if method == "eth_getCode" else await super().call(method, params)
+
+    async def batch(self, requests):
+        if requests[0][0] == "eth_gasPrice":
+            return [hex(10 * GWEI), self.tip]
+        if requests[0][0] == "eth_sendRawTransaction":
+            self.batches.append([fields_of(raw) for _, (raw,) in requests])
+            return ["0x" + keccak(bytes.fromhex(raw[2:])).hex() for _, (raw,) in requests]
+        return [{"status": "0x1", "gasUsed": "0x1", "blockNumber": "0x9"} for _ in requests]
+
+
+def fields_of(raw):
+    return TypedTransaction.from_bytes(HexBytes(raw)).as_dict()
+
+
+@pytest.mark.parametrize(
+    ("suggested", "tip"), [("0x77359400", 2 * GWEI), ("0x0", 1), (RpcError("n", -32601, ""), GWEI)]
+)
+async def test_a_signed_call_offers_twice_the_gas_price_plus_the_tip(suggested, tip):
+    sender = BatchSender(Node(suggested), 8453, KEY)
+    (raw,) = await sender.sign([BatchCall(TO, b"data", value=7, gas=50_000)])
+    expected = {"chainId": 8453, "nonce": 17, "gas": 50_000, "value": 7, "to": TO, "data": b"data"}
+    expected |= {"maxPriorityFeePerGas": tip, "maxFeePerGas": 20 * GWEI + tip, "type": 2}
+    assert {name: fields_of(raw)[name] for name in expected} == expected
+    assert Account.recover_transaction(raw).lower() == "0x" + sender.address.hex()
+
+
+@pytest.mark.parametrize(
+    ("least", "block", "gas"), [(400_000, 10**7, 400_000), (0, 110_000, 110_000), (0, 9, 100_000)]
+)
+async def test_a_gas_limit_keeps_its_minimum_and_fits_a_block_if_the_estimate_does(
+    least, block, gas
+):
+    (raw,) = await BatchSender(Node(gas_limit=block), 1, KEY).sign([BatchCall(TO, least=least)])
+    assert fields_of(raw)["gas"] == gas
+
+
+async def test_a_call_waits_for_the_creation_of_its_contract(autojump_clock):
+    node, calls = Node(), [BatchCall(None, b"code"), BatchCall(None, b"more"), BatchCall(TO, b"x")]
+    sender = BatchSender(node, 1, KEY)
+    with pytest.raises(LocalError, match="the gas of call 3 before"):
+        await sender.sign(calls)
+    assert len(await sender.send(*calls)) == 3
+    sent = [[(one["nonce"], one["gas"]) for one in batch] for batch in node.batches]
+    assert sent == [[(17, 125_000), (18, 125_000)], [(19, 125_000)]]
+
+
+async def test_nothing_is_sent_if_the_first_call_reverts():
+    node = Node()
+    with pytest.raises(LocalError, match="reverted in simulation"):
+        await BatchSender(node, 1, KEY).send(BatchCall(TO, value=1), BatchCall(TO))
+    assert node.batches == []

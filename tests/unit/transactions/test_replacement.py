@@ -80,3 +80,30 @@ def test_taking_over_a_nonce_outbids_its_last_user_only_within_the_fee_cap(cap_g
     intent, last = replace(INTENT, fee_cap=cap_gwei * GWEI * 1_000), FeeOffer(10 * GWEI, 100 * GWEI)
     offer = worker._offer(Schedule(), FACTS.market, 1_000, intent, last)
     assert offer.max_fee == max_fee_gwei * GWEI
+
+
+class Relay(Mempool):
+    """A private relay, on a chain where every call reverts."""
+
+    has_relays = True
+
+    async def submit_publicly(self, raw):
+        raise AssertionError("nothing is sent")
+
+
+@pytest.mark.parametrize(
+    ("changes", "blocks", "reason"),
+    [
+        ({}, 1, "execution reverted"),
+        ({}, 0, ""),
+        ({"nonce": NONCE + 1}, 1, ""),
+        ({"attempts": (FIRST, replace(FIRST, cancels=True))}, 1, ""),
+    ],
+    ids=["next", "just sent", "depends on an earlier one", "cancellation"],
+)
+async def test_only_the_next_transaction_at_a_relay_is_simulated_again(changes, blocks, reason):
+    chain = Relay()
+    chain.number = SENT_AT + blocks
+    task = replace(TASK, **changes)
+    (facts,) = await SenderObserver(chain, KEEPER).facts([task], chain.header, chain.header, ())
+    assert facts.would_revert == reason

@@ -10,6 +10,7 @@ from keeper.common.abi import answers, calldata
 from keeper.common.legs import LegKind
 from keeper.common.plan import Step, StepKind
 from keeper.common.units import symbol
+from keeper.transactions.profit import NATIVE, Price
 from keeper.venues import close_contract, indexed, uniswap_v3
 from keeper.venues.aave_v3 import calls, rules
 from keeper.venues.aave_v3.deferred_sales import DeferredSales
@@ -342,3 +343,70 @@ def test_a_step_must_name_a_padded_address(account):
     assert user_of(liquidation(1)) == ALICE
     with pytest.raises(ValueError, match="no account of this venue"):
         user_of(step(StepKind.LIQUIDATE, POOL, account=account))
+
+
+async def test_an_outdated_helper_is_not_named_as_the_cause_of_a_refusal(aave):
+    aave.usdc.grace_until = START_S
+    venue = await venue_of(aave, helper=False)
+    aave.chain.on(close_contract.FIRST_ADDRESS, "version()", 1)
+    await venue.view([ALICE], aave.chain.header)
+    assert (venue.refused.endswith(calls.GRACE), venue.lacks) == (True, close_contract.OUTDATED)
+    assert venue.skipped() == {f"0x{ALICE.hex()}": f"USDC {calls.GRACE}"}
+
+
+async def test_profit_is_counted_at_the_prices_of_tokens_their_shares_and_gas(aave):
+    venue = await venue_of(aave)
+    await venue.view([ALICE], aave.chain.header)
+    dollar, ether = Price(DOLLAR, 6), Price(2_000 * DOLLAR, 18)
+    prices = {USDC_TOKEN: dollar, aave.usdc.share: dollar, WETH_TOKEN: ether}
+    prices |= {aave.weth.share: ether, NATIVE: ether}
+    assert venue.coins == {(CHAIN, token): price for token, price in prices.items()}
+    assert set(venue.change_filter[0]) == {POOL, aave.usdc.share, aave.weth.share}
+    aave.chain.tokens[USDC_TOKEN].price = 0
+    await venue.view([ALICE], aave.chain.mine())
+    assert (CHAIN, USDC_TOKEN) not in venue.coins
+    assert "no usable price" in venue.skipped()["USDC"]
+
+
+async def test_a_forecast_holds_only_the_borrowers_that_the_new_price_makes_liquidatable(aave):
+    aave.borrow(BOB, 10, 15_000)
+    aave.borrow(CAROL, 10, 14_000)
+    venue = await venue_of(aave, own_usdc=20_000)
+    with pytest.raises(ValueError, match="not been read"):
+        await venue.foresee({WETH: DOLLAR})
+    present = await venue.view([ALICE, BOB, CAROL], aave.chain.header)
+    assert await venue.foresee({WETH: 1_900 * DOLLAR}) is None
+    _, view = await venue.foresee({WETH: 1_800 * DOLLAR})
+    assert [(row.account, row.health_ppm) for row in view.accounts] == [(account_of(BOB), 960_000)]
+    assert [task.account for task in view.tasks] == [account_of(BOB)]
+    assert view.inventory == (), "another account bids"
+    assert view.gas[0].coin_price == 2_000 * DOLLAR, "a false forecast cannot make gas cheaper"
+    assert (await venue.view([ALICE, BOB, CAROL], aave.chain.header)).tasks == present.tasks
+
+
+async def test_a_forecast_must_be_from_half_to_twice_the_present_price(aave):
+    venue = await venue_of(aave)
+    await venue.view([ALICE], aave.chain.header)
+    for price in (1_000 * DOLLAR, 4_000 * DOLLAR):
+        assert await venue.foresee({WETH: price}) is None
+    for prices in ({WETH: 1_000 * DOLLAR - 1}, {WETH: 4_000 * DOLLAR + 1}, {symbol("X"): 0}):
+        with pytest.raises(ValueError, match="but its feed reports"):
+            await venue.foresee(prices)
+
+
+async def test_a_price_that_derives_from_a_feed_moves_with_it_within_an_hour(aave):
+    """The collateral's feed becomes an adapter on top of the other reserve's feed."""
+    feeds = {USDC_TOKEN: b"\x61" * 20, WETH_TOKEN: b"\x62" * 20}
+    aave.chain.on(ORACLE, "getSourceOfAsset(address)", lambda token: [feeds[token]])
+    aave.borrow(BOB, 10, 15_000)
+    venue = await venue_of(aave)
+
+    async def is_liquidatable_after(seconds):
+        await venue.view([BOB], aave.chain.mine(seconds))
+        await venue.read_bases()
+        return await venue.foresee({USDC: 11 * DOLLAR // 10}) is not None
+
+    assert await is_liquidatable_after(0)
+    aave.chain.on(feeds[WETH_TOKEN], "BASE_TO_USD_AGGREGATOR()", [feeds[USDC_TOKEN]])
+    assert await is_liquidatable_after(3_599)
+    assert not await is_liquidatable_after(1)

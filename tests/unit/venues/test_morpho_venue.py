@@ -5,12 +5,14 @@ import pytest
 from keeper.common.abi import answers
 from keeper.common.plan import Step, StepKind
 from keeper.common.units import symbol
+from keeper.transactions.profit import NATIVE, Price
 from keeper.venues import close_contract
 from keeper.venues.collateral_sales import Sales
 from keeper.venues.morpho_blue import calls, events
 from keeper.venues.morpho_blue.markets import MorphoContracts
 from keeper.venues.morpho_blue.venue import MorphoVenue
 from keeper.venues.port import Near
+from policies.api import legs_of
 from tests.support.stub_lenders import (
     ALICE,
     BLUE,
@@ -189,3 +191,25 @@ def test_other_routes_need_the_current_helper_or_a_shadow_run_without_one(
     venue.shadow = shadow
     venue._set_helper(responses)
     assert venue._sales.sandbox is sandbox
+
+
+async def test_a_row_holds_the_health_factor_and_legs_but_no_margin(morpho):
+    venue = venue_of(morpho)
+    (row,) = (await venue.view([FIRST + ALICE], morpho.chain.header)).accounts
+    assert (row.equity, row.imr, row.mmr, row.requirement) == (-17_143, 0, 0, 0)
+    assert sorted(leg.size for leg in legs_of(row)) == [17_500 * 10**6, 10 * WAD]
+    dollar, ether = Price(DOLLAR, 6), Price(2_000 * DOLLAR, 18)
+    prices = {USDC_TOKEN: dollar, WETH_TOKEN: ether, NATIVE: ether}
+    assert venue.coins == {(CHAIN, token): price for token, price in prices.items()}
+
+
+async def test_a_market_that_leaves_the_vault_is_no_longer_liquidated(morpho):
+    morpho.add_market(SECOND)
+    queue = [FIRST]
+    morpho.chain.on(VAULT, "withdrawQueue(uint256)", lambda at: None if at else queue[0])
+    venue = venue_of(morpho, vaults=(VAULT,))
+    assert (await venue.view([FIRST + ALICE], morpho.chain.header)).tasks
+    queue[0] = SECOND
+    await venue.maintain(morpho.chain.mine(86_400))
+    assert not (await venue.view([FIRST + ALICE], morpho.chain.header)).tasks
+    assert venue.why_skipped(FIRST + ALICE).endswith("it is not on the allowlist")

@@ -1,9 +1,13 @@
 """Which venues a portfolio reads."""
 
+from types import SimpleNamespace
+
 import pytest
 
 from keeper.common.errors import ConfigError
-from keeper.guard.portfolio.sources import PortfolioOptions, _selected
+from keeper.guard.portfolio import loans
+from keeper.guard.portfolio.sources import PortfolioOptions, _read_venue, _selected
+from keeper.venues import gmx
 from keeper.venues.deployments import section_of
 
 
@@ -21,3 +25,20 @@ def test_a_venue_that_needs_an_option_names_it(venue, flag):
     with pytest.raises(ConfigError) as raised:
         _selected(PortfolioOptions(venues=[venue]))
     assert raised.value.remedy == f"add {flag}"
+
+
+@pytest.mark.parametrize("kind", ["aave_v3", "gmx", "morpho_blue"])
+async def test_each_kind_of_venue_on_a_chain_is_read_by_its_own_reader(monkeypatch, kind):
+    def reader(name):
+        async def read(*_):
+            return [name]
+
+        return read
+
+    monkeypatch.setattr(loans, "read_aave", reader("aave_v3"))
+    monkeypatch.setattr(loans, "read_morpho", reader("morpho_blue"))
+    monkeypatch.setattr(gmx, "read_positions", reader("gmx"))
+    section = {"kind": kind, "chain": 42161, "market_ids": ["0x" + "21" * 32]}
+    assert await _read_venue("it", section, bytes(20), SimpleNamespace(id=42161), {}) == [kind]
+    with pytest.raises(ValueError, match="add --rpc 42161=URL"):
+        await _read_venue("it", section, bytes(20), None, {})

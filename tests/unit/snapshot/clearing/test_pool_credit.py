@@ -3,9 +3,12 @@
 from dataclasses import replace
 from types import SimpleNamespace
 
+import pytest
+
 from keeper.common.units import PPM
 from keeper.snapshot.clearing import pool_credit
 from keeper.snapshot.clearing.pool_credit import LIFE_S, RESERVE_PPM
+from keeper.snapshot.clearing.pool_value import PoolHoldings
 from tests.support.clearing_model import (
     ETH,
     FIRST_NETWORK,
@@ -127,3 +130,15 @@ def test_a_credit_in_flight_counts_after_it_was_decoded_from_a_stored_state() ->
     context = SimpleNamespace(network=world.network, outstanding=[decoded])
     found = pool_credit._credits(context, world.network.chain(B), world.chains[B].table)
     assert [one.limit for one in found] == [0, less(1_000 * USD)]
+
+
+@pytest.mark.parametrize(("rule_set", "slots", "limits"), [(2, 1, [0]), (2, 0, []), (1, 1, [])])
+def test_a_pool_that_cannot_be_valued_loses_its_credit_from_rule_set_2(
+    monkeypatch, rule_set, slots, limits
+) -> None:
+    world = World(rule_set=rule_set)
+    world.deposit(HOUSE, B, 1_000 * USD)
+    lend(world)
+    monkeypatch.setattr(pool_credit, "MAX_PER_VIEW", slots)
+    monkeypatch.setattr(pool_credit, "_holdings", lambda _: {B: PoolHoldings(B, unknown=True)})
+    assert [one.fields[1] for _ in range(4) for one in world.view().decisions] == limits

@@ -9,6 +9,7 @@ from keeper.common.legs import LegKind
 from keeper.snapshot.clearing.recovery import misplaced
 from keeper.snapshot.forgery import RECOVERY_S, Forgery, SealEffect
 from tests.support.clearing_model import (
+    ETH,
     HOUSE,
     INSURANCE,
     NETWORK,
@@ -68,6 +69,19 @@ def test_insurance_replaces_tokens_that_are_gone_only_after_the_recovery_period(
         chain.halted_s += RECOVERY_S
     run(world, 30)
     assert (wealth(world, VICTIM), wealth(world, INSURANCE)) == (1_000 * USD, 4_000 * USD)
+
+
+def test_insurance_pays_no_trading_loss_of_a_suspect_during_the_recovery_period():
+    world = robbed(1)
+    world.chains[B].log("Perps", "Funding(bytes32,int256)", [ETH], ["int256"], 0)
+    world.chains[B].add_realised(THIEF, -300 * USD)
+    world.chains[B].add_realised(HOUSE, 300 * USD)
+    run(world, 20)
+    assert wealth(world, INSURANCE) == 5_000 * USD
+    for chain in world.chains.values():
+        chain.halted_s += RECOVERY_S
+    run(world, 30)
+    assert wealth(world, INSURANCE) == pytest.approx(4_700 * USD, abs=1)
 
 
 @pytest.mark.parametrize(("source", "changes"), [(VICTIM, {VICTIM: 7, THIEF: -7}), (bytes(32), {})])

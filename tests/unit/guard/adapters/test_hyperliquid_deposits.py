@@ -1,0 +1,232 @@
+"""Deposits into Hyperliquid over CCTP: their fee, their calls, and the proof of their arrival."""
+
+from dataclasses import replace
+from types import SimpleNamespace
+
+import pytest
+import trio
+
+from keeper.common.abi import answers, calldata, word
+from keeper.common.units import symbol
+from keeper.guard.adapters.hyperliquid_deposits import (
+    FORWARDER,
+    DepositOrigin,
+    HookDeposits,
+    built_in_origins,
+)
+from keeper.guard.adapters.hyperliquid_outcomes import HyperliquidOutcomes
+from keeper.guard.balances import Balances, ChainFunds
+from keeper.guard.formatting import USD
+from keeper.guard.margin.venue import ActionResponse, with_action
+from keeper.guard.port import Phase, RescueProgress
+from keeper.guard.rescue import GuardedAccount, GuardSettings, Rescue, RescueMethod
+from tests.support.stub_lenders import ALICE, GWEI, KEEPER, ROUTER, USDC_TOKEN, WAD
+
+BASE, USER = 8453, "0x" + ALICE.hex()
+ACCOUNT = GuardedAccount(ALICE, "hyperliquid", GuardSettings(0, 0, 10**12))
+DRAFT = Rescue(b"id", b"key", RescueMethod.BRING, 1_000 * USD, 0, "", 0, 40, source="deposit 8453")
+FUNDS = ChainFunds(base_fee=GWEI, native=WAD, tokens={USDC_TOKEN: 5_000 * USD}, error="")
+
+
+class Stage:
+    """The guard has 5,000 USDC on Base. Circle asks 1 basis point, and $0.30 for forwarding."""
+
+    def __init__(self):
+        self.now, self.urls = 0, []
+        self.fast = {"finalityThreshold": 1000, "minimumFee": 1, "forwardFee": {"high": 300_000}}
+        self.balances = Balances({BASE: None}, KEEPER, lambda: self.now)
+        tracker = SimpleNamespace(deadline=lambda chain: 77)
+        evm = SimpleNamespace(chains={BASE: None}, balances=self.balances, tracker=tracker)
+        origin = DepositOrigin(6, "0x" + ROUTER.hex(), "0x" + USDC_TOKEN.hex())
+        origins = {BASE: origin, 1: origin}  # chain 1 has no endpoint
+        self.deposits = HookDeposits(origins, "circle/", evm, lambda: self.now, self._fetch)
+        self.balances.funds[BASE] = FUNDS
+
+    async def _fetch(self, method, url):
+        self.urls.append(url)
+        if self.fast is None:
+            await trio.sleep_forever()
+        slow = {"finalityThreshold": 2000, "minimumFee": 0, "forwardFee": {"high": 0}}
+        return SimpleNamespace(body=[slow, self.fast], error="")
+
+    async def source(self, **funds):
+        self.balances.funds[BASE] = replace(FUNDS, **funds)
+        await self.deposits.refresh(urgent=False)
+        (source,) = self.deposits.sources(ACCOUNT, direct=True)
+        return source
+
+
+async def test_a_deposit_costs_circles_fee_with_a_margin_plus_forwarding_and_gas():
+    stage = Stage()
+    source = await stage.source()
+    gas = stage.balances.gas_cost(BASE, stage.balances.deposit_gas(BASE))
+    assert (source.cost_ppm, source.fixed_cost, source.unusable) == (120, 300_000 + gas, "")
+    assert (source.id, source.minimum, source.repays_on_arrival) == (DRAFT.source, 10 * USD, True)
+    assert stage.deposits.reserves()[source.reserve].value == 5_000 * USD
+    assert stage.urls == ["circle/v2/burn/USDC/fees/6/19?forward=true&hyperCoreDeposit=true"]
+
+
+@pytest.mark.parametrize(("chain", "count"), [(BASE, 1), (1, 0)])
+def test_an_account_is_funded_only_from_the_chains_that_it_allows(chain, count):
+    account = GuardedAccount(ALICE, "hyperliquid", ACCOUNT.settings, ((chain, symbol("USDC")),))
+    assert len(Stage().deposits.sources(account, direct=True)) == count
+
+
+@pytest.mark.parametrize(
+    ("fee", "funds", "reason"),
+    [
+        ({"minimumFee": 16.666, "forwardFee": {"high": 5 * USD}}, {}, ""),
+        ({"minimumFee": 16.67}, {}, "above 0.2 % plus $5"),
+        ({"minimumFee": -1}, {}, "above 0.2 % plus $5"),
+        ({"forwardFee": {"high": 5 * USD + 1}}, {}, "above 0.2 % plus $5"),
+        ({"forwardFee": None}, {}, "no fast transfer with forwarding"),
+        ({}, {"native": 10**9}, "lacks gas on base (8453)"),
+        ({}, {"native": 0, "base_fee": 0}, "lacks gas on base (8453)"),
+        ({}, {"tokens": {}}, "has no USDC on base (8453)"),
+        ({}, {"error": "timeout"}, "base (8453) cannot be read: timeout"),
+    ],
+)
+async def test_an_unusable_route_names_its_cause(fee, funds, reason):
+    stage = Stage()
+    stage.fast |= fee
+    unusable = (await stage.source(**funds)).unusable
+    assert unusable.endswith(reason)
+    assert bool(unusable) == bool(reason)
+
+
+async def test_the_fee_is_read_every_two_minutes_and_sooner_after_a_failure(autojump_clock):
+    stage = Stage()
+    await stage.source()
+    stage.fast = None
+    for stage.now, requests in ((119, 1), (120, 2), (134, 2), (135, 3)):
+        source = await stage.source()
+        assert len(stage.urls) == requests
+    assert (source.unusable, trio.current_time()) == ("Circle's fee service does not answer", 4)
+    with pytest.raises(ValueError, match="does not answer"):
+        stage.deposits.prepare(DRAFT, ALICE, USD)
+
+
+@pytest.mark.parametrize(("held", "sent", "fee"), [(5_000, 1_000, 420_000), (500, 500, 360_000)])
+async def test_a_burn_pays_the_forwarder_with_the_recipient_in_its_hook(held, sent, fee):
+    stage = Stage()
+    await stage.source(tokens={USDC_TOKEN: held * USD})
+    rescue = stage.deposits.prepare(DRAFT, ALICE, 3_000 * USD)
+    assert (rescue.amount, rescue.fee, rescue.token) == (sent * USD - fee, fee, USDC_TOKEN)
+    assert (rescue.deadline, rescue.fee_cap) == (77, WAD)
+    approval, burn = rescue.sends
+    assert (approval.to, burn.to) == (USDC_TOKEN, ROUTER)
+    assert approval.data == calldata("approve(address,uint256)", ROUTER, sent * USD)
+    types = ("uint256", "uint32", "bytes32", "address", "bytes32", "uint256", "uint32", "bytes")
+    *fields, hook = answers(types, burn.data[4:])
+    forwarder = word(FORWARDER)
+    assert fields == [sent * USD, 19, forwarder, "0x" + USDC_TOKEN.hex(), forwarder, fee, 1000]
+    assert hook == b"cctp-forward" + bytes(19) + b"\x18" + ALICE + bytes(4)
+
+
+async def test_a_balance_that_leaves_less_than_a_dollar_after_the_fee_is_not_sent():
+    stage = Stage()
+    await stage.source(tokens={USDC_TOKEN: 1_300_157})
+    assert stage.deposits.prepare(DRAFT, ALICE, USD).amount == USD
+    await stage.source(tokens={USDC_TOKEN: 1_300_156})
+    with pytest.raises(ValueError, match="does not cover Circle's fee"):
+        stage.deposits.prepare(DRAFT, ALICE, USD)
+
+
+def test_base_is_a_built_in_origin():
+    assert built_in_origins()[BASE].domain == 6
+
+
+def outcomes_of(answer, now=50, venue_ms=0):
+    async def info(kind, **_):
+        return answer
+
+    client = SimpleNamespace(info=info, has_headroom=lambda kind: True)
+    return HyperliquidOutcomes(client, SimpleNamespace(time_ms=venue_ms), lambda: now)
+
+
+def ledger(**delta):
+    return [{"hash": "0xaa", "delta": delta}]
+
+
+SENT = with_action(DRAFT, {"user": USER, "since_ms": 0, "standard": True}, fee=2 * USD)
+BURNED = RescueProgress(SENT, Phase.DONE, True, "0xbb")
+TRANSFER = {"type": "send", "destination": USER.upper(), "token": "USDC", "amount": "1000"}
+
+
+@pytest.mark.parametrize(
+    ("delta", "phase"),
+    [
+        ({"type": "deposit", "usdc": "999"}, Phase.DONE),
+        ({"type": "deposit", "usdc": "1002"}, Phase.DONE),
+        ({"type": "deposit", "usdc": "998.999999"}, Phase.IN_TRANSIT),
+        ({"type": "deposit", "usdc": "1002.000001"}, Phase.IN_TRANSIT),
+        (TRANSFER, Phase.DONE),
+        (TRANSFER | {"token": "HYPE"}, Phase.IN_TRANSIT),
+        (TRANSFER | {"destination": "0x" + KEEPER.hex()}, Phase.IN_TRANSIT),
+        (TRANSFER | {"type": "withdraw"}, Phase.IN_TRANSIT),
+        (TRANSFER | {"type": "spotTransfer"}, Phase.FAILED),
+        (TRANSFER | {"destinationDex": "spot"}, Phase.FAILED),
+    ],
+)
+async def test_a_deposit_has_arrived_when_the_ledger_shows_its_amount_as_margin(delta, phase):
+    found = await outcomes_of(ledger(**delta)).of_deposit(BURNED)
+    assert (found.phase, found.debited) == (phase, True)
+    expected = {
+        Phase.DONE: SENT.changed(delivered=True, arrived_s=50),
+        Phase.IN_TRANSIT: SENT.changed(departure=b"\xbb"),
+        Phase.FAILED: SENT.changed(missing=True),
+    }
+    assert found.rescue == expected[phase]
+
+
+async def test_one_ledger_entry_proves_only_one_of_two_equal_deposits():
+    outcomes, twin = outcomes_of(ledger(**TRANSFER)), replace(BURNED, rescue=SENT.changed(id=b"2"))
+    phases = [(await outcomes.of_deposit(burn)).phase for burn in (BURNED, twin, BURNED)]
+    assert phases == [Phase.DONE, Phase.IN_TRANSIT, Phase.DONE]
+
+
+@pytest.mark.parametrize("phase", [Phase.SENDING, Phase.FAILED, Phase.REVERTED])
+async def test_a_deposit_is_not_done_before_its_burn_was_debited(phase):
+    burn = RescueProgress(SENT, phase)
+    assert await outcomes_of(ledger(**TRANSFER)).of_deposit(burn) == burn
+
+
+def requested(**action):
+    request = {"action": action, "nonce": 7, "expiresAfter": 8_000}
+    return with_action(DRAFT, {"user": USER, "since_ms": 0, "price": "2000", "request": request})
+
+
+@pytest.mark.parametrize(
+    ("status", "left", "venue_ms", "phase", "dollars"),
+    [
+        ("canceled", "0.3", 0, Phase.DONE, 400),
+        ("canceled", "0.5", 0, Phase.FAILED, 1_000),
+        ("iocCancelRejected", "0", 0, Phase.FAILED, 1_000),
+        ("open", "0.3", 13_000, Phase.SENDING, 1_000),
+        ("open", "0.3", 13_001, Phase.FAILED, 1_000),
+    ],
+)
+async def test_an_order_counts_with_what_was_filled(status, left, venue_ms, phase, dollars):
+    order = {"status": status, "order": {"oid": 1, "origSz": "0.5", "sz": left}}
+    outcomes = outcomes_of({"status": "order", "order": order}, venue_ms=venue_ms)
+    found = await outcomes.of_request(requested(type="order", orders=[{"c": 1, "s": 0.5}]), None)
+    assert (found.phase, found.rescue.amount) == (phase, dollars * USD)
+
+
+@pytest.mark.parametrize(
+    ("kind", "nonce", "answered_at", "phase"),
+    [
+        ("sendAsset", 7, 50, Phase.DONE),
+        ("withdraw3", 7, 50, Phase.IN_TRANSIT),
+        ("sendAsset", 6, 39, Phase.SENDING),
+        ("sendAsset", 8, 38, Phase.FAILED),
+    ],
+)
+async def test_an_accepted_transfer_that_the_ledger_lacks_stays_counted_as_missing(
+    kind, nonce, answered_at, phase
+):
+    outcomes = outcomes_of(ledger(nonce=nonce))
+    found = await outcomes.of_request(requested(type=kind), ActionResponse("", True, answered_at))
+    assert (found.phase, found.rescue.missing) == (phase, phase is Phase.FAILED)
+    assert found.debited is outcomes.take_settled() is (phase is not Phase.SENDING)
+    assert not outcomes.take_settled()

@@ -1,0 +1,51 @@
+"""The guard's own funds: an endpoint that hangs, and the value of gas."""
+
+from types import SimpleNamespace
+
+import trio
+
+from keeper.guard import balances as module
+from keeper.guard.balances import Balances
+from tests.support.stub_lenders import CHAIN, DOLLAR, KEEPER, USDC_TOKEN, WAD, StubChain
+
+
+def tracking(monkeypatch, read):
+    monkeypatch.setattr(module, "read", read)
+    balances = Balances({CHAIN: StubChain()}, KEEPER, trio.current_time)
+    assert [balances.track(CHAIN, USDC_TOKEN) for _ in range(2)] == [True, False]
+    return balances
+
+
+async def test_a_chain_that_hangs_is_reported_after_20_seconds(autojump_clock, monkeypatch):
+    async def read(*_, **__):
+        await trio.sleep_forever()
+
+    balances = tracking(monkeypatch, read)
+    await balances.refresh(CHAIN)
+    assert (trio.current_time(), balances.funds[CHAIN].error) == (20, "no answer within 20 s")
+
+
+async def test_balances_are_read_rarely_unless_a_rescue_is_near(autojump_clock, monkeypatch):
+    times = []
+
+    async def read(*_, **__):
+        times.append(trio.current_time())
+        results = [SimpleNamespace(ok=True, output=(7).to_bytes(32))]
+        return SimpleNamespace(number=1, timestamp=1, base_fee=1, balances=[9], results=results)
+
+    balances = tracking(monkeypatch, read)
+    for second in range(320):
+        if second == 153:
+            balances.hurry()
+        await balances.refresh(CHAIN)
+        await trio.sleep(1)
+    assert times == [0, 150, 156, 162, 312]
+    assert (balances.funds[CHAIN].native, balances.funds[CHAIN].tokens) == (9, {USDC_TOKEN: 7})
+
+
+def test_an_unknown_native_token_counts_at_the_highest_known_price():
+    balances = Balances({CHAIN: None}, KEEPER, float)
+    assert balances.gas_cost(CHAIN, 0, WAD) == 3_000 * 10**6
+    balances.coin_prices |= {1: 500 * DOLLAR, 2: 2_000 * DOLLAR}
+    assert [balances.to_wei(chain, 1_000 * 10**6) for chain in (1, CHAIN)] == [2 * WAD, WAD // 2]
+    assert balances.gas_cost(CHAIN, 0, 1) == 1, "a cost is rounded up"

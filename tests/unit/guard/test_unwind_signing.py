@@ -1,0 +1,116 @@
+"""The facts that go into an unwind order, and the checks of the owner's signatures."""
+
+from dataclasses import replace
+from types import SimpleNamespace
+
+import pytest
+from eth_abi.abi import encode
+from eth_account import Account
+
+from keeper.common.abi import answers
+from keeper.guard.position import Position, TokenPosition
+from keeper.guard.unwind_order import UNLIMITED, SignedOrder, UnwindOrder, helper_of, permit_call
+from keeper.guard.unwind_signing import signing_of
+from keeper.transactions.signer import Signer
+from tests.support.stub_lenders import (
+    CHAIN,
+    DOLLAR,
+    POOL,
+    USDC_TOKEN,
+    WAD,
+    WETH_TOKEN,
+    StubAave,
+    StubChain,
+)
+
+KEY, OTHER_KEY = b"\x01" * 32, b"\x02" * 32
+OWNER = Signer(KEY).address
+DEBT = TokenPosition(USDC_TOKEN, "USDC", 6, 15_000 * 10**6, DOLLAR)
+HELD = TokenPosition(WETH_TOKEN, "WETH", 18, 10 * WAD, 2_000 * DOLLAR, 800_000)
+POSITION = Position(OWNER, CHAIN, 1_066_666, (DEBT,), (HELD,))
+ORDER = UnwindOrder(OWNER, WETH_TOKEN, USDC_TOKEN, 1_100_000, 1_300_000, 100, 2**40, 2, 10**12)
+SHARE = b"a" + WETH_TOKEN[1:]
+
+
+async def facts(versions=(1, 2), code="0x", allowance=0, collateral=" weth"):
+    async def call(method, params):
+        assert (method, params[0]) == ("eth_getCode", "0x" + OWNER.hex())
+        return code
+
+    chain = StubAave(StubChain()).chain
+    chain.endpoints = SimpleNamespace(call=call)
+    for version in versions:
+        chain.on(helper_of(POOL, version), "pool()", [POOL])
+        chain.on(helper_of(POOL, version), "nonces(address)", 10 * version)
+    chain.on(SHARE, "name()", encode(["string"], ["Aave WETH"]))
+    chain.on(SHARE, "nonces(address)", 3)
+    chain.on(SHARE, "allowance(address,address)", allowance)
+    return await signing_of(chain, POOL, POSITION, collateral, "USDC")
+
+
+def sign(typed, key=KEY):
+    return bytes(Account.sign_typed_data(key, full_message=typed).signature)
+
+
+@pytest.mark.parametrize(("versions", "newest"), [((1, 2), 2), ((1,), 1)])
+async def test_an_order_is_for_the_newest_helper_that_is_deployed(versions, newest):
+    found = await facts(versions, allowance=7)
+    assert (found.helper, found.version) == (helper_of(POOL, newest), newest)
+    assert (found.collateral, found.debt, found.a_token) == (HELD, DEBT, SHARE)
+    assert (found.permit_nonce, found.allowance, found.order_nonce) == (3, 7, 10 * newest)
+    permit = found.permit_data(ORDER)
+    assert list(permit["domain"].values()) == ["Aave WETH", "1", CHAIN, "0x" + SHARE.hex()]
+    parties = ["0x" + OWNER.hex(), "0x" + found.helper.hex()]
+    assert list(permit["message"].values()) == [*parties, UNLIMITED, 3, ORDER.until]
+
+
+async def test_a_missing_helper_or_token_is_named():
+    with pytest.raises(ValueError, match="deploy-helper"):
+        await facts(versions=())
+    with pytest.raises(ValueError, match="no collateral 'WBTC'; it has WETH"):
+        await facts(collateral="WBTC")
+
+
+async def test_a_hardware_wallets_signatures_are_normalized_for_the_contracts():
+    found = await facts(code="0xef0100" + "11" * 20)  # an EIP-7702 account signs with its key
+    order, permit = sign(found.order_data(ORDER)), sign(found.permit_data(ORDER))
+    signed = found.signed(ORDER, *(one[:64] + bytes([one[64] - 27]) for one in (order, permit)))
+    assert signed == SignedOrder(ORDER, order, found.helper, SHARE, permit)
+    types = ("address", "address", "uint256", "uint256", "uint8", "bytes32", "bytes32")
+    *_, value, until, v, r, s = answers(types, permit_call(signed)[4:])
+    assert (value, until, r + s + bytes([v])) == (UNLIMITED, ORDER.until, permit)
+
+
+async def test_a_permit_is_needed_unless_the_helper_has_an_allowance():
+    found = await facts(allowance=1)
+    order = sign(found.order_data(ORDER))
+    assert found.signed(ORDER, order, b"").permit == b""
+    with pytest.raises(ValueError, match="no signature of the permit"):
+        replace(found, allowance=0).signed(ORDER, order, b"")
+    with pytest.raises(ValueError, match="signed the permit, not its owner"):
+        found.signed(ORDER, order, order)
+
+
+async def test_only_the_owners_signature_of_exactly_this_order_is_accepted():
+    found = await facts(allowance=1)
+    good = sign(found.order_data(ORDER))
+    for signature, error in (
+        (sign(found.order_data(ORDER), OTHER_KEY), "not its owner"),
+        (sign(found.order_data(replace(ORDER, slip_bps=101))), "another order was signed"),
+        (good[:64], "65 bytes"),
+        (good + b"\x00", "65 bytes"),
+        (good[:64] + b"\x1d", "65 bytes"),
+        (b"\xff" * 64 + b"\x1b", "malformed"),
+    ):
+        with pytest.raises(ValueError, match=error):
+            found.signed(ORDER, signature, b"")
+
+
+async def test_a_contract_wallets_signature_is_kept_as_it_is():
+    found = await facts(code="0x6080")
+    for signature in (bytes(65), bytes(2_048)):
+        assert found.signed(ORDER, signature, b"").signature == signature
+    with pytest.raises(ValueError, match="more than 2048 bytes"):
+        found.signed(ORDER, bytes(2_049), b"")
+    with pytest.raises(ValueError, match="cannot sign a permit"):
+        found.signed(ORDER, bytes(65), bytes(65))
