@@ -6,6 +6,7 @@ from types import SimpleNamespace
 import pytest
 import trio
 
+from keeper.chain.gas_estimates import CallKind
 from keeper.common.abi import answers, calldata, word
 from keeper.common.units import symbol
 from keeper.guard.adapters.hyperliquid_deposits import (
@@ -59,7 +60,9 @@ class Stage:
 async def test_a_deposit_costs_circles_fee_with_a_margin_plus_forwarding_and_gas():
     stage = Stage()
     source = await stage.source()
-    gas = stage.balances.gas_cost(BASE, stage.balances.deposit_gas(BASE))
+    gas = stage.balances.gas_cost(
+        BASE, stage.balances.gas.with_approval(BASE, CallKind.BRIDGE_SEND)
+    )
     assert (source.cost_ppm, source.fixed_cost, source.unusable) == (120, 300_000 + gas, "")
     assert (source.id, source.minimum, source.repays_on_arrival) == (DRAFT.source, 10 * USD, True)
     assert stage.deposits.reserves()[source.reserve].value == 5_000 * USD

@@ -140,5 +140,5 @@ def test_a_pool_that_cannot_be_valued_loses_its_credit_from_rule_set_2(
     world.deposit(HOUSE, B, 1_000 * USD)
     lend(world)
     monkeypatch.setattr(pool_credit, "MAX_PER_VIEW", slots)
-    monkeypatch.setattr(pool_credit, "_holdings", lambda _: {B: PoolHoldings(B, unknown=True)})
+    monkeypatch.setattr(pool_credit, "_holdings", lambda _: {B: PoolHoldings(B, has_unpriced=True)})
     assert [one.fields[1] for _ in range(4) for one in world.view().decisions] == limits

@@ -1,7 +1,7 @@
 """A queued decision that consensus never made is stopped, and a legitimate one is left alone."""
 
 from keeper.common.hashing import keccak
-from keeper.snapshot.clearing.veto import VetoRule, made_here
+from keeper.snapshot.clearing.veto import VetoRule, legitimate_leaves
 from tests.support.clearing_model import USD, A, B, World, address, trader
 
 ALICE = trader(1)
@@ -53,5 +53,5 @@ def test_a_release_of_the_network_waits_in_the_queue_for_as_long_as_it_takes():
         chain.elapse(release.expiry - chain.now + 10)
     stopped = {one.fields[0] for _ in range(4) for one in stops(world)}
     assert stopped == {FORGED}
-    assert release.leaf in made_here(world.snapshot.book.rules)
-    assert made_here({}) == frozenset()
+    assert release.leaf in legitimate_leaves(world.snapshot.book.rules)
+    assert legitimate_leaves({}) == frozenset()
