@@ -51,7 +51,7 @@ async def mine(anvils: list[Anvil], number: int) -> None:
 
 @asynccontextmanager
 async def chain_over(
-    anvils: list[Anvil], quorum: int | None = None, attempt_s: float = 2.0
+    anvils: list[Anvil], quorum: int | None = None, attempt_s: float = 30.0
 ) -> AsyncIterator[EvmChain]:
     chain = EvmChain(
         CHAIN,
@@ -138,7 +138,7 @@ async def test_heads_may_differ_but_not_the_agreed_block(anvil_binary: Path) -> 
 async def test_reads_survive_a_failed_or_stalled_endpoint(anvil_binary: Path) -> None:
     async with (
         twins(anvil_binary, 3) as anvils,
-        chain_over(anvils, quorum=2) as chain,
+        chain_over(anvils, quorum=2, attempt_s=2.0) as chain,
         trio.open_nursery() as nursery,
     ):
         watcher = Watcher()

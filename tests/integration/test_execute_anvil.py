@@ -44,7 +44,7 @@ def intent(number: int, lane: SenderRole = SenderRole.URGENT, **changes: object)
 
 @asynccontextmanager
 async def executor_of(
-    anvil: Anvil, store: Store, depth: int = 1, attempt_s: float = 2.0
+    anvil: Anvil, store: Store, depth: int = 1, attempt_s: float = 30.0
 ) -> AsyncIterator[Executor]:
     chain = EvmChain(CHAIN, [anvil.url], DepthFinality(depth), attempt_s=attempt_s)
     keys = {(CHAIN, lane): (lambda i=i: mnemonic_key(i)) for i, lane in enumerate(SenderRole)}

@@ -65,6 +65,7 @@ async def test_time_lost_to_machine_load_is_not_a_policy_fault(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(Child, "_waited_s", lambda _: trio.current_time())
+    monkeypatch.setattr("policies.sandbox.process.PATIENT", 1_000)  # the machine may be loaded too
     async with running("Slow", budget_ms=30) as host:
         assert (await host.outcome(market_view())).source == "Slow"
 

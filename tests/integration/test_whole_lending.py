@@ -15,9 +15,7 @@ ALL = 10**6
 async def live(net: TwoChains, views: int = 8) -> None:
     """Let time pass on both chains, and bring whatever keepers decide."""
     for _ in range(views):
-        for index in net.indexes.values():
-            await index.anvil.rpc.call("evm_increaseTime", [2])
-            await index.anvil.mine()
+        await net.elapse(2)
         for decision in (await net.view()).decisions:
             await net.bring(decision)
 
@@ -37,7 +35,7 @@ async def test_a_lender_earns_what_a_trader_loses(anvil_binary: Path) -> None:
         await live(net)
         for closes, price in ((False, 2_000), (True, 1_900)):
             await net.transact(VENUE, "Perps", "order", 0, ETH, E8, closes, 0, secret=alice)
-            await net.indexes[VENUE].anvil.rpc.call("evm_increaseTime", [1])
+            await net.elapse(1)
             await net.set_price(price)
             await net.transact(VENUE, "Perps", "fill", trader, trader, secret=alice)
         lost = -await net.ask(VENUE, "Perps", "realised", trader)

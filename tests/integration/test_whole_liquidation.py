@@ -50,7 +50,7 @@ async def opened(binary: Path, keepers: int) -> AsyncIterator[tuple[TwoChains, b
             for credit in (await net.view()).decisions:  # alice's, and that of the house
                 await net.bring(credit)
         await net.transact(VENUE, "Perps", "order", 0, ETH, SIZE, False, 0, secret=secret)
-        await net.indexes[VENUE].anvil.rpc.call("evm_increaseTime", [1])
+        await net.elapse(1)
         await net.set_price(OPENED)
         await net.transact(VENUE, "Perps", "fill", alice, alice, secret=secret)
         assert (await net.view()).margins[alice].healthy

@@ -226,6 +226,14 @@ class Slow(Honest):
         return bids(view), state
 
 
+class Sleeping(Honest):
+    """Unlike `Slow`, it cannot answer while a loaded machine delays the host's timeout."""
+
+    def decide(self, view: MarketView, state: bytes) -> Decided:
+        time.sleep(600)
+        return bids(view), state
+
+
 class BadLoad(Honest):
     def __init__(self, config: Config) -> None:
         raise ValueError("refuses to start")
@@ -304,7 +312,7 @@ SINS: list[tuple[str, dict[str, int], str]] = [
     ("FileWriting", {}, "file"),
     ("Wrong", {}, "protocol"),
     ("TooWide", {}, "schema"),
-    ("Slow", {"budget_ms": 30}, "slow"),
+    ("Sleeping", {"budget_ms": 30}, "slow"),
     ("BadLoad", {}, "exception"),
     ("Old", {}, "api"),
 ]

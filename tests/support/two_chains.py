@@ -59,6 +59,8 @@ NETWORK_ID = keccak(b"two chains")
 BOND = 100 * ETHER
 PLENTY = Reservation(BOND, 0)
 COINS = hex(1_000 * ETHER)
+START_S = 1_700_000_000
+"""The chains' clocks start here and move only on request, so a slow machine misses no window."""
 
 
 @dataclass
@@ -249,6 +251,12 @@ class TwoChains:
         if moment > await self.time(chain):
             await self.indexes[chain].anvil.rpc.call("evm_setNextBlockTimestamp", [moment])
 
+    async def elapse(self, seconds: int) -> None:
+        """Mine a block on every chain, some seconds after its last one."""
+        for chain, index in self.indexes.items():
+            await self.wait_for(chain, await self.time(chain) + seconds)
+            await index.anvil.mine()
+
     # --- views
 
     async def view(self) -> Snapshot:
@@ -417,7 +425,8 @@ async def two_chains(binary: Path, keepers: int) -> AsyncIterator[TwoChains]:
     async with AsyncExitStack() as stack:
         anvils = {}
         for chain in (HUB, VENUE):
-            anvils[chain] = await stack.enter_async_context(chain_of(binary, chain))
+            running = chain_of(binary, chain, timestamp=START_S, manual_clock=True)
+            anvils[chain] = await stack.enter_async_context(running)
         receivers = [account_id(NETWORK_ID, bytes(19) + bytes([at])) for at in range(4)]
         specs = [
             await deploy_chain(
