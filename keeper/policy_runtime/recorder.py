@@ -32,6 +32,7 @@ from policies.api import Act
 from policies.lib.view_index import WEI_PRICE
 from policies.records.folder import RecordFolder
 from policies.records.format import (
+    ORDERS,
     Awarded,
     Decided,
     Entry,
@@ -166,12 +167,19 @@ class CompetitionRecorder:
         self.put(Sealed(view, found.sealed_ms or 0, header, found.root, seal))
 
     def on_final(self, snapshot: Snapshot) -> None:
-        """Write the awards that a final view made."""
-        for award in decode_state(snapshot.book.rules["award"]).awards:
-            if award.task.id not in self._awarded:
-                _keep(self._awarded, award.task.id, award.price)
-                subject = award.task.target.subject
-                self.put(Awarded(snapshot.header.view, subject, award.ranks, award.price))
+        """Write the awards of liquidations and orders that a final view made."""
+        state, view = decode_state(snapshot.book.rules["award"]), snapshot.header.view
+        entries = {
+            award.task.id: Awarded(view, award.task.target.subject, award.ranks, award.price)
+            for award in state.awards
+        }
+        for award in state.orders.awards:
+            ranks, rebate = tuple(rank.keeper for rank in award.ranks), award.ranks[0].rebate
+            entries[award.id] = Awarded(award.view, award.task.order, ranks, rebate, ORDERS)
+        for key, entry in entries.items():
+            if key not in self._awarded:
+                _keep(self._awarded, key, entry.price)
+                self.put(entry)
 
     def on_reveal(self, body: bytes) -> None:
         """Write the bids of a revealed body."""

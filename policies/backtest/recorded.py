@@ -145,7 +145,7 @@ class Ledger:
             self.shown[task.task] = task
             most = best_of(view, accounts.get(task.account), task) - task.reserve
             self.best[task.task] = max(self.best.get(task.task, 0), most)
-        acts, refused = possible(view, decisions)
+        acts, refused = possible(view, decisions, external=not self.competes)
         score.refused += refused
         self.acts |= acts
         if not self.competes:
@@ -260,7 +260,7 @@ async def rerun_policy(
                         progress(spec.name, score.ticks)
                 case RecordedBid():
                     books.hear(entry)
-                case Awarded():
+                case Awarded(desk=""):
                     books.award(entry)
                 case _:
                     continue

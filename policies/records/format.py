@@ -31,6 +31,8 @@ NOTES = "notes"
 """In the header of a converted record: corrections and warnings about its prices and accounts."""
 PATH_SEED = "path_seed"
 """In the header of a converted record: the seed of the paths inside candles, if they are random."""
+ORDERS = "orders"
+"""In place of a venue's name: the entry is about cross-chain orders."""
 MAX_HEAD = 2 << 20
 """Size limit of the JSON header, which holds a few names and notes."""
 MAX_BODY = 64 << 20
@@ -94,13 +96,17 @@ class UncertifiedBid(msgspec.Struct, frozen=True, tag="uncertified"):
     cause: str
 
 
-class Awarded(msgspec.Struct, frozen=True, tag="awarded"):
-    """The winners of a task, and its price in µUSD."""
+class Awarded(msgspec.Struct, frozen=True, tag="awarded", omit_defaults=True):
+    """The winners of a task, and its price in µUSD.
+
+    For an order, `desk` is `ORDERS` and the price is the winner's rebate.
+    """
 
     view: int
     task: bytes
     ranks: tuple[bytes, ...]
     price: int
+    desk: str = ""
 
 
 class Sent(msgspec.Struct, frozen=True, tag="sent"):

@@ -300,7 +300,7 @@ async def compare(spec: PolicySpec, entries: Iterator[Entry]) -> Shadow:
                 for decision in await asker.ask(entry.view):
                     if isinstance(decision, Act):
                         best[decision.task] = decision
-            elif isinstance(entry, Awarded):
+            elif isinstance(entry, Awarded) and not entry.desk:
                 awarded += 1
                 act = best.get(entry.task)
                 if act is None:

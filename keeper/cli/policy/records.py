@@ -377,8 +377,6 @@ def tasks(
             for listing in found
         ],
     )
-    if any(listing.desk == "orders" for listing in found):
-        console().print("Records hold no awards of orders; `keeper auction list` shows them.")
 
 
 def view(

@@ -73,7 +73,7 @@ class LiquidationHistory:
                     now = entry.view.now_ms
                     if now <= self._at_ms:
                         self._seen = entry.view
-                case Awarded() if now <= self._at_ms:
+                case Awarded(desk="") if now <= self._at_ms:
                     self._awards.append((now, entry))
             if now > self._at_ms + LATELY_MS:  # entries close in time are not strictly ordered
                 return False

@@ -13,6 +13,7 @@ from keeper.snapshot.derive import Setting, Snapshot
 from keeper.transactions.accounts import account_of
 from keeper.transactions.request import Mode, SenderRole
 from policies import api
+from policies.records.format import ORDERS
 
 KIND = "filling"
 
@@ -46,7 +47,7 @@ def filler_of(
         parts.parameters,
         parts.executor.up_to(Mode(config.mode_of(KIND))),
         parts.watchers,
-        configured_policy(parts, config, KIND, "orders"),
+        configured_policy(parts, config, KIND, ORDERS),
         show,
         account,
         me,

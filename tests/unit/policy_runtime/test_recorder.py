@@ -2,6 +2,7 @@
 
 import threading
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -13,8 +14,20 @@ from keeper.policy_runtime.recorder import QUEUE, CompetitionRecorder
 from keeper.snapshot.archive import Archive
 from keeper.snapshot.competition.bids import Bid as Offer
 from keeper.snapshot.competition.bids import make_vector
+from keeper.snapshot.competition.order_state import OrderAuctions, OrderAward, OrderTask, Rank
+from keeper.snapshot.competition.state import AwardState
+from policies.api import Act, Wide
 from policies.records.folder import RecordFolder
-from policies.records.format import Entry, RecordedBid, RecordReader, Viewed
+from policies.records.format import (
+    ORDERS,
+    Awarded,
+    Decided,
+    Entry,
+    RecordedBid,
+    RecordReader,
+    Viewed,
+)
+from policies.records.replay import tasks_of
 from tests.support.policy_views import market_view
 
 
@@ -120,3 +133,18 @@ async def test_an_entry_that_cannot_be_encoded_is_dropped_alone(tmp_path: Path) 
     metrics = Metrics()
     await ran(recorder(tmp_path, metrics), bid(1), RecordedBid(2, b"t" * 32, 2**200), bid(3))
     assert (written(tmp_path), lost(metrics)) == ([bid(1), bid(3)], 1)
+
+
+async def test_a_won_order_is_listed_with_its_rebate_once(tmp_path: Path) -> None:
+    order, winner, second = b"o" * 32, b"\x01" * 20, b"\x02" * 20
+    ranks = (Rank(winner, winner, 700), Rank(second, second, 300))
+    award = OrderAward(b"a" * 32, OrderTask(order, 3, 10**6, 900), 5, 1, ranks, 0, 99, 1, 90)
+    book = SimpleNamespace(rules={"award": AwardState(orders=OrderAuctions((), (award,))).encode()})
+    one = recorder(tmp_path)
+    one.put(Decided(3, "filling", "filling", (Act(order, 800, Wide(1), 1, ""),), b"", desk=ORDERS))
+    for view in (5, 6):
+        one.on_final(SimpleNamespace(book=book, header=SimpleNamespace(view=view)))
+    await ran(one)
+    assert written(tmp_path)[1:] == [Awarded(5, order, (winner, second), 700, ORDERS)]
+    (row,) = tasks_of(tmp_path)
+    assert (row.task, row.bid, row.price) == (order, 800, 700)

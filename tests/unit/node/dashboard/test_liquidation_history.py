@@ -7,7 +7,7 @@ import pytest
 from keeper.node.dashboard.liquidation_history import liquidations_at
 from policies.api import Account, MarketView, Task
 from policies.records.folder import RecordFolder
-from policies.records.format import Awarded, Sealed, Viewed
+from policies.records.format import ORDERS, Awarded, Sealed, Viewed
 
 ILL, WON = b"\1" * 32, b"\2" * 32
 TASK = Task(WON, ILL, 10, b"v" * 20, b"m" * 32, 5, (), 0)
@@ -21,6 +21,7 @@ def written(folder: Path, max_bytes: int = 1 << 20) -> Path:
             accounts = (Account(ILL, 1, 1, 1, 1, 930_000),)
             record.append(Viewed(MarketView(view, 30_000, 0, accounts, tasks=(TASK,))))
             record.append(Awarded(view, WON, (b"k" * 20,), 9_000_000))
+            record.append(Awarded(view, b"o" * 32, (b"k" * 20,), 5, ORDERS))  # no liquidation
         record.append(Sealed(view, view * 1000, b"", b"", b""))
     record.close()
     return folder

@@ -11,7 +11,8 @@ from keeper.cli.policy import records
 from keeper.cli.policy.app import app
 from policies.api import DEBT, Act, MarketView, legs_of
 from policies.authoring.sample_views import crash
-from policies.backtest.recorded import is_recorded, length_of, rerun_policy
+from policies.backtest.recorded import Ledger, is_recorded, length_of, rerun_policy
+from policies.backtest.score import Score
 from policies.backtest.simulators.market import MarketSimulator
 from policies.backtest.sweep import sweep
 from policies.data.initial_state import ETH, PRICE_UNIT, book_of
@@ -19,6 +20,7 @@ from policies.lib.view_index import is_lending
 from policies.liquidation import Liquidation
 from policies.records.folder import RecordFolder
 from policies.records.format import (
+    ORDERS,
     Awarded,
     Decided,
     RecordedBid,
@@ -106,6 +108,14 @@ async def test_on_a_venue_the_first_act_counts_and_costs_no_price(tmp_path: Path
         length_of(path, "perp")
 
 
+@pytest.mark.parametrize(("competes", "refused"), [(True, 0), (False, 1)], ids=["network", "venue"])
+def test_only_an_external_venue_needs_the_steps_of_an_act(competes: bool, refused: int) -> None:
+    view, ledger = market_view(1, accounts=1), Ledger(Score("it"), "", competes)
+    (act,) = ours(view)
+    ledger.see(view, (msgspec.structs.replace(act, steps=()),))
+    assert (ledger.score.refused, len(ledger.acts)) == (refused, 1 - refused)
+
+
 async def test_a_shadow_looks_at_the_networks_tasks_and_not_at_other_venues(tmp_path: Path) -> None:
     view, other = market_view(1, accounts=1), market_view(1, accounts=2)
     (act,) = ours(view)
@@ -115,9 +125,10 @@ async def test_a_shadow_looks_at_the_networks_tasks_and_not_at_other_venues(tmp_
         Viewed(view),
         Viewed(other, "aave"),
         Awarded(2, act.task, (RIVAL,), act.price - 1),
+        Awarded(2, b"o" * 32, (RIVAL,), 5, ORDERS),
     )
     found = await compare(SPEC, iter(RecordReader(path)))
-    assert (found.views, found.bids, found.would_win) == (1, 1, 1)
+    assert (found.views, found.bids, found.awarded, found.would_win) == (1, 1, 1, 1)
     story = story_of(path, act.task)
     assert story.awards[0].price == act.price - 1
 
