@@ -12,6 +12,7 @@ import pytest
 import trio
 from typer.testing import CliRunner
 
+from keeper.chain.gas_estimates import GasEstimates
 from keeper.cli.main import app
 from keeper.devnet.chains import free_port
 from keeper.devnet.cluster import KeeperProcess
@@ -89,7 +90,8 @@ async def test_the_tutorial_guards_a_loan_with_funds_from_another_chain(
             if row["gas_for"]:
                 rpc, wei = stage.shops[row["chain"]].anvil.rpc, row["gas_recommended_wei"]
                 price = int(await rpc.call("eth_gasPrice"), 16)
-                assert not gas(row["chain"], "", bytes(20), wei, price, live=True).remedy
+                units = GasEstimates().largest(row["chain"])
+                assert not gas(row["chain"], "", bytes(20), wei, price, True, units).remedy
 
         hook = free_port()
         await nursery.start(partial(trio.serve_tcp, receive, hook, host="127.0.0.1"))

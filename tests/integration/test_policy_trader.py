@@ -1,5 +1,6 @@
 """The auction runner on snapshots of real chains: its bids, reveals, awards and records."""
 
+import time
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -73,7 +74,9 @@ def parts_of(
         p2p=road,
         recorder=road,
         watchers={chain: copy.watcher for chain, copy in copies.by_chain.items()},
-        executor=SimpleNamespace(mode=mode, gas=GasEstimates()),
+        executor=SimpleNamespace(
+            mode=mode, gas=GasEstimates(lambda: {(VENUE, "osaka/award/"): [(time.time(), 170_000)]})
+        ),
         random_bytes=lambda size: b"\x07" * size,
     )
     return cast(NodeComponents, found)
@@ -117,7 +120,6 @@ async def test_a_trader_bids_what_a_task_is_worth_and_wins_it(
                 spec, parameters, b"d" * 32, 1, b"c" * 32, (me,), faults=0, quorum=1, rules=rules
             )
             council, road = SoloCommittee(copies, setting, genesis(setting)), Road()
-            road.execution_gas.note(VENUE, SimpleNamespace(succeeded=True, gas_used=170_000))
             states: list[AwardState] = []
             trader = AuctionRunner(
                 parts_of(copies, secret, road, tmp_path, Mode.LIVE),

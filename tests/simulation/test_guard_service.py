@@ -1,8 +1,11 @@
 """The whole guard service on chains in memory: single situations, and seeded runs with faults."""
 
+import time
+
 import pytest
 import trio
 
+from keeper.chain.gas_estimates import CallKind, GasEstimates
 from keeper.guard.balances import Balances
 from keeper.guard.formatting import USD
 from keeper.guard.port import Phase
@@ -165,10 +168,7 @@ async def test_a_stuck_transaction_raises_an_alert_that_lasts_until_the_rescue(a
         assert "overdue" not in kinds(world)
 
 
-@pytest.mark.parametrize(("used", "estimate"), [(200_000, 350_000), (303_000, 359_000)])
-async def test_a_send_above_the_gas_budget_raises_the_routes_cost(
-    autojump_clock, monkeypatch, used, estimate
-):
+async def test_the_receipts_of_a_send_raise_the_routes_cost(autojump_clock, monkeypatch):
     priced, gas_cost = [], Balances.gas_cost
 
     def recorded(self, chain, gas, wei=0):
@@ -177,12 +177,18 @@ async def test_a_send_above_the_gas_budget_raises_the_routes_cost(
         return gas_cost(self, chain, gas, wei)
 
     monkeypatch.setattr(Balances, "gas_cost", recorded)
-    monkeypatch.setattr("tests.support.guard_memory.GAS", used)
-    async with World(0, 20_000).run() as world:
+    receipts, world = {}, World(0, 20_000)
+    gas = world.executor.gas = GasEstimates(lambda: receipts)
+    async with world.run():
         world.price = FALL
         await trio.sleep(40)
-        assert len(world.burns()) == 1
-    assert max(priced) == estimate
+        assert max(priced) == gas.with_approval(AWAY, CallKind.BRIDGE_SEND)
+        for task in world.executor.tasks.values():
+            sent = task.intent
+            label = gas.label(sent.chain, sent.kind, sent.bridge, sent.data)
+            receipts[sent.chain, label] = [(time.time(), 400_000)]
+        await trio.sleep(600)
+    assert max(priced) >= 400_000
 
 
 async def test_a_stuck_bridge_gets_no_more_and_its_answer_is_shown(autojump_clock):

@@ -276,8 +276,8 @@ def _gas_need(
         and any(row.get("liquidate", True) for row in here.values())
     ):
         return "liquidations", gas(), RESERVE
-    if holding.tokens:
-        return "withdrawing its tokens", gas(CallKind.TOKEN_TRANSFER), 2 * len(holding.tokens)
+    if holding.tokens:  # a node requires the gas limit at twice the base fee in advance
+        return "withdrawing its tokens", gas(CallKind.TOKEN_TRANSFER), 4 * len(holding.tokens)
     return "", 0, 0
 
 
