@@ -102,7 +102,7 @@ def address(
     value = {
         "address": found.address,
         "line": found.recovery_descriptor,
-        "least": _coins(found.min_deposit),
+        "least": coins_text(found.min_deposit),
     }
     print_value("Deposit address", value, as_json=as_json)
 
@@ -120,7 +120,7 @@ def ask(
     """Request a withdrawal from the keepers. A later request replaces this one."""
     spec = _ledger(network.load(config.load(home.resolve()).network_file), chain)
     rules = NETWORKS[spec.ledger]
-    locking = _locking(rules, to)
+    locking = parse_address(rules, to)
     if len(locking) != 22:
         raise ConfigError(
             "keepers pay to addresses of a single key (P2WPKH)",
@@ -128,9 +128,9 @@ def ask(
             remedy=f"use one that starts with {rules.prefix}1q and has {len(rules.prefix) + 40}"
             " characters",
         )
-    units = _units(amount)
+    units = parse_coins(amount)
     if units < rules.least:
-        remedy = f"ask for {_coins(rules.least)} at least"
+        remedy = f"ask for {coins_text(rules.least)} at least"
         raise ConfigError(f"{amount} is not worth its fee", where="AMOUNT", remedy=remedy)
     _request_on_hub(home, wallet, index, spec.tokens[0].address, units, locking[2:], as_json)
 
@@ -158,7 +158,7 @@ def exit_(
         raise ConfigError(f"{to!r} is not an address of a known chain", where="TO") from None
     except ValueError as error:
         raise ConfigError(str(error), where="LINE") from error
-    value = trio.run(_exit, way, secret, _locking(rules, to), daemon, rate, dry)
+    value = trio.run(_exit, way, secret, parse_address(rules, to), daemon, rate, dry)
     print_value("Not sent" if dry else "Sent", value, as_json=as_json)
 
 
@@ -207,18 +207,20 @@ def _ledger(spec: NetworkSpec, chain: int) -> ChainSpec:
     return found[0]
 
 
-def _locking(rules: BitcoinNetwork, text: str) -> bytes:
+def parse_address(rules: BitcoinNetwork, text: str) -> bytes:
+    """Return the locking script of an address."""
     try:
         return locking_script(rules, text)
     except ValueError as error:
         raise ConfigError(str(error), where="the address") from error
 
 
-def _coins(units: int) -> str:
+def coins_text(units: int) -> str:
+    """Return base units as a decimal number of coins."""
     return f"{(Decimal(units) / COIN).normalize():f}"
 
 
-def _units(text: str) -> int:
+def parse_coins(text: str) -> int:
     """Parse an amount of coins into base units.
 
     Raises:

@@ -14,6 +14,7 @@ import trio
 import typer
 from rich.markup import escape
 
+from keeper.cli import devnet_coins
 from keeper.cli.common.output import (
     JsonFlag,
     console,
@@ -29,6 +30,7 @@ from keeper.devnet.deploy import HOURLY
 from keeper.devnet.feeds import KEPT_FRESH_S, Feeds, markets_of, published_prices, read_series
 from keeper.devnet.flaky_rpc.profile import WEATHERS, Profile, forecast
 from keeper.devnet.launch import run_cluster
+from keeper.devnet.litecoind import mining
 from keeper.devnet.progress import Progress
 from keeper.devnet.scenarios import (
     basis,
@@ -90,6 +92,9 @@ def up(
             help="Keepers verify finality with a light client of a simulated beacon chain.",
         ),
     ] = False,
+    coins: Annotated[
+        bool, typer.Option("--coins", help="Add a Litecoin chain as collateral; needs litecoind.")
+    ] = False,
     weather: Annotated[
         str,
         typer.Option(
@@ -124,6 +129,8 @@ def up(
         made = (directory or Path()).resolve()  # created before the report is written
         if not made.is_relative_to(report.parent.resolve()):
             raise ConfigError("there is no such folder", where=str(report.parent), remedy="make it")
+    if coins and scenario in STANDALONE:
+        raise ConfigError(f"the scenario {scenario} has no Litecoin chain", where="--coins")
     chains = max(chains, MIN_CHAINS.get(scenario, 2))
     profiles = forecast(weather, chains, faster) if weather else []
     options = liquidation.Options(
@@ -148,7 +155,7 @@ def up(
         else:
             outcome = trio.run(
                 _up, folder, keepers, chains, scenario, options, keep, progress, value, report,
-                light_client, profiles, as_json,
+                light_client, coins, profiles, as_json,
             )  # fmt: skip
     if as_json:
         print_json({"report": value})
@@ -230,6 +237,7 @@ async def _up(
     value: dict[str, Any],
     report: Path | None,
     light_client: bool,
+    coins: bool,
     profiles: list[Profile],
     as_json: bool,
 ) -> int:
@@ -242,11 +250,11 @@ async def _up(
                 folder, CACHE, keepers=keepers, announce=progress.announce,
                 chains=chains, weather=profiles,
                 policies=POLICIES.get(scenario), accounts=options.traders + 20,
-                light_client=light_client, coins=scenario == "bitcoin",
+                light_client=light_client, coins=coins or scenario == "bitcoin",
                 sections=neutral.SECTIONS if scenario == "neutral" else "",
                 hourly=upgrade.HOURLY if scenario == "upgrade" else HOURLY,
                 playground=keep or scenario == "orders",
-            ) as cluster:  # fmt: skip
+            ) as cluster, mining(() if scenario == "bitcoin" else cluster.coins):  # fmt: skip
                 control.write(cluster)
                 page = page_of("127.0.0.1", cluster.keepers[0].http_port)
                 progress.announce(f"look at keeper 0: {page}")
@@ -373,3 +381,4 @@ def _show(value: dict[str, Any]) -> None:
 
 for command in (status, shock, fund, advance, down):
     app.command()(command)
+app.add_typer(devnet_coins.app, name="coins")

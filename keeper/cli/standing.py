@@ -155,8 +155,9 @@ def prove(
 def verify(
     file: File,
     group_key: Annotated[
-        str, typer.Option(help="The committee's x-only key that you trust, 0x and 64 hex digits.")
-    ],
+        str | None,
+        typer.Option(help="The committee's x-only key that you trust, 0x and 64 hex digits."),
+    ] = None,
     network: Annotated[
         Path | None, typer.Option(help="The network.json that you trust; it dates the statement.")
     ] = None,
@@ -166,18 +167,16 @@ def verify(
     reader: Annotated[str | None, typer.Option(help="Require this reader: your name.")] = None,
     holder: Annotated[str | None, typer.Option(help="Require this holder.")] = None,
     challenge: Annotated[str | None, typer.Option(help="Require your challenge.")] = None,
+    rpc: Annotated[list[str] | None, typer.Option(help="CHAIN=URL of the hub chain.")] = None,
     as_json: JsonFlag = False,
 ) -> None:
-    """Verify a statement offline. The exit status is 1 if it fails a check."""
+    """Verify a statement. The exit status is 1 if it fails a check.
+
+    With --group-key it works offline. Otherwise it reads the key from the hub of --network.
+    """
     made = _read(file)
     claim, date = made.statement, None
-    try:
-        wrong = files.fault(made, int(group_key, 16))
-    except ValueError as error:
-        raise ConfigError("the key is not hexadecimal", where="--group-key") from error
-    digits = len(group_key.strip().lower().removeprefix("0x"))
-    if wrong is not None and digits != KEY_DIGITS:
-        wrong += f"; --group-key has {digits} hex digits, and a group key has {KEY_DIGITS}"
+    wrong = _fault_on_hub(made, network, rpc) if group_key is None else _fault(made, group_key)
     max_age_s = _max_age_s(max_age, network)
     for name, wanted in (("reader", reader), ("holder", holder), ("challenge", challenge)):
         found = claim.texts.get(name)
@@ -207,6 +206,39 @@ def verify(
     if not as_json:
         for name in _lacks(claim) + ([] if date else ["date"]):
             console(err=True).print(f"warning: {WITHOUT[name]}", style="yellow")
+
+
+def _fault(made: files.AccountStatement, group_key: str) -> str | None:
+    try:
+        wrong = files.fault(made, int(group_key, 16))
+    except ValueError as error:
+        raise ConfigError("the key is not hexadecimal", where="--group-key") from error
+    digits = len(group_key.strip().lower().removeprefix("0x"))
+    if wrong is not None and digits != KEY_DIGITS:
+        wrong += f"; --group-key has {digits} hex digits, and a group key has {KEY_DIGITS}"
+    return wrong
+
+
+def _fault_on_hub(
+    made: files.AccountStatement, network: Path | None, rpc: list[str] | None
+) -> str | None:
+    """Check a statement against the key that the hub's `Committee` holds for its epoch."""
+    from keeper.cli.common.trader import open_client  # slow import, not needed offline
+
+    if network is None:
+        raise ConfigError("no key to trust is given", remedy="add --network FILE or --group-key")
+    connection = open_client(network, Path(), rpc, None, address="0x" + "00" * 20).connection
+    hub, epoch = connection.spec.chain(connection.spec.hub), made.sealed.epoch
+    if connection.spec.id != made.statement.network or not 0 <= epoch < 2**32:
+        return "the statement is about another network than the descriptor"
+    committee = connection.address(hub, "Committee")
+    (active,), (key,) = (
+        connection.read(hub.id, committee, "Committee", function, epoch)
+        for function in ("is_active", "group_key")
+    )
+    if not active:
+        return f"the key of its epoch {epoch} is unknown, expired or revoked; ask for a new file"
+    return files.fault(made, key)
 
 
 def _lacks(claim: Statement) -> list[str]:

@@ -11,7 +11,7 @@ import secrets
 import shutil
 import subprocess
 import time
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, replace
 from decimal import Decimal
@@ -42,6 +42,8 @@ LEDGER = "litecoin-regtest"
 CHAIN = ChainId(31_601)
 LTC = symbol("LTC")
 FIRST_PRICE = 80 * 10**8
+BLOCK_S = 2.0
+"""The block interval while `mining`. On the real chain it is 150 s."""
 _EXTENSION = 432
 _START_S, _STOP_S = 30.0, 20.0
 
@@ -108,6 +110,21 @@ class Litecoind:
             return
         self.process.kill()
         await self.process.wait()
+
+
+@asynccontextmanager
+async def mining(daemons: Sequence[Litecoind]) -> AsyncIterator[None]:
+    """Let the first daemon, if there is one, mine regular blocks inside the context."""
+
+    async def mine() -> None:
+        while daemons:
+            await daemons[0].mine()
+            await trio.sleep(BLOCK_S)
+
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(mine)
+        yield
+        nursery.cancel_scope.cancel()
 
 
 def find_litecoind() -> Path:

@@ -148,3 +148,30 @@ def test_a_second_ask_keeps_the_statement_that_may_be_signed_already(tmp_path: P
     assert json.loads((folder / "sign.json").read_text()) != typed
     made = run("prove", moved[0], "--out", tmp_path / "file.json", "--signature", signed)
     assert made.exit_code == 0, made.output
+
+
+@pytest.mark.usefixtures("node")
+@pytest.mark.parametrize(
+    ("network", "active", "key", "fault"),
+    [
+        (NETWORK, True, GROUP_KEY, None),
+        (NETWORK, True, 7, "another key"),
+        (NETWORK, False, GROUP_KEY, "expired or revoked"),
+        (bytes(32), True, GROUP_KEY, "another network"),
+    ],
+)
+def test_without_a_group_key_the_hub_provides_it(
+    tmp_path, monkeypatch, network, active, key, fault
+) -> None:
+    hub = SimpleNamespace(
+        spec=SimpleNamespace(id=network, hub=1, chain=lambda chain: SimpleNamespace(id=chain)),
+        address=lambda *_: b"committee",
+        read=lambda *call: ({"is_active": active, "group_key": key}[call[3]],),
+    )
+    client = SimpleNamespace(connection=hub)
+    monkeypatch.setattr("keeper.cli.common.trader.open_client", lambda *_, **__: client)
+    monkeypatch.setattr(standing, "_dated", lambda *_: ("today", None))
+    file = proven(tmp_path)
+    found = json.loads(run("verify", file, "--network", tmp_path, "--json").stdout)
+    assert found["valid"] if fault is None else fault in found["fault"]
+    assert "no key to trust" in str(run("verify", file).exception)

@@ -1,0 +1,37 @@
+"""The devnet sections of the guides to bitcoin deposits and statements of account work."""
+
+import re
+import shutil
+
+import pytest
+import trio
+
+from tests.support.shared import ROOT
+from tests.support.shell import Shell
+from tests.support.waiting import fail_after
+
+pytestmark = [pytest.mark.anvil, pytest.mark.libp2p, pytest.mark.long]
+
+
+async def follow(guide, folder):
+    """Run a guide's devnet section, and return the output of its steps."""
+    page = (ROOT / "docs" / "how-to" / guide).read_text()
+    section = page.partition("## Try it on a devnet")[2].partition("\n## ")[0]
+    start, *steps = re.findall(r"```sh\n(.*?)```", section, re.DOTALL)
+    shell = Shell(folder)
+    async with shell.terminal(start, "running in", 300):
+        with fail_after(300), (folder / "steps.log").open("wb") as log:
+            script = ["bash", "-exc", "\n".join(steps)]
+            done = await trio.run_process(script, stdout=log, check=False, **shell.shell)
+    output = (folder / "steps.log").read_text()
+    assert done.returncode == 0, output
+    return output
+
+
+@pytest.mark.skipif(shutil.which("litecoind") is None, reason="needs litecoind")
+async def test_coins_are_deposited_and_withdrawn(tmp_path, anvil_binary):
+    assert "[ 4 = 4 ]" in (await follow("deposit-bitcoin.md", tmp_path)).replace("'", "")
+
+
+async def test_a_statement_is_proven_verified_and_opened(tmp_path, anvil_binary):
+    assert "The statement is by the owner of" in await follow("prove-solvency.md", tmp_path)
