@@ -30,6 +30,8 @@ BOOT_S = 10.0
 """Timeout of a child's start, which allows for imports from a cold disk."""
 MAX_FRAME = 8 << 20
 """Longest answer: 25,000 decisions of 300 bytes."""
+MIN_READ = 64 << 10
+"""Bytes asked of the pipe at least. A much larger buffer is mapped anew for every read."""
 AT_ONCE = 16 << 10
 """Bytes of decisions that are decoded before yielding to the event loop."""
 
@@ -264,9 +266,12 @@ class Child:
 
     def _waited_s(self) -> float:
         """Return how long the child has waited for a CPU, or 0 if the kernel does not report it."""
-        try:
-            told = Path(f"/proc/{self.process.pid}/schedstat").read_text()
-            return int(told.split()[1]) / 1e9
+        try:  # for every view, so without the cost of a buffered text file
+            descriptor = os.open(f"/proc/{self.process.pid}/schedstat", os.O_RDONLY)
+            try:
+                return int(os.read(descriptor, 128).split()[1]) / 1e9
+            finally:
+                os.close(descriptor)
         except (OSError, ValueError, IndexError):
             return 0.0
 
@@ -321,7 +326,7 @@ class Child:
 
     async def _need(self, size: int) -> None:
         while len(self._buffer) < size:
-            data = await self._receive()
+            data = await self._receive(max(size - len(self._buffer), MIN_READ))
             if not data:
                 raise PolicyFault("exit", await self._ending())
             self._buffer += data
@@ -344,11 +349,11 @@ class Child:
             except BrokenPipeError:
                 raise PolicyFault("exit", await self._ending()) from None
 
-    async def _receive(self) -> bytes:
+    async def _receive(self, most: int) -> bytes:
         while True:
             await trio.lowlevel.wait_readable(self._from)
             with contextlib.suppress(BlockingIOError):
-                return os.read(self._from, 1 << 20)
+                return os.read(self._from, most)
 
     async def _ending(self) -> str:
         with trio.move_on_after(1):

@@ -141,6 +141,9 @@ class Lag:
 
 async def sins() -> None:
     """Measure the event loop's lag under each hostile policy; the best of a few tries counts."""
+    from keeper.cli.run import collect_garbage_rarely  # the other parts measure memory
+
+    collect_garbage_rarely()  # as a node does; a full collection otherwise scans every module
     view, worst = view_of(100, 20, 1), 0.0
     for name, wish, cause in SINS:
         tries = [await sin(name, {"budget_ms": 1500, **wish}, cause, view) for _ in range(TRIES)]
