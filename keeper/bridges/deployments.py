@@ -19,7 +19,7 @@ class OnChain(Protocol):
 End = TypeVar("End", bound=OnChain)
 
 
-class Ends(Generic[End]):
+class DeployedBridge(Generic[End]):
     """One asset over two or more chains.
 
     Args:

@@ -1,18 +1,28 @@
 """Check each action of a routing policy before it moves the keeper's funds. Pure.
 
     action ─▶ one bridge step between own balances ─▶ a quoted, usable and fast enough lane
-           ─▶ funds, capacity, cost ─▶ step_sends: minimum output, native fee
+           ─▶ funds, capacity, cost ─▶ step_calls: minimum output, native fee
            ─▶ value within the transfer, window and exposure limits ─▶ Shipment, calls
 
 A policy is untrusted code. It chooses only a lane and an amount; everything else comes from the
-chains and the operator's `[routing]`. It sees only the capacity that these limits leave (`room`).
+chains and the operator's `[routing]`. It sees only the capacity that these limits leave.
+
+A lane is one bridge for one asset in one direction. A shipment is a transfer of the keeper's own
+funds over a lane.
 """
 
 from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass
 
 from keeper.bridges import shipments
-from keeper.bridges.port import Bridge, BridgeCall, Crossing, LaneTerms, brings, step_sends
+from keeper.bridges.port import (
+    Bridge,
+    BridgeCall,
+    Crossing,
+    LaneTerms,
+    amount_after_fees,
+    step_calls,
+)
 from keeper.bridges.shipments import Place, Shipment
 from keeper.common.hashing import keccak
 from keeper.common.plan import Step
@@ -22,7 +32,7 @@ from keeper.settings.sections import RoutingLimits
 
 USD = 10**6
 """µUSD in a dollar."""
-MAX_DECIDED = 256
+MAX_SHIPMENTS_PER_WINDOW = 256
 """Shipments per window, whatever their outcome. This bounds the stored history."""
 MAX_TASK_BYTES = 64
 """Bytes of a policy's task ID, which is usually a hash."""
@@ -30,28 +40,28 @@ ARGS = {"amount", "asset", "destination", "least_out", "recipient"}
 
 
 @dataclass(frozen=True, slots=True)
-class Quoted:
+class QuotedLane:
     """A lane's current state and the terms it was computed from.
 
     Args:
         bridge, crossing: the route.
         lane: observed fee and latency, capacity, and whether it is cursed.
         terms: as final blocks have them.
-        coin_cost: gas and the bridge's native fee, in the asset's unit; None if unknown.
-        doubt: a problem that one of the keeper's transfers revealed, or empty.
+        native_cost: gas and the bridge's native fee, in the asset's unit; None if unknown.
+        known_problem: a problem that one of the keeper's transfers revealed, or empty.
     """
 
     bridge: Bridge
     crossing: Crossing
     lane: Lane
     terms: LaneTerms
-    coin_cost: int | None
-    doubt: str = ""
+    native_cost: int | None
+    known_problem: str = ""
 
     @property
     def usable(self) -> bool:
         """Return whether funds may go over it."""
-        return not self.lane.cursed and not self.terms.fault and not self.doubt
+        return not self.lane.cursed and not self.terms.fault and not self.known_problem
 
 
 @dataclass(frozen=True, slots=True)
@@ -67,7 +77,7 @@ class AssetPrice:
 
 
 @dataclass(frozen=True, slots=True)
-class Board:
+class RoutingState:
     """The state against which an action is checked.
 
     Args:
@@ -77,22 +87,22 @@ class Board:
         available: the spendable balance per chain and asset.
         quotes: by the address that a step names as its venue, and crossing.
         prices: per asset where it is known.
-        known: all shipments that are kept, in the order they were decided.
-        leaving: chains with a shipment that has not left yet.
-        stopped: whether a breaker stops a lane.
-        first: newest final block per chain.
+        shipments: all shipments that are kept, in the order they were decided.
+        busy_chains: chains with a shipment that has not left yet.
+        is_stopped: whether a breaker stops a lane.
+        final_blocks: newest final block per chain.
     """
 
     limits: RoutingLimits
     account: bytes
     now_ms: int
     available: Mapping[Place, int]
-    quotes: Mapping[tuple[bytes, Crossing], Quoted]
+    quotes: Mapping[tuple[bytes, Crossing], QuotedLane]
     prices: Mapping[bytes, AssetPrice]
-    known: Sequence[Shipment]
-    leaving: Collection[ChainId]
-    stopped: Callable[[Quoted], bool]
-    first: Mapping[ChainId, int]
+    shipments: Sequence[Shipment]
+    busy_chains: Collection[ChainId]
+    is_stopped: Callable[[QuotedLane], bool]
+    final_blocks: Mapping[ChainId, int]
 
 
 @dataclass(frozen=True, slots=True)
@@ -103,28 +113,30 @@ class Permit:
     sends: tuple[BridgeCall, ...]
 
 
-def permit(board: Board, task: bytes, steps: Sequence[Step], ttl_ms: int, why: str) -> Permit | str:
+def permit(
+    state: RoutingState, task: bytes, steps: Sequence[Step], ttl_ms: int, why: str
+) -> Permit | str:
     """Return the permit for an action, or the reason why it is rejected.
 
     Args:
-        board: the current state and limits.
+        state: the current state and limits.
         task: the policy's ID for the action.
         steps: of the action.
         ttl_ms: the time that the policy allows for arrival.
         why: the policy's reason.
     """
     try:
-        step, crossing, quoted, amount = _lane(board, task, steps)
-        price = _checked(board, quoted)
-        sends = _sends(board, step, quoted, amount, ttl_ms)
-        value = _value(board, quoted, price, amount)
+        step, crossing, quoted, amount = _parse_step(state, task, steps)
+        price = _check_lane(state, quoted)
+        sends = _checked_calls(state, step, quoted, amount, ttl_ms)
+        value = _checked_value(state, quoted, price, amount)
     except ValueError as refusal:
         return str(refusal)
     name = b"".join(
         [
             *(task, step.venue, crossing.asset),
             *(number.to_bytes(32, "big") for number in (step.chain, crossing.destination, amount)),
-            *(number.to_bytes(8, "big") for number in (board.now_ms, len(board.known))),
+            *(number.to_bytes(8, "big") for number in (state.now_ms, len(state.shipments))),
         ]
     )
     shipment = Shipment(
@@ -134,17 +146,19 @@ def permit(board: Board, task: bytes, steps: Sequence[Step], ttl_ms: int, why: s
         bridge=step.venue,
         verifier=quoted.lane.verifier,
         amount=amount,
-        brings=brings(quoted.terms, amount),
+        quoted_out=amount_after_fees(quoted.terms, amount),
         value=value,
-        decided_ms=board.now_ms,
+        decided_ms=state.now_ms,
         p95_ms=quoted.lane.p95_ms,
-        first=board.first[crossing.destination],
+        first_block=state.final_blocks[crossing.destination],
         why=why[:200],
     )
     return Permit(shipment, sends)
 
 
-def _lane(board: Board, task: bytes, steps: Sequence[Step]) -> tuple[Step, Crossing, Quoted, int]:
+def _parse_step(
+    state: RoutingState, task: bytes, steps: Sequence[Step]
+) -> tuple[Step, Crossing, QuotedLane, int]:
     """Return the one step, and the lane it names."""
     if len(task) > MAX_TASK_BYTES:
         raise ValueError(f"a task of {len(task)} bytes")
@@ -158,99 +172,99 @@ def _lane(board: Board, task: bytes, steps: Sequence[Step]) -> tuple[Step, Cross
     amount, asset, to = (args.get(name) for name in ("amount", "asset", "destination"))
     if not (isinstance(amount, int) and isinstance(asset, bytes) and isinstance(to, int)):
         raise ValueError("it does not say how much of what goes where")
-    if args.get("recipient", board.account) != board.account:
+    if args.get("recipient", state.account) != state.account:
         raise ValueError("the recipient is not this keeper's own account")
     crossing = Crossing(step.chain, ChainId(to), asset)
     for place in ((crossing.origin, asset), (crossing.destination, asset)):
-        if place not in board.available:
+        if place not in state.available:
             raise ValueError(f"chain {place[0]} holds no such asset of this keeper, or is away")
-    quoted = board.quotes.get((step.venue, crossing))
-    if quoted is None or crossing.destination not in board.first:
+    quoted = state.quotes.get((step.venue, crossing))
+    if quoted is None or crossing.destination not in state.final_blocks:
         raise ValueError(f"no configured bridge 0x{step.venue.hex()} goes there, or it is away")
     return step, crossing, quoted, amount
 
 
-def _checked(board: Board, quoted: Quoted) -> AssetPrice:
+def _check_lane(state: RoutingState, quoted: QuotedLane) -> AssetPrice:
     """Return the asset's price after the checks that do not depend on the amount.
 
     Raises:
         ValueError: the lane cannot be used.
     """
-    limits, crossing = board.limits, quoted.crossing
+    limits, crossing = state.limits, quoted.crossing
     if not quoted.usable:
-        raise ValueError(quoted.terms.fault or quoted.doubt or "the lane is cursed")
-    if board.stopped(quoted):
+        raise ValueError(quoted.terms.fault or quoted.known_problem or "the lane is cursed")
+    if state.is_stopped(quoted):
         raise ValueError("a breaker stops the lane")
     deadline = limits.deadline_s * 1000
     if quoted.lane.p95_ms > deadline:
         raise ValueError(f"it takes {quoted.lane.p95_ms} ms, over the deadline of {deadline}")
     if quoted.terms.value > limits.coin_wei:
         raise ValueError(f"it asks {quoted.terms.value} wei, over {limits.coin_wei}")
-    rest = shipments.resting_until(board.known, crossing)
-    if board.now_ms < rest:
-        raise ValueError(f"the last one came to nothing; next in {rest - board.now_ms} ms")
-    if crossing.origin in board.leaving:
+    backoff_until = shipments.backoff_until(state.shipments, crossing)
+    if state.now_ms < backoff_until:
+        raise ValueError(f"the last one came to nothing; next in {backoff_until - state.now_ms} ms")
+    if crossing.origin in state.busy_chains:
         raise ValueError(f"another one is leaving chain {crossing.origin}")
-    if sum(shipment.open for shipment in board.known) >= limits.transfers:
+    if sum(shipment.open for shipment in state.shipments) >= limits.transfers:
         raise ValueError(f"{limits.transfers} transfers are under way")
-    count, _ = shipments.sent_since(board.known, board.now_ms - limits.window_s * 1000)
-    if count >= MAX_DECIDED:
+    count, _ = shipments.sent_since(state.shipments, state.now_ms - limits.window_s * 1000)
+    if count >= MAX_SHIPMENTS_PER_WINDOW:
         raise ValueError(f"{count} transfers were tried within {limits.window_s} s")
-    price = board.prices.get(crossing.asset)
+    price = state.prices.get(crossing.asset)
     if price is None or price.price <= 0:
         raise ValueError("the asset has no price, so no limit can be kept")
-    if quoted.coin_cost is None:
+    if quoted.native_cost is None:
         raise ValueError(f"what coin costs on chain {crossing.origin} is not known")
     return price
 
 
-def _left(board: Board, verifier: bytes) -> tuple[int, str]:
+def _remaining_limit(state: RoutingState, verifier: bytes) -> tuple[int, str]:
     """Return the µUSD that may still depend on a verifier, and the limit that applies."""
-    limits = board.limits
-    _, recent = shipments.sent_since(board.known, board.now_ms - limits.window_s * 1000)
-    behind = shipments.exposure(board.known, verifier)
+    limits = state.limits
+    _, recent = shipments.sent_since(state.shipments, state.now_ms - limits.window_s * 1000)
+    exposure = shipments.exposure(state.shipments, verifier)
     return min(
         (limits.transfer_usd * USD, f"{limits.transfer_usd} USD a transfer"),
         (limits.window_usd * USD - recent, f"{limits.window_usd} USD in {limits.window_s} s"),
-        (limits.exposure_usd * USD - behind, f"{limits.exposure_usd} USD behind one verifier"),
+        (limits.exposure_usd * USD - exposure, f"{limits.exposure_usd} USD behind one verifier"),
     )
 
 
-def room(board: Board, quoted: Quoted) -> int:
+def max_sendable(state: RoutingState, quoted: QuotedLane) -> int:
     """Return the largest amount that may be sent over a lane now, in its asset."""
     try:
-        price = _checked(board, quoted)
+        price = _check_lane(state, quoted)
     except ValueError:
         return 0
-    left, _ = _left(board, quoted.lane.verifier)
+    left, _ = _remaining_limit(state, quoted.lane.verifier)
     units: int = max(left, 0) * 100 * 10**price.decimals // price.price
-    return min(quoted.lane.room, units)
+    return min(quoted.lane.available, units)
 
 
-def _sends(
-    board: Board, step: Step, quoted: Quoted, amount: int, ttl_ms: int
+def _checked_calls(
+    state: RoutingState, step: Step, quoted: QuotedLane, amount: int, ttl_ms: int
 ) -> tuple[BridgeCall, ...]:
     """Return the transactions after checking funds, capacity, time and cost."""
-    limits, lane = board.limits, quoted.lane
-    free = board.available[step.chain, quoted.crossing.asset]
+    limits, lane = state.limits, quoted.lane
+    free = state.available[step.chain, quoted.crossing.asset]
     if not 0 < amount <= free:
         raise ValueError(f"{amount} of {free} that are free")
-    if amount > lane.room:
-        raise ValueError(f"{amount} over a lane with a capacity of {lane.room}")
+    if amount > lane.available:
+        raise ValueError(f"{amount} over a lane with a capacity of {lane.available}")
     if lane.p95_ms > ttl_ms:
         raise ValueError(f"the lane takes {lane.p95_ms} ms, over the policy's {ttl_ms}")
-    cost = amount - brings(quoted.terms, amount) + (quoted.coin_cost or 0)
+    cost = amount - amount_after_fees(quoted.terms, amount) + (quoted.native_cost or 0)
     if cost * PPM > amount * limits.cost_ppm:
         raise ValueError(f"it costs {cost} of {amount}, over {limits.cost_ppm} ppm")
-    if not isinstance(least := dict(step.args).get("least_out"), int) or least < 1:
+    if not isinstance(min_out := dict(step.args).get("least_out"), int) or min_out < 1:
         raise ValueError("it does not say what must arrive at least")
-    return step_sends([quoted.bridge], step, board.account, quoted.terms, limits.coin_wei)
+    return step_calls([quoted.bridge], step, state.account, quoted.terms, limits.coin_wei)
 
 
-def _value(board: Board, quoted: Quoted, price: AssetPrice, amount: int) -> int:
+def _checked_value(state: RoutingState, quoted: QuotedLane, price: AssetPrice, amount: int) -> int:
     """Return the µUSD an amount is worth, within the operator's limits."""
     value = price.value(amount)
-    left, limit = _left(board, quoted.lane.verifier)
+    left, limit = _remaining_limit(state, quoted.lane.verifier)
     if value > left:
         raise ValueError(f"{value} µUSD, and {max(left, 0)} are left of {limit}")
     return value

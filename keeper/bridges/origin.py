@@ -5,6 +5,8 @@
     waiting: signed and not known to have arrived ─▶ arrived(id) ─▶ removed
 
 The relayer (`relayer.py`) reads the chains, keeps time and sends.
+
+An origin is the source chain of messages. A frame is a gossip message with one keeper's signature.
 """
 
 from collections.abc import Sequence
@@ -25,7 +27,7 @@ class OriginWatch:
         chain: the origin; `start` is the block from which it is read.
         addresses, topics: whose logs, and their first topics.
         keepers: how many take turns.
-        frame: bytes of a frame; `head` is what each begins with.
+        frame_size: bytes of a frame; `frame_prefix` is what each begins with.
         checks: calls made at the last block whose logs were read.
     """
 
@@ -34,13 +36,13 @@ class OriginWatch:
     addresses: tuple[bytes, ...]
     topics: tuple[bytes, ...]
     keepers: int
-    frame: int
-    head: bytes
+    frame_size: int
+    frame_prefix: bytes
     checks: tuple[Call, ...] = ()
 
-    def about(self, frame: bytes) -> bool:
+    def matches(self, frame: bytes) -> bool:
         """Return whether a frame is about this origin, going by its size and how it begins."""
-        return len(frame) == self.frame and frame.startswith(self.head)
+        return len(frame) == self.frame_size and frame.startswith(self.frame_prefix)
 
 
 @dataclass(frozen=True, slots=True)
@@ -93,6 +95,6 @@ class Origin(Protocol):
         """Return this keeper's frames for undelivered messages, for peers that missed them."""
         ...
 
-    def arrived(self, name: bytes) -> None:
+    def arrived(self, message_id: bytes) -> None:
         """Forget a transfer that has arrived."""
         ...

@@ -7,17 +7,17 @@ CCIP tokens ─▶ one MessageSigner per chain, committee and on-ramp  ccip/comm
 from collections.abc import Sequence
 
 from keeper.bridges.ccip.committee import CCIP_FRAME, MessageSigner
-from keeper.bridges.ccip.config_checks import Attesters
+from keeper.bridges.ccip.config_checks import VerifierCommittee
 from keeper.bridges.ccip.lane import Ccip
 from keeper.bridges.hyperlane.lane import Hyperlane
-from keeper.bridges.hyperlane.multisig import FRAME
+from keeper.bridges.hyperlane.multisig import HYPERLANE_FRAME
 from keeper.bridges.hyperlane.origin import WarpOrigin
 from keeper.bridges.origin import Origin
 from keeper.bridges.port import Bridge
 from keeper.common.units import ChainId
 from keeper.settings.keys import address_of
 
-FRAMES = frozenset({FRAME, CCIP_FRAME})
+FRAMES = frozenset({HYPERLANE_FRAME, CCIP_FRAME})
 """Valid frame sizes. A frame of a kind that this keeper does not serve is not an error."""
 
 
@@ -40,7 +40,7 @@ def origins_of(bridges: Sequence[Bridge], key: bytes) -> tuple[Origin, ...]:
     found: list[Origin] = []
     if routes:
         found += [WarpOrigin(routes, end.chain, key) for end in routes[0].ends]
-    groups: dict[tuple[ChainId, Attesters, bytes], list[Ccip]] = {}
+    groups: dict[tuple[ChainId, VerifierCommittee, bytes], list[Ccip]] = {}
     for token in mine:
         if isinstance(token, Ccip):
             for end in token.ends:

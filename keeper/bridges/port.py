@@ -7,6 +7,9 @@
 An adapter is pure: it lists the reads and interprets their results. A stage read at a final block
 is never reverted. A bridge whose contracts differ from the configuration has a fault and is not
 used.
+
+A lane is one bridge for one asset in one direction (a `crossing`), with its fee, capacity and
+latency.
 """
 
 from collections.abc import Iterable, Sequence
@@ -22,7 +25,7 @@ from keeper.settings.parameters import BridgeClass
 
 UNBOUNDED = 1 << 128
 """The capacity of a lane whose bridge has no limit."""
-BACK_S = 6 * 3_600
+REFUND_S = 6 * 3_600
 """How long a refund may take; Across pays it with a later bundle. The lane is not used
 meanwhile, because it could otherwise absorb all funds."""
 
@@ -185,7 +188,7 @@ class Bridge(Protocol):
         """Return a transfer's stage; a malformed result counts as no progress."""
         ...
 
-    def witnesses(self, transfer: Transfer) -> tuple[bytes, ...]:
+    def delivery_contracts(self, transfer: Transfer) -> tuple[bytes, ...]:
         """Return the contracts on the destination whose logs show a delivery."""
         ...
 
@@ -198,7 +201,7 @@ class Bridge(Protocol):
 
 
 @runtime_checkable
-class Proven(Protocol):
+class AttestedBridge(Protocol):
     """A bridge whose sender must fetch an attestation and deliver it."""
 
     def proof_url(self, transfer: Transfer) -> str:
@@ -209,7 +212,7 @@ class Proven(Protocol):
         """Return the transfer with its proof, or None while that answer has none."""
         ...
 
-    def brought(self, transfer: Transfer) -> BridgeCall:
+    def delivery_call(self, transfer: Transfer) -> BridgeCall:
         """Return the transaction that delivers a proven transfer. Anyone may send it."""
         ...
 
@@ -247,26 +250,26 @@ def crossings_between(chains: Iterable[ChainId], asset: bytes) -> tuple[Crossing
     return tuple(Crossing(a, b, asset) for a in joined for b in joined if a != b)
 
 
-def brings(terms: LaneTerms, amount: int) -> int:
+def amount_after_fees(terms: LaneTerms, amount: int) -> int:
     """Return the amount that arrives after fees, rounded down; it may be zero or negative."""
     return amount - ceil_div(amount * terms.fee_ppm, PPM) - terms.fee_fixed
 
 
-def lane_of(bridge: Bridge, crossing: Crossing, terms: LaneTerms, coin_cost: int = 0) -> Lane:
+def build_lane(bridge: Bridge, crossing: Crossing, terms: LaneTerms, native_cost: int = 0) -> Lane:
     """Return the lane of a crossing under its terms.
 
     Args:
         bridge: the adapter.
         crossing: which direction.
         terms: as quoted.
-        coin_cost: what `terms.value` is worth in the asset's unit, rounded up.
+        native_cost: what `terms.value` is worth in the asset's unit, rounded up.
     """
     return Lane(
         bridge.address(crossing),
         crossing.origin,
         crossing.destination,
         crossing.asset,
-        terms.fee_fixed + coin_cost,
+        terms.fee_fixed + native_cost,
         terms.fee_ppm,
         bridge.timing.p50_ms,
         bridge.timing.p95_ms,
@@ -277,8 +280,8 @@ def lane_of(bridge: Bridge, crossing: Crossing, terms: LaneTerms, coin_cost: int
     )
 
 
-def step_sends(
-    bridges: Sequence[Bridge], step: Step, sender: bytes, terms: LaneTerms, most_value: int
+def step_calls(
+    bridges: Sequence[Bridge], step: Step, sender: bytes, terms: LaneTerms, max_native_fee: int
 ) -> tuple[BridgeCall, ...]:
     """Return the transactions of a BRIDGE step: its venue names the bridge.
 
@@ -287,32 +290,32 @@ def step_sends(
         step: with `amount`, `asset`, `destination` and `least_out`; `recipient` if not the sender.
         sender: whose funds move.
         terms: the bridge's terms now.
-        most_value: the most that the bridge may charge in native tokens.
+        max_native_fee: the most that the bridge may charge in native tokens.
 
     Raises:
         ValueError: it is no such step, no bridge carries it, it costs too much, or the terms bring
             less than it asks.
     """
-    names = dict(step.args)
-    amount, asset, destination = (names.get(name) for name in ("amount", "asset", "destination"))
+    args = dict(step.args)
+    amount, asset, destination = (args.get(name) for name in ("amount", "asset", "destination"))
     if step.kind is not StepKind.BRIDGE or not (
         isinstance(amount, int) and isinstance(asset, bytes) and isinstance(destination, int)
     ):
         raise ValueError(f"step {step.id!r} does not say what to send over which bridge")
     crossing = Crossing(step.chain, ChainId(destination), asset)
-    recipient, least = names.get("recipient", sender), names.get("least_out", 0)
-    if not isinstance(recipient, bytes) or len(recipient) != 20 or not isinstance(least, int):
+    recipient, min_out = args.get("recipient", sender), args.get("least_out", 0)
+    if not isinstance(recipient, bytes) or len(recipient) != 20 or not isinstance(min_out, int):
         raise ValueError(f"step {step.id!r} has a recipient or a least amount that is none")
     for bridge in bridges:
         if crossing in bridge.crossings() and bridge.address(crossing) == step.venue:
             if terms.fault:
                 raise ValueError(f"{bridge.name} must not be used: {terms.fault}")
-            if terms.value > most_value:
-                raise ValueError(f"{bridge.name} asks {terms.value} wei, above {most_value}")
+            if terms.value > max_native_fee:
+                raise ValueError(f"{bridge.name} asks {terms.value} wei, above {max_native_fee}")
             if amount > terms.capacity:
                 raise ValueError(f"{bridge.name} takes at most {terms.capacity}")
-            arrives = brings(terms, amount)
-            if arrives < max(least, 1):
-                raise ValueError(f"{bridge.name} brings {arrives}, and {least} is asked for")
+            received = amount_after_fees(terms, amount)
+            if received < max(min_out, 1):
+                raise ValueError(f"{bridge.name} brings {received}, and {min_out} is asked for")
             return bridge.sends(crossing, amount, sender, recipient, terms)
     raise ValueError(f"no bridge 0x{step.venue.hex()} carries step {step.id!r}")

@@ -15,14 +15,14 @@ from eth_utils.address import to_checksum_address
 
 from keeper.bridges import known
 from keeper.bridges.port import (
+    AttestedBridge,
     Bridge,
     BridgeCall,
     BridgeRead,
     CallingBridge,
     Crossing,
     LaneTerms,
-    Proven,
-    brings,
+    amount_after_fees,
 )
 from keeper.bridges.reader import read_all, read_heads
 from keeper.bridges.services import Fetch, QuotingBridge, fetch_json
@@ -252,7 +252,7 @@ async def _with_service(quote: RouteQuote, amount: int, fetch: Fetch) -> RouteQu
         )  # fmt: skip
     terms = quote.terms
     covers_fee = ceil_div((terms.fee_fixed + 1) * PPM, max(PPM - terms.fee_ppm, 1))
-    if brings(terms, quote.min_amount) < 1:
+    if amount_after_fees(terms, quote.min_amount) < 1:
         quote = replace(quote, min_amount=covers_fee)
     return quote
 
@@ -264,7 +264,7 @@ def _missing_gas(
     bridge = quote.bridge.address(quote.crossing)
     send = estimates.with_approval(origin, CallKind.BRIDGE_SEND, bridge)
     needs = [(origin, send, quote.terms.value, "send")]
-    if isinstance(quote.bridge, Proven):
+    if isinstance(quote.bridge, AttestedBridge):
         delivery = estimates.units(destination, CallKind.BRIDGE_DELIVERY, bridge)
         needs.append((destination, delivery, 0, "deliver"))
     for chain, gas, value, action in needs:

@@ -11,7 +11,7 @@ from collections.abc import Mapping, Sequence
 
 import structlog
 
-from keeper.bridges.port import Bridge, BridgeRead, Crossing, LaneTerms, lane_of
+from keeper.bridges.port import Bridge, BridgeRead, Crossing, LaneTerms, build_lane
 from keeper.chain.port import BlockRef, Call, Chain, Level
 from keeper.common.abi import answers, calldata
 from keeper.common.errors import RemoteFault
@@ -38,7 +38,7 @@ _TICK = ("uint128", "int128", "uint256", "uint256", "int56", "uint160", "uint32"
 
 
 async def read_ticks(
-    chain: Chain, pool: bytes, at: BlockRef, window: int = WINDOW, most: int = MAX_CROSSINGS
+    chain: Chain, pool: bytes, at: BlockRef, window: int = WINDOW, max_ticks: int = MAX_CROSSINGS
 ) -> TickBook:
     """Return a Uniswap v3 pool's state at a block.
 
@@ -63,8 +63,8 @@ async def read_ticks(
             for bit in range(_WORD)
             if bits >> bit & 1
         ]
-        if len(ticks) > most:
-            raise ValueError(f"{len(ticks)} ticks are more than {most}")
+        if len(ticks) > max_ticks:
+            raise ValueError(f"{len(ticks)} ticks are more than {max_ticks}")
         reads = [Call(pool, calldata("ticks(int24)", tick)) for tick in ticks]
         nets = [answers(_TICK, data)[1] for data in await _calls(chain, reads, at)]
         crossings = tuple(zip(ticks, nets, strict=True))
@@ -84,16 +84,16 @@ async def read_all(
     """
     found: list[bytes | None] = [None] * len(reads)
     for chain in sorted({read.chain for read in reads} & heads.keys()):
-        places = [place for place, read in enumerate(reads) if read.chain == chain]
+        indices = [index for index, read in enumerate(reads) if read.chain == chain]
         try:
             replies = await _calls(
-                chains[chain], [reads[place].call for place in places], heads[chain]
+                chains[chain], [reads[index].call for index in indices], heads[chain]
             )
         except RemoteFault as fault:
             log.debug("chain_not_read", chain=chain, error=str(fault))
             continue
-        for place, reply in zip(places, replies, strict=True):
-            found[place] = reply
+        for index, reply in zip(indices, replies, strict=True):
+            found[index] = reply
     return found
 
 
@@ -117,26 +117,26 @@ async def read_terms(
 ) -> list[LaneTerms | None]:
     """Return the terms of crossings at these heads, or None where a chain cannot be asked."""
     reads = [bridge.quote_reads(crossing) for bridge, crossing in wanted]
-    replies = await read_all(chains, [read for some in reads for read in some], heads)
+    replies = await read_all(chains, [read for lane_reads in reads for read in lane_reads], heads)
     found: list[LaneTerms | None] = []
-    for (bridge, crossing), some in zip(wanted, reads, strict=True):
-        mine, replies = replies[: len(some)], replies[len(some) :]
-        known = [reply for reply in mine if reply is not None]
-        found.append(bridge.quoted(crossing, known) if len(known) == len(some) else None)
+    for (bridge, crossing), lane_reads in zip(wanted, reads, strict=True):
+        lane_replies, replies = replies[: len(lane_reads)], replies[len(lane_reads) :]
+        known = [reply for reply in lane_replies if reply is not None]
+        found.append(bridge.quoted(crossing, known) if len(known) == len(lane_reads) else None)
     return found
 
 
 async def read_lanes(
     chains: Mapping[ChainId, Chain],
     bridges: Sequence[Bridge],
-    seen: Mapping[tuple[bytes, Crossing], LaneHistory] | None = None,
+    history: Mapping[tuple[bytes, Crossing], LaneHistory] | None = None,
 ) -> tuple[tuple[Lane, LaneTerms], ...]:
     """Return every lane of some bridges with its terms, read at the newest final blocks.
 
     Args:
         chains: all chains that the bridges connect.
         bridges: the bridges to read.
-        seen: the observed history of lanes, by address and crossing.
+        history: the observed history of lanes, by address and crossing.
 
     Raises:
         RemoteFault: a chain cannot be read.
@@ -150,8 +150,8 @@ async def read_lanes(
         if terms is None:
             where = f"chains {crossing.origin} and {crossing.destination}"
             raise RemoteFault(where, Reason.ENDPOINT_DOWN, f"{bridge.name} cannot be asked")
-        lane = lane_of(bridge, crossing, terms)
-        known = (seen or {}).get((lane.bridge, crossing), LaneHistory())
+        lane = build_lane(bridge, crossing, terms)
+        known = (history or {}).get((lane.bridge, crossing), LaneHistory())
         found.append((live(lane, known), terms))
     return tuple(found)
 

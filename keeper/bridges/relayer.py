@@ -1,11 +1,12 @@
 """Relay bridge messages: follow final blocks, sign, exchange signatures and deliver.
 
-    chain.head(FINAL) ─▶ logs, checks ─▶ Origin ─▶ frames ─▶ say (to all other keepers)
+    chain.head(FINAL) ─▶ logs, checks ─▶ Origin ─▶ frames ─▶ broadcast (to all other keepers)
     take(frame) ◀─ peers                   │
-    ready ─▶ arrived already? ─▶ my turn? ─▶ bring (a transaction on the destination)
+    ready ─▶ arrived already? ─▶ my turn? ─▶ deliver (a transaction on the destination)
 
-Each kind of bridge defines its signing and delivery (`origin.py`), and
-`keeper/common/round_robin.py` defines the turns. A delivery that the destination rejects is
+A frame is a gossip message with one keeper's signature. Each kind of bridge defines its signing and
+delivery (`origin.py`), and `keeper/common/round_robin.py` defines the order in which keepers try.
+ A delivery that the destination rejects is
 simulated again with backoff, which costs no gas.
 """
 
@@ -26,23 +27,23 @@ from keeper.common.units import BlockNumber, ChainId
 
 log = structlog.get_logger(__name__)
 
-SAY_AGAIN_S = 10.0
+REBROADCAST_S = 10.0
 """Frames of undelivered messages are rebroadcast at this interval, for peers that missed them."""
 MAX_DOUBLINGS = 8
 """With four keepers five seconds apart, an undeliverable message is tried every 85 minutes."""
-BRING_S = 60.0
+DELIVERY_TIMEOUT_S = 60.0
 """The time that one destination may take per round. On a halted chain nothing is mined or
 expires; the executor keeps the transaction, and other messages are no longer delayed."""
 
 
 @dataclass(slots=True)
-class _Followed:
+class _OriginState:
     """An origin, its next unread block, and the send times of its undelivered messages."""
 
     origin: Origin
     turns: RoundRobin[bytes]
-    next: BlockNumber
-    said_at: float = 0.0
+    next_block: BlockNumber
+    broadcast_at: float = 0.0
     sent_at: dict[bytes, int] = field(default_factory=dict)
 
     @property
@@ -56,9 +57,10 @@ class BridgeRelayer:
     Args:
         origins: those to serve.
         chains: all that they join.
-        say: hands a frame to all other keepers; never blocks.
-        bring: sends a transaction; whether it was mined and did not revert. Safe to cancel.
-        heard: receives each delivery's bridge kind, crossing and latency in ms.
+        broadcast: hands a frame to all other keepers; never blocks.
+        send_transaction: sends a transaction; whether it was mined and did not revert. Safe to
+            cancel.
+        on_delivery: receives each delivery's bridge kind, crossing and latency in ms.
         turn_s: how long a keeper waits for the previous one in turn.
         poll_s: the interval between reads of the final heads.
     """
@@ -67,17 +69,21 @@ class BridgeRelayer:
         self,
         origins: Sequence[Origin],
         chains: Mapping[ChainId, Chain],
-        say: Callable[[bytes], None],
-        bring: Callable[[BridgeCall], Awaitable[bool]],
-        heard: Callable[[str, Crossing, int], None] = lambda _kind, _crossing, _ms: None,
+        broadcast: Callable[[bytes], None],
+        send_transaction: Callable[[BridgeCall], Awaitable[bool]],
+        on_delivery: Callable[[str, Crossing, int], None] = lambda _kind, _crossing, _ms: None,
         *,
         turn_s: float = 5.0,
         poll_s: float = 1.0,
     ) -> None:
-        self._chains, self._say, self._bring = dict(chains), say, bring
-        self._heard, self._poll_s = heard, poll_s
-        self._followed = [
-            _Followed(
+        self._chains, self._broadcast, self._send_transaction = (
+            dict(chains),
+            broadcast,
+            send_transaction,
+        )
+        self._on_delivery, self._poll_s = on_delivery, poll_s
+        self._origins = [
+            _OriginState(
                 origin,
                 RoundRobin(origin.watch.keepers, turn_s, MAX_DOUBLINGS),
                 origin.watch.start,
@@ -90,102 +96,106 @@ class BridgeRelayer:
 
         A frame for an origin that this keeper does not serve is ignored.
         """
-        if self._followed and len(frame) not in FRAMES:
+        if self._origins and len(frame) not in FRAMES:
             return Reason.MALFORMED
-        served = [lane.origin for lane in self._followed if lane.origin.watch.about(frame)]
-        said = [origin.receive(frame) for origin in served]
-        return None if not said or None in said else said[0]
+        served = [state.origin for state in self._origins if state.origin.watch.matches(frame)]
+        reasons = [origin.receive(frame) for origin in served]
+        return None if not reasons or None in reasons else reasons[0]
 
     async def run(self) -> None:
         """Serve every origin until cancelled; return at once if there is none."""
         async with trio.open_nursery() as nursery:
-            for lane in self._followed:
-                nursery.start_soon(self._follow_on, lane)
-                nursery.start_soon(self._deliver_on, lane)
+            for state in self._origins:
+                nursery.start_soon(self._follow_loop, state)
+                nursery.start_soon(self._deliver_loop, state)
 
-    async def _follow_on(self, one: _Followed) -> None:
+    async def _follow_loop(self, state: _OriginState) -> None:
         while True:
             try:
-                await self._follow(one)
+                await self._follow(state)
             except RemoteFault as fault:
                 # retry after a failed or false response; nothing from it was signed
-                log.warning("bridge", chain=one.chain, fault=str(fault))
+                log.warning("bridge", chain=state.chain, fault=str(fault))
             await trio.sleep(self._poll_s)
 
-    async def _deliver_on(self, one: _Followed) -> None:
+    async def _deliver_loop(self, state: _OriginState) -> None:
         """Deliver independently of following, because a ready message does not need the origin."""
         while True:
-            await self._deliver(one)
+            await self._deliver(state)
             await trio.sleep(self._poll_s)
 
-    async def _follow(self, one: _Followed) -> None:
+    async def _follow(self, state: _OriginState) -> None:
         """Sign newly final messages, and broadcast the frames of undelivered ones."""
-        watch, chain = one.origin.watch, self._chains[one.chain]
+        watch, chain = state.origin.watch, self._chains[state.chain]
         head = await chain.head(Level.FINAL)
-        if head.ref.number < one.next:
+        if head.ref.number < state.next_block:
             return
-        found = await chain.history(watch.addresses, one.next, head.ref, watch.topics)
+        found = await chain.history(watch.addresses, state.next_block, head.ref, watch.topics)
         answers = [await chain.call(check.to, check.data, head.ref) for check in watch.checks]
         try:
-            signed = one.origin.read(found, answers)
+            signed = state.origin.read(found, answers)
         except ValueError as error:
-            one.next = watch.start
-            raise RemoteFault(f"chain {one.chain}", Reason.ENDPOINT_LIED, str(error)) from error
-        one.next = BlockNumber(head.ref.number + 1)
-        left = await self._left(one)
-        pending = [message for message in signed if message.id in left]
+            state.next_block = watch.start
+            raise RemoteFault(f"chain {state.chain}", Reason.ENDPOINT_LIED, str(error)) from error
+        state.next_block = BlockNumber(head.ref.number + 1)
+        undelivered = await self._undelivered(state)
+        pending = [message for message in signed if message.id in undelivered]
         for message in pending:
-            self._say(message.frame)
-        await self._date(one, pending)
+            self._broadcast(message.frame)
+        await self._record_send_times(state, pending)
 
-    async def _date(self, one: _Followed, pending: Sequence[SignedMessage]) -> None:
+    async def _record_send_times(
+        self, state: _OriginState, pending: Sequence[SignedMessage]
+    ) -> None:
         """Record the block timestamps of undelivered messages."""
         for at in dict.fromkeys(message.block for message in pending):
-            block = await self._chains[one.chain].block(at.hash)
+            block = await self._chains[state.chain].block(at.hash)
             if block is not None:
                 names = [message.id for message in pending if message.block == at]
-                one.sent_at |= dict.fromkeys(names, block.timestamp)
+                state.sent_at |= dict.fromkeys(names, block.timestamp)
 
-    async def _deliver(self, one: _Followed) -> None:
+    async def _deliver(self, state: _OriginState) -> None:
         """Deliver the ready messages whose turn has come and that have not arrived."""
         now = trio.current_time()
-        if now >= one.said_at + SAY_AGAIN_S:
-            one.said_at = now
-            for frame in one.origin.frames():
-                self._say(frame)
-        ready = one.origin.ready()
-        one.turns.keep((each.id for each in ready), now)
-        due = {each.id for each in ready if now >= one.turns.at(each.id, each.turn)}
-        mine = due & await self._left(one) if due else due
+        if now >= state.broadcast_at + REBROADCAST_S:
+            state.broadcast_at = now
+            for frame in state.origin.frames():
+                self._broadcast(frame)
+        ready = state.origin.ready()
+        state.turns.keep((each.id for each in ready), now)
+        due = {each.id for each in ready if now >= state.turns.at(each.id, each.turn)}
+        to_send = due & await self._undelivered(state) if due else due
         async with trio.open_nursery() as nursery:
             for chain in dict.fromkeys(each.send.chain for each in ready):
-                there = [each for each in ready if each.id in mine and each.send.chain == chain]
-                nursery.start_soon(self._bring_all, one, there)
+                destination = [
+                    each for each in ready if each.id in to_send and each.send.chain == chain
+                ]
+                nursery.start_soon(self._deliver_all, state, destination)
 
-    async def _bring_all(self, one: _Followed, ready: Sequence[ReadyDelivery]) -> None:
+    async def _deliver_all(self, state: _OriginState, ready: Sequence[ReadyDelivery]) -> None:
         """Deliver the messages for one chain, concurrently with the other chains."""
-        with trio.move_on_after(BRING_S):
+        with trio.move_on_after(DELIVERY_TIMEOUT_S):
             for each in ready:
-                await self._send(one, each)
+                await self._send(state, each)
 
-    async def _send(self, one: _Followed, ready: ReadyDelivery) -> None:
+    async def _send(self, state: _OriginState, ready: ReadyDelivery) -> None:
         send = ready.send
         try:
-            done = await self._bring(send)
+            done = await self._send_transaction(send)
             log.info("bridge", message=ready.id.hex(), chain=send.chain, delivered=done)
         except RemoteFault as fault:  # one chain that is down must not stop the others
             log.warning("bridge", message=ready.id.hex(), chain=send.chain, fault=str(fault))
         finally:  # in time or not
-            one.turns.tried(ready.id, trio.current_time())
+            state.turns.tried(ready.id, trio.current_time())
 
-    async def _left(self, one: _Followed) -> set[bytes]:
+    async def _undelivered(self, state: _OriginState) -> set[bytes]:
         """Remove the transfers that have arrived according to the destination's newest block.
 
         Returns the IDs of those that have not. Transfers that cannot be checked are left out.
         """
-        left, waiting = set[bytes](), one.origin.waiting()
+        undelivered, waiting = set[bytes](), state.origin.waiting()
         names = {transfer.id for _, transfer in waiting}
-        one.sent_at = {name: at for name, at in one.sent_at.items() if name in names}
+        state.sent_at = {name: at for name, at in state.sent_at.items() if name in names}
         heads = await self._heads(transfer.crossing.destination for _, transfer in waiting)
         for bridge, transfer in waiting:
             (read,) = bridge.arrival_reads(transfer)
@@ -199,14 +209,14 @@ class BridgeRelayer:
                 log.warning("bridge", chain=read.chain, fault=str(fault))
                 continue
             if bridge.stage(transfer, [answer]) is not Stage.ARRIVED:
-                left.add(transfer.id)
+                undelivered.add(transfer.id)
                 continue
-            one.origin.arrived(transfer.id)
-            sent = one.sent_at.pop(transfer.id, None)
+            state.origin.arrived(transfer.id)
+            sent = state.sent_at.pop(transfer.id, None)
             if sent is not None:
                 took_s = max(head.timestamp - sent, 0)
-                self._heard(bridge.name, transfer.crossing, took_s * 1000)
-        return left
+                self._on_delivery(bridge.name, transfer.crossing, took_s * 1000)
+        return undelivered
 
     async def _heads(self, chains: Iterable[ChainId]) -> dict[ChainId, Header]:
         """Return the newest block of each chain that answers, with one request per chain."""

@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from typing import Any, Protocol, runtime_checkable
 
 from keeper import __version__
-from keeper.bridges.port import Crossing, LaneTerms, Proven, Transfer
+from keeper.bridges.port import AttestedBridge, Crossing, LaneTerms, Transfer
 from keeper.common.errors import ConfigError, RemoteFault
 from keeper.web.client import request
 
@@ -86,7 +86,7 @@ def _parsed(host: str, status: int, raw: bytes) -> ServiceAnswer:
 
 
 async def fetch_proof(
-    bridge: Proven, transfer: Transfer, fetch: Fetch = fetch_json
+    bridge: AttestedBridge, transfer: Transfer, fetch: Fetch = fetch_json
 ) -> tuple[Transfer | None, str]:
     """Return the transfer with its attestation, or None and the reason for the delay."""
     answer = await fetch("GET", bridge.proof_url(transfer))

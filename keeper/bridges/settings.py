@@ -10,10 +10,10 @@ from urllib.parse import urlsplit
 
 from keeper.bridges.across.fees import AcrossApi
 from keeper.bridges.across.lane import Across, AcrossEnd
-from keeper.bridges.ccip.config_checks import Attesters, CcipEnd
+from keeper.bridges.ccip.config_checks import CcipEnd, VerifierCommittee
 from keeper.bridges.ccip.lane import Ccip
 from keeper.bridges.cctp.lane import Cctp, CctpEnd
-from keeper.bridges.hyperlane.lane import End, Hyperlane
+from keeper.bridges.hyperlane.lane import Hyperlane, HyperlaneEnd
 from keeper.bridges.known import ACROSS_SERVICE, CCTP_SERVICE, is_across_pool
 from keeper.bridges.port import Bridge, LaneTiming
 from keeper.bridges.sections import (
@@ -102,23 +102,25 @@ def _hyperlane(section: HyperlaneSection, verifier: bytes) -> Hyperlane:
     )  # fmt: skip
 
 
-def _hyperlane_end(chain: ChainId, row: HyperlaneChain, validated: bool) -> End:
+def _hyperlane_end(chain: ChainId, row: HyperlaneChain, validated: bool) -> HyperlaneEnd:
     hook = _required(row.hook, f"chains.{chain}.hook") if validated else None
     module = _required(row.module, f"chains.{chain}.module") if validated else row.module
     addresses = map(_address, (row.router, row.mailbox, hook, module, row.token or None))
     router, mailbox, hook_at, module_at, token = addresses
-    return End(chain, row.domain, router, mailbox, hook_at, module_at, token, row.first_block)
+    return HyperlaneEnd(
+        chain, row.domain, router, mailbox, hook_at, module_at, token, row.first_block
+    )
 
 
 def _ccip(section: CcipSection, verifier: bytes) -> Ccip:
     public = _public_security(section, "signers", "threshold", "tag")
-    committee = Attesters(b"", (), 0)
+    committee = VerifierCommittee(b"", (), 0)
     if public is None:
         tag = bytes.fromhex(_required(section.tag, "tag").removeprefix("0x"))
         if len(tag) != 4 or not any(tag):
             raise ValueError(f"tag {section.tag!r} is not 4 bytes")
         signers, threshold = _quorum(section.signers, section.threshold, "signers")
-        committee = Attesters(tag, tuple(sorted(signers)), threshold)
+        committee = VerifierCommittee(tag, tuple(sorted(signers)), threshold)
     ends = [_ccip_end(chain, row) for chain, row in section.chains.items()]
     _check_chains([end.selector for end in ends], "selector")
     return Ccip(

@@ -68,9 +68,9 @@ def _body(one: Shipment) -> bytes:
         [
             *(one.id, one.task, one.crossing.origin, one.crossing.destination),
             *(one.crossing.asset, one.bridge, one.verifier),
-            *(str(number) for number in (one.amount, one.brings, one.value)),
-            *(one.decided_ms, one.p95_ms, one.first, one.why, one.state.value),
-            *(one.left_ms, one.ended_ms, one.timed, one.told),
+            *(str(number) for number in (one.amount, one.quoted_out, one.value)),
+            *(one.decided_ms, one.p95_ms, one.first_block, one.why, one.state.value),
+            *(one.left_ms, one.ended_ms, one.latency_measured, one.warned),
             None if sent is None else [sent.id, sent.recipient, str(sent.amount), sent.payload],
         ]
     )
@@ -80,14 +80,16 @@ def _body(one: Shipment) -> bytes:
 def _read(body: bytes) -> Shipment:
     row: list[Any] = msgpack.unpackb(body)
     name, task, origin, destination, asset, bridge, verifier, *rest = row
-    amount, brings, value, decided, p95, first, why, state, left, ended, timed, told, sent = rest
+    amount, quoted_out, value, decided, p95, first, why, state, left, ended, timed, warned, sent = (
+        rest
+    )
     crossing, transfer = Crossing(ChainId(origin), ChainId(destination), asset), None
     if sent is not None:
         known, recipient, arrives, payload = sent
         transfer = Transfer(known, crossing, recipient, int(arrives), payload)
-    sizes = int(amount), int(brings), int(value)
+    sizes = int(amount), int(quoted_out), int(value)
     places = name, task, crossing, bridge, verifier
-    ends = ended, timed, told
+    ends = ended, timed, warned
     return Shipment(
         *places, *sizes, decided, p95, first, why, ShipmentState(state), left, transfer, *ends
     )

@@ -9,20 +9,22 @@
 A shipment is stored before it is sent, and its executor task has a key derived from its ID. After a
 crash the task shows the outcome, and a shipment without a task was never sent. Funds are in flight
 if they have left but not arrived at the blocks where balances are read, so they count exactly once.
+
+A shipment is one such transfer. A lane is one bridge for one asset in one direction.
 """
 
 from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass, replace
 from enum import StrEnum
 
-from keeper.bridges.port import BACK_S, Bridge, Crossing, Stage, Transfer
+from keeper.bridges.port import REFUND_S, Bridge, Crossing, Stage, Transfer
 from keeper.chain.port import Receipt
 from keeper.common.hashing import keccak
 from keeper.common.units import ChainId
 
 MAX_PAYLOAD = 16 * 1024
 """Bytes kept of a transfer: a warp route's message has 141, and a bridge chooses how many."""
-REST_MS = 15_000
+BACKOFF_MS = 15_000
 """Backoff after a failed shipment; it doubles each time."""
 MAX_DOUBLINGS = 7
 """Limits the backoff to about half an hour, because the cause may be fixed."""
@@ -51,17 +53,17 @@ class Shipment:
         task: the policy's ID for it.
         crossing, bridge, verifier: the lane and the party that secures it.
         amount: the amount sent.
-        brings: the amount that should arrive under the bridge's terms.
+        quoted_out: the amount that should arrive under the bridge's terms.
         value: of the amount in µUSD when it was decided, rounded up.
         decided_ms: Unix time by the node's clock.
         p95_ms: of the lane when it was decided.
-        first: the destination's newest final block at that time; no delivery can be earlier.
+        first_block: the destination's newest final block at that time; no delivery can be earlier.
         left_ms: when its transaction was first seen mined, or 0.
         transfer: as the bridge logged it, once that is final.
         ended_ms: when its outcome was first seen, or 0.
-        timed: its arrival was observed live, so its latency is a measurement.
+        latency_measured: its arrival was observed live, so its latency is a measurement.
         why: the policy's reason, followed by the reason for its outcome.
-        told: a warning about it has been issued.
+        warned: a warning about it has been issued.
     """
 
     id: bytes
@@ -70,18 +72,18 @@ class Shipment:
     bridge: bytes
     verifier: bytes
     amount: int
-    brings: int
+    quoted_out: int
     value: int
     decided_ms: int
     p95_ms: int
-    first: int
+    first_block: int
     why: str = ""
     state: ShipmentState = ShipmentState.WANTED
     left_ms: int = 0
     transfer: Transfer | None = None
     ended_ms: int = 0
-    timed: bool = False
-    told: bool = False
+    latency_measured: bool = False
+    warned: bool = False
 
     @property
     def open(self) -> bool:
@@ -99,9 +101,9 @@ class Shipment:
         return self.crossing.destination, self.crossing.asset
 
     @property
-    def arrives(self) -> int:
+    def expected_out(self) -> int:
         """Return the amount expected at the destination."""
-        return self.brings if self.transfer is None else self.transfer.amount
+        return self.quoted_out if self.transfer is None else self.transfer.amount
 
     def key(self, place: int, last: bool) -> bytes:
         """Return the executor's key of its transaction at a place; the last one moves funds."""
@@ -114,36 +116,36 @@ class Shipment:
 
 
 @dataclass(frozen=True, slots=True)
-class ShipmentFacts:
+class ShipmentObservation:
     """One observation of an open shipment.
 
     Args:
         planned: the executor has its task, or is about to.
         failed: the task is closed for good, and moved nothing.
-        closed: the task is closed for good, and did what it should.
+        succeeded: the task is closed for good, and did what it should.
         left: the funds are gone from the origin's balance at the head that was read.
         receipt: of its transaction, where it is mined and could be read.
-        newest: stage at the heads where balances are read.
-        final: stage at final blocks.
+        head_stage: stage at the heads where balances are read.
+        final_stage: stage at final blocks.
         paid: the logs of final blocks prove the delivery; None: not looked for.
     """
 
     planned: bool = True
     failed: bool = False
-    closed: bool = False
+    succeeded: bool = False
     left: bool = False
     receipt: Receipt | None = None
-    newest: Stage = Stage.SENT
-    final: Stage = Stage.SENT
+    head_stage: Stage = Stage.SENT
+    final_stage: Stage = Stage.SENT
     paid: bool | None = None
 
 
-NOTHING = ShipmentFacts()
+NO_OBSERVATION = ShipmentObservation()
 
 
-def gone(one: Shipment, facts: ShipmentFacts) -> bool:
+def has_left(one: Shipment, observed: ShipmentObservation) -> bool:
     """Return whether the funds are no longer in the origin's balance."""
-    return facts.left or facts.closed or one.state is ShipmentState.SENT
+    return observed.left or observed.succeeded or one.state is ShipmentState.SENT
 
 
 def transfer_of(
@@ -163,29 +165,29 @@ def transfer_of(
 
 
 def advance(
-    one: Shipment, facts: ShipmentFacts, transfer: Transfer | None, now_ms: int
+    one: Shipment, observed: ShipmentObservation, transfer: Transfer | None, now_ms: int
 ) -> Shipment:
     """Return an open shipment updated by an observation.
 
     Args:
         one: its previous state.
-        facts: the observation.
+        observed: the observation.
         transfer: the result of `transfer_of`.
         now_ms: the node's clock.
     """
-    if one.left_ms == 0 and gone(one, facts):
+    if one.left_ms == 0 and has_left(one, observed):
         one = replace(one, left_ms=now_ms)
     if one.state is ShipmentState.WANTED:
-        if not facts.planned:
+        if not observed.planned:
             return _ended(one, ShipmentState.DROPPED, now_ms, "it was never sent")
-        if facts.failed:
+        if observed.failed:
             return _ended(one, ShipmentState.DROPPED, now_ms, "its transaction moved nothing")
-        if not facts.closed or transfer is None:
+        if not observed.succeeded or transfer is None:
             return one  # funds that left and that no log shows stay in flight, and become late
         one = replace(one, state=ShipmentState.SENT, transfer=transfer)
-    if facts.final is Stage.ARRIVED and facts.paid:
+    if observed.final_stage is Stage.ARRIVED and observed.paid:
         return _ended(one, ShipmentState.ARRIVED, now_ms, "")
-    if facts.final is Stage.RETURNED:
+    if observed.final_stage is Stage.RETURNED:
         return _ended(one, ShipmentState.RETURNED, now_ms, "the bridge gave it back")
     return one
 
@@ -195,20 +197,22 @@ def _ended(one: Shipment, state: ShipmentState, now_ms: int, why: str) -> Shipme
     return replace(one, state=state, ended_ms=now_ms, why=text)
 
 
-def delay_reason(one: Shipment, facts: ShipmentFacts, now_ms: int, late_multiple: int) -> str:
+def delay_reason(
+    one: Shipment, observed: ShipmentObservation, now_ms: int, late_multiple: int
+) -> str:
     """Return a warning about an open shipment, or an empty string.
 
     Args:
         one: the shipment.
-        facts: the newest observation.
+        observed: the newest observation.
         now_ms: the node's clock.
         late_multiple: it is late after this multiple of the lane's 95th percentile.
     """
     if not one.open:
         return ""
-    if facts.final is Stage.ARRIVED and facts.paid is False:
+    if observed.final_stage is Stage.ARRIVED and observed.paid is False:
         return "the bridge says it arrived, and no log shows that it was paid"
-    if facts.closed and facts.receipt is not None and one.transfer is None:
+    if observed.succeeded and observed.receipt is not None and one.transfer is None:
         return "its transaction succeeded, and no log shows a transfer to this keeper"
     since = one.left_ms or one.decided_ms
     if now_ms - since > late_multiple * one.p95_ms:
@@ -227,10 +231,10 @@ class PlaceInventory:
     reserved: int = 0
 
 
-def stocks(
+def inventories(
     balances: Mapping[Place, int],
     shipments: Iterable[Shipment],
-    facts: Mapping[bytes, ShipmentFacts],
+    observed: Mapping[bytes, ShipmentObservation],
     promised: Mapping[Place, int],
 ) -> dict[Place, PlaceInventory]:
     """Return the available and incoming amounts for each chain and asset.
@@ -241,37 +245,37 @@ def stocks(
     Args:
         balances: at those heads.
         shipments: ended ones are ignored.
-        facts: by ID, at those heads.
+        observed: by ID, at those heads.
         promised: amounts that other components are about to spend.
     """
-    held, coming = dict(balances), dict.fromkeys(balances, 0)
+    held, incoming = dict(balances), dict.fromkeys(balances, 0)
     for shipment in shipments:
         if not shipment.open:
             continue
-        known = facts.get(shipment.id, NOTHING)
-        left, stage = gone(shipment, known), known.newest
+        observation = observed.get(shipment.id, NO_OBSERVATION)
+        left, stage = has_left(shipment, observation), observation.head_stage
         if shipment.origin in held and (not left or stage is Stage.RETURNED):
             held[shipment.origin] -= shipment.amount
-        if shipment.destination in coming and not (left and stage is Stage.ARRIVED):
-            coming[shipment.destination] += shipment.arrives
+        if shipment.destination in incoming and not (left and stage is Stage.ARRIVED):
+            incoming[shipment.destination] += shipment.expected_out
     return {
-        place: PlaceInventory(max(held[place], 0), coming[place], promised.get(place, 0))
+        place: PlaceInventory(max(held[place], 0), incoming[place], promised.get(place, 0))
         for place in sorted(balances)
     }
 
 
-def effects(one: Shipment, facts: ShipmentFacts) -> tuple[int, int]:
+def balance_changes(one: Shipment, observed: ShipmentObservation) -> tuple[int, int]:
     """Return the amounts that a shipment removed at its origin and added at its destination."""
-    never = one.state is ShipmentState.FORGOTTEN and one.left_ms == 0
-    back = one.state in (ShipmentState.DROPPED, ShipmentState.RETURNED) or never
-    there = one.open and gone(one, facts) and facts.newest is Stage.ARRIVED
+    never_left = one.state is ShipmentState.FORGOTTEN and one.left_ms == 0
+    refunded = one.state in (ShipmentState.DROPPED, ShipmentState.RETURNED) or never_left
+    destination = one.open and has_left(one, observed) and observed.head_stage is Stage.ARRIVED
     return (
-        0 if back else one.amount,
-        one.arrives if there or one.state is ShipmentState.ARRIVED else 0,
+        0 if refunded else one.amount,
+        one.expected_out if destination or one.state is ShipmentState.ARRIVED else 0,
     )
 
 
-def resting_until(shipments: Iterable[Shipment], crossing: Crossing) -> int:
+def backoff_until(shipments: Iterable[Shipment], crossing: Crossing) -> int:
     """Return the end of a crossing's backoff in Unix ms, or 0. Shipments are oldest first."""
     failed, last = 0, 0
     for shipment in shipments:
@@ -279,8 +283,8 @@ def resting_until(shipments: Iterable[Shipment], crossing: Crossing) -> int:
             dropped = shipment.state in (ShipmentState.DROPPED, ShipmentState.RETURNED)
             failed, last = (failed + 1, shipment.ended_ms) if dropped else (0, 0)
             if shipment.state is ShipmentState.RETURNED:
-                last += BACK_S * 1_000
-    return last + REST_MS * 2 ** min(failed - 1, MAX_DOUBLINGS) if failed else 0
+                last += REFUND_S * 1_000
+    return last + BACKOFF_MS * 2 ** min(failed - 1, MAX_DOUBLINGS) if failed else 0
 
 
 def exposure(shipments: Iterable[Shipment], verifier: bytes) -> int:
@@ -298,12 +302,12 @@ def sent_since(shipments: Iterable[Shipment], since_ms: int) -> tuple[int, int]:
     )
 
 
-def busy(
-    shipments: Iterable[Shipment], facts: Mapping[bytes, ShipmentFacts]
+def busy_chains(
+    shipments: Iterable[Shipment], observed: Mapping[bytes, ShipmentObservation]
 ) -> Collection[ChainId]:
     """Return the chains with a shipment about to leave; a second approval would replace its own."""
     return {
         shipment.crossing.origin
         for shipment in shipments
-        if shipment.open and not gone(shipment, facts.get(shipment.id, NOTHING))
+        if shipment.open and not has_left(shipment, observed.get(shipment.id, NO_OBSERVATION))
     }

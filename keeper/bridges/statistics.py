@@ -12,7 +12,7 @@ from collections import deque
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field, replace
 
-from keeper.bridges.port import Bridge, Crossing, LaneTerms, lane_of
+from keeper.bridges.port import Bridge, Crossing, LaneTerms, build_lane
 from keeper.bridges.shipments import Shipment, ShipmentState
 from keeper.common.units import PPM, ceil_div
 from keeper.route.congestion import WINDOW, LaneHistory, SeenDelivery, live
@@ -23,43 +23,45 @@ from keeper.route.graph import Lane
 class LaneTraffic:
     """Other senders' deliveries seen by the relayer; at most `WINDOW` per kind and crossing."""
 
-    heard: dict[tuple[str, Crossing], deque[int]] = field(default_factory=dict)
+    latencies: dict[tuple[str, Crossing], deque[int]] = field(default_factory=dict)
 
-    def hear(self, kind: str, crossing: Crossing, latency_ms: int) -> None:
+    def record(self, kind: str, crossing: Crossing, latency_ms: int) -> None:
         """Record one delivery over a configured crossing of a kind of bridge."""
-        self.heard.setdefault((kind, crossing), deque(maxlen=WINDOW)).append(latency_ms)
+        self.latencies.setdefault((kind, crossing), deque(maxlen=WINDOW)).append(latency_ms)
 
-    def of(self, kind: str, crossing: Crossing) -> tuple[int, ...]:
+    def latencies_of(self, kind: str, crossing: Crossing) -> tuple[int, ...]:
         """Return the recorded latencies of a kind's crossing, oldest first."""
-        return tuple(self.heard.get((kind, crossing), ()))
+        return tuple(self.latencies.get((kind, crossing), ()))
 
 
-def seen_of(
-    shipments: Iterable[Shipment], terms: LaneTerms, heard: Sequence[int], now_ms: int
+def lane_history(
+    shipments: Iterable[Shipment], terms: LaneTerms, other_latencies: Sequence[int], now_ms: int
 ) -> LaneHistory:
     """Return a lane's observed history.
 
     Args:
         shipments: the lane's stored shipments, in decision order.
         terms: the current terms, whose fixed fee is excluded from the observed fee rate.
-        heard: latencies of other senders' transfers, ms.
+        other_latencies: latencies of other senders' transfers, ms.
         now_ms: the node's clock.
     """
-    deliveries = [SeenDelivery(terms.fee_ppm, latency) for latency in heard]
+    deliveries = [SeenDelivery(terms.fee_ppm, latency) for latency in other_latencies]
     waiting = 0
     for shipment in shipments:
         if shipment.open:
             waiting += shipment.amount
         took = (shipment.ended_ms or now_ms) - shipment.left_ms
-        arrived = shipment.state is ShipmentState.ARRIVED and shipment.timed
+        arrived = shipment.state is ShipmentState.ARRIVED and shipment.latency_measured
         overdue = shipment.open and shipment.left_ms > 0 and took > shipment.p95_ms
         if arrived or overdue:
-            fee = max(shipment.amount - shipment.arrives - terms.fee_fixed, 0)
+            fee = max(shipment.amount - shipment.expected_out - terms.fee_fixed, 0)
             deliveries.append(SeenDelivery(ceil_div(fee * PPM, shipment.amount), max(took, 0)))
     return LaneHistory(tuple(deliveries[-WINDOW:]), waiting)
 
 
-def lane_now(bridge: Bridge, crossing: Crossing, terms: LaneTerms, seen: LaneHistory) -> Lane:
+def current_lane(
+    bridge: Bridge, crossing: Crossing, terms: LaneTerms, history: LaneHistory
+) -> Lane:
     """Return a lane's current state, with a fee of at least the bridge's current quote."""
-    now = live(lane_of(bridge, crossing, terms), replace(seen, queue=0))
-    return replace(now, fee_ppm=max(now.fee_ppm, terms.fee_ppm), queue=seen.queue)
+    lane = live(build_lane(bridge, crossing, terms), replace(history, queue=0))
+    return replace(lane, fee_ppm=max(lane.fee_ppm, terms.fee_ppm), queue=history.queue)

@@ -168,14 +168,14 @@ def init(
         if not address and not as_json:
             typer.echo("Without --address, keepers on other machines cannot connect.", err=True)
         value["lanes"] = {
-            lane.value: to_checksum_address(role_address(made.operator, lane))
-            for lane in SenderRole
+            role.value: to_checksum_address(role_address(made.operator, role))
+            for role in SenderRole
         }
     if as_json:
         print_json(value)
         return
-    lanes = value.pop("lanes", {}).items()
-    rows = [*value.items(), *((f"{lane} account", account) for lane, account in lanes)]
+    accounts = value.pop("lanes", {}).items()
+    rows = [*value.items(), *((f"{role} account", account) for role, account in accounts)]
     if alone:
         guard = role_address(made.operator, SenderRole.SETTLEMENT)
         rows.append(("guard account", to_checksum_address(guard)))

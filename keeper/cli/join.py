@@ -198,10 +198,10 @@ async def _fund(running: control.Control, keys: Keys) -> None:
         rpc = HttpRpc(running.chains[str(chain.id)])
         sends = [
             BatchCall(
-                role_address(keys.operator, lane),
-                value=KEEPER_FUNDS_WEI if lane is SenderRole.URGENT else LANE_FUNDS_WEI,
+                role_address(keys.operator, role),
+                value=KEEPER_FUNDS_WEI if role is SenderRole.URGENT else LANE_FUNDS_WEI,
             )
-            for lane in SenderRole
+            for role in SenderRole
         ]
         funder = BatchSender(rpc, chain.id, mnemonic_key(FUNDER))
         sends += playground.keeper_calls(spec, chain, funder.address, keys.operator)

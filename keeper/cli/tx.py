@@ -79,7 +79,7 @@ def _json(task: LedgerTask) -> dict[str, Any]:
     return {
         "task": intent.key,
         "chain": intent.chain,
-        "lane": intent.lane.value,
+        "lane": intent.role.value,
         "state": task.state.value,
         "status": _status(task),
         "reason": outcome.reason.value if outcome.reason else None,
@@ -120,7 +120,7 @@ def list_tasks(
             (
                 task.intent.key.hex()[:12],
                 task.intent.chain,
-                task.intent.lane.value,
+                task.intent.role.value,
                 "–" if task.nonce is None else task.nonce,
                 _status(task) + (f": {short(reason)}" if (reason := task.outcome.reason) else ""),
                 task.intent.why,

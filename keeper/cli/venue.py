@@ -63,7 +63,7 @@ app = typer.Typer(
 @app.command(name="list")
 def list_venues(as_json: JsonFlag = False) -> None:
     """List kinds of venues, and deployments that `add` knows."""
-    known = deployments.known()
+    known = deployments.known_deployments()
     about = {name: _about(name) for name in names()}
     if as_json:
         print_json({"as_of": deployments.table()["as_of"], "kinds": about, "places": known})
@@ -101,7 +101,7 @@ def add(
     if not name:
         name = place.partition("@")[2]
         there = settings.venues.get(name, {}).get("kind", row["kind"])
-        name = name if there == row["kind"] else deployments.other_name(place)
+        name = name if there == row["kind"] else deployments.qualified_section_name(place)
     if not name.replace("_", "").replace("-", "").isalnum() or not name.isascii():
         raise ConfigError(
             f"{name!r} cannot name a section", where="--name", remedy="letters, digits, - and _"

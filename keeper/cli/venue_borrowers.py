@@ -65,10 +65,10 @@ def spec_of(settings: config.Config, name: str) -> VenueSpec:
 
 
 def _contract(spec: VenueSpec) -> bytes:
-    if isinstance(spec.what, AaveSpec):
-        return spec.what.market.pool
-    if isinstance(spec.what, MorphoSpec):
-        return spec.what.blue
+    if isinstance(spec.parsed, AaveSpec):
+        return spec.parsed.market.pool
+    if isinstance(spec.parsed, MorphoSpec):
+        return spec.parsed.blue
     raise ConfigError(
         f"{spec.name} is not a venue of Aave v3 or Morpho Blue",
         remedy="other kinds find their borrowers by the scan only",
@@ -115,7 +115,7 @@ def import_borrowers(
     contract = _contract(spec)
     try:
         text = read_text(file, borrower_file.MAX_BYTES)
-        keys, origin = borrower_file.parse(text, with_markets=isinstance(spec.what, MorphoSpec))
+        keys, origin = borrower_file.parse(text, with_markets=isinstance(spec.parsed, MorphoSpec))
     except (ValueError, OSError) as error:
         raise ConfigError(
             str(error), where=str(file), remedy="docs/how-to/add-a-venue.md shows the format"

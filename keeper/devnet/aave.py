@@ -73,7 +73,7 @@ def artefacts(cache: Path) -> dict[str, dict[str, Any]]:
 class Aave:
     """A deployment's contracts, with helpers that list reserves and open positions."""
 
-    shop: ContractHarness
+    harness: ContractHarness
     book: Contract
     pool: Contract
     configurator: Contract
@@ -117,7 +117,7 @@ class Aave:
 
     async def lend(self, token: Contract, amount: int, lender: str | None = None) -> None:
         """Mint and supply an amount."""
-        lender = lender or self.shop.me
+        lender = lender or self.harness.me
         await token.tx("mint", lender, amount)
         await token.tx("approve", self.pool.address, MAX_UINT, sender=lender)
         await self.pool.tx("supply", token.address, amount, lender, 0, sender=lender)
@@ -136,16 +136,18 @@ class Aave:
     async def share(self, token: Contract) -> Contract:
         """Return the aToken of a reserve."""
         where = await self.pool.call("getReserveAToken", token.address)
-        return Contract(self.shop, to_checksum_address(where), self.made["ATokenInstance"]["abi"])
+        return Contract(
+            self.harness, to_checksum_address(where), self.made["ATokenInstance"]["abi"]
+        )
 
 
 async def deploy_aave(
-    shop: ContractHarness, cache: Path, at: Mapping[str, str] | None = None
+    harness: ContractHarness, cache: Path, at: Mapping[str, str] | None = None
 ) -> Aave:
     """Deploy Aave v3, with the harness's first account in every admin role.
 
     Args:
-        shop: the harness that deploys it.
+        harness: the harness that deploys it.
         cache: the package cache.
         at: fixed addresses for `pool`, `data` and `oracle`, or None for any address.
 
@@ -155,22 +157,22 @@ async def deploy_aave(
     made, libraries = artefacts(cache), dict[str, str]()
 
     async def make(name: str, *args: Any) -> Contract:
-        return await shop.deploy(made[name]["abi"], linked(made[name], libraries), *args)
+        return await harness.deploy(made[name]["abi"], linked(made[name], libraries), *args)
 
     def known(name: str, address: str) -> Contract:
-        return Contract(shop, to_checksum_address(address), made[name]["abi"])
+        return Contract(harness, to_checksum_address(address), made[name]["abi"])
 
     async def stands(made: Contract, key: str) -> Contract:
-        return made if at is None else await shop.copied(made, at[key])
+        return made if at is None else await harness.copied(made, at[key])
 
     for name in LIBRARIES:
         libraries[f"{name}Logic"] = (await make(f"{name}Logic")).address
-    book = await make("PoolAddressesProvider", "local", shop.me)
-    await book.tx("setACLAdmin", shop.me)
+    book = await make("PoolAddressesProvider", "local", harness.me)
+    await book.tx("setACLAdmin", harness.me)
     roles = await make("ACLManager", book.address)
     await book.tx("setACLManager", roles.address)
     for role in ROLES:
-        await roles.tx(role, shop.me)
+        await roles.tx(role, harness.me)
     oracle = await make("AaveOracle", book.address, [], [], ZERO, ZERO, 10**8)
     oracle = await stands(oracle, "oracle")
     await book.tx("setPriceOracle", oracle.address)
@@ -179,7 +181,7 @@ async def deploy_aave(
     if at is not None:  # the provider adopts an existing proxy
         await book.tx("setAddressAsProxy", SPARE, logic.address)
         spare = known("PoolInstance", await book.call("getAddress", SPARE))
-        await shop.copied(spare, at["pool"], slots=0)
+        await harness.copied(spare, at["pool"], slots=0)
         await book.tx("setAddress", POOL, at["pool"])
     await book.tx("setPoolImpl", logic.address)
     await book.tx("setPoolConfiguratorImpl", (await make("PoolConfiguratorInstance")).address)
@@ -187,7 +189,7 @@ async def deploy_aave(
     setter = known("PoolConfiguratorInstance", await book.call("getPoolConfigurator"))
     data = await stands(await make("AaveProtocolDataProvider", book.address), "data")
     await book.tx("setPoolDataProvider", data.address)
-    share = await make("ATokenInstance", pool.address, ZERO, shop.me)
+    share = await make("ATokenInstance", pool.address, ZERO, harness.me)
     debt = await make("VariableDebtTokenInstance", pool.address, ZERO)
     await setter.tx("updateFlashloanPremium", FLASH_BPS)
-    return Aave(shop, book, pool, setter, oracle, data, (share.address, debt.address), made)
+    return Aave(harness, book, pool, setter, oracle, data, (share.address, debt.address), made)

@@ -111,8 +111,8 @@ class CctpAttester:
                 "message": "0x" + message.hex(), "eventNonce": "0x" + name.hex(),
                 "attestation": "0x" + seal.hex(), "cctpVersion": 2, "status": "complete",
             }  # fmt: skip
-            if decode(raw).most_fee < fee or amount > self.allowance * 10**6:
-                too_cheap = decode(raw).most_fee < fee
+            if decode(raw).max_fee < fee or amount > self.allowance * 10**6:
+                too_cheap = decode(raw).max_fee < fee
                 delay = "insufficient_fee" if too_cheap else "insufficient_allowance_available"
                 row |= {"message": "0x", "attestation": "PENDING", "delayReason": delay}
                 row |= {"status": "pending_confirmations"}

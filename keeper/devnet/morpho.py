@@ -27,7 +27,7 @@ PARAMS = ("address", "address", "address", "address", "uint256")
 class Morpho:
     """A deployment with one market: `loan` is lent against `collateral`."""
 
-    shop: ContractHarness
+    harness: ContractHarness
     blue: Contract
     oracle: Contract
     loan: Contract
@@ -52,7 +52,7 @@ class Morpho:
 
 
 async def deploy_morpho(
-    shop: ContractHarness, loan: Contract, collateral: Contract, lent: int, cache: Path
+    harness: ContractHarness, loan: Contract, collateral: Contract, lent: int, cache: Path
 ) -> Morpho:
     """Deploy Morpho Blue and lend an amount in one market.
 
@@ -64,10 +64,10 @@ async def deploy_morpho(
     made = compiled("solc@0.8.19", roots, places, SETTINGS, cache)
 
     async def make(name: str, *args: Any) -> Contract:
-        return await shop.deploy(made[name]["abi"], made[name]["bytecode"], *args)
+        return await harness.deploy(made[name]["abi"], made[name]["bytecode"], *args)
 
     blue, rates, oracle = (
-        await make("Morpho", shop.me),
+        await make("Morpho", harness.me),
         await make("IrmMock"),
         await make("OracleMock"),
     )
@@ -75,7 +75,7 @@ async def deploy_morpho(
     await blue.tx("enableIrm", rates.address)
     await blue.tx("enableLltv", LLTV)
     await blue.tx("createMarket", market)
-    await loan.tx("mint", shop.me, lent)
+    await loan.tx("mint", harness.me, lent)
     await loan.tx("approve", blue.address, MAX_UINT)
-    await blue.tx("supply", market, lent, 0, shop.me, b"")
-    return Morpho(shop, blue, oracle, loan, collateral, market)
+    await blue.tx("supply", market, lent, 0, harness.me, b"")
+    return Morpho(harness, blue, oracle, loan, collateral, market)

@@ -25,7 +25,7 @@ LATER = 2**40
 class Uniswap:
     """A deployment: factory, both routers, positions, quoter."""
 
-    shop: ContractHarness
+    harness: ContractHarness
     cache: Path
     factory: Contract
     router: Contract
@@ -44,16 +44,16 @@ class Uniswap:
         names = (first.address, second.address, fee)
         await self.positions.tx("createAndInitializePoolIfNecessary", *names, root)
         for token, amount in ((first, left), (second, right)):
-            await token.tx("mint", self.shop.me, amount * 2)
+            await token.tx("mint", self.harness.me, amount * 2)
             await token.tx("approve", self.positions.address, MAX_UINT)
-        place = (*names, -EDGE, EDGE, left, right, 0, 0, self.shop.me, LATER)
+        place = (*names, -EDGE, EDGE, left, right, 0, 0, self.harness.me, LATER)
         await self.positions.tx("mint", place)
 
     async def pool(self, first: Contract, second: Contract, fee: int = 500) -> Contract:
         """Return the pool of two tokens."""
         where = await self.factory.call("getPool", first.address, second.address, fee)
         abi = artifact(CORE, _path("UniswapV3Pool"), self.cache)["abi"]
-        return Contract(self.shop, to_checksum_address(where), abi)
+        return Contract(self.harness, to_checksum_address(where), abi)
 
     async def move(
         self, sold: Contract, bought: Contract, price: tuple[int, int], fee: int = 500
@@ -66,9 +66,9 @@ class Uniswap:
         if now == root:
             return
         give, take = (sold, bought) if (root < now) == low else (bought, sold)
-        await give.tx("mint", self.shop.me, 10**30)
+        await give.tx("mint", self.harness.me, 10**30)
         await give.tx("approve", self.router.address, MAX_UINT)
-        order = (give.address, take.address, fee, self.shop.me, LATER, 10**30, 0, root)
+        order = (give.address, take.address, fee, self.harness.me, LATER, 10**30, 0, root)
         await self.router.tx("exactInputSingle", order)
 
 
@@ -76,7 +76,7 @@ def _path(name: str, folder: str = "") -> str:
     return f"artifacts/contracts/{folder}{name}.sol/{name}.json"
 
 
-async def deploy_uniswap(shop: ContractHarness, coin: str, cache: Path) -> Uniswap:
+async def deploy_uniswap(harness: ContractHarness, coin: str, cache: Path) -> Uniswap:
     """Deploy Uniswap v3 core and periphery; `coin` is the wrapped native coin.
 
     Raises:
@@ -85,7 +85,7 @@ async def deploy_uniswap(shop: ContractHarness, coin: str, cache: Path) -> Unisw
 
     async def make(pack: str, path: str, *args: Any) -> Contract:
         made = artifact(pack, path, cache)
-        return await shop.deploy(made["abi"], linked(made, {}), *args)
+        return await harness.deploy(made["abi"], linked(made, {}), *args)
 
     factory = await make(CORE, _path("UniswapV3Factory"))
     both = (factory.address, coin)
@@ -94,4 +94,4 @@ async def deploy_uniswap(shop: ContractHarness, coin: str, cache: Path) -> Unisw
     quoter = await make(PERIPHERY, _path("QuoterV2", "lens/"), *both)
     newer = (ZERO, factory.address, positions.address, coin)
     router02 = await make(ROUTERS, _path("SwapRouter02"), *newer)
-    return Uniswap(shop, cache, factory, router, router02, positions, quoter)
+    return Uniswap(harness, cache, factory, router, router02, positions, quoter)

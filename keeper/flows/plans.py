@@ -157,7 +157,7 @@ def overdraft_faults(graph: Graph, plan: ClaimedPlan) -> list[str]:
     capacity: dict[tuple[bytes, Place], int] = {}
     for lane in graph.lanes:
         key = lane.bridge, Place(lane.destination, lane.asset)
-        capacity[key] = max(capacity.get(key, 0), lane.room)
+        capacity[key] = max(capacity.get(key, 0), lane.available)
     taken: dict[tuple[bytes, Place], list[int]] = {}
     for step in plan.steps:
         bridge, _, place = step.ends

@@ -66,7 +66,7 @@ class Balances:
     ) -> None:
         self.chains, self.account, self._clock = chains, account, clock
         self.funds = {chain: ChainFunds() for chain in chains}
-        self.coin_prices: dict[ChainId, int] = {}
+        self.native_prices: dict[ChainId, int] = {}
         self._tracked: dict[ChainId, dict[bytes, Call]] = {}
         self._fees: dict[ChainId, tuple[Fees, float]] = {}
         self._urgent_until = NEVER
@@ -151,13 +151,13 @@ class Balances:
     def gas_cost(self, chain: ChainId, gas: int, wei: int = 0) -> int:
         """Return the µUSD that some gas and some wei are worth, rounded up."""
         total = gas * self.gas_price(chain) + wei
-        return ceil_div(total * self.coin_price(chain), WEI_PRICE_PER_MICRO_USD)
+        return ceil_div(total * self.native_price(chain), WEI_PRICE_PER_MICRO_USD)
 
     def to_wei(self, chain: ChainId, value: int) -> int:
         """Convert µUSD to a chain's native token, rounding down."""
-        return value * WEI_PRICE_PER_MICRO_USD // self.coin_price(chain)
+        return value * WEI_PRICE_PER_MICRO_USD // self.native_price(chain)
 
-    def coin_price(self, chain: ChainId) -> int:
+    def native_price(self, chain: ChainId) -> int:
         """Return the native token's price. An unknown one counts as the highest known price."""
-        prices = self.coin_prices
+        prices = self.native_prices
         return prices.get(chain) or max(prices.values(), default=0) or DEFAULT_NATIVE_PRICE

@@ -13,7 +13,7 @@ from dataclasses import dataclass
 import structlog
 import trio
 
-from keeper.bridges.port import Bridge, BridgeCall, Proven, Stage, Transfer
+from keeper.bridges.port import AttestedBridge, Bridge, BridgeCall, Stage, Transfer
 from keeper.bridges.services import Fetch, fetch_proof
 from keeper.chain.gas_estimates import CallKind
 from keeper.chain.port import Call, Level
@@ -146,7 +146,7 @@ class RescueTracker:
             await self._read_finality(rescue.crossing.destination)
             return
         await self._find_transfer(rescue, bridge, flight)
-        if flight.transfer is None or not isinstance(bridge, Proven):
+        if flight.transfer is None or not isinstance(bridge, AttestedBridge):
             return
         if not bridge.arrival_reads(flight.transfer):
             proven, flight.delay = await fetch_proof(bridge, flight.transfer, self._fetch)
@@ -173,14 +173,14 @@ class RescueTracker:
         if receipt is not None and found:
             flight.transfer, flight.block_hash, flight.delay = found[0], receipt.block.hash, ""
 
-    async def _deliver(self, rescue: Rescue, bridge: Proven, flight: _Flight) -> None:
+    async def _deliver(self, rescue: Rescue, bridge: AttestedBridge, flight: _Flight) -> None:
         """Submit the attested transfer on its destination, unless that was done already."""
         assert flight.transfer is not None
         while (known := await self._executor.look(rescue.key(flight.attempt))) is not None:
             if not had_no_effect(known):
                 return
             flight.attempt += 1
-        call = bridge.brought(flight.transfer)
+        call = bridge.delivery_call(flight.transfer)
         terms = rescue.changed(
             deadline=self.deadline(call.chain),
             fee_cap=self._balances.to_wei(call.chain, rescue.amount),
@@ -312,7 +312,7 @@ def had_no_effect(task: LedgerTask) -> bool:
 
 def _intent(rescue: Rescue, index: int, call: BridgeCall, kind: CallKind | None) -> Intent:
     return Intent(
-        key=rescue.key(index), chain=call.chain, lane=SenderRole.SETTLEMENT, to=call.to,
+        key=rescue.key(index), chain=call.chain, role=SenderRole.SETTLEMENT, to=call.to,
         data=call.data, deadline=rescue.deadline, fee_cap=Wei(rescue.fee_cap), value=call.value,
         why=rescue.why, kind=kind, bridge=rescue.bridge if rescue.crossing else b"", urgent=True,
     )  # fmt: skip

@@ -8,7 +8,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, replace
 
 from keeper.bridges.known import chain_name
-from keeper.bridges.port import BridgeCall, brings, lane_of
+from keeper.bridges.port import BridgeCall, amount_after_fees, build_lane
 from keeper.bridges.quotes import token_mismatch
 from keeper.chain.gas_estimates import CallKind
 from keeper.common.abi import calldata
@@ -145,10 +145,10 @@ class SourceFinder:
         fixed += 0 if repays else balances.gas_cost(self._chain, delivery_gas)
         return replace(
             source,
-            capacity=debt.value_of(max(brings(terms, quote.capacity), 0)),
+            capacity=debt.value_of(max(amount_after_fees(terms, quote.capacity), 0)),
             seconds=quote.seconds + (0 if repays else self._seconds),
             fixed_cost=fixed,
-            cost_ppm=terms.fee_ppm + failure_ppm(lane_of(route.bridge, crossing, terms)),
+            cost_ppm=terms.fee_ppm + failure_ppm(build_lane(route.bridge, crossing, terms)),
             unusable=_closed(debt) or ("" if repays else self._gas_missing(self._repay_gas)),
             minimum=debt.value_of(quote.min_amount),
             repays_on_arrival=repays,
@@ -230,10 +230,10 @@ def transfer(
     terms, wanted = quote.terms, debt.units(draft.amount)
     units = ceil_div((wanted + terms.fee_fixed) * PPM, PPM - terms.fee_ppm)
     units = min(units, free[reserve_id(crossing.origin, quote.token_in)], quote.capacity)
-    arriving = brings(terms, units)
+    arriving = amount_after_fees(terms, units)
     if debt.value_of(units) > draft.amount + draft.cost:
         units = debt.units(draft.amount + draft.cost) - 1  # the fee rose; the daily limit holds
-        arriving = brings(terms, units)
+        arriving = amount_after_fees(terms, units)
     if arriving <= 0:
         raise ValueError("the balance does not cover the bridge's fee")
     calls: tuple[tuple[bytes, bytes], ...] = ()

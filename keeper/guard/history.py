@@ -7,7 +7,7 @@ unspent. A rescue whose progress is unknown counts as pending.
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 
-from keeper.bridges.port import BACK_S
+from keeper.bridges.port import REFUND_S
 from keeper.common.quantile import P95, quantile
 from keeper.guard.formatting import duration
 from keeper.guard.port import Phase, RescueProgress
@@ -141,7 +141,7 @@ def route_record(
             blocked[rescue.source] = (
                 f"a transfer failed: {rescue.result}" if rescue.venue else cause
             )
-        elif rescue.returned and age < BACK_S:
+        elif rescue.returned and age < REFUND_S:
             blocked[rescue.source] = "a transfer was not delivered and is being refunded"
         elif phase_of(rescue, progress) in (Phase.SENDING, Phase.IN_TRANSIT) and (
             now_s > due_s(rescue)

@@ -213,8 +213,8 @@ class LendingChain:
                 positions = market.positions(owners[market], rows, funds.timestamp)
             except ValueError as error:
                 positions = [str(error)] * len(accounts)
-            if market.coin_price:
-                balances.coin_prices[self.chain] = market.coin_price
+            if market.native_price:
+                balances.native_prices[self.chain] = market.native_price
             for account, position in zip(accounts, positions, strict=True):
                 if isinstance(position, str):
                     errors[account.key] = position

@@ -38,7 +38,7 @@ class LendingMarket(Protocol):
         ...
 
     @property
-    def coin_price(self) -> int:
+    def native_price(self) -> int:
         """The native token's price in 10**-8 USD at the last reading; 0 if it is unknown."""
         ...
 

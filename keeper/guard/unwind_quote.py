@@ -32,8 +32,8 @@ from keeper.venues.block_reader import BlockReader
 from keeper.venues.collateral_sales import Sales
 from keeper.venues.port import outputs
 from keeper.venues.routes.port import RouteSource
-from keeper.venues.tokens import name_of, name_read
-from keeper.venues.uniswap_v3 import Dex, candidates, quoted, router_read
+from keeper.venues.tokens import symbol_of, symbol_read
+from keeper.venues.uniswap_v3 import Dex, candidates, quoted_amount, router_read
 
 _DIVISORS = (1, 2, 4, 10, 30, 100)
 """The largest possible amount is quoted in these fractions."""
@@ -252,16 +252,16 @@ async def _quote(
         *([Call(signed.share, permit_call(signed))] if signed.permit else []),
     ]
     valid, allowed, factory, wrapped, router02, *rest = await chain.calls(reads, at)
-    unsold = quoted(rest.pop(0).output) if order.max_sold else UNLIMITED
+    unsold = quoted_amount(rest.pop(0).output) if order.max_sold else UNLIMITED
     refusal = next((text for key, text in _REFUSALS.items() if key in valid.reason), "")
-    remaining = UNLIMITED if order.version == 1 else quoted(valid.output) if valid.ok else 0
+    remaining = UNLIMITED if order.version == 1 else quoted_amount(valid.output) if valid.ok else 0
     if order.version > 1 and not valid.ok:  # a contract wallet may revert with its own error
         refusal = refusal or f"{_REFUSALS['invalid signature']}: {valid.reason}"
     if refusal:
         return replace(quote, reason=refusal)
     if (debt.amount and not remaining) or not unsold:
         return replace(quote, reason="the order's maximum amount is used up")
-    allowance = quoted(allowed.output)
+    allowance = quoted_amount(allowed.output)
     needs_permit = allowance < sold.amount and any(simulation.ok for simulation in rest)
     if not allowance and not needs_permit:
         return replace(quote, reason=f"the owner has not approved the helper for {sold.symbol}")
@@ -280,7 +280,7 @@ async def _quote(
     offers, premium_bps = await _uniswap_offers(
         chain, dex, factory.output[12:32], paths, signed, debt, sold, sizes, at
     )
-    sales = Sales(replace(dex, newer=quote.router02), via)
+    sales = Sales(replace(dex, is_router02=quote.router02), via)
     if order.version > 1:
         quote = replace(quote, sale=SandboxSale(sales, signed, debt, sold))
         reader = BlockReader(chain, head)
@@ -364,14 +364,14 @@ async def _debt_token(chain: Chain, signed: SignedOrder) -> TokenPosition | None
     """Read the order's debt token, which a repaid position no longer describes."""
     token = signed.order.debt
     reads = [
-        name_read(token),
+        symbol_read(token),
         Call(token, calldata("decimals()")),
         Call(signed.helper, calldata("price(address)", token)),
     ]
     name, decimals, price = await outputs(chain, reads, (await chain.head()).ref)
-    if not decimals or not quoted(price):
+    if not decimals or not quoted_amount(price):
         return None
-    return TokenPosition(token, name_of(name), quoted(decimals), 0, quoted(price))
+    return TokenPosition(token, symbol_of(name), quoted_amount(decimals), 0, quoted_amount(price))
 
 
 def _sellable_read(signed: SignedOrder) -> Call:
@@ -414,7 +414,7 @@ async def _uniswap_offers(
         for size, path in asked
     ]
     reads.append(Call(lender[12:32].rjust(20, b"\0"), calldata("FLASHLOAN_PREMIUM_TOTAL()")))
-    *prices, premium_bps = map(quoted, await outputs(chain, reads, at))
+    *prices, premium_bps = map(quoted_amount, await outputs(chain, reads, at))
     best: dict[int, SaleOffer] = {}
     for (size, path), price in zip(asked, prices, strict=True):
         if not price or not debt.price:

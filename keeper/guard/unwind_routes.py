@@ -64,7 +64,7 @@ class SandboxSale:
 
         sources: dict[str, RouteSource] = {}
         for name in table:
-            sources |= await self.sales.contained(name, partial(load, name)) or {}
+            sources |= await self.sales.call_plugin(name, partial(load, name)) or {}
         return sources
 
     async def offers(
@@ -109,7 +109,7 @@ class SandboxSale:
                 raise ValueError("it returned no calls for the sale")
             return with_swaps(swaps, action)
 
-        if (data := await self.sales.contained(route.name, wrapped)) is None:
+        if (data := await self.sales.call_plugin(route.name, wrapped)) is None:
             name = f"route {route.name}"
             raise ValueError(f"{name}: {self.sales.problems.pop(name)}")
         return data

@@ -114,7 +114,7 @@ async def signing_of(
     owed = _named(position.debts, debt, "debt")
     owner, at = position.owner, (await chain.head()).ref
     reads = [
-        aave_v3.stored_read(aave_v3.AaveDeployment(chain.id, pool, b"", b""), sold.token),
+        aave_v3.reserve_data_read(aave_v3.AaveDeployment(chain.id, pool, b"", b""), sold.token),
         *(Call(helper_of(pool, version), calldata("pool()")) for version in CONTRACTS),
     ]
     reserve, *pools = await outputs(chain, reads, at)
@@ -125,7 +125,7 @@ async def signing_of(
             " `keeper guard deploy-helper` deploys it"
         )
     helper = helper_of(pool, max(deployed))
-    a_token = aave_v3.reserve_of(b"", sold.token, reserve).share
+    a_token = aave_v3.reserve_of(b"", sold.token, reserve).a_token
     reads = [
         Call(a_token, calldata("name()")),
         Call(a_token, calldata("nonces(address)", owner)),

@@ -66,7 +66,7 @@ class Markets:
         (spec,) = venues_of({section: self._section(section)}, where)
         if spec.chain not in self._chains:
             raise ValueError(f"the running keeper has no endpoint of chain {spec.chain}")
-        chain, what = self._chains[spec.chain], spec.what
+        chain, what = self._chains[spec.chain], spec.parsed
         if isinstance(what, AaveSpec):
             return AaveMarket(chain, what.market, what.tokens, what.coin, what.dex, what.routes)
         if isinstance(what, MorphoSpec):
@@ -108,7 +108,7 @@ def liquidator_chains(config: Config) -> set[ChainId]:
     return {ChainId(row.get("chain", 0)) for row in rows if row.get("liquidate", True)}
 
 
-def lanes_of(config: Config, chain: ChainId) -> tuple[SenderRole, ...]:
+def roles_of(config: Config, chain: ChainId) -> tuple[SenderRole, ...]:
     """Return the accounts that a standalone keeper sends from on a chain, the guard's first."""
     if not guards_accounts(config):
         return (SenderRole.URGENT,)

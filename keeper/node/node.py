@@ -126,7 +126,7 @@ class Node(BaseNode):
             Mode(config.node.mode),
             senders(keys, contracts),
             metrics=self.metrics,
-            coin_price=self._native_price,
+            native_price=self._native_price,
         )
         self._add_recorder(network.id, self.chains)
         self.parts = NodeComponents(

@@ -39,7 +39,7 @@ from keeper.web.server import Server
 
 log = structlog.get_logger(__name__)
 
-LANES = (SenderRole.URGENT, SenderRole.SETTLEMENT)
+SENDER_ROLES = (SenderRole.URGENT, SenderRole.SETTLEMENT)
 """The accounts of a standalone keeper: one for liquidations, and one for the guard."""
 RESTART_S = 10.0
 
@@ -64,7 +64,7 @@ class StandaloneNode(BaseNode):
             ledger,
             self.chains,
             Mode(config.node.mode),
-            senders(keys, self.chains, LANES),
+            senders(keys, self.chains, SENDER_ROLES),
             schedules=dict.fromkeys(SenderRole, SCHEDULES[SenderRole.URGENT]),
             metrics=self.metrics,
         )
@@ -84,9 +84,9 @@ class StandaloneNode(BaseNode):
             self._events,
             ledger,
             self.executor.unsigned,
-            self._guard_page.coin_price,
+            self._guard_page.native_price,
         )
-        self.recorder.heard = self.owner.hear
+        self.recorder.on_entry = self.owner.hear
         self._add_overview()
 
     def _liquidators(self, config: Config) -> VenueManager:
@@ -192,7 +192,7 @@ class StandaloneNode(BaseNode):
             "address": self.keys.address,
             "phase": "alone",
             "keccak": hashing.BACKEND,
-            "lanes": {lane.value: account_of(self.keys, lane) for lane in LANES},
+            "lanes": {role.value: account_of(self.keys, role) for role in SENDER_ROLES},
             "chains": {str(chain): self._followed(chain) for chain in self.followed},
             "desks": self._venues(),
             "guards": self.guard.status(),

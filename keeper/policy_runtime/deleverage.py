@@ -5,6 +5,8 @@
 
 The venue identifies the owner by the sender, so no other account can be reduced. Each step is
 validated here: it must reduce an existing position of an own account by at most its size.
+
+A cut is the final block of each chain that a snapshot is based on. An act is a policy's decision.
 """
 
 from collections.abc import Callable, Mapping
@@ -44,12 +46,12 @@ KIND = "deleverage"
 OWN_ACCOUNTS = 8
 """The owner's accounts that are managed: indices 0 to 7."""
 NEVER = 2**63
-TASKS = 256
+MAX_TASKS = 256
 """Tasks whose attempts and reports are remembered. One per account is usual, but a policy may
 create any number.
 """
 
-Show = Callable[[Snapshot], api.MarketView]
+ViewBuilder = Callable[[Snapshot], api.MarketView]
 
 
 @dataclass(frozen=True, slots=True)
@@ -75,7 +77,7 @@ class DeleverageRunner(PolicyLoop):
         policy: chooses the reductions.
         executor: sends the transactions.
         chains: queried for their heads.
-        show: builds a market view from a snapshot.
+        build_view: builds a market view from a snapshot.
     """
 
     def __init__(
@@ -85,12 +87,12 @@ class DeleverageRunner(PolicyLoop):
         policy: Decider,
         executor: Executor,
         chains: Mapping[ChainId, Chain],
-        show: Show,
+        build_view: ViewBuilder,
     ) -> None:
         super().__init__(policy)
         self._accounts = {network.account(owner, at): at for at in range(OWN_ACCOUNTS)}
         self._venues = {spec.id: spec.contract("Perps") for spec in network.chains}
-        self._executor, self._chains, self._show = executor, chains, show
+        self._executor, self._chains, self._build_view = executor, chains, build_view
         self._busy: dict[bytes, tuple[ChainId, int]] = {}
         self._tries: dict[bytes, int] = {}
         self.reduced = 0
@@ -105,7 +107,7 @@ class DeleverageRunner(PolicyLoop):
             super().on_final(snapshot)
 
     async def _round(self, snapshot: Snapshot, nursery: trio.Nursery) -> None:
-        outcome = await self._policy.decide(self._show(snapshot))
+        outcome = await self._policy.decide(self._build_view(snapshot))
         for act in outcome.decisions:
             if isinstance(act, Act) and act.task not in self._busy:
                 self._busy[act.task] = (ChainId(0), 0)
@@ -115,30 +117,30 @@ class DeleverageRunner(PolicyLoop):
         """Run an act's steps. Its task stays busy until a cut includes their result."""
         last: tuple[ChainId, int] | None = None
         for step in act.steps:
-            wanted = self._checked(step, snapshot)
-            if isinstance(wanted, str):
-                log.warning("own_act_refused", task=act.task.hex(), error=wanted)
+            reduction = self._validate(step, snapshot)
+            if isinstance(reduction, str):
+                log.warning("own_act_refused", task=act.task.hex(), error=reduction)
                 break
-            outcome = await self._reduce(act, wanted)
+            outcome = await self._reduce(act, reduction)
             if self._executor.mode is not Mode.LIVE:
-                last = wanted.leg.chain, NEVER  # reported once; nothing is sent
+                last = reduction.leg.chain, NEVER  # reported once; nothing is sent
                 break
             if outcome is None or not outcome.succeeded:
                 self._tries[act.task] = self._tries.get(act.task, 0) + 1
                 break
             self.reduced += 1
-            last = wanted.leg.chain, outcome.block
+            last = reduction.leg.chain, outcome.block
         if last is None:
             del self._busy[act.task]
         else:
             self._busy[act.task] = last
         reported = [task for task, (_, block) in self._busy.items() if block == NEVER]
-        for task in reported[:-TASKS]:
+        for task in reported[:-MAX_TASKS]:
             del self._busy[task]
-        for task in list(self._tries)[:-TASKS]:
+        for task in list(self._tries)[:-MAX_TASKS]:
             del self._tries[task]
 
-    def _checked(self, step: api.PlanStep, snapshot: Snapshot) -> DeleverageStep | str:
+    def _validate(self, step: api.PlanStep, snapshot: Snapshot) -> DeleverageStep | str:
         """Return the validated step, or an error text."""
         blobs, numbers = dict(step.blobs), dict(step.numbers)
         account, market = blobs.get("account", b""), blobs.get("market", b"")
@@ -156,18 +158,18 @@ class DeleverageRunner(PolicyLoop):
                 return DeleverageStep(index, leg, size)
         return "there is no such position"
 
-    async def _reduce(self, act: Act, wanted: DeleverageStep) -> TaskOutcome | None:
+    async def _reduce(self, act: Act, reduction: DeleverageStep) -> TaskOutcome | None:
         """Send one reduction, at most once per position state, even across a restart.
 
         The key includes the entry cost, so a position that regrows to the same size gets a new key.
         """
-        leg, tries = wanted.leg, self._tries.get(act.task, 0)
+        leg, tries = reduction.leg, self._tries.get(act.task, 0)
         name = f"{leg.chain}|{leg.size}|{leg.quote}|{leg.funding}|{tries}".encode()
         key = keccak(act.task + leg.venue + leg.market + name)
         chain, at_once = self._chains[leg.chain], True
         try:
             at_once = await fill_fee(chain, leg.venue) is None
-            call = step_call(wanted.step(), at_once=at_once)
+            call = step_call(reduction.step(), at_once=at_once)
             head = await chain.head()
             intent = REDUCE.intent(key, call, head.timestamp + REDUCE.life_s, act.why)
             outcome = await self._executor.submit(intent, settled=False)
@@ -179,24 +181,24 @@ class DeleverageRunner(PolicyLoop):
         log.info("own_act", status=outcome.status.value, detail=outcome.detail, why=act.why)
         if at_once or not outcome.succeeded:
             return outcome
-        return replace(outcome, block=await self._filled(leg, wanted.index))
+        return replace(outcome, block=await self._wait_for_fill(leg, reduction.index))
 
-    async def _filled(self, leg: Leg, index: int) -> int:
+    async def _wait_for_fill(self, leg: Leg, index: int) -> int:
         """Wait until the account has no pending order, and return that block."""
         account = next(one for one, at in self._accounts.items() if at == index)
-        ask, chain = encode_call("Perps", "waiting", account), self._chains[leg.chain]
+        query, chain = encode_call("Perps", "waiting", account), self._chains[leg.chain]
         while True:
             try:
                 head = await chain.head()
-                if not any(await chain.call(leg.venue, ask, head.ref)):
+                if not any(await chain.call(leg.venue, query, head.ref)):
                     return head.ref.number
             except RemoteFault as fault:
                 log.warning("own_act_waits", error=str(fault))
             await trio.sleep(POLL_S)
 
 
-def own_work(
-    parts: NodeContext, config: Config, setting: Setting, costs: ExecutionCosts
+def deleverage_runner(
+    node: NodeContext, config: Config, setting: Setting, costs: ExecutionCosts
 ) -> DeleverageRunner | None:
     """Return the deleverage runner, or None if no such policy is configured.
 
@@ -205,13 +207,13 @@ def own_work(
     """
     if KIND not in config.policies:
         return None
-    owner = role_address(parts.keys.operator, SenderRole.URGENT)
-    account_id = parts.network.account(owner)
+    owner = role_address(node.keys.operator, SenderRole.URGENT)
+    account_id = node.network.account(owner)
 
-    def show(snapshot: Snapshot) -> api.MarketView:
+    def build_view(snapshot: Snapshot) -> api.MarketView:
         return market_view(setting, snapshot, (), costs.gas(snapshot), costs.bonuses, 0, account_id)
 
-    policy = configured_policy(parts, config, KIND, "own")
-    chains = {chain: watcher.chain for chain, watcher in parts.watchers.items()}
-    executor = parts.executor.up_to(Mode(config.mode_of(KIND)))
-    return DeleverageRunner(parts.network, owner, policy, executor, chains, show)
+    policy = configured_policy(node, config, KIND, "own")
+    chains = {chain: watcher.chain for chain, watcher in node.watchers.items()}
+    executor = node.executor.up_to(Mode(config.mode_of(KIND)))
+    return DeleverageRunner(node.network, owner, policy, executor, chains, build_view)

@@ -7,6 +7,9 @@
 
 The venue identifies the owner by the sender, so only this keeper's accounts can trade. An order
 counts as executed from the moment it is sent, so that the next view does not repeat it.
+
+A cut is the final block of each chain that a snapshot is based on. A credit is the margin that the
+network lets an account use at one venue. An act is a policy's decision.
 """
 
 from collections import deque
@@ -46,13 +49,13 @@ from policies.hedging import coin_of
 log = structlog.get_logger(__name__)
 
 KIND = "hedging"
-LOOK_S = 2.0
+POLL_S = 2.0
 """The poll interval for the venues."""
-USUAL_MS = 45_000
+ASSUMED_LATENCY_MS = 45_000
 """The assumed time from an order to its fill until one is measured: feeds update within 40 s."""
 SPARE_PPM = 50_000
 """The share of the credit kept unused, because prices move before an order is filled."""
-PAUSE_S = 30.0
+COOLDOWN_S = 30.0
 """The cooldown after a venue rejects an order."""
 RENEW_S = 90
 """Credit that expires this soon is renewed at the same amount, so that it outlasts an order."""
@@ -94,7 +97,7 @@ class Hedger(PolicyLoop):
         policy: chooses the trades.
         executor: sends the transactions.
         chains: queried for venues and tokens.
-        show: builds a market view from a snapshot.
+        build_view: builds a market view from a snapshot.
         credit: µUSD to request at every venue for the first account. Others keep their credit.
     """
 
@@ -106,23 +109,23 @@ class Hedger(PolicyLoop):
         policy: Decider,
         executor: Executor,
         chains: Mapping[ChainId, Chain],
-        show: Callable[[Snapshot], api.MarketView],
+        build_view: Callable[[Snapshot], api.MarketView],
         credit: int = 0,
     ) -> None:
-        super().__init__(policy, LOOK_S)
+        super().__init__(policy, POLL_S)
         self._accounts = {network.account(owner, at): at for at in range(OWN_ACCOUNTS)}
         self._network, self._wallet = network, wallet
-        self._executor, self._chains, self._show = executor, chains, show
+        self._executor, self._chains, self._build_view = executor, chains, build_view
         self._credit = credit
         self._sent: dict[Place, list[PendingOrder]] = {}
-        self._latency_ms = dict.fromkeys(chains, USUAL_MS)
+        self._latency_ms = dict.fromkeys(chains, ASSUMED_LATENCY_MS)
         self._cooldown_until: dict[Place, float] = {}
         self._credits: dict[tuple[bytes, ChainId], tuple[int, int]] = {}
         """The wanted credit at a venue in µUSD, and the seconds until it expires."""
-        self._asked: dict[tuple[bytes, ChainId], float] = {}
+        self._credit_requested_at: dict[tuple[bytes, ChainId], float] = {}
         self._unknown_orders: set[ChainId] = set()
         """Chains with a pending order of unknown size, from the owner or from an earlier run."""
-        self._seen: api.MarketView | None = None
+        self._last_view: api.MarketView | None = None
         self._decisions: tuple[api.Decision, ...] = ()
         self._trades: deque[dict[str, Any]] = deque(maxlen=MAX_RECENT_TRADES)
 
@@ -138,39 +141,39 @@ class Hedger(PolicyLoop):
         super().on_final(snapshot)
 
     async def _round(self, snapshot: Snapshot, nursery: trio.Nursery) -> None:
-        shown = self._show(snapshot)
+        base_view = self._build_view(snapshot)
         venues, funds = list[Venue](), list[api.Holding]()
         self._unknown_orders.clear()
 
-        async def look(spec: ChainSpec) -> None:
-            with trio.move_on_after(LOOK_S):  # a chain that does not respond is not traded on
+        async def read_one(spec: ChainSpec) -> None:
+            with trio.move_on_after(POLL_S):  # a chain that does not respond is not traded on
                 try:
-                    found = await self._look(spec, shown)
+                    found = await self._read_chain(spec, base_view)
                 except RemoteFault as fault:
                     log.debug("hedge_chain_silent", chain=spec.id, error=str(fault))
                 else:
                     venues.extend(found[0])
                     funds.extend(found[1])
 
-        async with trio.open_nursery() as looks:
+        async with trio.open_nursery() as readers:
             for spec in self._network.chains:
                 if spec.contract("Perps") is not None and spec.id in self._chains:
-                    looks.start_soon(look, spec)
+                    readers.start_soon(read_one, spec)
         if self._executor.mode is Mode.LIVE:
             self._renew(nursery)
         if not venues or self._unknown_orders:
             return
         view = msgspec.structs.replace(
-            shown,
+            base_view,
             inventory=tuple(sorted(funds, key=lambda one: (one.chain, one.asset))),
             venues=tuple(sorted(venues, key=lambda one: (one.account, one.chain, one.market))),
         )
         outcome = await self._policy.decide(view)
-        self._seen, self._decisions = view, tuple(outcome.decisions)
+        self._last_view, self._decisions = view, tuple(outcome.decisions)
         for act in outcome.decisions:
             for step in act.steps if isinstance(act, Act) else ():
                 assert isinstance(act, Act)
-                wanted = self._checked(view, step)
+                wanted = self._validate(view, step)
                 if not isinstance(wanted, str) and self._in_cooldown(wanted.place):
                     continue
                 if isinstance(wanted, str):
@@ -182,8 +185,8 @@ class Hedger(PolicyLoop):
 
     # the policy's view
 
-    async def _look(
-        self, spec: ChainSpec, shown: api.MarketView
+    async def _read_chain(
+        self, spec: ChainSpec, base_view: api.MarketView
     ) -> tuple[list[Venue], list[api.Holding]]:
         """Return the markets where own accounts may trade on a chain, and the tokens held there.
 
@@ -192,29 +195,32 @@ class Hedger(PolicyLoop):
         """
         chain, perps = self._chains[spec.id], spec.contract("Perps")
         assert perps is not None, "only chains with a venue are looked at"
-        priced = {price.market: price.decimals for price in shown.prices}
+        priced = {price.market: price.decimals for price in base_view.prices}
         head, accounts = await chain.head(), list(self._accounts)
         tokens = [token for token in spec.tokens if priced.get(token.asset) == token.decimals]
         (listed,) = await chain.calls([Call(perps, encode_call("Perps", "markets"))], head.ref)
-        markets = [one for one in _answer("markets", listed) or () if one in priced]
-        asks = [("fill_fee",), *(("market", market) for market in markets)]
-        asks += [("skew", market) for market in markets]
+        markets = [one for one in _decode_or_none("markets", listed) or () if one in priced]
+        queries = [("fill_fee",), *(("market", market) for market in markets)]
+        queries += [("skew", market) for market in markets]
         for name in ("credit", "exposure", "waiting"):
-            asks += [(name, account) for account in accounts]
-        reads = [Call(perps, encode_call("Perps", *ask)) for ask in asks]
+            queries += [(name, account) for account in accounts]
+        reads = [Call(perps, encode_call("Perps", *query)) for query in queries]
         reads += [Call(token.address, balance_of(self._wallet)) for token in tokens]
         answers = await chain.calls(reads, head.ref)
-        said = {ask: _answer(ask[0], one) for ask, one in zip(asks, answers, strict=False)}
+        results = {
+            query: _decode_or_none(query[0], one)
+            for query, one in zip(queries, answers, strict=False)
+        }
         funds = [
             api.Holding(spec.id, token.asset, Wide(int.from_bytes(one.output[:32], "big")))
-            for token, one in zip(tokens, answers[len(asks) :], strict=True)
+            for token, one in zip(tokens, answers[len(queries) :], strict=True)
             if one.ok
         ]
-        known = {account.account for account in shown.accounts}
-        late_ms = max(0, shown.now_ms - head.timestamp * 1000)
+        known = {account.account for account in base_view.accounts}
+        late_ms = max(0, base_view.now_ms - head.timestamp * 1000)
         rows = []
         for account in accounts:
-            credit = said["credit", account]
+            credit = results["credit", account]
             if credit is None:
                 continue
             wanted = max(credit[0], 0 if self._accounts[account] else self._credit)
@@ -223,15 +229,15 @@ class Hedger(PolicyLoop):
                 self._credits[account, spec.id] = wanted, left_s
             if not (credit[0] or account in known):
                 continue
-            if said["waiting", account] and not self._waits(account, spec.id):
+            if results["waiting", account] and not self._has_pending_order(account, spec.id):
                 self._unknown_orders.add(spec.id)
             for market in markets:
-                terms, skew = said["market", market], said["skew", market]
+                terms, skew = results["market", market], results["skew", market]
                 if terms is not None and skew is not None:
                     rows.append(
-                        self._row(
-                            (account, spec.id, market), perps, credit, said["exposure", account],
-                            terms, skew, said["fill_fee",] or 0, late_ms,
+                        self._venue_row(
+                            (account, spec.id, market), perps, credit, results["exposure", account],
+                            terms, skew, results["fill_fee",] or 0, late_ms,
                         )
                     )  # fmt: skip
         return rows, funds
@@ -240,7 +246,7 @@ class Hedger(PolicyLoop):
         """Return whether the market is in its cooldown after a rejected order."""
         return trio.current_time() < self._cooldown_until.get(place, 0)
 
-    def _waits(self, account: bytes, chain: ChainId) -> bool:
+    def _has_pending_order(self, account: bytes, chain: ChainId) -> bool:
         return any(
             not order.block
             for place, orders in self._sent.items()
@@ -248,7 +254,7 @@ class Hedger(PolicyLoop):
             for order in orders
         )
 
-    def _row(
+    def _venue_row(
         self,
         place: Place,
         venue: bytes,
@@ -260,7 +266,7 @@ class Hedger(PolicyLoop):
         late_ms: int,
     ) -> Venue:
         """Return an account's current trading cost and capacity in a market."""
-        im_ppm, fee_ppm, most_ppm, scale = terms[4], terms[6], terms[8], terms[9]
+        im_ppm, fee_ppm, max_funding_ppm, scale = terms[4], terms[6], terms[8], terms[9]
         free = 0
         if exposure is not None and not self._in_cooldown(place):
             free = credit[0] * (PPM - SPARE_PPM) // PPM - exposure[0] + min(0, exposure[2])
@@ -272,7 +278,7 @@ class Hedger(PolicyLoop):
             until_ms=credit[2] * 1000,
             fee_ppm=fee_ppm,
             fee_fixed=fee,
-            funding_ppm=most_ppm * max(-scale, min(scale, skew)) // scale,
+            funding_ppm=max_funding_ppm * max(-scale, min(scale, skew)) // scale,
             latency_ms=max([self._latency_ms[place[1]], late_ms, *waits_ms]),
             waiting=Wide(sum(order.size for order in orders)),
         )
@@ -281,11 +287,14 @@ class Hedger(PolicyLoop):
         """Renew credit that is about to expire."""
         now = trio.current_time()
         for place, (limit, left_s) in self._credits.items():
-            if left_s < RENEW_S and now - self._asked.get(place, -PAUSE_S) >= PAUSE_S:
-                self._asked[place] = now
-                nursery.start_soon(self._ask, *place, limit)
+            if (
+                left_s < RENEW_S
+                and now - self._credit_requested_at.get(place, -COOLDOWN_S) >= COOLDOWN_S
+            ):
+                self._credit_requested_at[place] = now
+                nursery.start_soon(self._request_credit, *place, limit)
 
-    async def _ask(self, account: bytes, chain: ChainId, limit: int) -> None:
+    async def _request_credit(self, account: bytes, chain: ChainId, limit: int) -> None:
         perps, port = self._network.chain(chain).contract("Perps"), self._chains[chain]
         assert perps is not None, "it gave credit before"
         data = encode_call("Perps", "request_credit", self._accounts[account], limit)
@@ -302,17 +311,17 @@ class Hedger(PolicyLoop):
 
     # the policy's acts
 
-    def _checked(self, view: api.MarketView, step: PlanStep) -> HedgeStep | str:
+    def _validate(self, view: api.MarketView, step: PlanStep) -> HedgeStep | str:
         """Return the order for a step, or an error text."""
         names, size = dict(step.blobs), int(dict(step.numbers).get("size", 0))
         account, market = names.get("account", b""), names.get("market", b"")
         index, chain = self._accounts.get(account), ChainId(step.chain)
-        here = (account, chain, step.venue, market)
+        position_key = (account, chain, step.venue, market)
         row = next(
             (
                 venue
                 for venue in view.venues
-                if (venue.account, venue.chain, venue.venue, venue.market) == here
+                if (venue.account, venue.chain, venue.venue, venue.market) == position_key
             ),
             None,
         )
@@ -326,21 +335,21 @@ class Hedger(PolicyLoop):
                 for one in view.accounts
                 if one.account == account
                 for leg in api.legs_of(one)
-                if (leg.chain, leg.venue, leg.market, leg.kind) == (*here[1:], api.PERP)
+                if (leg.chain, leg.venue, leg.market, leg.kind) == (*position_key[1:], api.PERP)
             ),
             0,
         )
-        worth = abs(size) * price.price // 10 ** (price.decimals + 2)
+        value = abs(size) * price.price // 10 ** (price.decimals + 2)
         if step.kind not in ("open", "reduce") or not size:
             return f"{step.kind} of {size} is no trade"
         if closes and not 0 < size <= abs(held):
             return f"a size of {size} of {held}"
-        if not closes and (worth > row.room or held * size < 0):
-            return f"opens {worth} µUSD, more than the credit allows, or against a position"
-        names_ = (("index", index), ("market", market), ("size", size))
+        if not closes and (value > row.room or held * size < 0):
+            return f"opens {value} µUSD, more than the credit allows, or against a position"
+        args = (("index", index), ("market", market), ("size", size))
         kind = StepKind.REDUCE if closes else StepKind.OPEN
         change = (-size if held > 0 else size) if closes else size
-        order = Step(step.id, chain, kind, step.venue, names_)
+        order = Step(step.id, chain, kind, step.venue, args)
         return HedgeStep((account, chain, market), index, change, order)
 
     async def _trade(
@@ -348,8 +357,8 @@ class Hedger(PolicyLoop):
     ) -> None:
         """Send an order, and wait until any keeper fills it."""
         place, chain = wanted.place, self._chains[wanted.place[1]]
-        said = {"at_ms": view.now_ms, "why": act.why, "chain": place[1], "state": "sent"}
-        self._trades.append(said)
+        trade = {"at_ms": view.now_ms, "why": act.why, "chain": place[1], "state": "sent"}
+        self._trades.append(trade)
         name = b"".join((place[0], place[2], view.view.to_bytes(8, "big"), wanted.step.id.encode()))
         try:
             head = await chain.head()
@@ -358,38 +367,38 @@ class Hedger(PolicyLoop):
             intent = HEDGE.intent(key, call, head.timestamp + HEDGE.life_s, act.why)
             outcome = await self._executor.submit(intent, settled=False)
         except (LocalError, RemoteFault) as fault:
-            said["state"] = str(fault)
+            trade["state"] = str(fault)
             self._drop(place, order)
             return
-        said["state"] = outcome.status.value
+        trade["state"] = outcome.status.value
         log.info("hedge", status=outcome.status.value, detail=outcome.detail, why=act.why)
         if not outcome.succeeded:
-            self._cooldown_until[place] = trio.current_time() + PAUSE_S
+            self._cooldown_until[place] = trio.current_time() + COOLDOWN_S
             self._drop(place, order)
             return
-        order.block = await self._filled(place, wanted.step.venue)
+        order.block = await self._wait_for_fill(place, wanted.step.venue)
         took_ms = int((trio.current_time() - order.since) * 1000)
         self._latency_ms[place[1]] = (self._latency_ms[place[1]] + took_ms) // 2
-        said["state"] = "filled"
+        trade["state"] = "filled"
 
     def _drop(self, place: Place, order: PendingOrder) -> None:
         self._sent[place] = [sending for sending in self._sent[place] if sending is not order]
 
-    async def _filled(self, place: Place, venue: bytes) -> int:
+    async def _wait_for_fill(self, place: Place, venue: bytes) -> int:
         """Wait until the account has no pending order, and return that block."""
-        ask, chain = encode_call("Perps", "waiting", place[0]), self._chains[place[1]]
+        query, chain = encode_call("Perps", "waiting", place[0]), self._chains[place[1]]
         while True:
             try:
                 head = await chain.head()
-                if not any(await chain.call(venue, ask, head.ref)):
+                if not any(await chain.call(venue, query, head.ref)):
                     return head.ref.number
             except RemoteFault as fault:
                 log.debug("hedge_chain_silent", chain=place[1], error=str(fault))
-            await trio.sleep(LOOK_S)
+            await trio.sleep(POLL_S)
 
     def status(self) -> dict[str, Any]:
         """Return each asset's exposure with the policy's reason, and the latest trades."""
-        view = self._seen
+        view = self._last_view
         if view is None:
             return {"coins": [], "places": [], "trades": []}
         prices = {price.market: price for price in view.prices}
@@ -418,7 +427,7 @@ class Hedger(PolicyLoop):
         }
 
 
-def _answer(name: str, found: Simulation) -> Any:
+def _decode_or_none(name: str, found: Simulation) -> Any:
     """Decode a venue call's result, or return None if it reverted, as on a stale price."""
     if not found.ok or not found.output:
         return None
@@ -426,7 +435,7 @@ def _answer(name: str, found: Simulation) -> Any:
 
 
 def hedger_of(
-    parts: NodeContext, config: Config, setting: Setting, costs: ExecutionCosts
+    node: NodeContext, config: Config, setting: Setting, costs: ExecutionCosts
 ) -> Hedger | None:
     """Return the hedger, or None if no hedging policy is configured.
 
@@ -437,27 +446,27 @@ def hedger_of(
     """
     if KIND not in config.policies:
         return None
-    if parts.network.generation != SECONDS:
+    if node.network.generation != SECONDS:
         log.warning("hedging_needs_orders", remedy="a network whose venues take orders")
         return None
     settings = config.settings_of(KIND)
-    owner = role_address(parts.keys.operator, SenderRole.URGENT)
-    watched = {parts.network.account(owner, at) for at in range(OWN_ACCOUNTS)}
+    owner = role_address(node.keys.operator, SenderRole.URGENT)
+    watched = {node.network.account(owner, at) for at in range(OWN_ACCOUNTS)}
     watched |= {
         bytes.fromhex(str(setting).removeprefix("0x")) for setting in settings.get("accounts", ())
     }
 
-    def show(snapshot: Snapshot) -> api.MarketView:
+    def build_view(snapshot: Snapshot) -> api.MarketView:
         gas = costs.gas(snapshot)
         return market_view(setting, snapshot, (), gas, {}, 0, bytes(32), watched)
 
     return Hedger(
-        parts.network,
+        node.network,
         owner,
-        account_of(parts.keys, SenderRole.SETTLEMENT),
-        configured_policy(parts, config, KIND, KIND),
-        parts.executor.up_to(Mode(config.mode_of(KIND))),
-        {chain: watcher.chain for chain, watcher in parts.watchers.items()},
-        show,
+        account_of(node.keys, SenderRole.SETTLEMENT),
+        configured_policy(node, config, KIND, KIND),
+        node.executor.up_to(Mode(config.mode_of(KIND))),
+        {chain: watcher.chain for chain, watcher in node.watchers.items()},
+        build_view,
         int(settings.get("credit", 0)),
     )

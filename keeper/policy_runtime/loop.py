@@ -84,13 +84,11 @@ class PolicyLoop(ABC):
         """Let the policy decide on a snapshot, and start its acts in `nursery`."""
 
 
-def configured_policy(parts: NodeContext, config: Config, kind: str, label: str) -> PolicyInstance:
+def configured_policy(node: NodeContext, config: Config, kind: str, label: str) -> PolicyInstance:
     """Return the policy that `[policies]` names for a kind. `label` keys its state and records.
 
     Raises:
         LookupError: the policy does not exist.
     """
     spec = spec_of(config.policies[kind], config.settings_of(kind))
-    return PolicyInstance(
-        kind, label, spec, parts.home, parts.store, parts.recorder.put, parts.metrics
-    )
+    return PolicyInstance(kind, label, spec, node.home, node.store, node.recorder.put, node.metrics)

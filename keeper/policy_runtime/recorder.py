@@ -44,11 +44,11 @@ from policies.records.format import (
 
 log = structlog.get_logger(__name__)
 
-QUEUE = 256
+MAX_QUEUED = 256
 """Entries that wait for the disk: half a minute of a busy node."""
 GATHER_S = 2.0
 """How long entries are collected, because writing them together is cheaper."""
-KEPT = 4_096
+MAX_REMEMBERED = 4_096
 """Awards and expectations remembered so that each is written once: far more than can be open."""
 
 
@@ -81,9 +81,9 @@ class CompetitionRecorder:
         )
         self._awarded: OrderedDict[bytes, int] = OrderedDict()
         self._expected: OrderedDict[bytes, int] = OrderedDict()
-        self._into, self._queue = trio.open_memory_channel[Queued](QUEUE)
+        self._queue_sender, self._queue = trio.open_memory_channel[Queued](MAX_QUEUED)
         self._missed = False
-        self.heard: Callable[[Entry], None] = lambda _: None
+        self.on_entry: Callable[[Entry], None] = lambda _: None
         """Called with every entry; the dashboard sums earnings from it."""
         self._folder: RecordFolder | None = None
         try:
@@ -98,16 +98,16 @@ class CompetitionRecorder:
         """Write queued entries in order until cancelled, then flush the rest."""
         try:
             while True:
-                entries = [await self._queue.receive(), *self._waiting()]
+                entries = [await self._queue.receive(), *self._drain_queue()]
                 with trio.CancelScope(shield=True):  # dequeued entries must be written
                     await trio.to_thread.run_sync(self._write, entries)
                 await rest(GATHER_S)
         finally:
-            self._write(self._waiting())
+            self._write(self._drain_queue())
             if self._folder is not None:
                 self._folder.close()
 
-    def _waiting(self) -> list[Queued]:
+    def _drain_queue(self) -> list[Queued]:
         found = []
         with suppress(trio.WouldBlock):
             while True:
@@ -118,9 +118,9 @@ class CompetitionRecorder:
         """Queue one entry; never waits."""
         if isinstance(entry, Decided):
             self._expect(entry)
-        self.heard(entry)
+        self.on_entry(entry)
         try:
-            self._into.send_nowait((entry, self._missed))
+            self._queue_sender.send_nowait((entry, self._missed))
             self._missed = False
         except trio.WouldBlock:
             self._missed = True
@@ -153,7 +153,7 @@ class CompetitionRecorder:
     def _expect(self, entry: Decided) -> None:
         for decision in entry.decisions:
             if isinstance(decision, Act):
-                _keep(self._expected, decision.task, decision.profit)
+                _remember(self._expected, decision.task, decision.profit)
 
     # the network
 
@@ -178,7 +178,7 @@ class CompetitionRecorder:
             entries[award.id] = Awarded(award.view, award.task.order, ranks, rebate, ORDERS)
         for key, entry in entries.items():
             if key not in self._awarded:
-                _keep(self._awarded, key, entry.price)
+                _remember(self._awarded, key, entry.price)
                 self.put(entry)
 
     def on_reveal(self, body: bytes) -> None:
@@ -190,7 +190,7 @@ class CompetitionRecorder:
             self.put(RecordedBid(vector.view, bid.subject, bid.price, vector.bidder))
 
     async def on_award_run(
-        self, award: OpenAward, rank: int, outcome: TaskOutcome, coin: int
+        self, award: OpenAward, rank: int, outcome: TaskOutcome, native_price: int
     ) -> None:
         """Record the transaction that executed an award, and its profit.
 
@@ -198,7 +198,7 @@ class CompetitionRecorder:
             award: the award.
             rank: this keeper's rank.
             outcome: the transaction's outcome.
-            coin: the native token's price in 10**-8 USD, or 0 if it is unknown.
+            native_price: the native token's price in 10**-8 USD, or 0 if it is unknown.
         """
         if not outcome.transaction:
             return
@@ -209,7 +209,7 @@ class CompetitionRecorder:
             receipt = None
         place = (target.subject, "execute", int(target.chain), outcome.transaction)
         self.put(Sent(*place))
-        if receipt is None or not coin:
+        if receipt is None or not native_price:
             return  # without a price, the gas would be recorded as free
         price = award.price if rank == 0 else 0
         self.put(
@@ -219,14 +219,14 @@ class CompetitionRecorder:
                 receipt.gas_used,
                 receipt.gas_price,
                 self._expected.get(target.subject, 0) - price,
-                earned(award, rank, receipt, coin),
+                earned(award, rank, receipt, native_price),
             )
         )
 
 
-def earned(award: OpenAward, rank: int, receipt: Receipt, coin: int) -> int:
+def earned(award: OpenAward, rank: int, receipt: Receipt, native_price: int) -> int:
     """Return an execution's profit in µUSD: the bonus, less gas and (for rank 0) the price."""
-    gas = ceil_div(receipt.fee * coin, WEI_PRICE)
+    gas = ceil_div(receipt.fee * native_price, WEI_PRICE)
     if not receipt.succeeded:
         return -gas
     bonus = sum(
@@ -237,8 +237,8 @@ def earned(award: OpenAward, rank: int, receipt: Receipt, coin: int) -> int:
     return bonus - (award.price if rank == 0 else 0) - gas
 
 
-def _keep(held: OrderedDict[bytes, int], key: bytes, value: int) -> None:
+def _remember(held: OrderedDict[bytes, int], key: bytes, value: int) -> None:
     held[key] = value
     held.move_to_end(key)
-    while len(held) > KEPT:
+    while len(held) > MAX_REMEMBERED:
         held.popitem(last=False)

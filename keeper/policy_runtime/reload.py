@@ -22,14 +22,14 @@ from policies.sandbox.process import PolicyFault
 
 log = structlog.get_logger(__name__)
 
-LOOK_S = 2.0
+POLL_S = 2.0
 
 
 async def follow_settings(host: PolicyHost, home: Path, kind: str) -> None:
     """Reload a host whenever its section of `keeper.toml` changes, until cancelled."""
     seen = _stamp(home)
     while True:
-        await rest(LOOK_S)
+        await rest(POLL_S)
         stamp = _stamp(home)
         if stamp != seen:
             seen = stamp
@@ -47,38 +47,40 @@ def _stamp(home: Path) -> tuple[int, int]:
 
 async def apply_settings(host: PolicyHost, home: Path, kind: str) -> str:
     """Apply the current settings in `keeper.toml`; return the error, or an empty text."""
-    why = await _apply(host, home, kind)
-    if why:
-        log.warning("settings_not_taken", policy=host.spec.name, kind=kind, error=why)
-    return why
+    error = await _apply(host, home, kind)
+    if error:
+        log.warning("settings_not_taken", policy=host.spec.name, kind=kind, error=error)
+    return error
 
 
 async def _apply(host: PolicyHost, home: Path, kind: str) -> str:
     try:
         loaded = await trio.to_thread.run_sync(config.load, home)
-        wanted, held = loaded.settings_of(kind), dict(host.spec.config)
-        if wanted == held:
+        wanted, current = loaded.settings_of(kind), dict(host.spec.config)
+        if wanted == current:
             return ""
-        about = await trio.to_thread.run_sync(describe, host.spec.target)
+        description = await trio.to_thread.run_sync(describe, host.spec.target)
     except (ConfigError, PolicyFault) as fault:
         return str(fault)
-    fixed = fixed_changes(about["schema"], held, wanted)
+    fixed = fixed_changes(description["schema"], current, wanted)
     if fixed:
         return f"{', '.join(fixed)} cannot change while the node runs"
-    done = await host.reload(wanted)
-    if not done.swapped:
-        return done.fault
-    log.info("settings_taken", policy=host.spec.name, compared=done.compared, differ=done.differ)
+    result = await host.reload(wanted)
+    if not result.swapped:
+        return result.fault
+    log.info(
+        "settings_taken", policy=host.spec.name, compared=result.compared, differ=result.differ
+    )
     return ""
 
 
 def fixed_changes(
-    schema: Mapping[str, Any], held: Mapping[str, Any], wanted: Mapping[str, Any]
+    schema: Mapping[str, Any], current: Mapping[str, Any], wanted: Mapping[str, Any]
 ) -> list[str]:
     """Return the fields that differ and are not marked updatable."""
     fields = fields_of(schema)
     return sorted(
         name
-        for name in {*held, *wanted}
-        if held.get(name) != wanted.get(name) and not fields.get(name, {}).get("updatable")
+        for name in {*current, *wanted}
+        if current.get(name) != wanted.get(name) and not fields.get(name, {}).get("updatable")
     )

@@ -99,7 +99,7 @@ class Lane:
     cursed: bool = False
 
     @property
-    def room(self) -> int:
+    def available(self) -> int:
         """Return the remaining capacity."""
         return max(self.capacity - self.queue, 0)
 
@@ -158,7 +158,7 @@ def fault_of(way: Way) -> str:
     if isinstance(way, Lane):
         if way.fee_fixed < 0 or way.curvature < 0:
             return "its fixed fee or curvature is negative"
-        return "no room left" if way.room <= way.fee_fixed else ""
+        return "no room left" if way.available <= way.fee_fixed else ""
     if isinstance(way, TickSwap):
         return "" if way.book.ranges() else "empty"
     return "" if min(*way.reserves, *way.weights) > 0 else "empty"
@@ -168,7 +168,7 @@ def free(edge: Edge, groups: Mapping[bytes, int]) -> int:
     """Return an edge's maximum input, given the verifiers' remaining limits."""
     if not isinstance(edge.way, Lane):
         return (1 << 255) - 1
-    return min(edge.way.room, groups.get(edge.way.verifier, 1 << 255))
+    return min(edge.way.available, groups.get(edge.way.verifier, 1 << 255))
 
 
 def gives(edge: Edge, amount: int) -> int:
@@ -194,7 +194,7 @@ def gives(edge: Edge, amount: int) -> int:
     return max(int(_EXACT.multiply(Decimal(out_of), _EXACT.subtract(Decimal(1), left))) - 1, 0)
 
 
-def shape_of(way: Way, index: dict[Place, int], group: int, room: int) -> shapes.Pool:
+def shape_of(way: Way, index: dict[Place, int], group: int, limit: int) -> shapes.Pool:
     """Return the optimiser's model of a swap or a lane, without the lane's fixed fee.
 
     Omitting the fee only raises the bound. The fee is deducted when the integer amounts are
@@ -205,7 +205,7 @@ def shape_of(way: Way, index: dict[Place, int], group: int, room: int) -> shapes
         return shapes.BridgePool(
             (index[edge.origin], index[edge.destination]),
             (PPM - way.fee_ppm) / PPM,
-            float(room),
+            float(limit),
             float(way.curvature) if way.curvature else float("inf"),
             group,
         )

@@ -158,7 +158,9 @@ def _linked(
     for at in through:
         ending.setdefault(paths[at][-1].destination, []).append(at)
         starting.setdefault(paths[at][0].origin, []).append(at)
-    max_flow = min(float(lane.room - lane.fee_fixed), float(sum(surplus[one] for one in starting)))
+    max_flow = min(
+        float(lane.available - lane.fee_fixed), float(sum(surplus[one] for one in starting))
+    )
     # Sending more than a need is never optimal.
     useful = {
         chain: need[chain] / min(gain_of(paths[at]) for at in group)

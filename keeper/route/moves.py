@@ -51,7 +51,7 @@ class Move:
 
 def fee_ppm(lane: Lane) -> int:
     """Return a linear fee that includes the lane's slippage at full capacity."""
-    bend = ceil_div(lane.room * PPM, 2 * lane.curvature) if lane.curvature else 0
+    bend = ceil_div(lane.available * PPM, 2 * lane.curvature) if lane.curvature else 0
     return min(lane.fee_ppm + bend, PPM)
 
 
@@ -75,7 +75,7 @@ class MoveStore:
     def send(self, path: Path, amount: int) -> None:
         """Add an amount to a path, capped by the remaining limits."""
         amount = min(amount, self.surplus.get(path[0].origin, 0))
-        amount = min([amount, *(self.capacities.get(lane, lane.room) for lane in path)])
+        amount = min([amount, *(self.capacities.get(lane, lane.available) for lane in path)])
         for verifier in {lane.verifier for lane in path} & set(self.limits):
             crossings = sum(lane.verifier == verifier for lane in path)
             amount = min(amount, self.limits[verifier] // crossings)
@@ -85,7 +85,7 @@ class MoveStore:
         self.surplus[path[0].origin] -= amount
         for lane in path:
             self.payers.setdefault(lane, path)
-            self.capacities[lane] = self.capacities.get(lane, lane.room) - amount
+            self.capacities[lane] = self.capacities.get(lane, lane.available) - amount
             if lane.verifier in self.limits:
                 self.limits[lane.verifier] -= amount
 

@@ -138,7 +138,9 @@ def problem_of(graph: Graph, request: RouteRequest) -> Problem:
     index = {place: at for at, place in enumerate(places)}
     group = {verifier: at for at, (verifier, _) in enumerate(limits)}
     made = [shape_of(swap, index, -1, 0) for swap in graph.swaps]
-    made += [shape_of(lane, index, group.get(lane.verifier, -1), lane.room) for lane in graph.lanes]
+    made += [
+        shape_of(lane, index, group.get(lane.verifier, -1), lane.available) for lane in graph.lanes
+    ]
     worth = tuple(float(place == request.destination) for place in places)
     held = tuple(float(request.amount) * (place == request.origin) for place in places)
     return Problem(worth, held, tuple(made), tuple(float(limit) for _, limit in limits))

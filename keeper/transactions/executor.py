@@ -48,7 +48,7 @@ class Executor:
         schedules: the fee schedule of each sender.
         poll_s: the shortest polling interval of a sender with open tasks.
         clock: returns unix seconds, for the ledger's history.
-        coin_price: the price of a chain's native token in 10**-8 dollars, or 0 if unknown.
+        native_price: the price of a chain's native token in 10**-8 dollars, or 0 if unknown.
     """
 
     def __init__(
@@ -62,19 +62,19 @@ class Executor:
         metrics: Metrics | None = None,
         poll_s: float = 0.5,
         clock: Callable[[], float] = time.time,
-        coin_price: Callable[[ChainId], int] = lambda _: 0,
+        native_price: Callable[[ChainId], int] = lambda _: 0,
     ) -> None:
-        self.mode, self._chains, self._native_price = mode, chains, coin_price
+        self.mode, self._chains, self._native_price = mode, chains, native_price
         self._urgent = schedules.get(SenderRole.URGENT, SCHEDULES[SenderRole.URGENT])
         self.gas = ledger.gas
         self._equipment = equip(mode, keys)
         self._journal = GroupCommit(ledger, clock)
         tally = SenderTally(metrics or Metrics())
         self._workers = {
-            (chain, lane): SenderWorker(
-                chains[chain], lane, signer, schedules[lane], ledger, self._journal, tally, poll_s
+            (chain, role): SenderWorker(
+                chains[chain], role, signer, schedules[role], ledger, self._journal, tally, poll_s
             )
-            for (chain, lane), signer in self._equipment.signers.items()
+            for (chain, role), signer in self._equipment.signers.items()
         }
 
     def up_to(self, mode: Mode) -> Self:
@@ -86,14 +86,14 @@ class Executor:
         lower.mode, lower._equipment, lower._workers = mode, equip(mode, {}), {}
         return lower
 
-    def address(self, chain: ChainId, lane: SenderRole) -> bytes | None:
+    def address(self, chain: ChainId, role: SenderRole) -> bytes | None:
         """Return the account of a sender, in live mode."""
-        found = self._workers.get((chain, lane))
+        found = self._workers.get((chain, role))
         return None if found is None else found.signer.address
 
     def _signers(self) -> set[Sender]:
         """Return the signers; one account can sign on several chains."""
-        return {lane.signer for lane in self._workers.values()}
+        return {worker.signer for worker in self._workers.values()}
 
     def unsigned(self) -> dict[bytes, str]:
         """Return the accounts that cannot sign now, and why."""
@@ -107,14 +107,14 @@ class Executor:
             nursery.start_soon(self._journal.run)
             for signer in self._signers():
                 nursery.start_soon(signer.run)
-            for lane in self._workers.values():
-                nursery.start_soon(lane.run)
+            for worker in self._workers.values():
+                nursery.start_soon(worker.run)
 
     def poke(self, chain: ChainId) -> None:
         """Wake the senders of a chain, so that they do not wait for their next poll."""
-        for (each, _), lane in self._workers.items():
+        for (each, _), worker in self._workers.items():
             if each == chain:
-                lane.wake.set()
+                worker.wake.set()
 
     # submitting ------------------------------------------------------------------------------
 
@@ -156,7 +156,7 @@ class Executor:
             ValueError: the intents have different senders.
             LocalError, RemoteFault: as in `submit`.
         """
-        if len({(each.chain, each.lane) for each in intents}) != 1:
+        if len({(each.chain, each.role) for each in intents}) != 1:
             raise ValueError("intents that are sent together need the same chain and sender")
         return await self._submit(intents, None, settled, None)
 
@@ -172,12 +172,12 @@ class Executor:
         if not self._equipment.rehearses:
             return [self._not_sent(each, Status.RECORDED) for each in intents]
         first, prepared = intents[0], None
-        lane = self._workers.get((first.chain, first.lane))
+        worker = self._workers.get((first.chain, first.role))
         stored = [await self._journal.task(each.key) for each in intents]
         if stored[0] is None:
             with priority(Priority.EXECUTOR):
-                if lane is not None and certified is None:
-                    prepared = await lane.preparer.one(first, intents[1:])
+                if worker is not None and certified is None:
+                    prepared = await worker.preparer.one(first, intents[1:])
                 ran = await self._simulation(first, certified, prepared)
                 if on_simulated is not None:
                     chain = self._chains[first.chain]
@@ -189,21 +189,21 @@ class Executor:
                 ]
         if not self._equipment.sends:
             return [self._not_sent(each, Status.REHEARSED) for each in intents]
-        if lane is None:
-            raise ConfigError(f"no account for role {first.lane.value} on chain {first.chain}")
+        if worker is None:
+            raise ConfigError(f"no account for role {first.role.value} on chain {first.chain}")
         for index, (each, task) in enumerate(zip(intents, stored, strict=True)):
             if task is None or task.open:
-                schedule = self._urgent if each.urgent else lane.schedule
+                schedule = self._urgent if each.urgent else worker.schedule
                 if each.exclusive:
                     schedule = replace(schedule, races=False)
                 gas = dependent_gas(schedule, prepared.sequence_gas if prepared else 0)
-                lane.hints[each.key] = (
+                worker.hints[each.key] = (
                     Hints(schedule, after=intents[index - 1].key, gas=gas)
                     if index
                     else Hints(schedule, prepared)
                 )
         await self._journal.write(*map(self._planned, intents))
-        lane.hurry()
+        worker.hurry()
         return [await self.wait(each.key, settled=settled) for each in intents]
 
     def _planned(self, intent: Intent) -> Planned:
@@ -224,7 +224,7 @@ class Executor:
             mode=self.mode.value,
             task=intent.key.hex(),
             chain=intent.chain,
-            lane=intent.lane.value,
+            lane=intent.role.value,
             why=intent.why,
         )
         return TaskOutcome(intent.key, status, Reason.MODE_OFF)
@@ -252,7 +252,7 @@ class Executor:
         call = Call(
             intent.to,
             intent.data,
-            self.address(intent.chain, intent.lane) or intent.sender,
+            self.address(intent.chain, intent.role) or intent.sender,
             intent.value,
             b"" if self._equipment.sends else intent.code,
         )

@@ -256,7 +256,7 @@ class TransactionLedger:
             " fee_cap, why, effect_to, effect_data, effect_expect, state)"
             " VALUES (?,?,?,?,?,?,?,?,?,?,?,?,?,?) ON CONFLICT (key) DO NOTHING",
             (
-                *(intent.key, intent.digest, intent.chain, intent.lane.value, intent.to),
+                *(intent.key, intent.digest, intent.chain, intent.role.value, intent.to),
                 *(intent.data, str(intent.value), intent.deadline, str(intent.fee_cap)),
                 *(intent.why, *probe, TaskState.PLANNED.value),
             ),
@@ -377,13 +377,13 @@ class TransactionLedger:
         rows = self._store.read(f"SELECT {_COLUMNS} FROM tx_task WHERE key = ?", (key,))  # noqa: S608 constant columns
         return self._task(rows[0]) if rows else None
 
-    def open_tasks(self, chain: ChainId, lane: SenderRole) -> list[LedgerTask]:
+    def open_tasks(self, chain: ChainId, role: SenderRole) -> list[LedgerTask]:
         """Return the open tasks by nonce, followed by the unsigned ones in order of arrival."""
         rows = self._store.read(
             f"SELECT {_COLUMNS} FROM tx_task WHERE chain = ? AND lane = ?"  # noqa: S608 constant columns
             " AND state IN ('planned', 'signed', 'sent', 'mined') ORDER BY nonce IS NULL, nonce,"
             " (SELECT MIN(id) FROM tx_event WHERE tx_event.key = tx_task.key)",
-            (chain, lane.value),
+            (chain, role.value),
         )
         return [self._task(row) for row in rows]
 
@@ -446,13 +446,13 @@ class TransactionLedger:
 
     def _task(self, row: tuple[object, ...]) -> LedgerTask:
         values: list[object] = list(row)
-        key, chain, lane, to, data, value, deadline, cap, why = values[:9]
+        key, chain, role, to, data, value, deadline, cap, why = values[:9]
         probe, state = values[9:12], TaskState(str(values[12]))
         sender, nonce, reason, detail, transaction, block, block_hash, success, fee = values[13:22]
         intent = Intent(
             key,  # type: ignore[arg-type]  # columns have these types, here and below
             ChainId(chain),  # type: ignore[arg-type]
-            SenderRole(str(lane)),
+            SenderRole(str(role)),
             to,  # type: ignore[arg-type]
             data,  # type: ignore[arg-type]
             deadline,  # type: ignore[arg-type]

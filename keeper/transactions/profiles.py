@@ -40,13 +40,13 @@ class TransactionProfile:
     """One kind of transaction.
 
     Args:
-        lane: the sender role whose account sends it.
+        role: the sender role whose account sends it.
         life_s: seconds within which it must be mined.
         cap_usd: the maximum gas cost in dollars.
         kind: the gas estimate that its receipts update.
     """
 
-    lane: SenderRole
+    role: SenderRole
     life_s: int
     cap_usd: int
     kind: CallKind | None = None
@@ -74,7 +74,7 @@ class TransactionProfile:
         return Intent(
             key,
             call.chain,
-            self.lane,
+            self.role,
             call.to,
             call.data,
             deadline,

@@ -64,7 +64,7 @@ class Intent:
     Args:
         key: task id and idempotency key, 1 to 64 bytes.
         chain: the chain to send on.
-        lane: the sender role whose account sends it.
+        role: the sender role whose account sends it.
         to: contract, 20 bytes.
         data: call data.
         deadline: the block time, in unix seconds, after which it must not be mined. It never
@@ -83,7 +83,7 @@ class Intent:
 
     key: bytes
     chain: ChainId
-    lane: SenderRole
+    role: SenderRole
     to: bytes
     data: bytes
     deadline: int
@@ -110,7 +110,7 @@ class Intent:
     @property
     def digest(self) -> bytes:
         """Return a digest that shows whether two intents with the same key are the same."""
-        fixed = f"{self.chain}|{self.lane.value}|{self.value}|{self.deadline}|"
+        fixed = f"{self.chain}|{self.role.value}|{self.value}|{self.deadline}|"
         return keccak(fixed.encode() + self.to + self.data)
 
 

@@ -92,7 +92,7 @@ class SenderWorker:
     def __init__(
         self,
         chain: Chain,
-        lane: SenderRole,
+        role: SenderRole,
         signer: Sender,
         schedule: Schedule,
         ledger: TransactionLedger,
@@ -100,7 +100,7 @@ class SenderWorker:
         tally: SenderTally,
         poll_s: float,
     ) -> None:
-        self.chain, self.lane, self.signer, self.schedule = chain, lane, signer, schedule
+        self.chain, self.role, self.signer, self.schedule = chain, role, signer, schedule
         self.ledger, self.journal, self.tally, self.poll_s = ledger, journal, tally, poll_s
         self.preparer = Preparer(chain, signer.address)
         self.hints: dict[bytes, Hints] = {}
@@ -151,7 +151,7 @@ class SenderWorker:
         if self.last_error != str(fault):
             self.last_error = str(fault)
             log.warning(
-                "lane_waits", chain=self.chain.id, lane=self.lane.value, error=self.last_error
+                "lane_waits", chain=self.chain.id, lane=self.role.value, error=self.last_error
             )
 
     def _refused(self, fault: RemoteFault) -> None:
@@ -163,7 +163,7 @@ class SenderWorker:
         self._fault(fault)
 
     async def _open_tasks(self) -> list[LedgerTask]:
-        tasks = await trio.to_thread.run_sync(self.ledger.open_tasks, self.chain.id, self.lane)
+        tasks = await trio.to_thread.run_sync(self.ledger.open_tasks, self.chain.id, self.role)
         states = {task.intent.key: task.state for task in tasks}
         if states != self._states:
             self._states, self._changed_at = states, trio.current_time()
@@ -257,12 +257,12 @@ class SenderWorker:
 
     def _closed(self, outcome: TaskOutcome) -> None:
         self.hints.pop(outcome.key, None)
-        self.tally.closed.labels(self.lane.value, outcome.status.value).inc()
+        self.tally.closed.labels(self.role.value, outcome.status.value).inc()
         log.info(
             "task_closed",
             task=outcome.key.hex(),
             chain=self.chain.id,
-            lane=self.lane.value,
+            lane=self.role.value,
             status=outcome.status.value,
             reason=outcome.reason.value if outcome.reason else None,
             transaction=outcome.transaction.hex(),

@@ -13,7 +13,7 @@ from dataclasses import dataclass
 
 import numpy as np
 
-from keeper.venues.position_book import Floats, HealthScores, Rows, grown
+from keeper.venues.position_book import Floats, HealthScores, Rows, with_capacity
 
 MAX_CANDIDATES = 64
 """Positions in one view: four times the transactions that an account can have pending."""
@@ -51,7 +51,7 @@ class CandidateSelector:
 
     def select(self, scores: HealthScores, min_profit: float, now_s: int) -> Selection:
         """Return the rows to examine now. Rows whose profit is below `min_profit` are dust."""
-        state = self._state = grown(self._state, len(scores.health))
+        state = self._state = with_capacity(self._state, len(scores.health))
         below = np.flatnonzero(scores.health < MARGIN)
         rows = below[scores.profit[below] > min_profit]
         state[np.setdiff1d(self._liquidatable, rows, assume_unique=True)] = 0

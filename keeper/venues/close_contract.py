@@ -69,9 +69,12 @@ def helper_address() -> bytes:
 @cache
 def helper_code() -> bytes:
     """Return the runtime code. With no constructor, the creation code only copies it."""
-    made = artifact(NAME).bytecode  # PUSH2 size, PUSH2 start, PUSH2 0, CODECOPY, …
-    size, start = int.from_bytes(made[1:3], "big"), int.from_bytes(made[4:6], "big")
-    return made[start : start + size]
+    creation_code = artifact(NAME).bytecode  # PUSH2 size, PUSH2 start, PUSH2 0, CODECOPY, …
+    size, start = (
+        int.from_bytes(creation_code[1:3], "big"),
+        int.from_bytes(creation_code[4:6], "big"),
+    )
+    return creation_code[start : start + size]
 
 
 def helper_read() -> Read:
@@ -155,8 +158,8 @@ def deploy(chain: ChainId) -> Call:
     return Call(chain, DEPLOYER, SALT + artifact(NAME).bytecode)
 
 
-def _exit(dex: Dex, path: bytes) -> tuple[bytes, bool, bytes]:
-    return dex.router, dex.newer, path
+def _swap_route(dex: Dex, path: bytes) -> tuple[bytes, bool, bytes]:
+    return dex.router, dex.is_router02, path
 
 
 def close(
@@ -164,22 +167,24 @@ def close(
     dex: Dex,
     path: bytes,
     lender: tuple[FlashLoanSource, bytes],
-    least: int,
+    min_out: int,
     chain: ChainId,
 ) -> Call:
-    """Return the call that closes at Aave and keeps at least `least` of the debt's token."""
-    kind, where = lender
+    """Return the call that closes at Aave and keeps at least `min_out` of the debt's token."""
+    kind, lender_address = lender
     fields = (job.pool, job.borrower, job.debt, job.collateral, job.cover)
-    data = encode_call(NAME, "close", fields, _exit(dex, path), where, int(kind), least)
+    data = encode_call(
+        NAME, "close", fields, _swap_route(dex, path), lender_address, int(kind), min_out
+    )
     return Call(chain, helper_address(), data)
 
 
 def redeem(
-    job: ClosingJob, share: bytes, dex: Dex, path: bytes, least: int, chain: ChainId
+    job: ClosingJob, a_token: bytes, dex: Dex, path: bytes, min_out: int, chain: ChainId
 ) -> Call:
     """Return the call that turns `cover` shares of a pool into the debt's token."""
     fields = (job.pool, job.borrower, job.debt, job.collateral, job.cover)
-    data = encode_call(NAME, "redeem", fields, share, _exit(dex, path), least)
+    data = encode_call(NAME, "redeem", fields, a_token, _swap_route(dex, path), min_out)
     return Call(chain, helper_address(), data)
 
 
@@ -188,16 +193,18 @@ def close_morpho(
     market: tuple[bytes, bytes, bytes, bytes, int],
     borrower: bytes,
     amounts: tuple[int, int],
-    way: tuple[Dex, bytes],
-    least: int,
+    route: tuple[Dex, bytes],
+    min_out: int,
 ) -> Call:
     """Return the call that closes at Morpho Blue; one of (collateral, shares) is 0."""
-    data = encode_call(NAME, "close_morpho", morpho, market, borrower, *amounts, _exit(*way), least)
-    return Call(way[0].chain, helper_address(), data)
+    data = encode_call(
+        NAME, "close_morpho", morpho, market, borrower, *amounts, _swap_route(*route), min_out
+    )
+    return Call(route[0].chain, helper_address(), data)
 
 
-def pre_liquidate(job: ClosingJob, dex: Dex, path: bytes, least: int) -> Call:
+def pre_liquidate(job: ClosingJob, dex: Dex, path: bytes, min_out: int) -> Call:
     """Return the call that pre-liquidates `cover` debt shares through the contract `pool`."""
     fields = (job.pool, job.borrower, job.debt, job.collateral, job.cover)
-    data = encode_call(NAME, "close_pre_liquidation", fields, _exit(dex, path), least)
+    data = encode_call(NAME, "close_pre_liquidation", fields, _swap_route(dex, path), min_out)
     return Call(dex.chain, helper_address(), data)

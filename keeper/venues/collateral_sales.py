@@ -120,7 +120,7 @@ class Sales:
         route = self.route(pair)
         if route is None or isinstance(route, UniswapRoute):
             return []
-        swaps = await self.contained(route.name, partial(route.swaps, amount, sandbox, sender))
+        swaps = await self.call_plugin(route.name, partial(route.swaps, amount, sandbox, sender))
         if not swaps:
             self.note_result(pair, succeeded=False)
             raise ValueError(f"route {route.name} returned no calls for the sale")
@@ -142,7 +142,7 @@ class Sales:
         The impact is relative to the oracle prices at the time of the quote.
         """
         curves = []
-        for pair, size in _wanted(largest).items():
+        for pair, size in _real_sales(largest).items():
             curve = self._curves.get(pair)
             if curve is None or curve.time_s + CURVE_S < now_s or curve.largest < size:
                 return None
@@ -165,7 +165,7 @@ class Sales:
             reader: the block.
             keep: false for hypothetical prices, whose curves must not be reused.
         """
-        wanted, head = _wanted(largest), reader.head
+        wanted, head = _real_sales(largest), reader.head
         due = [
             pair
             for pair in wanted
@@ -173,22 +173,22 @@ class Sales:
         ]
         searched = sorted(due, key=lambda pair: self._search_due.get(pair, 0))[:NEW_PAIRS]
 
-        async def one(pair: Pair) -> api.Depth:
-            both, size = (assets[pair[0]], assets[pair[1]]), wanted[pair]
+        async def pair_depth(pair: Pair) -> api.Depth:
+            pair_assets, size = (assets[pair[0]], assets[pair[1]]), wanted[pair]
             known = self._curves.get(pair)
             if known and known.at == head.ref and size <= known.largest <= 2 * size:
-                return self._depth(pair, replace(known, assets=both))
+                return self._depth(pair, replace(known, assets=pair_assets))
             if pair in searched:
-                proceeds = await self._search(pair, both, size, reader)
+                proceeds = await self._search(pair, pair_assets, size, reader)
             else:
                 proceeds = await self._quote(self.route(pair), _sizes(size), reader)
-            curve = _Curve(head.ref, head.timestamp, both, size, proceeds)
+            curve = _Curve(head.ref, head.timestamp, pair_assets, size, proceeds)
             if keep and (pair in searched or pair not in due):
                 self._curves[pair] = curve
                 self._report(pair, sold=any(proceeds))
             return self._depth(pair, curve)
 
-        return tuple(await gather([partial(one, pair) for pair in wanted]))
+        return tuple(await gather([partial(pair_depth, pair) for pair in wanted]))
 
     def _report(self, pair: Pair, *, sold: bool) -> None:
         name = "sale of {} for {}".format(*map(symbol_text, pair))
@@ -203,10 +203,10 @@ class Sales:
         return api.Depth(self.dex.chain, self.dex.router, pair[0], wide, pair[1])
 
     async def _search(
-        self, pair: Pair, both: tuple[Asset, Asset], largest: int, reader: BlockReader
+        self, pair: Pair, pair_assets: tuple[Asset, Asset], largest: int, reader: BlockReader
     ) -> Sequence[int]:
         """Rank the pair's routes at a quarter of the largest size; return the best one's quotes."""
-        sizes, tokens = _sizes(largest), (both[0].token, both[1].token)
+        sizes, tokens = _sizes(largest), (pair_assets[0].token, pair_assets[1].token)
         probe = _probe(sizes)
         quoted: list[tuple[Route, Sequence[int]]] = []
 
@@ -215,7 +215,7 @@ class Sales:
 
         await gather([partial(add, self._uniswap), partial(add, self.unwrapping)])
         best = max((proceeds[probe] for _, proceeds in quoted), default=0)
-        points = uniswap_v3.depth_of(*both, [sizes[probe]], [best])
+        points = uniswap_v3.depth_of(*pair_assets, [sizes[probe]], [best])
         if not points or points[0][1] >= POOR_PPM:
             await gather([partial(add, source, name) for name, source in self._optional.items()])
         quoted.sort(key=lambda each: -each[1][probe])
@@ -243,7 +243,7 @@ class Sales:
                 raise ValueError("a route's name is not a string")
             return routes
 
-        routes = await (self.contained(name, find) if name else find()) or []
+        routes = await (self.call_plugin(name, find) if name else find()) or []
         quotes = [(route, await self._quote(route, sizes, reader)) for route in routes]
         return [(route, proceeds) for route, proceeds in quotes if any(proceeds)]
 
@@ -257,9 +257,9 @@ class Sales:
 
         if type(route).__module__ == UniswapRoute.__module__:  # an RPC fault is not the route's
             return await checked()
-        return await self.contained(route.name, checked) or [0] * len(sizes)
+        return await self.call_plugin(route.name, checked) or [0] * len(sizes)
 
-    async def contained(self, name: str, work: Callable[[], Awaitable[T]]) -> T | None:
+    async def call_plugin(self, name: str, work: Callable[[], Awaitable[T]]) -> T | None:
         """Return the result of an optional source, or report its failure and return None."""
         try:
             with trio.fail_after(PLUGIN_S):
@@ -274,13 +274,13 @@ class Sales:
         self.problems.pop(f"route {name}", None)
         return result
 
-    def least(self, amount: int, sold: Asset, bought: Asset, tries: int) -> int:
-        """Return the minimum proceeds of a sale after `tries` failures, at current prices."""
-        loss = min(MAX_LOSS_PPM, FIRST_LOSS_PPM << min(tries, 16))
-        worth = amount * sold.price * 10**bought.decimals * (PPM - loss) // PPM
-        return int(worth // (bought.price * 10**sold.decimals))
+    def min_proceeds(self, amount: int, sold: Asset, bought: Asset, failures: int) -> int:
+        """Return the minimum proceeds of a sale after `failures` failures, at current prices."""
+        loss = min(MAX_LOSS_PPM, FIRST_LOSS_PPM << min(failures, 16))
+        value = amount * sold.price * 10**bought.decimals * (PPM - loss) // PPM
+        return int(value // (bought.price * 10**sold.decimals))
 
-    def swap(self, pair: Pair, amount: int, least: int, recipient: bytes, until_s: int) -> Call:
+    def swap(self, pair: Pair, amount: int, min_out: int, recipient: bytes, until_s: int) -> Call:
         """Return the call of a sale from the keeper's own account.
 
         Raises:
@@ -289,19 +289,19 @@ class Sales:
         path = self.path(pair)
         if not path:
             raise ValueError("no Uniswap path is known for this sale")
-        return uniswap_v3.swap(self.dex, path, amount, least, recipient, until_s)
+        return uniswap_v3.swap(self.dex, path, amount, min_out, recipient, until_s)
 
 
-def _wanted(largest: Mapping[Pair, int]) -> dict[Pair, int]:
+def _real_sales(largest: Mapping[Pair, int]) -> dict[Pair, int]:
     return {pair: size for pair, size in largest.items() if size and pair[0] != pair[1]}
 
 
 async def with_router_version(chain: Chain, dex: Dex) -> Dex:
-    """Return the deployment with `newer` set from its router.
+    """Return the deployment with `is_router02` set from its router.
 
     Raises:
         RemoteFault: the chain cannot be read.
     """
     reads = [uniswap_v3.router_read(dex.router)]
     (newer,) = await outputs(chain, reads, (await chain.head()).ref)
-    return replace(dex, newer=bool(newer))
+    return replace(dex, is_router02=bool(newer))

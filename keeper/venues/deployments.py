@@ -19,7 +19,7 @@ def table() -> dict[str, Any]:
     return tomllib.loads((files("keeper.venues") / "places.toml").read_text(encoding="utf-8"))
 
 
-def known() -> dict[str, Mapping[str, Any]]:
+def known_deployments() -> dict[str, Mapping[str, Any]]:
     """Return KIND@PLACE → its section without the kind, in the table's order."""
     return {
         f"{kind}@{place}": row
@@ -32,13 +32,13 @@ def known() -> dict[str, Mapping[str, Any]]:
 def section_name(name: str, sections: Mapping[str, Mapping[str, Any]]) -> str:
     """Return the section that `keeper venue add` wrote for KIND@PLACE, or the name as it is."""
     kind, _, place = name.partition("@")
-    for known in (place, other_name(name)):
+    for known in (place, qualified_section_name(name)):
         if name not in sections and sections.get(known, {}).get("kind") == kind:
             return known
     return name
 
 
-def other_name(name: str) -> str:
+def qualified_section_name(name: str) -> str:
     """Return what a deployment's section is called where another kind has its place's name."""
     kind, _, place = name.partition("@")
     return f"{place}-{kind}"
@@ -50,7 +50,7 @@ def section_of(name: str) -> dict[str, Any]:
     Raises:
         ConfigError: there is none of that name.
     """
-    places = known()
+    places = known_deployments()
     if name not in places:
         near = get_close_matches(name, places, 1)
         meant = f"did you mean {near[0]}? " if near else ""

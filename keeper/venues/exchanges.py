@@ -119,11 +119,11 @@ class ExchangeClient:
     async def can_withdraw(self) -> bool:
         """Return whether the key has the permission to withdraw."""
         if self.kind == "binance":
-            answer = await self.call("sapiGetAccountApiRestrictions")
-            return str(answer["enableWithdrawals"]).lower() != "false"
+            response = await self.call("sapiGetAccountApiRestrictions")
+            return str(response["enableWithdrawals"]).lower() != "false"
         if self.kind == "bybit":
-            answer = await self.call("privateGetV5UserQueryApi")
-            return "Withdraw" in answer["result"]["permissions"].get("Wallet", ())
+            response = await self.call("privateGetV5UserQueryApi")
+            return "Withdraw" in response["result"]["permissions"].get("Wallet", ())
         return "withdraw" in (await self.call("privateGetAccountConfig"))["data"][0]["perm"]
 
     async def funding_wallet(self) -> Mapping[str, Any]:
@@ -237,4 +237,4 @@ def accounts_of(
                 venue, name, tuple(holdings), equity, other, free, unsupported=unsupported
             )
         )
-    return [account.checked() for account in found]
+    return [account.reconciled() for account in found]

@@ -4,6 +4,9 @@ Each block costs one aggregated read of prices. Only if a position may be liquid
 read confirm it and quote its collateral. In live mode a new candidate does not wait for that read:
 it is shown from the book and recent quotes, because its transaction is simulated before it is sent
 and reverts unless it pays. The runner then asks for the confirmed view at once.
+
+The position book holds every borrower's balances in memory. A view is the market data of one block
+that the liquidation policy receives, and an act is the policy's decision to liquidate.
 """
 
 from abc import ABC, abstractmethod

@@ -132,7 +132,7 @@ class MarginAccount:
                 slopes[one.underlying] += one.value - abs(one.value) * one.margin()[1]
         return {name: -ONE if slope > 0 else ONE for name, slope in slopes.items()}
 
-    def against(self, fraction: Decimal) -> dict[str, Decimal]:
+    def adverse_moves(self, fraction: Decimal) -> dict[str, Decimal]:
         """Return the moves of every underlying by a fraction in its adverse direction."""
         return {name: direction * fraction for name, direction in self.adverse.items()}
 
@@ -197,7 +197,7 @@ class MarginAccount:
         """Return its net size in an underlying."""
         return sum((one.size for one in self.holdings if one.underlying == underlying), ZERO)
 
-    def checked(self) -> "MarginAccount":
+    def reconciled(self) -> "MarginAccount":
         """Compare with the venue's liquidation prices, and follow those on a mismatch."""
         surplus, wrong = self.surplus({}), []
         for one in self.holdings:

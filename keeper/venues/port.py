@@ -5,6 +5,9 @@
 These venues pay the first valid liquidation, so nothing here is agreed with other keepers. A
 plug-in implements `Venue`, and the runner passes it a rotating share of its borrowers in each
 block.
+
+A venue is a third-party market. A task is a position that can be liquidated, and an act is a
+policy's decision on a task: a list of steps, such as a liquidation and a sale.
 """
 
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence

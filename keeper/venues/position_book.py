@@ -125,15 +125,18 @@ class PositionBook:
         if not positions:
             return
         rows = np.array([self._replace(key, data) for key, data in positions], np.intp)
-        self._table = grown(self._table, len(self.keys))
+        self._table = with_capacity(self._table, len(self.keys))
         counts = np.array([len(data) // _LEG.itemsize for _, data in positions], np.intp)
         legs = np.frombuffer(b"".join(data for _, data in positions), _LEG)
         columns = legs["slot"].astype(np.intp)
         if self._offset is not None:
             columns += np.repeat([self._offset(key) for key, _ in positions], counts)
         start, self._used = self._used, self._used + len(legs)
-        self._cell, self._column = grown(self._cell, self._used), grown(self._column, self._used)
-        self._amount = grown(self._amount, self._used)
+        self._cell, self._column = (
+            with_capacity(self._cell, self._used),
+            with_capacity(self._column, self._used),
+        )
+        self._amount = with_capacity(self._amount, self._used)
         self._table["first"][rows] = start + np.cumsum(counts) - counts
         self._cell[start : self._used] = 2 + 2 * np.repeat(rows, counts) + (columns & 1)
         self._column[start : self._used] = columns
@@ -200,8 +203,8 @@ class PositionBook:
         return HealthScores(health, profit)
 
 
-def grown(array: npt.NDArray[np.generic], size: int) -> npt.NDArray[Any]:
-    """Return the array with room for `size` entries. It grows by half, and new entries are 0."""
+def with_capacity(array: npt.NDArray[np.generic], size: int) -> npt.NDArray[Any]:
+    """Return the array with at least `size` entries. It grows by half, and new entries are 0."""
     if size <= len(array):
         return array
     return np.concatenate((array, np.zeros(size + size // 2 - len(array), array.dtype)))

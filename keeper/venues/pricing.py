@@ -66,16 +66,18 @@ async def usd_prices(
     if listed and unlisted:
         base = listed[0]
         spent = PROBE * units[base] // prices[base]
-        bought = await _best(chain, dex, listed, {(base, token): spent for token in unlisted}, at)
+        bought = await _best_proceeds(
+            chain, dex, listed, {(base, token): spent for token in unlisted}, at
+        )
         held = {(token, base): amount for (_, token), amount in bought.items() if amount}
-        for (token, _), returned in (await _best(chain, dex, listed, held, at)).items():
+        for (token, _), returned in (await _best_proceeds(chain, dex, listed, held, at)).items():
             price = PROBE * returned * units[token] // (spent * held[token, base])
             if returned * PPM >= spent * MIN_RETURN_PPM and price <= MAX_PRICE:
                 prices[token] = price
     return {token: prices[token] for token in tokens}
 
 
-async def _best(
+async def _best_proceeds(
     chain: Chain,
     dex: Dex,
     hubs: Sequence[bytes],
@@ -90,5 +92,5 @@ async def _best(
         for path in paths[pair]
         for read in uniswap_v3.quote_reads(dex, path, (amount,))
     ]
-    quotes = map(uniswap_v3.quoted, await outputs(chain, reads, at))
+    quotes = map(uniswap_v3.quoted_amount, await outputs(chain, reads, at))
     return {pair: max([next(quotes) for _ in paths[pair]]) for pair in sales}

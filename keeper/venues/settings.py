@@ -43,13 +43,13 @@ COMMON = frozenset(CommonSettings.__struct_fields__)
 
 @dataclass(frozen=True, slots=True)
 class VenueSpec:
-    """One parsed section; `what` is the result of its kind's `parse`."""
+    """One parsed section; `parsed` is the result of its kind's `parse`."""
 
     name: str
     chain: ChainId
     first_block: int
     kind: Kind
-    what: Any
+    parsed: Any
     liquidate: bool = True
     poll_s: float = 2.0
 
@@ -91,8 +91,8 @@ def _venue(name: str, row: Mapping[str, Any]) -> VenueSpec:
         {key: row[key] for key in COMMON & set(row)}, CommonSettings, strict=False
     )
     chain = ChainId(common.chain)
-    what = kind.parse(chain, row)
-    return VenueSpec(name, chain, common.first_block, kind, what, common.liquidate, common.poll_s)
+    parsed = kind.parse(chain, row)
+    return VenueSpec(name, chain, common.first_block, kind, parsed, common.liquidate, common.poll_s)
 
 
 async def open_venue(spec: VenueSpec, chain: Chain, keeper: bytes) -> Venue:
@@ -102,4 +102,4 @@ async def open_venue(spec: VenueSpec, chain: Chain, keeper: bytes) -> Venue:
         RemoteFault: the chain cannot be read.
         ValueError: a contract's response does not match its ABI.
     """
-    return await spec.kind.open(spec.what, chain, keeper)
+    return await spec.kind.open(spec.parsed, chain, keeper)

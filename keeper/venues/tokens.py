@@ -7,7 +7,7 @@ from keeper.chain.port import Call as Read
 from keeper.common.abi import answers, balance_of, calldata
 from keeper.venues.port import outputs
 
-LONGEST = 20
+MAX_SYMBOL_LENGTH = 20
 """Characters kept of a symbol. A market name has 32 bytes, and some venues add a suffix."""
 
 
@@ -16,19 +16,19 @@ def balance_read(token: bytes, owner: bytes) -> Read:
     return Read(token, balance_of(owner))
 
 
-def name_read(token: bytes) -> Read:
+def symbol_read(token: bytes) -> Read:
     """Return the read of a token's symbol."""
     return Read(token, calldata("symbol()"))
 
 
-def name_of(data: bytes) -> str:
+def symbol_of(data: bytes) -> str:
     """Return a token's symbol in ASCII; old tokens return 32 bytes, and some return nothing."""
     try:
         text = answers(("string",), data)[0] if len(data) > 32 else data.rstrip(b"\0").decode()
     except ValueError:
         return ""
     plain = "".join(letter for letter in str(text) if letter.isascii() and letter.isprintable())
-    return plain[:LONGEST]
+    return plain[:MAX_SYMBOL_LENGTH]
 
 
 def price_read(oracle: bytes, token: bytes) -> Read:
@@ -36,7 +36,7 @@ def price_read(oracle: bytes, token: bytes) -> Read:
     return Read(oracle, calldata("getAssetPrice(address)", token))
 
 
-class Names:
+class TokenMetadata:
     """Symbols and decimals of a chain's tokens; a duplicate symbol gets a suffix."""
 
     def __init__(self, chain: Chain) -> None:
@@ -46,22 +46,22 @@ class Names:
     def __contains__(self, token: bytes) -> bool:
         return token in self._known
 
-    async def learn(self, tokens: Iterable[bytes], at: BlockRef) -> None:
+    async def load(self, tokens: Iterable[bytes], at: BlockRef) -> None:
         """Read the tokens that are not known yet."""
         fresh = sorted(set(tokens).difference(self._known))
-        reads = [name_read(token) for token in fresh]
+        reads = [symbol_read(token) for token in fresh]
         reads += [Read(token, calldata("decimals()")) for token in fresh]
         found = await outputs(self._chain, reads, at)
         taken = {name for name, _ in self._known.values()}
         for place, token in enumerate(fresh):
-            text = name_of(found[place])
+            text = symbol_of(found[place])
             if not text or text in taken:
                 text = f"{text[:13]}-{token.hex()[:6]}"
             taken.add(text)
             decimals = int.from_bytes(found[len(fresh) + place][:32], "big")
             self._known[token] = text, min(decimals, 36)
 
-    def text(self, token: bytes) -> str:
+    def symbol(self, token: bytes) -> str:
         """Return a token's name."""
         return self._known[token][0]
 

@@ -24,12 +24,12 @@ _HOP = 23
 
 @dataclass(frozen=True, slots=True)
 class Dex:
-    """One deployment; `newer` is true if its router is a SwapRouter02."""
+    """One deployment; `is_router02` is true if its router is a SwapRouter02."""
 
     chain: ChainId
     router: bytes
     quoter: bytes
-    newer: bool = False
+    is_router02: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -71,14 +71,14 @@ def quote_reads(dex: Dex, path: bytes, sizes: Sequence[int]) -> tuple[Read, ...]
     return tuple(Read(dex.quoter, calldata(_QUOTE, path, size)) for size in sizes)
 
 
-def quoted(data: bytes) -> int:
+def quoted_amount(data: bytes) -> int:
     """Return the amount in a quoter's response, or 0 if the quote failed."""
     return int.from_bytes(data[:32], "big")
 
 
-def best(paths: Sequence[bytes], responses: Sequence[bytes]) -> bytes:
+def best_path(paths: Sequence[bytes], responses: Sequence[bytes]) -> bytes:
     """Return the path with the highest proceeds, or an empty one if every quote failed."""
-    proceeds, path = max(zip(map(quoted, responses), paths, strict=True), default=(0, b""))
+    proceeds, path = max(zip(map(quoted_amount, responses), paths, strict=True), default=(0, b""))
     return path if proceeds else b""
 
 
@@ -94,17 +94,17 @@ def depth_of(
     for size, amount in zip(sizes, proceeds, strict=True):
         if not amount:
             break
-        worth = size * sold.price * 10**bought.decimals
+        value = size * sold.price * 10**bought.decimals
         received = amount * bought.price * 10**sold.decimals
-        worst = max(worst, PPM - received * PPM // worth if worth else 0)
+        worst = max(worst, PPM - received * PPM // value if value else 0)
         points.append((size, worst))
     return tuple(points)
 
 
-def swap(dex: Dex, path: bytes, amount: int, least: int, recipient: bytes, until_s: int) -> Call:
-    """Return the call that sells an amount along a path for at least `least`."""
-    if dex.newer:
-        data = calldata(_SWAP02, (path, recipient, amount, least))
+def swap(dex: Dex, path: bytes, amount: int, min_out: int, recipient: bytes, until_s: int) -> Call:
+    """Return the call that sells an amount along a path for at least `min_out`."""
+    if dex.is_router02:
+        data = calldata(_SWAP02, (path, recipient, amount, min_out))
     else:
-        data = calldata(_SWAP, (path, recipient, until_s, amount, least))
+        data = calldata(_SWAP, (path, recipient, until_s, amount, min_out))
     return Call(dex.chain, dex.router, data)

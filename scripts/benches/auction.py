@@ -178,13 +178,13 @@ async def member(
     core = Consensus(committee, index, signer, application, log, timing)
 
     def say(kind: bytes, body: bytes) -> None:
-        bid_pool.take(kind + body)
+        bid_pool.add(kind + body)
         if kind == REVEAL:
             application.offer(body)
         network.publish(Topic.BIDS, kind + body)
 
     def take(peer: bytes, frame: bytes) -> Verdict:
-        reason = bid_pool.take(frame)
+        reason = bid_pool.add(frame)
         if reason is not None:
             return verdict_of(reason)
         if frame[:1] == REVEAL:
@@ -228,7 +228,7 @@ async def member(
         tick = timing.tick_at(time.time()) + 1
         while True:
             await trio.sleep(max(0.0, timing.start_of(tick) - time.time()))
-            commitments, reveals = bid_pool.seen()
+            commitments, reveals = bid_pool.report()
             body = replace(
                 world.observed(tick)[index].body, commitments=commitments, reveals=reveals
             )

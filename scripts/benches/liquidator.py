@@ -65,7 +65,7 @@ class CrowdRpc:
     """Replaces synthetic addresses in calls by real ones."""
 
     def __init__(self, made: Lending) -> None:
-        self._rpc, self._people = made.shop.anvil.rpc, made.shop.people
+        self._rpc, self._people = made.harness.anvil.rpc, made.harness.people
         self.call = self._rpc.call
 
     def _real(self, found: re.Match[str]) -> str:
@@ -165,7 +165,7 @@ class Market:
 
     async def change_position(self) -> None:
         """Queue a deposit of collateral for a real borrower."""
-        made, user = self.made, self.made.shop.people[BUSY]
+        made, user = self.made, self.made.harness.people[BUSY]
         if self.morpho:
             first = self.morpho[0]
             await self.send(first.blue, "supplyCollateral", first.market, 10**15, user, b"")
@@ -174,8 +174,8 @@ class Market:
 
     async def send(self, contract: Any, *call: Any, sender: str = "") -> None:
         """Queue a transaction for the next block."""
-        sent = {"from": sender or self.made.shop.me, "to": contract.address, "gas": hex(10**6)}
-        await self.made.shop.anvil.rpc.call(
+        sent = {"from": sender or self.made.harness.me, "to": contract.address, "gas": hex(10**6)}
+        await self.made.harness.anvil.rpc.call(
             "eth_sendTransaction", [sent | {"data": contract.data(*call)}]
         )
 
@@ -191,18 +191,27 @@ class Market:
                     await self.change_position()
                 if self.relay is not None:
                     await self.relay.forward()
-                await made.shop.anvil.mine()
+                await made.harness.anvil.mine()
 
     async def fall(self, dollars: int, *also: tuple[Any, ...]) -> tuple[float, int]:
         """Move the oracle and the pool in the next block; return that block's time and number."""
-        made, anvil = self.made, self.made.shop.anvil
+        made, anvil = self.made, self.made.harness.anvil
         async with self.turn:
             self.dollars = dollars
             await self.set_price(dollars * E8)
             root = int(
                 (dollars * USD / ETHER) ** (0.5 if made.weth.raw < made.usdc.raw else -0.5) * 2**96
             )
-            swap = (made.weth.address, made.usdc.address, 500, made.shop.me, 2**40, 10**30, 0, root)
+            swap = (
+                made.weth.address,
+                made.usdc.address,
+                500,
+                made.harness.me,
+                2**40,
+                10**30,
+                0,
+                root,
+            )
             await self.send(made.dex.router, "exactInputSingle", swap)
             for call in also:
                 await self.send(*call)
@@ -216,13 +225,13 @@ class Market:
         """Store the crowd's positions, as a first scan would have."""
         settings = config.load(home)
         (spec,) = venues_of(settings.venues, "keeper.toml")
-        chain = EvmChain(CHAIN, [self.made.shop.anvil.url])
+        chain = EvmChain(CHAIN, [self.made.harness.anvil.url])
         venue, head = (
             cast(IndexedVenue, await open_venue(spec, chain, bytes(20))),
             await chain.head(),
         )
         ids = [each.id for each in self.morpho[1:]] or [b""]
-        models = [ids[0] + bytes.fromhex(self.made.shop.people[who][2:]) for who in (FAR, NEAR)]
+        models = [ids[0] + bytes.fromhex(self.made.harness.people[who][2:]) for who in (FAR, NEAR)]
         await venue.refresh(models, BlockReader(chain, head))
         await chain.aclose()
         far, near = map(venue.book.packed, models)
@@ -239,7 +248,7 @@ class Market:
     @asynccontextmanager
     async def keeper(self, count: int, relay_url: str = "") -> AsyncIterator[Running]:
         """Run a live keeper until it has the whole crowd in its book."""
-        anvil = self.made.shop.anvil
+        anvil = self.made.harness.anvil
         profile = load("alchemy-paid")
         provider = TimingProvider(profile, cast(Rpc, CrowdRpc(self.made)))
         provider.polls = []
@@ -273,34 +282,34 @@ class Market:
 
 async def aave_loans(made: Lending) -> None:
     """List twelve more reserves, and open the real accounts' loans."""
-    shop, aave = made.shop, made.aave
-    others = [await shop.token(f"C{number}", 18) for number in range(12)]
+    harness, aave = made.harness, made.aave
+    others = [await harness.token(f"C{number}", 18) for number in range(12)]
     for token in others:
-        await aave.list_reserve(token, await shop.feed(2_000 * E8), (8_000, 8_300, 10_500))
+        await aave.list_reserve(token, await harness.feed(2_000 * E8), (8_000, 8_300, 10_500))
     debts = {FAR: 6_000, NEAR: 15_000, FIRST: 15_900, SECOND: 15_000, BUSY: 1_000}
     for who, debt in debts.items():
         held = others[0] if who in (FAR, NEAR) else made.weth
-        await aave.borrow(shop.people[who], held, 10 * ETHER, made.usdc, debt * USD)
+        await aave.borrow(harness.people[who], held, 10 * ETHER, made.usdc, debt * USD)
 
 
 async def morpho_loans(made: Lending) -> list[Morpho]:
     """Create Morpho Blue's markets, and open the real accounts' loans."""
-    shop = made.shop
-    first = await deploy_morpho(shop, made.usdc, made.weth, 10**6 * USD, CACHE)
+    harness = made.harness
+    first = await deploy_morpho(harness, made.usdc, made.weth, 10**6 * USD, CACHE)
     await first.price(ETHER, 2_000 * USD)
     for who, debt in {FIRST: 16_500, SECOND: 15_000, BUSY: 1_000}.items():
-        await first.borrow(shop.people[who], 10 * ETHER, debt * USD)
-    await made.usdc.tx("mint", shop.me, MORPHO_MARKETS * 10**6 * USD)
+        await first.borrow(harness.people[who], 10 * ETHER, debt * USD)
+    await made.usdc.tx("mint", harness.me, MORPHO_MARKETS * 10**6 * USD)
     await made.weth.tx("approve", first.blue.address, MAX_UINT)
     markets = [first]
     for number in range(1, MORPHO_MARKETS):
-        oracle = await shop.copied(first.oracle, f"0x{0xABC000 + number:040x}", slots=1)
+        oracle = await harness.copied(first.oracle, f"0x{0xABC000 + number:040x}", slots=1)
         params = (*first.market[:2], oracle.address, *first.market[3:])
         markets.append(replace(first, oracle=oracle, market=params))
         await first.blue.tx("createMarket", params)
-        await first.blue.tx("supply", params, 10**6 * USD, 0, shop.me, b"")
+        await first.blue.tx("supply", params, 10**6 * USD, 0, harness.me, b"")
         for who, debt in {FAR: 6_000, NEAR: 16_000}.items():
-            await markets[-1].borrow(shop.people[who], 10 * ETHER, debt * USD)
+            await markets[-1].borrow(harness.people[who], 10 * ETHER, debt * USD)
     return markets
 
 
@@ -310,17 +319,17 @@ async def market(block_s: float, *, morpho: bool = False) -> AsyncIterator[Marke
     row = section_of(PLACE)
     extra = ("--number", str(row["first_block"]))
     async with lending(ensure_anvil(CACHE), CHAIN, row, extra=extra) as made:
-        shop = made.shop
+        harness = made.harness
         markets = await morpho_loans(made) if morpho else []
         if not morpho:
             await aave_loans(made)
         for token in (made.weth, made.usdc):
-            await token.tx("mint", shop.me, 10**31)
+            await token.tx("mint", harness.me, 10**31)
             await token.tx("approve", made.dex.router.address, MAX_UINT)
         call = close_contract.deploy(CHAIN)
-        await shop.send("0x" + call.to.hex(), "0x" + call.data.hex())
-        await shop.anvil.mine(700)
-        await shop.anvil.rpc.call("evm_setAutomine", [False])
+        await harness.send("0x" + call.to.hex(), "0x" + call.data.hex())
+        await harness.anvil.mine(700)
+        await harness.anvil.rpc.call("evm_setAutomine", [False])
         with TemporaryDirectory() as folder:
             async with trio.open_nursery() as nursery:
                 running = Market(made, Path(folder), block_s, trio.Lock(), morpho=markets)
@@ -389,8 +398,8 @@ async def memory(count: int = 1_000_000) -> None:
 async def lost_race() -> None:
     """Count the blocks from a rival's liquidation to this keeper's next one, through a relay."""
     async with market(2) as chain:
-        made, rpc = chain.made, chain.made.shop.anvil.rpc
-        relay, people = PrivateRelay(rpc), made.shop.people
+        made, rpc = chain.made, chain.made.harness.anvil.rpc
+        relay, people = PrivateRelay(rpc), made.harness.people
         async with serve(relay) as url, chain.keeper(100, url):
             await trio.sleep(4)
             await chain.fall(1_890)

@@ -196,7 +196,7 @@ async def alone(folder: Path, receiver: Receiver) -> bool:
         for anvil in anvils:
             for who in (urgent, purse):
                 await anvil.rpc.call("anvil_setBalance", [who, hex(100 * ETHER)])
-        borrower = stage.shop.people[GUARDED]
+        borrower = stage.harness.people[GUARDED]
         for anvil in anvils:
             await command(home, "venue", "deploy-helper", "--chain", str(anvil.chain))
         words = ("--venue", "aave0", "--floor", "1.25", "--target", "1.3")

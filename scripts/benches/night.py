@@ -56,7 +56,7 @@ async def keeper(
     name = f"{plan.replace('-', '_')}_{len(owners)}"
     home, port = folder / name, free_port()
     base, arbitrum = (
-        Provider(load(plan), stage.shops[chain].anvil.rpc) for chain in (BASE, ARBITRUM)
+        Provider(load(plan), stage.harnesses[chain].anvil.rpc) for chain in (BASE, ARBITRUM)
     )
     async with serve(base) as first, serve(arbitrum) as second:
         rpc = f"--rpc=base={first}", f"--rpc=arbitrum={second}"
@@ -116,13 +116,13 @@ async def idle(keepers: Sequence[Keeper]) -> list[bool]:
 
 async def rescue(stage: Stage, keepers: Sequence[Keeper]) -> list[bool]:
     """Let the price fall to a health factor of 1.21, and count the round trips of each rescue."""
-    rpc = stage.shops[BASE].anvil.rpc
+    rpc = stage.harnesses[BASE].anvil.rpc
     await rpc.call("evm_setIntervalMining", [0])
     async with trio.open_nursery() as nursery:
         nursery.start_soon(stage.price, 1_750)
         await trio.sleep(0.3)
         fell = trio.current_time()  # taken before the block, so that no round trip is missed
-        await stage.shops[BASE].anvil.mine()
+        await stage.harnesses[BASE].anvil.mine()
         await rpc.call("evm_setIntervalMining", [2])
     took: dict[str, float] = {}
     while len(took) < len(keepers) and trio.current_time() - fell < RESCUE_S:

@@ -160,7 +160,7 @@ class Bank:
 
     async def submit(self, intent: Intent, *, settled: bool = True) -> TaskOutcome:
         assert not settled
-        assert intent.lane is SenderRole.SETTLEMENT
+        assert intent.role is SenderRole.SETTLEMENT
         await trio.lowlevel.checkpoint()
         self.sent.append(intent)
         if self.fail is not None:
@@ -335,7 +335,7 @@ async def test_funds_reserved_by_other_components_are_not_spent(net: Net) -> Non
     bank, host, place = Bank(net), Host(FREE), (net.worlds[1].chain, USDC)
     leaving = {place: net.held(1, "bob") - 98 * USD}
     filler = make_filler(net, bank, host)
-    filler.spoken_for = lambda: leaving
+    filler.reserved_elsewhere = lambda: leaving
     async with trio.open_nursery() as nursery:
         nursery.start_soon(filler.run)
         await follow(net, filler, LAG + 2)

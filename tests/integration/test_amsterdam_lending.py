@@ -41,15 +41,18 @@ NEW_HOLDER = "0x" + "77" * 20
 
 async def across_deposit(world, sender):
     """Return the approval and the deposit of a transfer over Across."""
-    chain, usdc = world.shop.anvil.chain, world.usdc.raw
-    ends = [AcrossEnd(chain, (await spoke(world.shop)).raw, usdc), AcrossEnd(10, bytes(20), usdc)]
+    chain, usdc = world.harness.anvil.chain, world.usdc.raw
+    ends = [
+        AcrossEnd(chain, (await spoke(world.harness)).raw, usdc),
+        AcrossEnd(10, bytes(20), usdc),
+    ]
     timing = LaneTiming(5_000, 20_000)
     across = Across(symbol("USDC"), ends, 0, 1_000, 600, verifier=bytes(32), timing=timing)
     return across.sends(Crossing(chain, 10, symbol("USDC")), 100 * USD, sender, sender, LaneTerms())
 
 
 async def conditional_repayment(world, debtor):
-    chain, helper = world.shop.anvil.chain, await world.shop.own(repay_helper.NAME)
+    chain, helper = world.harness.anvil.chain, await world.harness.own(repay_helper.NAME)
     pool, usdc = world.aave.pool.raw, world.usdc.raw
     data = repay_helper.repay_aave(chain, pool, debtor, usdc, USD, 2_000_000).data
     call = BridgeCall(chain, helper.raw, data)
@@ -58,13 +61,13 @@ async def conditional_repayment(world, debtor):
 
 async def cctp_transfer(world):
     """Return the receipts of a burn and of its delivery, on the devnet's stand-in for CCTP."""
-    shop, key = world.shop, b"\x07" * 32
-    token = await shop.own("DevToken", "USDC", "USDC", 6)
+    harness, key = world.harness, b"\x07" * 32
+    token = await harness.own("DevToken", "USDC", "USDC", 6)
     attester = "0x" + address_of(key).hex()
-    here, there = [await shop.own("DevCctp", at, token.address, attester) for at in (0, 1)]
+    here, there = [await harness.own("DevCctp", at, token.address, attester) for at in (0, 1)]
     await here.tx("addRemoteTokenMessenger", 1, word(there.raw))
     await there.tx("addRemoteTokenMessenger", 0, word(here.raw))
-    await token.tx("mint", shop.me, 2 * USD)
+    await token.tx("mint", harness.me, 2 * USD)
     await token.tx("approve", here.address, USD)
     recipient = word(bytes.fromhex(NEW_HOLDER[2:]))
     burn = await here.tx("depositForBurn", USD, 1, recipient, token.address, bytes(32), 100, FAST)
@@ -77,35 +80,35 @@ async def cctp_transfer(world):
 
 async def test_the_lending_helpers_work_under_amsterdam(anvil_binary):
     async with lending(anvil_binary) as world:
-        await regular_blocks(world.shop.anvil)
-        shop, pool, sent = world.shop, world.aave.pool.address, {}
-        owner, guard = shop.people[OWNER], shop.people[GUARD]
+        await regular_blocks(world.harness.anvil)
+        harness, pool, sent = world.harness, world.aave.pool.address, {}
+        owner, guard = harness.people[OWNER], harness.people[GUARD]
         await world.aave.borrow(owner, world.weth, 10 * ETHER, world.usdc, 15_500 * USD)
         share = await world.aave.share(world.weth)
         swap = (await world.dex.pool(world.weth, world.usdc)).address
         await world.fall(1_900)
 
-        unwind = await shop.own("Unwind", pool)
+        unwind = await harness.own("Unwind", pool)
         signed = await signed_by(world, OWNER, order_of(world, OWNER), unwind)
-        await shop.send(share.address, "0x" + permit_call(signed).hex(), guard)
+        await harness.send(share.address, "0x" + permit_call(signed).hex(), guard)
         args = (signed.order.row(), signed.signature, 500 * USD, (swap, b""))
         sent["Unwind"] = await unwind.tx("unwind", *args, sender=guard)
 
-        unwind = await shop.own("UnwindV2", pool)
+        unwind = await harness.own("UnwindV2", pool)
         await share.tx("approve", unwind.address, 2**255, sender=owner)
         signed = await signed_by(world, OWNER, v2_order(world), unwind)
         args = (signed.order.row(), signed.signature, 500 * USD, (swap, b"", True), b"")
         sent["UnwindV2"] = await unwind.tx("unwind", *args, sender=guard)
 
-        repay = await shop.own("Repay", pool)
-        await world.usdc.tx("mint", shop.me, 100 * USD)
+        repay = await harness.own("Repay", pool)
+        await world.usdc.tx("mint", harness.me, 100 * USD)
         await world.usdc.tx("approve", repay.address, 100 * USD)
         before, debtor = await world.aave.health(owner), word(bytes.fromhex(owner[2:]))
         sent["Repay"] = await repay.tx("deposit_for", debtor, world.usdc.address, 100 * USD)
         assert await world.aave.health(owner) > before
 
         await world.fall(1_750)
-        close = await shop.own("Close")
+        close = await harness.own("Close")
         job = (pool, owner, world.usdc.address, world.weth.address, 5_000 * USD)
         path = world.weth.raw + (500).to_bytes(3, "big") + world.usdc.raw
         sale = (world.dex.router02.address, True, path)
@@ -119,12 +122,12 @@ async def test_the_lending_helpers_work_under_amsterdam(anvil_binary):
         }
         for name, calls in sequences.items():
             sent["approval"], sent[name] = [
-                await shop.send(to_checksum_address(call.to), "0x" + call.data.hex(), guard)
+                await harness.send(to_checksum_address(call.to), "0x" + call.data.hex(), guard)
                 for call in calls
             ]
         sent["burn"], sent["delivery"] = await cctp_transfer(world)
 
-        used = await under_both(shop.anvil, sent)
+        used = await under_both(harness.anvil, sent)
     increase = {name: amsterdam - osaka for name, (osaka, amsterdam) in used.items()}
     assert min(increase.values()) > 0
     assert_figures(CallKind.APPROVAL, *used["approval"])
@@ -140,8 +143,8 @@ async def test_the_lending_helpers_work_under_amsterdam(anvil_binary):
 async def test_the_guards_dependent_calls_get_enough_gas_under_amsterdam(anvil_binary):
     """The limit that follows from the simulated sequence is enough."""
     async with lending(anvil_binary) as world:
-        shop, pool, chain = world.shop, world.aave.pool, world.shop.anvil.chain
-        owner, guard = shop.people[OWNER], shop.people[GUARD]
+        harness, pool, chain = world.harness, world.aave.pool, world.harness.anvil.chain
+        owner, guard = harness.people[OWNER], harness.people[GUARD]
         debtor, sender, usdc = bytes.fromhex(owner[2:]), bytes.fromhex(guard[2:]), world.usdc.raw
         await world.aave.borrow(owner, world.weth, 10 * ETHER, world.usdc, 15_500 * USD)
         await world.usdc.tx("mint", guard, 1_000 * USD)
@@ -152,10 +155,10 @@ async def test_the_guards_dependent_calls_get_enough_gas_under_amsterdam(anvil_b
         direct = BridgeCall(chain, pool.raw, data)
         conditional = await conditional_repayment(world, debtor)
         deposit = await across_deposit(world, sender)
-        unwind = await shop.own("Unwind", pool.address)
+        unwind = await harness.own("Unwind", pool.address)
         signed = await signed_by(world, OWNER, order_of(world, OWNER), unwind)
         swap = (await world.dex.pool(world.weth, world.usdc)).raw
-        block = await shop.anvil.rpc.call("eth_getBlockByNumber", ["latest", False])
+        block = await harness.anvil.rpc.call("eth_getBlockByNumber", ["latest", False])
         at = 0, int(block["number"], 16) + 1, int(block["timestamp"], 16) + 1
         sequences = {
             "repayment": [*approvals(direct, usdc, 1, USD), direct],
@@ -173,7 +176,7 @@ async def test_the_guards_dependent_calls_get_enough_gas_under_amsterdam(anvil_b
 
         with node_process() as process:
             machine = Machine(process, "amsterdam", chain)
-            await replay_on(machine, shop.anvil)
+            await replay_on(machine, harness.anvil)
             for name, calls in sequences.items():
                 whole = in_sequence(sender, calls)
                 estimate = machine.estimate(transaction(whole.sender, whole, whole.code))

@@ -14,7 +14,7 @@ from typer.testing import CliRunner
 
 from keeper.bridges.ccip.config_checks import CcipEnd
 from keeper.bridges.ccip.lane import Ccip
-from keeper.bridges.port import BridgeCall, LaneTerms, Stage, Transfer, lane_of, step_sends
+from keeper.bridges.port import BridgeCall, LaneTerms, Stage, Transfer, build_lane, step_calls
 from keeper.bridges.reader import read_lanes
 from keeper.cli.main import app
 from keeper.common.hashing import keccak
@@ -48,7 +48,7 @@ ONE = 10**6
 
 
 def person(end: End, place: int) -> tuple[str, bytes]:
-    text = end.site.shop.people[place]
+    text = end.site.harness.people[place]
     return text, bytes.fromhex(text[2:])
 
 
@@ -63,7 +63,7 @@ def sends(world: Pooled, place: int, amount: int, terms: LaneTerms) -> tuple[Bri
             ("recipient", person(end, BOB)[1]),
         ),
     )  # fmt: skip
-    return step_sends([world.route], step, person(end, ALICE)[1], terms, 10**18)
+    return step_calls([world.route], step, person(end, ALICE)[1], terms, 10**18)
 
 
 async def move(world: Pooled, place: int, amount: int, sender: int = ALICE) -> Transfer:
@@ -204,7 +204,7 @@ async def test_the_quoted_capacity_equals_that_of_the_real_pools(
         assert (await world.terms(0)).capacity == 0
         chains = {chain: end.site.chain for chain, end in world.ends.items()}
         (lane, _), _ = await read_lanes(chains, [world.route])
-        assert (lane.room, lane.cursed) == (0, False)
+        assert (lane.available, lane.cursed) == (0, False)
 
 
 def plan(lanes: list[Lane]) -> Quote:
@@ -224,7 +224,7 @@ async def test_a_cursed_lane_sends_nothing_and_the_next_plan_goes_elsewhere(
         out, back = world.route.crossings()
 
         async def lanes() -> list[Lane]:
-            return [detour, lane_of(world.route, out, await world.terms(0))]
+            return [detour, build_lane(world.route, out, await world.terms(0))]
 
         before = plan(await lanes())
         assert [hop.edge.way for hop in before.hops] == (await lanes())[1:]
@@ -234,7 +234,7 @@ async def test_a_cursed_lane_sends_nothing_and_the_next_plan_goes_elsewhere(
             for place, crossing in enumerate((out, back)):
                 terms = await world.terms(place)
                 assert terms.fault == f"cursed on chain {chain}"
-                assert lane_of(world.route, crossing, terms).cursed
+                assert build_lane(world.route, crossing, terms).cursed
             with pytest.raises(ValueError, match="must not be used: cursed"):
                 sends(world, 0, 100 * ONE, await world.terms(0))
             after = plan(await lanes())
@@ -250,7 +250,7 @@ async def test_a_misconfigured_lane_is_cursed(anvil_binary: Path) -> None:
     async with pooled(anvil_binary) as world:
         await mint(world, 100 * ONE)
         await deliver(world, await move(world, 0, 50 * ONE))
-        rpcs = [end.site.shop.anvil.rpc for end in world.ends.values()]
+        rpcs = [end.site.harness.anvil.rpc for end in world.ends.values()]
         for change, fault, both in _changes(world):
             assert [(await world.terms(place)).fault for place in (0, 1)] == ["", ""]
             marks = [await rpc.call("evm_snapshot", []) for rpc in rpcs]
@@ -264,11 +264,11 @@ async def test_a_misconfigured_lane_is_cursed(anvil_binary: Path) -> None:
 def _changes(world: Pooled) -> list[tuple[Callable[[], Awaitable[Any]], str, bool]]:
     """Return what owners can do, what it does to the way out, and whether to the way back too."""
     home, away = world.ends[HOME].parts, world.ends[AWAY].parts
-    shop = world.ends[HOME].site.shop
-    stranger = shop.web3.to_checksum_address("0x" + "66" * 20)
+    harness = world.ends[HOME].site.harness
+    stranger = harness.web3.to_checksum_address("0x" + "66" * 20)
     word = encode(["address"], [stranger])
     to_home, to_away = selector(HOME), selector(AWAY)
-    signers = [shop.web3.to_checksum_address("0x" + one.hex()) for one in COMMITTEE.signers]
+    signers = [harness.web3.to_checksum_address("0x" + one.hex()) for one in COMMITTEE.signers]
     resolver = away["resolver"].address
 
     def does(who: Contract, name: str, *args: Any) -> Callable[[], Awaitable[Any]]:
@@ -361,14 +361,14 @@ async def test_lanes_are_shown_and_routed_over_as_the_contracts_have_them(
     anvil_binary: Path, tmp_path: Path
 ) -> None:
     async with pooled(anvil_binary) as world:
-        urls = {chain: end.site.shop.anvil.url for chain, end in world.ends.items()}
+        urls = {chain: end.site.harness.anvil.url for chain, end in world.ends.items()}
         write_home(tmp_path, VERIFIER, urls, {"usdc": section(world.route)})
         await world.limit(HOME, out=(True, 500 * ONE, 0))
         graph = tmp_path / "graph.json"
 
         async def shown(*words: str) -> str:
             for end in world.ends.values():
-                await end.site.shop.anvil.mine(3)
+                await end.site.harness.anvil.mine(3)
             run = partial(CliRunner().invoke, app, ["route", *words])
             done = await trio.to_thread.run_sync(run)
             assert done.exit_code == 0, done.output

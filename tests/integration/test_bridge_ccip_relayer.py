@@ -10,7 +10,7 @@ import trio
 
 from keeper.bridges.ccip.calls import send as ccip_send
 from keeper.bridges.ccip.committee import CCIP_FRAME
-from keeper.bridges.hyperlane.multisig import FRAME
+from keeper.bridges.hyperlane.multisig import HYPERLANE_FRAME
 from keeper.bridges.message import ccip_extra_args
 from keeper.bridges.port import BridgeCall, Stage, Transfer
 from keeper.common.errors import ConfigError
@@ -44,7 +44,7 @@ ONE = 10**DECIMALS
 
 async def mint(world: Pooled, amount: int) -> str:
     home = world.ends[HOME]
-    alice = home.site.shop.people[ALICE]
+    alice = home.site.harness.people[ALICE]
     await home.parts["token"].tx("mint", amount, sender=alice)
     return alice
 
@@ -53,7 +53,7 @@ async def send(world: Pooled, place: int, amount: int) -> Transfer:
     """Move what Alice has to herself on the other chain."""
     crossing = world.route.crossings()[place]
     site = world.ends[crossing.origin].site
-    alice = site.shop.people[ALICE]
+    alice = site.harness.people[ALICE]
     raw = bytes.fromhex(alice[2:])
     order = world.route.sends(crossing, amount, raw, raw, await world.terms(place))
     receipts = await site.run(order, alice)
@@ -159,7 +159,7 @@ class Purse:
         self.paid.append(intent)
         site = self._world.ends[intent.chain].site
         one = BridgeCall(intent.chain, intent.to, intent.data, intent.value)
-        done = await site.attempt(one, site.shop.people[self._me])
+        done = await site.attempt(one, site.harness.people[self._me])
         return SimpleNamespace(succeeded=done.succeeded)
 
 
@@ -210,7 +210,7 @@ async def test_a_node_takes_frames_of_either_kind_and_refuses_a_chain_it_does_no
         node = node_of(world, KEYS[0], None, None)
         odd = world.route.ends[0].selector.to_bytes(8, "big") + bytes(CCIP_FRAME - 8)
         assert node.take(b"peer", odd) == Ignore(Reason.BAD_SIGNATURE)
-        assert node.take(b"peer", bytes(FRAME)) == ACCEPT
+        assert node.take(b"peer", bytes(HYPERLANE_FRAME)) == ACCEPT
         crippled = replace(world, ends={HOME: world.ends[HOME]})
         with pytest.raises(ConfigError, match=f"names chain {AWAY}, which the network"):
             node_of(crippled, KEYS[0], None, None)

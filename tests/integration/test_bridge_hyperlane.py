@@ -10,7 +10,7 @@ import trio
 from keeper.bridges.hyperlane.lane import Hyperlane, process
 from keeper.bridges.hyperlane.multisig import MessageTree, metadata_of
 from keeper.bridges.message import checkpoint_digest
-from keeper.bridges.port import BridgeCall, Stage, Transfer, lane_of, step_sends
+from keeper.bridges.port import BridgeCall, Stage, Transfer, build_lane, step_calls
 from keeper.bridges.reader import read_lanes
 from keeper.common.abi import answers, calldata, word
 from keeper.common.ecdsa import sign
@@ -39,7 +39,7 @@ ALICE, BOB = 5, 6
 
 
 def raw(site: Site, person: int) -> bytes:
-    return bytes.fromhex(site.shop.people[person][2:])
+    return bytes.fromhex(site.harness.people[person][2:])
 
 
 async def send(world: Bridged, place: int, amount: int, sender: int, to: int) -> Transfer:
@@ -54,8 +54,8 @@ async def send(world: Bridged, place: int, amount: int, sender: int, to: int) ->
         ),
     )  # fmt: skip
     terms = await world.terms(place)
-    sends = step_sends([route], step, raw(site, sender), terms, 10**18)
-    receipts = await site.run(sends, site.shop.people[sender])
+    sends = step_calls([route], step, raw(site, sender), terms, 10**18)
+    receipts = await site.run(sends, site.harness.people[sender])
     (transfer,) = route.sent(crossing, receipts[-1].logs)
     assert (transfer.amount, transfer.recipient) == (amount, raw(site, to))
     return transfer
@@ -80,7 +80,7 @@ async def test_the_real_multisig_takes_t_ordered_signatures_and_nothing_less(
 ) -> None:
     async with bridged(anvil_binary) as world:
         there = world.sites[AWAY]
-        await world.token.tx("mint", 10**12, sender=world.sites[HOME].shop.people[ALICE])
+        await world.token.tx("mint", 10**12, sender=world.sites[HOME].harness.people[ALICE])
         transfer = await send(world, 0, 10**9, ALICE, BOB)
         first, second, third, fourth = KEYS
         stranger = keccak(b"stranger")
@@ -144,16 +144,16 @@ async def arrival(world: Bridged, transfer: Transfer) -> None:
 
 async def test_keepers_relay_a_warp_transfer_in_both_directions(anvil_binary: Path) -> None:
     async with bridged(anvil_binary) as world, bridge_relayers(world, frozenset({1})):
-        shop = world.sites[HOME].shop
-        await world.token.tx("mint", 250_000 * 10**6, sender=shop.people[ALICE])
+        harness = world.sites[HOME].harness
+        await world.token.tx("mint", 250_000 * 10**6, sender=harness.people[ALICE])
         out = await send(world, 0, 250_000 * 10**6, ALICE, BOB)
         await arrival(world, out)
-        assert await world.synthetic.call("balanceOf", shop.people[BOB]) == 250_000 * 10**6
+        assert await world.synthetic.call("balanceOf", harness.people[BOB]) == 250_000 * 10**6
         assert (await world.terms(1)).capacity == 250_000 * 10**6
         back = await send(world, 1, 100_000 * 10**6, BOB, ALICE)
         await arrival(world, back)
-        assert await world.token.call("balanceOf", shop.people[ALICE]) == 100_000 * 10**6
-        assert await world.synthetic.call("balanceOf", shop.people[BOB]) == 150_000 * 10**6
+        assert await world.token.call("balanceOf", harness.people[ALICE]) == 100_000 * 10**6
+        assert await world.synthetic.call("balanceOf", harness.people[BOB]) == 150_000 * 10**6
         assert (await world.terms(1)).capacity == 150_000 * 10**6
 
 
@@ -162,7 +162,7 @@ async def test_delivery_needs_the_threshold_and_foreign_messages_are_not_signed(
 ) -> None:
     async with bridged(anvil_binary) as world:
         site = world.sites[HOME]
-        await world.token.tx("mint", 10**9, sender=site.shop.people[ALICE])
+        await world.token.tx("mint", 10**9, sender=site.harness.people[ALICE])
         mailbox = site.parts["mailbox"]
         foreign = calldata("dispatch(uint32,bytes32,bytes)", AWAY, word(raw(site, BOB)), b"hi")
         await site.run([BridgeCall(HOME, mailbox.raw, foreign, 10**18)])
@@ -179,14 +179,14 @@ async def test_delivery_needs_the_threshold_and_foreign_messages_are_not_signed(
 
 async def test_lanes_combine_contract_state_and_observed_transfers(anvil_binary: Path) -> None:
     async with bridged(anvil_binary) as world:
-        await world.token.tx("mint", 10**12, sender=world.sites[HOME].shop.people[ALICE])
+        await world.token.tx("mint", 10**12, sender=world.sites[HOME].harness.people[ALICE])
         await send(world, 0, 10**9, ALICE, BOB)
         chains = {chain: site.chain for chain, site in world.sites.items()}
         for site in world.sites.values():
-            await site.shop.anvil.mine(2)
+            await site.harness.anvil.mine(2)
         out, back = world.route.crossings()
         (first, _), (second, _) = await read_lanes(chains, [world.route])
-        assert (second.room, first.p95_ms) == (10**9, 60_000)
+        assert (second.available, first.p95_ms) == (10**9, 60_000)
         slow = LaneHistory(tuple(SeenDelivery(0, 90_000) for _ in range(20)), 5 * 10**8, 10**7)
         seen = {
             (world.route.address(out), out): slow,
@@ -203,21 +203,21 @@ async def test_a_misconfigured_route_is_cursed(anvil_binary: Path) -> None:
         good = await world.terms(0)
         assert good.fault == ""
         assert good.value > 0
-        lane = lane_of(world.route, world.route.crossings()[0], good)
+        lane = build_lane(world.route, world.route.crossings()[0], good)
         assert (lane.verifier, lane.cursed) == (VERIFIER, False)
         modules = site.parts["modules"]
-        one = site.shop.web3.to_checksum_address("0x" + "11" * 20)
+        one = site.harness.web3.to_checksum_address("0x" + "11" * 20)
         await modules.tx("deploy(address[],uint8)", [one], 1)
         weak = await modules.call("getAddress(address[],uint8)", [one], 1)
         router = world.synthetic
         await router.tx(
-            "setInterchainSecurityModule(address)", site.shop.web3.to_checksum_address(weak)
+            "setInterchainSecurityModule(address)", site.harness.web3.to_checksum_address(weak)
         )
         bad = await world.terms(0)
         assert bad.fault == "another module checks its messages"
-        assert lane_of(world.route, world.route.crossings()[0], bad).cursed
+        assert build_lane(world.route, world.route.crossings()[0], bad).cursed
         assert (await world.terms(1)).fault == "", "the other direction is checked elsewhere"
-        odd = await world.sites[HOME].shop.token("USDT", 6)
+        odd = await world.sites[HOME].harness.token("USDT", 6)
         ends = [replace(world.route.end(HOME), token=odd.raw), world.route.end(AWAY)]
         other = Hyperlane(
             USDC, ends, world.route.validators, THRESHOLD, verifier=VERIFIER,

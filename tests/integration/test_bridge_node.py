@@ -10,7 +10,7 @@ import pytest
 import trio
 from typer.testing import CliRunner
 
-from keeper.bridges.hyperlane.multisig import FRAME
+from keeper.bridges.hyperlane.multisig import HYPERLANE_FRAME
 from keeper.bridges.port import LaneTerms, Stage
 from keeper.cli.main import app
 from keeper.common.errors import ConfigError
@@ -33,7 +33,7 @@ async def test_lanes_are_shown_as_the_contracts_have_them(
     async with bridged(anvil_binary) as world:
         home_of(world, tmp_path)
         for site in world.sites.values():
-            await site.shop.anvil.mine(3)
+            await site.harness.anvil.mine(3)
 
         async def shown(*options: str) -> str:
             words = ["route", "lanes", "--home", str(tmp_path), *options]
@@ -51,7 +51,7 @@ async def test_lanes_are_shown_as_the_contracts_have_them(
         graph.write_text(await shown("--json"))
         assert graph_of(graph.read_text(), "graph").lanes[0].bridge == world.route.ends[0].router
         await world.synthetic.tx("enrollRemoteRouter", CHAINS[0], b"\x66" * 32)
-        await world.sites[CHAINS[1]].shop.anvil.mine(3)
+        await world.sites[CHAINS[1]].harness.anvil.mine(3)
         assert [row["cursed"] for row in json.loads(await shown("--json"))["lanes"]] == [True, True]
 
 
@@ -62,7 +62,7 @@ async def test_keepers_over_gossip_deliver_a_transfer_once(anvil_binary: Path) -
         ports = free_ports(len(KEYS))
         executors = [await keeper(world, me, ports, nursery) for me in range(len(KEYS))]
         here, there = (world.sites[chain] for chain in CHAINS)
-        alice = here.shop.people[5]
+        alice = here.harness.people[5]
         await world.token.tx("mint", 10**9, sender=alice)
         terms: LaneTerms = await world.terms(0)
         crossing = world.route.crossings()[0]
@@ -78,7 +78,7 @@ async def test_keepers_over_gossip_deliver_a_transfer_once(anvil_binary: Path) -
                 await trio.lowlevel.checkpoint()
         assert await world.synthetic.call("balanceOf", alice) == 10**9
         counts = [
-            int(await there.shop.anvil.rpc.call(
+            int(await there.harness.anvil.rpc.call(
                 "eth_getTransactionCount", ["0x" + account.hex(), "latest"]
             ), 16)
             for account in executors
@@ -100,5 +100,5 @@ async def test_a_keeper_that_is_not_a_validator_relays_nothing(anvil_binary: Pat
         with pytest.raises(ConfigError, match="which the network does not have"):
             couriers_of(world, None, network, KEYS[0])
         world.sites[CHAINS[1]] = other
-        strange = CHAINS[0].to_bytes(4, "big") + bytes(FRAME - 4)
+        strange = CHAINS[0].to_bytes(4, "big") + bytes(HYPERLANE_FRAME - 4)
         assert mine.take(b"peer", strange) == Ignore(Reason.BAD_SIGNATURE)

@@ -27,11 +27,11 @@ ETH = 10**18
 CHAIN = ChainId(31501)
 
 
-def intent(number: int, lane: SenderRole = SenderRole.URGENT, **changes: object) -> Intent:
+def intent(number: int, role: SenderRole = SenderRole.URGENT, **changes: object) -> Intent:
     fields: dict[str, object] = {
         "key": number.to_bytes(32, "big"),
         "chain": CHAIN,
-        "lane": lane,
+        "role": role,
         "to": (0x1000 + number).to_bytes(20, "big"),
         "data": b"",
         "deadline": BlockNumber(10_000),
@@ -47,7 +47,7 @@ async def executor_of(
     anvil: Anvil, store: Store, depth: int = 1, attempt_s: float = 30.0
 ) -> AsyncIterator[Executor]:
     chain = EvmChain(CHAIN, [anvil.url], DepthFinality(depth), attempt_s=attempt_s)
-    keys = {(CHAIN, lane): (lambda i=i: mnemonic_key(i)) for i, lane in enumerate(SenderRole)}
+    keys = {(CHAIN, role): (lambda i=i: mnemonic_key(i)) for i, role in enumerate(SenderRole)}
     executor = Executor(TransactionLedger(store), {CHAIN: chain}, Mode.LIVE, keys, poll_s=0.02)
     try:
         async with trio.open_nursery() as nursery:
@@ -151,7 +151,7 @@ async def test_after_any_kind_of_reorg_each_effect_happens_once(
     store.close()
 
 
-def lane_of(executor: Executor) -> SenderWorker:
+def urgent_worker(executor: Executor) -> SenderWorker:
     return executor._workers[CHAIN, SenderRole.URGENT]
 
 
@@ -165,13 +165,13 @@ async def test_a_sender_survives_an_outage_of_its_endpoints(anvil_binary: Path) 
     ):
         with fail_after(30):
             await executor.submit(intent(1), settled=False)
-            rounds = lane_of(executor).rounds
+            rounds = urgent_worker(executor).rounds
             with frozen(anvil):
                 nursery.start_soon(executor.wait, intent(1).key)
-                while lane_of(executor).rounds < rounds + 2:
+                while urgent_worker(executor).rounds < rounds + 2:
                     executor.poke(CHAIN)
                     await trio.sleep(0.01)
-                assert "no_quorum" in lane_of(executor).last_error
+                assert "no_quorum" in urgent_worker(executor).last_error
                 nursery.start_soon(executor.submit, intent(2))
                 await trio.testing.wait_all_tasks_blocked()
             await executor.submit(intent(2), settled=False)

@@ -43,7 +43,7 @@ GROUP = PrivateKey(keccak(b"dealer"))
 class Market:
     """Aave with two people who owe dollars against ETH, and an escrow with a Repay beside it."""
 
-    shop: Workshop
+    harness: Workshop
     aave: Aave
     usdc: Contract
     escrow: Contract
@@ -53,7 +53,7 @@ class Market:
 
     @property
     def payer(self) -> str:
-        return self.shop.people[6]
+        return self.harness.people[6]
 
     async def health(self, user: str) -> int:
         data = await self.aave.pool.call("getUserAccountData", user)
@@ -81,7 +81,7 @@ class Market:
             )
             for debtor, amount in parts
         ]
-        block = await self.shop.anvil.rpc.call("eth_getBlockByNumber", ["latest", False])
+        block = await self.harness.anvil.rpc.call("eth_getBlockByNumber", ["latest", False])
         terms = FlowTerms(EPOCH, self.view, 0, int(block["timestamp"], 16) + 3_600)
         flow = Flow.of(NETWORK, terms, legs)
         for at in range(len(legs)):
@@ -97,44 +97,44 @@ class Market:
     async def pay(self, flow: Flow, at: int) -> int:
         """Have a stranger pay a leg; return the gas it took."""
         leg = flow.legs[at].struct
-        receipt = await self.escrow.tx("pay", flow.id, leg, sender=self.shop.people[7])
+        receipt = await self.escrow.tx("pay", flow.id, leg, sender=self.harness.people[7])
         return receipt["gasUsed"]
 
 
-async def own(shop: Workshop, name: str, *args: object) -> Contract:
+async def own(harness: Workshop, name: str, *args: object) -> Contract:
     made = artifact(name)
-    return await shop.deploy(list(made.abi), made.bytecode.hex(), *args)
+    return await harness.deploy(list(made.abi), made.bytecode.hex(), *args)
 
 
 @asynccontextmanager
 async def market(binary: Path, debts: dict[int, int]) -> AsyncIterator[Market]:
     """Two reserves, a lender, and a debt in dollars for each person named; then ETH falls."""
     async with chain_of(binary, CHAIN) as anvil:
-        shop = Workshop(anvil)
-        weth, usdc = await shop.token("WETH", 18), await shop.token("USDC", 6)
-        aave, feed = await deploy_aave(shop), await shop.feed(2_000 * E8)
-        await list_reserve(shop, aave, weth, 18, feed, (8_000, THRESHOLD_BPS, 10_500))
-        await list_reserve(shop, aave, usdc, 6, await shop.feed(E8), (7_500, 8_000, 10_400))
-        lender = shop.people[1]
-        supplies = [(weth, shop.people[at], 10 * ETHER) for at in debts]
+        harness = Workshop(anvil)
+        weth, usdc = await harness.token("WETH", 18), await harness.token("USDC", 6)
+        aave, feed = await deploy_aave(harness), await harness.feed(2_000 * E8)
+        await list_reserve(harness, aave, weth, 18, feed, (8_000, THRESHOLD_BPS, 10_500))
+        await list_reserve(harness, aave, usdc, 6, await harness.feed(E8), (7_500, 8_000, 10_400))
+        lender = harness.people[1]
+        supplies = [(weth, harness.people[at], 10 * ETHER) for at in debts]
         for token, who, amount in ((usdc, lender, 10**6 * USD), *supplies):
             await token.tx("mint", amount, sender=who)
             await token.tx("approve", aave.pool.address, MAX_UINT, sender=who)
             await aave.pool.tx("supply", token.address, amount, who, 0, sender=who)
         for at, debt in debts.items():
-            who = shop.people[at]
+            who = harness.people[at]
             await aave.pool.tx("borrow", usdc.address, debt, 2, 0, who, sender=who)
         await anvil.rpc.call("evm_increaseTime", [86_400])
         await feed.tx("updateAnswer", PRICE * E8)
-        committee = await own(shop, "Committee", NETWORK, 10, 100)
+        committee = await own(harness, "Committee", NETWORK, 10, 100)
         key = int.from_bytes(GROUP.public_key.format()[1:], "big")
         await committee.tx("genesis", EPOCH, key, keccak(b"config"), members())
-        snapshots = await own(shop, "Snapshots", committee.address)
-        escrow = await own(shop, "Escrow", snapshots.address, 1_000)
-        repay = await own(shop, "Repay", aave.pool.address)
+        snapshots = await own(harness, "Snapshots", committee.address)
+        escrow = await own(harness, "Escrow", snapshots.address, 1_000)
+        repay = await own(harness, "Repay", aave.pool.address)
         reserve = await aave.pool.call("getReserveData", usdc.address)
-        debt_token = Contract(shop, reserve[10], aave.parts["VariableDebtToken"].abi)
-        made = Market(shop, aave, usdc, escrow, repay, debt_token)
+        debt_token = Contract(harness, reserve[10], aave.parts["VariableDebtToken"].abi)
+        made = Market(harness, aave, usdc, escrow, repay, debt_token)
         await usdc.tx("mint", 10**6 * USD, sender=made.payer)
         await usdc.tx("approve", escrow.address, MAX_UINT, sender=made.payer)
         yield made
@@ -157,7 +157,7 @@ def health_of(debt: int) -> int:
 
 async def test_a_committed_flow_repays_at_aave(anvil_binary: Path) -> None:
     async with market(anvil_binary, {2: 15_000 * USD, 3: 14_900 * USD}) as made:
-        ill, other = made.shop.people[2], made.shop.people[3]
+        ill, other = made.harness.people[2], made.harness.people[3]
         assert await made.health(ill) < ETHER
         assert await made.health(other) < ETHER
         flow = await made.committed((ill, 5_000 * USD), (other, 20_000 * USD))
@@ -182,7 +182,7 @@ async def test_a_committed_flow_repays_at_aave(anvil_binary: Path) -> None:
 async def a_refused_leg_ends(made: Market, user: str) -> None:
     """A paused reserve, and an account without debt: the address is paid instead."""
     before = await made.usdc.call("balanceOf", user)
-    owed, free = await made.scaled(user), made.shop.people[4]
+    owed, free = await made.scaled(user), made.harness.people[4]
     flow = await made.committed((user, 1_000 * USD), (free, 70 * USD))
     await made.aave.configurator.tx("setReservePause", made.usdc.address, True)
     await made.pay(flow, 0)

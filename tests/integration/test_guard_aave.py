@@ -44,15 +44,15 @@ async def test_a_loan_is_repaid_from_local_funds_then_unwound(
     anvil_binary: Path, tmp_path: Path
 ) -> None:
     async with lending(anvil_binary) as world, trio.open_nursery() as nursery:
-        anvil = world.shop.anvil
-        owner, keeper = world.shop.people[OWNER], world.shop.people[KEEPER]
+        anvil = world.harness.anvil
+        owner, keeper = world.harness.people[OWNER], world.harness.people[KEEPER]
         await world.aave.borrow(owner, world.weth, 10 * ETHER, world.usdc, 12_000 * USD)
         await world.usdc.tx("mint", keeper, 4_000 * USD)
         store = Store(tmp_path / "keeper.db")
         book = GuardStore(store)
         ward = GuardedAccount(bytes.fromhex(owner[2:]), "aave", WISH)
         book.guard(ward)
-        unwind = await world.shop.own("Unwind", world.aave.pool.address)
+        unwind = await world.harness.own("Unwind", world.aave.pool.address)
         book.take_order(ward, await signed_by(world, OWNER, order_of(world, OWNER), unwind))
         guard, executor, chains = guard_of(world, {}, (), book, store)
         debt = (await inspected(guard)).state.debts[0]
@@ -92,12 +92,12 @@ async def test_an_emode_loop_is_unwound_despite_donated_dust_collateral(
 ) -> None:
     """Its category's terms count; what was planted lets the pool give nothing else out."""
     async with lending(anvil_binary) as world, trio.open_nursery() as nursery:
-        anvil, shop, aave = world.shop.anvil, world.shop, world.aave
-        owner, stranger = shop.people[OWNER], shop.people[4]
-        staked, feed = await shop.token("wstETH", 18), await shop.feed(2_400 * E8)
-        speck = await shop.token("DUST", 18)
+        anvil, harness, aave = world.harness.anvil, world.harness, world.aave
+        owner, stranger = harness.people[OWNER], harness.people[4]
+        staked, feed = await harness.token("wstETH", 18), await harness.feed(2_400 * E8)
+        speck = await harness.token("DUST", 18)
         await aave.list_reserve(staked, feed, (0, 0, 0))  # collateral in the eMode only
-        await aave.list_reserve(speck, await shop.feed(E8), (5_000, 6_000, 10_500))
+        await aave.list_reserve(speck, await harness.feed(E8), (5_000, 6_000, 10_500))
         await aave.emode(1, (9_300, 9_500, 10_100), [staked], [world.weth])
         await world.dex.add_pool((staked, world.weth), (50_000 * ETHER, 60_000 * ETHER))
         await aave.pool.tx("setUserEMode", 1, sender=owner)
@@ -108,7 +108,7 @@ async def test_an_emode_loop_is_unwound_despite_donated_dust_collateral(
             bytes.fromhex(owner[2:]), "aave", GuardSettings(1_010_000, 1_100_000, 10**12)
         )
         book.guard(ward)
-        unwind = await shop.own("Unwind", aave.pool.address)
+        unwind = await harness.own("Unwind", aave.pool.address)
         order = order_of(world, OWNER, collateral=staked.raw, debt=world.weth.raw)
         book.take_order(ward, await signed_by(world, OWNER, order, unwind, staked))
         guard, executor, chains = guard_of(world, {}, (), book, store)
@@ -135,7 +135,7 @@ async def test_an_emode_loop_is_unwound_despite_donated_dust_collateral(
         await world.dex.move(staked, world.weth, (2_000, price))
         signed, swap = book.order(ward), await world.dex.pool(staked, world.weth)
         assert signed is not None
-        await shop.send("0x" + signed.share.hex(), "0x" + permit_call(signed).hex())
+        await harness.send("0x" + signed.share.hex(), "0x" + permit_call(signed).hex())
         for amount, refused in ((20 * ETHER, True), (200 * ETHER, False)):
             call = signed.order.row(), signed.signature, amount, (swap.address, b"")
             said = await refusal(unwind, "unwind", *call, sender=stranger)
@@ -160,11 +160,11 @@ async def test_a_bridged_rescue_repays_within_the_fill(anvil_binary: Path, tmp_p
         chain_of(anvil_binary, 31502) as other,
         trio.open_nursery() as nursery,
     ):
-        anvil, there = world.shop.anvil, ContractHarness(other)
-        owner, keeper, relayer = (world.shop.people[who] for who in (OWNER, KEEPER, RELAYER))
+        anvil, there = world.harness.anvil, ContractHarness(other)
+        owner, keeper, relayer = (world.harness.people[who] for who in (OWNER, KEEPER, RELAYER))
         usdc = await there.token("USDC", 6)
-        here_pool, there_pool = await spoke(world.shop), await spoke(there)
-        handler = await make(world.shop, "MulticallHandler")
+        here_pool, there_pool = await spoke(world.harness), await spoke(there)
+        handler = await make(world.harness, "MulticallHandler")
         lane = Across(
             symbol("USDC"),
             [AcrossEnd(anvil.chain, here_pool.raw, world.usdc.raw, handler.raw),
@@ -183,8 +183,8 @@ async def test_a_bridged_rescue_repays_within_the_fill(anvil_binary: Path, tmp_p
         nursery.start_soon(guard.run)
         await world.fall(1750)
         await fill(there, there_pool, here_pool, world.usdc, relayer)
-        (brought,) = await until(book, 1)
-        assert (brought.method, brought.state, brought.repays_on_arrival) == (
+        (delivery_call,) = await until(book, 1)
+        assert (delivery_call.method, delivery_call.state, delivery_call.repays_on_arrival) == (
             RescueMethod.BRING,
             RescueState.DONE,
             True,

@@ -43,7 +43,7 @@ def keeper(home: Path, *words: str) -> str:
 
 def made(world: Lending, home: Path) -> Path:
     """Return a home that works alone beside the lending market."""
-    anvil = world.shop.anvil
+    anvil = world.harness.anvil
     home_folder.make(
         home, None, {anvil.chain: (anvil.ws_url,)}, "guard", mode="shadow", p2p_port=None,
         http_port=9640, work=QUICK,
@@ -83,7 +83,7 @@ quoter = "{dex.quoter.address}"
 
 async def test_an_account_is_guarded_and_explained(anvil_binary: Path, tmp_path: Path) -> None:
     async with lending(anvil_binary) as world:
-        owner, other = world.shop.people[OWNER], world.shop.people[2]
+        owner, other = world.harness.people[OWNER], world.harness.people[2]
         await world.aave.borrow(owner, world.weth, 10 * ETHER, world.usdc, 12_000 * USD)
         home = made(world, tmp_path / "home")
 
@@ -139,7 +139,7 @@ async def test_an_account_is_guarded_and_explained(anvil_binary: Path, tmp_path:
 
         def seal(who: int, name: str) -> str:
             signable = encode_typed_data(full_message=typed[name])
-            key = world.shop.anvil.key(who)
+            key = world.harness.anvil.key(who)
             return str(Account.sign_message(signable, key).signature.hex())
 
         again = (*order, "--until", str(typed["until"]), "--signature")
@@ -163,11 +163,11 @@ async def test_a_standalone_keeper_decides_in_shadow_mode(
 ) -> None:
     """`init`, a venue's section, `run`: then it says what it would do, and sends nothing."""
     async with lending(anvil_binary) as world:
-        ill = world.shop.people[2]
+        ill = world.harness.people[2]
         await world.aave.borrow(ill, world.weth, 10 * ETHER, world.usdc, 15_500 * USD)
         await world.fall(1_800)
-        helper = close_contract.deploy(world.shop.anvil.chain)
-        await world.shop.send("0x" + helper.to.hex(), "0x" + helper.data.hex())
+        helper = close_contract.deploy(world.harness.anvil.chain)
+        await world.harness.send("0x" + helper.to.hex(), "0x" + helper.data.hex())
         home = made(world, tmp_path / "home")
         path = home / "keeper.toml"
         path.write_text(path.read_text().partition("[venues.wrong]")[0])
@@ -180,7 +180,7 @@ async def test_a_standalone_keeper_decides_in_shadow_mode(
                     (desk,) = node.floor.status() or [{}]
                     if desk.get("acts"):
                         break
-                    await world.shop.anvil.mine()
+                    await world.harness.anvil.mine()
                     await trio.sleep(0.1)
             nursery.cancel_scope.cancel()
         assert not {"succeeded", "refused"} & set(desk["acts"]), desk
@@ -190,5 +190,5 @@ async def test_a_standalone_keeper_decides_in_shadow_mode(
 async def _fund(world: Lending, home: Path) -> None:
     address: Any = keys.load(home / "keys", "guard").address
     request = ["0x" + address.hex(), hex(ETHER)]
-    await world.shop.anvil.rpc.call("anvil_setBalance", request)
-    await world.shop.anvil.mine()
+    await world.harness.anvil.rpc.call("anvil_setBalance", request)
+    await world.harness.anvil.mine()

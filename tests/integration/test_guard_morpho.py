@@ -25,8 +25,8 @@ PART, WHOLE = 1_600_000, 10**18
 
 async def test_debts_are_repaid_in_part_and_whole(anvil_binary: Path, tmp_path: Path) -> None:
     async with lending(anvil_binary) as world, trio.open_nursery() as nursery:
-        anvil, people = world.shop.anvil, world.shop.people
-        made = await deploy_morpho(world.shop, world.usdc, world.weth, 20_000_000 * USD, CACHE)
+        anvil, people = world.harness.anvil, world.harness.people
+        made = await deploy_morpho(world.harness, world.usdc, world.weth, 20_000_000 * USD, CACHE)
         await made.price(ETHER, 2_000 * USD)
         await made.borrow(people[1], 10 * ETHER, 12_000 * USD)
         await made.borrow(people[2], ETHER // 2, 600 * USD)

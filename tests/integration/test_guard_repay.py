@@ -26,12 +26,12 @@ BOUND = 1_250_000
 
 async def test_a_debt_is_repaid_only_below_the_bound(anvil_binary: Path) -> None:
     async with lending(anvil_binary) as world:
-        shop, chain, usdc = world.shop, world.shop.anvil.chain, world.usdc
-        owner, payer, stranger = shop.people[1], shop.people[6], shop.people[7]
+        harness, chain, usdc = world.harness, world.harness.anvil.chain, world.usdc
+        owner, payer, stranger = harness.people[1], harness.people[6], harness.people[7]
         helper, raw_owner = "0x" + repay_helper.helper_address().hex(), bytes.fromhex(owner[2:])
 
         async def on_chain(work):
-            return await over([shop.anvil.url], chain, work)
+            return await over([harness.anvil.url], chain, work)
 
         async def deployed(port):
             (found,) = await outputs(port, [repay_helper.deployed_read()], (await port.head()).ref)
@@ -39,7 +39,7 @@ async def test_a_debt_is_repaid_only_below_the_bound(anvil_binary: Path) -> None
 
         async def spend(call, sender=payer):
             before = await usdc.call("balanceOf", sender)
-            sent = await shop.send("0x" + call.to.hex(), "0x" + call.data.hex(), sender)
+            sent = await harness.send("0x" + call.to.hex(), "0x" + call.data.hex(), sender)
             name = bytes(sent["transactionHash"])
             logs = (await on_chain(lambda port: port.receipt(name))).logs
             event = (topic(repay_helper.NAME, "DebtRepaid"),)
@@ -51,7 +51,7 @@ async def test_a_debt_is_repaid_only_below_the_bound(anvil_binary: Path) -> None
         async def refused(call):
             request = {"to": helper, "data": "0x" + call.data.hex(), "from": payer}
             with pytest.raises(Exception, match=repay_helper.NOT_NEEDED):
-                await shop.anvil.rpc.call("eth_call", [request, "latest"])
+                await harness.anvil.rpc.call("eth_call", [request, "latest"])
 
         assert not await on_chain(deployed)
         await spend(repay_helper.deploy_call(chain))
@@ -59,7 +59,7 @@ async def test_a_debt_is_repaid_only_below_the_bound(anvil_binary: Path) -> None
         await usdc.tx("mint", payer, 100_000 * USD)
         await usdc.tx("approve", helper, MAX_UINT, sender=payer)
         await world.aave.borrow(owner, world.weth, 10 * ETHER, usdc, 12_000 * USD)
-        morpho = await deploy_morpho(shop, usdc, world.weth, 1_000_000 * USD, CACHE)
+        morpho = await deploy_morpho(harness, usdc, world.weth, 1_000_000 * USD, CACHE)
         await morpho.price(ETHER, 2_000 * USD)
         await morpho.borrow(owner, 10 * ETHER, 12_000 * USD)
 
@@ -94,7 +94,7 @@ async def test_a_bridge_call_repays_or_leaves_the_funds_with_the_keeper(
     anvil_binary: Path, price: int
 ) -> None:
     async with lending(anvil_binary) as world, chain_of(anvil_binary, 31502) as other:
-        here, there, chain = world.shop, ContractHarness(other), world.shop.anvil.chain
+        here, there, chain = world.harness, ContractHarness(other), world.harness.anvil.chain
         owner, keeper, amount = here.people[1], here.people[6], 2_000 * USD
         await world.aave.borrow(owner, world.weth, 10 * ETHER, world.usdc, 12_000 * USD)
         await world.fall(price)

@@ -59,7 +59,7 @@ async def test_the_tutorial_guards_a_loan_with_funds_from_another_chain(
         (borrower,) = await stage.open_loans(1)
         values = {"BORROWER": borrower, "MY_WALLET": WALLET}
         for name, chain, plan in (("BASE", BASE, "alchemy"), ("ARBITRUM", ARBITRUM, "infura")):
-            provider = Provider(load(f"{plan}-free").scaled(600), stage.shops[chain].anvil.rpc)
+            provider = Provider(load(f"{plan}-free").scaled(600), stage.harnesses[chain].anvil.rpc)
             values[f"{name}_RPC"] = await stack.enter_async_context(serve(provider))
 
         nursery = await stack.enter_async_context(trio.open_nursery())
@@ -88,7 +88,7 @@ async def test_the_tutorial_guards_a_loan_with_funds_from_another_chain(
         assert "unprotected: no keeper is running" in await run("guard", "explain", borrower)
         for row in json.loads(await run("wallet", "balances", "--json")):
             if row["gas_for"]:
-                rpc, wei = stage.shops[row["chain"]].anvil.rpc, row["gas_recommended_wei"]
+                rpc, wei = stage.harnesses[row["chain"]].anvil.rpc, row["gas_recommended_wei"]
                 price = int(await rpc.call("eth_gasPrice"), 16)
                 units = GasEstimates().largest(row["chain"])
                 assert not gas(row["chain"], "", bytes(20), wei, price, True, units).remedy

@@ -31,13 +31,13 @@ async def kept(world: Lending, unwind: Contract) -> list[int]:
 
 async def test_what_the_owner_ordered_and_no_more(anvil_binary: Path) -> None:
     async with lending(anvil_binary) as world:
-        unwind = await world.shop.own("Unwind", world.aave.pool.address)
-        shop, pool = world.shop, world.aave.pool
-        owner, guard, thief = (shop.people[who] for who in (OWNER, GUARD, THIEF))
+        unwind = await world.harness.own("Unwind", world.aave.pool.address)
+        harness, pool = world.harness, world.aave.pool
+        owner, guard, thief = (harness.people[who] for who in (OWNER, GUARD, THIEF))
         await world.aave.borrow(owner, world.weth, 10 * ETHER, world.usdc, 15_500 * USD)
         signed = await signed_by(world, OWNER, order_of(world, OWNER), unwind)
         share = await world.aave.share(world.weth)
-        await shop.send(share.address, "0x" + permit_call(signed).hex(), guard)
+        await harness.send(share.address, "0x" + permit_call(signed).hex(), guard)
         swap = (await world.dex.pool(world.weth, world.usdc)).address
 
         async def why(amount: float, who: str = thief, **more: object) -> str:
@@ -50,7 +50,7 @@ async def test_what_the_owner_ordered_and_no_more(anvil_binary: Path) -> None:
         before = await world.aave.health(owner)
         path = world.usdc.raw + (500).to_bytes(3, "big") + world.weth.raw
         for venue, way in ((swap, b""), (world.dex.router02.address, path)):
-            async with undone(shop):
+            async with undone(harness):
                 had = await share.call("balanceOf", owner)
                 call = args(signed, 4000, venue, way)
                 await unwind.tx("unwind", *call, sender=guard)
@@ -69,16 +69,16 @@ async def test_what_the_owner_ordered_and_no_more(anvil_binary: Path) -> None:
         assert "not ordered" in await why(4000, signed=forged)
         late = await signed_by(world, OWNER, order_of(world, OWNER, until=1), unwind)
         assert "too late" in await why(4000, signed=late)
-        async with undone(shop):
+        async with undone(harness):
             await world.dex.move(world.weth, world.usdc, (ETHER, int(1930 * 0.985 * USD)))
             assert "too dear" in await why(4000)
-        async with undone(shop):
+        async with undone(harness):
             await share.tx("approve", unwind.address, 0, sender=owner)
             assert await why(4000), "the owner took it back"
 
         # whoever brings a false pool gets what the order allows, and nothing afterwards
         made = compile_code(FALSE.read_text(), output_formats=("abi", "bytecode"))
-        false = await shop.deploy(made["abi"], made["bytecode"], world.usdc.address)
+        false = await harness.deploy(made["abi"], made["bytecode"], world.usdc.address)
         await world.usdc.tx("mint", false.address, 100_000 * USD)
         fair = 4000 * ETHER // 1930
         for part, said in ((10_099, ""), (10_101, "too dear")):
@@ -91,7 +91,7 @@ async def test_what_the_owner_ordered_and_no_more(anvil_binary: Path) -> None:
         await false.tx("prepare", fair, b"", True)
         assert "not called for" in await why(4000, venue=false.address)
         await false.tx("prepare", fair, b"", False)
-        async with undone(shop):
+        async with undone(harness):
             await unwind.tx("unwind", *args(signed, 4000, false.address), sender=thief)
             for token in (world.weth, world.usdc, share):
                 assert await token.call("allowance", unwind.address, false.address) == 0

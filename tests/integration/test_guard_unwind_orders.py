@@ -38,13 +38,13 @@ def raw(address):
 
 
 def v2_order(world, **changes):
-    limits = {"version": 2, "max_amount": 10**12, "executor": raw(world.shop.people[GUARD])}
+    limits = {"version": 2, "max_amount": 10**12, "executor": raw(world.harness.people[GUARD])}
     return order_of(world, OWNER, **(limits | {"nonce": 1} | changes))
 
 
 async def quoted(world, signed, token, price, router=None):
     """Return the owner's position, with one collateral at a threshold of 83 %, and its quote."""
-    anvil, owner = world.shop.anvil, world.shop.people[OWNER]
+    anvil, owner = world.harness.anvil, world.harness.people[OWNER]
     held = await (await world.aave.share(token)).call("balanceOf", owner)
     owed = (await world.aave.pool.call("getUserAccountData", owner))[1] // 100
     position = Position(
@@ -53,7 +53,7 @@ async def quoted(world, signed, token, price, router=None):
         (TokenPosition(token.raw, "COLLATERAL", 18, held, price * E8, 830_000),),
     )  # fmt: skip
     dex = Dex(anvil.chain, (router or world.dex.router02).raw, world.dex.quoter.raw)
-    sender = raw(world.shop.people[GUARD])
+    sender = raw(world.harness.people[GUARD])
     return position, await over(
         [anvil.url], anvil.chain, lambda port: quote_unwind(port, signed, position, dex, sender)
     )
@@ -62,16 +62,16 @@ async def quoted(world, signed, token, price, router=None):
 async def send(world, calls):
     assert calls
     for call in calls:
-        await world.shop.send(
-            "0x" + call.to.hex(), "0x" + call.data.hex(), world.shop.people[GUARD]
+        await world.harness.send(
+            "0x" + call.to.hex(), "0x" + call.data.hex(), world.harness.people[GUARD]
         )
 
 
 async def test_an_order_limits_amount_price_executor_and_reuse(anvil_binary: Path) -> None:
     async with lending(anvil_binary) as world:
-        shop = world.shop
-        owner, guard, stranger = (shop.people[who] for who in (OWNER, GUARD, STRANGER))
-        unwind = await shop.own("UnwindV2", world.aave.pool.address)
+        harness = world.harness
+        owner, guard, stranger = (harness.people[who] for who in (OWNER, GUARD, STRANGER))
+        unwind = await harness.own("UnwindV2", world.aave.pool.address)
         await world.aave.borrow(owner, world.weth, 10 * ETHER, world.usdc, 15_500 * USD)
         share, pool = (
             await world.aave.share(world.weth),
@@ -101,7 +101,7 @@ async def test_an_order_limits_amount_price_executor_and_reuse(anvil_binary: Pat
         code = compile_code(
             (HOSTILE / "FalsePool.vy").read_text(), output_formats=("abi", "bytecode")
         )
-        false = await shop.deploy(code["abi"], code["bytecode"], world.usdc.address)
+        false = await harness.deploy(code["abi"], code["bytecode"], world.usdc.address)
         await world.usdc.tx("mint", false.address, 100_000 * USD)
         for bps, said in ((10_099, ""), (10_101, "slippage exceeded")):
             await false.tx("prepare", 1_000 * ETHER // 1_900 * bps // 10_000, b"", False)
@@ -125,9 +125,9 @@ async def test_an_order_limits_amount_price_executor_and_reuse(anvil_binary: Pat
 
 async def test_a_hedge_order_sells_beyond_the_debt_and_pays_the_owner(anvil_binary: Path) -> None:
     async with lending(anvil_binary) as world:
-        shop = world.shop
-        owner, guard = shop.people[OWNER], shop.people[GUARD]
-        unwind = await shop.own("UnwindV2", world.aave.pool.address)
+        harness = world.harness
+        owner, guard = harness.people[OWNER], harness.people[GUARD]
+        unwind = await harness.own("UnwindV2", world.aave.pool.address)
         await world.aave.borrow(owner, world.weth, 10 * ETHER, world.usdc, 8_000 * USD)
         share = await world.aave.share(world.weth)
         pool = await world.dex.pool(world.weth, world.usdc)
@@ -149,11 +149,11 @@ async def test_a_hedge_order_sells_beyond_the_debt_and_pays_the_owner(anvil_bina
             return await refusal(unwind, "unwind", *args(*words), sender=guard)
 
         for signed, units in ((plain, 10_000 * USD), (hedge, 2**256 - 1)):
-            async with undone(shop):
+            async with undone(harness):
                 await unwind.tx("unwind", *args(signed, units), sender=guard)
                 assert await received() == 0, "only the debt is repaid"
                 assert "no such debt" in await why(plain, 100 * USD)
-        async with undone(shop):
+        async with undone(harness):
             await world.aave.borrow(owner, world.weth, ETHER, world.weth, ETHER // 10)
             assert "other debt remains" in await why(hedge, 10_000 * USD)
 
@@ -174,7 +174,7 @@ async def test_a_hedge_order_sells_beyond_the_debt_and_pays_the_owner(anvil_bina
         code = compile_code(
             (HOSTILE / "FalsePool.vy").read_text(), output_formats=("abi", "bytecode")
         )
-        false = await shop.deploy(code["abi"], code["bytecode"], world.usdc.address)
+        false = await harness.deploy(code["abi"], code["bytecode"], world.usdc.address)
         await world.usdc.tx("mint", false.address, 100_000 * USD)
         await false.tx("prepare", ETHER // 2 * 10_101 // 10_000, b"", False)
         assert "slippage exceeded" in await why(hedge, 1_000 * USD, false.address)
@@ -188,12 +188,12 @@ async def test_a_hedge_order_sells_beyond_the_debt_and_pays_the_owner(anvil_bina
 
 async def test_a_quote_finds_the_deep_route_and_stays_below_the_ceiling(anvil_binary: Path) -> None:
     async with lending(anvil_binary) as world:
-        shop, owner = world.shop, world.shop.people[OWNER]
-        staked, feed = await shop.token("wstETH", 18), await shop.feed(2_400 * E8)
+        harness, owner = world.harness, world.harness.people[OWNER]
+        staked, feed = await harness.token("wstETH", 18), await harness.feed(2_400 * E8)
         await world.aave.list_reserve(staked, feed, (8000, 8300, 10500))
         await world.aave.borrow(owner, staked, 50 * ETHER, world.usdc, 90_000 * USD)
         old, new = [
-            await shop.own(name, world.aave.pool.address) for name in ("Unwind", "UnwindV2")
+            await harness.own(name, world.aave.pool.address) for name in ("Unwind", "UnwindV2")
         ]
         order = v2_order(world, collateral=staked.raw)
         signed = await signed_by(world, OWNER, order, new, staked)
@@ -216,7 +216,7 @@ async def test_a_quote_finds_the_deep_route_and_stays_below_the_ceiling(anvil_bi
             (signed, world.dex.router, 1),
             (replace(first, signature=low_v[0], permit=low_v[1]), world.dex.router02, 2),
         ):
-            async with undone(shop):
+            async with undone(harness):
                 position, quote = await quoted(world, each, staked, 2_220, router)
                 assert not quote.reason
                 calls = await quote.calls(position, 80_000 * USD)
@@ -227,9 +227,9 @@ async def test_a_quote_finds_the_deep_route_and_stays_below_the_ceiling(anvil_bi
 
 async def test_every_kind_of_wallet_can_order(anvil_binary: Path, tmp_path: Path) -> None:
     async with lending(anvil_binary) as world:
-        shop, home = world.shop, made(world, tmp_path / "home")
-        contract = await deploy_safe(shop, (2, 3))
-        owner, safe = shop.people[OWNER], contract.address
+        harness, home = world.harness, made(world, tmp_path / "home")
+        contract = await deploy_safe(harness, (2, 3))
+        owner, safe = harness.people[OWNER], contract.address
 
         async def run(*words):
             return await trio.to_thread.run_sync(lambda: keeper(home, *words))
@@ -247,19 +247,19 @@ async def test_every_kind_of_wallet_can_order(anvil_binary: Path, tmp_path: Path
 
         def hardware(typed):
             message = encode_typed_data(full_message=typed)
-            signature = bytes(Account.sign_message(message, shop.anvil.key(OWNER)).signature)
+            signature = bytes(Account.sign_message(message, harness.anvil.key(OWNER)).signature)
             return (signature[:64] + bytes([signature[64] - 27])).hex()
 
         for who in (owner, safe):
             await world.aave.borrow(who, world.weth, 10 * ETHER, world.usdc, 12_000 * USD)
             await run("add", who, "--venue", "aave")
-        await shop.send("0x" + DEPLOYER.hex(), "0x" + helper_data(world.aave.pool.raw, 1).hex())
+        await harness.send("0x" + DEPLOYER.hex(), "0x" + helper_data(world.aave.pool.raw, 1).hex())
         words = ("order", owner, "--collateral", "WETH", "--debt", "USDC", "--slip", "0.75")
         assert (await printed(*words))["order"]["domain"]["version"] == "1"
         assert "no maximum amount" in await run(*words, "--max-amount", "5")
         operator = "0x" + keys.load(home / "keys", "guard").address.hex()
-        await shop.anvil.rpc.call("anvil_setBalance", [operator, hex(ETHER)])
-        await shop.anvil.mine()
+        await harness.anvil.rpc.call("anvil_setBalance", [operator, hex(ETHER)])
+        await harness.anvil.mine()
         await run("deploy-helper", "--venue", "aave")
 
         typed = await printed(*words)
@@ -279,7 +279,7 @@ async def test_every_kind_of_wallet_can_order(anvil_binary: Path, tmp_path: Path
         half, whole = (safe_signature(contract, who, typed["order"]) for who in ((2,), (2, 3)))
         assert "does not accept the order's signature" in await run(*again, half.hex())
         assert typed["approve"]["data"] in await run(*again, whole.hex())
-        await shop.send(typed["approve"]["to"], typed["approve"]["data"], safe)
+        await harness.send(typed["approve"]["to"], typed["approve"]["data"], safe)
         assert "the order stands" in await run(*again, whole.hex())
         assert stored(safe).signature == whole
 

@@ -43,17 +43,19 @@ ROUTES = {"zerox": {"url": "http://127.0.0.1:9"}}
 
 async def loan(world, kind, dollars=15_500, source=SHARE):
     """Borrow against ten of a token that has no Uniswap pool."""
-    token = await world.shop.deploy(*compiled(source), world.weth.address, kind)
+    token = await world.harness.deploy(*compiled(source), world.weth.address, kind)
     await world.aave.list_reserve(token, world.feed, (8_000, 8_300, 10_500))
-    await world.aave.borrow(world.shop.people[OWNER], token, 10 * ETHER, world.usdc, dollars * USD)
+    await world.aave.borrow(
+        world.harness.people[OWNER], token, 10 * ETHER, world.usdc, dollars * USD
+    )
     return token
 
 
 async def test_a_hostile_route_stays_within_the_signed_order(anvil_binary):
     async with lending(anvil_binary) as world:
-        shop, usdc = world.shop, world.usdc
-        owner, guard, thief = (shop.people[who] for who in (OWNER, GUARD, STRANGER))
-        unwind = await shop.own("UnwindV2", world.aave.pool.address)
+        harness, usdc = world.harness, world.usdc
+        owner, guard, thief = (harness.people[who] for who in (OWNER, GUARD, STRANGER))
+        unwind = await harness.own("UnwindV2", world.aave.pool.address)
         token = await loan(world, PLAIN)
         share = await world.aave.share(token)
         await share.tx("approve", unwind.address, 2**255, sender=owner)
@@ -78,7 +80,7 @@ async def test_a_hostile_route_stays_within_the_signed_order(anvil_binary):
         async def why(signed, *swaps, dollars=1_000, sender=guard):
             request = {"to": unwind.address, "data": data(signed, swaps, dollars), "from": sender}
             try:
-                await shop.anvil.rpc.call("eth_call", [request, "latest"])
+                await harness.anvil.rpc.call("eth_call", [request, "latest"])
             except Exception as error:  # noqa: BLE001 the node's error is the result
                 return str(error)
             return ""
@@ -120,12 +122,12 @@ async def test_a_hostile_route_stays_within_the_signed_order(anvil_binary):
             for wrapped in (direct, with_swaps([trade()], direct)):
                 request = {"to": unwind.address, "data": "0x" + wrapped.hex(), "from": guard}
                 with pytest.raises(Exception, match="not the caller's sandbox"):
-                    await shop.anvil.rpc.call("eth_call", [request, "latest"])
+                    await harness.anvil.rpc.call("eth_call", [request, "latest"])
 
         # Unsold collateral and further proceeds go to the owner, and not to the executor.
         cash = await usdc.call("balanceOf", owner)
         newer = await order(nonce=2)
-        await shop.send(unwind.address, data(newer, [trade(due + 7, allowed - 10**15)]), guard)
+        await harness.send(unwind.address, data(newer, [trade(due + 7, allowed - 10**15)]), guard)
         assert await usdc.call("balanceOf", owner) == cash + 7
         assert await token.call("balanceOf", owner) == pytest.approx(10**15, abs=2)
         assert await share.call("balanceOf", owner) == pytest.approx(10 * ETHER - allowed, abs=2)
@@ -136,7 +138,7 @@ async def test_a_hostile_route_stays_within_the_signed_order(anvil_binary):
 
 
 async def quoted(world, signed, token, price, routes=None):
-    anvil, owner = world.shop.anvil, world.shop.people[OWNER]
+    anvil, owner = world.harness.anvil, world.harness.people[OWNER]
     held = await (await world.aave.share(token)).call("balanceOf", owner)
     owed = (await world.aave.pool.call("getUserAccountData", owner))[1] // 100
     position = Position(
@@ -145,7 +147,7 @@ async def quoted(world, signed, token, price, routes=None):
         (TokenPosition(token.raw, "SHARE", 18, held, price * E8, 830_000),),
     )  # fmt: skip
     dex = Dex(anvil.chain, world.dex.router02.raw, world.dex.quoter.raw)
-    sender = raw(world.shop.people[GUARD])
+    sender = raw(world.harness.people[GUARD])
     return position, await over(
         [anvil.url],
         anvil.chain,
@@ -155,9 +157,9 @@ async def quoted(world, signed, token, price, routes=None):
 
 async def test_each_kind_of_route_unwinds_a_loan(anvil_binary, monkeypatch):
     async with lending(anvil_binary) as world:
-        shop, usdc = world.shop, world.usdc
-        owner, guard = shop.people[OWNER], shop.people[GUARD]
-        unwind = await shop.own("UnwindV2", world.aave.pool.address)
+        harness, usdc = world.harness, world.usdc
+        owner, guard = harness.people[OWNER], harness.people[GUARD]
+        unwind = await harness.own("UnwindV2", world.aave.pool.address)
 
         async def endangered(kind):
             token = await loan(world, kind)
@@ -173,11 +175,11 @@ async def test_each_kind_of_route_unwinds_a_loan(anvil_binary, monkeypatch):
             assert 1.13 < await world.aave.health(owner) / ETHER <= 1.15
             return position, quote
 
-        async with undone(shop):
+        async with undone(harness):
             token, signed = await endangered(WRAPPER)
             await rescue(token, signed, "wrapper")
 
-        async with undone(shop):  # a hedge order, beyond the debt and after it
+        async with undone(harness):  # a hedge order, beyond the debt and after it
             token = await loan(world, VAULT, 8_000)
             limits = {"below_ppm": NO_DEBT, "above_ppm": NO_DEBT, "allow_full": True}
             order = v2_order(world, collateral=token.raw, max_sold=8 * ETHER, **limits)
@@ -219,26 +221,28 @@ async def test_each_kind_of_route_unwinds_a_loan(anvil_binary, monkeypatch):
 
 async def test_an_unwind_through_a_vault_works_under_amsterdam(anvil_binary):
     async with lending(anvil_binary) as world:
-        await regular_blocks(world.shop.anvil)
-        shop, sent = world.shop, {}
-        unwind = await shop.own("UnwindV2", world.aave.pool.address)
+        await regular_blocks(world.harness.anvil)
+        harness, sent = world.harness, {}
+        unwind = await harness.own("UnwindV2", world.aave.pool.address)
         token = await loan(world, VAULT)
         await world.fall(1_890)
         signed = await signed_by(world, OWNER, v2_order(world, collateral=token.raw), unwind, token)
         for name in ("first", "later"):
             position, quote = await quoted(world, signed, token, 1_890)
             (call,) = await quote.calls(position, 500 * USD)
-            sent[name] = await shop.send(unwind.address, "0x" + call.data.hex(), shop.people[GUARD])
-        used = await under_both(shop.anvil, sent)
+            sent[name] = await harness.send(
+                unwind.address, "0x" + call.data.hex(), harness.people[GUARD]
+            )
+        used = await under_both(harness.anvil, sent)
     assert_figures(CallKind.UNWIND, *used["first"])  # with the permit and the sandbox's creation
 
 
 async def test_the_guard_unwinds_through_a_plug_in(anvil_binary, tmp_path, monkeypatch):
     """Only the plug-in can tell that the collateral is a vault share."""
     async with lending(anvil_binary) as world, trio.open_nursery() as nursery:
-        shop, aave = world.shop, world.aave
-        anvil, owner = shop.anvil, shop.people[OWNER]
-        unwind = await shop.own("UnwindV2", aave.pool.address)
+        harness, aave = world.harness, world.aave
+        anvil, owner = harness.anvil, harness.people[OWNER]
+        unwind = await harness.own("UnwindV2", aave.pool.address)
         hidden = SHARE.replace("def asset()", "def inner_asset()")
         token = await loan(world, VAULT, source=hidden)
 
@@ -276,7 +280,7 @@ async def test_the_guard_unwinds_through_a_plug_in(anvil_binary, tmp_path, monke
 
 async def test_a_vault_that_refuses_its_quote_leaves_the_other_routes(anvil_binary):
     async with lending(anvil_binary) as world:
-        unwind = await world.shop.own("UnwindV2", world.aave.pool.address)
+        unwind = await world.harness.own("UnwindV2", world.aave.pool.address)
         delayed = SHARE.replace(
             "assert self.kind == 0 and owner == msg.sender", 'assert self.kind == 9, "wait"'
         )

@@ -81,7 +81,9 @@ async def test_the_tutorial_tops_up_the_short_and_reduces_both_legs(tmp_path, mo
                     await trio.sleep(0.2)
                     matched = max(await stage.sizes()) < size and await stage.delta() <= basis.BAND
 
-        cash = await stage.lending.usdc.call("balanceOf", stage.lending.shop.people[basis.GUARDED])
+        cash = await stage.lending.usdc.call(
+            "balanceOf", stage.lending.harness.people[basis.GUARDED]
+        )
         assert lines.pop(0) == "keeper run"
         await stage.lending.price(2_195)
         with stage.lock:
@@ -97,7 +99,7 @@ async def test_the_tutorial_tops_up_the_short_and_reduces_both_legs(tmp_path, mo
                     short = -stage.exchange.traders[trader].positions["ETH"].size
                     stage.exchange.deleverage(trader, "ETH", short - left)
                 await matched_below(left + 0.1)
-            owner = stage.lending.shop.people[basis.GUARDED]
+            owner = stage.lending.harness.people[basis.GUARDED]
             assert await stage.lending.aave.health(owner) == 2**256 - 1
             proceeds = await stage.lending.usdc.call("balanceOf", owner) - cash
             assert proceeds / 10**6 == pytest.approx(9 * 2_195 - basis.DEBT, abs=400)

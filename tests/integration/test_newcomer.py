@@ -19,7 +19,7 @@ async def test_four_lines_lead_to_a_first_decision(anvil_binary: Path, tmp_path:
     assert setup == "scripts/setup --minimal && source .venv/bin/activate"
     assert run == "keeper run --home ~/keeper"
     async with newcomer(anvil_binary, tmp_path) as somebody:
-        anvil, types = somebody.made.shop.anvil, somebody.types
+        anvil, types = somebody.made.harness.anvil, somebody.types
         (address,) = re.findall("address +(0x[0-9a-fA-F]{40})", await types(somebody.init(init)))
         wrong = await types(f"{add} --set=pool={somebody.made.weth.address}", fails=True)
         assert "does not answer as an Aave v3 pool" in wrong

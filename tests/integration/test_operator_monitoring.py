@@ -109,7 +109,7 @@ async def test_a_running_keeper_whose_chain_is_gone_fires_its_alert(
     async with newcomer(anvil_binary, tmp_path) as user:
         await user.types(user.init(init))
         await user.types(add_venue)
-        anvil, keeper = user.made.shop.anvil, KeeperProcess(0, tmp_path / "keeper", user.port, 0)
+        anvil, keeper = user.made.harness.anvil, KeeperProcess(0, tmp_path / "keeper", user.port, 0)
         await keeper.start()
         try:
             with fail_after(60):

@@ -89,7 +89,7 @@ def refuses_others(own: DeleverageRunner, snapshot: Snapshot, account: bytes) ->
         (("account", account), ("market", ETH)),
     )  # fmt: skip
     change = msgspec.structs.replace
-    assert not isinstance(own._checked(step, snapshot), str)
+    assert not isinstance(own._validate(step, snapshot), str)
     bad = [
         (change(step, blobs=(("account", b"\x01" * 32), ("market", ETH))), "none of this keeper's"),
         (change(step, kind="open"), "is no reduction"),
@@ -99,6 +99,6 @@ def refuses_others(own: DeleverageRunner, snapshot: Snapshot, account: bytes) ->
         (change(step, blobs=(("account", account), ("market", b"x" * 32))), "no such position"),
     ]
     for one, why in bad:
-        found = own._checked(one, snapshot)
+        found = own._validate(one, snapshot)
         assert isinstance(found, str)
         assert why in found

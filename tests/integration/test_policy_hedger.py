@@ -66,15 +66,15 @@ async def hedges(keeper: OwnKeeper, home: Path) -> None:
 
 def refuses_others(hedger: Hedger, view: api.MarketView) -> None:
     """Check the steps that the hedger refuses from any policy."""
-    assert hedger._seen is not None
-    row = next(one for one in hedger._seen.venues if one.chain == HUB)
+    assert hedger._last_view is not None
+    row = next(one for one in hedger._last_view.venues if one.chain == HUB)
     view = msgspec.structs.replace(view, venues=(row,))
 
     def fault(kind: api.StepName, size: int, **blobs: bytes) -> str:
         names = {"account": row.account, "market": row.market} | blobs
         numbers = (("size", api.Wide(size)),)
         step = api.PlanStep("x", row.chain, kind, row.venue, numbers, tuple(names.items()))
-        return str(hedger._checked(view, step))
+        return str(hedger._validate(view, step))
 
     assert "no own account" in fault("open", -1, account=b"\x09" * 32)
     assert "more than the credit allows" in fault("open", -units(10**6 * USD))

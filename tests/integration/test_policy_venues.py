@@ -94,27 +94,27 @@ async def borrow(made: Lending, person: str, debt: int) -> None:
     await pool.tx("borrow", made.usdc.address, debt * USD, 2, 0, person, sender=person)
 
 
-async def lending(shop: Workshop) -> Lending:
+async def lending(harness: Workshop) -> Lending:
     """Deploy Aave with a lender, and Uniswap with a pool at 1,750 dollars; ETH is at 2,000."""
-    weth, usdc = await shop.token("WETH", 18), await shop.token("USDC", 6)
-    aave = await deploy_aave(shop)
-    feed = await shop.feed(2000 * 10**8)
-    await list_reserve(shop, aave, weth, 18, feed, (8000, 8250, 10500))
-    await list_reserve(shop, aave, usdc, 6, await shop.feed(10**8), (7500, 8000, 10400))
-    dex = await deploy_uniswap(shop, weth.address)
-    lender = shop.people[1]
+    weth, usdc = await harness.token("WETH", 18), await harness.token("USDC", 6)
+    aave = await deploy_aave(harness)
+    feed = await harness.feed(2000 * 10**8)
+    await list_reserve(harness, aave, weth, 18, feed, (8000, 8250, 10500))
+    await list_reserve(harness, aave, usdc, 6, await harness.feed(10**8), (7500, 8000, 10400))
+    dex = await deploy_uniswap(harness, weth.address)
+    lender = harness.people[1]
     await usdc.tx("mint", 50_000_000 * USD, sender=lender)
     await usdc.tx("approve", aave.pool.address, MAX_UINT, sender=lender)
     await aave.pool.tx("supply", usdc.address, 50_000_000 * USD, lender, 0, sender=lender)
-    await add_pool(shop, dex, (weth, usdc), (20_000 * ETHER, 20_000 * 1_750 * USD))
+    await add_pool(harness, dex, (weth, usdc), (20_000 * ETHER, 20_000 * 1_750 * USD))
     return Lending(aave, dex, weth, usdc, feed)
 
 
 async def fund(made: Lending, keeper: str) -> None:
     """Give a keeper dollars to repay with."""
-    shop = made.usdc.chain
+    harness = made.usdc.chain
     await made.usdc.tx("mint", 100_000 * USD)
-    await made.usdc.tx("transfer", keeper, 100_000 * USD, sender=shop.me)
+    await made.usdc.tx("transfer", keeper, 100_000 * USD, sender=harness.me)
 
 
 def within(realised: int, predicted: int, ppm: int = 10_000) -> bool:
@@ -125,14 +125,14 @@ def within(realised: int, predicted: int, ppm: int = 10_000) -> bool:
 class Bench:
     """A desk in this process, on one chain, for one keeper."""
 
-    shop: Workshop
+    harness: Workshop
     chain: EvmChain
     key: bytes
     keeper: str
     entries: list[Entry]
 
     @asynccontextmanager
-    async def desk(
+    async def runner(
         self, section: dict[str, Any], mode: Mode, store: Store, **config: Any
     ) -> AsyncIterator[VenueRunner]:
         """Run a desk on the venue of a section."""
@@ -147,23 +147,25 @@ class Bench:
         venue = await open_venue(spec, self.chain, raw)
         target = config.pop("target", "policies.liquidation:Liquidation")
         policy = PolicySpec("liquidation", target, config, budget_ms=5_000)
-        desk = VenueRunner("one", venue, 0, policy, tools)
+        runner = VenueRunner("one", venue, 0, policy, tools)
         async with trio.open_nursery() as nursery:
             nursery.start_soon(executor.run)
-            nursery.start_soon(desk.run)
-            yield desk
+            nursery.start_soon(runner.run)
+            yield runner
             nursery.cancel_scope.cancel()
 
     async def sent(self) -> int:
         """Return how many transactions the keeper's account has sent."""
-        count = await self.shop.anvil.rpc.call("eth_getTransactionCount", [self.keeper, "latest"])
+        count = await self.harness.anvil.rpc.call(
+            "eth_getTransactionCount", [self.keeper, "latest"]
+        )
         return int(count, 16)
 
     async def blocks_until(self, what: Callable[[], bool]) -> None:
         """Mine blocks until it holds."""
         with fail_after(60):
             while not what():
-                await self.shop.anvil.mine()
+                await self.harness.anvil.mine()
                 await trio.sleep(0.05)
 
 
@@ -171,27 +173,27 @@ class Bench:
 async def bench_of(binary: Path, **changes: tuple[str, ...]) -> AsyncIterator[Bench]:
     async with chain_of(binary, CHAIN, **changes) as anvil:
         chain = EvmChain(CHAIN, [anvil.url], DepthFinality(1), attempt_s=10)
-        shop = Workshop(anvil)
+        harness = Workshop(anvil)
         try:
-            yield Bench(shop, chain, anvil.key(3), shop.people[3], [])
+            yield Bench(harness, chain, anvil.key(3), harness.people[3], [])
         finally:
             await chain.aclose()
 
 
 async def test_only_live_mode_sends_and_a_sale_survives_a_crash(anvil_binary: Path) -> None:
     async with bench_of(anvil_binary) as bench:
-        made = await lending(bench.shop)
-        user = bench.shop.people[4]
+        made = await lending(bench.harness)
+        user = bench.harness.people[4]
         await borrow(made, user, 15_000)
         await fund(made, bench.keeper)
         await made.feed.tx("updateAnswer", 1_750 * 10**8)
         before, section = await bench.sent(), made.section()
         for mode, status in ((Mode.OFF, "refused"), (Mode.SHADOW, "recorded"), (Mode.DRY, "ref")):
             store = Store(":memory:")
-            async with bench.desk(section, mode, store) as desk:
-                await bench.blocks_until(lambda desk=desk: bool(desk.ended))
-                assert all(status in one for one in desk.ended), (mode, desk.ended)
-                assert desk.status()["near"] == desk.status()["tasks"] == 1
+            async with bench.runner(section, mode, store) as runner:
+                await bench.blocks_until(lambda runner=runner: bool(runner.ended))
+                assert all(status in one for one in runner.ended), (mode, runner.ended)
+                assert runner.status()["near"] == runner.status()["tasks"] == 1
             assert await bench.sent() == before, mode
             assert store.read("SELECT count(*) FROM desk_acts") == [(0,)]
         await crash_between_liquidation_and_sale(bench, made, user)
@@ -203,24 +205,24 @@ async def crash_between_liquidation_and_sale(bench: Bench, made: Lending, user: 
         await token.tx("approve", spender.address, MAX_UINT, sender=bench.keeper)
     store, before = Store(":memory:"), await bench.sent()
     try:
-        async with bench.desk(made.section(), Mode.LIVE, store) as desk:
-            call = desk.venue.call
+        async with bench.runner(made.section(), Mode.LIVE, store) as runner:
+            call = runner.venue.call
 
             def dying(step: Step, receipts: Sequence[Receipt], tries: int) -> Call:
                 if receipts:
                     raise RuntimeError("power loss")
                 return call(step, receipts, tries)
 
-            desk.venue.call = dying  # type: ignore[method-assign]  # the crash is the test
+            runner.venue.call = dying  # type: ignore[method-assign]  # the crash is the test
             await bench.blocks_until(lambda: False)
     except* RuntimeError:
         pass
     assert await made.weth.call("balanceOf", bench.keeper) > 0
     assert store.read("SELECT count(*) FROM desk_acts") == [(1,)]
-    async with bench.desk(made.section(), Mode.LIVE, store) as desk:
-        await bench.blocks_until(lambda: bool(desk.ended))
-        assert desk.ended == {"succeeded": 1}
-        assert within(desk.realised, desk.predicted), desk.status()
+    async with bench.runner(made.section(), Mode.LIVE, store) as runner:
+        await bench.blocks_until(lambda: bool(runner.ended))
+        assert runner.ended == {"succeeded": 1}
+        assert within(runner.realised, runner.predicted), runner.status()
     assert await made.weth.call("balanceOf", bench.keeper) == 0
     assert await bench.sent() - before == 2, "one liquidation, one sale"
     assert store.read("SELECT count(*) FROM desk_acts") == [(0,)]
@@ -229,14 +231,14 @@ async def crash_between_liquidation_and_sale(bench: Bench, made: Lending, user: 
 
 async def test_an_untrusted_policy_cannot_spend_beyond_the_task(anvil_binary: Path) -> None:
     async with bench_of(anvil_binary) as bench:
-        made = await lending(bench.shop)
-        await borrow(made, bench.shop.people[4], 15_000)
+        made = await lending(bench.harness)
+        await borrow(made, bench.harness.people[4], 15_000)
         await fund(made, bench.keeper)
         await made.feed.tx("updateAnswer", 1_750 * 10**8)
         greedy = {"target": plugin("Giveaway")}
-        async with bench.desk(made.section(), Mode.LIVE, Store(":memory:"), **greedy) as desk:
-            await bench.blocks_until(lambda: desk.ended["refused"] > 1)
-            assert set(desk.ended) == {"refused"}
+        async with bench.runner(made.section(), Mode.LIVE, Store(":memory:"), **greedy) as runner:
+            await bench.blocks_until(lambda: runner.ended["refused"] > 1)
+            assert set(runner.ended) == {"refused"}
         assert await made.usdc.call("balanceOf", bench.keeper) == 100_000 * USD
 
 
@@ -244,17 +246,17 @@ async def test_a_drill_liquidates_all_fifty_accounts_of_a_copy(
     anvil_binary: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async with bench_of(anvil_binary, extra=("--auto-impersonate",)) as bench:
-        shop = bench.shop
-        made = await lending(shop)
+        harness = bench.harness
+        made = await lending(harness)
         people = [
             to_checksum_address((0xD0000 + number).to_bytes(20, "big")) for number in range(50)
         ]
         for place, person in enumerate(people):
-            await shop.anvil.rpc.call("anvil_setBalance", [person, hex(10 * ETHER)])
+            await harness.anvil.rpc.call("anvil_setBalance", [person, hex(10 * ETHER)])
             await borrow(made, person, 6_000 + 190 * place)
-        here = await shop.anvil.rpc.call("eth_blockNumber")
+        here = await harness.anvil.rpc.call("eth_blockNumber")
         target = target_of(
-            shop.anvil.url,
+            harness.anvil.url,
             CHAIN,
             (made.aave.pool.address, made.aave.data.address, made.aave.oracle.address),
             {"WETH": made.weth.address, "USDC": made.usdc.address},
@@ -271,7 +273,7 @@ async def test_a_drill_liquidates_all_fifty_accounts_of_a_copy(
         assert within(*totals, ppm=20_000), totals
         assert all(line.health_before_ppm < PPM <= line.health_after_ppm for line in report.lines)
         assert json.loads(json.dumps(report.as_json()))["complete"]
-        assert await shop.anvil.rpc.call("eth_blockNumber") == here, "the original is untouched"
+        assert await harness.anvil.rpc.call("eth_blockNumber") == here, "the original is untouched"
         await repeats_on_a_slow_machine(report, target, spec, monkeypatch)
 
 
@@ -305,10 +307,10 @@ async def mining_at_once(anvil: Anvil) -> AsyncIterator[None]:
     await anvil.rpc.call("evm_setIntervalMining", [1])
 
 
-async def perpetual(shop: Workshop, usdc: Contract, keeper: str) -> Perpetual:
+async def perpetual(harness: Workshop, usdc: Contract, keeper: str) -> Perpetual:
     """Deploy Perpetual Protocol v2 with a trader who is long, and a keeper with collateral."""
-    perp = await deploy_perpetual(shop, usdc, 2000)
-    maker, trader, short = shop.people[1], shop.people[2], shop.people[4]
+    perp = await deploy_perpetual(harness, usdc, 2000)
+    maker, trader, short = harness.people[1], harness.people[2], harness.people[4]
     for person, amount in ((maker, 50_000_000), (trader, 1_200), (short, 500_000)):
         await usdc.tx("mint", amount * USD, sender=person)
         await usdc.tx("approve", perp.vault.address, MAX_UINT, sender=person)
@@ -323,13 +325,13 @@ async def perpetual(shop: Workshop, usdc: Contract, keeper: str) -> Perpetual:
     return perp
 
 
-async def fall(shop: Workshop, perp: Perpetual) -> None:
+async def fall(harness: Workshop, perp: Perpetual) -> None:
     """Sell until the trader is below its requirement."""
     for price in (1_920, 1_843, 1_770):
-        await move_perpetual(shop, perp, price * 10**8)
+        await move_perpetual(harness, perp, price * 10**8)
         sale = (perp.base.address, True, True, 180 * ETHER, 0, LATER, 0, b"\0" * 32)
-        await perp.clearing.tx("openPosition", sale, sender=shop.people[4])
-        await move_perpetual(shop, perp, price * 10**8)
+        await perp.clearing.tx("openPosition", sale, sender=harness.people[4])
+        await move_perpetual(harness, perp, price * 10**8)
 
 
 def toml(sections: dict[str, dict[str, Any]]) -> str:
@@ -353,7 +355,7 @@ async def liquidated_on(keeper: KeeperProcess, *venues: str) -> Any:
         while not all(desks.get(name, {}).get("acts", {}).get("succeeded") for name in venues):
             await trio.sleep(0.3)
             found = await keeper.status() or {}
-            desks = {desk["venue"]: desk for desk in found.get("desks", ())}
+            desks = {runner["venue"]: runner for runner in found.get("desks", ())}
         return desks
     log = (keeper.home / "keeper.log").read_text()[-3_000:]
     raise AssertionError(f"not reached: {desks}\n{log}")
@@ -409,13 +411,13 @@ async def works_on_venues(cluster: Cluster) -> None:
     assert keeper.keys is not None
     me = to_checksum_address(role_address(keeper.keys.operator, SenderRole.URGENT))
     anvil = cluster.chains[max(cluster.chains)]
-    shop = Workshop(anvil)
+    harness = Workshop(anvil)
     async with mining_at_once(anvil):
-        made = await lending(shop)
-        user = shop.people[5]
+        made = await lending(harness)
+        user = harness.people[5]
         await borrow(made, user, 15_000)
         await fund(made, me)
-        perp = await perpetual(shop, made.usdc, me)
+        perp = await perpetual(harness, made.usdc, me)
     perps = {
         "kind": "perp_v2",
         "chain": anvil.chain,
@@ -431,13 +433,13 @@ async def works_on_venues(cluster: Cluster) -> None:
         file.write(toml({"aave": made.section(), "perp": perps}))
     async with mining_at_once(anvil):
         await made.feed.tx("updateAnswer", 1_750 * 10**8)
-        await fall(shop, perp)
+        await fall(harness, perp)
     await keeper.start()
     desks = await liquidated_on(keeper, "perp", "aave")
     assert (await made.aave.pool.call("getUserAccountData", user))[5] >= ETHER
     assert await made.weth.call("balanceOf", me) == 0, "what was seized is sold"
     assert await made.usdc.call("balanceOf", me) > 100_000 * USD
-    trader = shop.people[2]
+    trader = harness.people[2]
     left = await perp.balance.call("getTakerPositionSize", trader, perp.base.address)
     assert left < await perp.balance.call("getTakerPositionSize", me, perp.base.address) * 2
     await keeper.stop()
@@ -446,8 +448,10 @@ async def works_on_venues(cluster: Cluster) -> None:
     views = {one.task: viewed_for(entries, one) for one in results}
     for result in results:
         check_prediction(entries, result, views[result.task].view)
-    for name, desk in desks.items():
-        own = [one for one in results if views[one.task].desk == name][: desk["acts"]["succeeded"]]
-        assert desk["predicted_uusd"] == sum(one.predicted for one in own) > 0
-        assert desk["realised_uusd"] == sum(one.realised for one in own)
+    for name, runner in desks.items():
+        own = [one for one in results if views[one.task].desk == name][
+            : runner["acts"]["succeeded"]
+        ]
+        assert runner["predicted_uusd"] == sum(one.predicted for one in own) > 0
+        assert runner["realised_uusd"] == sum(one.realised for one in own)
     assert any(isinstance(one, Sealed) for one in entries)

@@ -88,7 +88,7 @@ async def dispatched(world: Bridged) -> int:
 async def mining(world: Bridged) -> None:
     while True:
         for site in world.sites.values():
-            await site.shop.anvil.mine()
+            await site.harness.anvil.mine()
         await trio.sleep(0.05)
 
 
@@ -108,11 +108,11 @@ async def test_a_routing_policy_transfers_once_across_a_kill(
             await keeper(world, other, ports, nursery)
         await fund(world, ME)
         await world.token.tx("mint", 1_000 * USD)
-        checked = world.sites[HOME].shop.web3.to_checksum_address("0x" + ME.hex())
+        checked = world.sites[HOME].harness.web3.to_checksum_address("0x" + ME.hex())
         await world.token.tx("transfer", checked, 1_000 * USD)
-        anvil = world.sites[HOME].shop.anvil
+        anvil = world.sites[HOME].harness.anvil
         for site in world.sites.values():
-            await site.shop.anvil.mine(2)
+            await site.harness.anvil.mine(2)
         await anvil.rpc.call("evm_setAutomine", [False])
         with fail_after(60):
             async with process(tmp_path, ports):

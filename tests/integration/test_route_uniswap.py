@@ -45,7 +45,7 @@ WHOLE = 887_272
 
 @dataclass
 class Dex:
-    shop: Workshop
+    harness: Workshop
     chain: EvmChain
     uniswap: Uniswap
     tokens: tuple[Contract, Contract]
@@ -57,9 +57,9 @@ class Dex:
         root = isqrt((price[0] << 192) // price[1])
         await self.uniswap.positions.tx("createAndInitializePoolIfNecessary", *ends, root)
         for low, high, left, right in positions:
-            order = (*ends, low, high, left, right, 0, 0, self.shop.me, LATER)
+            order = (*ends, low, high, left, right, 0, 0, self.harness.me, LATER)
             await self.uniswap.positions.tx("mint", order)
-        return self.shop.at(CORE, POOL, await self.uniswap.factory.call("getPool", *ends))
+        return self.harness.at(CORE, POOL, await self.uniswap.factory.call("getPool", *ends))
 
     async def read(self, pool: Contract, **limits: int) -> TickBook:
         return await read_ticks(self.chain, pool.raw, (await self.chain.head()).ref, **limits)
@@ -87,17 +87,17 @@ class Dex:
 async def dex_of(binary: Path) -> AsyncIterator[Dex]:
     async with chain_of(binary, CHAIN) as anvil:
         chain = EvmChain(CHAIN, [anvil.url], DepthFinality(1), attempt_s=10)
-        shop = Workshop(anvil)
+        harness = Workshop(anvil)
         try:
-            left, right = await shop.token("A", 18), await shop.token("B", 6)
+            left, right = await harness.token("A", 18), await harness.token("B", 6)
             if int(left.address, 16) > int(right.address, 16):
                 left, right = right, left
-            uniswap = await deploy_uniswap(shop, left.address)
+            uniswap = await deploy_uniswap(harness, left.address)
             for token in (left, right):
                 await token.tx("mint", 10**40)
                 for spender in (uniswap.positions, uniswap.router):
                     await token.tx("approve", spender.address, MAX_UINT)
-            yield Dex(shop, chain, uniswap, (left, right))
+            yield Dex(harness, chain, uniswap, (left, right))
         finally:
             await chain.aclose()
 
@@ -139,17 +139,17 @@ async def test_a_swap_pays_what_was_computed_and_leaves_the_state_computed(
             book = await dex.read(pool)
             computed = sell(book, amount, down)
             sold, got = dex.tokens if down else dex.tokens[::-1]
-            before = await got.call("balanceOf", dex.shop.me)
-            order = (sold.address, got.address, 3000, dex.shop.me, LATER, amount, 0, 0)
+            before = await got.call("balanceOf", dex.harness.me)
+            order = (sold.address, got.address, 3000, dex.harness.me, LATER, amount, 0, 0)
             await dex.uniswap.router.tx("exactInputSingle", order)
-            assert await got.call("balanceOf", dex.shop.me) - before == computed.brought
+            assert await got.call("balanceOf", dex.harness.me) - before == computed.brought
             assert (await pool.call("slot0"))[0] == computed.sqrt_price
 
         # a price on a tick belongs to the range below it after a fall, and above it after a rise
         for tick, behind in ((-60, -61), (-120, -120), (-60, -60), (120, 120)):
             down = tick < 0 and behind != -60
             sold, got = dex.tokens if down else dex.tokens[::-1]
-            ends = (sold.address, got.address, 3000, dex.shop.me, LATER)
+            ends = (sold.address, got.address, 3000, dex.harness.me, LATER)
             await dex.uniswap.router.tx("exactInputSingle", (*ends, 10**26, 0, sqrt_ratio(tick)))
             book = await dex.read(pool, window=WHOLE)
             assert (book.sqrt_price, book.tick) == (sqrt_ratio(tick), behind)
@@ -180,10 +180,10 @@ async def test_pools_are_read_into_a_graph_and_quoted_to_the_wei(
     async with dex_of(anvil_binary) as dex:
         places = [(-6000, 6000, 10**24, 10**24), (-60, 120, 10**24, 10**24)]
         pool = await dex.pool(3000, (1, 1), places)
-        await dex.shop.anvil.mine(3)
+        await dex.harness.anvil.mine(3)
         text = template.render(
             mode="off", password_file="", p2p_port=0, bootstrap=(), http_port=1,
-            endpoints={CHAIN: (dex.shop.anvil.url,)},
+            endpoints={CHAIN: (dex.harness.anvil.url,)},
         )  # fmt: skip
         (tmp_path / "keeper.toml").write_text(text)
         names = zip((symbol("AAA"), symbol("BBB")), dex.tokens, strict=True)

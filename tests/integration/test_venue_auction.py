@@ -38,7 +38,7 @@ async def floor_at(
     """Run a node's desks, one venue with an auction, from its keeper.toml."""
     text = template.render(
         mode=mode, password_file="", p2p_port=1, bootstrap=(), http_port=2,
-        endpoints={CHAIN: (keeper.made.shop.anvil.url,)},
+        endpoints={CHAIN: (keeper.made.harness.anvil.url,)},
     )  # fmt: skip
     rows = [f"{name} = {value!r}" for name, value in keeper.section().items()]
     rows.append("poll_s = 0.1")
@@ -66,7 +66,7 @@ async def borrower(keeper: Keeper) -> str:
     """Return somebody who falls ill at the new price; the pools trade at it already."""
     made = keeper.made
     await keeper.helper()
-    user = str(made.shop.people[2])
+    user = str(made.harness.people[2])
     await made.aave.borrow(user, made.weth, 10 * ETHER, made.usdc, 15_900 * USD)
     await made.dex.move(made.weth, made.usdc, (ETHER, NEW * USD))
     return user
@@ -87,8 +87,8 @@ async def lies(keeper: Keeper, user: str) -> None:
     venue = await keeper.venue()
     assert isinstance(venue, AaveVenue)
     await venue.view([bytes.fromhex(user[2:])], await keeper.chain.head())
-    assert await venue.foresee({symbol("USDC"): E8}) is None
-    foreseen = await venue.foresee({symbol("USDC"): 2 * E8})
+    assert await venue.forecast({symbol("USDC"): E8}) is None
+    foreseen = await venue.forecast({symbol("USDC"): 2 * E8})
     assert foreseen is not None
     ahead, view = foreseen
     (act,), _ = Liquidation(LiquidationConfig()).decide(view, b"")
@@ -101,22 +101,22 @@ async def lies(keeper: Keeper, user: str) -> None:
 
 async def shadow(keeper: Keeper, node: MevShare, home: Path) -> None:
     """Nothing is sent, no key is needed, and a feed of something else is noticed."""
-    async with floor_at(keeper, node, home, "shadow", Store(":memory:")) as desk:
-        ahead = desk.ahead
+    async with floor_at(keeper, node, home, "shadow", Store(":memory:")) as runner:
+        ahead = runner.oracle_bidder
         assert ahead is not None
         await node.tell(update(keeper.made.feed.address, [NEW * 10**18]))  # other decimals
-        await keeper.mine_until(lambda: "its feed reports" in desk.status()["trouble"])
+        await keeper.mine_until(lambda: "its feed reports" in runner.status()["trouble"])
         await node.tell(update(keeper.made.feed.address, [NEW * E8]))
         await keeper.mine_until(lambda: ahead.ended == {"told": 1})
-        assert not desk.status()["trouble"]
+        assert not runner.status()["trouble"]
         assert not node.bundles
 
 
 async def live(keeper: Keeper, node: MevShare, home: Path, user: str) -> None:
     """A lost bid leaves its nonce, a won one pays, and the desk outlives the stream."""
-    made, anvil, store = keeper.made, keeper.made.shop.anvil, Store(":memory:")
+    made, anvil, store = keeper.made, keeper.made.harness.anvil, Store(":memory:")
     (home / "bidder.key").write_text(anvil.key(BIDDER).hex())
-    me, maker = made.shop.people[BIDDER], "0x" + "00" * 20
+    me, maker = made.harness.people[BIDDER], "0x" + "00" * 20
 
     async def count(what: str, who: str) -> int:
         return int(await anvil.rpc.call(what, [who, "latest"]), 16)
@@ -125,14 +125,14 @@ async def live(keeper: Keeper, node: MevShare, home: Path, user: str) -> None:
         """Make a block of the oracle's transaction and the bid, as a builder does."""
         await anvil.rpc.call("evm_setAutomine", [False])
         told = made.feed.data("set_answer", NEW * E8)
-        sent = {"from": made.shop.me, "to": made.feed.address, "data": told}
+        sent = {"from": made.harness.me, "to": made.feed.address, "data": told}
         await anvil.rpc.call("eth_sendTransaction", [sent])
         await anvil.rpc.call("eth_sendRawTransaction", [bundle["body"][1]["tx"]])
         await anvil.mine()
         await anvil.rpc.call("evm_setAutomine", [True])
 
-    async with floor_at(keeper, node, home, "live", store) as desk:
-        ahead = desk.ahead
+    async with floor_at(keeper, node, home, "live", store) as runner:
+        ahead = runner.oracle_bidder
         assert ahead is not None
         await node.tell(update(made.feed.address, [1_999 * E8] * 5))  # nobody falls ill
         await node.tell(update(made.feed.address, [NEW * E8] * 5))
@@ -145,20 +145,20 @@ async def live(keeper: Keeper, node: MevShare, home: Path, user: str) -> None:
         await node.tell(update(made.feed.address, [NEW * E8] * 5))
         await keeper.mine_until(lambda: bool(ahead.ended["won"]))
         assert ahead.ended == {"sent": 2, "lost": 1, "won": 1}
-        assert 300_000 < desk.venue.gas_units != ASSUMED_GAS, "the receipt prices the next bid"
+        assert 300_000 < runner.venue.gas_units != ASSUMED_GAS, "the receipt prices the next bid"
         paid = await count("eth_getBalance", maker) - before
         assert paid > ETHER // 20, "nine tenths of some hundred dollars"
         assert 0 < ahead.realised < 200 * USD
         assert await made.aave.health(user) > ETHER
         assert await made.usdc.call("balanceOf", me) > 100 * USD
-        assert desk.status()["auction"]["bids"]["won"] == 1
-        assert not desk.status()["trouble"]
-        assert not desk.ended, "nothing was left to the desk"
+        assert runner.status()["auction"]["bids"]["won"] == 1
+        assert not runner.status()["trouble"]
+        assert not runner.ended, "nothing was left to the desk"
         assert store.read("SELECT count(*) FROM price_bids") == [(0,)]
 
         for stream in list(node.listeners):
             await trio.aclose_forcefully(stream)
-        await keeper.mine_until(lambda: "auction: " in desk.status()["trouble"])
+        await keeper.mine_until(lambda: "auction: " in runner.status()["trouble"])
         await made.fall(1_700)
-        await keeper.mine_until(lambda: bool(desk.ended))
-        assert desk.ended == {"succeeded": 1}
+        await keeper.mine_until(lambda: bool(runner.ended))
+        assert runner.ended == {"succeeded": 1}

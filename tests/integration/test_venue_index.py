@@ -44,12 +44,12 @@ class World:
 
     async def build(self, keeper):
         self.keeper, self.made, self.rng = keeper, keeper.made, random.Random(7)
-        made, shop = self.made, self.made.shop
-        self.staked = await shop.token("wstETH", 18)
-        feed = await shop.deploy(*compiled(DERIVED), made.feed.address)
+        made, harness = self.made, self.made.harness
+        self.staked = await harness.token("wstETH", 18)
+        feed = await harness.deploy(*compiled(DERIVED), made.feed.address)
         await made.aave.list_reserve(self.staked, feed, (7_000, 7_500, 10_600))
         await made.aave.emode(1, (9_300, 9_500, 10_100), [self.staked], [made.weth])
-        self.crowd, self.pool = await Crowd.deploy(shop), made.aave.pool
+        self.crowd, self.pool = await Crowd.deploy(harness), made.aave.pool
         self.shares = [await made.aave.share(token) for token in (made.weth, self.staked)]
         for token in (made.weth, self.staked, made.usdc):
             await token.tx("mint", self.crowd.address(0), 10**30)
@@ -98,13 +98,13 @@ class World:
         borrowers, positions = BorrowerSet(store, "one", 0), PositionStore(store, "one")
         self.indexer = BorrowerIndexer(self.venue, borrowers, positions)
         await self.indexer.load()
-        self.indexer.saw(await self.keeper.chain.head())
+        self.indexer.on_head(await self.keeper.chain.head())
         await self.indexer.start()
         await self.indexer.scan_history()
 
     async def follow(self):
         head = await self.keeper.chain.head()
-        self.indexer.saw(head)
+        self.indexer.on_head(head)
         await self.indexer.follow()
         await self.indexer.read_backlog()
         return head
@@ -129,7 +129,7 @@ class World:
 async def test_the_book_misses_no_liquidatable_borrower(anvil_binary, count):
     async with keeper_at(anvil_binary) as keeper:
         world, store = await World().build(keeper), Store(":memory:")
-        rpc, changes = keeper.made.shop.anvil.rpc, max(60, count // 10)
+        rpc, changes = keeper.made.harness.anvil.rpc, max(60, count // 10)
         await world.crowd.act(
             [a for who in range(1, count + 1) for a in world.random_position(who)]
         )
@@ -143,34 +143,34 @@ async def test_the_book_misses_no_liquidatable_borrower(anvil_binary, count):
         await world.follow()
         await rpc.call("evm_revert", [fork])
         await world.change(changes, count)
-        await keeper.made.shop.anvil.mine(3)
+        await keeper.made.harness.anvil.mine(3)
         await keeper.made.fall(1_700)
         assert await world.compare(count) > count // 20
         assert world.indexer.reorgs == 1
 
         await rpc.call("evm_increaseTime", [FINAL_S])
-        await keeper.made.shop.anvil.mine(70)
+        await keeper.made.harness.anvil.mine(70)
         await world.follow()
         await world.change(changes, count)  # while the keeper is stopped
         await world.start(store)
         assert (len(world.venue.book), world.indexer.backlog) == (count, 0), "nothing is reread"
         before = await world.compare(count)
         await keeper.made.aave.borrow(
-            keeper.made.shop.people[2],
+            keeper.made.harness.people[2],
             keeper.made.weth,
             10**5 * ETHER,
             keeper.made.usdc,
             40_000_000 * USD,
         )
         await rpc.call("evm_increaseTime", [365 * 86_400])
-        await keeper.made.shop.anvil.mine()
+        await keeper.made.harness.anvil.mine()
         assert await world.compare(count) > before, "interest alone makes more liquidatable"
 
         book = world.venue.book
         lost = next(key for key in book.keys if book.packed(key))
         book.load([(lost, b"")])
         world.indexer._audit_row = book.row(lost) // AUDIT * AUDIT
-        await keeper.made.shop.anvil.mine()
+        await keeper.made.harness.anvil.mine()
         await world.follow()
         assert world.indexer.repaired == 1
         assert book.packed(lost)
@@ -190,5 +190,5 @@ async def test_an_auction_sees_past_large_loops_and_moves_derived_prices(anvil_b
         await world.venue.view((), await world.follow())
         assert world.venue.near_count == 71
         await world.venue.read_bases()
-        _, view = await world.venue.foresee({symbol("WETH"): 1_800 * E8})
+        _, view = await world.venue.forecast({symbol("WETH"): 1_800 * E8})
         assert [account.account[12:] for account in view.accounts] == [world.crowd.address(1)]

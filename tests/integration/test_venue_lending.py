@@ -31,7 +31,7 @@ HEALTHS = (98, 96, 94, 92, 90, 88, 86, 80)
 async def somebody(keeper: Keeper, number: int) -> str:
     """Return an account of a stranger who can pay gas."""
     who = str(to_checksum_address((0xD0000 + number).to_bytes(20, "big")))
-    await keeper.made.shop.anvil.rpc.call("anvil_setBalance", [who, hex(10 * ETHER)])
+    await keeper.made.harness.anvil.rpc.call("anvil_setBalance", [who, hex(10 * ETHER)])
     return who
 
 
@@ -57,8 +57,8 @@ async def test_every_size_and_health_is_liquidated_or_refused_for_a_reason(
             venue = await keeper.venue()
             config = {"min_profit": 0, "close_most": most}
             view, decided = await keeper.decided(venue, list(people.values()), **config)
-            await made.shop.anvil.rpc.call("evm_increaseTime", [12])
-            await made.shop.anvil.mine()
+            await made.harness.anvil.rpc.call("evm_increaseTime", [12])
+            await made.harness.anvil.mine()
             ended = {}
             for cell, who in people.items():
                 one = decided[who]
@@ -75,25 +75,25 @@ async def test_every_size_and_health_is_liquidated_or_refused_for_a_reason(
 async def test_a_loop_in_an_emode_earns_what_was_predicted_at_60_gwei(anvil_binary: Path) -> None:
     """Its category's bonus counts, the pool keeps a tenth, and no own funds are needed."""
     async with keeper_at(anvil_binary) as keeper:
-        made, shop = keeper.made, keeper.made.shop
-        staked, feed = await shop.token("wstETH", 18), await shop.feed(2_400 * E8)
+        made, harness = keeper.made, keeper.made.harness
+        staked, feed = await harness.token("wstETH", 18), await harness.feed(2_400 * E8)
         await made.aave.list_reserve(staked, feed, (0, 0, 0))  # collateral in the eMode only
         await made.aave.emode(1, (9_300, 9_500, 10_100), [staked], [made.weth])
         await made.dex.add_pool((staked, made.weth), (50_000 * ETHER, 60_000 * ETHER))
         await keeper.helper()
-        user, pool = shop.people[2], made.aave.pool
+        user, pool = harness.people[2], made.aave.pool
         await pool.tx("setUserEMode", 1, sender=user)
         await made.aave.lend(staked, 1_000 * ETHER, user)
         await pool.tx("borrow", made.weth.address, 1_100 * ETHER, 2, 0, user, sender=user)
         price = 2_400 * E8 * 96 // 100
         await feed.tx("set_answer", price)
         await made.dex.move(staked, made.weth, (ETHER, ETHER * price // (2_000 * E8)))
-        async with keeper.desk(keeper.section()) as desk:
-            await keeper.mine_until(lambda: bool(desk.ended), keeper.steady(60))
-            assert desk.ended == {"succeeded": 1}, desk.status()
-            assert desk.predicted > 1_000 * USD
-            assert within(desk.realised, desk.predicted), desk.status()
-        assert await staked.call("balanceOf", shop.people[6]) == 0
+        async with keeper.runner(keeper.section()) as runner:
+            await keeper.mine_until(lambda: bool(runner.ended), keeper.steady(60))
+            assert runner.ended == {"succeeded": 1}, runner.status()
+            assert runner.predicted > 1_000 * USD
+            assert within(runner.realised, runner.predicted), runner.status()
+        assert await staked.call("balanceOf", harness.people[6]) == 0
         assert await made.aave.health(user) > ETHER
 
 
@@ -101,13 +101,13 @@ async def test_a_repayable_debt_is_chosen_and_a_pause_is_reported(
     anvil_binary: Path,
 ) -> None:
     async with keeper_at(anvil_binary) as keeper:
-        made, shop = keeper.made, keeper.made.shop
-        gho = await shop.token("GHO", 18)
-        await made.aave.list_reserve(gho, await shop.feed(E8), (0, 0, 0))
+        made, harness = keeper.made, keeper.made.harness
+        gho = await harness.token("GHO", 18)
+        await made.aave.list_reserve(gho, await harness.feed(E8), (0, 0, 0))
         await made.aave.lend(gho, 10**6 * ETHER)
         await made.dex.add_pool((gho, made.weth), (10**7 * ETHER, 5_000 * ETHER))
         await keeper.helper()
-        user = shop.people[2]
+        user = harness.people[2]
         await made.aave.borrow(user, made.weth, 10 * ETHER, made.usdc, 9_500 * USD)
         await made.aave.pool.tx("borrow", gho.address, 6_400 * ETHER, 2, 0, user, sender=user)
         await made.fall(1_890)
@@ -136,9 +136,9 @@ async def test_a_repayable_debt_is_chosen_and_a_pause_is_reported(
 
 async def test_collateral_that_is_lent_out_is_refused_for_that_reason(anvil_binary: Path) -> None:
     async with keeper_at(anvil_binary) as keeper:
-        made, shop = keeper.made, keeper.made.shop
+        made, harness = keeper.made, keeper.made.harness
         await keeper.helper()
-        user, whale = shop.people[2:4]
+        user, whale = harness.people[2:4]
         await made.aave.borrow(user, made.weth, 10 * ETHER, made.usdc, 15_900 * USD)
         left = await made.weth.call("balanceOf", (await made.aave.share(made.weth)).address)
         await made.aave.borrow(whale, made.usdc, 70_000_000 * USD, made.weth, left)
@@ -153,9 +153,9 @@ async def test_a_claim_on_what_is_lent_out_is_taken_if_wanted_and_sold_later(
 ) -> None:
     """Own funds repay, the pool gives its aTokens, and they are sold once it has the money."""
     async with keeper_at(anvil_binary) as keeper:
-        made, shop = keeper.made, keeper.made.shop
+        made, harness = keeper.made, keeper.made.harness
         await keeper.helper()
-        user, whale, me = shop.people[2], shop.people[3], shop.people[6]
+        user, whale, me = harness.people[2], harness.people[3], harness.people[6]
         share = await made.aave.share(made.weth)
         await made.aave.borrow(user, made.weth, 10 * ETHER, made.usdc, 15_900 * USD)
         await made.usdc.tx("mint", me, 20_000 * USD)
@@ -165,17 +165,17 @@ async def test_a_claim_on_what_is_lent_out_is_taken_if_wanted_and_sold_later(
         _, decided = await keeper.decided(await keeper.venue(shares_ppm=48_000), [user])
         assert isinstance(decided[user], Skip), "a bonus of 5 % less its tenth is too little"
         store, section = Store(":memory:"), keeper.section(shares_ppm=40_000)
-        async with keeper.desk(section, store=store) as desk:
-            await keeper.mine_until(lambda: "all WETH is lent out" in desk.status()["trouble"])
+        async with keeper.runner(section, store=store) as runner:
+            await keeper.mine_until(lambda: "all WETH is lent out" in runner.status()["trouble"])
             assert await share.call("balanceOf", me) > ETHER
-            assert desk.realised == 0, "nothing is earned before it is sold"
+            assert runner.realised == 0, "nothing is earned before it is sold"
             assert await made.aave.health(user) > ETHER
         await made.aave.lend(made.weth, 100 * ETHER)
-        async with keeper.desk(section, store=store) as desk:  # after a restart
-            await keeper.mine_until(lambda: bool(desk.ended))
-            assert desk.ended == {"succeeded": 1}, desk.status()
-            assert within(desk.realised, desk.predicted, 20_000), desk.status()
-            assert not desk.status()["trouble"]
+        async with keeper.runner(section, store=store) as runner:  # after a restart
+            await keeper.mine_until(lambda: bool(runner.ended))
+            assert runner.ended == {"succeeded": 1}, runner.status()
+            assert within(runner.realised, runner.predicted, 20_000), runner.status()
+            assert not runner.status()["trouble"]
         assert await share.call("balanceOf", me) < ETHER // 1000, "interest since then at most"
         assert await made.weth.call("balanceOf", me) == 0
 
@@ -183,37 +183,37 @@ async def test_a_claim_on_what_is_lent_out_is_taken_if_wanted_and_sold_later(
 async def test_the_sale_route_is_found_again_after_a_restart(anvil_binary: Path) -> None:
     """Nobody is ill any more then, and still what was seized is sold."""
     async with keeper_at(anvil_binary) as keeper:
-        made, shop, store = keeper.made, keeper.made.shop, Store(":memory:")
-        user, me = shop.people[2], shop.people[6]
+        made, harness, store = keeper.made, keeper.made.harness, Store(":memory:")
+        user, me = harness.people[2], harness.people[6]
         await made.aave.borrow(user, made.weth, 10 * ETHER, made.usdc, 15_900 * USD)
         await made.usdc.tx("mint", me, 20_000 * USD)
         await made.fall(1_890)
         try:
-            async with keeper.desk(keeper.section(), store=store) as desk:
-                call = desk.venue.call
+            async with keeper.runner(keeper.section(), store=store) as runner:
+                call = runner.venue.call
 
                 def dying(step, before, tries):
                     if before:
                         raise RuntimeError("power loss")
                     return call(step, before, tries)
 
-                desk.venue.call = dying
+                runner.venue.call = dying
                 await keeper.mine_until(lambda: False)
         except* RuntimeError:
             pass
         assert await made.weth.call("balanceOf", me) > 0
         assert await made.aave.health(user) > ETHER
-        async with keeper.desk(keeper.section(), store=store) as desk:
-            await keeper.mine_until(lambda: bool(desk.ended))
-            assert desk.ended == {"succeeded": 1}, desk.status()
+        async with keeper.runner(keeper.section(), store=store) as runner:
+            await keeper.mine_until(lambda: bool(runner.ended))
+            assert runner.ended == {"succeeded": 1}, runner.status()
         assert await made.weth.call("balanceOf", me) == 0
 
 
 async def test_a_crash_while_the_one_call_is_under_way_costs_nothing(anvil_binary: Path) -> None:
     async with keeper_at(anvil_binary) as keeper:
-        made, shop, store = keeper.made, keeper.made.shop, Store(":memory:")
+        made, harness, store = keeper.made, keeper.made.harness, Store(":memory:")
         await keeper.helper()
-        user, me = shop.people[2], shop.people[6]
+        user, me = harness.people[2], harness.people[6]
         await made.aave.borrow(user, made.weth, 10 * ETHER, made.usdc, 15_900 * USD)
         await made.fall(1_890)
         asked = keeper.chain.receipt
@@ -223,17 +223,17 @@ async def test_a_crash_while_the_one_call_is_under_way_costs_nothing(anvil_binar
 
         keeper.chain.receipt = dying
         try:
-            async with keeper.desk(keeper.section(), store=store):
+            async with keeper.runner(keeper.section(), store=store):
                 await keeper.mine_until(lambda: False)
         except* RuntimeError:
             pass
         keeper.chain.receipt = asked
         assert await made.usdc.call("balanceOf", me) > 0, "it was mined"
-        async with keeper.desk(keeper.section(), store=store) as desk:
-            await keeper.mine_until(lambda: bool(desk.ended))
-            assert desk.ended == {"succeeded": 1}
-            assert desk.realised > 100 * USD
-        sent = await shop.anvil.rpc.call("eth_getTransactionCount", [me, "latest"])
+        async with keeper.runner(keeper.section(), store=store) as runner:
+            await keeper.mine_until(lambda: bool(runner.ended))
+            assert runner.ended == {"succeeded": 1}
+            assert runner.realised > 100 * USD
+        sent = await harness.anvil.rpc.call("eth_getTransactionCount", [me, "latest"])
         assert int(sent, 16) == 1
         assert store.read("SELECT count(*) FROM desk_acts") == [(0,)]
 
@@ -243,8 +243,8 @@ async def test_shadow_mode_simulates_with_an_undeployed_helper(
 ) -> None:
     """A newcomer without funds sees what he would earn; endpoints that cannot tell are named."""
     async with keeper_at(anvil_binary) as keeper:
-        made, shop, simulate = keeper.made, keeper.made.shop, keeper.chain.simulate
-        await made.aave.borrow(shop.people[2], made.weth, 10 * ETHER, made.usdc, 15_900 * USD)
+        made, harness, simulate = keeper.made, keeper.made.harness, keeper.chain.simulate
+        await made.aave.borrow(harness.people[2], made.weth, 10 * ETHER, made.usdc, 15_900 * USD)
         await made.fall(1_890)
 
         async def ignores(call: Read, at: Any = None) -> Any:
@@ -254,10 +254,10 @@ async def test_shadow_mode_simulates_with_an_undeployed_helper(
             raise RpcError("endpoint", -32602, "too many arguments, want at most 2")
 
         async def told(mode: Mode) -> tuple[dict[str, int], int, str]:
-            async with keeper.desk(keeper.section(), mode) as desk:
-                await keeper.mine_until(lambda: bool(desk.ended or desk.status()["trouble"]))
-                said = desk.status()
-                return dict(desk.ended), desk.predicted, said["notes"] + said["trouble"]
+            async with keeper.runner(keeper.section(), mode) as runner:
+                await keeper.mine_until(lambda: bool(runner.ended or runner.status()["trouble"]))
+                said = runner.status()
+                return dict(runner.ended), runner.predicted, said["notes"] + said["trouble"]
 
         shadow = await told(Mode.SHADOW)
         for mode, ended in ((Mode.SHADOW, {"recorded": 1}), (Mode.DRY, {"rehearsed": 1})):
@@ -271,11 +271,11 @@ async def test_shadow_mode_simulates_with_an_undeployed_helper(
         keeper.chain.simulate = simulate
         await keeper.helper()
         where = "0x" + close_contract.helper_address().hex()
-        code = await shop.anvil.rpc.call("eth_getCode", [where, "latest"])
+        code = await harness.anvil.rpc.call("eth_getCode", [where, "latest"])
         assert code == "0x" + close_contract.helper_code().hex()
-        async with keeper.desk(keeper.section()) as desk:
-            await keeper.mine_until(lambda: bool(desk.ended))
-            assert within(desk.realised, shadow[1]), (desk.status(), shadow)
+        async with keeper.runner(keeper.section()) as runner:
+            await keeper.mine_until(lambda: bool(runner.ended))
+            assert within(runner.realised, shadow[1]), (runner.status(), shadow)
 
 
 async def test_without_the_helper_a_failed_sale_stays_open_until_it_is_sold(
@@ -283,24 +283,26 @@ async def test_without_the_helper_a_failed_sale_stays_open_until_it_is_sold(
 ) -> None:
     """Somebody sells first: what was seized is sold for less later, and never booked before."""
     async with keeper_at(anvil_binary) as keeper:
-        made, shop = keeper.made, keeper.made.shop
-        user, me = shop.people[2], shop.people[6]
+        made, harness = keeper.made, keeper.made.harness
+        user, me = harness.people[2], harness.people[6]
         await made.aave.borrow(user, made.weth, 10 * ETHER, made.usdc, 15_900 * USD)
         await made.fall(1_890)
         section = keeper.section(router=made.dex.router.address)
-        async with keeper.desk(section, Mode.SHADOW) as desk:  # no funds, no helper, yet an answer
-            await keeper.mine_until(lambda: bool(desk.ended))
-            assert desk.ended == {"recorded": 1}
-            assert desk.predicted > 100 * USD
-            assert "deploy-helper" in desk.status()["notes"]
+        async with keeper.runner(
+            section, Mode.SHADOW
+        ) as runner:  # no funds, no helper, yet an answer
+            await keeper.mine_until(lambda: bool(runner.ended))
+            assert runner.ended == {"recorded": 1}
+            assert runner.predicted > 100 * USD
+            assert "deploy-helper" in runner.status()["notes"]
         await made.usdc.tx("mint", me, 20_000 * USD)
-        async with keeper.desk(section) as desk:
-            call, sold, waiting = desk.venue.call, [], []
+        async with keeper.runner(section) as runner:
+            call, sold, waiting = runner.venue.call, [], []
 
             def stubborn(step, before, tries):  # the price moves away before the sale
                 sold.append(tries)
                 if tries:
-                    waiting.append((desk.status()["trouble"], desk.realised))
+                    waiting.append((runner.status()["trouble"], runner.realised))
                 made_call = call(step, before, tries)
                 if before and tries < 2:
                     return call(
@@ -313,15 +315,15 @@ async def test_without_the_helper_a_failed_sale_stays_open_until_it_is_sold(
                     )  # fmt: skip
                 return made_call
 
-            desk.venue.call = stubborn
-            await keeper.mine_until(lambda: bool(desk.ended))
+            runner.venue.call = stubborn
+            await keeper.mine_until(lambda: bool(runner.ended))
             assert "not sold after 1 tries" in waiting[0][0]
             assert [realised for _, realised in waiting] == [0, 0]
-            assert desk.ended == {"succeeded": 1}
-            assert desk.realised > 0
-            assert "sold" not in desk.status()["trouble"]
+            assert runner.ended == {"succeeded": 1}
+            assert runner.realised > 0
+            assert "sold" not in runner.status()["trouble"]
             used = sum(entry.gas_used for entry in keeper.entries if isinstance(entry, Received))
-            assert desk.venue.separate_gas_units == used > 0, "receipts price the next task"
+            assert runner.venue.separate_gas_units == used > 0, "receipts price the next task"
         assert await made.weth.call("balanceOf", me) == 0
         assert sold[-1] == 2
 
@@ -363,37 +365,37 @@ def transferFrom(owner: address, to: address, amount: uint256) -> bool:
 async def test_an_allowance_is_asked_for_once(anvil_binary: Path) -> None:
     """A token that cannot promise without end is not asked again at every look."""
     async with keeper_at(anvil_binary) as keeper:
-        made, shop = keeper.made, keeper.made.shop
+        made, harness = keeper.made, keeper.made.harness
         code = compile_code(SHORT, output_formats=("abi", "bytecode"))
-        uni = await shop.deploy(code["abi"], code["bytecode"])
-        await made.aave.list_reserve(uni, await shop.feed(10 * E8), (0, 0, 0))
+        uni = await harness.deploy(code["abi"], code["bytecode"])
+        await made.aave.list_reserve(uni, await harness.feed(10 * E8), (0, 0, 0))
         await made.aave.lend(uni, 10**6 * ETHER)
-        user, me = shop.people[2], shop.people[6]
+        user, me = harness.people[2], harness.people[6]
         await made.aave.borrow(user, made.weth, 10 * ETHER, uni, 1_500 * ETHER)
         await uni.tx("mint", me, 5_000 * ETHER)
         looks = []
-        async with keeper.desk(keeper.section(router=made.dex.router.address)) as desk:
-            look = desk.venue.view
+        async with keeper.runner(keeper.section(router=made.dex.router.address)) as runner:
+            look = runner.venue.view
 
             async def counted(users, head):
                 looks.append(head.ref.number)
                 return await look(users, head)
 
-            desk.venue.view = counted
-            await keeper.mine_until(lambda: desk.near > 0)
+            runner.venue.view = counted
+            await keeper.mine_until(lambda: runner.near > 0)
             seen = len(looks)
             await keeper.mine_until(lambda: len(looks) > seen + 12)
-            assert "allow less" not in desk.status()["trouble"]
-        sent = await shop.anvil.rpc.call("eth_getTransactionCount", [me, "latest"])
+            assert "allow less" not in runner.status()["trouble"]
+        sent = await harness.anvil.rpc.call("eth_getTransactionCount", [me, "latest"])
         assert int(sent, 16) == 2, "one for the pool, one for the router"
 
 
 async def test_morpho_blue_is_liquidated_without_funds_or_loan(anvil_binary: Path) -> None:
     async with keeper_at(anvil_binary) as keeper:
-        made, shop = keeper.made, keeper.made.shop
-        blue = await deploy_morpho(shop, made.usdc, made.weth, 20_000_000 * USD, CACHE)
+        made, harness = keeper.made, keeper.made.harness
+        blue = await deploy_morpho(harness, made.usdc, made.weth, 20_000_000 * USD, CACHE)
         await blue.price(ETHER, 2_000 * USD)
-        user = shop.people[2]
+        user = harness.people[2]
         await blue.borrow(user, 10 * ETHER, 16_500 * USD)
         await made.fall(1_890)
         await blue.price(ETHER, 1_890 * USD)
@@ -407,19 +409,19 @@ async def test_morpho_blue_is_liquidated_without_funds_or_loan(anvil_binary: Pat
             "router": made.dex.router02.address,
             "quoter": made.dex.quoter.address,
         }
-        async with keeper.desk(section, Mode.SHADOW) as desk:
-            await keeper.mine_until(lambda: bool(desk.ended))
-            assert desk.ended == {"recorded": 1}
-            assert desk.predicted > 100 * USD, "shadow mode says what it would have earned"
-            assert "deploy-helper" in desk.status()["notes"], "and what is missing"
-            assert not desk.status()["trouble"], "a keeper that does all it should is ready"
-        async with keeper.desk(section) as desk:
-            await keeper.mine_until(lambda: "deploy-helper" in desk.status()["trouble"])
+        async with keeper.runner(section, Mode.SHADOW) as runner:
+            await keeper.mine_until(lambda: bool(runner.ended))
+            assert runner.ended == {"recorded": 1}
+            assert runner.predicted > 100 * USD, "shadow mode says what it would have earned"
+            assert "deploy-helper" in runner.status()["notes"], "and what is missing"
+            assert not runner.status()["trouble"], "a keeper that does all it should is ready"
+        async with keeper.runner(section) as runner:
+            await keeper.mine_until(lambda: "deploy-helper" in runner.status()["trouble"])
             await keeper.helper()
-            await keeper.mine_until(lambda: bool(desk.ended))
-            assert desk.ended == {"succeeded": 1}, desk.status()
-            assert within(desk.realised, desk.predicted), desk.status()
-        assert await made.usdc.call("balanceOf", shop.people[6]) > 100 * USD
+            await keeper.mine_until(lambda: bool(runner.ended))
+            assert runner.ended == {"succeeded": 1}, runner.status()
+            assert within(runner.realised, runner.predicted), runner.status()
+        assert await made.usdc.call("balanceOf", harness.people[6]) > 100 * USD
         assert (await blue.blue.call("position", blue.id, user))[1] < 16_500 * USD * 10**6
 
 

@@ -101,7 +101,7 @@ def onMorphoRepay(repaid: uint256, data: Bytes[1]):
 
 async def sound_market(keeper):
     made = keeper.made
-    blue = await deploy_morpho(made.shop, made.usdc, made.weth, 20_000_000 * USD, CACHE)
+    blue = await deploy_morpho(made.harness, made.usdc, made.weth, 20_000_000 * USD, CACHE)
     await blue.price(ETHER, 2_000 * USD)
     await keeper.helper()
     section = {
@@ -119,22 +119,22 @@ async def sound_market(keeper):
 
 async def another_market(blue, loan, collateral, number):
     """Return a market in which one collateral token is worth 2,000 loan tokens."""
-    oracle = await blue.shop.copied(blue.oracle, f"0x{0xABC000 + number:040x}", slots=1)
+    oracle = await blue.harness.copied(blue.oracle, f"0x{0xABC000 + number:040x}", slots=1)
     params = (loan.address, collateral.address, oracle.address, *blue.market[3:])
     market = replace(blue, oracle=oracle, loan=loan, collateral=collateral, market=params)
     await market.price(ETHER, 2_000 * USD)
     await blue.blue.tx("createMarket", params)
-    await loan.tx("mint", blue.shop.me, 10**8 * USD)
+    await loan.tx("mint", blue.harness.me, 10**8 * USD)
     await loan.tx("approve", blue.blue.address, MAX_UINT)
-    await blue.blue.tx("supply", params, 10**8 * USD, 0, blue.shop.me, b"")
+    await blue.blue.tx("supply", params, 10**8 * USD, 0, blue.harness.me, b"")
     return market
 
 
 async def test_sound_markets_are_served_beside_broken_ones(anvil_binary):
     async with keeper_at(anvil_binary, extra=("--auto-impersonate",)) as keeper:
-        made, shop = keeper.made, keeper.made.shop
-        (blue, section), rpc = await sound_market(keeper), shop.anvil.rpc
-        user, other = shop.people[2:4]
+        made, harness = keeper.made, keeper.made.harness
+        (blue, section), rpc = await sound_market(keeper), harness.anvil.rpc
+        user, other = harness.people[2:4]
         await blue.borrow(user, 10 * ETHER, 16_500 * USD)
         expected = {}
         for number, (code, why) in enumerate(BROKEN_ORACLES.items()):
@@ -142,18 +142,18 @@ async def test_sound_markets_are_served_beside_broken_ones(anvil_binary):
             await market.borrow(other, ETHER // 100, 800_000 if number % 2 else 15 * USD)
             await rpc.call("anvil_setCode", [market.oracle.address, code])
             expected[f"WETH/USDC 0x{market.id.hex()}"] = why
-        broken = await another_market(blue, await shop.token("BAD", 6), made.weth, 20)
+        broken = await another_market(blue, await harness.token("BAD", 6), made.weth, 20)
         await broken.borrow(other, ETHER, 1_000 * USD)
         await rpc.call("anvil_setCode", [broken.loan.address, "0xfe"])
         expected[f"WETH/-{broken.loan.raw.hex()[:6]} 0x{broken.id.hex()}"] = "nor Uniswap prices"
 
-        worthless = await another_market(blue, made.usdc, await shop.token("JUNK", 18), 21)
+        worthless = await another_market(blue, made.usdc, await harness.token("JUNK", 18), 21)
         for number in range(70):
             who = f"0x{0xD0000 + number:040x}"
             await rpc.call("anvil_setBalance", [who, hex(ETHER)])
             await worthless.borrow(who, 100 * ETHER, 165_000 * USD)
         expected[f"sale of JUNK@{worthless.id[:4].hex()} for USDC"] = "no route"
-        unlisted = await another_market(blue, await shop.token("EURC", 6), made.weth, 22)
+        unlisted = await another_market(blue, await harness.token("EURC", 6), made.weth, 22)
         await made.dex.add_pool((unlisted.loan, made.usdc), (10**7 * USD, 10**7 * USD))
         await unlisted.borrow(user, 10 * ETHER, 16_500 * USD)
         await made.fall(1_890)
@@ -162,28 +162,28 @@ async def test_sound_markets_are_served_beside_broken_ones(anvil_binary):
 
         for allowed, count in (
             ({"markets": ["0x" + blue.id.hex()]}, 1),
-            ({"vaults": [(await shop.deploy(*compiled(VAULT), unlisted.id)).address]}, 1),
+            ({"vaults": [(await harness.deploy(*compiled(VAULT), unlisted.id)).address]}, 1),
         ):
-            async with keeper.desk(section | allowed, Mode.SHADOW) as desk:
-                await keeper.mine_until(lambda: desk.ended and desk.status()["with_debt"] == 81)
-                assert (desk.ended, desk.near) == ({"recorded": count}, 1)
-                assert desk.status()["skipped"] == {
+            async with keeper.runner(section | allowed, Mode.SHADOW) as runner:
+                await keeper.mine_until(lambda: runner.ended and runner.status()["with_debt"] == 81)
+                assert (runner.ended, runner.near) == ({"recorded": count}, 1)
+                assert runner.status()["skipped"] == {
                     "allowlist": "11 markets with borrowers are not on it"
                 }
-        async with keeper.desk(section) as desk:
-            await keeper.mine_until(lambda: desk.ended["succeeded"] == 2)
-            await keeper.mine_until(lambda: desk.status()["skipped_count"] >= len(expected))
-            status = desk.status()
+        async with keeper.runner(section) as runner:
+            await keeper.mine_until(lambda: runner.ended["succeeded"] == 2)
+            await keeper.mine_until(lambda: runner.status()["skipped_count"] >= len(expected))
+            status = runner.status()
             assert not status["trouble"]
             assert status["skipped"].keys() == expected.keys()
             assert all(why in status["skipped"][name] for name, why in expected.items())
         for token in (made.usdc, unlisted.loan):
-            assert await token.call("balanceOf", shop.people[6]) > 100 * USD
+            assert await token.call("balanceOf", harness.people[6]) > 100 * USD
 
 
-async def pre_liquidation(shop, blue):
+async def pre_liquidation(harness, blue):
     """Return a factory and its contract, with an LTV limit of 80 % and a close factor of 10 %."""
-    contract = await shop.deploy(
+    contract = await harness.deploy(
         *compiled(PRE_LIQUIDATION), blue.blue.address, blue.id, blue.market
     )
     return contract.address, contract.address
@@ -191,26 +191,26 @@ async def pre_liquidation(shop, blue):
 
 async def test_only_a_borrower_who_authorized_it_is_pre_liquidated(anvil_binary):
     async with keeper_at(anvil_binary) as keeper:
-        made, shop = keeper.made, keeper.made.shop
+        made, harness = keeper.made, keeper.made.harness
         blue, section = await sound_market(keeper)
-        factory, contract = await pre_liquidation(shop, blue)
-        users = shop.people[2:5]
+        factory, contract = await pre_liquidation(harness, blue)
+        users = harness.people[2:5]
         for user in users:
             await blue.borrow(user, 10 * ETHER, 15_000 * USD)
         for user, whom, allowed in (
             (users[0], contract, True),
             (users[1], contract, True),
             (users[1], contract, False),
-            (users[2], shop.people[5], True),
+            (users[2], harness.people[5], True),
         ):
             await blue.blue.tx("setAuthorization", whom, allowed, sender=user)
-        async with keeper.desk(section | {"pre_liquidations": factory}) as desk:
-            await keeper.mine_until(lambda: desk.status()["with_debt"] == 4)
+        async with keeper.runner(section | {"pre_liquidations": factory}) as runner:
+            await keeper.mine_until(lambda: runner.status()["with_debt"] == 4)
             await made.fall(1_870)
             await blue.price(ETHER, 1_870 * USD)
-            await keeper.mine_until(lambda: bool(desk.ended))
-            assert desk.ended == {"succeeded": 1}, desk.status()
-            assert abs(desk.realised - desk.predicted) < desk.predicted // 50
+            await keeper.mine_until(lambda: bool(runner.ended))
+            assert runner.ended == {"succeeded": 1}, runner.status()
+            assert abs(runner.realised - runner.predicted) < runner.predicted // 50
         held = [(await blue.blue.call("position", blue.id, user))[2] for user in users]
         assert held[0] < held[1] == held[2] == 10 * ETHER
-        assert await made.usdc.call("balanceOf", shop.people[6]) > 30 * USD
+        assert await made.usdc.call("balanceOf", harness.people[6]) > 30 * USD

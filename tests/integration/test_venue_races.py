@@ -21,10 +21,10 @@ __all__ = ["anvil_binary"]
 
 async def borrowers(keeper, *debts):
     made = keeper.made
-    users = made.shop.people[2 : 2 + len(debts)]
+    users = made.harness.people[2 : 2 + len(debts)]
     for user, debt in zip(users, debts, strict=True):
         await made.aave.borrow(user, made.weth, 10 * ETHER, made.usdc, debt * USD)
-    await made.usdc.tx("mint", made.shop.me, 10**6 * USD)
+    await made.usdc.tx("mint", made.harness.me, 10**6 * USD)
     await made.usdc.tx("approve", made.aave.pool.address, MAX_UINT)
     await keeper.helper()
     return users
@@ -36,7 +36,7 @@ def rival(made, user, amount=7_000 * USD):
 
 async def test_a_lost_race_through_a_relay_does_not_stop_the_next_liquidation(anvil_binary):
     async with keeper_at(anvil_binary) as keeper:
-        made, anvil = keeper.made, keeper.made.shop.anvil
+        made, anvil = keeper.made, keeper.made.harness.anvil
         lost, second = await borrowers(keeper, 15_900, 15_000)
         relay = PrivateRelay(anvil.rpc)
 
@@ -48,12 +48,12 @@ async def test_a_lost_race_through_a_relay_does_not_stop_the_next_liquidation(an
             keeper.chain = EvmChain(CHAIN, [anvil.url], DepthFinality(1), attempt_s=20, send=[url])
             try:
                 await made.fall(1_890)
-                async with keeper.desk(keeper.section()) as desk:
+                async with keeper.runner(keeper.section()) as runner:
                     await keeper.mine_until(lambda: bool(relay.held))
                     await made.fall(1_790)
-                    await keeper.mine_until(lambda: len(relay.held) == 2 or bool(desk.ended))
+                    await keeper.mine_until(lambda: len(relay.held) == 2 or bool(runner.ended))
                     await made.aave.pool.tx(*rival(made, lost, MAX_UINT))
-                    await keeper.mine_until(lambda: bool(desk.ended["succeeded"]), mine)
+                    await keeper.mine_until(lambda: bool(runner.ended["succeeded"]), mine)
                     assert await made.aave.health(second) > ETHER
             finally:
                 await keeper.chain.aclose()
@@ -61,13 +61,13 @@ async def test_a_lost_race_through_a_relay_does_not_stop_the_next_liquidation(an
 
 async def test_the_scoreboard_compares_real_liquidations_with_decisions(anvil_binary):
     async with keeper_at(anvil_binary) as keeper:
-        made, anvil, store = keeper.made, keeper.made.shop.anvil, Store(":memory:")
+        made, anvil, store = keeper.made, keeper.made.harness.anvil, Store(":memory:")
         slow, guarded, sniped = await borrowers(keeper, 15_900, 15_900, 15_000)
         keeper.guarded = {bytes.fromhex(guarded[2:])}
-        async with keeper.desk(keeper.section(), Mode.SHADOW, store) as desk:
-            await keeper.mine_until(lambda: desk.status()["with_debt"] == 3)
+        async with keeper.runner(keeper.section(), Mode.SHADOW, store) as runner:
+            await keeper.mine_until(lambda: runner.status()["with_debt"] == 3)
             await made.fall(1_890)
-            await keeper.mine_until(lambda: bool(desk.ended))
+            await keeper.mine_until(lambda: bool(runner.ended))
             await anvil.mine(2)
             for user in (slow, guarded):
                 await made.aave.pool.tx(*rival(made, user))
@@ -78,19 +78,19 @@ async def test_the_scoreboard_compares_real_liquidations_with_decisions(anvil_bi
                 (made.aave.pool, rival(made, sniped)),
             ):
                 sent = {
-                    "from": made.shop.me,
+                    "from": made.harness.me,
                     "to": to.address,
                     "data": to.data(*call),
                     "gas": hex(10**6),
                 }
                 await anvil.rpc.call("eth_sendTransaction", [sent])
             await keeper.mine_until(lambda: len(ScoreboardStore(store, "one").scores()) == 3)
-            summary = desk.status()["scoreboard"]
-            assert desk.ended == {"recorded": 1}, "the guarded account is never a task"
+            summary = runner.status()["scoreboard"]
+            assert runner.ended == {"recorded": 1}, "the guarded account is never a task"
         late, declined, early = ScoreboardStore(store, "one").scores()
         assert (early.verdict, declined.verdict, late.verdict) == ("earlier", "declined", "later")
         assert early.lead >= 2
-        assert (early.repaid, summary["ahead_uusd"]) == (7_000 * USD, desk.predicted)
+        assert (early.repaid, summary["ahead_uusd"]) == (7_000 * USD, runner.predicted)
         assert "guarded" in declined.reason
         assert "auction" in late.reason
 

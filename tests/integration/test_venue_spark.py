@@ -21,7 +21,7 @@ from keeper.devnet.contract_harness import Contract, ContractHarness
 from keeper.devnet.uniswap import deploy_uniswap
 from keeper.guard.rescue import GuardedAccount, GuardSettings, RescueMethod, RescueState
 from keeper.guard.store import GuardStore
-from keeper.venues.deployments import known
+from keeper.venues.deployments import known_deployments
 from tests.support.anvil import anvil_binary, chain_of
 from tests.support.guard_chains import (
     KEEPER,
@@ -54,20 +54,20 @@ OWNER = 2
 async def spark(binary: Path) -> AsyncIterator[Keeper]:
     """Run a chain with such a pool, wstETH in an eMode with WETH, and a keeper beside it."""
     async with chain_of(binary, CHAIN) as anvil:
-        shop, plain = Workshop(anvil), ContractHarness(anvil)
-        aave = await deploy_aave(shop)
+        harness, plain = Workshop(anvil), ContractHarness(anvil)
+        aave = await deploy_aave(harness)
         tokens = {}
         for name, decimals, dollars in (("WETH", 18, 2_000), ("wstETH", 18, 2_400), ("USDC", 6, 1)):
             token = tokens[name] = await plain.token(name, decimals)
             feed = await plain.feed(dollars * E8)
-            await list_reserve(shop, aave, token, decimals, feed, (8_000, 8_250, 10_500))
+            await list_reserve(harness, aave, token, decimals, feed, (8_000, 8_250, 10_500))
             await aave.configurator.tx("setReserveFlashLoaning", token.address, True)
             await aave.configurator.tx("setLiquidationProtocolFee", token.address, 1_000)
             tokens[name + " feed"] = feed
             many = 50_000_000 * 10**decimals // dollars
-            await token.tx("mint", shop.me, many)
+            await token.tx("mint", harness.me, many)
             await token.tx("approve", aave.pool.address, MAX_UINT)
-            await aave.pool.tx("supply", token.address, many, shop.me, 0)
+            await aave.pool.tx("supply", token.address, many, harness.me, 0)
         setter = aave.configurator
         await setter.tx("setEModeCategory", 1, 9_000, 9_300, 10_100, ZERO, "ether")
         for name in ("WETH", "wstETH"):
@@ -76,10 +76,10 @@ async def spark(binary: Path) -> AsyncIterator[Keeper]:
         await dex.add_pool((tokens["wstETH"], tokens["WETH"]), (50_000 * ETHER, 60_000 * ETHER))
         await dex.add_pool((tokens["USDC"], tokens["WETH"]), (20_000_000 * USD, 10_000 * ETHER))
         chain = EvmChain(CHAIN, [anvil.url], DepthFinality(1), attempt_s=20)
-        made: Any = SimpleNamespace(shop=plain, aave=aave, dex=dex, tokens=tokens)
+        made: Any = SimpleNamespace(harness=plain, aave=aave, dex=dex, tokens=tokens)
         made.weth, made.usdc = tokens["WETH"], tokens["USDC"]
         try:
-            yield Keeper(made, chain, bytes.fromhex(shop.people[ME][2:]), anvil.key(ME))
+            yield Keeper(made, chain, bytes.fromhex(harness.people[ME][2:]), anvil.key(ME))
         finally:
             await chain.aclose()
 
@@ -87,7 +87,7 @@ async def spark(binary: Path) -> AsyncIterator[Keeper]:
 async def loop(keeper: Keeper) -> str:
     """Let somebody borrow ether on staked ether, in their eMode, at a health of 1.02."""
     made: Any = keeper.made
-    pool, held, who = made.aave.pool, made.tokens["wstETH"], made.shop.people[OWNER]
+    pool, held, who = made.aave.pool, made.tokens["wstETH"], made.harness.people[OWNER]
     await held.tx("mint", who, 100 * ETHER)
     await held.tx("approve", pool.address, MAX_UINT, sender=who)
     await pool.tx("supply", held.address, 100 * ETHER, who, 0, sender=who)
@@ -110,22 +110,22 @@ async def share_of(keeper: Keeper, token: Any) -> Contract:
     made: Any = keeper.made
     where = (await made.aave.pool.call("getReserveData", token.address))[8]
     path = "artifacts/contracts/protocol/tokenization/AToken.sol/AToken.json"
-    return Workshop(made.shop.anvil).at(AAVE, path, where)
+    return Workshop(made.harness.anvil).at(AAVE, path, where)
 
 
 async def test_the_guard_repays_and_unwinds_on_spark(anvil_binary: Path, tmp_path: Path) -> None:
     async with spark(anvil_binary) as keeper, trio.open_nursery() as nursery:
         made: Any = keeper.made
-        staked, ether, shop = made.tokens["wstETH"], made.tokens["WETH"], made.shop
+        staked, ether, harness = made.tokens["wstETH"], made.tokens["WETH"], made.harness
         who = await loop(keeper)
         made.aave.share = partial(share_of, keeper)
-        await ether.tx("mint", shop.people[KEEPER], ETHER)
+        await ether.tx("mint", harness.people[KEEPER], ETHER)
         book = GuardStore(store := Store(tmp_path / "keeper.db"))
         ward = GuardedAccount(
             bytes.fromhex(who[2:]), "aave", GuardSettings(1_005_000, 1_030_000, 10**12)
         )
         book.guard(ward)
-        unwind = await shop.own("Unwind", made.aave.pool.address)
+        unwind = await harness.own("Unwind", made.aave.pool.address)
         wanted = {"collateral": staked.raw, "debt": ether.raw}
         order = order_of(made, OWNER, **wanted)
         book.take_order(ward, await signed_by(made, OWNER, order, unwind, staked))
@@ -133,7 +133,7 @@ async def test_the_guard_repays_and_unwinds_on_spark(anvil_binary: Path, tmp_pat
         found = (await inspected(guard)).state
         assert found.collaterals[0].threshold_ppm == 930_000, "that of its eMode"
         assert found.penalty_ppm == 10_000
-        nursery.start_soon(mine, shop.anvil)
+        nursery.start_soon(mine, harness.anvil)
         nursery.start_soon(executor.run)
         nursery.start_soon(guard.run)
         await fall(keeper, 3)
@@ -152,10 +152,12 @@ async def test_spark_is_liquidated_by_the_rules_of_aave_v3_0(anvil_binary: Path)
         who = await loop(keeper)
         await fall(keeper, 4)
         row = keeper.section(tokens={"WETH": made.tokens["WETH"].address}, first_block=0)
-        assert row.keys() | {"morpho"} == known()["aave_v3@spark"].keys() | {"kind"}
-        async with keeper.desk(row) as desk:
-            await keeper.mine_until(lambda: bool(desk.ended))
-            assert desk.ended == {"succeeded": 1}, desk.status()
-            assert desk.predicted > 100 * USD
-            assert abs(desk.realised - desk.predicted) * 100 <= desk.predicted, desk.status()
+        assert row.keys() | {"morpho"} == known_deployments()["aave_v3@spark"].keys() | {"kind"}
+        async with keeper.runner(row) as runner:
+            await keeper.mine_until(lambda: bool(runner.ended))
+            assert runner.ended == {"succeeded": 1}, runner.status()
+            assert runner.predicted > 100 * USD
+            assert abs(runner.realised - runner.predicted) * 100 <= runner.predicted, (
+                runner.status()
+            )
         assert (await made.aave.pool.call("getUserAccountData", who))[5] > ETHER

@@ -50,17 +50,17 @@ def run(tmp_path, monkeypatch):
     return command
 
 
-async def init(run, shops):
+async def init(run, harnesses):
     rpc = (
-        f"--rpc={name}={shop.anvil.url}"
-        for name, shop in zip(("base", "arbitrum"), shops, strict=True)
+        f"--rpc={name}={harness.anvil.url}"
+        for name, harness in zip(("base", "arbitrum"), harnesses, strict=True)
     )
     return await run("init", "--standalone", "--quick-keys", *rpc)
 
 
-async def give_gas(shop, account):
-    await shop.anvil.rpc.call("anvil_setBalance", [account, hex(ETHER)])
-    await shop.anvil.mine()
+async def give_gas(harness, account):
+    await harness.anvil.rpc.call("anvil_setBalance", [account, hex(ETHER)])
+    await harness.anvil.mine()
 
 
 async def test_usdc_is_bridged_withdrawn_and_its_key_exported(
@@ -71,20 +71,20 @@ async def test_usdc_is_bridged_withdrawn_and_its_key_exported(
         chain_of(anvil_binary, ARBITRUM) as arbitrum,
         trio.open_nursery() as nursery,
     ):
-        shops, port = (ContractHarness(base), ContractHarness(arbitrum)), free_port()
-        assert "CCTP for USDC" in await init(run, shops)
+        harnesses, port = (ContractHarness(base), ContractHarness(arbitrum)), free_port()
+        assert "CCTP for USDC" in await init(run, harnesses)
         add = ("bridge", "add", "--service", f"http://127.0.0.1:{port}")
         assert "not CCTP v2 contracts" in await run(*add)
 
         # The stand-in is one contract, at the public address of the messenger.
         messenger, usdc, places = known.table()["cctp"]["messenger"], {}, {}
-        for shop, remote in zip(shops, (3, 6), strict=True):
-            chain = shop.anvil.chain
+        for harness, remote in zip(harnesses, (3, 6), strict=True):
+            chain = harness.anvil.chain
             token = "0x" + known.tokens(chain)["USDC"].hex()
-            usdc[chain] = await shop.copied(await shop.token("USDC", 6), token)
+            usdc[chain] = await harness.copied(await harness.token("USDC", 6), token)
             domain = known.cctp_domain(chain)
-            made = await shop.own("DevCctp", domain, token, shop.people[ATTESTER])
-            places[domain] = await shop.copied(made, messenger)
+            made = await harness.own("DevCctp", domain, token, harness.people[ATTESTER])
+            places[domain] = await harness.copied(made, messenger)
             await places[domain].tx(
                 "addRemoteTokenMessenger", remote, bytes(12) + places[domain].raw
             )
@@ -103,12 +103,12 @@ async def test_usdc_is_bridged_withdrawn_and_its_key_exported(
         await usdc[ARBITRUM].tx("mint", guard, 1_000 * USD)
         assert "on arbitrum (42161), as gas for withdrawing" in await run("wallet", "balances")
         assert "lacks" in (await run("wallet", "withdraw", OUTSIDE, "--yes", "--json"))[0]["error"]
-        await give_gas(shops[1], guard)
+        await give_gas(harnesses[1], guard)
         test = ("bridge", "test", "--from", "arbitrum", "--to", "8453", "--yes")
         assert "HTTP 403" in await run(*test)
         circle.status = 200
         assert "on base (8453) to deliver" in await run(*test)
-        await give_gas(shops[0], guard)
+        await give_gas(harnesses[0], guard)
         assert [row["usable"] for row in await run("bridge", "list", "--json")] == [True, True]
         assert "has 1000 USDC there, not 2000" in await run(*test, "--amount", "2,000")
         assert await usdc[ARBITRUM].call("balanceOf", guard) == 1_000 * USD

@@ -146,7 +146,7 @@ def test_a_unit_lost_to_rounding_does_not_count_as_a_full_lane() -> None:
     """When a transfer is split over two paths, rounding may leave a unit unsent. Send more."""
     now = {offer: LaneState(5 * 10**8, 0, 10**9, 10_000) for offer in offers([1, 1, 1])}
     graph = build_graph(NETWORK, now)
-    room = sum(lane.room for lane in graph.lanes if lane.origin == HERE.chain)
+    room = sum(lane.available for lane in graph.lanes if lane.origin == HERE.chain)
     for wanted in range(6 * 10**8, 6 * 10**8 + 20):
         found = quote_exact_output(graph, RouteRequest(HERE, THERE, wanted))
         assert found is not None

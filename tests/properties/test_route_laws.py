@@ -56,7 +56,7 @@ def test_a_quote_respects_caps_limits_and_deadline(
         way = hop.edge.way
         assert isinstance(way, Lane)
         assert not way.cursed
-        assert hop.amount <= way.room
+        assert hop.amount <= way.available
         assert hop.least_out <= gives(hop.edge, hop.amount)
         exposure += hop.amount if way.verifier == b"\x01" * 32 else 0
     assert exposure <= limit
@@ -169,7 +169,7 @@ def test_rebalancing_respects_caps_limits_and_deadline(
         for one in move.path:
             assert not one.cursed
             carried[one] = carried.get(one, 0) + move.amount
-    assert all(amount <= one.room for one, amount in carried.items())
+    assert all(amount <= one.available for one, amount in carried.items())
     exposed = exposure_of(found.moves)
     assert exposed.get(b"\x01" * 32, 0) <= limit
     assert cvar(exposed, cases, 950_000) <= AMOUNT // 2 + len(found.moves)
@@ -213,7 +213,7 @@ def test_congestion_and_a_halt_update_the_lane() -> None:
         tuple(SeenDelivery(700, 90_000) for _ in range(20)), queue=10**9, cleared_per_s=10**8
     )
     now = live(one, late)
-    assert (now.fee_ppm, now.p95_ms, now.room) == (700, 100_000, one.capacity - 10**9)
+    assert (now.fee_ppm, now.p95_ms, now.available) == (700, 100_000, one.capacity - 10**9)
     assert live(one, LaneHistory(cursed=True)).cursed
     assert edges_of(live(one, LaneHistory()))[0].way == one
 

@@ -94,7 +94,7 @@ def test_a_dominated_parallel_lane_is_used_last(lanes: tuple[Lane, ...]) -> None
             if parallel and better[0] < better[1] and one.p95_ms <= other.p95_ms:
                 assert (
                     carried.get(other, 0) <= TOLERANCE
-                    or carried.get(one, 0) >= one.room - TOLERANCE
+                    or carried.get(one, 0) >= one.available - TOLERANCE
                 )
 
 

@@ -9,10 +9,10 @@ from hypothesis import strategies as st
 
 from keeper.bridges import limits as permits
 from keeper.bridges.hyperlane.lane import Hyperlane
-from keeper.bridges.limits import USD, AssetPrice, Board, Permit, Quoted, permit
+from keeper.bridges.limits import USD, AssetPrice, Permit, QuotedLane, RoutingState, permit
 from keeper.bridges.port import Crossing, LaneTerms, LaneTiming
-from keeper.bridges.shipments import NOTHING, Shipment, ShipmentState, stocks
-from keeper.bridges.statistics import lane_now, seen_of
+from keeper.bridges.shipments import NO_OBSERVATION, Shipment, ShipmentState, inventories
+from keeper.bridges.statistics import current_lane, lane_history
 from keeper.common.plan import Step, StepKind
 from keeper.common.units import ChainId
 from keeper.settings.sections import RoutingLimits
@@ -69,9 +69,9 @@ class World:
         self.known: list[Shipment] = []
         self.sent: list[tuple[int, Shipment]] = []
 
-    def board(self, quotes: dict[tuple[bytes, Crossing], Quoted]) -> Board:
-        rows = stocks(self.balances, self.known, {}, {})
-        return Board(
+    def board(self, quotes: dict[tuple[bytes, Crossing], QuotedLane]) -> RoutingState:
+        rows = inventories(self.balances, self.known, {}, {})
+        return RoutingState(
             self.limits, ME, self.now, {place: one.available for place, one in rows.items()},
             quotes, {USDC: PRICE}, self.known, (), lambda _: False, {HOME: 1, AWAY: 1},
         )  # fmt: skip
@@ -82,10 +82,10 @@ class World:
         bridge = BRIDGES[which % 3]
         crossing = bridge.crossings()[way]
         terms = LaneTerms(0, fee_ppm, which, room)
-        lane = lane_now(bridge, crossing, terms, seen_of((), terms, (), self.now))
+        lane = current_lane(bridge, crossing, terms, lane_history((), terms, (), self.now))
         venue = bridge.address(crossing)
         coin = (0, 10**4, 0, 10**4, None)[room % 5]
-        quoted = Quoted(bridge, crossing, lane, terms, coin)
+        quoted = QuotedLane(bridge, crossing, lane, terms, coin)
         args = {"amount": amount, "asset": USDC, "destination": crossing.destination}
         named = tuple((args | {"least_out": least}).items())
         step = Step("move", crossing.origin, StepKind.BRIDGE, venue, named)
@@ -94,9 +94,9 @@ class World:
             one = found.shipment
             assert lane.p95_ms <= min(ttl_ms, self.limits.deadline_s * 1000)
             assert 0 < one.amount <= min(room, self.balances[one.origin])
-            assert max(least, 1) <= one.brings <= one.amount
+            assert max(least, 1) <= one.quoted_out <= one.amount
             assert coin is not None, "the native fee is known"
-            cost = one.amount - one.brings + coin
+            cost = one.amount - one.quoted_out + coin
             assert cost * 10**6 <= one.amount * self.limits.cost_ppm
             assert sum(send.value for send in found.sends) <= self.limits.coin_wei
             self.known.append(one)
@@ -117,7 +117,7 @@ class World:
         if one.state is ShipmentState.WANTED and state is not ShipmentState.DROPPED:
             self.balances[one.origin] -= one.amount
         if state is ShipmentState.ARRIVED:
-            self.balances[one.destination] += one.brings
+            self.balances[one.destination] += one.quoted_out
         self.known[place] = replace(
             one, state=state, ended_ms=0 if state is ShipmentState.SENT else self.now
         )
@@ -182,5 +182,7 @@ def test_valid_requests_are_permitted() -> None:
     world.ask(_act(after=2))
     world.ask(_act())
     assert [one.state for one in world.known] == [ShipmentState.ARRIVED, ShipmentState.WANTED]
-    assert stocks(world.balances, world.known, {world.known[1].id: NOTHING}, {})[PLACES[0]]
+    assert inventories(world.balances, world.known, {world.known[1].id: NO_OBSERVATION}, {})[
+        PLACES[0]
+    ]
     assert ChainId(1) == HOME

@@ -45,7 +45,7 @@ def cheapest(offered: tuple[Lane, ...], need: int) -> float | None:
             left = float(need)
             for one in sorted(chosen, key=lambda one: (one.fee_ppm + failure_ppm(one), one.bridge)):
                 keeps = (PPM - one.fee_ppm) / PPM
-                part = min(left, (one.room - one.fee_fixed) * keeps)
+                part = min(left, (one.available - one.fee_fixed) * keeps)
                 left -= part
                 cost += part / keeps * (one.fee_ppm + failure_ppm(one)) / PPM
             if left <= 0 and (best is None or cost < best):

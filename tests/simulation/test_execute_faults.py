@@ -6,7 +6,7 @@ from keeper.common.errors import RemoteFault
 from keeper.common.reasons import Reason
 from keeper.common.units import Wei
 from keeper.transactions.request import SenderRole, TaskState
-from tests.simulation.test_execute_lanes import CHAIN, intent, rig
+from tests.simulation.test_execute_senders import CHAIN, intent, rig
 
 
 async def test_a_waiting_task_survives_a_simulation_that_cannot_be_read(monkeypatch):

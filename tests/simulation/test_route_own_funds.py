@@ -160,7 +160,7 @@ class Node:
                 seen = task.state is Task.MINED and found and found[0].block.number > final
                 if not (seen or (task.state is Task.SENT and not found)):
                     return False
-        follower = self.router.follower
+        follower = self.router.tracker
         for one in follower.shipments:
             if one.id in follower._sending:
                 main = self.ledger.task(one.main_key) or self.ledger.task(one.key(0, last=False))
@@ -170,7 +170,7 @@ class Node:
 
     @property
     def shipments(self) -> tuple[Shipment, ...]:
-        return self.router.follower.shipments
+        return self.router.tracker.shipments
 
     def stock(self, chain: int) -> api.Holding:
         return next(row for row in self.policy.views[-1].inventory if row.chain == chain)
@@ -236,14 +236,14 @@ async def test_a_low_balance_is_refilled_once(tmp_path: Path) -> None:
         await node.round(clock)
         (one,) = node.shipments
         assert (one.state, one.amount) == (ShipmentState.WANTED, FLOOR)
-        assert node.router.follower.leaving() == {(HOME, USDC): FLOOR}, "nobody else may spend it"
+        assert node.router.tracker.leaving() == {(HOME, USDC): FLOOR}, "nobody else may spend it"
         for _ in range(6):
             await node.round(clock)
             home, away = node.stock(HOME), node.stock(AWAY)
             assert (home.available, away.in_flight) == (700 * USD, FLOOR), "counted once, always"
         (one,) = node.shipments
         assert (one.state, one.left_ms > 0) == (ShipmentState.SENT, True)
-        assert node.router.follower.leaving() == {}
+        assert node.router.tracker.leaving() == {}
         assert len(await world.dispatched(HOME)) == 1
         assert node.policy.acts == 1
         await world.deliver()
@@ -252,7 +252,7 @@ async def test_a_low_balance_is_refilled_once(tmp_path: Path) -> None:
         assert node.shipments[0].open, "its arrival is not final yet"
         await ended(node, clock)
         (one,) = node.shipments
-        assert (one.state, one.timed) == (ShipmentState.ARRIVED, True)
+        assert (one.state, one.latency_measured) == (ShipmentState.ARRIVED, True)
         told = [row for view in node.policy.views for row in view.inventory if row.own]
         assert [(row.chain, row.own) for row in told] == [(HOME, -FLOOR), (AWAY, FLOOR)]
         assert node.policy.views[0].inventory[0].own is None, "the first view knows nothing before"
@@ -386,7 +386,7 @@ async def test_a_late_shipment_is_reported_and_stays_in_flight(tmp_path: Path) -
         await node.round(clock)
         assert (node.policy.acts, int(node.stock(AWAY).in_flight)) == (0, FLOOR)
         await ended(node, clock)
-        assert (node.shipments[0].timed, node.shipments[0].told) == (False, True)
+        assert (node.shipments[0].latency_measured, node.shipments[0].warned) == (False, True)
         assert node.metrics.registry.get_sample_value("keeper_shipments_late") == 0
 
 
@@ -489,7 +489,7 @@ async def test_an_unreachable_chain_stops_transfers_and_keeps_shipments_open(
         for _ in range(6):
             await node.round(clock)
         ports[AWAY] = Away()
-        node.router._chains = node.router.follower._chains = ports
+        node.router._chains = node.router.tracker._chains = ports
         await node.round(clock)
         seen = node.policy.views[-1]
         assert (seen.bridges, [row.chain for row in seen.inventory]) == ((), [HOME])

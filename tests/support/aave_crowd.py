@@ -57,9 +57,9 @@ class Crowd:
     contract: Contract
 
     @classmethod
-    async def deploy(cls, shop: ContractHarness) -> "Crowd":
+    async def deploy(cls, harness: ContractHarness) -> "Crowd":
         """Deploy the contract that creates and drives the accounts."""
-        return cls(await shop.deploy(*compiled(SOURCE)))
+        return cls(await harness.deploy(*compiled(SOURCE)))
 
     def address(self, who: int) -> bytes:
         """Return a member's address."""

@@ -20,20 +20,20 @@ _DEPOSIT = (
 )
 
 
-async def make(shop: ContractHarness, name: str, *args: Any) -> Contract:
+async def make(harness: ContractHarness, name: str, *args: Any) -> Contract:
     """Deploy one of Across's contracts."""
     path = package(PACK, CACHE) / f"dist/evm/artifacts/{name}.sol/{name}.json"
     made = json.loads(path.read_text())
-    return await shop.deploy(made["abi"], made["bytecode"], *args)
+    return await harness.deploy(made["abi"], made["bytecode"], *args)
 
 
-async def spoke(shop: ContractHarness) -> Contract:
+async def spoke(harness: ContractHarness) -> Contract:
     """Deploy a SpokePool that the shop's first account administers."""
-    coin = await make(shop, "WETH9")
-    inner = await make(shop, "Ethereum_SpokePool", coin.address, QUOTE_AGE_S, LONGEST_S, ZERO)
-    start = bytes.fromhex(inner.data("initialize", 0, shop.me)[2:])
-    proxy = await make(shop, "ERC1967Proxy", inner.address, start)
-    return Contract(shop, proxy.address, inner.abi)
+    coin = await make(harness, "WETH9")
+    inner = await make(harness, "Ethereum_SpokePool", coin.address, QUOTE_AGE_S, LONGEST_S, ZERO)
+    start = bytes.fromhex(inner.data("initialize", 0, harness.me)[2:])
+    proxy = await make(harness, "ERC1967Proxy", inner.address, start)
+    return Contract(harness, proxy.address, inner.abi)
 
 
 async def fill(

@@ -68,7 +68,7 @@ def composed(
 
 def home_of(world: Bridged, home: Path) -> None:
     """Write the files of `keeper init`, and the route's section."""
-    urls = {chain: site.shop.anvil.url for chain, site in world.sites.items()}
+    urls = {chain: site.harness.anvil.url for chain, site in world.sites.items()}
     tokens = {end.chain: Token(USDC, end.token or end.router, 6) for end in world.route.ends}
     write_home(home, VERIFIER, urls, {"usdc": section(world)}, tokens)
 
@@ -105,7 +105,7 @@ async def fund(world: Bridged, account: bytes) -> None:
     """Give an account coin on every chain."""
     for site in world.sites.values():
         request = ["0x" + account.hex(), hex(10**18)]
-        await site.shop.anvil.rpc.call("anvil_setBalance", request)
+        await site.harness.anvil.rpc.call("anvil_setBalance", request)
 
 
 async def keeper(world: Bridged, me: int, ports: list[int], nursery: trio.Nursery) -> bytes:

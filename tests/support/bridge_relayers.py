@@ -32,7 +32,7 @@ async def running(
     def purse(me: int) -> Callable[[BridgeCall], Awaitable[bool]]:
         async def bring(one: BridgeCall) -> bool:
             site = sites[one.chain]
-            return (await site.attempt(one, site.shop.people[me])).succeeded
+            return (await site.attempt(one, site.harness.people[me])).succeeded
 
         return bring
 

@@ -17,7 +17,7 @@ from typing import Any
 
 from eth_abi.abi import encode
 
-from keeper.bridges.ccip.config_checks import Attesters, CcipEnd
+from keeper.bridges.ccip.config_checks import CcipEnd, VerifierCommittee
 from keeper.bridges.ccip.lane import Ccip
 from keeper.bridges.port import BridgeRead, LaneTerms, LaneTiming, Transfer
 from keeper.chain.evm.client import EvmChain
@@ -36,7 +36,7 @@ HOME, AWAY = ChainId(31_783), ChainId(31_784)
 TAG = b"KEEP"
 KEYS = tuple(keccak(f"signer {place}".encode()) for place in range(4))
 THRESHOLD = 3
-COMMITTEE = Attesters(TAG, tuple(sorted(address_of(key) for key in KEYS)), THRESHOLD)
+COMMITTEE = VerifierCommittee(TAG, tuple(sorted(address_of(key) for key in KEYS)), THRESHOLD)
 VERIFIER = keccak(b"the keepers")
 USDC = symbol("USDC")
 DECIMALS = 6
@@ -72,26 +72,26 @@ class End:
         return done.output if done.ok else b""
 
 
-async def _deploy(shop: Workshop, chain: ChainId) -> dict[str, Contract]:
+async def _deploy(harness: Workshop, chain: ChainId) -> dict[str, Contract]:
     async def make(name: str, *args: Any) -> Contract:
-        return await shop.deploy(*artifact(name), *args)
+        return await harness.deploy(*artifact(name), *args)
 
-    parts = {"weth": await shop.make(AAVE, WETH), "link": await shop.token("LINK", 18)}
-    parts["rmn"] = await make("rmn", [shop.me])
+    parts = {"weth": await harness.make(AAVE, WETH), "link": await harness.token("LINK", 18)}
+    parts["rmn"] = await make("rmn", [harness.me])
     proxy = parts["proxy"] = await make("rmn_proxy_contract", parts["rmn"].address)
     parts["router"] = await make("router", parts["weth"].address, proxy.address)
     registry = parts["registry"] = await make("token_admin_registry")
     link = parts["link"].address
-    parts["fees"] = await make("fee_quoter", (2 * 10**20, link), [shop.me], [], [])
-    dynamic = (shop.me, shop.me)
+    parts["fees"] = await make("fee_quoter", (2 * 10**20, link), [harness.me], [], [])
+    dynamic = (harness.me, harness.me)
     parts["verifier"] = await make("committee_verifier", dynamic, ["ipfs://"], proxy.address, TAG)
     parts["resolver"] = await make("versioned_verifier_resolver")
-    parts["executor"] = await make("executor", 10, (shop.me, bytes(4), False))
+    parts["executor"] = await make("executor", 10, (harness.me, bytes(4), False))
     number = selector(chain)
     parts["on"] = await make(
         "onramp",
         (number, proxy.address, 10_000_000, registry.address),
-        (parts["fees"].address, False, shop.me),
+        (parts["fees"].address, False, harness.me),
     )
     ramp = (number, 5_000, proxy.address, registry.address, 12_000)
     parts["off"] = await make("offramp", ramp)
@@ -109,7 +109,7 @@ async def _join(here: End, there: End) -> None:
     router, resolver = mine["router"].address, mine["resolver"].address
     checks = (router, other, False, 10, 150_000, 6 + 64 * 4)
     await mine["verifier"].tx("applyRemoteChainConfigUpdates", [checks])
-    signers = [here.site.shop.web3.to_checksum_address(address_of(key)) for key in KEYS]
+    signers = [here.site.harness.web3.to_checksum_address(address_of(key)) for key in KEYS]
     await mine["verifier"].tx("applySignatureConfigs", [], [(other, THRESHOLD, signers)])
     at = mine["verifier"].address
     await mine["resolver"].tx("applyInboundImplementationUpdates", [(TAG, at)])
@@ -139,8 +139,8 @@ async def joined(binary: Path) -> AsyncIterator[tuple[End, End]]:
             anvil = await stack.enter_async_context(chain_of(binary, chain))
             port = EvmChain(chain, [anvil.url], DepthFinality(1), attempt_s=10)
             stack.push_async_callback(port.aclose)
-            shop = Workshop(anvil)
-            ends.append(End(Site(shop, port, {}), await _deploy(shop, chain)))
+            harness = Workshop(anvil)
+            ends.append(End(Site(harness, port, {}), await _deploy(harness, chain)))
         await _join(ends[0], ends[1])
         await _join(ends[1], ends[0])
         yield ends[0], ends[1]
@@ -178,10 +178,10 @@ class Pooled:
 
 async def _locking(end: End) -> None:
     """A token of its own on this chain, locked in a box when it leaves."""
-    parts, shop = end.parts, end.site.shop
-    token = parts["token"] = await shop.token("USDC", DECIMALS)
-    box = parts["box"] = await shop.deploy(*artifact("erc20_lock_box"), token.address)
-    pool = parts["pool"] = await shop.deploy(
+    parts, harness = end.parts, end.site.harness
+    token = parts["token"] = await harness.token("USDC", DECIMALS)
+    box = parts["box"] = await harness.deploy(*artifact("erc20_lock_box"), token.address)
+    pool = parts["pool"] = await harness.deploy(
         *artifact("lock_release_token_pool"), token.address, DECIMALS, ZERO,
         parts["proxy"].address, parts["router"].address, box.address,
     )  # fmt: skip
@@ -190,12 +190,12 @@ async def _locking(end: End) -> None:
 
 async def _minting(end: End) -> None:
     """A token that its pool mints when it arrives here."""
-    parts, shop = end.parts, end.site.shop
-    named = ("USDC", "USDC", 0, 0, ZERO, DECIMALS, shop.me)
-    token = parts["token"] = await shop.deploy(
-        *artifact("cross_chain_token"), named, shop.me, shop.me
+    parts, harness = end.parts, end.site.harness
+    named = ("USDC", "USDC", 0, 0, ZERO, DECIMALS, harness.me)
+    token = parts["token"] = await harness.deploy(
+        *artifact("cross_chain_token"), named, harness.me, harness.me
     )
-    pool = parts["pool"] = await shop.deploy(
+    pool = parts["pool"] = await harness.deploy(
         *artifact("burn_mint_token_pool"), token.address, DECIMALS, ZERO,
         parts["proxy"].address, parts["router"].address,
     )  # fmt: skip
@@ -205,7 +205,7 @@ async def _minting(end: End) -> None:
 async def _serve(here: End, there: End) -> None:
     """Register a token's pool, and configure its remote pool."""
     registry, token, pool = (here.parts[name] for name in ("registry", "token", "pool"))
-    await registry.tx("proposeAdministrator", token.address, here.site.shop.me)
+    await registry.tx("proposeAdministrator", token.address, here.site.harness.me)
     await registry.tx("acceptAdminRole", token.address)
     await registry.tx("setPool", token.address, pool.address)
     far = [encode(["address"], [there.parts[name].address]) for name in ("pool", "token")]

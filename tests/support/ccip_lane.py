@@ -7,7 +7,7 @@ from typing import Any
 from eth_abi.abi import encode
 
 from keeper.bridges.ccip.calls import MESSAGE_SENT
-from keeper.bridges.ccip.config_checks import Attesters, CcipEnd
+from keeper.bridges.ccip.config_checks import CcipEnd, VerifierCommittee
 from keeper.bridges.ccip.lane import FINAL, Ccip
 from keeper.bridges.message import CcipMessage, CcipTokens
 from keeper.bridges.port import LaneTiming
@@ -17,7 +17,7 @@ from keeper.common.hashing import keccak
 from keeper.common.units import BlockNumber, ChainId, symbol
 
 USDC = symbol("USDC")
-COMMITTEE = Attesters(b"KEEP", tuple(bytes([place]) * 20 for place in (1, 2, 3)), 2)
+COMMITTEE = VerifierCommittee(b"KEEP", tuple(bytes([place]) * 20 for place in (1, 2, 3)), 2)
 NAMES = (
     *("router", "on_ramp", "off_ramp", "registry", "rmn"),
     *("resolver", "verifier", "token", "pool"),

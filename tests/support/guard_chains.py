@@ -37,7 +37,7 @@ WISH = GuardSettings(1_250_000, 1_600_000, 10**12)
 def order_of(world: Lending, who: int, **changes: Any) -> UnwindOrder:
     """Return an order of one of the shop's people to sell ether for dollars."""
     row = {
-        "owner": bytes.fromhex(world.shop.people[who][2:]), "collateral": world.weth.raw,
+        "owner": bytes.fromhex(world.harness.people[who][2:]), "collateral": world.weth.raw,
         "debt": world.usdc.raw, "below_ppm": 105 * PPM // 100, "above_ppm": 115 * PPM // 100,
         "slip_bps": 100, "until": 2**40,
     }  # fmt: skip
@@ -48,9 +48,9 @@ async def signed_by(
     world: Lending, who: int, order: UnwindOrder, unwind: Contract, sold: Contract | None = None
 ) -> SignedOrder:
     """Return an order with the signatures of one of the shop's people."""
-    anvil, share = world.shop.anvil, await world.aave.share(sold or world.weth)
+    anvil, share = world.harness.anvil, await world.aave.share(sold or world.weth)
     chain, helper = ChainId(anvil.chain), unwind.raw
-    nonce, name = await share.call("nonces", world.shop.people[who]), await share.call("name")
+    nonce, name = await share.call("nonces", world.harness.people[who]), await share.call("name")
     typed = (
         order_data(order, helper, chain),
         permit_data(order, helper, chain, share.raw, name, nonce),
@@ -64,13 +64,13 @@ async def signed_by(
 
 
 @asynccontextmanager
-async def undone(shop: ContractHarness) -> AsyncIterator[None]:
+async def undone(harness: ContractHarness) -> AsyncIterator[None]:
     """Revert the chain's state at the end of the block."""
-    mark = await shop.anvil.rpc.call("evm_snapshot")
+    mark = await harness.anvil.rpc.call("evm_snapshot")
     try:
         yield
     finally:
-        await shop.anvil.rpc.call("evm_revert", [mark])
+        await harness.anvil.rpc.call("evm_revert", [mark])
 
 
 async def refusal(contract: Contract, name: str, *args: Any, sender: str) -> str:
@@ -88,11 +88,11 @@ def guard_of(
     store: Store, mode: Mode = Mode.LIVE, market: Callable[[Any], LendingMarket] | None = None,
 ) -> tuple[Guard, Executor, Any]:  # fmt: skip
     """Return a guard of one venue, its executor and its chains."""
-    anvil = world.shop.anvil
+    anvil = world.harness.anvil
     chains: Any = {one.chain: EvmChain(one.chain, [one.url]) for one in (anvil, *others.values())}
     keys = {(chain, SenderRole.SETTLEMENT): lambda: anvil.key(KEEPER) for chain in chains}
     executor = Executor(TransactionLedger(store), chains, mode, keys, poll_s=0.05)
-    account = bytes.fromhex(world.shop.people[KEEPER][2:])
+    account = bytes.fromhex(world.harness.people[KEEPER][2:])
     aave = world.aave
     pool = AaveDeployment(anvil.chain, aave.pool.raw, aave.data.raw, aave.oracle.raw)
     dex = Dex(anvil.chain, world.dex.router02.raw, world.dex.quoter.raw)

@@ -20,7 +20,7 @@ from keeper.bridges.port import (
     LaneTiming,
     Stage,
     Transfer,
-    brings,
+    amount_after_fees,
 )
 from keeper.bridges.services import ServiceAnswer
 from keeper.chain.gas_estimates import GasEstimates
@@ -189,7 +189,7 @@ class MemoryChain:
 class MemoryMarket:
     """A market in which every loan owes USDC against ether."""
 
-    contract, dex, coin_price, liquidation_topic = POOL, None, 2_000 * 10**8, b""
+    contract, dex, native_price, liquidation_topic = POOL, None, 2_000 * 10**8, b""
     routes = None
 
     def __init__(self, world: "World") -> None:
@@ -266,7 +266,12 @@ class MemoryBridge:
 
     def sent(self, crossing: Crossing, logs: Sequence[Log]) -> tuple[Transfer, ...]:
         return (
-            Transfer(logs[0].transaction, crossing, KEEPER, brings(TERMS, number(logs[0].data))),
+            Transfer(
+                logs[0].transaction,
+                crossing,
+                KEEPER,
+                amount_after_fees(TERMS, number(logs[0].data)),
+            ),
         )
 
     def arrival_reads(self, transfer: Transfer) -> tuple[BridgeRead, ...]:
@@ -281,7 +286,7 @@ class MemoryBridge:
     def proven(self, transfer: Transfer, answer: Any) -> Transfer | None:
         return replace(transfer, payload=b"attested")
 
-    def brought(self, transfer: Transfer) -> BridgeCall:
+    def delivery_call(self, transfer: Transfer) -> BridgeCall:
         return BridgeCall(HOME, BRIDGE, b"M" + word(transfer.amount) + transfer.id)
 
     def renewal_url(self, transfer: Transfer, refusal: str) -> str:

@@ -30,7 +30,7 @@ MESSENGER, TRANSMITTER = (known.table()["cctp"][name] for name in ("messenger", 
 class Stage:
     """Aave v3 on Base, and USDC with a stand-in for CCTP on both chains."""
 
-    shops: dict[ChainId, ContractHarness]
+    harnesses: dict[ChainId, ContractHarness]
     usdc: dict[ChainId, Contract]
     weth: Contract
     feed: Contract
@@ -50,15 +50,15 @@ class Stage:
     async def fund(self, account: str, base_usd: int, arbitrum_usd: int) -> None:
         """Give an account gas and USDC on both chains."""
         for chain, dollars in ((BASE, base_usd), (ARBITRUM, arbitrum_usd)):
-            await self.shops[chain].anvil.rpc.call("anvil_setBalance", [account, hex(ETHER)])
+            await self.harnesses[chain].anvil.rpc.call("anvil_setBalance", [account, hex(ETHER)])
             await self.usdc[chain].tx("mint", account, dollars * USD)
 
     async def open_loans(self, count: int) -> list[str]:
         """Open loans of $12,000 against 10 ether, a health factor of 1.383; return the owners."""
-        shop, pool = self.shops[BASE], self.aave.pool
-        rpc = shop.anvil.rpc
+        harness, pool = self.harnesses[BASE], self.aave.pool
+        rpc = harness.anvil.rpc
         owners = [str(to_checksum_address(f"0x{0xB0 << 152 | at:040x}")) for at in range(count)]
-        await self.weth.tx("mint", shop.me, count * 10 * ETHER)
+        await self.weth.tx("mint", harness.me, count * 10 * ETHER)
         await self.weth.tx("approve", pool.address, count * 10 * ETHER)
         await rpc.call("anvil_autoImpersonateAccount", [True])
 
@@ -67,7 +67,7 @@ class Stage:
                 request = {"from": sender, "to": pool.address, "data": "0x" + data.hex()}
                 await rpc.call("eth_sendTransaction", [request | {"gas": hex(450_000)}])
             while int((await rpc.call("txpool_status"))["pending"], 16):
-                await shop.anvil.mine()
+                await harness.anvil.mine()
 
         supply = "supply(address,uint256,address,uint16)"
         borrow = "borrow(address,uint256,uint256,uint16,address)"
@@ -75,7 +75,10 @@ class Stage:
         for owner in owners:
             await rpc.call("anvil_setBalance", [owner, hex(ETHER)])
         await send_all(
-            [(shop.me, calldata(supply, self.weth.raw, 10 * ETHER, raw[one], 0)) for one in owners]
+            [
+                (harness.me, calldata(supply, self.weth.raw, 10 * ETHER, raw[one], 0))
+                for one in owners
+            ]
         )
         usdc = self.usdc[BASE].raw
         await send_all(
@@ -92,29 +95,29 @@ class Stage:
 async def staged(anvil_binary: Path, block_s: int = 1) -> AsyncIterator[Stage]:
     """Run both chains and the attester."""
     async with AsyncExitStack() as stack:
-        shops, usdc, messengers, row = {}, {}, {}, section_of("aave_v3@base")
+        harnesses, usdc, messengers, row = {}, {}, {}, section_of("aave_v3@base")
         for chain, remote in ((BASE, ARBITRUM), (ARBITRUM, BASE)):
             spec = AnvilSpec(chain, block_time_s=block_s)
             anvil = await stack.enter_async_context(run_anvil(anvil_binary, spec))
-            shop = shops[chain] = ContractHarness(anvil)
+            harness = harnesses[chain] = ContractHarness(anvil)
             async with mining_at_once(anvil):
                 token, domain = "0x" + known.tokens(chain)["USDC"].hex(), known.cctp_domain(chain)
                 assert domain is not None
-                usdc[chain] = await shop.copied(await shop.token("USDC", 6), token)
-                made = await shop.own("DevCctp", domain, token, shop.people[ATTESTER])
-                cctp = messengers[domain] = await shop.copied(made, MESSENGER)
+                usdc[chain] = await harness.copied(await harness.token("USDC", 6), token)
+                made = await harness.own("DevCctp", domain, token, harness.people[ATTESTER])
+                cctp = messengers[domain] = await harness.copied(made, MESSENGER)
                 await cctp.tx(
                     "addRemoteTokenMessenger", known.cctp_domain(remote), bytes(12) + cctp.raw
                 )
-        shop = shops[BASE]
-        async with mining_at_once(shop.anvil):
-            weth = await shop.copied(await shop.token("WETH", 18), row["tokens"]["WETH"], 12)
-            aave, feed = await deploy_aave(shop, CACHE, row), await shop.feed(2_000 * E8)
+        harness = harnesses[BASE]
+        async with mining_at_once(harness.anvil):
+            weth = await harness.copied(await harness.token("WETH", 18), row["tokens"]["WETH"], 12)
+            aave, feed = await deploy_aave(harness, CACHE, row), await harness.feed(2_000 * E8)
             await aave.list_reserve(weth, feed, (8000, 8300, 10500))
-            await aave.list_reserve(usdc[BASE], await shop.feed(E8), (7500, 7800, 10450))
+            await aave.list_reserve(usdc[BASE], await harness.feed(E8), (7500, 7800, 10450))
             await aave.lend(usdc[BASE], 200_000_000 * USD)
         async with trio.open_nursery() as nursery:
             port = free_port()
-            await nursery.start(CctpAttester(shop.anvil.key(ATTESTER), messengers).run, port)
-            yield Stage(shops, usdc, weth, feed, aave, f"http://127.0.0.1:{port}")
+            await nursery.start(CctpAttester(harness.anvil.key(ATTESTER), messengers).run, port)
+            yield Stage(harnesses, usdc, weth, feed, aave, f"http://127.0.0.1:{port}")
             nursery.cancel_scope.cancel()

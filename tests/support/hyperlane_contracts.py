@@ -15,7 +15,7 @@ from functools import cache
 from pathlib import Path
 from typing import Any
 
-from keeper.bridges.hyperlane.lane import End, Hyperlane
+from keeper.bridges.hyperlane.lane import Hyperlane, HyperlaneEnd
 from keeper.bridges.port import BridgeCall, BridgeRead, LaneTerms, LaneTiming
 from keeper.chain.evm.client import EvmChain
 from keeper.chain.finality import DepthFinality
@@ -51,7 +51,7 @@ def factory(name: str) -> tuple[list[Any], str]:
 class Site:
     """One chain with Hyperlane's core."""
 
-    shop: Workshop
+    harness: Workshop
     chain: EvmChain
     parts: dict[str, Contract]
 
@@ -71,11 +71,11 @@ class Site:
     async def attempt(self, send: BridgeCall, sender: str | None = None) -> Receipt:
         """Mine one transaction, whether it reverts or not, and one empty block."""
         request = {
-            "from": sender or self.shop.me, "to": "0x" + send.to.hex(),
+            "from": sender or self.harness.me, "to": "0x" + send.to.hex(),
             "data": "0x" + send.data.hex(), "value": hex(send.value), "gas": hex(5_000_000),
         }  # fmt: skip
-        name = await self.shop.anvil.rpc.call("eth_sendTransaction", [request])
-        await self.shop.anvil.mine()
+        name = await self.harness.anvil.rpc.call("eth_sendTransaction", [request])
+        await self.harness.anvil.mine()
         receipt = await self.chain.receipt(bytes.fromhex(name[2:]))
         assert receipt is not None
         return receipt
@@ -105,25 +105,25 @@ class Bridged:
         return self.route.quoted(crossing, await self.answers(self.route.quote_reads(crossing)))
 
 
-async def _core(shop: Workshop, chain: ChainId, remote: ChainId) -> dict[str, Contract]:
+async def _core(harness: Workshop, chain: ChainId, remote: ChainId) -> dict[str, Contract]:
     async def make(name: str, *args: Any) -> Contract:
-        return await shop.deploy(*factory(name), *args)
+        return await harness.deploy(*factory(name), *args)
 
     mailbox = await make("Mailbox", chain)
     hook = await make("MerkleTreeHook", mailbox.address)
     modules = await make("StaticMessageIdMultisigIsmFactory")
     signers = ["0x" + address_of(key).hex() for key in KEYS]
-    checksummed = [shop.web3.to_checksum_address(one) for one in signers]
+    checksummed = [harness.web3.to_checksum_address(one) for one in signers]
     await modules.tx("deploy(address[],uint8)", checksummed, THRESHOLD)
     at = await modules.call("getAddress(address[],uint8)", checksummed, THRESHOLD)
     module = Contract(
-        shop, shop.web3.to_checksum_address(at), factory("StaticMessageIdMultisigIsm")[0]
+        harness, harness.web3.to_checksum_address(at), factory("StaticMessageIdMultisigIsm")[0]
     )
     paymaster, oracle = await make("InterchainGasPaymaster"), await make("StorageGasOracle")
-    await paymaster.tx("initialize", shop.me, shop.me)
+    await paymaster.tx("initialize", harness.me, harness.me)
     await oracle.tx("setRemoteGasDataConfigs", [(remote, 10**10, 10**9)])
     await paymaster.tx("setDestinationGasConfigs", [(remote, (oracle.address, 50_000))])
-    await mailbox.tx("initialize", shop.me, module.address, paymaster.address, hook.address)
+    await mailbox.tx("initialize", harness.me, module.address, paymaster.address, hook.address)
     return {"mailbox": mailbox, "hook": hook, "module": module, "modules": modules}
 
 
@@ -136,20 +136,20 @@ async def bridged(binary: Path) -> AsyncIterator[Bridged]:
             anvil = await stack.enter_async_context(chain_of(binary, chain))
             port = EvmChain(chain, [anvil.url], DepthFinality(1), attempt_s=10)
             stack.push_async_callback(port.aclose)
-            shop = Workshop(anvil)
-            sites[chain] = Site(shop, port, await _core(shop, chain, remote))
+            harness = Workshop(anvil)
+            sites[chain] = Site(harness, port, await _core(harness, chain, remote))
         here, there = (sites[chain] for chain in CHAINS)
-        token = await here.shop.token("USDC", 6)
-        locked = await here.shop.deploy(
+        token = await here.harness.token("USDC", 6)
+        locked = await here.harness.deploy(
             *factory("HypERC20Collateral"), token.address, here.parts["mailbox"].address
         )
-        minted = await there.shop.deploy(*factory("HypERC20"), 6, there.parts["mailbox"].address)
-        await locked.tx("initialize", ZERO, ZERO, here.shop.me)
-        await minted.tx("initialize", 0, "hypUSDC", "hypUSDC", ZERO, ZERO, there.shop.me)
+        minted = await there.harness.deploy(*factory("HypERC20"), 6, there.parts["mailbox"].address)
+        await locked.tx("initialize", ZERO, ZERO, here.harness.me)
+        await minted.tx("initialize", 0, "hypUSDC", "hypUSDC", ZERO, ZERO, there.harness.me)
         await locked.tx("enrollRemoteRouter", CHAINS[1], minted.raw.rjust(32, b"\0"))
         await minted.tx("enrollRemoteRouter", CHAINS[0], locked.raw.rjust(32, b"\0"))
         ends = [
-            End(
+            HyperlaneEnd(
                 chain, chain, router.raw, site.parts["mailbox"].raw, site.parts["hook"].raw,
                 site.parts["module"].raw, held,
             )

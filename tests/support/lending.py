@@ -32,7 +32,7 @@ def fetched() -> Iterator[None]:
 class Lending:
     """WETH and USDC, listed and lent at Aave, traded at Uniswap; the price is moved in both."""
 
-    shop: ContractHarness
+    harness: ContractHarness
     aave: Aave
     dex: Uniswap
     weth: Contract
@@ -54,21 +54,21 @@ async def lending(
     `at` is the section of a known deployment: its contracts then stand where it says.
     """
     async with chain_of(binary, chain, **changes) as anvil:
-        shop = ContractHarness(anvil)
+        harness = ContractHarness(anvil)
         with fetched():
-            aave = await deploy_aave(shop, CACHE, at)
-        weth, usdc = await shop.token("WETH", 18), await shop.token("USDC", 6)
+            aave = await deploy_aave(harness, CACHE, at)
+        weth, usdc = await harness.token("WETH", 18), await harness.token("USDC", 6)
         if at is not None:
-            weth = await shop.copied(weth, at["tokens"]["WETH"])
-        feed = await shop.feed(PRICE * E8)
+            weth = await harness.copied(weth, at["tokens"]["WETH"])
+        feed = await harness.feed(PRICE * E8)
         await aave.list_reserve(weth, feed, (8000, 8300, 10500))
-        await aave.list_reserve(usdc, await shop.feed(E8), (7500, 7800, 10450))
+        await aave.list_reserve(usdc, await harness.feed(E8), (7500, 7800, 10450))
         await aave.lend(usdc, 50_000_000 * USD)
         await aave.lend(weth, 20_000 * ETHER)
         with fetched():
-            dex = await deploy_uniswap(shop, weth.address, CACHE)
+            dex = await deploy_uniswap(harness, weth.address, CACHE)
         if at is not None:
-            dex.router02 = await shop.copied(dex.router02, at["router"])
-            dex.quoter = await shop.copied(dex.quoter, at["quoter"])
+            dex.router02 = await harness.copied(dex.router02, at["router"])
+            dex.quoter = await harness.copied(dex.quoter, at["quoter"])
         await dex.add_pool((usdc, weth), (20_000_000 * USD, 20_000_000 * ETHER // PRICE))
-        yield Lending(shop, aave, dex, weth, usdc, feed)
+        yield Lending(harness, aave, dex, weth, usdc, feed)

@@ -52,7 +52,7 @@ class Newcomer:
 
     def init(self, line: str) -> str:
         """Return the README's `keeper init` for this chain."""
-        return line.replace("https://…", self.made.shop.anvil.url) + f" --http-port={self.port}"
+        return line.replace("https://…", self.made.harness.anvil.url) + f" --http-port={self.port}"
 
     async def decides(self) -> dict[str, Any]:
         """Run the keeper until its first decision; return its venue's status."""
@@ -64,7 +64,7 @@ class Newcomer:
             while True:
                 assert keeper.process is not None
                 assert keeper.process.poll() is None, (keeper.home / "keeper.log").read_text()
-                await self.made.shop.anvil.mine()
+                await self.made.harness.anvil.mine()
                 await trio.sleep(0.2)
                 venue_statuses: list[dict[str, Any]] = (await keeper.status() or {}).get(
                     "desks"
@@ -81,7 +81,9 @@ async def newcomer(binary: Path, home: Path) -> AsyncIterator[Newcomer]:
     row = section_of(PLACE)
     number = ("--number", str(row["first_block"]))
     async with lending(binary, row["chain"], row, extra=number) as made:
-        await made.aave.borrow(made.shop.people[2], made.weth, 10 * ETHER, made.usdc, 15_900 * USD)
+        await made.aave.borrow(
+            made.harness.people[2], made.weth, 10 * ETHER, made.usdc, 15_900 * USD
+        )
         await made.fall(1_890)
-        await made.shop.anvil.mine(3)
+        await made.harness.anvil.mine(3)
         yield Newcomer(made, home, free_port())

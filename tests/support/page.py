@@ -223,7 +223,7 @@ class Shop:
         self.view()
         self.look()
         earned = 31_250_000
-        self.parts.recorder.heard(
+        self.parts.recorder.on_entry(
             Received(subject, "execute", B, b"\xab" * 32, 1, 210_000, 10**9, 30_000_000, earned)
         )
         world.close(who, bonus=earned)

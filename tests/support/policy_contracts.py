@@ -145,43 +145,49 @@ def _aave(path: str) -> str:
     return f"artifacts/contracts/{path}/{path.rsplit('/', 1)[-1].removesuffix('.sol')}.json"
 
 
-async def deploy_aave(shop: Workshop) -> Aave:
+async def deploy_aave(harness: Workshop) -> Aave:
     """Deploy the whole of Aave v3 core."""
     libraries: dict[str, str] = {}
     for name in (
         "SupplyLogic", "BorrowLogic", "LiquidationLogic", "EModeLogic", "BridgeLogic",
         "ConfiguratorLogic", "PoolLogic", "FlashLoanLogic",
     ):  # fmt: skip
-        made = await shop.make(
+        made = await harness.make(
             AAVE, _aave(f"protocol/libraries/logic/{name}.sol"), libraries=libraries
         )
         libraries[name] = made.address
     conf = "protocol/configuration"
-    book = await shop.make(AAVE, _aave(f"{conf}/PoolAddressesProvider.sol"), "KeeperTest", shop.me)
-    pool = await shop.make(AAVE, _aave("protocol/pool/Pool.sol"), book.address, libraries=libraries)
-    setter = await shop.make(AAVE, _aave("protocol/pool/PoolConfigurator.sol"), libraries=libraries)
-    await book.tx("setACLAdmin", shop.me)
-    acl = await shop.make(AAVE, _aave(f"{conf}/ACLManager.sol"), book.address)
+    book = await harness.make(
+        AAVE, _aave(f"{conf}/PoolAddressesProvider.sol"), "KeeperTest", harness.me
+    )
+    pool = await harness.make(
+        AAVE, _aave("protocol/pool/Pool.sol"), book.address, libraries=libraries
+    )
+    setter = await harness.make(
+        AAVE, _aave("protocol/pool/PoolConfigurator.sol"), libraries=libraries
+    )
+    await book.tx("setACLAdmin", harness.me)
+    acl = await harness.make(AAVE, _aave(f"{conf}/ACLManager.sol"), book.address)
     await book.tx("setACLManager", acl.address)
     for role in ("addPoolAdmin", "addEmergencyAdmin", "addAssetListingAdmin", "addRiskAdmin"):
-        await acl.tx(role, shop.me)
-    oracle = await shop.make(
+        await acl.tx(role, harness.me)
+    oracle = await harness.make(
         AAVE, _aave("misc/AaveOracle.sol"), book.address, [], [], ZERO, ZERO, 10**8
     )
     await book.tx("setPriceOracle", oracle.address)
     await book.tx("setPoolImpl", pool.address)
     await book.tx("setPoolConfiguratorImpl", setter.address)
-    pool = shop.at(AAVE, _aave("protocol/pool/Pool.sol"), await book.call("getPool"))
-    setter = shop.at(
+    pool = harness.at(AAVE, _aave("protocol/pool/Pool.sol"), await book.call("getPool"))
+    setter = harness.at(
         AAVE, _aave("protocol/pool/PoolConfigurator.sol"), await book.call("getPoolConfigurator")
     )
-    data = await shop.make(AAVE, _aave("misc/AaveProtocolDataProvider.sol"), book.address)
+    data = await harness.make(AAVE, _aave("misc/AaveProtocolDataProvider.sol"), book.address)
     await book.tx("setPoolDataProvider", data.address)
     parts = {
-        name: await shop.make(AAVE, _aave(f"protocol/tokenization/{name}.sol"), pool.address)
+        name: await harness.make(AAVE, _aave(f"protocol/tokenization/{name}.sol"), pool.address)
         for name in ("AToken", "StableDebtToken", "VariableDebtToken")
     }
-    parts["rates"] = await shop.make(
+    parts["rates"] = await harness.make(
         AAVE,
         _aave("protocol/pool/DefaultReserveInterestRateStrategy.sol"),
         book.address, RAY * 8 // 10, 0, RAY * 4 // 100, RAY * 75 // 100, RAY * 5 // 1000,
@@ -191,7 +197,7 @@ async def deploy_aave(shop: Workshop) -> Aave:
 
 
 async def list_reserve(
-    shop: Workshop,
+    harness: Workshop,
     aave: Aave,
     token: Contract,
     decimals: int,
@@ -204,7 +210,7 @@ async def list_reserve(
     entry = (
         parts["AToken"].address, parts["StableDebtToken"].address,
         parts["VariableDebtToken"].address, decimals, parts["rates"].address, token.address,
-        shop.me, ZERO, "a", "a", "v", "v", "s", "s", b"",
+        harness.me, ZERO, "a", "a", "v", "v", "s", "s", b"",
     )  # fmt: skip
     await aave.configurator.tx("initReserves", [entry])
     await aave.configurator.tx("configureReserveAsCollateral", token.address, *bps)
@@ -221,12 +227,12 @@ class Uniswap:
     quoter: Contract
 
 
-async def deploy_uniswap(shop: Workshop, weth: str) -> Uniswap:
+async def deploy_uniswap(harness: Workshop, weth: str) -> Uniswap:
     """Deploy Uniswap v3 core and periphery."""
     base = "artifacts/contracts"
-    factory = await shop.make(CORE, f"{base}/UniswapV3Factory.sol/UniswapV3Factory.json")
+    factory = await harness.make(CORE, f"{base}/UniswapV3Factory.sol/UniswapV3Factory.json")
     made = [
-        await shop.make(PERIPHERY, f"{base}/{path}", factory.address, weth, *more)
+        await harness.make(PERIPHERY, f"{base}/{path}", factory.address, weth, *more)
         for path, *more in (
             ("SwapRouter.sol/SwapRouter.json",),
             ("NonfungiblePositionManager.sol/NonfungiblePositionManager.json", ZERO),
@@ -237,7 +243,7 @@ async def deploy_uniswap(shop: Workshop, weth: str) -> Uniswap:
 
 
 async def add_pool(
-    shop: Workshop,
+    harness: Workshop,
     dex: Uniswap,
     pair: tuple[Contract, Contract],
     amounts: tuple[int, int],
@@ -256,7 +262,8 @@ async def add_pool(
         await token.tx("approve", dex.positions.address, MAX_UINT)
     edge = 887_270
     await dex.positions.tx(
-        "mint", (first.address, second.address, fee, -edge, edge, left, right, 0, 0, shop.me, LATER)
+        "mint",
+        (first.address, second.address, fee, -edge, edge, left, right, 0, 0, harness.me, LATER),
     )
 
 
@@ -273,19 +280,19 @@ class Perpetual:
     usdc: Contract
 
 
-async def deploy_perpetual(shop: Workshop, usdc: Contract, price: int) -> Perpetual:
+async def deploy_perpetual(harness: Workshop, usdc: Contract, price: int) -> Perpetual:
     """Deploy Perpetual Protocol v2 and open one market at `price` dollars."""
     core = "optimism/core/artifacts/contracts"
     feeds = "optimism/core/artifacts/oracle-contracts/contracts"
     at = {
-        name: await shop.make(PERP, f"{core}/{name}.sol/{name}.json")
+        name: await harness.make(PERP, f"{core}/{name}.sol/{name}.json")
         for name in (
             "ClearingHouseConfig", "QuoteToken", "MarketRegistry", "OrderBook", "Exchange",
             "AccountBalance", "InsuranceFund", "Vault", "CollateralManager", "ClearingHouse",
             "DelegateApproval",
         )
     }  # fmt: skip
-    factory = await shop.make(
+    factory = await harness.make(
         CORE, "artifacts/contracts/UniswapV3Factory.sol/UniswapV3Factory.json"
     )
     to = {name: made.address for name, made in at.items()}
@@ -325,19 +332,19 @@ async def deploy_perpetual(shop: Workshop, usdc: Contract, price: int) -> Perpet
     for name in ("MarketRegistry", "OrderBook", "Exchange", "AccountBalance", "Vault"):
         await at[name].tx("setClearingHouse", to["ClearingHouse"])
     await at["Exchange"].tx("setAccountBalance", to["AccountBalance"])
-    feed = await shop.feed(price * 10**8)
-    chainlink = await shop.make(
+    feed = await harness.feed(price * 10**8)
+    chainlink = await harness.make(
         PERP, f"{feeds}/ChainlinkPriceFeedV3.sol/ChainlinkPriceFeedV3.json", feed.address, 2400, 0
     )
-    dispatcher = await shop.make(
+    dispatcher = await harness.make(
         PERP, f"{feeds}/PriceFeedDispatcher.sol/PriceFeedDispatcher.json", chainlink.address
     )
-    base = await shop.make(PERP, f"{core}/BaseToken.sol/BaseToken.json")
+    base = await harness.make(PERP, f"{core}/BaseToken.sol/BaseToken.json")
     while int(base.address, 16) > int(to["QuoteToken"], 16):
-        base = await shop.make(PERP, f"{core}/BaseToken.sol/BaseToken.json")
+        base = await harness.make(PERP, f"{core}/BaseToken.sol/BaseToken.json")
     await base.tx("initialize", "vETH", "vETH", dispatcher.address)
     await factory.tx("createPool", base.address, to["QuoteToken"], 3000)
-    pool = shop.at(
+    pool = harness.at(
         CORE,
         "artifacts/contracts/UniswapV3Pool.sol/UniswapV3Pool.json",
         await factory.call("getPool", base.address, to["QuoteToken"], 3000),
@@ -350,21 +357,21 @@ async def deploy_perpetual(shop: Workshop, usdc: Contract, price: int) -> Perpet
     await at["QuoteToken"].tx("addWhitelist", pool.address)
     await at["MarketRegistry"].tx("addPool", base.address, 3000)
     await at["Exchange"].tx("setMaxTickCrossedWithinBlock", base.address, 1000)
-    await shop.anvil.rpc.call("evm_increaseTime", [3600])
-    await shop.anvil.mine()
+    await harness.anvil.rpc.call("evm_increaseTime", [3600])
+    await harness.anvil.mine()
     made = Perpetual(
         at["ClearingHouse"], at["AccountBalance"], at["Vault"], at["ClearingHouseConfig"], base,
         feed, usdc,
     )  # fmt: skip
-    await move_perpetual(shop, made, price * 10**8)
+    await move_perpetual(harness, made, price * 10**8)
     return made
 
 
-async def move_perpetual(shop: Workshop, perp: Perpetual, price: int) -> None:
+async def move_perpetual(harness: Workshop, perp: Perpetual, price: int) -> None:
     """Publish an index price and let its time-weighted mean catch up."""
     await perp.feed.tx("updateAnswer", price)
     await perp.base.tx("cacheTwap", 900)
-    await shop.anvil.rpc.call("evm_increaseTime", [2000])
-    await shop.anvil.mine()
+    await harness.anvil.rpc.call("evm_increaseTime", [2000])
+    await harness.anvil.mine()
     await perp.feed.tx("updateAnswer", price)
     await perp.base.tx("cacheTwap", 900)

@@ -16,31 +16,33 @@ PACKAGE = "@safe-global/safe-contracts@1.4.1"
 PINNED = {PACKAGE: "8803f7cf26e2c58300b8136342faa7b8bce59436e300f52115fa25b095e0bf79"}
 
 
-async def deploy_safe(shop: ContractHarness, owners: Sequence[int]) -> Contract:
+async def deploy_safe(harness: ContractHarness, owners: Sequence[int]) -> Contract:
     """Deploy a Safe that needs all of these accounts' signatures. Tests may send as the Safe."""
     folder = package(PACKAGE, CACHE, PINNED) / "build/artifacts/contracts"
 
     async def make(path: str, *args: Any) -> Contract:
         made = json.loads((folder / f"{path}.sol/{path.rpartition('/')[2]}.json").read_text())
-        return await shop.deploy(made["abi"], made["bytecode"], *args)
+        return await harness.deploy(made["abi"], made["bytecode"], *args)
 
     singleton, handler = await make("Safe"), await make("handler/CompatibilityFallbackHandler")
     proxy = await make("proxies/SafeProxy", singleton.address)
-    safe = Contract(shop, proxy.address, singleton.abi)
-    people = [shop.people[owner] for owner in owners]
+    safe = Contract(harness, proxy.address, singleton.abi)
+    people = [harness.people[owner] for owner in owners]
     await safe.tx("setup", people, len(people), ZERO, b"", handler.address, ZERO, 0, ZERO)
-    await shop.anvil.rpc.call("anvil_impersonateAccount", [safe.address])
-    await shop.anvil.rpc.call("anvil_setBalance", [safe.address, hex(10**20)])
+    await harness.anvil.rpc.call("anvil_impersonateAccount", [safe.address])
+    await harness.anvil.rpc.call("anvil_setBalance", [safe.address, hex(10**20)])
     return safe
 
 
 def safe_signature(safe: Contract, owners: Sequence[int], typed: Mapping[str, Any]) -> bytes:
     """Return the owners' signatures of EIP-712 data as a Safe message, by ascending address."""
-    shop, inner = safe.chain, encode_typed_data(full_message=dict(typed))
+    harness, inner = safe.chain, encode_typed_data(full_message=dict(typed))
     message = encode_typed_data(
-        {"chainId": shop.anvil.chain, "verifyingContract": safe.address},
+        {"chainId": harness.anvil.chain, "verifyingContract": safe.address},
         {"SafeMessage": [{"name": "message", "type": "bytes"}]},
         {"message": keccak(b"\x19\x01" + inner.header + inner.body)},
     )
-    ordered = sorted(owners, key=lambda owner: shop.people[owner].lower())
-    return b"".join(Account.sign_message(message, shop.anvil.key(one)).signature for one in ordered)
+    ordered = sorted(owners, key=lambda owner: harness.people[owner].lower())
+    return b"".join(
+        Account.sign_message(message, harness.anvil.key(one)).signature for one in ordered
+    )

@@ -292,7 +292,7 @@ class TwoChains:
         prices = tuple(SeenPrice(m, price, stamp) for m, price in sorted(self.prices.items()))
         lie = self.lies.get(keeper.address)
         seen = heads if lie is None else tuple(lie(head) for head in heads)
-        body = ObservationBody(self.tick, seen, prices, *keeper.bid_pool.seen())
+        body = ObservationBody(self.tick, seen, prices, *keeper.bid_pool.report())
         return sign_observation(
             self.committee, keeper.signer, self.tick, body.roots(), observation.encode(body)
         )
@@ -348,7 +348,7 @@ class TwoChains:
 
     def _gossip(self, frame: bytes) -> None:
         for keeper in self.keepers:
-            assert keeper.bid_pool.take(frame) is None
+            assert keeper.bid_pool.add(frame) is None
         if frame[:1] == REVEAL:
             for application in self.applications:
                 application.offer(frame[1:])

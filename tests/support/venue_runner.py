@@ -64,7 +64,7 @@ class Keeper:
     async def helper(self) -> None:
         """Create `Close` as `keeper venue deploy-helper` does."""
         call = close_contract.deploy(CHAIN)
-        await self.made.shop.send("0x" + call.to.hex(), "0x" + call.data.hex())
+        await self.made.harness.send("0x" + call.to.hex(), "0x" + call.data.hex())
 
     async def venue(self, **changes: Any) -> Venue:
         """Open the venue of the section."""
@@ -89,7 +89,7 @@ class Keeper:
         return "ok" if ran.ok else ran.reason
 
     @asynccontextmanager
-    async def desk(
+    async def runner(
         self,
         section: dict[str, Any],
         mode: Mode = Mode.LIVE,
@@ -109,11 +109,11 @@ class Keeper:
         )
         venue = await open_venue(spec, self.chain, self.address)
         policy = PolicySpec("x", "policies.liquidation:Liquidation", config, budget_ms=5_000)
-        desk = VenueRunner("one", venue, 0, policy, tools)
+        runner = VenueRunner("one", venue, 0, policy, tools)
         async with trio.open_nursery() as nursery:
             nursery.start_soon(executor.run)
-            nursery.start_soon(desk.run)
-            yield desk
+            nursery.start_soon(runner.run)
+            yield runner
             nursery.cancel_scope.cancel()
 
     def steady(self, gwei: int) -> Callable[[], Awaitable[None]]:
@@ -121,7 +121,7 @@ class Keeper:
 
         An empty block lowers the next one's fee until it is set again: nobody asks meanwhile.
         """
-        ask, rpc, turn = self.chain.fees, self.made.shop.anvil.rpc, trio.Lock()
+        ask, rpc, turn = self.chain.fees, self.made.harness.anvil.rpc, trio.Lock()
 
         async def fees() -> Fees:
             async with turn:
@@ -141,7 +141,7 @@ class Keeper:
         """Mine blocks until it holds."""
         with fail_after(60):
             while not what():
-                await (mine or self.made.shop.anvil.mine)()
+                await (mine or self.made.harness.anvil.mine)()
                 await trio.sleep(0.05)
 
 
@@ -149,10 +149,10 @@ class Keeper:
 async def keeper_at(binary: Path, **changes: Any) -> AsyncIterator[Keeper]:
     """Run a chain with a lending market and a keeper on it."""
     async with lending(binary, CHAIN, **changes) as made:
-        anvil = made.shop.anvil
+        anvil = made.harness.anvil
         chain = EvmChain(CHAIN, [anvil.url], DepthFinality(1), attempt_s=20)
         try:
-            address = bytes.fromhex(made.shop.people[ME][2:])
+            address = bytes.fromhex(made.harness.people[ME][2:])
             yield Keeper(made, chain, address, anvil.key(ME))
         finally:
             await chain.aclose()

@@ -9,7 +9,7 @@ from dataclasses import dataclass, field
 
 from eth_abi.abi import decode, encode
 
-from keeper.bridges.hyperlane.lane import DISPATCH, PROCESSED, RECEIVED, End, Hyperlane
+from keeper.bridges.hyperlane.lane import DISPATCH, PROCESSED, RECEIVED, Hyperlane, HyperlaneEnd
 from keeper.bridges.message import HyperlaneMessage, decode_hyperlane
 from keeper.bridges.port import LaneTiming
 from keeper.chain.finality import DepthFinality
@@ -33,9 +33,9 @@ COIN = 7
 """The fee of a transfer in wei."""
 
 
-def _end(chain: ChainId, token: bytes) -> End:
+def _end(chain: ChainId, token: bytes) -> HyperlaneEnd:
     router, mailbox, hook, module = (keccak(bytes([chain, at]))[:20] for at in range(4))
-    return End(chain, int(chain), router, mailbox, hook, module, token)
+    return HyperlaneEnd(chain, int(chain), router, mailbox, hook, module, token)
 
 
 ENDS = {HOME: _end(HOME, b"\x0e" * 20), AWAY: _end(AWAY, b"")}
@@ -133,7 +133,7 @@ class WarpWorld:
             made[end.token] = lambda frame: _token(frame) or b""
         return made
 
-    def _router(self, end: End) -> Callable[[CallFrame], bytes]:
+    def _router(self, end: HyperlaneEnd) -> Callable[[CallFrame], bytes]:
         def run(frame: CallFrame) -> bytes:
             selector, body = frame.call.data[:4], frame.call.data[4:]
             if selector == _selector("quoteGasPayment(uint32)"):
@@ -150,7 +150,7 @@ class WarpWorld:
         return run
 
     def _transfer(
-        self, end: End, frame: CallFrame, to: int, recipient: bytes, amount: int
+        self, end: HyperlaneEnd, frame: CallFrame, to: int, recipient: bytes, amount: int
     ) -> bytes:
         call, storage = frame.call, frame.state.storage
         if call.value < COIN:
@@ -175,7 +175,7 @@ class WarpWorld:
         frame.logs.append((end.mailbox, topics, encode(["bytes"], [raw])))
         return message.id
 
-    def _mailbox(self, end: End) -> Callable[[CallFrame], bytes]:
+    def _mailbox(self, end: HyperlaneEnd) -> Callable[[CallFrame], bytes]:
         def run(frame: CallFrame) -> bytes:
             selector, body = frame.call.data[:4], frame.call.data[4:]
             if selector == _selector("recipientIsm(address)"):
@@ -190,7 +190,7 @@ class WarpWorld:
 
         return run
 
-    def _process(self, end: End, frame: CallFrame, raw: bytes) -> None:
+    def _process(self, end: HyperlaneEnd, frame: CallFrame, raw: bytes) -> None:
         message = decode_hyperlane(raw)
         place = end.mailbox, _slot(b"done", message.id)
         if frame.state.storage.get(place):

@@ -40,7 +40,7 @@ def test_every_recorded_liquidation_price_is_reproduced_within_a_millionth():
             "hyperliquid", "", (holding,), Decimal(row["equity"]), Decimal(other)
         )
         assert abs((account.liquidation_price(holding) or 0) - theirs) <= theirs / 10**6, row
-        assert not account.checked().mismatch
+        assert not account.reconciled().mismatch
 
 
 def test_prices_of_an_earlier_formula_are_noticed_and_the_venues_figure_is_shown():

@@ -17,7 +17,7 @@ from eth_abi.abi import encode
 
 from keeper.bridges import known
 from keeper.bridges.across import fees
-from keeper.bridges.deployments import Ends
+from keeper.bridges.deployments import DeployedBridge
 from keeper.bridges.port import (
     BridgeCall,
     BridgeRead,
@@ -27,7 +27,7 @@ from keeper.bridges.port import (
     LaneTiming,
     Stage,
     Transfer,
-    brings,
+    amount_after_fees,
 )
 from keeper.bridges.services import Fetch, ServiceQuote
 from keeper.chain.port import Call, Log
@@ -75,14 +75,14 @@ def _forward_to(recipient: bytes) -> bytes:
     return encode([_MESSAGE], [([], recipient.rjust(20, b"\0"))])
 
 
-class Across(Ends[AcrossEnd]):
+class Across(DeployedBridge[AcrossEnd]):
     """One token over two or more SpokePools.
 
     Args:
         asset: its symbol.
         ends: its deployments.
         fee_fixed, fee_ppm: the most that relayers are offered, of the input amount.
-        patience_s: seconds until a deposit expires; the pools allow at most six hours.
+        fill_window_s: seconds until a deposit expires; the pools allow at most six hours.
         verifier: the party that secures it, 32 bytes.
         timing: advertised times.
         security: its class.
@@ -97,7 +97,7 @@ class Across(Ends[AcrossEnd]):
         ends: Sequence[AcrossEnd],
         fee_fixed: int,
         fee_ppm: int,
-        patience_s: int,
+        fill_window_s: int,
         *,
         verifier: bytes,
         timing: LaneTiming,
@@ -106,7 +106,7 @@ class Across(Ends[AcrossEnd]):
     ) -> None:
         super().__init__(asset, ends, verifier, timing, security)
         self._fee = fee_fixed, fee_ppm
-        self._fill_window_s, self._api = patience_s, api or fees.AcrossApi()
+        self._fill_window_s, self._api = fill_window_s, api or fees.AcrossApi()
 
     def address(self, crossing: Crossing) -> bytes:
         """Return the SpokePool on the origin."""
@@ -118,17 +118,17 @@ class Across(Ends[AcrossEnd]):
 
     def quote_reads(self, crossing: Crossing) -> tuple[BridgeRead, ...]:
         """Return reads of the pause flags, the longest deadline and the wrapped native token."""
-        here, there = self._pair(crossing)
+        origin, destination = self._pair(crossing)
         return (
-            BridgeRead(here.chain, Call(here.pool, calldata("pausedDeposits()"))),
-            BridgeRead(here.chain, Call(here.pool, calldata("fillDeadlineBuffer()"))),
-            BridgeRead(there.chain, Call(there.pool, calldata("pausedFills()"))),
-            BridgeRead(there.chain, Call(there.pool, calldata("wrappedNativeToken()"))),
+            BridgeRead(origin.chain, Call(origin.pool, calldata("pausedDeposits()"))),
+            BridgeRead(origin.chain, Call(origin.pool, calldata("fillDeadlineBuffer()"))),
+            BridgeRead(destination.chain, Call(destination.pool, calldata("pausedFills()"))),
+            BridgeRead(destination.chain, Call(destination.pool, calldata("wrappedNativeToken()"))),
         )
 
     def quoted(self, crossing: Crossing, replies: Sequence[bytes]) -> LaneTerms:
         """Return the fee ceiling, and any reason why the pools cannot be used."""
-        there = self._ends[crossing.destination]
+        destination = self._ends[crossing.destination]
         fixed, ppm = self._fee
         try:
             (no_deposits,), (longest,), (no_fills,), (wrapped,) = (
@@ -137,14 +137,15 @@ class Across(Ends[AcrossEnd]):
             )
         except ValueError:
             return LaneTerms(fault="the configured addresses are not Across SpokePools")
-        unwraps, fault = wrapped == word(there.token), ""
+        unwraps, fault = wrapped == word(destination.token), ""
         if no_deposits or no_fills:
             fault = "deposits are paused" if no_deposits else "fills are paused"
         elif self._fill_window_s > longest:
             fault = f"the pool takes deadlines of at most {longest} s"
-        elif unwraps and not there.handler:
+        elif unwraps and not destination.handler:
             fault = (
-                f"the token would arrive on {known.chain_name(there.chain)} as the native token;"
+                f"the token would arrive on {known.chain_name(destination.chain)} as the native"
+                " token;"
                 " set `handler` for that chain to receive the wrapped token"
             )
         return LaneTerms(fee_fixed=fixed, fee_ppm=ppm, fault=fault, unwraps=unwraps)
@@ -153,16 +154,16 @@ class Across(Ends[AcrossEnd]):
         self, crossing: Crossing, amount: int, terms: LaneTerms, fetch: Fetch
     ) -> ServiceQuote:
         """Return the fee, limits and time that Across suggests for an amount."""
-        here, there = self._pair(crossing)
+        origin, destination = self._pair(crossing)
         seconds = ceil_div(self.timing.p95_ms, 1000)
         if not self._api.url:
             return ServiceQuote(terms, seconds)
         route: dict[str, str | int] = {
-            "inputToken": "0x" + here.token.hex(), "outputToken": "0x" + there.token.hex(),
-            "originChainId": here.chain, "destinationChainId": there.chain,
+            "inputToken": "0x" + origin.token.hex(), "outputToken": "0x" + destination.token.hex(),
+            "originChainId": origin.chain, "destinationChainId": destination.chain,
         }  # fmt: skip
         return await fees.quote(
-            self._api, route, amount, terms, seconds=seconds, with_calls=bool(there.handler),
+            self._api, route, amount, terms, seconds=seconds, with_calls=bool(destination.handler),
             fetch=fetch,
         )  # fmt: skip
 
@@ -204,44 +205,66 @@ class Across(Ends[AcrossEnd]):
         terms: LaneTerms,
         message: bytes,
     ) -> tuple[BridgeCall, ...]:
-        here, there = self._pair(crossing)
-        allow = calldata("approve(address,uint256)", here.pool, amount)
+        origin, destination = self._pair(crossing)
+        approval = calldata("approve(address,uint256)", origin.pool, amount)
         deposit = calldata(
-            _DEPOSIT, word(sender), word(recipient), word(here.token), word(there.token), amount,
-            brings(terms, amount), there.chain, bytes(32), self._fill_window_s, 0, message,
+            _DEPOSIT, word(sender), word(recipient), word(origin.token), word(destination.token),
+            amount, amount_after_fees(terms, amount), destination.chain, bytes(32),
+            self._fill_window_s, 0, message,
         )  # fmt: skip
-        return BridgeCall(here.chain, here.token, allow), BridgeCall(here.chain, here.pool, deposit)
+        return BridgeCall(origin.chain, origin.token, approval), BridgeCall(
+            origin.chain, origin.pool, deposit
+        )
 
     def sent(self, crossing: Crossing, logs: Sequence[Log]) -> tuple[Transfer, ...]:
         """Return the deposits of this token that go over a crossing."""
-        here, there = self._pair(crossing)
+        origin, destination = self._pair(crossing)
         found = []
         for log in logs:
-            if log.address != here.pool or log.topics[:1] != (DEPOSITED,) or len(log.topics) != 4:
+            if log.address != origin.pool or log.topics[:1] != (DEPOSITED,) or len(log.topics) != 4:
                 continue
             target, number, depositor = (int.from_bytes(topic, "big") for topic in log.topics[1:])
-            given, taken, put, out, _, until, alone, to, who, said = answers(_DEPOSITED, log.data)
-            if (target, given, taken) != (there.chain, word(here.token), word(there.token)):
+            (
+                input_token,
+                output_token,
+                input_amount,
+                output_amount,
+                _,
+                fill_deadline,
+                exclusivity_deadline,
+                to,
+                exclusive_relayer,
+                message,
+            ) = answers(_DEPOSITED, log.data)
+            if (target, input_token, output_token) != (
+                destination.chain,
+                word(origin.token),
+                word(destination.token),
+            ):
                 continue
             relay = (
-                depositor.to_bytes(32, "big"), to, who, given, taken, put, out, here.chain, number,
-                until, alone, said,
+                depositor.to_bytes(32, "big"), to, exclusive_relayer, input_token, output_token,
+                input_amount, output_amount, origin.chain, number,
+                fill_deadline, exclusivity_deadline, message,
             )  # fmt: skip
-            payload = encode([_RELAY, "uint256"], [relay, there.chain])
-            fallback = said[76:96]
-            forwards = to[12:] == there.handler and fallback and said == _forward_to(fallback)
+            payload = encode([_RELAY, "uint256"], [relay, destination.chain])
+            fallback = message[76:96]
+            forwards = (
+                to[12:] == destination.handler and fallback and message == _forward_to(fallback)
+            )
             recipient = fallback if forwards else to[12:]
-            found.append(Transfer(keccak(payload), crossing, recipient, out, payload))
+            found.append(Transfer(keccak(payload), crossing, recipient, output_amount, payload))
         return tuple(found)
 
     def arrival_reads(self, transfer: Transfer) -> tuple[BridgeRead, ...]:
         """Return whether the deposit is filled, and the pool's clock."""
-        there = self._ends[transfer.crossing.destination]
+        destination = self._ends[transfer.crossing.destination]
         return (
             BridgeRead(
-                there.chain, Call(there.pool, calldata("fillStatuses(bytes32)", transfer.id))
+                destination.chain,
+                Call(destination.pool, calldata("fillStatuses(bytes32)", transfer.id)),
             ),
-            BridgeRead(there.chain, Call(there.pool, calldata("getCurrentTime()"))),
+            BridgeRead(destination.chain, Call(destination.pool, calldata("getCurrentTime()"))),
         )
 
     def stage(self, transfer: Transfer, replies: Sequence[bytes]) -> Stage:
@@ -255,16 +278,16 @@ class Across(Ends[AcrossEnd]):
             return Stage.ARRIVED
         return Stage.RETURNED if now > relay[9] else Stage.SENT
 
-    def witnesses(self, transfer: Transfer) -> tuple[bytes, ...]:
+    def delivery_contracts(self, transfer: Transfer) -> tuple[bytes, ...]:
         """Return the SpokePool of the destination."""
         return (self._ends[transfer.crossing.destination].pool,)
 
     def delivery(self, transfer: Transfer, logs: Sequence[Log]) -> Delivery | None:
         """Return the transaction that filled the deposit."""
-        there = self._ends[transfer.crossing.destination]
+        destination = self._ends[transfer.crossing.destination]
         relay, _ = answers((_RELAY, "uint256"), transfer.payload)
-        named = tuple(relay[place].to_bytes(32, "big") for place in (7, 8))
+        expected_topics = tuple(relay[place].to_bytes(32, "big") for place in (7, 8))
         for log in logs:
-            if log.address == there.pool and log.topics[:3] == (FILLED, *named):
+            if log.address == destination.pool and log.topics[:3] == (FILLED, *expected_topics):
                 return Delivery(transfer, log.block, log.transaction)
         return None

@@ -6,6 +6,8 @@
 The keeper signs only final, plain transfers between the configured pools, whose tokens are already
 locked or burned. A message carries its own ID, so there is no tree to keep. If an endpoint
 withholds a message, t other keepers can still deliver it.
+
+A frame is a gossip message with one keeper's signature, and t is the signature threshold.
 """
 
 from collections.abc import Sequence
@@ -61,8 +63,8 @@ class MessageSigner:
             addresses=(end.on_ramp,),
             topics=(MESSAGE_SENT,),
             keepers=len(self._order),
-            frame=CCIP_FRAME,
-            head=end.selector.to_bytes(8, "big"),
+            frame_size=CCIP_FRAME,
+            frame_prefix=end.selector.to_bytes(8, "big"),
         )
         self._waiting: dict[bytes, _PendingAttestation] = {}
         self._early: dict[bytes, list[tuple[bytes, bytes]]] = {one: [] for one in self._order}
@@ -90,8 +92,8 @@ class MessageSigner:
         )
         waiting.signatures[self._me] = sign(self._key, token.digest(transfer))
         for signer, frames in self._early.items():
-            for name, signature in frames:
-                if name == transfer.id:
+            for message_id, signature in frames:
+                if message_id == transfer.id:
                     waiting.signatures[signer] = signature
             self._early[signer] = [frame for frame in frames if frame[0] != transfer.id]
         return self._frame(waiting)
@@ -100,33 +102,33 @@ class MessageSigner:
         """Take a peer's frame; return why it is not accepted, if it is not."""
         if len(frame) != CCIP_FRAME:
             return Reason.MALFORMED
-        name, signature = frame[8:40], frame[40:]
-        if not self.watch.about(frame):
+        message_id, signature = frame[8:40], frame[40:]
+        if not self.watch.matches(frame):
             return Reason.WRONG_CONFIG
-        signer = signer_of(signed_digest(self._committee.tag, name), signature)
+        signer = signer_of(signed_digest(self._committee.tag, message_id), signature)
         if signer is None or signer not in self._early:
             return Reason.BAD_SIGNATURE
-        if name in self._arrived:
+        if message_id in self._arrived:
             return Reason.STALE
-        waiting = self._waiting.get(name)
+        waiting = self._waiting.get(message_id)
         if waiting is not None:
             if signer in waiting.signatures:
                 return Reason.DUPLICATE
             waiting.signatures[signer] = signature
             return None
         early = self._early[signer]
-        if any(held == name for held, _ in early):
+        if any(held == message_id for held, _ in early):
             return Reason.DUPLICATE
-        self._early[signer] = [*early, (name, signature)][-MAX_EARLY:]
+        self._early[signer] = [*early, (message_id, signature)][-MAX_EARLY:]
         return None
 
     def ready(self) -> tuple[ReadyDelivery, ...]:
         """Return the deliveries that have enough signatures, oldest first."""
-        least = self._committee.threshold
+        threshold = self._committee.threshold
         return tuple(
-            self._delivery(name, waiting)
-            for name, waiting in self._waiting.items()
-            if len(waiting.signatures) >= least
+            self._delivery(message_id, waiting)
+            for message_id, waiting in self._waiting.items()
+            if len(waiting.signatures) >= threshold
         )
 
     def waiting(self) -> tuple[tuple[Bridge, Transfer], ...]:
@@ -137,18 +139,18 @@ class MessageSigner:
         """Return this keeper's frames for undelivered messages, for peers that missed them."""
         return tuple(self._frame(waiting) for waiting in self._waiting.values())
 
-    def arrived(self, name: bytes) -> None:
+    def arrived(self, message_id: bytes) -> None:
         """Forget a transfer that has arrived."""
-        self._waiting.pop(name, None)
-        self._arrived[name] = None
+        self._waiting.pop(message_id, None)
+        self._arrived[message_id] = None
         if len(self._arrived) > MAX_ARRIVED:
             del self._arrived[next(iter(self._arrived))]
 
     def _frame(self, waiting: _PendingAttestation) -> bytes:
-        return self.watch.head + waiting.transfer.id + waiting.signatures[self._me]
+        return self.watch.frame_prefix + waiting.transfer.id + waiting.signatures[self._me]
 
-    def _delivery(self, name: bytes, waiting: _PendingAttestation) -> ReadyDelivery:
+    def _delivery(self, message_id: bytes, waiting: _PendingAttestation) -> ReadyDelivery:
         chosen = sorted(waiting.signatures)[: self._committee.threshold]
         signatures = {signer: waiting.signatures[signer] for signer in chosen}
         turn = (self._order.index(self._me) - waiting.number) % len(self._order)
-        return ReadyDelivery(name, turn, waiting.token.deliver(waiting.transfer, signatures))
+        return ReadyDelivery(message_id, turn, waiting.token.deliver(waiting.transfer, signatures))

@@ -5,7 +5,7 @@
     destination   off-ramp ─▶ on-ramp, and one verifier: the resolver's, with our signers
                   registry ─▶ pool ─▶ pool and token of the origin    not cursed
 
-Each fact is one read and its expected result. The owner of a router, ramp, resolver or pool can
+Each check is one read and its expected result. The owner of a router, ramp, resolver or pool can
 change these in one transaction. A second on-ramp, signer, verifier version or remote pool would
 allow a payout without a deposit, so each must be the only one.
 Layouts: OnRamp, OffRamp, TokenPool, CommitteeVerifier and VersionedVerifierResolver 2.0.0.
@@ -21,8 +21,8 @@ from keeper.chain.port import Call
 from keeper.common.abi import address, answers, calldata, word
 from keeper.common.units import ChainId
 
-LOCKS = "LockReleaseTokenPool 2.0.0"
-MINTS = frozenset(
+LOCKING_POOL = "LockReleaseTokenPool 2.0.0"
+MINTING_POOLS = frozenset(
     f"{name} 2.0.0"
     for name in (
         *("BurnMintTokenPool", "BurnFromMintTokenPool", "BurnWithFromMintTokenPool"),
@@ -39,7 +39,7 @@ _LANE_IN = "(address,bool,bytes[],address[],address[])"
 MAX_RESPONSE_BYTES = 8192
 """Bytes of a sound answer, 200 signers included. Lists of bytes may point to the same bytes again
 and again: a megabyte can be made to unpack to gigabytes."""
-_ODD = "its contracts do not answer as CCIP 2.0's do"
+_UNEXPECTED_RESPONSE = "its contracts do not answer as CCIP 2.0's do"
 
 
 @dataclass(frozen=True, slots=True)
@@ -71,7 +71,7 @@ class CcipEnd:
 
 
 @dataclass(frozen=True, slots=True)
-class Attesters:
+class VerifierCommittee:
     """The committee: any `threshold` of the signers sign, over a 4-byte version tag.
 
     Signers are sorted: a proof has them by rising address, and so do turns.
@@ -83,182 +83,192 @@ class Attesters:
 
 
 @dataclass(frozen=True, slots=True)
-class Fact:
+class ConfigCheck:
     """One read, and the lane's fault if the result is not the expected one."""
 
     read: BridgeRead
-    kinds: tuple[str, ...]
-    right: Callable[[tuple[Any, ...]], bool]
+    abi_types: tuple[str, ...]
+    is_expected: Callable[[tuple[Any, ...]], bool]
     fault: str
 
-    def judge(self, answer: bytes) -> str:
+    def evaluate(self, answer: bytes) -> str:
         """Return the fault, or nothing."""
         if len(answer) > MAX_RESPONSE_BYTES:
-            return _ODD
+            return _UNEXPECTED_RESPONSE
         try:
-            told = answers(self.kinds, answer)
+            result = answers(self.abi_types, answer)
         except ValueError:
-            return _ODD
-        return "" if self.right(told) else self.fault
+            return _UNEXPECTED_RESPONSE
+        return "" if self.is_expected(result) else self.fault
 
 
-def facts(here: CcipEnd, there: CcipEnd, committee: Attesters, decimals: int) -> tuple[Fact, ...]:
+def lane_checks(
+    origin: CcipEnd, destination: CcipEnd, committee: VerifierCommittee, decimals: int
+) -> tuple[ConfigCheck, ...]:
     """Return all checks, starting with the curses. A public lane's signers are not checked."""
     return (
-        _uncursed(here, there),
-        _uncursed(there, here),
-        *_out(here, there),
-        *_in(there, here, committee),
-        *_pool(here, there, decimals),
-        *_pool(there, here, decimals),
+        _curse_check(origin, destination),
+        _curse_check(destination, origin),
+        *_origin_checks(origin, destination),
+        *_destination_checks(destination, origin, committee),
+        *_pool_checks(origin, destination, decimals),
+        *_pool_checks(destination, origin, decimals),
     )
 
 
-def _uncursed(at: CcipEnd, far: CcipEnd) -> Fact:
-    read = cursed_read(at.chain, at.rmn, far.selector)
-    return Fact(read, ("bool",), lambda told: told == (False,), f"cursed on chain {at.chain}")
+def _curse_check(end: CcipEnd, remote: CcipEnd) -> ConfigCheck:
+    read = cursed_read(end.chain, end.rmn, remote.selector)
+    return ConfigCheck(
+        read, ("bool",), lambda result: result == (False,), f"cursed on chain {end.chain}"
+    )
 
 
-def _asks(at: CcipEnd, to: bytes, signature: str, *values: Any) -> BridgeRead:
-    return BridgeRead(at.chain, Call(to, calldata(signature, *values)))
+def _read(end: CcipEnd, to: bytes, signature: str, *values: Any) -> BridgeRead:
+    return BridgeRead(end.chain, Call(to, calldata(signature, *values)))
 
 
-def _is(wanted: bytes) -> Callable[[tuple[Any, ...]], bool]:
-    return lambda told: address(told[0]) == wanted
+def _is_address(wanted: bytes) -> Callable[[tuple[Any, ...]], bool]:
+    return lambda result: address(result[0]) == wanted
 
 
-def _only(resolver: bytes, default: Any, mandated: Any) -> bool:
+def _is_only_verifier(resolver: bytes, default: Any, mandated: Any) -> bool:
     """Return whether a resolver is the one verifier of a token's message."""
     needed, always = ([address(entry) for entry in named] for named in (default, mandated))
     return needed == [resolver] and always in ([], [resolver])
 
 
-def _out(here: CcipEnd, there: CcipEnd) -> tuple[Fact, ...]:
+def _origin_checks(origin: CcipEnd, destination: CcipEnd) -> tuple[ConfigCheck, ...]:
     """Return the checks on the origin."""
 
-    def lane(told: tuple[Any, ...]) -> bool:
-        router, *_, mandated, default, off_ramp = told[0]
-        ends = address(router) == here.router and off_ramp == there.off_ramp
-        return ends and _only(here.resolver, default, mandated)
+    def lane(result: tuple[Any, ...]) -> bool:
+        router, *_, mandated, default, off_ramp = result[0]
+        ends = address(router) == origin.router and off_ramp == destination.off_ramp
+        return ends and _is_only_verifier(origin.resolver, default, mandated)
 
-    def fixed(told: tuple[Any, ...]) -> bool:
-        selector, rmn, _, registry = told[0]
+    def static_config_matches(result: tuple[Any, ...]) -> bool:
+        selector, rmn, _, registry = result[0]
         named = (selector, address(rmn), address(registry))
-        return named == (here.selector, here.rmn, here.registry)
+        return named == (origin.selector, origin.rmn, origin.registry)
 
     return (
-        Fact(
-            _asks(here, here.router, "getOnRamp(uint64)", there.selector),
-            ("address",), _is(here.on_ramp), "its router uses another on-ramp",
+        ConfigCheck(
+            _read(origin, origin.router, "getOnRamp(uint64)", destination.selector),
+            ("address",), _is_address(origin.on_ramp), "its router uses another on-ramp",
         ),
-        Fact(
-            _asks(here, here.on_ramp, "getStaticConfig()"),
-            (_ON_RAMP,), fixed, "its on-ramp has another chain, registry or RMN",
+        ConfigCheck(
+            _read(origin, origin.on_ramp, "getStaticConfig()"),
+            (_ON_RAMP,), static_config_matches, "its on-ramp has another chain, registry or RMN",
         ),
-        Fact(
-            _asks(here, here.on_ramp, "getDestChainConfig(uint64)", there.selector),
+        ConfigCheck(
+            _read(origin, origin.on_ramp, "getDestChainConfig(uint64)", destination.selector),
             (_LANE_OUT,), lane, "its on-ramp has another router, off-ramp or verifier",
         ),
-        Fact(
-            _asks(
-                here, here.resolver, "getOutboundImplementation(uint64,bytes)", there.selector, b""
+        ConfigCheck(
+            _read(
+                origin, origin.resolver, "getOutboundImplementation(uint64,bytes)",
+                destination.selector, b""
             ),
-            ("address",), _is(here.verifier), "another verifier takes its messages",
+            ("address",), _is_address(origin.verifier), "another verifier takes its messages",
         ),
     )  # fmt: skip
 
 
-def _in(here: CcipEnd, there: CcipEnd, committee: Attesters) -> tuple[Fact, ...]:
-    """Return the checks on the destination of messages from `there`."""
+def _destination_checks(
+    origin: CcipEnd, destination: CcipEnd, committee: VerifierCommittee
+) -> tuple[ConfigCheck, ...]:
+    """Return the checks on the destination of messages from `destination`."""
 
-    def lane(told: tuple[Any, ...]) -> bool:
-        router, enabled, on_ramps, default, mandated = told[0]
-        ends = address(router) == here.router and tuple(on_ramps) == (word(there.on_ramp),)
-        return enabled and ends and _only(here.resolver, default, mandated)
+    def lane(result: tuple[Any, ...]) -> bool:
+        router, enabled, on_ramps, default, mandated = result[0]
+        ends = address(router) == origin.router and tuple(on_ramps) == (word(destination.on_ramp),)
+        return enabled and ends and _is_only_verifier(origin.resolver, default, mandated)
 
-    def fixed(told: tuple[Any, ...]) -> bool:
-        selector, _, rmn, registry, _ = told[0]
+    def static_config_matches(result: tuple[Any, ...]) -> bool:
+        selector, _, rmn, registry, _ = result[0]
         named = (selector, address(rmn), address(registry))
-        return named == (here.selector, here.rmn, here.registry)
+        return named == (origin.selector, origin.rmn, origin.registry)
 
-    def versions(told: tuple[Any, ...]) -> bool:
-        found = [(tag, address(verifier)) for tag, verifier in told[0]]
-        return found == [(committee.tag, here.verifier)]
+    def versions(result: tuple[Any, ...]) -> bool:
+        found = [(tag, address(verifier)) for tag, verifier in result[0]]
+        return found == [(committee.tag, origin.verifier)]
 
-    def signed(told: tuple[Any, ...]) -> bool:
-        signers, threshold = told
+    def signed(result: tuple[Any, ...]) -> bool:
+        signers, threshold = result
         known = tuple(sorted(map(address, signers))) == committee.signers
         return known and threshold == committee.threshold
 
-    ways = (
-        Fact(
-            _asks(here, here.router, "isOffRamp(uint64,address)", there.selector, here.off_ramp),
-            ("bool",), lambda told: told == (True,), "its router does not know the off-ramp",
+    checks = (
+        ConfigCheck(
+            _read(origin, origin.router, "isOffRamp(uint64,address)", destination.selector,
+            origin.off_ramp),
+            ("bool",), lambda result: result == (True,), "its router does not know the off-ramp",
         ),
-        Fact(
-            _asks(here, here.off_ramp, "getStaticConfig()"),
-            (_OFF_RAMP,), fixed, "its off-ramp has another chain, registry or RMN",
+        ConfigCheck(
+            _read(origin, origin.off_ramp, "getStaticConfig()"),
+            (_OFF_RAMP,), static_config_matches, "its off-ramp has another chain, registry or RMN",
         ),
-        Fact(
-            _asks(here, here.off_ramp, "getSourceChainConfig(uint64)", there.selector),
+        ConfigCheck(
+            _read(origin, origin.off_ramp, "getSourceChainConfig(uint64)", destination.selector),
             (_LANE_IN,), lane, "its off-ramp is closed, or has another on-ramp or verifier",
         ),
     )  # fmt: skip
     if not committee.signers:
-        return ways
+        return checks
     return (
-        *ways,
-        Fact(
-            _asks(here, here.resolver, "getAllInboundImplementations()"),
+        *checks,
+        ConfigCheck(
+            _read(origin, origin.resolver, "getAllInboundImplementations()"),
             ("(bytes4,address)[]",), versions, "another verifier checks its messages",
         ),
-        Fact(
-            _asks(here, here.verifier, "getSignatureConfig(uint64)", there.selector),
+        ConfigCheck(
+            _read(origin, origin.verifier, "getSignatureConfig(uint64)", destination.selector),
             ("address[]", "uint8"), signed, "its verifier has other signers or another threshold",
         ),
     )  # fmt: skip
 
 
-def _pool(at: CcipEnd, far: CcipEnd, decimals: int) -> tuple[Fact, ...]:
+def _pool_checks(end: CcipEnd, remote: CcipEnd, decimals: int) -> tuple[ConfigCheck, ...]:
     """Return the checks of a token's pool and its link to the other end."""
-    pool = at.pool
-    kinds = {LOCKS} if at.lock_box else MINTS
+    pool = end.pool
+    kinds = {LOCKING_POOL} if end.lock_box else MINTING_POOLS
     found = [
-        Fact(
-            _asks(at, at.registry, "getPool(address)", at.token),
-            ("address",), _is(pool), "another pool serves its token",
+        ConfigCheck(
+            _read(end, end.registry, "getPool(address)", end.token),
+            ("address",), _is_address(pool), "another pool serves its token",
         ),
-        Fact(
-            _asks(at, pool, "getRemoteToken(uint64)", far.selector),
-            ("bytes",), lambda told: told == (word(far.token),), "its tokens are not each other's",
+        ConfigCheck(
+            _read(end, pool, "getRemoteToken(uint64)", remote.selector),
+            ("bytes",), lambda result: result == (word(remote.token),),
+            "its tokens are not each other's",
         ),
-        Fact(
-            _asks(at, pool, "getRemotePools(uint64)", far.selector),
-            ("bytes[]",), lambda told: tuple(told[0]) == (word(far.pool),),
+        ConfigCheck(
+            _read(end, pool, "getRemotePools(uint64)", remote.selector),
+            ("bytes[]",), lambda result: tuple(result[0]) == (word(remote.pool),),
             "its pools do not name each other, and only each other",
         ),
-        Fact(
-            _asks(at, pool, "typeAndVersion()"),
-            ("string",), lambda told: told[0] in kinds, "its pool is of another kind",
+        ConfigCheck(
+            _read(end, pool, "typeAndVersion()"),
+            ("string",), lambda result: result[0] in kinds, "its pool is of another kind",
         ),
-        Fact(
-            _asks(at, pool, "getTokenDecimals()"),
-            ("uint8",), lambda told: told == (decimals,), "its token has other decimals",
+        ConfigCheck(
+            _read(end, pool, "getTokenDecimals()"),
+            ("uint8",), lambda result: result == (decimals,), "its token has other decimals",
         ),
-        Fact(
-            _asks(at, pool, "getDynamicConfig()"),
-            ("address", "address", "address"), _is(at.router), "its pool obeys another router",
+        ConfigCheck(
+            _read(end, pool, "getDynamicConfig()"),
+            ("address", "address", "address"), _is_address(end.router),
+            "its pool obeys another router",
         ),
-        Fact(
-            _asks(at, pool, "getAdvancedPoolHooks()"),
-            ("address",), _is(bytes(20)), "its pool asks a contract that is not known",
+        ConfigCheck(
+            _read(end, pool, "getAdvancedPoolHooks()"),
+            ("address",), _is_address(bytes(20)), "its pool asks a contract that is not known",
         ),
     ]  # fmt: skip
-    if at.lock_box:
+    if end.lock_box:
         found.append(
-            Fact(
-                _asks(at, pool, "getLockBox()"),
-                ("address",), _is(at.lock_box), "its pool locks elsewhere",
+            ConfigCheck(
+                _read(end, pool, "getLockBox()"),
+                ("address",), _is_address(end.lock_box), "its pool locks elsewhere",
             )
         )  # fmt: skip
     return tuple(found)

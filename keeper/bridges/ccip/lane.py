@@ -25,8 +25,8 @@ from keeper.bridges.ccip.calls import (
     state_read,
 )
 from keeper.bridges.ccip.calls import Message as Sending
-from keeper.bridges.ccip.config_checks import Attesters, CcipEnd, facts
-from keeper.bridges.deployments import Ends
+from keeper.bridges.ccip.config_checks import CcipEnd, VerifierCommittee, lane_checks
+from keeper.bridges.deployments import DeployedBridge
 from keeper.bridges.message import CcipTokens, ccip_extra_args, decode_ccip, decode_ccip_tokens
 from keeper.bridges.port import (
     UNBOUNDED,
@@ -54,7 +54,7 @@ _POOL_FEE = ("uint256", "uint32", "uint32", "uint16", "bool")
 _PAY_OUT = "releaseOrMint((bytes,uint64,address,uint256,address,bytes,bytes,bytes),bytes4)"
 
 
-class Ccip(Ends[CcipEnd]):
+class Ccip(DeployedBridge[CcipEnd]):
     """One token's pools over two or more chains."""
 
     name = "ccip"
@@ -64,7 +64,7 @@ class Ccip(Ends[CcipEnd]):
         asset: bytes,
         decimals: int,
         ends: Sequence[CcipEnd],
-        committee: Attesters,
+        committee: VerifierCommittee,
         *,
         verifier: bytes,
         timing: LaneTiming,
@@ -80,48 +80,62 @@ class Ccip(Ends[CcipEnd]):
 
     def tokens(self, crossing: Crossing) -> tuple[bytes, bytes]:
         """Return the token that leaves on the origin and the one that arrives."""
-        here, there = self._pair(crossing)
-        return here.token, there.token
+        origin, destination = self._pair(crossing)
+        return origin.token, destination.token
 
     def quote_reads(self, crossing: Crossing) -> tuple[BridgeRead, ...]:
         """Return the configuration checks, then reads of fees, rate limits, payout and funds."""
-        here, there = self._pair(crossing)
-        held = facts(here, there, self.committee, self.decimals)
+        origin, destination = self._pair(crossing)
+        checks = lane_checks(origin, destination, self.committee, self.decimals)
         buckets = "getCurrentRateLimiterState(uint64,bool)"
         pool_fee = calldata(
             "getFee(address,uint64,uint256,address,bytes4,bytes)",
-            here.token, there.selector, 1, bytes(20), FINAL, b"",
+            origin.token, destination.selector, 1, bytes(20), FINAL, b"",
         )  # fmt: skip
         reads = [
-            fee_read(here.chain, here.router, there.selector, _sending(here, 1, here.router)),
-            BridgeRead(here.chain, Call(here.pool, pool_fee)),
-            BridgeRead(here.chain, Call(here.pool, calldata(buckets, there.selector, False))),
-            BridgeRead(there.chain, Call(there.pool, calldata(buckets, here.selector, False))),
+            fee_read(
+                origin.chain,
+                origin.router,
+                destination.selector,
+                _transfer_message(origin, 1, origin.router),
+            ),
+            BridgeRead(origin.chain, Call(origin.pool, pool_fee)),
             BridgeRead(
-                there.chain, Call(there.pool, self._pay_out(here, there), sender=there.off_ramp)
+                origin.chain, Call(origin.pool, calldata(buckets, destination.selector, False))
+            ),
+            BridgeRead(
+                destination.chain, Call(destination.pool, calldata(buckets, origin.selector, False))
+            ),
+            BridgeRead(
+                destination.chain,
+                Call(
+                    destination.pool,
+                    self._pay_out(origin, destination),
+                    sender=destination.off_ramp,
+                ),
             ),
         ]
-        if there.lock_box:
-            data = balance_of(there.lock_box)
-            reads.append(BridgeRead(there.chain, Call(there.token, data)))
-        return (*(fact.read for fact in held), *reads)
+        if destination.lock_box:
+            data = balance_of(destination.lock_box)
+            reads.append(BridgeRead(destination.chain, Call(destination.token, data)))
+        return (*(check.read for check in checks), *reads)
 
     def quoted(self, crossing: Crossing, replies: Sequence[bytes]) -> LaneTerms:
         """Return the terms, with a fault if the contracts differ from the configuration."""
-        here, there = self._pair(crossing)
-        held = facts(here, there, self.committee, self.decimals)
-        figures = replies[len(held) :]
-        if len(figures) != 5 + bool(there.lock_box):
+        origin, destination = self._pair(crossing)
+        checks = lane_checks(origin, destination, self.committee, self.decimals)
+        figures = replies[len(checks) :]
+        if len(figures) != 5 + bool(destination.lock_box):
             return LaneTerms(capacity=0, fault="its contracts were not all asked")
-        judged = (fact.judge(reply) for fact, reply in zip(held, replies, strict=False))
-        fault = next(filter(None, judged), "")
+        faults = (check.evaluate(reply) for check, reply in zip(checks, replies, strict=False))
+        fault = next(filter(None, faults), "")
         try:
             (value,), (*_, bps, _) = (
                 answers(("uint256",), figures[0]),
                 answers(_POOL_FEE, figures[1]),
             )
-            headroom = min(_tokens(figures[2], 0), _tokens(figures[3], 1))
-            if there.lock_box:
+            headroom = min(_rate_limit(figures[2], 0), _rate_limit(figures[3], 1))
+            if destination.lock_box:
                 headroom = min(headroom, answers(("uint256",), figures[5])[0])
             if bps >= BPS:
                 raise ValueError(f"a fee of {bps} basis points")
@@ -140,18 +154,18 @@ class Ccip(Ends[CcipEnd]):
     ) -> tuple[BridgeCall, ...]:
         """Return the router's allowance, and the message that moves the amount."""
         del sender
-        here, there = self._pair(crossing)
-        allow = calldata("approve(address,uint256)", here.router, amount)
-        message = _sending(here, amount, recipient)
+        origin, destination = self._pair(crossing)
+        approval = calldata("approve(address,uint256)", origin.router, amount)
+        message = _transfer_message(origin, amount, recipient)
         return (
-            BridgeCall(here.chain, here.token, allow),
-            send(here.chain, here.router, there.selector, message, terms.value),
+            BridgeCall(origin.chain, origin.token, approval),
+            send(origin.chain, origin.router, destination.selector, message, terms.value),
         )
 
     def sent(self, crossing: Crossing, logs: Sequence[Log]) -> tuple[Transfer, ...]:
         """Return the transfers of this token that the on-ramp sent over a crossing."""
-        here, there = self._pair(crossing)
-        raws = (message_of(here.on_ramp, there.selector, log) for log in logs)
+        origin, destination = self._pair(crossing)
+        raws = (message_of(origin.on_ramp, destination.selector, log) for log in logs)
         found = (self.read(raw) for raw in raws if raw)
         return tuple(
             transfer for transfer in found if transfer is not None and transfer.crossing == crossing
@@ -167,35 +181,35 @@ class Ccip(Ends[CcipEnd]):
             tokens = decode_ccip_tokens(message.token_transfer)
         except ValueError:
             return None
-        here, there = (
+        origin, destination = (
             self._selectors.get(selector) for selector in (message.source, message.destination)
         )
-        if here is None or there is None or here is there:
+        if origin is None or destination is None or origin is destination:
             return None
-        if (message.on_ramp, message.off_ramp) != (word(here.on_ramp), there.off_ramp):
+        if (message.on_ramp, message.off_ramp) != (word(origin.on_ramp), destination.off_ramp):
             return None
         if message.data or message.receive_gas or message.finality != FINAL:
             return None
-        paid = self._tokens(here, there, tokens.amount, tokens.receiver)
+        paid = self._tokens(origin, destination, tokens.amount, tokens.receiver)
         if tokens != paid or message.receiver != tokens.receiver or len(tokens.receiver) != 20:
             return None
-        crossing = Crossing(here.chain, there.chain, self.asset)
+        crossing = Crossing(origin.chain, destination.chain, self.asset)
         return Transfer(message.id, crossing, tokens.receiver, tokens.amount, raw)
 
     def arrival_reads(self, transfer: Transfer) -> tuple[BridgeRead, ...]:
         """Return whether the destination's off-ramp has executed the message."""
-        there = self._ends[transfer.crossing.destination]
-        return (state_read(there.chain, there.off_ramp, transfer.id),)
+        destination = self._ends[transfer.crossing.destination]
+        return (state_read(destination.chain, destination.off_ramp, transfer.id),)
 
     def stage(self, transfer: Transfer, replies: Sequence[bytes]) -> Stage:
         """Return ARRIVED once the off-ramp reports the message as executed."""
         del transfer
         return stage_of(replies[0]) if len(replies) == 1 else Stage.SENT
 
-    def witnesses(self, transfer: Transfer) -> tuple[bytes, ...]:
+    def delivery_contracts(self, transfer: Transfer) -> tuple[bytes, ...]:
         """Return the contracts on the destination whose logs show a delivery."""
-        there = self._ends[transfer.crossing.destination]
-        return there.off_ramp, there.pool
+        destination = self._ends[transfer.crossing.destination]
+        return destination.off_ramp, destination.pool
 
     def digest(self, transfer: Transfer) -> bytes:
         """Return the digest that a keeper signs for a final transfer."""
@@ -203,60 +217,69 @@ class Ccip(Ends[CcipEnd]):
 
     def deliver(self, transfer: Transfer, signatures: Mapping[bytes, bytes]) -> BridgeCall:
         """Return the transaction that delivers a transfer: signer → its signature of the digest."""
-        there = self._ends[transfer.crossing.destination]
+        destination = self._ends[transfer.crossing.destination]
         proof = committee_proof(self.committee.tag, signatures)
-        return execute(there.chain, there.off_ramp, transfer.payload, [there.resolver], [proof])
+        return execute(
+            destination.chain,
+            destination.off_ramp,
+            transfer.payload,
+            [destination.resolver],
+            [proof],
+        )
 
     def delivery(self, transfer: Transfer, logs: Sequence[Log]) -> Delivery | None:
         """Return the transaction that executed the message and paid the recipient the amount."""
-        here, there = self._pair(transfer.crossing)
+        here, destination = self._pair(transfer.crossing)
         origin = here.selector.to_bytes(32, "big")
-        payout = (there.token, there.off_ramp, transfer.recipient)
+        payout = (destination.token, destination.off_ramp, transfer.recipient)
         paid = b"".join(map(word, payout)) + transfer.amount.to_bytes(32, "big")
         for log in logs:
-            if log.address != there.off_ramp or not _executed(log, origin, transfer.id):
+            if log.address != destination.off_ramp or not _executed(log, origin, transfer.id):
                 continue
             for other in logs:
                 if (
                     other.transaction == log.transaction
-                    and other.address == there.pool
+                    and other.address == destination.pool
                     and other.topics == (PAID_OUT, origin)
                     and other.data == paid
                 ):
                     return Delivery(transfer, log.block, log.transaction)
         return None
 
-    def _pay_out(self, here: CcipEnd, there: CcipEnd) -> bytes:
+    def _pay_out(self, origin: CcipEnd, destination: CcipEnd) -> bytes:
         """Return the call by which an off-ramp has its pool pay out one unit, to the router."""
         pool_data = self.decimals.to_bytes(32, "big")
-        asked = (
-            word(here.router), here.selector, there.router, 1, there.token, word(here.pool),
+        request = (
+            word(origin.router), origin.selector, destination.router, 1, destination.token,
+            word(origin.pool),
             pool_data, b"",
         )  # fmt: skip
-        return calldata(_PAY_OUT, asked, FINAL)
+        return calldata(_PAY_OUT, request, FINAL)
 
-    def _tokens(self, here: CcipEnd, there: CcipEnd, amount: int, receiver: bytes) -> CcipTokens:
+    def _tokens(
+        self, origin: CcipEnd, destination: CcipEnd, amount: int, receiver: bytes
+    ) -> CcipTokens:
         """Return the token fields that a message of this token must have."""
         pool_data = self.decimals.to_bytes(32, "big")
         return CcipTokens(
-            amount, word(here.pool), word(here.token), there.token, receiver, pool_data
+            amount, word(origin.pool), word(origin.token), destination.token, receiver, pool_data
         )
 
 
-def _sending(here: CcipEnd, amount: int, recipient: bytes) -> Sending:
+def _transfer_message(origin: CcipEnd, amount: int, recipient: bytes) -> Sending:
     """Return a message that only moves tokens, with its fee in the native token."""
     extra = ccip_extra_args(0, True)
-    return word(recipient), b"", [(here.token, amount)], bytes(20), extra
+    return word(recipient), b"", [(origin.token, amount)], bytes(20), extra
 
 
-def _tokens(reply: bytes, place: int) -> int:
+def _rate_limit(reply: bytes, place: int) -> int:
     """Return the amount that a pool's outbound (0) or inbound (1) rate limit allows.
 
     Raises:
         ValueError: it is no pair of buckets.
     """
-    tokens, _, counts, size, _ = answers((_BUCKET, _BUCKET), reply)[place]
-    return min(tokens, size) if counts else UNBOUNDED
+    tokens, _, is_enabled, size, _ = answers((_BUCKET, _BUCKET), reply)[place]
+    return min(tokens, size) if is_enabled else UNBOUNDED
 
 
 def _executed(log: Log, origin: bytes, message: bytes) -> bool:

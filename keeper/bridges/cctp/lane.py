@@ -4,7 +4,7 @@
     Circle        GET /v2/messages/DOMAIN?transactionHash=… ─▶ message, attestation
     destination   MessageTransmitter.receiveMessage(message, attestation) ─▶ the recipient has it
 
-The sender fetches the attestation and delivers it (`Proven` in `port.py`). The fee is taken on
+The sender fetches the attestation and delivers it (`AttestedBridge`). The fee is taken on
 arrival, and a burn that offers too little waits for finality. A fast attestation expires at a block
 of the destination; Circle then signs again on request (POST /v2/reattest/NONCE).
 """
@@ -16,7 +16,7 @@ from typing import Any
 from keeper.bridges import known
 from keeper.bridges.cctp import fees
 from keeper.bridges.cctp.message import BODY, FAST, HEAD, attests, decode
-from keeper.bridges.deployments import Ends
+from keeper.bridges.deployments import DeployedBridge
 from keeper.bridges.port import (
     BridgeCall,
     BridgeRead,
@@ -26,7 +26,7 @@ from keeper.bridges.port import (
     LaneTiming,
     Stage,
     Transfer,
-    brings,
+    amount_after_fees,
 )
 from keeper.bridges.services import Fetch, ServiceQuote
 from keeper.chain.port import Call, Log
@@ -38,9 +38,9 @@ from keeper.settings.parameters import BridgeClass
 SENT = type_hash("MessageSent(bytes)")
 RECEIVED = type_hash("MessageReceived(address,uint32,bytes32,bytes32,uint32,bytes)")
 _DEPOSIT = "depositForBurn(uint256,uint32,bytes32,address,bytes32,uint256,uint32)"
-_RUN_OUT = "must be re-signed"
+_EXPIRED = "must be re-signed"
 """TokenMessengerV2, of a message past its last block."""
-_SIZE = 65
+_SIGNATURE_BYTES = 65
 """Bytes of a signature: an attestation is one or more."""
 
 
@@ -55,7 +55,7 @@ class CctpEnd:
     token: bytes
 
 
-class Cctp(Ends[CctpEnd]):
+class Cctp(DeployedBridge[CctpEnd]):
     """Native USDC over two or more chains.
 
     Args:
@@ -94,22 +94,27 @@ class Cctp(Ends[CctpEnd]):
 
     def quote_reads(self, crossing: Crossing) -> tuple[BridgeRead, ...]:
         """Return reads of both messengers' peers, the pause flags and the domains."""
-        here, there = self._pair(crossing)
+        origin, destination = self._pair(crossing)
         remote = "remoteTokenMessengers(uint32)"
         return (
-            BridgeRead(here.chain, Call(here.messenger, calldata(remote, there.domain))),
-            BridgeRead(there.chain, Call(there.messenger, calldata(remote, here.domain))),
-            BridgeRead(there.chain, Call(there.messenger, calldata("localMessageTransmitter()"))),
-            BridgeRead(here.chain, Call(here.transmitter, calldata("paused()"))),
-            BridgeRead(there.chain, Call(there.transmitter, calldata("paused()"))),
-            BridgeRead(here.chain, Call(here.transmitter, calldata("localDomain()"))),
-            BridgeRead(there.chain, Call(there.transmitter, calldata("localDomain()"))),
+            BridgeRead(origin.chain, Call(origin.messenger, calldata(remote, destination.domain))),
+            BridgeRead(
+                destination.chain, Call(destination.messenger, calldata(remote, origin.domain))
+            ),
+            BridgeRead(
+                destination.chain,
+                Call(destination.messenger, calldata("localMessageTransmitter()")),
+            ),
+            BridgeRead(origin.chain, Call(origin.transmitter, calldata("paused()"))),
+            BridgeRead(destination.chain, Call(destination.transmitter, calldata("paused()"))),
+            BridgeRead(origin.chain, Call(origin.transmitter, calldata("localDomain()"))),
+            BridgeRead(destination.chain, Call(destination.transmitter, calldata("localDomain()"))),
         )
 
     def quoted(self, crossing: Crossing, replies: Sequence[bytes]) -> LaneTerms:
         """Return the fee ceiling, and any mismatch between the settings and the contracts."""
-        here, there = self._pair(crossing)
-        for end, domain in zip((here, there), replies[5:], strict=True):
+        origin, destination = self._pair(crossing)
+        for end, domain in zip((origin, destination), replies[5:], strict=True):
             if fault := _misconfigured(end, domain):
                 return LaneTerms(fault=fault)
         kinds = ("bytes32", "bytes32", "address", "bool", "bool")
@@ -120,14 +125,16 @@ class Cctp(Ends[CctpEnd]):
         except ValueError:
             return LaneTerms(fault="the configured addresses are not CCTP v2 contracts")
         fault = ""
-        if out != word(there.messenger) or back != word(here.messenger):
-            wrong = there if out != word(there.messenger) else here
+        if out != word(destination.messenger) or back != word(origin.messenger):
+            wrong = destination if out != word(destination.messenger) else origin
             fault = (
                 f"domain {wrong.domain} does not lead to the messenger configured for"
                 f" {known.chain_name(wrong.chain)}; check its domain and messenger"
             )
-        elif address(transmitter) != there.transmitter:
-            fault = f"the messenger on {known.chain_name(there.chain)} uses another transmitter"
+        elif address(transmitter) != destination.transmitter:
+            fault = (
+                f"the messenger on {known.chain_name(destination.chain)} uses another transmitter"
+            )
         elif any(paused):
             fault = "CCTP is paused"
         return LaneTerms(fee_ppm=self._fee_ppm, fault=fault)
@@ -136,10 +143,11 @@ class Cctp(Ends[CctpEnd]):
         self, crossing: Crossing, amount: int, terms: LaneTerms, fetch: Fetch
     ) -> ServiceQuote:
         """Return Circle's current fee, limit and time for an amount."""
-        here, there = self._pair(crossing)
+        origin, destination = self._pair(crossing)
         return await fees.quote(
-            self._service, (here.domain, there.domain), amount, terms, fetch=fetch,
-            fast_s=ceil_div(self.timing.p95_ms, 1000), standard_s=known.cctp_standard_s(here.chain),
+            self._service, (origin.domain, destination.domain), amount, terms, fetch=fetch,
+            fast_s=ceil_div(self.timing.p95_ms, 1000),
+            standard_s=known.cctp_standard_s(origin.chain),
         )  # fmt: skip
 
     def sends(
@@ -147,14 +155,21 @@ class Cctp(Ends[CctpEnd]):
     ) -> tuple[BridgeCall, ...]:
         """Return the approval and the burn. Any account may deliver it."""
         del sender
-        here, there = self._pair(crossing)
-        allow = calldata("approve(address,uint256)", here.messenger, amount)
-        fee = amount - brings(terms, amount)
+        origin, destination = self._pair(crossing)
+        allow = calldata("approve(address,uint256)", origin.messenger, amount)
+        fee = amount - amount_after_fees(terms, amount)
         burn = calldata(
-            _DEPOSIT, amount, there.domain, word(recipient), here.token, bytes(32), fee, FAST
+            _DEPOSIT,
+            amount,
+            destination.domain,
+            word(recipient),
+            origin.token,
+            bytes(32),
+            fee,
+            FAST,
         )
-        return BridgeCall(here.chain, here.token, allow), BridgeCall(
-            here.chain, here.messenger, burn
+        return BridgeCall(origin.chain, origin.token, allow), BridgeCall(
+            origin.chain, origin.messenger, burn
         )
 
     def sent(self, crossing: Crossing, logs: Sequence[Log]) -> tuple[Transfer, ...]:
@@ -162,10 +177,10 @@ class Cctp(Ends[CctpEnd]):
 
         Two equal burns have equal messages: an id is that of the log.
         """
-        here, there = self._pair(crossing)
+        origin, destination = self._pair(crossing)
         found = []
         for log in logs:
-            if log.address != here.transmitter or log.topics[:1] != (SENT,):
+            if log.address != origin.transmitter or log.topics[:1] != (SENT,):
                 continue
             raw = answers(("bytes",), log.data)[0]
             try:
@@ -174,13 +189,13 @@ class Cctp(Ends[CctpEnd]):
                 continue
             ends = (burn.source, burn.destination, burn.sender, burn.messenger, burn.token)
             if ends != (
-                here.domain, there.domain, word(here.messenger), word(there.messenger),
-                word(here.token),
+                origin.domain, destination.domain, word(origin.messenger),
+                word(destination.messenger), word(origin.token),
             ):  # fmt: skip
                 continue
             name = keccak(log.transaction + log.position.to_bytes(4, "big"))
-            least, payload = burn.amount - burn.most_fee, log.transaction + raw
-            found.append(Transfer(name, crossing, burn.recipient[12:], least, payload))
+            min_out, payload = burn.amount - burn.max_fee, log.transaction + raw
+            found.append(Transfer(name, crossing, burn.recipient[12:], min_out, payload))
         return tuple(found)
 
     def proof_url(self, transfer: Transfer) -> str:
@@ -213,32 +228,33 @@ class Cctp(Ends[CctpEnd]):
                 len(message) == HEAD + BODY
                 and attests(message, logged)
                 and signed
-                and len(signed) % _SIZE == 0
+                and len(signed) % _SIGNATURE_BYTES == 0
             ):
                 return replace(transfer, payload=transfer.payload[:32] + message + signed)
         return None
 
-    def brought(self, transfer: Transfer) -> BridgeCall:
+    def delivery_call(self, transfer: Transfer) -> BridgeCall:
         """Return the transaction that delivers a proven transfer."""
-        there = self._ends[transfer.crossing.destination]
+        destination = self._ends[transfer.crossing.destination]
         message, signed = _parts(transfer)
         data = calldata("receiveMessage(bytes,bytes)", message, signed)
-        return BridgeCall(there.chain, there.transmitter, data)
+        return BridgeCall(destination.chain, destination.transmitter, data)
 
     def renewal_url(self, transfer: Transfer, refusal: str) -> str:
         """Return the URL that renews an expired attestation; empty for any other rejection."""
         nonce = decode(transfer.payload[32:]).nonce
-        return f"{self._service}/v2/reattest/0x{nonce.hex()}" if _RUN_OUT in refusal else ""
+        return f"{self._service}/v2/reattest/0x{nonce.hex()}" if _EXPIRED in refusal else ""
 
     def arrival_reads(self, transfer: Transfer) -> tuple[BridgeRead, ...]:
         """Return whether a proven transfer's nonce was used; before, it has none."""
-        there = self._ends[transfer.crossing.destination]
+        destination = self._ends[transfer.crossing.destination]
         nonce = decode(transfer.payload[32:]).nonce
         if not any(nonce):
             return ()
         return (
             BridgeRead(
-                there.chain, Call(there.transmitter, calldata("usedNonces(bytes32)", nonce))
+                destination.chain,
+                Call(destination.transmitter, calldata("usedNonces(bytes32)", nonce)),
             ),
         )
 
@@ -249,17 +265,17 @@ class Cctp(Ends[CctpEnd]):
             return Stage.SENT
         return Stage.ARRIVED if any(replies[0]) else Stage.READY
 
-    def witnesses(self, transfer: Transfer) -> tuple[bytes, ...]:
+    def delivery_contracts(self, transfer: Transfer) -> tuple[bytes, ...]:
         """Return the transmitter of the destination."""
         return (self._ends[transfer.crossing.destination].transmitter,)
 
     def delivery(self, transfer: Transfer, logs: Sequence[Log]) -> Delivery | None:
         """Return the transaction that minted it."""
-        there = self._ends[transfer.crossing.destination]
+        destination = self._ends[transfer.crossing.destination]
         nonce = decode(transfer.payload[32:]).nonce
         for log in logs:
             named = log.topics[:1] == (RECEIVED,) and log.topics[2:3] == (nonce,)
-            if log.address == there.transmitter and named and any(nonce):
+            if log.address == destination.transmitter and named and any(nonce):
                 return Delivery(transfer, log.block, log.transaction)
         return None
 

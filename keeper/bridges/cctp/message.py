@@ -1,8 +1,8 @@
 """CCTP v2's message and the burn inside it, as published. Pure.
 
     version 0 · source 4 · destination 8 · nonce 12 · sender 44 · recipient 76 · caller 108
-    least finality 140 · finality reached 144 · body 148
-    body: version 0 · token 4 · recipient 36 · amount 68 · sender 100 · most fee 132 · fee 164
+    minimum finality 140 · finality reached 144 · body 148
+    body: version 0 · token 4 · recipient 36 · amount 68 · sender 100 · maximum fee 132 · fee 164
           expiry 196 · hook 228
 
 The chain logs a message whose nonce, reached finality, fee and expiry are still zero; the issuer
@@ -33,7 +33,7 @@ class Burn:
     token: bytes
     recipient: bytes
     amount: int
-    most_fee: int
+    max_fee: int
     fee: int
 
 

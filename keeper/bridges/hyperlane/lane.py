@@ -15,7 +15,7 @@ Contracts: npm @hyperlane-xyz/core 5.11.5 (Apache-2.0), unmodified.
 from collections.abc import Sequence
 from dataclasses import dataclass
 
-from keeper.bridges.deployments import Ends
+from keeper.bridges.deployments import DeployedBridge
 from keeper.bridges.message import decode_hyperlane
 from keeper.bridges.port import (
     UNBOUNDED,
@@ -27,7 +27,7 @@ from keeper.bridges.port import (
     LaneTiming,
     Stage,
     Transfer,
-    brings,
+    amount_after_fees,
 )
 from keeper.chain.port import Call, Log
 from keeper.common.abi import address, answers, balance_of, calldata, word
@@ -45,7 +45,7 @@ _PROBE = 10**9
 
 
 @dataclass(frozen=True, slots=True)
-class End:
+class HyperlaneEnd:
     """A warp route's end on one chain.
 
     Args:
@@ -66,7 +66,7 @@ class End:
     first_block: int = 0
 
 
-class Hyperlane(Ends[End]):
+class Hyperlane(DeployedBridge[HyperlaneEnd]):
     """One asset's warp route over two or more chains."""
 
     name = "hyperlane"
@@ -74,7 +74,7 @@ class Hyperlane(Ends[End]):
     def __init__(
         self,
         asset: bytes,
-        ends: Sequence[End],
+        ends: Sequence[HyperlaneEnd],
         validators: Sequence[bytes],
         threshold: int,
         *,
@@ -92,57 +92,73 @@ class Hyperlane(Ends[End]):
 
     def tokens(self, crossing: Crossing) -> tuple[bytes, bytes]:
         """Return the collateral of each end; a router that mints and burns is its own token."""
-        here, there = self._pair(crossing)
-        return here.token or here.router, there.token or there.router
+        origin, destination = self._pair(crossing)
+        return origin.token or origin.router, destination.token or destination.router
 
     def quote_reads(self, crossing: Crossing) -> tuple[BridgeRead, ...]:
         """Return reads of the fee, the remote routers, the security module and the collateral."""
-        here, there = self._pair(crossing)
+        origin, destination = self._pair(crossing)
         reads = [
             BridgeRead(
-                here.chain, Call(here.router, calldata("quoteGasPayment(uint32)", there.domain))
+                origin.chain,
+                Call(origin.router, calldata("quoteGasPayment(uint32)", destination.domain)),
             ),
-            BridgeRead(here.chain, Call(here.router, calldata("routers(uint32)", there.domain))),
-            BridgeRead(there.chain, Call(there.router, calldata("routers(uint32)", here.domain))),
             BridgeRead(
-                there.chain, Call(there.mailbox, calldata("recipientIsm(address)", there.router))
+                origin.chain, Call(origin.router, calldata("routers(uint32)", destination.domain))
             ),
-            BridgeRead(there.chain, Call(there.ism, calldata("validatorsAndThreshold(bytes)", b"")))
+            BridgeRead(
+                destination.chain,
+                Call(destination.router, calldata("routers(uint32)", origin.domain)),
+            ),
+            BridgeRead(
+                destination.chain,
+                Call(destination.mailbox, calldata("recipientIsm(address)", destination.router)),
+            ),
+            BridgeRead(
+                destination.chain,
+                Call(destination.ism, calldata("validatorsAndThreshold(bytes)", b"")),
+            )
             if self.validators
             else BridgeRead(
-                here.chain, Call(here.router, calldata(_QUOTE, there.domain, bytes(32), _PROBE))
+                origin.chain,
+                Call(origin.router, calldata(_QUOTE, destination.domain, bytes(32), _PROBE)),
             ),
         ]
-        if there.token:
-            data = balance_of(there.router)
-            reads.append(BridgeRead(there.chain, Call(there.token, data)))
+        if destination.token:
+            data = balance_of(destination.router)
+            reads.append(BridgeRead(destination.chain, Call(destination.token, data)))
         holds = calldata("wrappedToken()")
         reads += [
-            BridgeRead(end.chain, Call(end.router, holds)) for end in (here, there) if end.token
+            BridgeRead(end.chain, Call(end.router, holds))
+            for end in (origin, destination)
+            if end.token
         ]
         return tuple(reads)
 
     def quoted(self, crossing: Crossing, replies: Sequence[bytes]) -> LaneTerms:
         """Return the terms, with a fault if the contracts differ from the configuration."""
-        here, there = self._pair(crossing)
+        origin, destination = self._pair(crossing)
         kinds = (("uint256",), ("bytes32",), ("bytes32",), ("address",))
         try:
             (fee,), (out,), (back,), (ism,) = (
                 answers(types, data) for types, data in zip(kinds, replies, strict=False)
             )
-            ppm = 0 if self.validators else _taken(replies[4])
+            ppm = 0 if self.validators else _public_fee_ppm(replies[4])
             known = not self.validators or self._is_ours(replies[4])
-            headroom = answers(("uint256",), replies[5])[0] if there.token else UNBOUNDED
-            collateral = [end.token for end in (here, there) if end.token]
-            held = [answers(("address",), reply)[0] for reply in replies[6 if there.token else 5 :]]
+            headroom = answers(("uint256",), replies[5])[0] if destination.token else UNBOUNDED
+            collateral = [end.token for end in (origin, destination) if end.token]
+            held = [
+                answers(("address",), reply)[0]
+                for reply in replies[6 if destination.token else 5 :]
+            ]
         except (ValueError, IndexError):
             return LaneTerms(fault="its contracts do not answer as a warp route does")
         fault = ""
-        if out != word(there.router) or back != word(here.router):
+        if out != word(destination.router) or back != word(origin.router):
             fault = "its routers do not name each other"
         elif [address(token) for token in held] != collateral:
             fault = "a router of it holds another token"
-        elif there.ism and address(ism) != there.ism:
+        elif destination.ism and address(ism) != destination.ism:
             fault = "another module checks its messages"
         elif not known:
             fault = "its multisig has other validators or another threshold"
@@ -157,25 +173,25 @@ class Hyperlane(Ends[End]):
     ) -> tuple[BridgeCall, ...]:
         """Return the approval, where the origin holds collateral, and the transfer."""
         del sender
-        here, there = self._pair(crossing)
+        origin, destination = self._pair(crossing)
         data = calldata(
             "transferRemote(uint32,bytes32,uint256)",
-            there.domain,
+            destination.domain,
             word(recipient),
-            brings(terms, amount),
+            amount_after_fees(terms, amount),
         )
-        transfer = BridgeCall(here.chain, here.router, data, terms.value)
-        if not here.token:
+        transfer = BridgeCall(origin.chain, origin.router, data, terms.value)
+        if not origin.token:
             return (transfer,)
-        allow = calldata("approve(address,uint256)", here.router, amount)
-        return (BridgeCall(here.chain, here.token, allow), transfer)
+        allow = calldata("approve(address,uint256)", origin.router, amount)
+        return (BridgeCall(origin.chain, origin.token, allow), transfer)
 
     def sent(self, crossing: Crossing, logs: Sequence[Log]) -> tuple[Transfer, ...]:
         """Return the transfers that this route's router dispatched over a crossing."""
-        here, _ = self._pair(crossing)
+        origin, _ = self._pair(crossing)
         found = []
         for log in logs:
-            if log.address != here.mailbox or log.topics[:2] != (DISPATCH, word(here.router)):
+            if log.address != origin.mailbox or log.topics[:2] != (DISPATCH, word(origin.router)):
                 continue
             transfer = self.read(answers(("bytes",), log.data)[0])
             if transfer is not None and transfer.crossing == crossing:
@@ -188,24 +204,24 @@ class Hyperlane(Ends[End]):
             message = decode_hyperlane(raw)
         except ValueError:
             return None
-        here, there = (
+        origin, destination = (
             self._domains.get(domain) for domain in (message.origin, message.destination)
         )
-        if here is None or there is None or here is there:
+        if origin is None or destination is None or origin is destination:
             return None
-        if (message.sender, message.recipient) != (word(here.router), word(there.router)):
+        if (message.sender, message.recipient) != (word(origin.router), word(destination.router)):
             return None
         if len(message.body) < 64 or any(message.body[:12]):
             return None
-        crossing = Crossing(here.chain, there.chain, self.asset)
+        crossing = Crossing(origin.chain, destination.chain, self.asset)
         amount = int.from_bytes(message.body[32:64], "big")
         return Transfer(message.id, crossing, message.body[12:32], amount, raw)
 
     def arrival_reads(self, transfer: Transfer) -> tuple[BridgeRead, ...]:
         """Return whether the destination's mailbox has the message."""
-        there = self._ends[transfer.crossing.destination]
-        call = Call(there.mailbox, calldata("delivered(bytes32)", transfer.id))
-        return (BridgeRead(there.chain, call),)
+        destination = self._ends[transfer.crossing.destination]
+        call = Call(destination.mailbox, calldata("delivered(bytes32)", transfer.id))
+        return (BridgeRead(destination.chain, call),)
 
     def stage(self, transfer: Transfer, replies: Sequence[bytes]) -> Stage:
         """Return ARRIVED once the mailbox reports the message as delivered."""
@@ -216,23 +232,23 @@ class Hyperlane(Ends[End]):
             return Stage.SENT
         return Stage.ARRIVED if done else Stage.SENT
 
-    def witnesses(self, transfer: Transfer) -> tuple[bytes, ...]:
+    def delivery_contracts(self, transfer: Transfer) -> tuple[bytes, ...]:
         """Return mailbox and router of the destination."""
-        there = self._ends[transfer.crossing.destination]
-        return there.mailbox, there.router
+        destination = self._ends[transfer.crossing.destination]
+        return destination.mailbox, destination.router
 
     def delivery(self, transfer: Transfer, logs: Sequence[Log]) -> Delivery | None:
         """Return the transaction that processed the message and paid the recipient the amount."""
-        here, there = self._pair(transfer.crossing)
+        here, destination = self._pair(transfer.crossing)
         origin = here.domain.to_bytes(32, "big")
         paid = (RECEIVED, origin, word(transfer.recipient))
         for log in logs:
-            if log.address != there.mailbox or log.topics != (PROCESSED, transfer.id):
+            if log.address != destination.mailbox or log.topics != (PROCESSED, transfer.id):
                 continue
             for other in logs:
                 if (
                     other.transaction == log.transaction
-                    and other.address == there.router
+                    and other.address == destination.router
                     and other.topics == paid
                     and int.from_bytes(other.data, "big") == transfer.amount
                 ):
@@ -240,7 +256,7 @@ class Hyperlane(Ends[End]):
         return None
 
 
-def _taken(reply: bytes) -> int:
+def _public_fee_ppm(reply: bytes) -> int:
     """Return a public route's fee in ppm of the input; older routers charge none.
 
     Raises:
@@ -253,6 +269,6 @@ def _taken(reply: bytes) -> int:
     return ceil_div((total - _PROBE) * PPM, total) if total > _PROBE else 0
 
 
-def process(end: End, metadata: bytes, message: bytes) -> BridgeCall:
+def process(end: HyperlaneEnd, metadata: bytes, message: bytes) -> BridgeCall:
     """Return the transaction that delivers a message. Anyone may send it."""
     return BridgeCall(end.chain, end.mailbox, calldata("process(bytes,bytes)", metadata, message))

@@ -7,6 +7,8 @@
 The validator signs only final messages, over a root that it computed itself, because a false
 checkpoint can be proven against its signer on the origin chain. Source: CheckpointLib, MerkleLib
 and AbstractMessageIdMultisigIsm of @hyperlane-xyz/core 5.11.5.
+
+A frame is a gossip message with one keeper's signature, and t is the signature threshold.
 """
 
 from collections.abc import Callable
@@ -23,7 +25,7 @@ MAX_WAITING = 256
 """Messages of one origin not yet delivered: a keeper brings them in seconds."""
 MAX_EARLY = 64
 """Frames of one validator about messages not final here yet; the oldest go first."""
-FRAME = 4 + 4 + 32 + 32 + 65
+HYPERLANE_FRAME = 4 + 4 + 32 + 32 + 65
 _ZEROS = [bytes(32)]
 for _ in range(DEPTH):
     _ZEROS.append(keccak(_ZEROS[-1] * 2))
@@ -60,7 +62,7 @@ class MessageTree:
 
 
 @dataclass(frozen=True, slots=True)
-class Bring:
+class ProvenMessage:
     """A message with its proof, and this keeper's position in the delivery order."""
 
     id: bytes
@@ -140,7 +142,7 @@ class Validator:
         digest = self._digest(message, waiting)
         waiting.signatures[self._me] = sign(self._key, digest)
         for validator, frames in self._early.items():
-            for signature in [held for name, held in frames if name == message]:
+            for signature in [held for message_id, held in frames if message_id == message]:
                 if signer_of(digest, signature) == validator:  # else it is over another root
                     waiting.signatures[validator] = signature
             self._early[validator] = [frame for frame in frames if frame[0] != message]
@@ -148,7 +150,7 @@ class Validator:
 
     def receive(self, frame: bytes) -> Reason | None:
         """Take a peer's frame; return why it is not accepted, if it is not."""
-        if len(frame) != FRAME:
+        if len(frame) != HYPERLANE_FRAME:
             return Reason.MALFORMED
         domain, index = int.from_bytes(frame[:4], "big"), int.from_bytes(frame[4:8], "big")
         message, root, signature = frame[8:40], frame[40:72], frame[72:]
@@ -174,11 +176,11 @@ class Validator:
         self._early[validator] = [*early, (message, signature)][-MAX_EARLY:]
         return None
 
-    def ready(self) -> tuple[Bring, ...]:
+    def ready(self) -> tuple[ProvenMessage, ...]:
         """Return the messages that have enough signatures, oldest first."""
         return tuple(
-            self._bring(name, waiting)
-            for name, waiting in self._waiting.items()
+            self._with_proof(message_id, waiting)
+            for message_id, waiting in self._waiting.items()
             if len(waiting.signatures) >= self._threshold
         )
 
@@ -189,7 +191,9 @@ class Validator:
     def frames(self) -> tuple[bytes, ...]:
         """Return this keeper's frames for undelivered messages, for peers that missed them."""
         return tuple(
-            self._frame(name, waiting) for name, waiting in self._waiting.items() if waiting.root
+            self._frame(message_id, waiting)
+            for message_id, waiting in self._waiting.items()
+            if waiting.root
         )
 
     def delivered(self, message: bytes) -> None:
@@ -203,12 +207,12 @@ class Validator:
         head = self._domain.to_bytes(4, "big") + waiting.index.to_bytes(4, "big")
         return head + message + waiting.root + waiting.signatures[self._me]
 
-    def _bring(self, name: bytes, waiting: _PendingCheckpoint) -> Bring:
+    def _with_proof(self, message_id: bytes, waiting: _PendingCheckpoint) -> ProvenMessage:
         ordered = [validator for validator in self._validators if validator in waiting.signatures]
         chosen = [waiting.signatures[one] for one in ordered[: self._threshold]]
         metadata = metadata_of(self._hook, waiting.root, waiting.index, chosen)
         turn = (self._validators.index(self._me) - waiting.index) % len(self._validators)
-        return Bring(name, turn, waiting.message, metadata)
+        return ProvenMessage(message_id, turn, waiting.message, metadata)
 
 
 def metadata_of(hook: bytes, root: bytes, index: int, signatures: list[bytes]) -> bytes:

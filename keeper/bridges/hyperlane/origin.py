@@ -7,7 +7,7 @@ hook: Inserted ────┘                            the same block, or all
 from collections.abc import Sequence
 
 from keeper.bridges.hyperlane.lane import DISPATCH, INSERTED, Hyperlane, process
-from keeper.bridges.hyperlane.multisig import FRAME, Bring, Validator
+from keeper.bridges.hyperlane.multisig import HYPERLANE_FRAME, ProvenMessage, Validator
 from keeper.bridges.origin import OriginWatch, ReadyDelivery, SignedMessage
 from keeper.bridges.port import Bridge, BridgeCall, Transfer
 from keeper.chain.port import Call, Log
@@ -35,8 +35,8 @@ class WarpOrigin:
             addresses=(end.mailbox, end.hook),
             topics=(DISPATCH, INSERTED),
             keepers=len(routes[0].validators),
-            frame=FRAME,
-            head=end.domain.to_bytes(4, "big"),
+            frame_size=HYPERLANE_FRAME,
+            frame_prefix=end.domain.to_bytes(4, "big"),
             checks=(Call(end.hook, calldata("root()")),),
         )
         self._validator = self._new()
@@ -80,8 +80,8 @@ class WarpOrigin:
     def ready(self) -> tuple[ReadyDelivery, ...]:
         """Return the deliveries that have enough signatures, oldest first."""
         return tuple(
-            ReadyDelivery(bring.id, bring.turn, self._delivery(bring))
-            for bring in self._validator.ready()
+            ReadyDelivery(message.id, message.turn, self._delivery(message))
+            for message in self._validator.ready()
         )
 
     def waiting(self) -> tuple[tuple[Bridge, Transfer], ...]:
@@ -92,11 +92,11 @@ class WarpOrigin:
         """Return this keeper's frames for undelivered messages, for peers that missed them."""
         return self._validator.frames()
 
-    def arrived(self, name: bytes) -> None:
+    def arrived(self, message_id: bytes) -> None:
         """Forget a transfer that has arrived."""
-        self._validator.delivered(name)
+        self._validator.delivered(message_id)
 
-    def _delivery(self, one: Bring) -> BridgeCall:
+    def _delivery(self, one: ProvenMessage) -> BridgeCall:
         route, transfer = self._transfer(one.message)
         return process(route.end(transfer.crossing.destination), one.metadata, one.message)
 

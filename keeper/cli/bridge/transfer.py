@@ -13,7 +13,15 @@ import trio
 import typer
 
 from keeper.bridges import known
-from keeper.bridges.port import Bridge, BridgeCall, Crossing, Proven, Stage, Transfer, brings
+from keeper.bridges.port import (
+    AttestedBridge,
+    Bridge,
+    BridgeCall,
+    Crossing,
+    Stage,
+    Transfer,
+    amount_after_fees,
+)
 from keeper.bridges.quotes import RouteQuote, amount_text, check_routes
 from keeper.bridges.reader import read_all, read_heads
 from keeper.bridges.services import fetch_json, fetch_proof
@@ -151,7 +159,7 @@ def _send(
     _require_usable(quote)
     asset = symbol_text(quote.crossing.asset)
     amount = amount_text(units, quote.decimals)
-    fee = amount_text(units - brings(quote.terms, units), quote.decimals)
+    fee = amount_text(units - amount_after_fees(quote.terms, units), quote.decimals)
     try:
         if units > quote.balance:
             held = amount_text(quote.balance, quote.decimals)
@@ -214,7 +222,7 @@ async def _follow(
 
 async def _advance(relay: CliSender, bridge: Bridge, transfer: Transfer) -> tuple[Stage, str]:
     """Return a transfer's stage and what it waits for, after delivering it if that is possible."""
-    if isinstance(bridge, Proven):
+    if isinstance(bridge, AttestedBridge):
         proven, delay = await fetch_proof(bridge, transfer)
         if proven is None:
             return Stage.SENT, delay
@@ -224,10 +232,10 @@ async def _advance(relay: CliSender, bridge: Bridge, transfer: Transfer) -> tupl
     if None in replies:
         return Stage.SENT, "the destination does not answer"
     stage = bridge.stage(transfer, [reply or b"" for reply in replies])
-    if stage is not Stage.READY or not isinstance(bridge, Proven):
+    if stage is not Stage.READY or not isinstance(bridge, AttestedBridge):
         return stage, "the bridge has not delivered it yet"
     try:
-        await relay.send([_batched(bridge.brought(transfer))])
+        await relay.send([_batched(bridge.delivery_call(transfer))])
     except LocalError as error:
         if url := bridge.renewal_url(transfer, str(error)):
             await fetch_json("POST", url)

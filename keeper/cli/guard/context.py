@@ -32,7 +32,7 @@ from keeper.settings.home import write_settings
 from keeper.settings.template import value_text
 from keeper.transactions.accounts import account_of
 from keeper.transactions.request import SenderRole
-from keeper.venues.deployments import other_name, section_name, section_of
+from keeper.venues.deployments import qualified_section_name, section_name, section_of
 
 T = TypeVar("T")
 MORPHO = "morpho_blue"
@@ -142,7 +142,9 @@ class GuardContext:
         place = self._spelled(name).partition("/")[0]
         if "@" in place and section_name(place, self.settings.venues) not in self.settings.venues:
             section = place.partition("@")[2]
-            self._proposed = other_name(place) if section in self.settings.venues else section
+            self._proposed = (
+                qualified_section_name(place) if section in self.settings.venues else section
+            )
             row = section_of(place) | {"liquidate": False}
             venues = {**self.settings.venues, self._proposed: row}
             self.settings = msgspec.structs.replace(self.settings, venues=venues)

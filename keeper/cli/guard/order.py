@@ -146,7 +146,7 @@ def order(
         raise ConfigError(
             str(error), where="--signature, --permit", remedy="sign the printed data again"
         ) from error
-    specs = {spec.name: spec.what for spec in venues_of(guard.settings.venues, guard.where)}
+    specs = {spec.name: spec.parsed for spec in venues_of(guard.settings.venues, guard.where)}
     spec = specs[account.venue]
     dex, routes = (spec.dex, spec.routes) if isinstance(spec, AaveSpec) else (None, None)
     quote = _on_chain(

@@ -68,7 +68,7 @@ async def _read(
 
 
 def _row(lane: Lane, terms: LaneTerms) -> tuple[str | int, ...]:
-    room = "no limit" if lane.room >= UNBOUNDED else lane.room
+    room = "no limit" if lane.available >= UNBOUNDED else lane.available
     fee = f"{lane.fee_ppm} ppm + {lane.fee_fixed}"
     state = f"cursed: {terms.fault}" if terms.fault else "sound"
     return (

@@ -77,7 +77,7 @@ def forget(
             remedy="`keeper route shipments` lists them; give more of its digits",
         )
     (one,) = found
-    if not (one.open and one.told):
+    if not (one.open and one.warned):
         raise ConfigError(
             f"shipment {one.id.hex()[:12]} is {one.state.value}, and not late",
             where=str(settings.store_file),
@@ -127,7 +127,7 @@ def _plain(one: Shipment) -> dict[str, Any]:
         "destination": one.crossing.destination,
         "amount": one.amount,
         "state": one.state.value,
-        "late": one.open and one.told,
+        "late": one.open and one.warned,
         "decided_ms": one.decided_ms,
         "left_ms": one.left_ms,
         "ended_ms": one.ended_ms,

@@ -31,7 +31,7 @@ from keeper.policy_runtime.venue.execution import (
     fee_cap_of,
     native_price_of,
 )
-from keeper.policy_runtime.venue.limits import act_fault, most_profit
+from keeper.policy_runtime.venue.limits import act_fault, max_profit
 from keeper.transactions.executor import Executor
 from keeper.transactions.ledger import TransactionLedger
 from keeper.transactions.request import Mode, SenderRole
@@ -212,7 +212,7 @@ class _Session:
             why = act_fault(view, acts[0])
             if why:
                 break
-            cap = fee_cap_of(most_profit(view, acts[0]), native_price_of(self.venue))
+            cap = fee_cap_of(max_profit(view, acts[0]), native_price_of(self.venue))
             begun = StartedAct(acts[0], view.view, cap)
             done = await execute(self.executor, self.venue, begun, self.floor.keeper, self.acts)
             self.venue.acted(begun.act.task)

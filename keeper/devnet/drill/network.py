@@ -219,7 +219,7 @@ class DrillSession:
         return Intent(
             key=award.task.id,
             chain=call.chain,
-            lane=SenderRole.URGENT,
+            role=SenderRole.URGENT,
             to=call.to,
             data=call.data,
             deadline=award.start + award.exclusive,

@@ -72,13 +72,13 @@ class BasisStage:
 
     def address(self, person: int) -> str:
         """Return a trader's address."""
-        return self.lending.shop.people[person].lower()
+        return self.lending.harness.people[person].lower()
 
     async def open_pairs(self) -> None:
         """Give both traders their positions."""
         stage = self.lending
         for person, extra in ((GUARDED, 0), (TWIN, RESERVE // 2)):
-            owner = stage.shop.people[person]
+            owner = stage.harness.people[person]
             await stage.aave.borrow(
                 owner, stage.weth, SIZE * ETHER, stage.usdc, (DEBT - extra) * USD
             )
@@ -89,7 +89,7 @@ class BasisStage:
         """Return the guarded trader's ether on Aave, and the size of the short."""
         stage = self.lending
         held = await stage.aave.data.call(
-            "getUserReserveData", stage.weth.address, stage.shop.people[GUARDED]
+            "getUserReserveData", stage.weth.address, stage.harness.people[GUARDED]
         )
         with self.lock:
             short = self.exchange.traders[self.address(GUARDED)].positions.get("ETH")
@@ -244,7 +244,7 @@ async def play(
                 with stage.lock:
                     stage.exchange.set_mark("ETH", Decimal(dollars))
                 for person in (GUARDED, TWIN):
-                    health = await stage.lending.aave.health(stage.lending.shop.people[person])
+                    health = await stage.lending.aave.health(stage.lending.harness.people[person])
                     if health < ETHER or stage.exchange.traders[stage.address(person)].liquidations:
                         lost.add(person)
                 await _hold_price(stage, keeper, before)

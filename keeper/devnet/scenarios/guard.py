@@ -98,7 +98,7 @@ class GuardStage:
     """One chain: a lending market, a swap pool, and the issuer's contract."""
 
     domain: int
-    shop: ContractHarness
+    harness: ContractHarness
     aave: Aave
     dex: Uniswap
     weth: Contract
@@ -109,7 +109,7 @@ class GuardStage:
     @property
     def anvil(self) -> Anvil:
         """The chain itself."""
-        return self.shop.anvil
+        return self.harness.anvil
 
     async def price(self, dollars: int) -> None:
         """Move the swap pool's price first and the oracle's second, as in a real market."""
@@ -135,23 +135,23 @@ sales = "all"
 
 async def deploy_stage(anvil: Anvil, domain: int, cache: Path, debt: int = DEBT) -> GuardStage:
     """Set up a chain with a lending market and borrowers at the starting price."""
-    shop = ContractHarness(anvil)
+    harness = ContractHarness(anvil)
     async with mining_at_once(anvil):
-        weth, usdc = await shop.token("WETH", 18), await shop.token("USDC", 6)
-        aave = await deploy_aave(shop, cache)
-        feed = await shop.feed(START * E8)
+        weth, usdc = await harness.token("WETH", 18), await harness.token("USDC", 6)
+        aave = await deploy_aave(harness, cache)
+        feed = await harness.feed(START * E8)
         await aave.list_reserve(weth, feed, (8000, 8300, 10500))
-        await aave.list_reserve(usdc, await shop.feed(E8), (7500, 7800, 10450))
+        await aave.list_reserve(usdc, await harness.feed(E8), (7500, 7800, 10450))
         await aave.lend(usdc, 20_000_000 * USD)
         await aave.lend(weth, 10_000 * ETHER)
-        dex = await deploy_uniswap(shop, weth.address, cache)
+        dex = await deploy_uniswap(harness, weth.address, cache)
         await dex.add_pool((usdc, weth), (20_000_000 * USD, 10_000 * ETHER))
-        cctp = await shop.own("DevCctp", domain, usdc.address, shop.people[ATTESTER])
+        cctp = await harness.own("DevCctp", domain, usdc.address, harness.people[ATTESTER])
         people = [*OTHERS, *([(GUARDED, debt), (TWIN, debt)] if domain == 0 else [])]
         for who, owed in people:
-            user = shop.people[who]
+            user = harness.people[who]
             await aave.borrow(user, weth, 10 * ETHER, usdc, owed * USD)
-    return GuardStage(domain, shop, aave, dex, weth, usdc, feed, cctp)
+    return GuardStage(domain, harness, aave, dex, weth, usdc, feed, cctp)
 
 
 async def _join(towns: Sequence[GuardStage]) -> None:
@@ -202,7 +202,7 @@ async def command(home: Path, *words: str) -> str:
 
 async def _order(home: Path, stage: GuardStage) -> None:
     """Sign the owner's order that allows unwinding the guarded account as a last resort."""
-    owner = stage.shop.people[GUARDED]
+    owner = stage.harness.people[GUARDED]
     await command(home, "guard", "deploy-helper", "--venue", "aave0")
     words = ("guard", "order", owner, "--collateral", "WETH", "--debt", "USDC")
     typed = json.loads(await command(home, *words))
@@ -248,7 +248,7 @@ async def _keeper(
     await there.usdc.tx("mint", keeper_account, script.funds * USD)
     for stage in towns:
         await command(home, "venue", "deploy-helper", "--chain", str(stage.anvil.chain))
-    add = "guard", "add", here.shop.people[GUARDED], "--venue", "aave0"
+    add = "guard", "add", here.harness.people[GUARDED], "--venue", "aave0"
     if script.is_replay:
         await command(home, *add)
         await command(home, "guard", "deploy-helper", "--venue", "aave0")
@@ -335,7 +335,7 @@ async def _play(
             for stage in towns:
                 nursery.start_soon(stage.price, dollars)
         # The health factor is read before the pause, in which the guard answers this price.
-        health = await towns[0].aave.health(towns[0].shop.people[GUARDED])
+        health = await towns[0].aave.health(towns[0].harness.people[GUARDED])
         lowest_health = min(lowest_health, health)
         # A replay's pause includes the time that the prices took.
         await trio.sleep_until(end if script.is_replay else trio.current_time() + patient(PAUSE_S))
@@ -392,7 +392,7 @@ async def _report(
 ) -> dict[str, Any]:
     """Return what the chains show."""
     here = towns[0]
-    guarded = here.shop.people[GUARDED].lower()
+    guarded = here.harness.people[GUARDED].lower()
     closed, earned = list[tuple[int, str]](), 0
     for stage in towns:
         logs = await _logs(stage.aave.pool, LIQUIDATION_CALL)
@@ -402,7 +402,7 @@ async def _report(
     left = [await _time(stage, log) for stage in towns for log in await _logs(stage.cctp, SENT)]
     came = [await _time(stage, log) for stage in towns for log in await _logs(stage.cctp, RECEIVED)]
     took = [after - before for before, after in zip(sorted(left), sorted(came), strict=False)]
-    health = await here.aave.health(here.shop.people[GUARDED])
+    health = await here.aave.health(here.harness.people[GUARDED])
     value = {
         "guarded_saved": int(not lost and health > ETHER),
         "lowest_health": round(lowest_health / ETHER, 3),
@@ -420,7 +420,7 @@ async def _report(
             ("the guarded account is saved", value["guarded_saved"] == 1),
             (
                 "its twin without a guard is liquidated",
-                (0, here.shop.people[TWIN].lower()) in closed,
+                (0, here.harness.people[TWIN].lower()) in closed,
             ),
             ("funds came from the other chain", value["transfers"] > 0),
             ("it was unwound once they were spent", script.is_replay or value["unwound"] > 0),
@@ -436,7 +436,7 @@ async def _unwound(stage: GuardStage) -> list[dict[str, Any]]:
     from keeper.contracts import topic
     from keeper.guard.unwind_order import helper_of
 
-    helper = Contract(stage.shop, to_checksum_address(helper_of(stage.aave.pool.raw)), ())
+    helper = Contract(stage.harness, to_checksum_address(helper_of(stage.aave.pool.raw)), ())
     return await _logs(helper, topic("UnwindV2", "Unwound"))
 
 

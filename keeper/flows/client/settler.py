@@ -25,7 +25,7 @@ _CALLS = {
 }
 """The calls that each action pays for. A fill counts three times, because the gas price may rise
 before it."""
-_GAS_COINS = (symbol("ETH-USD"), symbol("WETH"))
+_NATIVE_MARKETS = (symbol("ETH-USD"), symbol("WETH"))
 
 
 @dataclass(frozen=True, slots=True)
@@ -46,8 +46,8 @@ def gas_cost(
     """Return an action's gas cost in µUSD, valued as ether; 0 if the network has no ether price."""
     amsterdam = connection.head(chain.id).amsterdam
     gas = sum(kind.assumed(amsterdam) for kind in _CALLS[action])
-    coin_e8 = next((prices[name] for name in _GAS_COINS if name in prices), 0)
-    return ceil_div(gas * int(connection.request(chain.id, "eth_gasPrice"), 16) * coin_e8, 10**20)
+    native_e8 = next((prices[name] for name in _NATIVE_MARKETS if name in prices), 0)
+    return ceil_div(gas * int(connection.request(chain.id, "eth_gasPrice"), 16) * native_e8, 10**20)
 
 
 def default_fee(amount: int, token: Token, price_e8: int, gas_uusd: int) -> int:
@@ -65,18 +65,18 @@ def has_recent_fills(connection: Connection, chain: ChainSpec) -> bool:
 
 def make_order(
     connection: Connection,
-    given: tuple[Token, int],
+    offered: tuple[Token, int],
     destination: ChainSpec,
-    asked: tuple[Token, int],
+    requested: tuple[Token, int],
     recipient: bytes,
 ) -> Order:
     """Return an order. A recipient of 32 bytes is a margin account, and one of 20 an address."""
     vault = vaults(connection, destination)[-1] if len(recipient) == 32 else b""
     return Order(
-        input_token=given[0].address,
-        input_amount=given[1],
-        output_token=word(asked[0].address),
-        output_amount=asked[1],
+        input_token=offered[0].address,
+        input_amount=offered[1],
+        output_token=word(requested[0].address),
+        output_amount=requested[1],
         recipient=word(recipient),
         vault=word(vault),
         destination_chain=destination.id,

@@ -65,7 +65,7 @@ class AaveMarket:
         dex: Dex | None = None,
         routes: Mapping[str, Any] | None = None,
     ) -> None:
-        self.chain, self.contract, self.dex, self.coin_price = chain, deployment.pool, dex, 0
+        self.chain, self.contract, self.dex, self.native_price = chain, deployment.pool, dex, 0
         self.routes = routes or {}
         self._all = self._used = deployment
         self._tokens, self._coin = tokens, coin
@@ -92,31 +92,34 @@ class AaveMarket:
             self._holdings, self._account_reads, self._mismatches = {}, {}, {}
         self._holdings.update(zip(due, loaded, strict=True))
         self._outdated.difference_update(due)
-        places = sum(1 << one.place for one in self._all.reserves if one.asset == self._coin)
+        places = sum(1 << one.reserve_id for one in self._all.reserves if one.asset == self._coin)
         for holdings in self._holdings.values():
             places |= holdings.places
-        self._used = self._all.within(places)
+        self._used = self._all.with_reserves(places)
         for owner in due:
             self._account_reads[owner] = aave_v3.account_data_read(self._all, owner)
         return True
 
     async def _load(self, pool: aave_v3.AaveDeployment, owners: Sequence[bytes]) -> list[_Holdings]:
         """Read which reserves and which eMode each owner uses, and then the amounts."""
-        reads = [call for owner in owners for call in aave_v3.use_reads(pool, owner)]
+        reads = [call for owner in owners for call in aave_v3.configuration_reads(pool, owner)]
         first = await read_outputs(self.chain, reads)
-        places = [aave_v3.used_of(output).places for output in first[::2]]
-        modes = [aave_v3.mode_of(output) for output in first[1::2]]
-        used = [pool.within(bits) for bits in places]
+        places = [aave_v3.configuration_of(output).reserve_ids for output in first[::2]]
+        modes = [aave_v3.emode_of(output) for output in first[1::2]]
+        used = [pool.with_reserves(bits) for bits in places]
         numbers, reads = sorted(set(modes) - {0}), []
         for number in numbers:
-            reads += [*aave_v3.category_reads(pool, number), aave_v3.idle_read(pool, number)]
+            reads += [*aave_v3.category_reads(pool, number), aave_v3.zero_ltv_read(pool, number)]
         for owner, within in zip(owners, used, strict=True):
             reads += aave_v3.account_reads(within, owner)
         outputs = iter(await read_outputs(self.chain, reads))
-        categories: dict[int, tuple[aave_v3.Category | None, int]] = {0: (None, 0)}
+        categories: dict[int, tuple[aave_v3.EModeCategory | None, int]] = {0: (None, 0)}
         for number in numbers:
             rows = list(islice(outputs, 3))
-            categories[number] = aave_v3.category_of(pool, number, rows), aave_v3.number(rows[2])
+            categories[number] = (
+                aave_v3.category_of(pool, number, rows),
+                aave_v3.first_word(rows[2]),
+            )
         return [
             _holdings_of(
                 within, bits, list(islice(outputs, len(within.reserves))), *categories[mode]
@@ -137,12 +140,14 @@ class AaveMarket:
         shared = count * (1 + aave_v3.STATE_READS)
         prices = aave_v3.prices_of(self._used, outputs[:count])
         state = aave_v3.state_of(self._used, outputs[count:shared], block_time_s)
-        self.coin_price = prices.get(self._coin, 0)
+        self.native_price = prices.get(self._coin, 0)
         reserves = {one.asset: (one, symbol_text(one.asset)) for one in state.reserves}
 
         def part(asset: bytes, amount: int, threshold_ppm: int = 0) -> TokenPosition:
             reserve, name = reserves[asset]
-            shut = "" if reserve.shut == aave_v3.GRACE else reserve.shut  # repaying stays possible
+            shut = (
+                "" if reserve.blocked_reason == aave_v3.GRACE else reserve.blocked_reason
+            )  # repaying stays possible
             return TokenPosition(
                 reserve.token, name, reserve.decimals, amount, prices[asset], threshold_ppm, shut
             )
@@ -158,7 +163,7 @@ class AaveMarket:
             held = [(part(*row[:3]), row[3]) for row in holdings.collaterals]
             held.sort(key=lambda row: -row[0].value)
             position = Position(
-                owner, self.chain.id, min(aave_v3.number(output[160:]) // 10**12, NO_DEBT),
+                owner, self.chain.id, min(aave_v3.first_word(output[160:]) // 10**12, NO_DEBT),
                 tuple(debts), tuple(one for one, _ in held), held[0][1] if held else 0,
                 holdings.first_out, "Aave v3",
             )  # fmt: skip
@@ -199,7 +204,7 @@ class AaveMarket:
 
 def _close(value: int, word: bytes) -> bool:
     """Return whether µUSD agree with a total of the pool, which is in 10**-8 USD."""
-    total = aave_v3.number(word) // 100
+    total = aave_v3.first_word(word) // 100
     return abs(value - total) <= total // TOLERANCE + USD // 100
 
 
@@ -207,7 +212,7 @@ def _holdings_of(
     used: aave_v3.AaveDeployment,
     places: int,
     outputs: Sequence[bytes],
-    category: aave_v3.Category | None,
+    category: aave_v3.EModeCategory | None,
     idle: int,
 ) -> _Holdings:
     try:
@@ -225,6 +230,6 @@ def _holdings_of(
         tuple(
             symbol_text(leg.market)
             for leg in pledged
-            if not aave_v3.backs(used.reserve(leg.market), category, idle)
+            if not aave_v3.backs_new_debt(used.reserve(leg.market), category, idle)
         ),
     )

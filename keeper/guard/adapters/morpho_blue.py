@@ -19,7 +19,7 @@ from keeper.venues.morpho_blue import calls
 from keeper.venues.morpho_blue.section import MorphoSpec
 from keeper.venues.port import outputs as outputs_at
 from keeper.venues.pricing import usd_prices
-from keeper.venues.tokens import Names, price_read
+from keeper.venues.tokens import TokenMetadata, price_read
 
 _REPAY = "repay((address,address,address,address,uint256),uint256,uint256,address,bytes)"
 _SHARED_READS = 5
@@ -42,9 +42,9 @@ class MorphoMarket:
     )
 
     def __init__(self, chain: Chain, spec: MorphoSpec, market_id: bytes) -> None:
-        self.chain, self.contract, self.coin_price = chain, spec.blue, 0
+        self.chain, self.contract, self.native_price = chain, spec.blue, 0
         self._spec, self._id = spec, market_id
-        self._names = Names(chain)
+        self._names = TokenMetadata(chain)
         self._params: calls.MorphoMarketParams | None = None
         self._totals = b""
         """The market's totals at the previous reading, from which the interest rate is read."""
@@ -75,7 +75,7 @@ class MorphoMarket:
             raise ValueError(
                 f"0x{self._id.hex()} is no market of Morpho Blue at 0x{self.contract.hex()}"
             )
-        await self._names.learn((params.loan, params.collateral), at)
+        await self._names.load((params.loan, params.collateral), at)
         self._totals, _ = await outputs_at(self.chain, calls.state_reads(self.contract, params), at)
         self._params = params
         return True
@@ -96,13 +96,13 @@ class MorphoMarket:
         """Compute each position as the contract would, with the interest up to this block."""
         market, names = self._market, self._names
         totals, price, rate, loan_usd, coin_usd = outputs[:_SHARED_READS]
-        self.coin_price = int.from_bytes(coin_usd[:32], "big")
+        self.native_price = int.from_bytes(coin_usd[:32], "big")
         self._unlisted = not any(loan_usd)
         usd = int.from_bytes(loan_usd[:32], "big") or self._swap_price
         if not any(price):
             return [f"the oracle of market 0x{self._id.hex()} has no price"] * len(owners)
         if not usd:
-            return [f"there is no price of {names.text(market.loan)}"] * len(owners)
+            return [f"there is no price of {names.symbol(market.loan)}"] * len(owners)
         pool = calls.pool_of((totals, price, rate), block_time_s)
         self._totals = totals
         loan_decimals, decimals = names.decimals(market.loan), names.decimals(market.collateral)
@@ -112,9 +112,9 @@ class MorphoMarket:
             raw = calls.position_of(output)
             self._shares[owner] = raw.shares
             owed = pool.owed(raw.shares)
-            debt = TokenPosition(market.loan, names.text(market.loan), loan_decimals, owed, usd)
+            debt = TokenPosition(market.loan, names.symbol(market.loan), loan_decimals, owed, usd)
             held = TokenPosition(
-                market.collateral, names.text(market.collateral), decimals, raw.collateral,
+                market.collateral, names.symbol(market.collateral), decimals, raw.collateral,
                 collateral_usd, market.lltv * PPM // calls.WAD,
             )  # fmt: skip
             found.append(

@@ -91,12 +91,12 @@ class MarginState:
     def spare(self) -> int:
         """Return what can leave the account without bringing it near any trigger."""
         keep = distance_at(self.rule.levels[-1][1] + self.rule.step_ppm)
-        surplus = self.account.surplus(self.account.against(keep))
+        surplus = self.account.surplus(self.account.adverse_moves(keep))
         return max(micro(min(surplus, self.account.withdrawable)), 0)
 
     def needs(self, source: FundingSource, target_ppm: int) -> int:
         """Return the margin to add, or the value of the position to close, to reach a target."""
-        moves = self.account.against(distance_at(target_ppm))
+        moves = self.account.adverse_moves(distance_at(target_ppm))
         missing = max(-self.account.surplus(moves), ZERO) if self.debt else ZERO
         if source.method is RescueMethod.UNWIND and missing:
             one = self.position(source.underlying)
@@ -120,7 +120,7 @@ class MarginState:
 
     def shocked(self, fall_ppm: int) -> "MarginState":
         """Return the account after every underlying has moved against it by a fraction."""
-        moves = self.account.against(Decimal(fall_ppm) / PPM)
+        moves = self.account.adverse_moves(Decimal(fall_ppm) / PPM)
         return replace(self, account=self.account.moved(moves))
 
     def reductions(self, unusable: str = "") -> tuple[FundingSource, ...]:

@@ -14,7 +14,7 @@ from keeper.common.units import PPM
 from keeper.guard.position import TokenPosition
 from keeper.venues.margin_account import ONE, ZERO, MarginAccount, MarginHolding
 from keeper.venues.morpho_blue import calls as morpho
-from keeper.venues.tokens import name_of, name_read, price_read
+from keeper.venues.tokens import price_read, symbol_of, symbol_read
 from keeper.venues.underlyings import underlying_of
 
 _GAS = 3_000_000
@@ -55,7 +55,7 @@ def _words(output: bytes, count: int, what: str) -> list[int]:
 
 
 def _symbol(output: bytes, token: bytes) -> str:
-    return printable(name_of(output)) or "0x" + token.hex()[:8]
+    return printable(symbol_of(output)) or "0x" + token.hex()[:8]
 
 
 async def read_aave(
@@ -90,7 +90,7 @@ async def read_aave(
             held_read(token),
             Call(data, calldata("getReserveConfigurationData(address)", token)),
             price_read(oracle, token),
-            name_read(token),
+            symbol_read(token),
         ]
     (totals, *rest), _ = await _outputs(chain, calls)
     outputs, pledged, debts, idle = iter(rest), [], [], []
@@ -154,7 +154,7 @@ async def read_morpho(
             used.append((params, position, totals))
             calls += [morpho.state_reads(blue, params)[1], morpho.rate_read(params, totals)]
             for token in (params.loan, params.collateral):
-                calls += [name_read(token), Call(token, calldata("decimals()"))]
+                calls += [symbol_read(token), Call(token, calldata("decimals()"))]
             calls.append(price_read(oracle, params.loan))
     rest, now_s = await _outputs(chain, calls) if calls else ([], 0)
     outputs, found = iter(rest), []

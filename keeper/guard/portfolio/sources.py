@@ -68,7 +68,7 @@ class PortfolioOptions:
 
 def _catalogue(options: PortfolioOptions) -> dict[str, Section]:
     found: dict[str, Section] = {"hyperliquid": {"kind": "hyperliquid"}}
-    found |= {name: deployments.section_of(name) for name in deployments.known()}
+    found |= {name: deployments.section_of(name) for name in deployments.known_deployments()}
     found |= {name: {"kind": "gmx", "chain": one.chain} for name, one in gmx.DEPLOYMENTS.items()}
     found |= {kind: {"kind": kind} for kind in ("flowkeeper", *exchanges.KINDS)}
     for name, section in options.sections.items():

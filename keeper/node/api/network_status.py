@@ -114,7 +114,7 @@ class NetworkStatus:
             "reachability": {"state": reach.state.value, "text": reach.text},
             "finals": finals,
             "seals": seals,
-            "lanes": {lane.value: account_of(parts.keys, lane) for lane in SenderRole},
+            "lanes": {role.value: account_of(parts.keys, role) for role in SenderRole},
             "chains": {str(chain): self._chain(chain) for chain in parts.watchers},
             "desks": self.venue_statuses(),
             "evidence": self._proven(),

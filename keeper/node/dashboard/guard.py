@@ -196,10 +196,10 @@ class GuardDashboard:
                 units = venues.balances.gas.largest(chain)
                 yield chain, funds.native, funds.native // (price * units)
 
-    def coin_price(self, chain: ChainId) -> int:
+    def native_price(self, chain: ChainId) -> int:
         """Return a native token's price in 10**-8 USD as a guarded market reports it, or 0."""
         venues = lending_of(self._guard.venues)
-        prices = venues.balances.coin_prices if venues else {}
+        prices = venues.balances.native_prices if venues else {}
         symbols = {other: CHAINS[other][1] for other in (chain, *prices) if other in CHAINS}
         same = (prices[other] for other in prices if symbols.get(other, "") == symbols.get(chain))
         return prices.get(chain) or next(same, 0)

@@ -66,8 +66,8 @@ class NetworkDashboard:
         self._view_samples: deque[tuple[float, int]] = deque(maxlen=VIEW_SAMPLES)
         self._faults = NetworkFaults(parts, epochs, status, self.member)
         chains = {chain: watcher.chain for chain, watcher in parts.watchers.items()}
-        lanes = SenderRole if config.node.mode == "live" else ()
-        senders = {lane.value: account_of(parts.keys, lane) for lane in lanes}
+        roles = SenderRole if config.node.mode == "live" else ()
+        senders = {role.value: account_of(parts.keys, role) for role in roles}
         self._gas_balances = GasBalanceMonitor(
             chains, senders, time.time, parts.executor.unsigned, GAS_S, parts.executor.gas
         )
@@ -88,7 +88,7 @@ class NetworkDashboard:
             self.member,
             self._income.decided,
         )
-        parts.recorder.heard = self._events.hear
+        parts.recorder.on_entry = self._events.hear
 
     async def run(self) -> None:
         """Read balances and clocks until cancelled."""

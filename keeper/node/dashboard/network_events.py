@@ -25,7 +25,7 @@ LOOK_BACK = 500
 KEPT = 4_096
 """Award targets to remember: as many as the recorder keeps awards."""
 
-CoinPrice = Callable[[ChainId], int]
+NativePrice = Callable[[ChainId], int]
 """Returns the agreed price of a chain's native token in 10**-8 USD, or 0."""
 
 
@@ -48,7 +48,7 @@ class NetworkEvents:
         archive: Archive,
         accounts: NetworkAccounts,
         event_log: EventLog,
-        coin: CoinPrice,
+        coin: NativePrice,
         member: Callable[[bytes], str],
         on_transfer: Callable[[Decision], None] = lambda _: None,
     ) -> None:

@@ -37,7 +37,7 @@ class StandaloneDashboard:
         venue_statuses: returns `venue` and `trouble` of each, and `acts` and `notes` once open.
         event_log, ledger: the recorded earnings and gas payments.
         unsigned: returns the accounts that cannot sign now, with the reasons.
-        coin_price: returns a chain's native token price in 10**-8 USD, or 0 if it is unknown.
+        native_price: returns a chain's native token price in 10**-8 USD, or 0 if it is unknown.
     """
 
     def __init__(
@@ -51,7 +51,7 @@ class StandaloneDashboard:
         event_log: EventLog,
         ledger: TransactionLedger,
         unsigned: Callable[[], Mapping[bytes, str]] = dict,
-        coin_price: Callable[[ChainId], int] = lambda _: 0,
+        native_price: Callable[[ChainId], int] = lambda _: 0,
     ) -> None:
         self._config, self._address = config, address
         self._chains, self._status, self._venue_statuses = tuple(chains), status, venue_statuses
@@ -67,7 +67,7 @@ class StandaloneDashboard:
             LIQUIDATOR_EVERY_S if paying else CLOCK_EVERY_S,
             ledger.gas,
         )
-        self._money = Earnings(event_log, ledger, self._gas_balances, coin_price)
+        self._money = Earnings(event_log, ledger, self._gas_balances, native_price)
         self._event_log = event_log
 
     async def run(self) -> None:

@@ -25,7 +25,7 @@ def rows(value: Mapping[str, Any]) -> Iterator[Row]:
             case "chains":
                 yield from ((chain_name(int(chain)), followed(one)) for chain, one in item.items())
             case "lanes":
-                yield from ((f"{lane} account", address) for lane, address in item.items())
+                yield from ((f"{role} account", address) for role, address in item.items())
             case "peers" if item:
                 linked = sum(one["connected"] or one.get("relayed", False) for one in item)
                 yield "peers", f"{linked} of {count(len(item), 'peer')} linked; see `keeper peers`"

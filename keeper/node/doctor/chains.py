@@ -29,7 +29,7 @@ from keeper.common.units import ChainId
 from keeper.contracts import decode_result, encode_call
 from keeper.contracts.records.bonds import BondStatus
 from keeper.contracts.releases import release_of
-from keeper.guard.wiring import lanes_of
+from keeper.guard.wiring import roles_of
 from keeper.margin.breaker import EVERYWHERE, BreakerLevel, RestrictedAction
 from keeper.node.doctor.finding import Finding, bad, fine, odd
 from keeper.node.doctor.pinned_call import check_pinned_call
@@ -45,7 +45,7 @@ from keeper.transactions.request import SenderRole
 
 SLOW_S = 1.0
 """Two ticks: an endpoint this slow makes every observation late."""
-MOST_LAG = 5
+MAX_LAG = 5
 """The maximum difference in height between the endpoints of one chain."""
 FEW = 20
 """An account should hold gas for this many transactions."""
@@ -116,7 +116,7 @@ def compare_endpoints(
         )
     lowest, highest = (f(samples, key=lambda one: one.number) for f in (min, max))
     lag = highest.number - lowest.number
-    if lag > MOST_LAG:
+    if lag > MAX_LAG:
         return odd(check, f"{shown(lowest.url)} lags {lag} blocks behind", "use another endpoint")
     return fine(check, f"{len(hashes)} endpoints agree, at most {lag} blocks apart")
 
@@ -148,7 +148,7 @@ def breakers(chain: ChainId, levels: Mapping[RestrictedAction, int], paused: boo
 
 def gas(
     chain: ChainId,
-    lane: str,
+    role: str,
     address: bytes,
     balance: int,
     price: int,
@@ -157,20 +157,20 @@ def gas(
 ) -> Finding:
     """Check that an account can pay for its transactions of `units` gas each."""
     check, one = f"chain_{chain}_gas", max(1, price * units)
-    text = f"{lane} 0x{address.hex()} can pay for {balance // one} transactions"
+    text = f"{role} 0x{address.hex()} can pay for {balance // one} transactions"
     remedy = f"send the native token on {chain_name(chain)} to {to_checksum_address(address)}"
     if balance < one:
         return (bad if live else odd)(check, text, remedy)
     return odd(check, text, remedy) if balance < FEW * one else fine(check, text)
 
 
-def nonces(chain: ChainId, lane: str, mined: int, pending: int, running: bool) -> Finding | None:
+def nonces(chain: ChainId, role: str, mined: int, pending: int, running: bool) -> Finding | None:
     """Report transactions of an earlier run that are still pending; None if there are none."""
     if pending <= mined or running:
         return None
     return odd(
         f"chain_{chain}_nonces",
-        f"{pending - mined} transactions of {lane} wait to be mined",
+        f"{pending - mined} transactions of {role} wait to be mined",
         "start the node, which resumes them; keeper tx list shows them",
     )
 
@@ -263,10 +263,10 @@ async def _chain(
         before_gloas = client is not None and client.gloas_epoch < 0
         seen.found += await _check_finality_and_forks(chain.id, works, max_age_s, before_gloas, ask)
         seen.found += await _history(chain, works, ask)
-        lanes = tuple(SenderRole) if chain.contracts else lanes_of(settings, chain.id)
+        roles = tuple(SenderRole) if chain.contracts else roles_of(settings, chain.id)
         live = settings.node.mode == "live"
         estimates = stored_gas_estimates(settings.store_file)
-        seen.found += await _contents(spec, chain, mine, lanes, live, running, call, estimates)
+        seen.found += await _contents(spec, chain, mine, roles, live, running, call, estimates)
     except (FlowkeeperError, DecodingError, ArithmeticError, *_MALFORMED) as error:
         text = f"{shown(best)} returned a malformed response: {type(error).__name__} {error}"
         remedy = "use another endpoint"
@@ -432,7 +432,7 @@ async def _contents(
     spec: NetworkSpec,
     chain: ChainSpec,
     mine: Keys | None,
-    lanes: Sequence[SenderRole],
+    roles: Sequence[SenderRole],
     live: bool,
     running: bool,
     call: Call,
@@ -461,16 +461,16 @@ async def _contents(
         return found
     estimates.observe(chain.id, amsterdam)
     price, units = int(await call("eth_gasPrice"), 16), estimates.largest(chain.id)
-    for lane in lanes:
-        address = account_of(mine, lane)
+    for role in roles:
+        address = account_of(mine, role)
         who = to_checksum_address(address)
         balance = int(await call("eth_getBalance", who, "latest"), 16)
-        found.append(gas(chain.id, ACCOUNT_NAMES[lane], address, balance, price, live, units))
+        found.append(gas(chain.id, ACCOUNT_NAMES[role], address, balance, price, live, units))
         mined, pending = [
             int(await call("eth_getTransactionCount", who, tag), 16)
             for tag in ("latest", "pending")
         ]
-        waiting = nonces(chain.id, ACCOUNT_NAMES[lane], mined, pending, running)
+        waiting = nonces(chain.id, ACCOUNT_NAMES[role], mined, pending, running)
         found += [waiting] if waiting is not None else []
     bonds = chain.contract("Bonds")
     if chain.id == spec.hub and bonds is not None and sizes["Bonds"]:

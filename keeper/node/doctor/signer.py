@@ -17,8 +17,8 @@ async def signs(section: SignerSection) -> list[Finding]:
         ConfigError: the signer's URL is invalid.
     """
     found = []
-    for lane, address in section.accounts.items():
-        check, began = f"signer_{lane}", trio.current_time()
+    for role, address in section.accounts.items():
+        check, began = f"signer_{role}", trio.current_time()
         try:
             await RemoteSigner(section.url, address).check()
         except NotSigned as fault:

@@ -75,7 +75,7 @@ class BridgeRelayers:
             {chain: watcher.chain for chain, watcher in parts.watchers.items()},
             lambda frame: parts.p2p.publish(Topic.MESSAGES, frame),
             DeliverySender(parts),
-            self.traffic.hear,
+            self.traffic.record,
         )
 
     def take(self, peer: bytes, frame: bytes) -> Verdict:

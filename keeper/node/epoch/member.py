@@ -28,7 +28,7 @@ from keeper.node.epoch.registry import Registry
 from keeper.node.epoch.session import Listeners, Session
 from keeper.node.monitoring.risk import RiskWork
 from keeper.policy_runtime.auction.runner import AuctionRunner
-from keeper.policy_runtime.deleverage import own_work
+from keeper.policy_runtime.deleverage import deleverage_runner
 from keeper.policy_runtime.filling.wiring import filler_of, share_funds
 from keeper.policy_runtime.hedging import hedger_of
 from keeper.policy_runtime.routing.runner import routing_of
@@ -130,7 +130,7 @@ class MemberWork:
             share,
             rules(parts.network),
             Listeners(
-                lambda most: self.trader.bid_pool.seen(most),
+                lambda most: self.trader.bid_pool.report(most),
                 self._on_final,
                 self._on_seal,
                 calling.named,
@@ -164,7 +164,7 @@ class MemberWork:
         )
         setting = self.session.setting
         self.filler = filler_of(parts, config, setting, self.trader, self.session.me)
-        self.own = own_work(parts, config, self.session.setting, self.trader.costs)
+        self.own = deleverage_runner(parts, config, self.session.setting, self.trader.costs)
         self.hedger = hedger_of(parts, config, setting, self.trader.costs)
         self.bridge_relayers = BridgeRelayers(parts, config)
         promised = dict if self.filler is None else self.filler.promised

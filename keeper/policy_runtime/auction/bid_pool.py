@@ -8,6 +8,9 @@ The pool is bounded by the number of rounds and bonded bidders. A second, differ
 one view is rejected as equivocation. Only bids that a rule can still use are reported, and per
 round only the bidders with the largest bonds, because all members' observations must fit into one
 proposal. The pool does no I/O: the node passes frames to it.
+
+A view is one round of consensus, and an observation is what a member reports in it. An auction
+round is frozen when consensus fixes its commitments, and opened when their bodies are revealed.
 """
 
 from collections.abc import Callable
@@ -71,7 +74,7 @@ class BidPool:
         self._commitments = {k: v for k, v in self._commitments.items() if k[0] >= oldest}
         self._bodies = {k: v for k, v in self._bodies.items() if v[0] >= oldest}
 
-    def take(self, frame: bytes) -> Reason | None:
+    def add(self, frame: bytes) -> Reason | None:
         """Add a frame of the bids topic; return the reason if it is rejected, or None."""
         match frame[:1]:
             case b"C":
@@ -111,10 +114,10 @@ class BidPool:
         self._bodies[digest] = (vector.view, body)
         return None
 
-    def seen(self, most: int = MAX_SEEN) -> tuple[tuple[SeenCommitment, ...], tuple[bytes, ...]]:
+    def report(self, limit: int = MAX_SEEN) -> tuple[tuple[SeenCommitment, ...], tuple[bytes, ...]]:
         """Return the commitments to freeze and the hashes of bodies to open, for an observation.
 
-        If there are more than `most`, those of the oldest rounds are left out.
+        If there are more than `limit`, those of the oldest rounds are left out.
         """
         rounds: dict[int, list[SeenCommitment]] = {}
         for (view, bidder), commitment in self._commitments.items():
@@ -129,8 +132,8 @@ class BidPool:
             for digest, (view, _) in self._bodies.items()
             if view >= self._to_open and digest not in self._opened
         )
-        newest = sorted(digest for _, digest in reveals[max(0, len(reveals) - most) :])
-        return tuple(commitments[max(0, len(commitments) - most) :]), tuple(newest)
+        newest = sorted(digest for _, digest in reveals[max(0, len(reveals) - limit) :])
+        return tuple(commitments[max(0, len(commitments) - limit) :]), tuple(newest)
 
     def body(self, digest: bytes) -> bytes | None:
         """Return a revealed body by its hash."""

@@ -8,6 +8,9 @@ Bond and capital are reserved when a bid is made, so two open rounds never count
 Bids are chosen by open tasks first, then by profit, and a bid that does not fit is left out.
 Subjects already bid for in an open round come last, so that overlapping rounds cover more than one
 vector can hold. This is a pure state machine: salts and signatures are passed in.
+
+A subject identifies the position or order that a bid is for. A vector is all of one keeper's bids
+in one round. A commitment is frozen once consensus has fixed it, and an award names the winners.
 """
 
 from collections.abc import Callable, Iterable, Sequence
@@ -68,7 +71,7 @@ class Reservation:
 
 LATE = "the round closed before enough members had received the commitment"
 UNFUNDED = "it was not sent, because the free bond does not cover its lock"
-UNHEARD = "the round expired before enough members had received any commitment"
+ROUND_EXPIRED = "the round expired before enough members had received any commitment"
 
 
 @dataclass(frozen=True, slots=True)
@@ -94,15 +97,15 @@ class Bidder:
     address: bytes
     parameters: Parameters
     vectors: dict[int, BidVector] = field(default_factory=dict)
-    asked: dict[int, dict[bytes, Reservation]] = field(default_factory=dict)
-    held: dict[bytes, Reservation] = field(default_factory=dict)
+    bid_reservations: dict[int, dict[bytes, Reservation]] = field(default_factory=dict)
+    award_reservations: dict[bytes, Reservation] = field(default_factory=dict)
     last_view: int = 0
     pending: dict[int, BidVector] = field(default_factory=dict)
     """Commitments whose round has not closed yet; at most `MAX_ROUNDS`."""
     unfunded: list[DesiredBid] = field(default_factory=list)
     """Bids on open tasks that the latest `commit` left out for lack of bond or capital."""
 
-    def recall(self, vector: BidVector) -> None:
+    def restore(self, vector: BidVector) -> None:
         """Restore a vector that an earlier run of this keeper committed to."""
         self.vectors[vector.view] = vector
         self.last_view = max(self.last_view, vector.view)
@@ -116,9 +119,9 @@ class Bidder:
 
         Two rounds may bid for the same subject, which can be won only once, so the larger counts.
         """
-        worst: dict[bytes, Reservation] = dict(self.held)
-        for asked in self.asked.values():
-            for subject, reserve in asked.items():
+        worst: dict[bytes, Reservation] = dict(self.award_reservations)
+        for reservations in self.bid_reservations.values():
+            for subject, reserve in reservations.items():
                 known = worst.get(subject, Reservation())
                 worst[subject] = Reservation(
                     max(known.bond, reserve.bond), max(known.capital, reserve.capital)
@@ -146,13 +149,19 @@ class Bidder:
         if view <= self.last_view:
             return None
         used = self.reserved()
-        asked_before = {subject for round_ in self.asked.values() for subject in round_}
+        open_subjects = {subject for round_ in self.bid_reservations.values() for subject in round_}
         bids: list[Bid] = []
-        asked: dict[bytes, Reservation] = {}
+        reservations: dict[bytes, Reservation] = {}
 
         def rank(desired: DesiredBid) -> tuple[bool, bool, bool, int, bytes]:
-            again = desired.subject in asked_before
-            return desired.standing, bool(desired.payee), again, -desired.profit, desired.subject
+            is_repeat = desired.subject in open_subjects
+            return (
+                desired.standing,
+                bool(desired.payee),
+                is_repeat,
+                -desired.profit,
+                desired.subject,
+            )
 
         for desired in sorted(desired_bids, key=rank):
             row = Bid(PAYEE + desired.payee, 0)
@@ -160,25 +169,27 @@ class Bidder:
             if len(bids) + len(rows) >= MAX_BIDS:
                 continue
             lock = order_lock if desired.payee else bond_lock
-            need = Reservation(lock(desired.value, desired.price, self.parameters), desired.capital)
-            fits = (
-                used.bond + need.bond <= available.bond
-                and used.capital + need.capital <= available.capital
+            required = Reservation(
+                lock(desired.value, desired.price, self.parameters), desired.capital
             )
-            if desired.subject in asked or desired.subject in self.held:
+            fits = (
+                used.bond + required.bond <= available.bond
+                and used.capital + required.capital <= available.capital
+            )
+            if desired.subject in reservations or desired.subject in self.award_reservations:
                 continue
             if not fits:
-                if not desired.standing and desired.subject not in asked_before:
+                if not desired.standing and desired.subject not in open_subjects:
                     self.unfunded.append(desired)
                 continue
-            used = used + need
+            used = used + required
             bids += [Bid(desired.subject, desired.price), *rows]
-            asked[desired.subject] = need
+            reservations[desired.subject] = required
         if not bids:
             return None
         vector = make_vector(view, self.address, bids, salt)
         self.last_view = view
-        self.vectors[view], self.asked[view] = vector, asked
+        self.vectors[view], self.bid_reservations[view] = vector, reservations
         self.pending[view] = vector
         if len(self.pending) > MAX_ROUNDS:
             del self.pending[min(self.pending)]
@@ -211,7 +222,9 @@ class Bidder:
         orders = state.orders
         locks = [(one.task.order, one.keeper, one.lock) for one in orders.awards]
         locks += [(one.result.order, one.result.keeper, one.lock) for one in orders.rebates]
-        self.held |= {order: Reservation(lock) for order, who, lock in locks if who == self.address}
+        self.award_reservations |= {
+            order: Reservation(lock) for order, keeper, lock in locks if keeper == self.address
+        }
         for old in [at for at in self.vectors if at not in running and at < view]:
             self._drop(old)
         return reveals, won
@@ -227,7 +240,7 @@ class Bidder:
         for view in sorted(self.pending.keys() - {state.collecting, *state.late}):
             vector = self.pending.pop(view)
             if view not in closed:
-                found.append(Certification(vector, UNHEARD))
+                found.append(Certification(vector, ROUND_EXPIRED))
             else:
                 certified = (self.address, vector.commitment) in closed[view]
                 found.append(Certification(vector, "" if certified else LATE))
@@ -239,12 +252,16 @@ class Bidder:
         for award in won:
             subject = award.task.target.subject
             capital = max(
-                [asked[subject].capital for asked in self.asked.values() if subject in asked],
-                default=self.held.get(subject, Reservation()).capital,
+                [
+                    reservations[subject].capital
+                    for reservations in self.bid_reservations.values()
+                    if subject in reservations
+                ],
+                default=self.award_reservations.get(subject, Reservation()).capital,
             )
             held[subject] = Reservation(award.lock, capital)
-        self.held = held
+        self.award_reservations = held
 
     def _drop(self, view: int) -> None:
         self.vectors.pop(view, None)
-        self.asked.pop(view, None)
+        self.bid_reservations.pop(view, None)

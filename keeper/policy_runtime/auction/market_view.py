@@ -33,13 +33,13 @@ from policies import api
 
 BONUS_FIELD = 7
 """The field index in the struct `Market` of Perps.vy. Release 0.1.0 has the same index."""
-LOOK_S = 10.0
+FEE_POLL_S = 10.0
 """The poll interval for a chain's fees: about one Ethereum block, in which the base fee rises by
 at most an eighth.
 """
 REFRESH_S = 0.5
 """How long the first bid after a pause waits for fresh fees."""
-FEES_KEPT_S = 30.0
+MAX_FEE_AGE_S = 30.0
 """The age at which a chain's fees are stale, after which no policy bids on that chain."""
 
 
@@ -90,9 +90,9 @@ class ExecutionCosts:
         markets: Collection[bytes],
         estimates: GasEstimates,
     ) -> None:
-        self._network, self._chains, self._coins = network, chains, coins
+        self._network, self._chains, self._native_markets = network, chains, coins
         self._markets, self._estimates = markets, estimates
-        self._seen: dict[ChainId, tuple[int, float]] = {}
+        self._fees: dict[ChainId, tuple[int, float]] = {}
         self.bonuses: dict[Place, int] = {}
         self._wanted_at = self._refreshed_at = -math.inf
 
@@ -105,47 +105,50 @@ class ExecutionCosts:
     async def refresh(self) -> None:
         """Read fees that went stale while the keeper was idle; give up after `REFRESH_S`."""
         now = trio.current_time()
-        if now - self._refreshed_at < FEES_KEPT_S:
+        if now - self._refreshed_at < MAX_FEE_AGE_S:
             return
         self._refreshed_at = now
         with trio.move_on_after(REFRESH_S):
             async with trio.open_nursery() as nursery:
                 for id_, chain in self._chains.items():
-                    if id_ not in self._seen or now - self._seen[id_][1] > FEES_KEPT_S - LOOK_S:
-                        nursery.start_soon(self.look, chain)
+                    if (
+                        id_ not in self._fees
+                        or now - self._fees[id_][1] > MAX_FEE_AGE_S - FEE_POLL_S
+                    ):
+                        nursery.start_soon(self.read_fees, chain)
 
     async def _follow(self, chain: Chain) -> None:
         asked = False
         while True:
-            if not asked or trio.current_time() - self._wanted_at <= FEES_KEPT_S:
-                await self.look(chain)
+            if not asked or trio.current_time() - self._wanted_at <= MAX_FEE_AGE_S:
+                await self.read_fees(chain)
             if not asked:
                 with suppress(RemoteFault):
                     self.bonuses |= await bonuses_of(self._network, chain, self._markets)
                     asked = True
-            await rest(LOOK_S)
+            await rest(FEE_POLL_S)
 
-    async def look(self, chain: Chain) -> None:
+    async def read_fees(self, chain: Chain) -> None:
         """Read one chain's fees. If it does not respond, the previous value ages."""
         try:
             fees = await chain.fees()
         except RemoteFault:
             return
         self._estimates.observe(chain.id, fees.amsterdam)
-        self._seen[chain.id] = urgent_price(fees), trio.current_time()
+        self._fees[chain.id] = urgent_price(fees), trio.current_time()
 
-    def coin_price(self, chain: ChainId, snapshot: Snapshot) -> int:
+    def native_price(self, chain: ChainId, snapshot: Snapshot) -> int:
         """Return the agreed price of a chain's native token in 10**-8 USD, or 0 if unknown."""
-        price = snapshot.book.prices.get(self._coins.get(chain, b""))
+        price = snapshot.book.prices.get(self._native_markets.get(chain, b""))
         return 0 if price is None or price.stale else price.price_e8
 
     def gas(self, snapshot: Snapshot) -> tuple[api.Gas, ...]:
         """Return the gas prices of chains with known fees and a known native token price."""
         now = self._wanted_at = trio.current_time()
         found = []
-        for chain, (price_wei, seen_at) in sorted(self._seen.items()):
-            coin = self.coin_price(chain, snapshot)
-            if coin and now - seen_at <= FEES_KEPT_S:
+        for chain, (price_wei, seen_at) in sorted(self._fees.items()):
+            coin = self.native_price(chain, snapshot)
+            if coin and now - seen_at <= MAX_FEE_AGE_S:
                 found.append(api.Gas(chain, price_wei, coin))
         return tuple(found)
 

@@ -52,43 +52,43 @@ class AuctionRunner:
 
     def __init__(
         self,
-        parts: NodeContext,
+        node: NodeContext,
         setting: Setting,
         policy: PolicySpec,
         offer_body: Callable[[bytes], bytes],
         on_state: Callable[[AwardState], None],
-        coins: Mapping[ChainId, bytes],
+        native_markets: Mapping[ChainId, bytes],
         mode: Mode | None = None,
     ) -> None:
-        self._parts, self._setting, self._parameters = parts, setting, parts.parameters
-        self._signer = EcdsaSigner(parts.keys.operator)
+        self._node, self._setting, self._parameters = node, setting, node.parameters
+        self._signer = EcdsaSigner(node.keys.operator)
         self.bidder = Bidder(
-            parts.network.id,
+            node.network.id,
             setting.epoch,
             setting.config,
-            parts.keys.address,
-            parts.parameters,
+            node.keys.address,
+            node.parameters,
         )
-        self._book = BidStorage(parts.store)
-        for vector in self._book.load(setting.epoch):
-            self.bidder.recall(vector)
-        self.bid_pool = BidPool(parts.network.id, setting.epoch, setting.config, self._stake)
+        self._bid_store = BidStorage(node.store)
+        for vector in self._bid_store.load(setting.epoch):
+            self.bidder.restore(vector)
+        self.bid_pool = BidPool(node.network.id, setting.epoch, setting.config, self._stake)
         self.seat = PolicyInstance(
-            "liquidation", "", policy, parts.home, parts.store, parts.recorder.put, parts.metrics
+            "liquidation", "", policy, node.home, node.store, node.recorder.put, node.metrics
         )
         self._wake = trio.Event()
         self.filler: Filler | None = None
         """Bids for orders and delivers them; set before `run`."""
         self._orders = NO_ORDERS
         self.costs = ExecutionCosts(
-            parts.network,
-            {chain: watcher.chain for chain, watcher in parts.watchers.items()},
-            coins,
-            [market.symbol for market in parts.parameters.margin.markets],
-            parts.executor.gas,
+            node.network,
+            {chain: watcher.chain for chain, watcher in node.watchers.items()},
+            native_markets,
+            [market.symbol for market in node.parameters.margin.markets],
+            node.executor.gas,
         )
         self._offer_body, self._on_state = offer_body, on_state
-        self._mode = mode or parts.executor.mode
+        self._mode = mode or node.executor.mode
         self._bonds: dict[bytes, bonds.BondRecord] = {}
         self._tasks: dict[bytes, LiquidationTask] = {}
         self._standing: frozenset[bytes] = frozenset()
@@ -96,13 +96,13 @@ class AuctionRunner:
         self._newest: Snapshot | None = None
         self._followed = False
         self.bids = 0
-        self._bids_total = parts.metrics.counter(
+        self._bids_total = node.metrics.counter(
             "keeper_bids_total", "Commitments this keeper made."
         )
         self.uncertified = self.unfunded = 0
         self.recent = deque[bool](maxlen=RECENT_BIDS)
         """Whether each of the latest commitments was certified."""
-        self._uncertified_total = parts.metrics.counter(
+        self._uncertified_total = node.metrics.counter(
             "keeper_bids_uncertified_total", "Commitments that were not included in their round."
         )
         self.bonded = trio.Event()
@@ -128,7 +128,7 @@ class AuctionRunner:
 
     def take(self, peer: bytes, frame: bytes) -> Verdict:
         """Take a frame of the bids topic."""
-        reason = self.bid_pool.take(frame)
+        reason = self.bid_pool.add(frame)
         if reason is not None:
             return verdict_of(reason)
         if frame[:1] == REVEAL:
@@ -137,14 +137,14 @@ class AuctionRunner:
 
     def _reveal(self, body: bytes) -> None:
         self._offer_body(body)
-        self._parts.recorder.on_reveal(body)
+        self._node.recorder.on_reveal(body)
 
     def _publish(self, kind: bytes, body: bytes) -> None:
         frame = kind + body
-        self.bid_pool.take(frame)
+        self.bid_pool.add(frame)
         if kind == REVEAL:
             self._reveal(body)
-        self._parts.p2p.publish(Topic.BIDS, frame)
+        self._node.p2p.publish(Topic.BIDS, frame)
 
     # final views
 
@@ -152,11 +152,11 @@ class AuctionRunner:
         """Follow the competition's state; give the policy something to decide."""
         view = snapshot.header.view
         self._parameters = self.bidder.parameters = snapshot.parameters(self._setting)
-        network = self._parts.network
-        index = self._parts.watchers[network.hub].index
+        network = self._node.network
+        index = self._node.watchers[network.hub].index
         if index.newest is not None:
             self._bonds = bonds.bonds(network.chain(network.hub), index.newest.table)
-        if self._parts.keys.address in self._bonds:
+        if self._node.keys.address in self._bonds:
             self.bonded.set()
         state = decode_state(snapshot.book.rules["award"])
         if not self._followed:
@@ -171,7 +171,7 @@ class AuctionRunner:
         self._on_state(state)
         self._newest = snapshot
         self._collecting = state.collecting
-        self._tasks = {task.target.subject: task for task in self._offered(snapshot, state)}
+        self._tasks = {task.target.subject: task for task in self._biddable_tasks(snapshot, state)}
         self._standing = frozenset(self._tasks) - {task.target.subject for task in state.tasks}
         self._orders = state.orders
         if self.filler is not None:
@@ -182,7 +182,7 @@ class AuctionRunner:
     def _report_uncertified(self, state: AwardState) -> None:
         """Count, log and record every published commitment that missed its round."""
         for one in self.bidder.certifications(state):
-            if not self._bids_aloud and one.vector.payee is None:
+            if not self._publishes_bids and one.vector.payee is None:
                 continue
             self.recent.append(not one.refused)
             if one.refused:
@@ -191,15 +191,15 @@ class AuctionRunner:
                 log.info("bid_not_certified", round=one.vector.view, cause=one.refused)
                 for bid in one.vector.offers:
                     entry = UncertifiedBid(one.vector.view, bid.subject, bid.price, one.refused)
-                    self._parts.recorder.put(entry)
+                    self._node.recorder.put(entry)
 
-    def _offered(self, snapshot: Snapshot, state: AwardState) -> list[LiquidationTask]:
+    def _biddable_tasks(self, snapshot: Snapshot, state: AwardState) -> list[LiquidationTask]:
         """Return the open tasks, plus unawarded positions that may become tasks."""
         taken = {task.target for task in state.tasks} | {
             award.task.target for award in state.awards
         }
         near = standing_tasks(
-            self._parts.network,
+            self._node.network,
             self._parameters,
             snapshot.book.prices,
             snapshot.legs,
@@ -215,12 +215,12 @@ class AuctionRunner:
             self.costs.gas(snapshot),
             self.costs.bonuses,
             self._free_bond(),
-            self._parts.network.account(self._parts.keys.address),
-            estimates=self._parts.executor.gas,
+            self._node.network.account(self._node.keys.address),
+            estimates=self._node.executor.gas,
         )
 
     def _free_bond(self) -> int:
-        bond = self._bonds.get(self._parts.keys.address)
+        bond = self._bonds.get(self._node.keys.address)
         return 0 if bond is None else max(0, bond.free - self.bidder.reserved().bond)
 
     # the policy
@@ -243,7 +243,7 @@ class AuctionRunner:
         if self._newest is None or not (self._collecting and self._tasks):
             return ()
         view = self._market_view(self._newest)
-        if len(view.gas) < len(self._parts.watchers):
+        if len(view.gas) < len(self._node.watchers):
             await self.costs.refresh()
             view = self._market_view(self._newest)
         return (await self.seat.decide(view)).decisions
@@ -258,31 +258,31 @@ class AuctionRunner:
         return self.filler.take_bids()
 
     @property
-    def _bids_aloud(self) -> bool:
+    def _publishes_bids(self) -> bool:
         """Whether bids are published. They are not if the policy's mode is below the node's.
 
         Such a bid could win, and the node would forfeit its bond for not executing the award.
         """
-        return self._mode is self._parts.executor.mode and self._mode in (Mode.DRY, Mode.LIVE)
+        return self._mode is self._node.executor.mode and self._mode in (Mode.DRY, Mode.LIVE)
 
     async def on_award_run(self, award: OpenAward, rank: int, outcome: Ended) -> None:
         """Record the outcome of an award that this keeper executed."""
         newest, chain = self._newest, award.task.target.chain
-        coin = 0 if newest is None else self.costs.coin_price(chain, newest)
-        await self._parts.recorder.on_award_run(award, rank, outcome, coin)
+        native_price = 0 if newest is None else self.costs.native_price(chain, newest)
+        await self._node.recorder.on_award_run(award, rank, outcome, native_price)
 
     async def _bid(self, decisions: tuple[api.Decision, ...], orders: list[DesiredBid]) -> None:
-        bond = self._bonds.get(self._parts.keys.address)
+        bond = self._bonds.get(self._node.keys.address)
         if bond is None or not self._collecting:
             return
         desired_bids = desired_bids_of(decisions, self._tasks, self._standing)
-        if self._mode is Mode.OFF or (orders and not self._bids_aloud):
+        if self._mode is Mode.OFF or (orders and not self._publishes_bids):
             desired_bids = []
         commit = self.bidder.commit(
             self._collecting,
             [*desired_bids, *orders],
             Reservation(bond.free, 0),
-            self._parts.random_bytes(32),
+            self._node.random_bytes(32),
             self._signer.sign,
         )
         if left_out := self.bidder.unfunded:
@@ -290,10 +290,10 @@ class AuctionRunner:
             log.info("bids_exceed_bond", bids=len(left_out), bond_wei=bond.free)
             for desired in left_out:
                 entry = UncertifiedBid(self._collecting, desired.subject, desired.price, UNFUNDED)
-                self._parts.recorder.put(entry)
-        if commit is not None and (self._bids_aloud or orders):
+                self._node.recorder.put(entry)
+        if commit is not None and (self._publishes_bids or orders):
             vector = self.bidder.vectors[commit.view]
-            await trio.to_thread.run_sync(self._book.keep, commit.epoch, vector)
+            await trio.to_thread.run_sync(self._bid_store.keep, commit.epoch, vector)
             self.bids += 1
             self._bids_total.inc()
             self._publish(COMMIT, commit.encode())

@@ -65,7 +65,7 @@ class Filler(PolicyLoop):
         executor: Executor,
         watchers: Mapping[ChainId, Watcher],
         policy: Decider,
-        show: Callable[[Snapshot], Awaitable[api.MarketView]],
+        build_view: Callable[[Snapshot], Awaitable[api.MarketView]],
         account: bytes,
         me: int | None,
         size: int,
@@ -80,7 +80,7 @@ class Filler(PolicyLoop):
             executor: sends the transactions.
             watchers: one per chain.
             policy: chooses the orders and the rebates.
-            show: makes a view of a snapshot; orders and funds are added here.
+            build_view: makes a view of a snapshot; orders and funds are added here.
             account: address that holds the funds and is paid, on every chain.
             me: this member's index; None for a keeper without a seat, whose turn is last.
             size: the number of members.
@@ -90,12 +90,12 @@ class Filler(PolicyLoop):
         super().__init__(policy)
         self._network, self._parameters = network, parameters
         self._executor, self._watchers = executor, watchers
-        self._show, self._bidder = show, bidder
+        self._build_view, self._bidder = build_view, bidder
         self._account, self._me, self._size = account, me, size
         self._turns = RoundRobin[bytes](size, TURN_MS)
         self._auctions = NO_ORDERS
         self._open: dict[bytes, Deliverable] = {}
-        self._busy: dict[bytes, Deliverable] = {}
+        self._delivering: dict[bytes, Deliverable] = {}
         self._delivered: set[bytes] = set()
         self._failures = Counter[bytes]()
         self._refused: dict[bytes, str] = {}
@@ -104,7 +104,7 @@ class Filler(PolicyLoop):
         """Balances at the latest reading, less the orders in `_counted`."""
         self._counted: set[bytes] = set()
         self._locks: dict[Place, trio.Lock] = {}
-        self.spoken_for: Callable[[], Mapping[Place, int]] = dict
+        self.reserved_elsewhere: Callable[[], Mapping[Place, int]] = dict
         """Returns what other parts of this keeper are about to take from the same account."""
         self.lanes: Callable[[], tuple[api.BridgeQuote, ...]] = tuple
         """Returns the lanes that the routing policy may use."""
@@ -129,7 +129,7 @@ class Filler(PolicyLoop):
     def take_bids(self) -> list[DesiredBid]:
         """Return the policy's latest bids, once, for orders that are open and funded."""
         bids, self._bids = self._bids, []
-        tasks, pledged = {task.order for task in self._auctions.tasks}, self._pledged()
+        tasks, pledged = {task.order for task in self._auctions.tasks}, self._committed_orders()
         for one in pledged.values():
             self._count(one)
         wanted = (bid for bid in bids if bid.subject in tasks and bid.subject not in pledged)
@@ -147,21 +147,21 @@ class Filler(PolicyLoop):
         self._read_orders(snapshot)
         for award in self._auctions.awards:
             order = award.task.order
-            if self._owes(award) and order in self._open and order not in self._busy:
+            if self._must_deliver(award) and order in self._open and order not in self._delivering:
                 self._start(self._open[order], nursery)
         taken = {award.task.order for award in self._auctions.awards if self._exclusive(award)}
         tasks = self._tasks(snapshot)
-        taken |= {*self._pledged(), *self._delivered, *self._failures}
+        taken |= {*self._committed_orders(), *self._delivered, *self._failures}
         taken |= self._refused.keys() & tasks.keys()
-        found = {order: one for order, one in self._open.items() if order not in taken}
-        if not found:
+        candidates = {order: one for order, one in self._open.items() if order not in taken}
+        if not candidates:
             self._bids = []
             return
-        outcome = await self._policy.decide(await self._view(snapshot, found, tasks))
+        outcome = await self._policy.decide(await self._view(snapshot, candidates, tasks))
         bids: list[DesiredBid] = []
         for act in outcome.decisions:
             # The order is removed, so a repeated decision has no effect.
-            if not isinstance(act, api.Act) or (one := found.pop(act.task, None)) is None:
+            if not isinstance(act, api.Act) or (one := candidates.pop(act.task, None)) is None:
                 continue
             if (task := tasks.get(act.task)) is None:
                 if self._reserve(act.task):
@@ -194,7 +194,7 @@ class Filler(PolicyLoop):
         oldest = snapshot.header.view - AUCTION_VIEWS
         return {task.order: task for task in self._auctions.tasks if task.view >= oldest}
 
-    def _owes(self, award: OrderAward) -> bool:
+    def _must_deliver(self, award: OrderAward) -> bool:
         """Return whether this keeper has the turn and still has to deliver."""
         order = award.task.order
         pending = order not in self._delivered and self._failures[order] < MAX_TRIES
@@ -215,24 +215,28 @@ class Filler(PolicyLoop):
     async def _view(
         self,
         snapshot: Snapshot,
-        found: Mapping[bytes, Deliverable],
+        candidates: Mapping[bytes, Deliverable],
         tasks: Mapping[bytes, OrderTask],
     ) -> api.MarketView:
-        shown = await self._show(snapshot)
-        self._turns.keep(found.keys() - tasks.keys(), shown.now_ms)
-        turns = {k: int(self._turns.at(k, self._turn(k))) for k in found if k not in tasks}
+        base_view = await self._build_view(snapshot)
+        self._turns.keep(candidates.keys() - tasks.keys(), base_view.now_ms)
+        turns = {k: int(self._turns.at(k, self._turn(k))) for k in candidates if k not in tasks}
         funds = self._rebate_funds()
         rebates = {order: min(task.spread, funds) for order, task in tasks.items()}
-        counted, reserved = set(self._pledged()), Counter(self.promised())
-        reserved.update(self.spoken_for())
+        counted, reserved = set(self._committed_orders()), Counter(self.promised())
+        reserved.update(self.reserved_elsewhere())
         ends = {
-            chain for one in found.values() for chain in (one.open.origin, one.open.destination)
+            chain
+            for one in candidates.values()
+            for chain in (one.open.origin, one.open.destination)
         }
         chains = {chain: self._watchers[chain].chain for chain in sorted(ends)}
         rows = await holdings(self._network, chains, self._account, reserved)
         self._free = {(ChainId(r.chain), r.asset): r.available - r.reserved for r in rows}
         self._counted = counted
-        orders = orders_of(self._network, self._in_force(snapshot), snapshot, found, turns, rebates)
+        orders = orders_of(
+            self._network, self._parameters_at(snapshot), snapshot, candidates, turns, rebates
+        )
         gas = self._executor.gas.with_approval
         orders = tuple(
             msgspec.structs.replace(
@@ -240,13 +244,15 @@ class Filler(PolicyLoop):
             )
             for one in orders
         )
-        return msgspec.structs.replace(shown, inventory=rows, orders=orders, bridges=self.lanes())
+        return msgspec.structs.replace(
+            base_view, inventory=rows, orders=orders, bridges=self.lanes()
+        )
 
     def _turn(self, order: bytes) -> int:
         first = int.from_bytes(order[:4], "big")
         return self._size if self._me is None else turn_of(self._me, self._size, first)
 
-    def _in_force(self, snapshot: Snapshot) -> Parameters:
+    def _parameters_at(self, snapshot: Snapshot) -> Parameters:
         return governance.in_force(self._parameters, snapshot.book.rules.get(governance.STATE, b""))
 
     async def _check(self, bid: DesiredBid, passed: list[DesiredBid]) -> None:
@@ -271,22 +277,24 @@ class Filler(PolicyLoop):
         if self._newest is None:
             return 0
         keeper, snapshot = self._bidder.address, self._newest
-        held = rebate_funds(self._network, self._in_force(snapshot), snapshot, keeper)
+        held = rebate_funds(self._network, self._parameters_at(snapshot), snapshot, keeper)
         return max(0, held - self._auctions.promised(keeper))
 
-    def _pledged(self) -> dict[bytes, Deliverable]:
+    def _committed_orders(self) -> dict[bytes, Deliverable]:
         """Return the orders that this keeper has bid for, has won, or is delivering."""
-        mine = {award.task.order for award in self._auctions.awards if self._owes(award)}
+        mine = {award.task.order for award in self._auctions.awards if self._must_deliver(award)}
         mine |= self._bidder.subjects() - self._delivered
-        return {order: self._open[order] for order in mine if order in self._open} | self._busy
+        return {
+            order: self._open[order] for order in mine if order in self._open
+        } | self._delivering
 
     def promised(self) -> dict[Place, int]:
         """Return the tokens that bids and deliveries may take, by chain and asset."""
-        found: dict[Place, int] = {}
-        for one in self._pledged().values():
+        candidates: dict[Place, int] = {}
+        for one in self._committed_orders().values():
             place = one.open.destination, one.asked
-            found[place] = found.get(place, 0) + one.order.output_amount
-        return found
+            candidates[place] = candidates.get(place, 0) + one.order.output_amount
+        return candidates
 
     def _count(self, one: Deliverable) -> None:
         if one.open.id not in self._counted:
@@ -308,7 +316,7 @@ class Filler(PolicyLoop):
     # --- delivering
 
     def _start(self, one: Deliverable, nursery: trio.Nursery) -> None:
-        self._busy[one.open.id] = one
+        self._delivering[one.open.id] = one
         nursery.start_soon(self._deliver, one)
 
     async def _deliver(self, one: Deliverable) -> None:
@@ -327,7 +335,7 @@ class Filler(PolicyLoop):
             self._attempts.labels("fault").inc()
             return  # the next view may try again
         finally:
-            del self._busy[order]
+            del self._delivering[order]
         if outcome.succeeded:
             self._delivered.add(order)
         else:

@@ -19,7 +19,7 @@ KIND = "filling"
 
 
 def filler_of(
-    parts: NodeContext, config: Config, setting: Setting, auction: AuctionRunner, me: int | None
+    node: NodeContext, config: Config, setting: Setting, auction: AuctionRunner, me: int | None
 ) -> Filler | None:
     """Add a filler to the auction and return it, or None if the operator named no policy.
 
@@ -30,29 +30,29 @@ def filler_of(
     """
     if KIND not in config.policies:
         return None
-    account = account_of(parts.keys, SenderRole.SETTLEMENT)
+    account = account_of(node.keys, SenderRole.SETTLEMENT)
 
     costs = auction.costs
 
-    async def show(snapshot: Snapshot) -> api.MarketView:
+    async def build_view(snapshot: Snapshot) -> api.MarketView:
         """Return the market view without accounts; each order carries its account's need."""
-        if len(costs.gas(snapshot)) < len(parts.watchers):
+        if len(costs.gas(snapshot)) < len(node.watchers):
             await costs.refresh()
         gas = costs.gas(snapshot)
         view = market_view(setting, snapshot, (), gas, costs.bonuses, 0, bytes(32))
         return msgspec.structs.replace(view, accounts=())
 
     auction.filler = Filler(
-        parts.network,
-        parts.parameters,
-        parts.executor.up_to(Mode(config.mode_of(KIND))),
-        parts.watchers,
-        configured_policy(parts, config, KIND, ORDERS),
-        show,
+        node.network,
+        node.parameters,
+        node.executor.up_to(Mode(config.mode_of(KIND))),
+        node.watchers,
+        configured_policy(node, config, KIND, ORDERS),
+        build_view,
         account,
         me,
         len(setting.members),
-        parts.metrics,
+        node.metrics,
         auction.bidder,
     )
     return auction.filler
@@ -61,4 +61,4 @@ def filler_of(
 def share_funds(filler: Filler | None, routing: RoutingRunner | None) -> None:
     """Show the filler the routing policy's lanes, and the tokens that it is about to send."""
     if filler is not None and routing is not None:
-        filler.spoken_for, filler.lanes = routing.follower.leaving, lambda: routing.quotes
+        filler.reserved_elsewhere, filler.lanes = routing.tracker.leaving, lambda: routing.quotes

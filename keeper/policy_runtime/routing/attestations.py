@@ -11,7 +11,7 @@ from collections.abc import Mapping
 import structlog
 import trio
 
-from keeper.bridges.port import Proven, Stage, Transfer
+from keeper.bridges.port import AttestedBridge, Stage, Transfer
 from keeper.bridges.services import fetch_json, fetch_proof
 from keeper.bridges.shipments import Shipment
 from keeper.chain.port import Chain
@@ -42,7 +42,7 @@ class AttestedDeliveries:
         self.proven.pop(shipment, None)
         self.delays.pop(shipment, None)
 
-    async def advance(self, one: Shipment, bridge: Proven, stage: Stage) -> None:
+    async def advance(self, one: Shipment, bridge: AttestedBridge, stage: Stage) -> None:
         """Take a shipment's next step, unless one is running. `stage` is that at the heads."""
         if one.transfer is None or one.id in self._running:
             return
@@ -59,12 +59,12 @@ class AttestedDeliveries:
         finally:
             self._running.discard(one.id)
 
-    async def _deliver(self, one: Shipment, bridge: Proven) -> None:
+    async def _deliver(self, one: Shipment, bridge: AttestedBridge) -> None:
         if self._executor.mode is not Mode.LIVE:
             self.delays[one.id] = "it is attested, but only a live routing policy delivers it"
             return
         transfer = self.proven[one.id]
-        call = bridge.brought(transfer)
+        call = bridge.delivery_call(transfer)
         deadline = (await self._chains[call.chain].head()).timestamp + DELIVER.life_s
         key = keccak(b"attested" + one.id + deadline.to_bytes(8, "big"))
         intent = DELIVER.intent(

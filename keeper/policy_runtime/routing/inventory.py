@@ -9,7 +9,7 @@ from typing import Any
 
 import structlog
 
-from keeper.bridges.limits import AssetPrice, Quoted
+from keeper.bridges.limits import AssetPrice, QuotedLane
 from keeper.bridges.port import Bridge, Crossing
 from keeper.bridges.shipments import Place, PlaceInventory
 from keeper.common.units import ChainId, ceil_div, symbol_text
@@ -31,15 +31,15 @@ def own_lanes(network: NetworkSpec, bridges: Sequence[Bridge]) -> list[tuple[Bri
     for bridge in bridges:
         for crossing in bridge.crossings():
             ends = [known.get((chain, crossing.asset)) for chain in _chains_of(crossing)]
-            here, there = ends
-            if here is None or there is None or here.decimals != there.decimals:
+            origin, destination = ends
+            if origin is None or destination is None or origin.decimals != destination.decimals:
                 why = "the network does not name its asset at both ends, in the same units"
-            elif (here.address, there.address) != bridge.tokens(crossing):
+            elif (origin.address, destination.address) != bridge.tokens(crossing):
                 why = "its token is not the network's"
             else:
                 found.append((bridge, crossing))
                 continue
-            log.warning("lane_not_used", bridge=bridge.name, why=why, **named(crossing))
+            log.warning("lane_not_used", bridge=bridge.name, why=why, **log_fields(crossing))
     return found
 
 
@@ -57,17 +57,17 @@ def _chains_of(crossing: Crossing) -> tuple[ChainId, ChainId]:
     return crossing.origin, crossing.destination
 
 
-def named(crossing: Crossing) -> dict[str, Any]:
+def log_fields(crossing: Crossing) -> dict[str, Any]:
     """Return a crossing's log fields."""
     asset = symbol_text(crossing.asset)
     return {"asset": asset, "origin": crossing.origin, "destination": crossing.destination}
 
 
-def stops(shown: api.MarketView) -> Callable[[Quoted], bool]:
+def stop_predicate(base_view: api.MarketView) -> Callable[[QuotedLane], bool]:
     """Return a predicate: whether a global, chain, class or lane breaker stops a lane."""
-    scopes = {row.scope for row in shown.breakers if row.level >= STOPPED}
+    scopes = {row.scope for row in base_view.breakers if row.level >= STOPPED}
 
-    def stopped(one: Quoted) -> bool:
+    def stopped(one: QuotedLane) -> bool:
         ends = {chain_scope(chain) for chain in _chains_of(one.crossing)}
         kind = class_scope(one.lane.security)
         return bool(scopes & {bytes(32), one.lane.bridge.ljust(32, b"\0"), kind, *ends})
@@ -75,7 +75,7 @@ def stops(shown: api.MarketView) -> Callable[[Quoted], bool]:
     return stopped
 
 
-def coin_cost(
+def native_cost(
     gas: api.Gas | None, price: AssetPrice | None, value: int, gas_units: int
 ) -> int | None:
     """Return a transfer's native token cost in the asset's unit, rounded up; None if unknown."""
@@ -97,8 +97,8 @@ def holding(place: Place, one: PlaceInventory, own: int | None) -> api.Holding:
     )
 
 
-def quote_row(one: Quoted, most: int) -> api.BridgeQuote:
-    """Return a lane's quote for the policy. `most` is its current capacity."""
+def quote_row(one: QuotedLane, capacity: int) -> api.BridgeQuote:
+    """Return a lane's quote for the policy. `capacity` is its current capacity."""
     lane = one.lane
     return api.BridgeQuote(
         lane.bridge,
@@ -110,8 +110,8 @@ def quote_row(one: Quoted, most: int) -> api.BridgeQuote:
         lane.p50_ms,
         lane.p95_ms,
         lane.security.value,
-        _wide(most),
-        min(one.coin_cost or 0, _MAX_INT64),
+        _wide(capacity),
+        min(one.native_cost or 0, _MAX_INT64),
     )
 
 

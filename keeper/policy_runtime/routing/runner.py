@@ -6,6 +6,9 @@
 
 The funds are those of the settlement account on every chain. Each round reads first and decides
 last, so that a decision reflects all earlier ones.
+
+A lane is one bridge for one asset in one direction, and a shipment is one transfer over it. An act
+is a policy's decision.
 """
 
 import time
@@ -16,13 +19,13 @@ import msgspec
 import structlog
 import trio
 
-from keeper.bridges.limits import AssetPrice, Board, Permit, Quoted, permit, room
+from keeper.bridges.limits import AssetPrice, Permit, QuotedLane, RoutingState, max_sendable, permit
 from keeper.bridges.port import Bridge, Crossing
 from keeper.bridges.reader import read_terms
 from keeper.bridges.settings import bridges_of
 from keeper.bridges.shipment_store import ShipmentStore
-from keeper.bridges.shipments import Place, Shipment, busy, stocks
-from keeper.bridges.statistics import LaneTraffic, lane_now, seen_of
+from keeper.bridges.shipments import Place, Shipment, busy_chains, inventories
+from keeper.bridges.statistics import LaneTraffic, current_lane, lane_history
 from keeper.chain.gas_estimates import CallKind
 from keeper.chain.port import Call, Chain
 from keeper.common.errors import RemoteFault
@@ -32,7 +35,7 @@ from keeper.policy_runtime.auction.market_view import ExecutionCosts, market_vie
 from keeper.policy_runtime.context import NodeContext
 from keeper.policy_runtime.loop import Decider, PolicyLoop, configured_policy
 from keeper.policy_runtime.routing import inventory
-from keeper.policy_runtime.routing.tracker import Look, ShipmentFollower
+from keeper.policy_runtime.routing.tracker import PollResult, ShipmentTracker
 from keeper.settings.config import Config
 from keeper.settings.network import NetworkSpec
 from keeper.settings.sections import RoutingLimits
@@ -66,10 +69,10 @@ class RoutingRunner(PolicyLoop):
         chains: Mapping[ChainId, Chain],
         bridges: Sequence[Bridge],
         policy: Decider,
-        show: Callable[[Snapshot], api.MarketView],
+        build_view: Callable[[Snapshot], api.MarketView],
         account: bytes,
         limits: RoutingLimits,
-        book: ShipmentStore,
+        store: ShipmentStore,
         promised: Callable[[], Mapping[Place, int]],
         traffic: LaneTraffic,
         metrics: Metrics,
@@ -85,10 +88,10 @@ class RoutingRunner(PolicyLoop):
             chains: all chains of the network.
             bridges: the configured bridges.
             policy: chooses the transfers.
-            show: builds a market view from a snapshot; funds and lanes are added here.
+            build_view: builds a market view from a snapshot; funds and lanes are added here.
             account: the address that holds the funds on every chain.
             limits: the operator's limits.
-            book: stores the shipments.
+            store: stores the shipments.
             promised: returns what other components are about to spend from the same account.
             traffic: the relayer's lane statistics.
             metrics: the metrics registry.
@@ -97,7 +100,7 @@ class RoutingRunner(PolicyLoop):
         """
         super().__init__(policy, round_s)
         self._executor, self._chains = executor, chains
-        self._show, self._account, self._limits = show, account, limits
+        self._build_view, self._account, self._limits = build_view, account, limits
         self._promised, self._traffic = promised, traffic
         self._clock = clock
         self._lanes = tuple(inventory.own_lanes(network, bridges))
@@ -112,8 +115,8 @@ class RoutingRunner(PolicyLoop):
             )
         }
         self._decimals = inventory.decimals_of(network, tokens)
-        self.follower = ShipmentFollower(
-            executor, chains, bridges, account, limits, book, tokens, metrics
+        self.tracker = ShipmentTracker(
+            executor, chains, bridges, account, limits, store, tokens, metrics
         )
         self.quotes: tuple[api.BridgeQuote, ...] = ()
         """The lanes of the latest round. The filler prices the way back with them."""
@@ -126,109 +129,122 @@ class RoutingRunner(PolicyLoop):
     async def _poll(self, nursery: trio.Nursery) -> None:
         await self._track(int(self._clock() * 1000), nursery)
 
-    async def _track(self, now_ms: int, nursery: trio.Nursery) -> Look:
+    async def _track(self, now_ms: int, nursery: trio.Nursery) -> PollResult:
         """Read the open shipments and the balances, and start the deliveries that are due."""
-        look = await self.follower.look(now_ms)
-        self.follower.deliver(look, nursery)
-        return look
+        poll = await self.tracker.poll(now_ms)
+        self.tracker.deliver(poll, nursery)
+        return poll
 
     async def _round(self, snapshot: Snapshot, nursery: trio.Nursery) -> None:
         now_ms = int(self._clock() * 1000)
-        look = await self._track(now_ms, nursery)
+        poll = await self._track(now_ms, nursery)
         if self._executor.mode is Mode.OFF:
             return
         snapshot = self._newest or snapshot  # a newer view may have stopped a lane meanwhile
-        shown = self._show(snapshot)
-        prices = self._prices(shown)
-        quotes = await self._quotes(shown, prices, look, now_ms)
-        stopped = inventory.stops(shown)
-        board = self._board(prices, quotes, look, stopped, now_ms)
-        view = self._view(shown, board, look)
+        base_view = self._build_view(snapshot)
+        prices = self._prices(base_view)
+        quotes = await self._quotes(base_view, prices, poll, now_ms)
+        stopped = inventory.stop_predicate(base_view)
+        state = self._routing_state(prices, quotes, poll, stopped, now_ms)
+        view = self._view(base_view, state, poll)
         self.quotes = view.bridges
         outcome = await self._policy.decide(view)
         refused, unsent = set[bytes](), set[bytes]()
         acts = [decision for decision in outcome.decisions if isinstance(decision, api.Act)]
         for act in acts[:MAX_ACTS]:
-            board = self._board(prices, quotes, look, stopped, now_ms)
-            found = self._judged(board, shown.view, act)
-            if isinstance(found, Permit) and self._executor.mode is Mode.LIVE:
-                await self.follower.begin(found.shipment)
-                nursery.start_soon(self._send, found)
-            elif isinstance(found, Permit):
+            state = self._routing_state(prices, quotes, poll, stopped, now_ms)
+            approval = self._check_act(state, base_view.view, act)
+            if isinstance(approval, Permit) and self._executor.mode is Mode.LIVE:
+                await self.tracker.begin(approval.shipment)
+                nursery.start_soon(self._send, approval)
+            elif isinstance(approval, Permit):
                 unsent.add(act.task)
                 if act.task not in self._unsent:
-                    await self._rehearse(found)
+                    await self._log_unsent(approval)
             else:
                 refused.add(act.task)
                 self._refused.inc()
                 if act.task not in self._refused_tasks:
-                    log.warning("routing_act_refused", task=act.task.hex()[:128], error=found)
+                    log.warning("routing_act_refused", task=act.task.hex()[:128], error=approval)
         self._refused_tasks, self._unsent = refused, unsent
 
     # the policy's view, and the state against which its acts are validated
 
     async def _quotes(
-        self, shown: api.MarketView, prices: Mapping[bytes, AssetPrice], look: Look, now_ms: int
-    ) -> dict[tuple[bytes, Crossing], Quoted]:
+        self,
+        base_view: api.MarketView,
+        prices: Mapping[bytes, AssetPrice],
+        poll: PollResult,
+        now_ms: int,
+    ) -> dict[tuple[bytes, Crossing], QuotedLane]:
         """Return the current terms of every lane that could be read."""
         found = {}
-        gas = {row.chain: row for row in shown.gas}
+        gas = {row.chain: row for row in base_view.gas}
         known: dict[tuple[bytes, Crossing], list[Shipment]] = {}
-        for shipment in self.follower.shipments:
+        for shipment in self.tracker.shipments:
             known.setdefault((shipment.bridge, shipment.crossing), []).append(shipment)
-        all_terms = await read_terms(self._chains, self._lanes, look.finals)
+        all_terms = await read_terms(self._chains, self._lanes, poll.finals)
         for (bridge, crossing), terms in zip(self._lanes, all_terms, strict=True):
             if terms is None:
                 continue
-            address, heard = bridge.address(crossing), self._traffic.of(bridge.name, crossing)
-            seen = seen_of(known.get((address, crossing), ()), terms, heard, now_ms)
-            coin = inventory.coin_cost(
+            address, other_latencies = (
+                bridge.address(crossing),
+                self._traffic.latencies_of(bridge.name, crossing),
+            )
+            history = lane_history(
+                known.get((address, crossing), ()), terms, other_latencies, now_ms
+            )
+            native_cost = inventory.native_cost(
                 gas.get(crossing.origin),
                 prices.get(crossing.asset),
                 terms.value,
                 self._executor.gas.with_approval(crossing.origin, CallKind.BRIDGE_SEND, address),
             )
-            lane = lane_now(bridge, crossing, terms, seen)
-            doubt = self.follower.doubt(bridge)
-            found[address, crossing] = Quoted(bridge, crossing, lane, terms, coin, doubt)
+            lane = current_lane(bridge, crossing, terms, history)
+            problem = self.tracker.known_problem(bridge)
+            found[address, crossing] = QuotedLane(
+                bridge, crossing, lane, terms, native_cost, problem
+            )
         return found
 
-    def _prices(self, shown: api.MarketView) -> dict[bytes, AssetPrice]:
+    def _prices(self, base_view: api.MarketView) -> dict[bytes, AssetPrice]:
         """Return the prices of assets whose token decimals match the price's decimals."""
         return {
             row.market: AssetPrice(row.price, row.decimals)
-            for row in shown.prices
+            for row in base_view.prices
             if self._decimals.get(row.market) == row.decimals
         }
 
-    def _view(self, shown: api.MarketView, board: Board, look: Look) -> api.MarketView:
-        rows = stocks(look.balances, board.known, look.facts, self._promised())
-        own = self.follower.news(look)
+    def _view(
+        self, base_view: api.MarketView, state: RoutingState, poll: PollResult
+    ) -> api.MarketView:
+        rows = inventories(poll.balances, state.shipments, poll.observations, self._promised())
+        own = self.tracker.balance_changes_since(poll)
         return msgspec.structs.replace(
-            shown,
+            base_view,
             accounts=(),
             inventory=tuple(
                 inventory.holding(place, one, None if own is None else own.get(place, 0))
                 for place, one in rows.items()
             ),
             bridges=tuple(
-                inventory.quote_row(one, room(board, one))
-                for _, one in sorted(board.quotes.items(), key=lambda item: item[0])
-                if one.usable and not board.stopped(one)
+                inventory.quote_row(one, max_sendable(state, one))
+                for _, one in sorted(state.quotes.items(), key=lambda item: item[0])
+                if one.usable and not state.is_stopped(one)
             ),
         )
 
-    def _board(
+    def _routing_state(
         self,
         prices: Mapping[bytes, AssetPrice],
-        quotes: Mapping[tuple[bytes, Crossing], Quoted],
-        look: Look,
-        stopped: Callable[[Quoted], bool],
+        quotes: Mapping[tuple[bytes, Crossing], QuotedLane],
+        poll: PollResult,
+        stopped: Callable[[QuotedLane], bool],
         now_ms: int,
-    ) -> Board:
-        known = self.follower.shipments
-        rows = stocks(look.balances, known, look.facts, self._promised())
-        return Board(
+    ) -> RoutingState:
+        known = self.tracker.shipments
+        rows = inventories(poll.balances, known, poll.observations, self._promised())
+        return RoutingState(
             self._limits,
             self._account,
             now_ms,
@@ -236,17 +252,17 @@ class RoutingRunner(PolicyLoop):
             quotes,
             prices,
             known,
-            busy(known, look.facts),
+            busy_chains(known, poll.observations),
             stopped,
-            {chain: ref.number for chain, ref in look.finals.items()},
+            {chain: ref.number for chain, ref in poll.finals.items()},
         )
 
-    def _judged(self, board: Board, view: int, act: api.Act) -> Permit | str:
+    def _check_act(self, state: RoutingState, view: int, act: api.Act) -> Permit | str:
         try:
             steps = plan_of(view, act).steps
         except ValueError as error:
             return f"its steps are no plan: {error}"
-        return permit(board, act.task, steps, act.ttl_ms, act.why)
+        return permit(state, act.task, steps, act.ttl_ms, act.why)
 
     def status(self) -> dict[str, Any]:
         """Return the routing section of the status."""
@@ -254,23 +270,23 @@ class RoutingRunner(PolicyLoop):
             "account": self._account,
             "lanes": len(self._lanes),
             "refused": len(self._refused_tasks),
-            "shipments": self.follower.status(int(self._clock() * 1000)),
+            "shipments": self.tracker.status(int(self._clock() * 1000)),
         }
 
     # sending
 
-    async def _rehearse(self, found: Permit) -> None:
+    async def _log_unsent(self, found: Permit) -> None:
         """Log a transfer that is not sent. In dry mode, also simulate its first call."""
         one, mode, result = found.shipment, self._executor.mode, "recorded"
         if mode is Mode.DRY:
             first = found.sends[0]
             call = Call(first.to, first.data, self._account, first.value)
             try:
-                ran = await self._chains[first.chain].simulate(call)
-                result = "rehearsed" if ran.ok else f"would revert: {ran.reason}"
+                simulation = await self._chains[first.chain].simulate(call)
+                result = "rehearsed" if simulation.ok else f"would revert: {simulation.reason}"
             except RemoteFault as fault:
                 result = str(fault)
-        where = inventory.named(one.crossing)
+        where = inventory.log_fields(one.crossing)
         log.info(
             "routing_not_sent", mode=mode.value, result=result, amount=one.amount, why=one.why,
             **where,
@@ -302,11 +318,11 @@ class RoutingRunner(PolicyLoop):
         except RemoteFault as fault:
             log.warning("shipment_not_sent", shipment=one.id.hex(), error=str(fault))
         finally:
-            self.follower.handed_over(one)
+            self.tracker.handed_over(one)
 
 
 def routing_of(
-    parts: NodeContext,
+    node: NodeContext,
     config: Config,
     setting: Setting,
     costs: ExecutionCosts,
@@ -321,24 +337,24 @@ def routing_of(
     """
     if KIND not in config.policies:
         return None
-    bridges = bridges_of(config.bridges, parts.network.id, str(config.home / "keeper.toml"))
+    bridges = bridges_of(config.bridges, node.network.id, str(config.home / "keeper.toml"))
 
-    def show(snapshot: Snapshot) -> api.MarketView:
+    def build_view(snapshot: Snapshot) -> api.MarketView:
         """Return the market view without accounts, which routing does not use."""
         gas = costs.gas(snapshot)
         return market_view(setting, snapshot, (), gas, costs.bonuses, 0, bytes(32))
 
     return RoutingRunner(
-        parts.network,
-        parts.executor.up_to(Mode(config.mode_of(KIND))),
-        {chain: watcher.chain for chain, watcher in parts.watchers.items()},
+        node.network,
+        node.executor.up_to(Mode(config.mode_of(KIND))),
+        {chain: watcher.chain for chain, watcher in node.watchers.items()},
         bridges,
-        configured_policy(parts, config, KIND, "funds"),
-        show,
-        account_of(parts.keys, SenderRole.SETTLEMENT),
+        configured_policy(node, config, KIND, "funds"),
+        build_view,
+        account_of(node.keys, SenderRole.SETTLEMENT),
         config.routing,
-        ShipmentStore(parts.store),
+        ShipmentStore(node.store),
         promised,
         traffic,
-        parts.metrics,
+        node.metrics,
     )

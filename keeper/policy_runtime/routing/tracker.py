@@ -1,13 +1,15 @@
 """Track this keeper's bridge transfers: poll them all, store their state changes, and report.
 
     executor's tasks ─▶ receipts ─▶ the bridges' send events ──┐
-    latest heads ─▶ balances, stages ──────────────────────────┼─▶ Facts ─▶ advance ─▶ disk
+    latest heads ─▶ balances, stages ──────────────────────────┼─▶ observation ─▶ advance ─▶ disk
     finalized blocks ─▶ stages ─▶ logs that prove the delivery ┘
 
 Balances and stages are read at the same blocks, so funds never count both as held and as in
 transit.
 A bridge's report of a delivery counts only with the token's own transfer log. An unreachable chain
 yields no update and does not affect the others.
+
+A shipment is one transfer of the keeper's own funds. Its stage is its progress at the bridge.
 """
 
 from collections.abc import Mapping, Sequence
@@ -18,18 +20,18 @@ from typing import Any
 import structlog
 import trio
 
-from keeper.bridges.port import Bridge, BridgeRead, Proven, Stage, Transfer
+from keeper.bridges.port import AttestedBridge, Bridge, BridgeRead, Stage, Transfer
 from keeper.bridges.reader import read_all, read_heads
 from keeper.bridges.shipment_store import ShipmentStore
 from keeper.bridges.shipments import (
-    NOTHING,
+    NO_OBSERVATION,
     Place,
     Shipment,
-    ShipmentFacts,
+    ShipmentObservation,
     ShipmentState,
     advance,
+    balance_changes,
     delay_reason,
-    effects,
     transfer_of,
 )
 from keeper.chain.port import BlockRef, Call, Chain, Level, Receipt
@@ -53,24 +55,24 @@ within milliseconds, even if the sender was cancelled.
 """
 SEARCH_MS, MAX_SEARCH_MS = 5_000, 600_000
 """The first and the longest pause after a log search without a delivery; it doubles each time."""
-SHOWN = 20
+MAX_STATUS_ROWS = 20
 """Shipments in the status."""
 
 
 @dataclass(frozen=True, slots=True)
-class Look:
+class PollResult:
     """The result of one poll.
 
     Args:
         heads, finals: the latest and the latest finalized block of each responding chain.
         balances: of own tokens at the heads.
-        facts: of open shipments, by id.
+        observations: of open shipments, by id.
     """
 
     heads: Mapping[ChainId, BlockRef]
     finals: Mapping[ChainId, BlockRef]
     balances: Mapping[Place, int]
-    facts: Mapping[bytes, ShipmentFacts]
+    observations: Mapping[bytes, ShipmentObservation]
 
 
 @dataclass(frozen=True, slots=True)
@@ -81,7 +83,7 @@ class _Mined:
     receipt: Receipt | None
 
 
-class ShipmentFollower:
+class ShipmentTracker:
     """All shipments of this keeper and their states.
 
     Args:
@@ -90,7 +92,7 @@ class ShipmentFollower:
         bridges: the configured bridges.
         account: the sender and receiver.
         limits: define when a shipment is late, and how long ended ones count.
-        book: stores the shipments.
+        store: stores the shipments.
         tokens: the token address for each own chain and asset.
         metrics: the metrics registry.
     """
@@ -102,24 +104,24 @@ class ShipmentFollower:
         bridges: Sequence[Bridge],
         account: bytes,
         limits: RoutingLimits,
-        book: ShipmentStore,
+        store: ShipmentStore,
         tokens: Mapping[Place, bytes],
         metrics: Metrics,
     ) -> None:
         self._executor, self._chains, self._account = executor, chains, account
-        self._limits, self._book, self._tokens = limits, book, tokens
+        self._limits, self._store, self._tokens = limits, store, tokens
         self._bridges = {
             (bridge.address(crossing), crossing): bridge
             for bridge in bridges
             for crossing in bridge.crossings()
         }
-        self._kept = {shipment.id: shipment for shipment in book.all()}
+        self._shipments = {shipment.id: shipment for shipment in store.all()}
         self._attested = AttestedDeliveries(executor, chains)
         self._sending: set[bytes] = set()
         self._watched: set[bytes] = set()
         self._written_off = False
         self._effects: dict[bytes, tuple[int, int]] | None = None
-        self._places: dict[bytes, int] = {}
+        self._delivery_blocks: dict[bytes, int] = {}
         self._searches: dict[bytes, tuple[int, int]] = {}
         self._errors: dict[bytes, str] = {}
         self._ended = metrics.counter(
@@ -134,12 +136,12 @@ class ShipmentFollower:
     @property
     def shipments(self) -> tuple[Shipment, ...]:
         """The stored shipments, in the order of their decisions."""
-        return tuple(self._kept.values())
+        return tuple(self._shipments.values())
 
     async def begin(self, one: Shipment) -> None:
         """Store a shipment. This must happen before any of its transactions is sent."""
-        await trio.to_thread.run_sync(self._book.put, one)
-        self._kept[one.id] = one
+        await trio.to_thread.run_sync(self._store.put, one)
+        self._shipments[one.id] = one
         self._sending.add(one.id)
         self._watched.add(one.id)
 
@@ -150,75 +152,83 @@ class ShipmentFollower:
     def leaving(self) -> dict[Place, int]:
         """Return the amounts that are about to leave but are still in the balances."""
         found: dict[Place, int] = {}
-        for shipment in self._kept.values():
+        for shipment in self._shipments.values():
             if shipment.open and shipment.left_ms == 0:
                 found[shipment.origin] = found.get(shipment.origin, 0) + shipment.amount
         return found
 
-    def doubt(self, bridge: Bridge) -> str:
+    def known_problem(self, bridge: Bridge) -> str:
         """Return why a bridge must not be used: a late or inconsistent transfer. Or "".
 
         Otherwise a bridge that fails to deliver would keep receiving funds.
         """
-        for shipment in self._kept.values():
-            if shipment.open and shipment.told and self._bridge(shipment) is bridge:
+        for shipment in self._shipments.values():
+            if shipment.open and shipment.warned and self._bridge(shipment) is bridge:
                 return f"shipment {shipment.id.hex()[:16]} over it is late, or not as it should be"
         return ""
 
-    def news(self, look: Look) -> dict[Place, int] | None:
+    def balance_changes_since(self, poll: PollResult) -> dict[Place, int] | None:
         """Return the net change that shipments caused per place since the last call.
 
         The first call returns None, because changes before this run are unknown.
         """
         before, found = self._effects, dict[Place, int]()
         now = {
-            shipment.id: effects(shipment, look.facts.get(shipment.id, NOTHING))
-            for shipment in self._kept.values()
+            shipment.id: balance_changes(
+                shipment, poll.observations.get(shipment.id, NO_OBSERVATION)
+            )
+            for shipment in self._shipments.values()
         }
         self._effects = now
         if before is None:
             return {} if self._written_off else None
         for name, (taken, brought) in now.items():
-            one, (was_taken, was_brought) = self._kept[name], before.get(name, (0, 0))
+            one, (was_taken, was_brought) = self._shipments[name], before.get(name, (0, 0))
             found[one.origin] = found.get(one.origin, 0) + was_taken - taken
             found[one.destination] = found.get(one.destination, 0) + brought - was_brought
         return found
 
-    def deliver(self, look: Look, nursery: trio.Nursery) -> None:
+    def deliver(self, poll: PollResult, nursery: trio.Nursery) -> None:
         """Start the next step of each shipment that its sender has to deliver."""
-        for one in self._kept.values():
-            if one.state is ShipmentState.SENT and isinstance(bridge := self._bridge(one), Proven):
-                stage = look.facts.get(one.id, NOTHING).newest
+        for one in self._shipments.values():
+            if one.state is ShipmentState.SENT and isinstance(
+                bridge := self._bridge(one), AttestedBridge
+            ):
+                stage = poll.facts.get(one.id, NO_OBSERVATION).newest
                 nursery.start_soon(self._attested.advance, one, bridge, stage)
 
     # polling
 
-    async def look(self, now_ms: int) -> Look:
+    async def poll(self, now_ms: int) -> PollResult:
         """Poll all shipments once, and store their changes."""
         heads = await read_heads(self._chains)
         finals = await read_heads(self._chains, Level.FINAL)
-        open_shipments = [shipment for shipment in self._kept.values() if shipment.open]
+        open_shipments = [shipment for shipment in self._shipments.values() if shipment.open]
         mined = {shipment.id: await self._mined(shipment) for shipment in open_shipments}
         transfers = {
             shipment.id: self._transfer(shipment, mined[shipment.id].receipt)
             for shipment in open_shipments
         }
-        newest, balances = await self._at(heads, open_shipments, transfers, self._tokens)
-        final, _ = await self._at(finals, open_shipments, transfers, {})
-        facts = {}
+        newest, balances = await self._read_at(heads, open_shipments, transfers, self._tokens)
+        final, _ = await self._read_at(finals, open_shipments, transfers, {})
+        observations = {}
         for shipment in open_shipments:
-            sent, there = transfers[shipment.id], shipment.crossing.destination
-            known = self._facts(shipment, mined[shipment.id], heads, now_ms)
-            known = replace(known, newest=newest[shipment.id], final=final[shipment.id])
-            if known.newest is Stage.ARRIVED:
-                shown = await self._shown(shipment, sent, heads.get(there), now_ms)
-                known = replace(known, newest=Stage.ARRIVED if shown else Stage.SENT)
-            if known.final is Stage.ARRIVED:
-                paid = await self._shown(shipment, sent, finals.get(there), now_ms)
+            sent, destination = transfers[shipment.id], shipment.crossing.destination
+            known = self._observe(shipment, mined[shipment.id], heads, now_ms)
+            known = replace(known, head_stage=newest[shipment.id], final_stage=final[shipment.id])
+            if known.head_stage is Stage.ARRIVED:
+                base_view = await self._is_delivery_proven(
+                    shipment, sent, heads.get(destination), now_ms
+                )
+                known = replace(known, head_stage=Stage.ARRIVED if base_view else Stage.SENT)
+            if known.final_stage is Stage.ARRIVED:
+                paid = await self._is_delivery_proven(
+                    shipment, sent, finals.get(destination), now_ms
+                )
                 known = replace(known, paid=paid)
-            facts[shipment.id] = known
-        await self._take(open_shipments, facts, transfers, now_ms)
-        return Look(heads, finals, balances, facts)
+            observations[shipment.id] = known
+        await self._apply(open_shipments, observations, transfers, now_ms)
+        return PollResult(heads, finals, balances, observations)
 
     async def _mined(self, one: Shipment) -> _Mined:
         """Get the executor's task and, until the transfer is known, the origin's receipt."""
@@ -232,20 +242,20 @@ class ShipmentFollower:
             return _Mined(task, None)
         return _Mined(task, next((receipt for receipt in receipts if receipt is not None), None))
 
-    def _facts(
+    def _observe(
         self, one: Shipment, mined: _Mined, heads: Mapping[ChainId, BlockRef], now_ms: int
-    ) -> ShipmentFacts:
+    ) -> ShipmentObservation:
         task, receipt, head = mined.task, mined.receipt, heads.get(one.crossing.origin)
         waiting = one.id in self._sending or now_ms - one.decided_ms < GRACE_MS
         if task is None:
-            return ShipmentFacts(planned=waiting)
+            return ShipmentObservation(planned=waiting)
         done = task.state is TaskState.FINAL and task.outcome.succeeded
         left = receipt is not None and receipt.succeeded
         if left and head is not None and receipt is not None:
             left = receipt.block.number <= head.number
-        return ShipmentFacts(
+        return ShipmentObservation(
             failed=not task.open and not task.outcome.succeeded,
-            closed=done,
+            succeeded=done,
             left=left,
             receipt=receipt,
         )
@@ -262,7 +272,7 @@ class ShipmentFollower:
     def _bridge(self, one: Shipment) -> Bridge | None:
         return self._bridges.get((one.bridge, one.crossing))
 
-    async def _at(
+    async def _read_at(
         self,
         heads: Mapping[ChainId, BlockRef],
         open_shipments: Sequence[Shipment],
@@ -295,7 +305,7 @@ class ShipmentFollower:
                 stages[one.id] = bridge.stage(transfer, known)
         return stages, balances
 
-    async def _shown(
+    async def _is_delivery_proven(
         self, one: Shipment, transfer: Transfer | None, last: BlockRef | None, now_ms: int
     ) -> bool | None:
         """Return whether the logs up to a block prove a delivery; None if that is unknown.
@@ -306,15 +316,18 @@ class ShipmentFollower:
         bridge = self._bridge(one)
         if bridge is None or transfer is None or last is None:
             return None
-        place, (due_ms, pause_ms) = self._places.get(one.id), self._searches.get(one.id, (0, 0))
-        if place is not None and place > last.number:
+        block, (due_ms, pause_ms) = (
+            self._delivery_blocks.get(one.id),
+            self._searches.get(one.id, (0, 0)),
+        )
+        if block is not None and block > last.number:
             return None
-        if place is None and now_ms < due_ms:
+        if block is None and now_ms < due_ms:
             return False
-        first = BlockNumber(one.first if place is None else place)
+        first = BlockNumber(one.first_block if block is None else block)
         chain, found, receipt = self._chains[last.chain], None, None
         try:
-            logs = await chain.history(bridge.witnesses(transfer), first, last)
+            logs = await chain.history(bridge.delivery_contracts(transfer), first, last)
             with suppress(ValueError, IndexError):  # logs that its contract does not emit
                 found = bridge.delivery(transfer, logs)
             if found is not None:
@@ -323,56 +336,58 @@ class ShipmentFollower:
             log.debug("chain_not_read", chain=last.chain, error=str(fault))
             return None
         coin = last.chain, bridge.tokens(one.crossing)[1]
-        came = net_flows([receipt] if receipt else [], self._account).get(coin, 0)
-        paid = came >= transfer.amount
+        received = net_flows([receipt] if receipt else [], self._account).get(coin, 0)
+        paid = received >= transfer.amount
         if found is not None and paid:
-            self._places[one.id] = found.block.number
-        elif self._places.pop(one.id, None) is None:  # never found, as opposed to reorged out
+            self._delivery_blocks[one.id] = found.block.number
+        elif (
+            self._delivery_blocks.pop(one.id, None) is None
+        ):  # never found, as opposed to reorged out
             pause_ms = min(max(2 * pause_ms, SEARCH_MS), MAX_SEARCH_MS)
             self._searches[one.id] = now_ms + pause_ms, pause_ms
         return found is not None and paid
 
     # state changes
 
-    async def _take(
+    async def _apply(
         self,
         open_shipments: Sequence[Shipment],
-        facts: Mapping[bytes, ShipmentFacts],
+        observations: Mapping[bytes, ShipmentObservation],
         transfers: Mapping[bytes, Transfer | None],
         now_ms: int,
     ) -> None:
         changed = [
             replace(shipment, ended_ms=now_ms)
-            for shipment in self._kept.values()
+            for shipment in self._shipments.values()
             if shipment.state is ShipmentState.FORGOTTEN and shipment.ended_ms == 0
         ]
         self._written_off |= bool(changed)  # what was in flight has not arrived
         errors = dict[bytes, str]()
         for shipment in open_shipments:
-            after = advance(shipment, facts[shipment.id], transfers[shipment.id], now_ms)
-            text = self._delay_reason(after, facts[shipment.id], now_ms)
+            after = advance(shipment, observations[shipment.id], transfers[shipment.id], now_ms)
+            text = self._delay_reason(after, observations[shipment.id], now_ms)
             if text:
                 errors[shipment.id] = text
-            if text and not after.told:
-                log.warning("shipment_late", trouble=text, **_named(after))
-                after = replace(after, told=True)
+            if text and not after.warned:
+                log.warning("shipment_late", trouble=text, **_log_fields(after))
+                after = replace(after, warned=True)
             if not after.open:
-                after = replace(after, timed=shipment.id in self._watched)
+                after = replace(after, latency_measured=shipment.id in self._watched)
                 self._log_end(after)
             if after != shipment:
                 changed.append(after)
         if changed:
-            await trio.to_thread.run_sync(lambda: self._book.put(*changed))
-            self._kept |= {shipment.id: shipment for shipment in changed}
+            await trio.to_thread.run_sync(lambda: self._store.put(*changed))
+            self._shipments |= {shipment.id: shipment for shipment in changed}
             self._forget(now_ms)
         self._errors = errors
-        self._open.set(sum(shipment.open for shipment in self._kept.values()))
+        self._open.set(sum(shipment.open for shipment in self._shipments.values()))
         self._late.set(len(errors))
 
-    def _delay_reason(self, one: Shipment, facts: ShipmentFacts, now_ms: int) -> str:
+    def _delay_reason(self, one: Shipment, observations: ShipmentObservation, now_ms: int) -> str:
         if one.open and self._bridge(one) is None:
             return "its bridge is no longer configured, so it is not tracked"
-        text = delay_reason(one, facts, now_ms, self._limits.late_after)
+        text = delay_reason(one, observations, now_ms, self._limits.late_after)
         delay = self._attested.delays.get(one.id)
         return f"{text}; {delay}" if text and delay else text
 
@@ -380,24 +395,26 @@ class ShipmentFollower:
         """Log and count the end of a shipment."""
         for held in (self._watched, self._sending):
             held.discard(one.id)
-        self._places.pop(one.id, None)
+        self._delivery_blocks.pop(one.id, None)
         self._searches.pop(one.id, None)
         self._attested.forget(one.id)
         self._ended.labels(one.state.value).inc()
-        say = log.info if one.state is ShipmentState.ARRIVED else log.warning
-        say("shipment", state=one.state.value, **_named(one))
+        emit = log.info if one.state is ShipmentState.ARRIVED else log.warning
+        emit("shipment", state=one.state.value, **_log_fields(one))
 
     def _forget(self, now_ms: int) -> None:
         """Delete shipments that neither the limit window nor the lane statistics need."""
-        if self._book.forget(now_ms - self._limits.window_s * 1000):
-            self._kept = {shipment.id: shipment for shipment in self._book.all()}
+        if self._store.forget(now_ms - self._limits.window_s * 1000):
+            self._shipments = {shipment.id: shipment for shipment in self._store.all()}
 
     def status(self, now_ms: int) -> list[dict[str, Any]]:
         """Return the open shipments and the most recently ended ones."""
-        rows = sorted(self._kept.values(), key=lambda one: (one.open, one.decided_ms))[-SHOWN:]
+        rows = sorted(self._shipments.values(), key=lambda one: (one.open, one.decided_ms))[
+            -MAX_STATUS_ROWS:
+        ]
         return [
             {
-                **_named(row),
+                **_log_fields(row),
                 "state": row.state.value,
                 "age_s": (now_ms - row.decided_ms) // 1000 if row.open else None,
                 "trouble": self._errors.get(row.id, ""),
@@ -406,6 +423,6 @@ class ShipmentFollower:
         ]
 
 
-def _named(one: Shipment) -> dict[str, Any]:
-    route = inventory.named(one.crossing)
+def _log_fields(one: Shipment) -> dict[str, Any]:
+    route = inventory.log_fields(one.crossing)
     return {"shipment": one.id.hex(), **route, "amount": one.amount, "why": one.why}

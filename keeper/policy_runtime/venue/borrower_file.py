@@ -49,11 +49,11 @@ def parse(text: str, *, with_markets: bool) -> tuple[list[bytes], ListSource | N
         values = [bytes.fromhex(digits) for digits in _HEX.findall(content)]
         ids = [value for value in values if len(value) == 32]
         addresses = [value for value in values if len(value) == 20]
-        parts = [*ids[:1], *addresses][:2]
+        node = [*ids[:1], *addresses][:2]
         if addresses and not with_markets:
             keys.update(dict.fromkeys(addresses))
-        elif len(parts) == 2:
-            keys[b"".join(parts)] = None
+        elif len(node) == 2:
+            keys[b"".join(node)] = None
         elif "0x" in content or (keys and content.strip(" \t,;\"'")):
             wanted = "a market id and an address" if with_markets else "an address"
             raise ValueError(f"line {number} does not hold {wanted}: {line[:80]!r}")

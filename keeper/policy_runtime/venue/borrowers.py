@@ -10,9 +10,9 @@ from collections.abc import Collection, Iterable, Iterator
 from keeper.common.store import Store
 from keeper.venues.port import Near
 
-SLICE = 250
+ROTATION_SIZE = 250
 """Healthy accounts read in one block."""
-FRESH = 1_000
+MAX_UNREAD = 1_000
 """Accounts not read since the start that are read in addition."""
 MAX_NEAR = 2_000
 """Accounts near liquidation that are read in every block; the largest debts come first."""
@@ -35,7 +35,7 @@ class BorrowerSet:
         held = store.read("SELECT block FROM desk_scanned WHERE venue = ?", (venue,))
         self.scanned: int = held[0][0] if held else first_block - 1
         self._near: dict[bytes, int] = {}
-        self._turn = self._seen = self._shown = 0
+        self._rotation = self._read_count = self._batch_end = 0
 
     def __len__(self) -> int:
         return len(self._borrowers)
@@ -75,18 +75,21 @@ class BorrowerSet:
         self._known.difference_update(keys)
         self._borrowers = [user for user in self._borrowers if user in self._known]
 
-    def look(self) -> list[bytes]:
+    def next_batch(self) -> list[bytes]:
         """Return the users to read in this block, sorted."""
-        first, self._shown = self._seen, min(self._seen + FRESH, len(self._borrowers))
-        size = min(SLICE, first)
-        chosen = {self._borrowers[(self._turn + at) % first] for at in range(size)}
-        self._turn = (self._turn + size) % first if first else 0
-        return sorted(chosen.union(self._borrowers[first : self._shown], self._near))
+        first, self._batch_end = (
+            self._read_count,
+            min(self._read_count + MAX_UNREAD, len(self._borrowers)),
+        )
+        size = min(ROTATION_SIZE, first)
+        chosen = {self._borrowers[(self._rotation + at) % first] for at in range(size)}
+        self._rotation = (self._rotation + size) % first if first else 0
+        return sorted(chosen.union(self._borrowers[first : self._batch_end], self._near))
 
-    def note(self, looked: Iterable[bytes], near: Iterable[Near]) -> None:
+    def record_near(self, read_users: Iterable[bytes], near: Iterable[Near]) -> None:
         """Record which of the users that were read are near liquidation."""
-        self._seen = self._shown
-        for user in looked:
+        self._read_count = self._batch_end
+        for user in read_users:
             self._near.pop(user, None)
         self._near |= {one.user: one.owed for one in near}
         if len(self._near) > MAX_NEAR:

@@ -2,6 +2,8 @@
 
 An act that uses a flash loan is independent of all others. Acts that spend the keeper's own funds,
 and the approvals that they need, hold the chain's lock, because all venues share one account.
+
+An act is a policy's decision to liquidate one position, with the sale of its collateral.
 """
 
 from collections import Counter
@@ -27,7 +29,7 @@ from keeper.policy_runtime.venue.execution import (
     fee_cap_of,
     native_price_of,
 )
-from keeper.policy_runtime.venue.limits import judged, most_profit
+from keeper.policy_runtime.venue.limits import check_acts, max_profit
 from keeper.policy_runtime.venue.scoreboard import Scoreboard
 from keeper.policy_runtime.venue.services import RunnerServices
 from keeper.transactions.request import Intent, Mode, SenderRole, Status
@@ -76,7 +78,7 @@ class ActDispatcher:
         self._report, self._scoreboard = report, scoreboard
         self._live = services.executor.mode is Mode.LIVE
         self._store = ActStore(services.store, name)
-        self._unfinished = {begun.act.task: begun for begun in self._store.open()}
+        self._unfinished = {started.act.task: started for started in self._store.open()}
         """Acts that a crash, an RPC fault or a failed sale left open."""
         self._running: dict[bytes, _Running] = {}
         self._mined_at: dict[bytes, int] = {}
@@ -87,7 +89,7 @@ class ActDispatcher:
         self._approved: set[tuple[bytes, bytes, int]] = set()
         self.ended: Counter[str] = Counter()
         self.predicted = self.realised = self.kept = 0
-        self.doubt = ""
+        self.caveat = ""
         self._acts_total = services.metrics.counter(
             "keeper_desk_acts_total",
             "Acts on venues outside the network, by how they ended.",
@@ -121,16 +123,18 @@ class ActDispatcher:
         for skip in decisions:
             if isinstance(skip, Skip) and skip.task in tasks:
                 self._decided(tasks[skip.task].account, view.view, 0, skip.why)
-        lock = self._services.turns[self._venue.chain.id]
+        lock = self._services.spending_locks[self._venue.chain.id]
         can_spend = not lock.locked()
         funded = [
             b for b in self._unfinished.values() if can_spend and b.act.task not in self._running
         ]
-        for begun in funded:  # a call that may be pending blocks its account; a late sale does not
-            is_single = self._store.built(begun.act.task, WHOLE) is not None
-            account = dict(begun.act.steps[0].blobs).get("account", b"") if is_single else b""
-            self._running[begun.act.task] = _Running(account, trio.current_time())
-        for act, fault in sorted(judged(view, decisions), key=lambda each: -each[0].profit):
+        for (
+            started
+        ) in funded:  # a call that may be pending blocks its account; a late sale does not
+            is_single = self._store.stored_call(started.act.task, WHOLE) is not None
+            account = dict(started.act.steps[0].blobs).get("account", b"") if is_single else b""
+            self._running[started.act.task] = _Running(account, trio.current_time())
+        for act, fault in sorted(check_acts(view, decisions), key=lambda each: -each[0].profit):
             if fault:
                 self._refuse(act, fault)
                 continue
@@ -139,13 +143,13 @@ class ActDispatcher:
             if not self._is_new(act, task.account) or not (uses_loan or can_spend):
                 continue
             self._decided(task.account, view.view, act.profit)
-            cap = fee_cap_of(most_profit(view, act), native_price_of(self._venue))
-            begun = StartedAct(act, view.view, cap, head.timestamp)
+            cap = fee_cap_of(max_profit(view, act), native_price_of(self._venue))
+            started = StartedAct(act, view.view, cap, head.timestamp)
             self._running[act.task] = _Running(task.account, trio.current_time())
             if uses_loan:
-                nursery.start_soon(self._act, begun)
+                nursery.start_soon(self._act, started)
             else:
-                funded.append(begun)
+                funded.append(started)
         missing = self._missing_allowances() if self._live and can_spend else []
         if funded or missing:
             nursery.start_soon(self._spend, lock, funded, missing, head)
@@ -172,16 +176,16 @@ class ActDispatcher:
                 await self._approve(allowances, head)
             except RemoteFault as fault:
                 self._report("allowance", str(fault))
-            for begun in acts:  # approvals take blocks, so a deadline starts from the head then
-                nursery.start_soon(self._act, replace(begun, now_s=0) if allowances else begun)
+            for started in acts:  # approvals take blocks, so a deadline starts from the head then
+                nursery.start_soon(self._act, replace(started, now_s=0) if allowances else started)
             if acts:
                 self._allowances.clear()
 
-    async def _act(self, begun: StartedAct) -> None:
-        services, task = self._services, begun.act.task
+    async def _act(self, started: StartedAct) -> None:
+        services, task = self._services, started.act.task
         try:
             done = await execute(
-                services.executor, self._venue, begun, services.keeper, self._store
+                services.executor, self._venue, started, services.keeper, self._store
             )
         except (RemoteFault, UnsoldCollateral) as fault:
             self._report("act", str(fault))
@@ -189,12 +193,12 @@ class ActDispatcher:
                 self._unfinished = {each.act.task: each for each in self._store.open()}
         except ValueError as fault:  # the venue cannot turn a step into a call
             self._unfinished.pop(task, None)
-            self._decided(self._running[task].account, begun.view, 0, str(fault))
-            self._refuse(begun.act, str(fault))
+            self._decided(self._running[task].account, started.view, 0, str(fault))
+            self._refuse(started.act, str(fault))
         else:
             self._unfinished.pop(task, None)
             self._report("act", "")
-            self._finish(begun, done)
+            self._finish(started, done)
         finally:
             del self._running[task]
             if self._live:
@@ -205,13 +209,13 @@ class ActDispatcher:
         self._acts_total.labels(self._name, "refused").inc()
         log.warning("desk_act_refused", venue=self._name, task=act.task.hex(), error=fault)
 
-    def _finish(self, begun: StartedAct, done: ActResult) -> None:
-        account, self.doubt = self._running[done.task].account, done.doubt
+    def _finish(self, started: StartedAct, done: ActResult) -> None:
+        account, self.caveat = self._running[done.task].account, done.caveat
         if self._live and done.outcomes and done.outcomes[0].status is not Status.REFUSED:
-            self._mined_at[account] = max(done.outcomes[0].block, begun.view + 1)
+            self._mined_at[account] = max(done.outcomes[0].block, started.view + 1)
         if not self._live:
             self._remember(done.task)
-        self._decided(account, begun.view, done.predicted, done.failure)
+        self._decided(account, started.view, done.predicted, done.failure)
         if self._scoreboard is not None:
             self._scoreboard.sent(receipt.transaction for receipt in done.receipts)
         status = done.outcomes[-1].status.value if done.outcomes else "refused"
@@ -229,13 +233,13 @@ class ActDispatcher:
             task=done.task.hex(),
             status=status,
             detail=done.outcomes[-1].detail if done.outcomes else "",
-            why=begun.act.why,
+            why=started.act.why,
             predicted=done.predicted,
             realised=done.realised if done.receipts else None,
             unpriced=[token.hex() for _, token in done.unpriced],
         )
         record, last = self._services.record, len(done.receipts) - 1
-        for at, (step, receipt) in enumerate(zip(begun.act.steps, done.receipts, strict=False)):
+        for at, (step, receipt) in enumerate(zip(started.act.steps, done.receipts, strict=False)):
             place = (done.task, step.id, int(receipt.block.chain), receipt.transaction)
             profits = (done.predicted, done.realised) if at == last else (0, 0)
             gas = receipt.gas_used, receipt.gas_price
@@ -285,7 +289,7 @@ class ActDispatcher:
         intent = Intent(
             key=keccak(token + data + head.ref.hash),
             chain=self._venue.chain.id,
-            lane=SenderRole.URGENT,
+            role=SenderRole.URGENT,
             to=token,
             data=data,
             deadline=head.timestamp + ALLOWANCE_S,

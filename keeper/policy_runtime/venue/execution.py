@@ -7,6 +7,9 @@ Each intent is stored before it is sent. After a crash the same intents go to th
 which recognises them, so nothing is done twice. A sale that fails stays open and is retried; seized
 collateral does not count as earned before it is sold. Earnings come from the receipts' transfers
 and fees, at the prices of the latest view.
+
+An act is a policy's decision to liquidate: a list of steps. An intent is a request to the
+transaction executor, identified by a key.
 """
 
 from collections.abc import Callable, Sequence
@@ -40,7 +43,7 @@ WHOLE = "whole"
 """The step name under which an act's single call is stored."""
 MICRO_PER_WEI = 10**20
 """wei · price (10**-8 USD) per µUSD: 10**18 · 10**8 / 10**6."""
-UNTRIED = "the endpoints cannot rehearse a contract that is not deployed yet"
+CANNOT_SIMULATE = "the endpoints cannot rehearse a contract that is not deployed yet"
 ESTIMATED = "the profit is the policy's estimate"
 
 
@@ -56,7 +59,7 @@ class ActResult:
         realised: from the receipts.
         unpriced: tokens that moved and have no price, so `realised` leaves them out.
         kept: whether it holds what it seized, as no sale was asked for.
-        doubt: why a mode that sends nothing could not confirm `predicted`, or an empty text.
+        caveat: why a mode that sends nothing could not confirm `predicted`, or an empty text.
         failure: why the simulation failed, or an empty text.
     """
 
@@ -67,7 +70,7 @@ class ActResult:
     realised: int
     unpriced: tuple[Coin, ...] = ()
     kept: bool = False
-    doubt: str = ""
+    caveat: str = ""
     failure: str = ""
 
     @property
@@ -81,7 +84,7 @@ class UnsoldCollateral(Exception):
 
 
 @dataclass(frozen=True, slots=True)
-class BuiltAct:
+class StoredCall:
     """A step's stored call; without an address it must be built again.
 
     Args:
@@ -132,13 +135,13 @@ class ActStore:
         self._encode = api.encoder().encode
         self._decode = api.decoder(Act)
 
-    def begin(self, begun: StartedAct) -> None:
+    def begin(self, started: StartedAct) -> None:
         """Store an act."""
-        body = msgpack.packb([self._encode(begun.act), begun.view, str(begun.fee_cap)])
+        body = msgpack.packb([self._encode(started.act), started.view, str(started.fee_cap)])
         with self._store.durable() as rows:
             rows.execute(
                 "INSERT OR REPLACE INTO desk_acts VALUES (?, ?, ?)",
-                (self._venue, begun.act.task, body),
+                (self._venue, started.act.task, body),
             )
 
     def open(self) -> list[StartedAct]:
@@ -150,14 +153,14 @@ class ActStore:
             found.append(StartedAct(self._decode(act), view, Wei(int(cap))))
         return found
 
-    def built(self, task: bytes, step: str) -> BuiltAct | None:
+    def stored_call(self, task: bytes, step: str) -> StoredCall | None:
         """Return a step's call, if one is stored."""
         rows = self._store.read(
             "SELECT body FROM desk_intents WHERE task = ? AND step = ?", (task, step)
         )
-        return BuiltAct(*msgpack.unpackb(rows[0][0])) if rows else None
+        return StoredCall(*msgpack.unpackb(rows[0][0])) if rows else None
 
-    def build(self, task: bytes, step: str, built: BuiltAct) -> None:
+    def store_call(self, task: bytes, step: str, built: StoredCall) -> None:
         """Store a step's call before it is submitted."""
         body = msgpack.packb([built.to, built.data, built.deadline, built.tries])
         with self._store.durable() as rows:
@@ -170,13 +173,13 @@ class ActStore:
             rows.execute("DELETE FROM desk_intents WHERE task = ?", (task,))
 
 
-def fee_cap_of(worth: int, coin_price: int) -> Wei:
+def fee_cap_of(value: int, native_price: int) -> Wei:
     """Return a step's fee cap in wei, given the act's µUSD before gas."""
-    return Wei(worth * MICRO_PER_WEI // coin_price) if coin_price > 0 else Wei(0)
+    return Wei(value * MICRO_PER_WEI // native_price) if native_price > 0 else Wei(0)
 
 
 async def execute(
-    executor: Executor, venue: Venue, begun: StartedAct, keeper: bytes, acts: ActStore
+    executor: Executor, venue: Venue, started: StartedAct, keeper: bytes, acts: ActStore
 ) -> ActResult:
     """Execute an act and return what it earned. The first step that fails ends it.
 
@@ -185,28 +188,28 @@ async def execute(
         UnsoldCollateral: what it seized is not sold yet; the act stays open.
         ValueError: the plan, or a step of it, is not one of this venue's; the act has ended.
     """
-    work = _Work(executor, venue, begun, keeper, acts)
+    work = _ActExecution(executor, venue, started, keeper, acts)
     try:
-        plan = begun.plan()
-        if acts.built(plan.task, WHOLE) is not None:  # continue after a crash
-            return await work.at_once(plan, None)
-        if acts.built(plan.task, plan.steps[0].id) is None:
-            whole = await whole_of(venue, plan.steps, keeper)
+        plan = started.plan()
+        if acts.stored_call(plan.task, WHOLE) is not None:  # continue after a crash
+            return await work.as_single_call(plan, None)
+        if acts.stored_call(plan.task, plan.steps[0].id) is None:
+            whole = await single_call_of(venue, plan.steps, keeper)
             if whole is not None:
-                return await work.at_once(plan, whole)
+                return await work.as_single_call(plan, whole)
         return await work.in_steps(plan)
     except ValueError:
-        acts.end(begun.act.task)
+        acts.end(started.act.task)
         raise
 
 
 @dataclass(frozen=True, slots=True)
-class _Work:
+class _ActExecution:
     """One act and what executing it needs."""
 
     executor: Executor
     venue: Venue
-    begun: StartedAct
+    started: StartedAct
     keeper: bytes
     acts: ActStore
 
@@ -214,10 +217,10 @@ class _Work:
     def _live(self) -> bool:
         return self.executor.mode is Mode.LIVE
 
-    async def at_once(self, plan: Plan, whole: Whole | None) -> ActResult:
+    async def as_single_call(self, plan: Plan, whole: Whole | None) -> ActResult:
         """Send all steps as one call: a new one, or with None the one that is stored."""
         if self._live:
-            self.acts.begin(self.begun)
+            self.acts.begin(self.started)
         code, simulations = b"" if whole is None else whole.code, list[tuple[Simulation, Fees]]()
         try:
             outcome = await self._submit(
@@ -225,58 +228,66 @@ class _Work:
                 WHOLE,
                 lambda _: whole.call if whole else None,
                 code,
-                lambda *ran: simulations.append(ran),
+                lambda *simulation: simulations.append(simulation),
             )
         except RemoteFault as fault:
             if not code:
                 raise
-            raise RemoteFault(fault.culprit, fault.reason, f"{UNTRIED} ({fault.detail})") from fault
-        result = ActResult(plan.task, (outcome,), (), self.begun.act.profit, 0)
+            raise RemoteFault(
+                fault.culprit, fault.reason, f"{CANNOT_SIMULATE} ({fault.detail})"
+            ) from fault
+        result = ActResult(plan.task, (outcome,), (), self.started.act.profit, 0)
         if whole is not None and outcome.status is Status.RECORDED:  # shadow mode simulates here
             try:
                 simulations.append(await self._simulate(whole))
             except RemoteFault as fault:
-                result = replace(result, doubt=f"{UNTRIED}: {ESTIMATED} ({fault})" if code else "")
+                result = replace(
+                    result, caveat=f"{CANNOT_SIMULATE}: {ESTIMATED} ({fault})" if code else ""
+                )
         if whole is not None and simulations:
-            result = self._simulated(result, plan, whole, *simulations[0])
+            result = self._with_simulation(result, plan, whole, *simulations[0])
         mined = outcome.status in (Status.SUCCEEDED, Status.REVERTED)  # a revert costs gas too
         receipts = [await self._receipt(outcome)] if mined else []
         if self._live:
             self.acts.end(plan.task)
-        return self._counted(result, receipts, kept=False)
+        return self._with_earnings(result, receipts, kept=False)
 
     async def _simulate(self, whole: Whole) -> tuple[Simulation, Fees]:
         chain, call = self.venue.chain, whole.call
-        ran = await chain.simulate(Read(call.to, call.data, self.keeper, code=whole.code))
-        return ran, await chain.fees()
+        simulation = await chain.simulate(Read(call.to, call.data, self.keeper, code=whole.code))
+        return simulation, await chain.fees()
 
-    def _simulated(
-        self, result: ActResult, plan: Plan, whole: Whole, ran: Simulation, fees: Fees
+    def _with_simulation(
+        self, result: ActResult, plan: Plan, whole: Whole, simulation: Simulation, fees: Fees
     ) -> ActResult:
         """Replace the policy's estimate with the profit that the simulation shows."""
-        if ran.ok and not ran.output:  # the endpoint ignored the state override
-            return replace(result, doubt=f"{UNTRIED}: {ESTIMATED}" if whole.code else "")
+        if simulation.ok and not simulation.output:  # the endpoint ignored the state override
+            return replace(result, caveat=f"{CANNOT_SIMULATE}: {ESTIMATED}" if whole.code else "")
         if isinstance(self.venue, IndexedVenue):
-            self.venue.note_simulation(plan.steps, whole.used(ran.gas) if ran.ok else None)
-        if not ran.ok:
-            failure = f"the simulated call fails: {ran.reason}"
-            return replace(
-                result, predicted=0, failure=failure, doubt="" if self._live else failure
+            self.venue.note_simulation(
+                plan.steps, whole.used(simulation.gas) if simulation.ok else None
             )
-        cost = (whole.used(ran.gas) * urgent_price(fees) + fees.data) * native_price_of(self.venue)
-        return replace(result, predicted=whole.gained(ran.output) - cost // MICRO_PER_WEI)
+        if not simulation.ok:
+            failure = f"the simulated call fails: {simulation.reason}"
+            return replace(
+                result, predicted=0, failure=failure, caveat="" if self._live else failure
+            )
+        cost = (whole.used(simulation.gas) * urgent_price(fees) + fees.data) * native_price_of(
+            self.venue
+        )
+        return replace(result, predicted=whole.gained(simulation.output) - cost // MICRO_PER_WEI)
 
     async def in_steps(self, plan: Plan) -> ActResult:
         """Do one step after another."""
-        if self._live and self.acts.built(plan.task, plan.steps[0].id) is None:
-            self.acts.begin(self.begun)
+        if self._live and self.acts.stored_call(plan.task, plan.steps[0].id) is None:
+            self.acts.begin(self.started)
         outcomes: list[TaskOutcome] = []
         receipts: list[Receipt] = []
         for step in plan.steps:
 
             def call(tries: int, step: Step = step) -> Call:
                 try:
-                    return checked(lambda: self.venue.call(step, receipts, tries))
+                    return call_venue(lambda: self.venue.call(step, receipts, tries))
                 except ValueError as fault:
                     if not receipts:
                         raise
@@ -287,7 +298,7 @@ class _Work:
             outcomes.append(await self._submit(plan, step.id, call))
             if not outcomes[-1].succeeded:
                 if receipts:
-                    self._again(plan, step, outcomes[-1])
+                    self._schedule_retry(plan, step, outcomes[-1])
                 break
             receipts.append(await self._receipt(outcomes[-1]))
         if self._live:
@@ -295,8 +306,8 @@ class _Work:
         kept = all(step.kind is StepKind.LIQUIDATE for step in plan.steps)
         if isinstance(self.venue, IndexedVenue) and len(receipts) == len(plan.steps):
             self.venue.note_separate_gas(sum(receipt.gas_used for receipt in receipts))
-        result = ActResult(plan.task, tuple(outcomes), (), self.begun.act.profit, 0)
-        return self._counted(result, receipts, kept=kept)
+        result = ActResult(plan.task, tuple(outcomes), (), self.started.act.profit, 0)
+        return self._with_earnings(result, receipts, kept=kept)
 
     async def _submit(
         self,
@@ -307,41 +318,41 @@ class _Work:
         on_simulated: Callable[[Simulation, Fees], None] | None = None,
     ) -> TaskOutcome:
         """Submit a step's stored call; build and store it first if there is none."""
-        known = self.acts.built(plan.task, name)
-        tries = 0 if known is None else known.tries
-        if known is None or not known.to:
-            made = checked(lambda: call(tries))
+        stored = self.acts.stored_call(plan.task, name)
+        tries = 0 if stored is None else stored.tries
+        if stored is None or not stored.to:
+            made = call_venue(lambda: call(tries))
             assert made is not None, "a call is passed unless one is stored"
-            now_s = self.begun.now_s if name == WHOLE else 0
+            now_s = self.started.now_s if name == WHOLE else 0
             now_s = now_s or (await self.venue.chain.head()).timestamp
-            known = BuiltAct(made.to, made.data, now_s + EXECUTE.life_s, tries)
+            stored = StoredCall(made.to, made.data, now_s + EXECUTE.life_s, tries)
             if self._live:
-                self.acts.build(plan.task, name, known)
+                self.acts.store_call(plan.task, name, stored)
         again = tries.to_bytes(8, "big") if tries else b""
         intent = Intent(
             key=keccak(plan.task + name.encode() + again),
             chain=self.venue.chain.id,
-            lane=SenderRole.URGENT,
-            to=known.to,
-            data=known.data,
-            deadline=known.deadline,
-            fee_cap=self.begun.fee_cap,
-            why=self.begun.act.why,
+            role=SenderRole.URGENT,
+            to=stored.to,
+            data=stored.data,
+            deadline=stored.deadline,
+            fee_cap=self.started.fee_cap,
+            why=self.started.act.why,
             sender=self.keeper,
             code=code,
             kind=CallKind.LIQUIDATION,
         )
         return await self.executor.submit(intent, settled=False, on_simulated=on_simulated)
 
-    def _again(self, plan: Plan, step: Step, outcome: TaskOutcome) -> None:
+    def _schedule_retry(self, plan: Plan, step: Step, outcome: TaskOutcome) -> None:
         """Mark a failed sale to be built again in the next block.
 
         Raises:
             UnsoldCollateral: always.
         """
-        known = self.acts.built(plan.task, step.id)
-        tries = 1 if known is None else known.tries + 1
-        self.acts.build(plan.task, step.id, BuiltAct(b"", b"", 0, tries))
+        stored = self.acts.stored_call(plan.task, step.id)
+        tries = 1 if stored is None else stored.tries + 1
+        self.acts.store_call(plan.task, step.id, StoredCall(b"", b"", 0, tries))
         raise UnsoldCollateral(
             f"what {_name(plan)} seized is not sold after {tries} tries:"
             f" {outcome.detail or outcome.status.value}; the next one asks for less"
@@ -354,7 +365,9 @@ class _Work:
             raise RemoteFault(chain, Reason.MISSING_BLOCK, "no receipt yet")
         return receipt
 
-    def _counted(self, result: ActResult, receipts: Sequence[Receipt], *, kept: bool) -> ActResult:
+    def _with_earnings(
+        self, result: ActResult, receipts: Sequence[Receipt], *, kept: bool
+    ) -> ActResult:
         earned = profit(receipts, self.keeper, self.venue.coins)
         moved = [units for (_, token), units in earned.net if token != NATIVE]
         return replace(
@@ -366,7 +379,7 @@ class _Work:
         )
 
 
-async def whole_of(
+async def single_call_of(
     venue: Venue, steps: Sequence[Step], sender: bytes, tip: int = 0
 ) -> Whole | None:
     """Return an act as one call from `sender`, or None if its steps are sent separately.
@@ -375,16 +388,16 @@ async def whole_of(
         ValueError: the steps do not belong to this venue, or its sale route failed.
     """
     if not isinstance(venue, IndexedVenue):
-        return checked(lambda: venue.whole(steps))
+        return call_venue(lambda: venue.whole(steps))
     swaps = await venue.sale_swaps(steps, sender)
-    return checked(lambda: venue.whole(steps, tip, swaps))
+    return call_venue(lambda: venue.whole(steps, tip, swaps))
 
 
 def _name(plan: Plan) -> str:
     return f"task {plan.task.hex()[:8]}"
 
 
-def checked(work: Callable[[], T]) -> T:
+def call_venue(work: Callable[[], T]) -> T:
     """Call a venue with a policy's steps, which may be malformed.
 
     Raises:

@@ -104,7 +104,7 @@ class BorrowerIndexer:
             await self._positions.load(book)
             self._unread = {key: None for key in self._borrowers if key not in book}
 
-    def saw(self, head: Header) -> None:
+    def on_head(self, head: Header) -> None:
         """Take a new head."""
         if len(self._children) >= _MAX_LINKS:
             self._children.clear()
@@ -117,7 +117,7 @@ class BorrowerIndexer:
         synced, newest = self._positions.synced, self.head.ref.number
         resumes = synced is not None and 0 <= newest - synced <= RECENT
         start = synced if synced is not None and resumes else min(final.number, newest - MIN_DEPTH)
-        self._mark(self._positions.changed_after(start if resumes else -1))
+        self._mark_stale(self._positions.changed_after(start if resumes else -1))
         self._cursor = self._safe = max(start, self._borrowers.first_block - 1, -1)
         self._history_end, self._final = final, (final.number, self.head.timestamp + FINAL_S)
 
@@ -126,11 +126,11 @@ class BorrowerIndexer:
         """Whether `start` has succeeded."""
         return self._cursor is not None
 
-    def _mark(self, keys: Sequence[bytes]) -> None:
+    def _mark_stale(self, keys: Sequence[bytes]) -> None:
         if self._indexed is not None:
             self._stale |= dict.fromkeys(keys)
 
-    def _found(self, logs: Sequence[Log], scanned: int | None) -> list[bytes]:
+    def _add_borrowers(self, logs: Sequence[Log], scanned: int | None) -> list[bytes]:
         return self._borrowers.add(self._venue.people(logs), scanned)
 
     async def scan_history(self) -> None:
@@ -148,7 +148,7 @@ class BorrowerIndexer:
         venue = self._venue
         while first <= last.number:
             end, logs = await venue.chain.span(venue.addresses, first, last, venue.topics)
-            new = self._found(logs, end if in_order else None)
+            new = self._add_borrowers(logs, end if in_order else None)
             if self._indexed is not None:
                 self._unread |= dict.fromkeys(new)
             first = end + 1
@@ -177,7 +177,7 @@ class BorrowerIndexer:
                         addresses, self._cursor + 1, head.ref, topics
                     )
                 self._on_events(logs)
-                changed |= dict.fromkeys(self._found(logs, None))
+                changed |= dict.fromkeys(self._add_borrowers(logs, None))
                 if indexed is not None:
                     changed |= {k: None for k in indexed.touched(logs) if k in self._borrowers}
                 self._cursor = end
@@ -185,7 +185,7 @@ class BorrowerIndexer:
                 await self._read_and_audit(indexed, list(changed), head)
                 changed = {}
         finally:
-            self._mark(list(changed))
+            self._mark_stale(list(changed))
         await self._advance(head)
 
     async def _read_and_audit(
@@ -225,7 +225,7 @@ class BorrowerIndexer:
             log.info("position_book_rewound", block=self._safe)
             self._save()
             self.reorgs, self._cursor = self.reorgs + 1, self._safe
-            self._mark(self._positions.changed_after(self._safe))
+            self._mark_stale(self._positions.changed_after(self._safe))
             if self._indexed is not None:
                 self._indexed.book.forget_blocks()
 
@@ -259,7 +259,7 @@ class BorrowerIndexer:
                 with priority(Priority.HISTORY):
                     invalid = await venue.refresh(keys, BlockReader(venue.chain, self.head))
             except BaseException:
-                self._mark(keys)
+                self._mark_stale(keys)
                 raise
             finally:
                 self._reading = 0

@@ -2,6 +2,8 @@
 
 A policy is untrusted code in its own process. The worst that it can cause is a liquidation that the
 venue offers, within the available funds, sold at most `MAX_LOSS_PPM` below the view's price.
+
+An act is a policy's decision to liquidate one position (a task): a liquidation step, then sales.
 """
 
 from collections.abc import Iterable, Mapping
@@ -14,7 +16,7 @@ MAX_LOSS_PPM = 50_000
 MAX_SWAPS = 2
 
 
-def judged(view: MarketView, decisions: Iterable[Decision]) -> list[tuple[Act, str]]:
+def check_acts(view: MarketView, decisions: Iterable[Decision]) -> list[tuple[Act, str]]:
     """Return each act with its error, if any. Acts need distinct tasks and share the funds."""
     spent: dict[tuple[int, bytes], int] = {}
     taken: set[bytes] = set()
@@ -52,7 +54,7 @@ def act_fault(view: MarketView, act: Act, spent: dict[tuple[int, bytes], int] | 
     if not 0 < size <= task.max_size or size != act.size:
         return f"a size of {size}"
     if "collateral" not in blobs:
-        return "a sale of what nobody seized" if sales else ""
+        return "a sale without seized collateral" if sales else ""
     balance_key = (task.chain, task.market)
     funds = {(holding.chain, holding.asset): holding for holding in view.inventory}.get(balance_key)
     lent = task.loan >= size
@@ -82,18 +84,18 @@ def _sale_fault(task: Task, step: PlanStep, seized: bytes, prices: Mapping[bytes
     sold, bought = prices.get(seized), prices.get(task.market)
     if amount <= 0 or sold is None or bought is None:
         return f"step {step.id!r} sells nothing that has a price"
-    worth = amount * sold.price * 10**bought.decimals * (PPM - MAX_LOSS_PPM)
-    if min_out * bought.price * 10**sold.decimals * PPM < worth:
+    value = amount * sold.price * 10**bought.decimals * (PPM - MAX_LOSS_PPM)
+    if min_out * bought.price * 10**sold.decimals * PPM < value:
         return f"step {step.id!r} would sell below the price"
     return ""
 
 
-def most_profit(view: MarketView, act: Act) -> int:
+def max_profit(view: MarketView, act: Act) -> int:
     """Return an act's maximum profit in µUSD: the venue's bonus on its size, less fees."""
     task = next(task for task in view.tasks if task.task == act.task)
     price = next((price for price in view.prices if price.market == task.market), None)
     if price is None:
         return 0
-    worth = int(act.size) * price.price // 10 ** (price.decimals + 2)
+    value = int(act.size) * price.price // 10 ** (price.decimals + 2)
     rates = [term.bonus_ppm * (PPM - term.fee_ppm) // PPM for term in task.terms]
-    return int(worth * max(rates, default=0) // PPM)
+    return int(value * max(rates, default=0) // PPM)

@@ -37,7 +37,7 @@ RETRY_S, MAX_RETRY_S = 2.0, 60.0
 
 def auction_of(spec: VenueSpec) -> Auction | None:
     """Return the venue's oracle auction, if one is configured."""
-    return spec.what.auction if isinstance(spec.what, AaveSpec) else None
+    return spec.parsed.auction if isinstance(spec.parsed, AaveSpec) else None
 
 
 class VenueManager:
@@ -82,7 +82,7 @@ class VenueManager:
                 self._policy = spec_of(name, config.settings_of(KIND))
             except LookupError as error:
                 raise ConfigError(str(error), where=where, remedy="`keeper policy list`") from error
-        self._tools = RunnerServices(
+        self._services = RunnerServices(
             config.home,
             store,
             executor.up_to(mode),
@@ -101,7 +101,7 @@ class VenueManager:
 
     def _signer(self, config: Config, spec: VenueSpec, auction: Auction) -> Signer | None:
         """Return the account that bids for a venue; its key is read in live mode only."""
-        executor = self._tools.executor
+        executor = self._services.executor
         if executor.mode is Mode.LIVE and not auction.key:
             raise ConfigError(
                 f"[venues.{spec.name}]: auction names no key to bid with",
@@ -116,9 +116,9 @@ class VenueManager:
         """Work on every venue until cancelled."""
         async with trio.open_nursery() as nursery:
             for spec in self._specs:
-                nursery.start_soon(self._one, spec)
+                nursery.start_soon(self._supervise, spec)
 
-    async def _one(self, spec: VenueSpec) -> None:
+    async def _supervise(self, spec: VenueSpec) -> None:
         """Run one venue. No error of a venue or a plug-in may stop the others or the guard."""
         pause = RETRY_S
         while True:
@@ -139,10 +139,10 @@ class VenueManager:
 
     async def _open_and_run(self, spec: VenueSpec) -> None:
         assert self._policy is not None
-        venue = await open_venue(spec, self._chains[spec.chain], self._tools.keeper)
-        bidder = self._ahead(spec, venue)
+        venue = await open_venue(spec, self._chains[spec.chain], self._services.keeper)
+        bidder = self._oracle_bidder(spec, venue)
         runner = VenueRunner(
-            spec.name, venue, spec.first_block, self._policy, self._tools, bidder, spec.poll_s
+            spec.name, venue, spec.first_block, self._policy, self._services, bidder, spec.poll_s
         )
         self._errors.pop(spec.name, None)
         self.runners.append(runner)
@@ -151,18 +151,24 @@ class VenueManager:
         finally:
             self.runners.remove(runner)
 
-    def _ahead(self, spec: VenueSpec, venue: Venue) -> OracleAuctionBidder | None:
+    def _oracle_bidder(self, spec: VenueSpec, venue: Venue) -> OracleAuctionBidder | None:
         """Return the bidder for the venue's oracle auction, if one is configured."""
-        auction, tools = auction_of(spec), self._tools
+        auction, services = auction_of(spec), self._services
         if auction is None or not isinstance(venue, AaveVenue):
             return None
         assert self._policy is not None
         place = f"{spec.name}/auction"  # its views are hypothetical, so they are not recorded
-        seat = PolicyInstance(
-            KIND, place, self._policy, tools.home, tools.store, lambda _: None, tools.metrics
+        policy = PolicyInstance(
+            KIND,
+            place,
+            self._policy,
+            services.home,
+            services.store,
+            lambda _: None,
+            services.metrics,
         )
-        bids = BidStore(tools.store, spec.name)
-        return OracleAuctionBidder(venue, auction, seat, self._signers[spec.name], bids)
+        bids = BidStore(services.store, spec.name)
+        return OracleAuctionBidder(venue, auction, policy, self._signers[spec.name], bids)
 
     def status(self) -> list[dict[str, Any]]:
         """Return the /status rows of running venues and of those that are not open."""

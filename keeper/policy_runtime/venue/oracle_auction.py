@@ -26,9 +26,9 @@ from keeper.policy_runtime.venue.execution import (
     StartedAct,
     fee_cap_of,
     native_price_of,
-    whole_of,
+    single_call_of,
 )
-from keeper.policy_runtime.venue.limits import judged, most_profit
+from keeper.policy_runtime.venue.limits import check_acts, max_profit
 from keeper.transactions import fees
 from keeper.transactions.bundles import BLOCKS, BidStore, BundleBid, bundle, relay_of
 from keeper.transactions.executor import SCHEDULES, Executor
@@ -42,37 +42,41 @@ from keeper.venues.price_auction import Auction, PriceUpdate, update_of
 
 log = structlog.get_logger(__name__)
 
-WAITING = 16
+MAX_QUEUED_UPDATES = 16
 """Updates that wait while one is worked on: more than the feeds that move within a block."""
-AGAIN_S = 5.0
+RECONNECT_S = 5.0
 NO_BIDDER = (1).to_bytes(20)
 """Stands in for the bidding account in modes that open no key."""
 SETTLE_S = 1.0
 RELAY_S = 4.0
 """A third of a slot: an answer that comes later is of no use."""
-SPARE = 2
+MIN_GAS_MULTIPLE = 2
 """A bid's lowest gas limit as a multiple of the usual gas, because it cannot be estimated."""
 BLOCK_SHARE = 4
 """A gas limit is raised to at most this fraction of a block, so that a builder can fit the bid."""
-LATE = 2
+RECEIPT_GRACE_BLOCKS = 2
 """Blocks after a bid's last block in which its receipt is still sought, since endpoints may lag."""
 
 
-def bid_gas_limit(usual: int, kept: int, balance: int, max_fee: int, block_limit: int) -> int:
+def bid_gas_limit(
+    usual_gas: int, profit_wei: int, balance: int, max_fee: int, block_limit: int
+) -> int:
     """Return a gas limit that covers any amount of gas at which the bid is still profitable.
 
     A bundle that runs out of gas is not mined, so no receipt would ever correct a low estimate.
 
     Args:
-        usual: the estimate that the expected profit has already paid for.
-        kept: the expected profit after the tip, in wei.
+        usual_gas: the estimate that the expected profit has already paid for.
+        profit_wei: the expected profit after the tip, in wei.
         balance: the bidding account's wei after the tip.
         max_fee: the most wei that one unit of gas may cost.
         block_limit: the gas limit of a block.
     """
     price = max(max_fee, 1)
-    wanted = min(usual + kept // price, balance // price, block_limit // BLOCK_SHARE, fees.MAX_GAS)
-    return max(SPARE * usual, wanted)
+    wanted = min(
+        usual_gas + profit_wei // price, balance // price, block_limit // BLOCK_SHARE, fees.MAX_GAS
+    )
+    return max(MIN_GAS_MULTIPLE * usual_gas, wanted)
 
 
 def bidder_of(executor: Executor, account: Account, key: KeySource) -> Signer | None:
@@ -85,7 +89,7 @@ def bidder_of(executor: Executor, account: Account, key: KeySource) -> Signer | 
     if signer is None:
         return None
     assert isinstance(signer, Signer), "the bidding account also signs relay requests"
-    if signer.address in {executor.address(account[0], lane) for lane in SenderRole}:
+    if signer.address in {executor.address(account[0], role) for role in SenderRole}:
         raise ConfigError(
             "the key that bids is one that this keeper sends from",
             remedy="give it an account of its own: a nonce has one owner",
@@ -99,7 +103,7 @@ class OracleAuctionBidder:
     Args:
         venue: the runner's venue.
         auction: the event stream and the relay.
-        seat: the policy, with its own state.
+        policy: the policy, with its own state.
         signer: the bidding account. With None, bids are only counted.
         bids: stores the open bids.
     """
@@ -108,15 +112,15 @@ class OracleAuctionBidder:
         self,
         venue: AaveVenue,
         auction: Auction,
-        seat: PolicyInstance,
+        policy: PolicyInstance,
         signer: Signer | None,
         bids: BidStore,
     ) -> None:
-        self._venue, self._auction, self._seat = venue, auction, seat
+        self._venue, self._auction, self._policy = venue, auction, policy
         self._signer, self._bids = signer, bids
         self._stream = EventStream(auction.stream)
         self._relay = None if signer is None else relay_of(auction.relay, signer)
-        self._send, self._updates = trio.open_memory_channel[PriceUpdate](WAITING)
+        self._send, self._updates = trio.open_memory_channel[PriceUpdate](MAX_QUEUED_UPDATES)
         self._feeds = frozenset(auction.feeds.values())
         self.last_error: dict[str, str] = {}
         self.ended: Counter[str] = Counter()
@@ -125,45 +129,47 @@ class OracleAuctionBidder:
     async def run(self) -> None:
         """Work until cancelled."""
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(self._seat.run)
+            nursery.start_soon(self._policy.run)
             nursery.start_soon(self._listen)
             nursery.start_soon(self._follow_feeds)
             if self._signer is not None:
                 nursery.start_soon(self._settle, self._signer.address)
             try:
                 async for update in self._updates:
-                    await self._guarded("bid", partial(self._answer, update))
+                    await self._catch_errors("bid", partial(self._bid_on, update))
             finally:
                 if self._relay is not None:
                     await self._relay.aclose()
 
-    async def _guarded(self, what: str, work: Callable[[], Awaitable[None]]) -> None:
+    async def _catch_errors(self, what: str, work: Callable[[], Awaitable[None]]) -> None:
         try:
             await work()
         except (RemoteFault, ValueError, trio.TooSlowError) as fault:
-            self._wait(what, str(fault) or "no answer in time")
+            self._report_error(what, str(fault) or "no answer in time")
         else:
             self.last_error.pop(what, None)
 
-    def _wait(self, what: str, why: str) -> None:
+    def _report_error(self, what: str, why: str) -> None:
         if self.last_error.get(what) != why:
             log.warning("auction_waits", what=what, error=why)
         self.last_error[what] = why
 
     async def _listen(self) -> None:
         while True:
-            await self._guarded("stream", lambda: self._stream.follow(self._opened, self._take))
-            await trio.sleep(AGAIN_S)
+            await self._catch_errors(
+                "stream", lambda: self._stream.follow(self._on_connected, self._on_event)
+            )
+            await trio.sleep(RECONNECT_S)
 
     async def _follow_feeds(self) -> None:
         while True:
-            await self._guarded("feeds", self._venue.read_bases)
+            await self._catch_errors("feeds", self._venue.read_bases)
             await trio.sleep(SETTLE_S)
 
-    def _opened(self) -> None:
+    def _on_connected(self) -> None:
         self.last_error.pop("stream", None)
 
-    def _take(self, event: bytes) -> None:
+    def _on_event(self, event: bytes) -> None:
         update = update_of(event, self._feeds)
         if update is None:
             return
@@ -175,30 +181,30 @@ class OracleAuctionBidder:
 
     # bidding
 
-    async def _answer(self, update: PriceUpdate) -> None:
+    async def _bid_on(self, update: PriceUpdate) -> None:
         """Bid for the best liquidation that an update makes possible, if there is one."""
         prices = {
             asset: update.answers[feed]
             for asset, feed in self._auction.feeds.items()
             if feed in update.answers
         }
-        foreseen = await self._venue.foresee(prices)
-        if foreseen is None:
+        forecast = await self._venue.forecast(prices)
+        if forecast is None:
             return
-        ahead, view = foreseen
-        outcome = await self._seat.decide(view)
-        sound = [act for act, fault in judged(view, outcome.decisions) if not fault]
-        if not sound:
+        future_venue, view = forecast
+        outcome = await self._policy.decide(view)
+        valid = [act for act, fault in check_acts(view, outcome.decisions) if not fault]
+        if not valid:
             return
-        act = max(sound, key=lambda one: one.profit)
-        expected = min(act.profit, most_profit(view, act))
-        worth = expected * self._auction.share_ppm // PPM
-        tip = fee_cap_of(worth, native_price_of(ahead))
+        act = max(valid, key=lambda one: one.profit)
+        expected = min(act.profit, max_profit(view, act))
+        value = expected * self._auction.share_ppm // PPM
+        tip = fee_cap_of(value, native_price_of(future_venue))
         if tip <= 0:
             return
         steps = StartedAct(act, view.view, tip).plan().steps
-        whole = await whole_of(
-            ahead, steps, self._signer.address if self._signer else NO_BIDDER, tip
+        whole = await single_call_of(
+            future_venue, steps, self._signer.address if self._signer else NO_BIDDER, tip
         )
         if whole is None:
             raise ValueError("a bid needs the helper contract: `keeper venue deploy-helper`")
@@ -206,25 +212,33 @@ class OracleAuctionBidder:
         if self._signer is None:
             self.ended["told"] += 1
             return
-        usual = next(task.gas_units for task in view.tasks if task.task == act.task)
-        kept = fee_cap_of(expected - worth, native_price_of(ahead))
-        await self._offer(self._signer, update, whole, tip, usual, kept)
+        usual_gas = next(task.gas_units for task in view.tasks if task.task == act.task)
+        profit_wei = fee_cap_of(expected - value, native_price_of(future_venue))
+        await self._send_bid(self._signer, update, whole, tip, usual_gas, profit_wei)
 
-    async def _offer(
-        self, signer: Signer, update: PriceUpdate, whole: Whole, tip: int, usual: int, kept: int
+    async def _send_bid(
+        self,
+        signer: Signer,
+        update: PriceUpdate,
+        whole: Whole,
+        tip: int,
+        usual_gas: int,
+        profit_wei: int,
     ) -> None:
-        """Sign, store and send one bid; `usual` and `kept` are as in `bid_gas_limit`."""
+        """Sign, store and send one bid; `usual_gas` and `profit_wei` are as in `bid_gas_limit`."""
         assert self._relay is not None, "a bidder with a key has a relay"
         chain = self._venue.chain
         head = await chain.head()
         market = fees.cautious(await chain.fees(), head.base_fee)
         offer = fees.first(SCHEDULES[SenderRole.URGENT], market)
         nonce = await chain.nonce(signer.address, head.ref)
-        (has,) = await chain.balances([signer.address])
-        gas = bid_gas_limit(usual, kept, has - tip, offer.max_fee, head.gas_limit)
+        (balance,) = await chain.balances([signer.address])
+        gas = bid_gas_limit(usual_gas, profit_wei, balance - tip, offer.max_fee, head.gas_limit)
         needed = gas * offer.max_fee + tip
-        if has < needed:
-            raise ValueError(f"0x{signer.address.hex()} has {has} wei to bid with, needs {needed}")
+        if balance < needed:
+            raise ValueError(
+                f"0x{signer.address.hex()} has {balance} wei to bid with, needs {needed}"
+            )
         call = whole.call
         envelope = UnsignedTransaction(call.chain, nonce, call.to, call.data, tip, gas, offer)
         bid = BundleBid(*signer.sign(envelope), head.ref.number + BLOCKS, tip)
@@ -237,10 +251,10 @@ class OracleAuctionBidder:
 
     async def _settle(self, sender: bytes) -> None:
         while True:
-            await self._guarded("outcome", partial(self._look, sender))
+            await self._catch_errors("outcome", partial(self._check_receipts, sender))
             await trio.sleep(SETTLE_S)
 
-    async def _look(self, sender: bytes) -> None:
+    async def _check_receipts(self, sender: bytes) -> None:
         """Find out how the open bids ended."""
         bids = self._bids.open()
         if not bids:
@@ -249,7 +263,7 @@ class OracleAuctionBidder:
         head = await chain.head()
         receipts = await chain.receipts([bid.transaction for bid in bids])
         for bid, receipt in zip(bids, receipts, strict=True):
-            if receipt is None and head.ref.number <= bid.last + LATE:
+            if receipt is None and head.ref.number <= bid.last + RECEIPT_GRACE_BLOCKS:
                 continue
             if receipt is not None:
                 self._count(bid, receipt, sender)

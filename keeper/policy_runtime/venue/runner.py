@@ -49,8 +49,8 @@ class VenueRunner:
     Args:
         name, venue, first_block: from the venue's section.
         policy: decides on each view that has tasks.
-        tools: shared by all venues.
-        ahead: bids in the venue's oracle auction.
+        services: shared by all venues.
+        oracle_bidder: bids in the venue's oracle auction.
         poll_s: the minimum time between two examined blocks.
     """
 
@@ -60,25 +60,25 @@ class VenueRunner:
         venue: Venue,
         first_block: int,
         policy: PolicySpec,
-        tools: RunnerServices,
-        ahead: OracleAuctionBidder | None = None,
+        services: RunnerServices,
+        oracle_bidder: OracleAuctionBidder | None = None,
         poll_s: float = 0.1,
     ) -> None:
-        self.name, self.venue, self.ahead = name, venue, ahead
-        self._tools, self._poll_s = tools, poll_s
-        venue.shadow = tools.executor.mode is not Mode.LIVE
+        self.name, self.venue, self.oracle_bidder = name, venue, oracle_bidder
+        self._services, self._poll_s = services, poll_s
+        venue.shadow = services.executor.mode is not Mode.LIVE
         self._indexed = venue if isinstance(venue, IndexedVenue) else None
         self.policy = PolicyInstance(
-            KIND, name, policy, tools.home, tools.store, tools.record, tools.metrics
+            KIND, name, policy, services.home, services.store, services.record, services.metrics
         )
-        self.borrowers = BorrowerSet(tools.store, name, first_block)
+        self.borrowers = BorrowerSet(services.store, name, first_block)
         self.scoreboard = None
         if self._indexed is not None:
-            scores = ScoreboardStore(tools.store, name)
+            scores = ScoreboardStore(services.store, name)
             self.scoreboard = Scoreboard(self._indexed, self.borrowers, scores)
-        positions = PositionStore(tools.store, name)
+        positions = PositionStore(services.store, name)
         self.indexer = BorrowerIndexer(venue, self.borrowers, positions, self._score)
-        self.acts = ActDispatcher(name, venue, tools, self._report, self.scoreboard)
+        self.acts = ActDispatcher(name, venue, services, self._report, self.scoreboard)
         self.near = self.tasks = 0
         self._heads = HeadPoller(venue.chain, poll_s)
         self._errors: dict[str, str] = {}
@@ -110,8 +110,8 @@ class VenueRunner:
                 self._repeat, "events", self.indexer.follow, EVENT_POLLS * self._poll_s
             )
             nursery.start_soon(self._repeat, "terms", self._maintain, IDLE_S)
-            if self.ahead is not None:
-                nursery.start_soon(self.ahead.run)
+            if self.oracle_bidder is not None:
+                nursery.start_soon(self.oracle_bidder.run)
             await self._repeat("block", lambda: self._next_block(nursery), 0, self._poll_s)
 
     async def _repeat(
@@ -159,7 +159,7 @@ class VenueRunner:
 
     async def _next_block(self, nursery: trio.Nursery) -> None:
         head = await self._heads.poll()
-        self.indexer.saw(head)
+        self.indexer.on_head(head)
         await self.examine(head, nursery)
         if self._indexed is not None and self._indexed.unconfirmed:
             await self.examine(head, nursery)
@@ -170,15 +170,15 @@ class VenueRunner:
         state = head.ref, len(self.borrowers) if indexed is None else indexed.book.version
         if state == self._examined and not (indexed and indexed.unconfirmed):
             return
-        guarded = self._tools.guarded()
+        guarded = self._services.guarded()
         if indexed is not None:
             indexed.guarded = guarded
             view = await venue.view((), head)
             self.near = indexed.near_count
         else:
-            users = [user for user in self.borrowers.look() if user[-20:] not in guarded]
+            users = [user for user in self.borrowers.next_batch() if user[-20:] not in guarded]
             view = await venue.view(users, head)
-            self.borrowers.note(users, venue.near)
+            self.borrowers.record_near(users, venue.near)
             self.near = len(venue.near)
         self.tasks = len(view.tasks)
         if self.scoreboard is not None:
@@ -190,8 +190,8 @@ class VenueRunner:
     def status(self) -> dict[str, Any]:
         """Return this venue's row of /status. Amounts are µUSD since the node's start."""
         errors = [*self._errors.values(), self.acts.overdue, self.venue.refused]
-        if self.ahead is not None:
-            errors += [f"auction: {error}" for error in self.ahead.last_error.values()]
+        if self.oracle_bidder is not None:
+            errors += [f"auction: {error}" for error in self.oracle_bidder.last_error.values()]
         row = {
             "venue": self.name,
             "chain": self.venue.chain.id,
@@ -207,9 +207,9 @@ class VenueRunner:
             "kept_uusd": self.acts.kept,
             "policy_faults": dict(self.policy.host.faults),
             "policy_fault": self.policy.host.last_fault,
-            **({} if self.ahead is None else {"auction": self.ahead.status()}),
+            **({} if self.oracle_bidder is None else {"auction": self.oracle_bidder.status()}),
             "notes": "; ".join(
-                filter(None, [self.venue.lacks, self.acts.doubt if self.tasks else ""])
+                filter(None, [self.venue.lacks, self.acts.caveat if self.tasks else ""])
             ),
             "trouble": "; ".join(dict.fromkeys(filter(None, errors))),
         }

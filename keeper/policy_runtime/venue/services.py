@@ -23,7 +23,7 @@ class RunnerServices:
         keeper: the address of the urgent sender, which pays and is paid.
         record: takes entries for the node's record.
         metrics: the node's metrics.
-        turns: one lock per chain, held while the keeper's own funds are spent.
+        spending_locks: one lock per chain, held while the keeper's own funds are spent.
         guarded: returns the addresses that must not be liquidated.
     """
 
@@ -33,5 +33,5 @@ class RunnerServices:
     keeper: bytes
     record: Callable[[Entry], None]
     metrics: Metrics
-    turns: Mapping[int, trio.Lock]
+    spending_locks: Mapping[int, trio.Lock]
     guarded: Callable[[], Collection[bytes]] = frozenset

@@ -24,9 +24,9 @@ LIQUIDATION_CALL = type_hash(
     "LiquidationCall(address,address,address,uint256,uint256,address,bool)"
 )
 BORROW = type_hash("Borrow(address,address,address,uint256,uint8,uint256,uint16)")
-_STORED = ("uint256",) * 6 + ("uint40", "uint16") + ("address",) * 4 + ("uint128",) * 3
+_RESERVE_DATA = ("uint256",) * 6 + ("uint40", "uint16") + ("address",) * 4 + ("uint128",) * 3
 """`getReserveData`, alike in every version: 0 configuration, 7 id, 8 aToken."""
-ACTIVE, PAUSED, LENDS = 1 << 56, 1 << 60, 1 << 63
+ACTIVE, PAUSED, FLASH_LOANS = 1 << 56, 1 << 60, 1 << 63
 """Bits of a reserve's configuration (ReserveConfiguration.sol)."""
 GRACE = "is in its grace period after a pause"
 """A state in which debts can be repaid but not liquidated."""
@@ -42,13 +42,13 @@ class AaveReserve:
         decimals: of the token.
         threshold_ppm, bonus_ppm: outside of an eMode.
         fee_ppm: the protocol's share of the bonus.
-        place: its reserve id.
-        share: its aToken.
-        shut: why it cannot be repaid or seized now, or an empty text.
+        reserve_id: its reserve id.
+        a_token: its aToken.
+        blocked_reason: why it cannot be repaid or seized now, or an empty text.
         cash: the pool's balance.
-        lends: whether flash loans are enabled.
+        flash_loans_enabled: whether flash loans are enabled.
         category: the eMode it belongs to, where reserves name it.
-        backs: whether new debt may be taken on it (its loan to value is not 0).
+        has_ltv: whether new debt may be taken on it (its loan to value is not 0).
     """
 
     asset: bytes
@@ -57,17 +57,17 @@ class AaveReserve:
     threshold_ppm: int
     bonus_ppm: int
     fee_ppm: int = 0
-    place: int = 0
-    share: bytes = b""
-    shut: str = ""
+    reserve_id: int = 0
+    a_token: bytes = b""
+    blocked_reason: str = ""
     cash: int = 2**120
-    lends: bool = False
+    flash_loans_enabled: bool = False
     category: int = 0
-    backs: bool = True
+    has_ltv: bool = True
 
 
 @dataclass(frozen=True, slots=True)
-class Category:
+class EModeCategory:
     """An eMode: its terms, and a bitmap of its collateral's reserve ids."""
 
     threshold_ppm: int
@@ -104,61 +104,63 @@ class AaveDeployment:
                 return one
         raise KeyError(asset)
 
-    def within(self, places: int) -> "AaveDeployment":
+    def with_reserves(self, reserve_ids: int) -> "AaveDeployment":
         """Return the market with only the reserves in a bitmap of reserve ids."""
         return replace(
             self,
-            reserves=tuple(reserve for reserve in self.reserves if places >> reserve.place & 1),
+            reserves=tuple(
+                reserve for reserve in self.reserves if reserve_ids >> reserve.reserve_id & 1
+            ),
         )
 
 
 # reserves
 
 
-def list_read(market: AaveDeployment) -> Read:
+def reserves_list_read(market: AaveDeployment) -> Read:
     """Return the read of all listed tokens."""
     return Read(market.pool, calldata("getReservesList()"))
 
 
-def listed(data: bytes) -> tuple[bytes, ...]:
-    """Return the tokens' addresses, from the answer to `list_read`."""
+def reserve_tokens_of(data: bytes) -> tuple[bytes, ...]:
+    """Return the tokens' addresses, from the answer to `reserves_list_read`."""
     (found,) = answers(("address[]",), data)
     return tuple(address(one) for one in found)
 
 
-def stored_read(market: AaveDeployment, token: bytes) -> Read:
+def reserve_data_read(market: AaveDeployment, token: bytes) -> Read:
     """Return the read of what the pool stores about one token."""
     return Read(market.pool, calldata("getReserveData(address)", token))
 
 
 def reserve_of(asset: bytes, token: bytes, data: bytes) -> AaveReserve:
-    """Return the reserve that the answer to a `stored_read` describes.
+    """Return the reserve that the answer to a `reserve_data_read` describes.
 
     Raises:
         ValueError: the token is no reserve of the pool.
     """
-    stored = answers(_STORED, data)
+    stored = answers(_RESERVE_DATA, data)
     if not stored[0]:
         raise ValueError(f"0x{token.hex()} is no reserve of this pool")
-    made = AaveReserve(asset, token, 0, 0, 0, place=stored[7], share=address(stored[8]))
-    return _configured(made, stored[0])
+    reserve = AaveReserve(asset, token, 0, 0, 0, reserve_id=stored[7], a_token=address(stored[8]))
+    return _with_configuration(reserve, stored[0])
 
 
-def _configured(reserve: AaveReserve, bits: int) -> AaveReserve:
+def _with_configuration(reserve: AaveReserve, bits: int) -> AaveReserve:
     def field(first: int, width: int = 16) -> int:
         return bits >> first & (1 << width) - 1
 
-    shut = "" if bits & ACTIVE else "is not active"
+    blocked_reason = "" if bits & ACTIVE else "is not active"
     return replace(
         reserve,
         decimals=field(48, 8),
         threshold_ppm=field(16) * BPS,
         bonus_ppm=max(0, field(32) * BPS - PPM),
         fee_ppm=field(152) * BPS,
-        shut="is paused" if bits & PAUSED else shut,
-        lends=bool(bits & LENDS),
+        blocked_reason="is paused" if bits & PAUSED else blocked_reason,
+        flash_loans_enabled=bool(bits & FLASH_LOANS),
         category=field(168, 8),
-        backs=field(0) > 0,
+        has_ltv=field(0) > 0,
     )
 
 
@@ -167,29 +169,33 @@ STATE_READS = 3
 
 def state_reads(market: AaveDeployment) -> tuple[Read, ...]:
     """Return three reads per reserve of its terms, its grace period and its cash."""
-    found: list[Read] = []
+    reads: list[Read] = []
     for reserve in market.reserves:
-        found += [
+        reads += [
             Read(market.pool, calldata("getConfiguration(address)", reserve.token)),
             Read(market.pool, calldata("getLiquidationGracePeriod(address)", reserve.token)),
-            balance_read(reserve.token, reserve.share),
+            balance_read(reserve.token, reserve.a_token),
         ]
-    return tuple(found)
+    return tuple(reads)
 
 
 def state_of(market: AaveDeployment, outputs: Sequence[bytes], now_s: int) -> AaveDeployment:
-    """Return the market from the outputs of `state_reads`. A silent reserve counts as inactive."""
-    found = []
-    for place, one in enumerate(market.reserves):
+    """Return the market from the outputs of `state_reads`. A failed read means inactive."""
+    reserves = []
+    for place, reserve in enumerate(market.reserves):
         bits, grace, cash = outputs[STATE_READS * place : STATE_READS * (place + 1)]
-        now = _configured(one, number(bits))
-        if not now.shut and market.rules.grace and number(grace) >= now_s:
-            now = replace(now, shut=GRACE)
-        found.append(replace(now, cash=number(cash)))
-    return replace(market, reserves=tuple(found))
+        current = _with_configuration(reserve, first_word(bits))
+        if (
+            not current.blocked_reason
+            and market.rules.has_grace_periods
+            and first_word(grace) >= now_s
+        ):
+            current = replace(current, blocked_reason=GRACE)
+        reserves.append(replace(current, cash=first_word(cash)))
+    return replace(market, reserves=tuple(reserves))
 
 
-def number(data: bytes) -> int:
+def first_word(data: bytes) -> int:
     """Return an answer's first word, 0 where there is none."""
     return int.from_bytes(data[:32], "big")
 
@@ -216,7 +222,8 @@ def price_reads(market: AaveDeployment) -> tuple[Read, ...]:
 def prices_of(market: AaveDeployment, outputs: Sequence[bytes]) -> dict[bytes, int]:
     """Return asset → 10**-8 USD from the answers to `price_reads`; 0 where there is none."""
     return {
-        reserve.asset: number(data) for reserve, data in zip(market.reserves, outputs, strict=True)
+        reserve.asset: first_word(data)
+        for reserve, data in zip(market.reserves, outputs, strict=True)
     }
 
 
@@ -227,7 +234,7 @@ def premium_read(market: AaveDeployment) -> Read:
 
 def premium_of(data: bytes) -> int:
     """Return ppm from the answer to `premium_read`."""
-    return number(data) * BPS
+    return first_word(data) * BPS
 
 
 # accounts
@@ -239,26 +246,26 @@ def account_data_read(market: AaveDeployment, user: bytes) -> Read:
 
 
 @dataclass(frozen=True, slots=True)
-class UserStanding:
+class UserAccountData:
     """Collateral and debt in 10**-8 USD, and the health factor in ppm (2**62 without debt)."""
 
-    held: int
-    owed: int
+    collateral: int
+    debt: int
     health_ppm: int
 
 
-def standing_of(data: bytes) -> UserStanding:
-    """Return a user's standing from an `account_data_read`."""
+def account_data_of(data: bytes) -> UserAccountData:
+    """Return a user's totals and health factor from an `account_data_read`."""
     held, owed, *_, factor = answers(("uint256",) * 6, data)
-    return UserStanding(held, owed, min(2**62, factor // 10**12))
+    return UserAccountData(held, owed, min(2**62, factor // 10**12))
 
 
 def health_of(data: bytes) -> int:
     """Return the health factor in ppm from an `account_data_read`; 2**62 without debt."""
-    return standing_of(data).health_ppm
+    return account_data_of(data).health_ppm
 
 
-def use_reads(market: AaveDeployment, user: bytes) -> tuple[Read, Read]:
+def configuration_reads(market: AaveDeployment, user: bytes) -> tuple[Read, Read]:
     """Return the reads of which reserves a user uses, and of the user's eMode."""
     return (
         Read(market.pool, calldata("getUserConfiguration(address)", user)),
@@ -267,35 +274,35 @@ def use_reads(market: AaveDeployment, user: bytes) -> tuple[Read, Read]:
 
 
 @dataclass(frozen=True, slots=True)
-class Used:
+class UserConfiguration:
     """Bitmaps of the reserves that a user owes and of those enabled as collateral."""
 
     debts: int
-    pledged: int
+    collaterals: int
 
     @property
-    def places(self) -> int:
+    def reserve_ids(self) -> int:
         """The union of both."""
-        return self.debts | self.pledged
+        return self.debts | self.collaterals
 
 
-def used_of(data: bytes) -> Used:
+def configuration_of(data: bytes) -> UserConfiguration:
     """Return which reserves a user uses: the pool keeps two bits for each."""
-    pairs, debts, pledged = number(data), 0, 0
-    for place in range(128):
-        debts |= (pairs >> 2 * place & 1) << place
-        pledged |= (pairs >> 2 * place + 1 & 1) << place
-    return Used(debts, pledged)
+    pairs, debts, collaterals = first_word(data), 0, 0
+    for reserve_id in range(128):
+        debts |= (pairs >> 2 * reserve_id & 1) << reserve_id
+        collaterals |= (pairs >> 2 * reserve_id + 1 & 1) << reserve_id
+    return UserConfiguration(debts, collaterals)
 
 
-def mode_of(data: bytes) -> int:
+def emode_of(data: bytes) -> int:
     """Return a user's eMode, 0 for none."""
-    return number(data) & 255
+    return first_word(data) & 255
 
 
 def category_reads(market: AaveDeployment, category: int) -> tuple[Read, Read]:
     """Return the reads of one eMode."""
-    if not market.rules.liquid:
+    if not market.rules.has_liquid_emodes:
         read = Read(market.pool, calldata("getEModeCategoryData(uint8)", category))
         return read, read
     return (
@@ -304,34 +311,36 @@ def category_reads(market: AaveDeployment, category: int) -> tuple[Read, Read]:
     )
 
 
-def category_of(market: AaveDeployment, category: int, outputs: Sequence[bytes]) -> Category:
+def category_of(market: AaveDeployment, category: int, outputs: Sequence[bytes]) -> EModeCategory:
     """Return an eMode from the answers to `category_reads`."""
     terms = outputs[0]
-    if not market.rules.liquid:
-        start = number(terms)  # of the struct, which holds a text
-        terms, places = terms[start:], 0
+    if not market.rules.has_liquid_emodes:
+        start = first_word(terms)  # of the struct, which holds a text
+        terms, reserve_ids = terms[start:], 0
         for reserve in market.reserves:
-            places |= (reserve.category == category) << reserve.place
+            reserve_ids |= (reserve.category == category) << reserve.reserve_id
     else:
-        places = number(outputs[1])
-    _, threshold, bonus = (number(terms[at : at + 32]) for at in (0, 32, 64))
-    return Category(threshold * BPS, max(0, bonus * BPS - PPM), places)
+        reserve_ids = first_word(outputs[1])
+    _, threshold, bonus = (first_word(terms[at : at + 32]) for at in (0, 32, 64))
+    return EModeCategory(threshold * BPS, max(0, bonus * BPS - PPM), reserve_ids)
 
 
-def idle_read(market: AaveDeployment, category: int) -> Read:
+def zero_ltv_read(market: AaveDeployment, category: int) -> Read:
     """Return the read of an eMode's collateral that backs no new debt, as bits (from 3.6 on)."""
     return Read(market.pool, calldata("getEModeCategoryLtvzeroBitmap(uint8)", category))
 
 
-def backs(reserve: AaveReserve, category: Category | None, idle: int) -> bool:
+def backs_new_debt(
+    reserve: AaveReserve, category: EModeCategory | None, zero_ltv_bitmap: int
+) -> bool:
     """Return whether a collateral backs new debt, for a user in an eMode or in none.
 
     While a user pledges one that does not, the pool releases no other collateral
     (ValidationLogic.sol, `validateHFAndLtvzero`).
     """
-    if category is not None and category.collateral >> reserve.place & 1:
-        return not idle >> reserve.place & 1
-    return reserve.backs
+    if category is not None and category.collateral >> reserve.reserve_id & 1:
+        return not zero_ltv_bitmap >> reserve.reserve_id & 1
+    return reserve.has_ltv
 
 
 def account_reads(market: AaveDeployment, user: bytes) -> tuple[Read, ...]:
@@ -346,10 +355,10 @@ def legs_of(market: AaveDeployment, outputs: Sequence[bytes]) -> list[Leg]:
     """Return a user's legs from the answers to `account_reads`."""
     legs = []
     for reserve, data in zip(market.reserves, outputs, strict=True):
-        held, stable, variable, _, _, _, _, _, pledged = answers(
+        held, stable, variable, _, _, _, _, _, is_collateral = answers(
             ("uint256",) * 7 + ("uint40", "bool"), data
         )
-        if held and pledged:
+        if held and is_collateral:
             legs.append(Leg(market.chain, market.pool, reserve.asset, LegKind.COLLATERAL, held))
         if stable + variable:
             legs.append(
@@ -359,17 +368,17 @@ def legs_of(market: AaveDeployment, outputs: Sequence[bytes]) -> list[Leg]:
 
 
 def terms_of(
-    market: AaveDeployment, legs: Iterable[Leg], category: Category | None
+    market: AaveDeployment, legs: Iterable[Leg], category: EModeCategory | None
 ) -> dict[bytes, tuple[int, int]]:
     """Return (threshold, bonus) in ppm of each collateral, for a user in an eMode or in none."""
-    found = {}
+    terms = {}
     for leg in legs:
         if leg.kind is LegKind.COLLATERAL:
-            one = market.reserve(leg.market)
-            found[leg.market] = (one.threshold_ppm, one.bonus_ppm)
-            if category is not None and category.collateral >> one.place & 1:
-                found[leg.market] = (category.threshold_ppm, category.bonus_ppm)
-    return found
+            reserve = market.reserve(leg.market)
+            terms[leg.market] = (reserve.threshold_ppm, reserve.bonus_ppm)
+            if category is not None and category.collateral >> reserve.reserve_id & 1:
+                terms[leg.market] = (category.threshold_ppm, category.bonus_ppm)
+    return terms
 
 
 def borrowers(logs: Iterable[Log]) -> tuple[bytes, ...]:
@@ -384,7 +393,7 @@ def borrowers(logs: Iterable[Log]) -> tuple[bytes, ...]:
 # calls
 
 
-def liquidate(market: AaveDeployment, step: Step, user: bytes, *, as_share: bool = False) -> Call:
+def liquidate(market: AaveDeployment, step: Step, user: bytes, *, as_a_token: bool = False) -> Call:
     """Return the call of a LIQUIDATE step.
 
     Raises:
@@ -396,21 +405,21 @@ def liquidate(market: AaveDeployment, step: Step, user: bytes, *, as_share: bool
     size, debt, collateral = names["size"], names["market"], names["collateral"]
     if not isinstance(size, int) or not isinstance(debt, bytes) or isinstance(collateral, int):
         raise ValueError(f"step {step.id!r} has arguments of the wrong kind")
-    return liquidation(market, collateral, debt, user, size, as_share=as_share)
+    return liquidation_call(market, collateral, debt, user, size, as_a_token=as_a_token)
 
 
-def liquidation(
+def liquidation_call(
     market: AaveDeployment,
     collateral: bytes,
     debt: bytes,
     user: bytes,
     size: int,
     *,
-    as_share: bool = False,
+    as_a_token: bool = False,
 ) -> Call:
     """Return the call that repays `size` of one asset of a user's debt for one collateral.
 
-    As a share the collateral comes as its aToken, which can be redeemed once the pool has cash.
+    With `as_a_token`, the collateral is paid in aTokens, to be redeemed once the pool has cash.
     """
     return Call(
         market.chain,
@@ -421,7 +430,7 @@ def liquidation(
             market.reserve(debt).token,
             user,
             size,
-            as_share,
+            as_a_token,
         ),
     )
 
@@ -433,17 +442,17 @@ def approve(chain: ChainId, token: bytes, spender: bytes, amount: int) -> Call:
 
 @dataclass(frozen=True, slots=True)
 class AaveLiquidation:
-    """What one liquidation did, in the tokens' own units; `as_share`: it gave the aToken."""
+    """What one liquidation did, in the tokens' own units; `as_a_token`: it gave the aToken."""
 
     collateral: bytes
     debt: bytes
     user: bytes
     repaid: int
     seized: int
-    as_share: bool = False
+    as_a_token: bool = False
 
 
-def closed(market: AaveDeployment, logs: Iterable[Log]) -> AaveLiquidation | None:
+def liquidation_in(market: AaveDeployment, logs: Iterable[Log]) -> AaveLiquidation | None:
     """Return what a receipt's liquidation did, or None when there was none."""
     for log in logs:
         if log.address == market.pool and log.topics[:1] == (LIQUIDATION_CALL,):

@@ -10,14 +10,14 @@ from keeper.common.legs import LegKind
 from keeper.common.units import PPM, symbol_text
 from keeper.contracts.port import Call
 from keeper.venues import close_contract
-from keeper.venues.aave_v3.calls import number
+from keeper.venues.aave_v3.calls import first_word
 from keeper.venues.aave_v3.pool_state import Borrower, PoolState
 from keeper.venues.aave_v3.rules import MIN_LEFTOVER
 from keeper.venues.block_reader import BlockReader
 from keeper.venues.collateral_sales import Pair, Sales
 from keeper.venues.tokens import balance_read
 
-TRIES = 2
+ASSUMED_FAILURES = 2
 """Redeemed aTokens are sold like a sale that failed twice: at most 2 % below the current price."""
 
 
@@ -35,22 +35,24 @@ class DeferredSales:
         """Amounts without a route. A waiting sale adds itself again on each attempt."""
         self._requested: dict[bytes, int] = {}
         """Amounts of aTokens to redeem, likewise."""
-        self._shares: Mapping[bytes, int] = {}
+        self._a_tokens: Mapping[bytes, int] = {}
         self._cash: Mapping[bytes, int] = {}
 
-    def takes(self, state: PoolState, borrower: Borrower) -> bool:
+    def takes_a_tokens(self, state: PoolState, borrower: Borrower) -> bool:
         """Return whether the collateral is available only as aTokens, and those are accepted."""
         if self._min_bonus_ppm is None or self._sales is None:
             return False
         lent_out = [
             (cash := state.market.reserve(asset).cash) < borrower.size(LegKind.COLLATERAL, asset)
-            and state.worth(asset, cash) < MIN_LEFTOVER
+            and state.value(asset, cash) < MIN_LEFTOVER
             for asset in borrower.terms
         ]
-        own = any(leg.kind is LegKind.DEBT and state.funds.get(leg.market) for leg in borrower.legs)
-        return own and bool(lent_out) and all(lent_out)
+        has_funds = any(
+            leg.kind is LegKind.DEBT and state.funds.get(leg.market) for leg in borrower.legs
+        )
+        return has_funds and bool(lent_out) and all(lent_out)
 
-    def enough(self, bonus_ppm: int, fee_ppm: int) -> bool:
+    def is_bonus_enough(self, bonus_ppm: int, fee_ppm: int) -> bool:
         """Return whether a bonus is worth the wait."""
         return bonus_ppm * (PPM - fee_ppm) // PPM >= (self._min_bonus_ppm or 0)
 
@@ -65,14 +67,18 @@ class DeferredSales:
             assets = {name: state.asset(name) for pair in unrouted for name in pair}
             await self._sales.depth(unrouted, assets, reader)
         if self._requested:
-            self._shares, self._requested = self._requested, {}
-            sold = [state.market.reserve(asset) for asset in self._shares]
-            found = await reader([balance_read(reserve.token, reserve.share) for reserve in sold])
-            self._cash = {r.asset: number(data) for r, data in zip(sold, found, strict=True)}
+            self._a_tokens, self._requested = self._requested, {}
+            sold = [state.market.reserve(asset) for asset in self._a_tokens]
+            balances = await reader(
+                [balance_read(reserve.token, reserve.a_token) for reserve in sold]
+            )
+            self._cash = {r.asset: first_word(data) for r, data in zip(sold, balances, strict=True)}
 
     def allowances(self, state: PoolState, helper: bytes) -> list[tuple[bytes, bytes, int]]:
         """Return the aTokens that the helper contract must be allowed to take."""
-        return [(state.market.reserve(a).share, helper, size) for a, size in self._shares.items()]
+        return [
+            (state.market.reserve(a).a_token, helper, size) for a, size in self._a_tokens.items()
+        ]
 
     def path(self, pair: Pair, amount: int) -> bytes:
         """Return the Uniswap path of a sale.
@@ -102,7 +108,7 @@ class DeferredSales:
             raise ValueError(f"all {name} is lent out; it is sold once the pool has it again")
         assert self._sales is not None, "a sale needs routes"
         sold, bought, market = state.asset(asset), state.asset(debt), state.market
-        least = self._sales.least(amount, sold, bought, TRIES)
+        min_out = self._sales.min_proceeds(amount, sold, bought, ASSUMED_FAILURES)
         job = close_contract.ClosingJob(market.pool, bytes(20), bought.token, sold.token, amount)
-        share = market.reserve(asset).share
-        return close_contract.redeem(job, share, self._sales.dex, path, least, market.chain)
+        a_token = market.reserve(asset).a_token
+        return close_contract.redeem(job, a_token, self._sales.dex, path, min_out, market.chain)

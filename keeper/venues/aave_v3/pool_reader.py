@@ -17,7 +17,7 @@ from keeper.common.hashing import keccak
 from keeper.common.legs import Leg, LegKind
 from keeper.common.units import PPM, ceil_div
 from keeper.venues.aave_v3 import calls as aave_v3
-from keeper.venues.aave_v3.calls import number
+from keeper.venues.aave_v3.calls import first_word
 from keeper.venues.aave_v3.pool_state import Borrower, PoolState
 from keeper.venues.aave_v3.reserves import read_reserves
 from keeper.venues.block_reader import BlockReader
@@ -50,7 +50,7 @@ class _Indexes:
 def _indexes_of(data: bytes, now_s: int) -> _Indexes:
     """Return the indexes from `getReserveData`, with the interest since their last update."""
     bits, supply, supply_rate, debt, debt_rate, _, updated = (
-        number(data[at : at + 32]) for at in range(0, 7 * 32, 32)
+        first_word(data[at : at + 32]) for at in range(0, 7 * 32, 32)
     )
     elapsed = max(0, now_s - updated)
     supply += supply * supply_rate * elapsed // (YEAR_S * RAY)
@@ -81,9 +81,9 @@ class PoolReader:
         self._keeper, self._morpho = keeper, morpho
         self._indexes: dict[int, _Indexes] = {}
         """By reserve id."""
-        self._categories: dict[int, aave_v3.Category] = {}
+        self._categories: dict[int, aave_v3.EModeCategory] = {}
         self._priced_at: BlockRef | None = None
-        self._exact: dict[bytes, tuple[BlockRef, aave_v3.UserStanding, tuple[Leg, ...]]] = {}
+        self._exact: dict[bytes, tuple[BlockRef, aave_v3.UserAccountData, tuple[Leg, ...]]] = {}
         """The pool's own numbers of the users that were last verified."""
 
     async def read_prices(self, reader: BlockReader) -> None:
@@ -94,29 +94,29 @@ class PoolReader:
         """
         market, head = self.state.market, reader.head
         modes = sorted({column >> 8 for column in self.book.columns} - {0})
-        reads = [aave_v3.stored_read(market, reserve.token) for reserve in market.reserves]
+        reads = [aave_v3.reserve_data_read(market, reserve.token) for reserve in market.reserves]
         reads += [read for mode in modes for read in aave_v3.category_reads(market, mode)]
-        found = await reader([*aave_v3.price_reads(market), *reads])
+        outputs = await reader([*aave_v3.price_reads(market), *reads])
         count = len(market.reserves)
-        if not any(found[count : 2 * count]):
+        if not any(outputs[count : 2 * count]):
             raise ValueError(f"0x{market.pool.hex()} does not answer as an Aave v3 pool")
         indexes = {
-            reserve.place: _indexes_of(data, head.timestamp)
-            for reserve, data in zip(market.reserves, found[count:], strict=False)
+            reserve.reserve_id: _indexes_of(data, head.timestamp)
+            for reserve, data in zip(market.reserves, outputs[count:], strict=False)
         }
         if any(
-            old.configuration != indexes.get(place, old).configuration
-            for place, old in self._indexes.items()
+            old.configuration != indexes.get(reserve_id, old).configuration
+            for reserve_id, old in self._indexes.items()
         ):
             await self.read_terms(reader)
-        rest = iter(found[2 * count :])
+        rest = iter(outputs[2 * count :])
         self._categories = {
             mode: aave_v3.category_of(self.state.market, mode, (next(rest), next(rest)))
             for mode in modes
         }
         self._indexes |= indexes
         assets = [reserve.asset for reserve in market.reserves]
-        prices = dict(zip(assets, map(bounded_price, found), strict=False))
+        prices = dict(zip(assets, map(bounded_price, outputs), strict=False))
         self.state, self._priced_at = replace(self.state, prices=prices), head.ref
 
     async def read_terms(self, reader: BlockReader) -> None:
@@ -125,15 +125,15 @@ class PoolReader:
         terms = aave_v3.state_reads(market)
         owners = [self._keeper, *filter(None, [self._morpho])]
         funds = [balance_read(r.token, owner) for owner in owners for r in market.reserves]
-        found = iter(await reader([*terms, *funds, aave_v3.premium_read(market)]))
+        outputs = iter(await reader([*terms, *funds, aave_v3.premium_read(market)]))
         if len(self.state.market.reserves) != len(market.reserves):
-            return  # a reserve was listed meanwhile, and `_relist` reads the terms again
-        market = aave_v3.state_of(market, [next(found) for _ in terms], reader.head.timestamp)
-        own, *free = [{r.asset: number(next(found)) for r in market.reserves} for _ in owners]
-        premium = aave_v3.premium_of(next(found))
+            return  # a reserve was listed meanwhile, and `_reload_reserves` reads the terms again
+        market = aave_v3.state_of(market, [next(outputs) for _ in terms], reader.head.timestamp)
+        own, *free = [{r.asset: first_word(next(outputs)) for r in market.reserves} for _ in owners]
+        premium = aave_v3.premium_of(next(outputs))
         self.state = PoolState(market, self.state.prices, own, free[0] if free else {}, premium)
 
-    async def _relist(self, reader: BlockReader) -> None:
+    async def _reload_reserves(self, reader: BlockReader) -> None:
         market = self.state.market
         names = [(reserve.asset, reserve.token) for reserve in market.reserves]
         if self._indexes:
@@ -152,31 +152,37 @@ class PoolReader:
             ValueError: the pool or one of its tokens does not respond.
         """
         if not self._indexes:
-            await self._relist(reader)
+            await self._reload_reserves(reader)
         pool = self.state.market.pool
         expected = {user: [slot & 255 for slot in self.book.legs(user)] for user in users}
-        found: dict[Read, bytes] = {}
+        outputs: dict[Read, bytes] = {}
 
         async def fetch(reads: Sequence[Read]) -> None:
-            missing = [read for read in reads if read not in found]
-            found.update(zip(missing, await reader(missing), strict=True))
+            missing = [read for read in reads if read not in outputs]
+            outputs.update(zip(missing, await reader(missing), strict=True))
 
-        uses = {user: Read(pool, _CONFIGURATION + word(user)) for user in users}
+        configuration_reads = {user: Read(pool, _CONFIGURATION + word(user)) for user in users}
         guessed = [read for user in users for read in self._position_reads(user, expected[user])]
         checks = {user: self._check_reads(user, expected[user]) for user in users if verify}
-        await fetch([*uses.values(), *guessed, *(r for reads in checks.values() for r in reads)])
-        bits = {user: number(found[read]) for user, read in uses.items()}
+        await fetch(
+            [
+                *configuration_reads.values(),
+                *guessed,
+                *(r for reads in checks.values() for r in reads),
+            ]
+        )
+        bits = {user: first_word(outputs[read]) for user, read in configuration_reads.items()}
         sides = {user: list(_sides(b)) if b & _DEBT_BITS else [] for user, b in bits.items()}
         if any(side >> 1 not in self._indexes for each in sides.values() for side in each):
-            await self._relist(reader)
+            await self._reload_reserves(reader)
             sides = {u: [s for s in each if s >> 1 in self._indexes] for u, each in sides.items()}
         needed = {user: self._position_reads(user, sides[user]) for user in users}
         await fetch([read for reads in needed.values() for read in reads])
         positions = {}
         for user in users:
-            if not all(found[read] for read in (uses[user], *needed[user])):
+            if not all(outputs[read] for read in (configuration_reads[user], *needed[user])):
                 raise ValueError(f"the pool did not return the position of 0x{user.hex()}")
-            mode, *amounts = [number(found[read]) for read in needed[user]] or [0]
+            mode, *amounts = [first_word(outputs[read]) for read in needed[user]] or [0]
             legs = zip(sides[user], amounts, strict=True)
             positions[user] = [
                 ((mode & 255) << 8 | side, amount) for side, amount in legs if amount
@@ -185,7 +191,7 @@ class PoolReader:
         if verify:
             self._exact = {u: row for u, row in self._exact.items() if row[0] == reader.head.ref}
         for user, reads in checks.items():
-            responses = [found[read] for read in reads]
+            responses = [outputs[read] for read in reads]
             if responses and all(responses) and set(sides[user]) == set(expected[user]):
                 self._verify(user, sides[user], responses, reader.head.ref)
 
@@ -194,18 +200,18 @@ class PoolReader:
         if not sides or any(side >> 1 not in self._indexes for side in sides):
             return []
         market, argument = self.state.market, word(user)
-        shares = {reserve.place: reserve.share for reserve in market.reserves}
-        tokens = [self._indexes[s >> 1].debt_token if s & 1 else shares[s >> 1] for s in sides]
+        a_tokens = {reserve.reserve_id: reserve.a_token for reserve in market.reserves}
+        tokens = [self._indexes[s >> 1].debt_token if s & 1 else a_tokens[s >> 1] for s in sides]
         balances = [Read(token, _SCALED_BALANCE + argument) for token in tokens]
         return [Read(market.pool, _EMODE + argument), *balances]
 
-    def _part(self, sides: Sequence[int]) -> aave_v3.AaveDeployment:
-        return self.state.market.within(sum({1 << (side >> 1) for side in sides}))
+    def _used_reserves(self, sides: Sequence[int]) -> aave_v3.AaveDeployment:
+        return self.state.market.with_reserves(sum({1 << (side >> 1) for side in sides}))
 
     def _check_reads(self, user: bytes, sides: Sequence[int]) -> list[Read]:
         if not sides:
             return []
-        part = self._part(sides)
+        part = self._used_reserves(sides)
         return [aave_v3.account_data_read(part, user), *aave_v3.account_reads(part, user)]
 
     def _verify(
@@ -215,16 +221,16 @@ class PoolReader:
 
         Forks can differ from the local formula, for example by stable-rate debt.
         """
-        standing = aave_v3.standing_of(responses[0])
-        legs = aave_v3.legs_of(self._part(sides), responses[1:])
+        account_data = aave_v3.account_data_of(responses[0])
+        legs = aave_v3.legs_of(self._used_reserves(sides), responses[1:])
         self._exact.pop(user, None)
         local = self.borrower(user, self.state)
-        self._exact[user] = at, standing, tuple(sorted(legs, key=lambda leg: leg.key))
-        if local is None or at != self._priced_at or local.standing.owed < 10**8:
+        self._exact[user] = at, account_data, tuple(sorted(legs, key=lambda leg: leg.key))
+        if local is None or at != self._priced_at or local.account_data.debt < 10**8:
             return  # below a dollar, rounding alone exceeds the tolerance
-        ours, row = local.standing.health_ppm, self.book.row(user)
-        if ours and not math.isclose(ours, standing.health_ppm, rel_tol=TOLERANCE):
-            self.book.corrections[row] = standing.health_ppm / ours
+        ours, row = local.account_data.health_ppm, self.book.row(user)
+        if ours and not math.isclose(ours, account_data.health_ppm, rel_tol=TOLERANCE):
+            self.book.corrections[row] = account_data.health_ppm / ours
         else:
             self.book.corrections.pop(row, None)
 
@@ -234,37 +240,37 @@ class PoolReader:
         It is None if the user has no debt, or an asset of the position has no price.
         """
         market, stored = state.market, self.book.legs(user)
-        reserves = {reserve.place: reserve for reserve in market.reserves}
+        reserves = {reserve.reserve_id: reserve for reserve in market.reserves}
         mode, legs = next(iter(stored), 0) >> 8, []
         for slot, scaled in stored.items():
             reserve = reserves.get((slot & 255) >> 1)
             if reserve is None or not state.prices.get(reserve.asset):
                 return None
-            amount = scaled * self._indexes[reserve.place].indexes[slot & 1]
+            amount = scaled * self._indexes[reserve.reserve_id].indexes[slot & 1]
             kind, size = (LegKind.COLLATERAL, amount // RAY)
             if slot & 1:
                 kind, size = LegKind.DEBT, ceil_div(amount, RAY)
             legs.append(Leg(market.chain, market.pool, reserve.asset, kind, size))
         if not legs or (mode and mode not in self._categories):
             return None
-        at, standing, exact = self._exact.get(user, (None, None, ()))
-        if at != self._priced_at or state.present:
-            standing, exact = None, tuple(sorted(legs, key=lambda leg: leg.key))
+        at, account_data, exact = self._exact.get(user, (None, None, ()))
+        if at != self._priced_at or state.onchain_prices:
+            account_data, exact = None, tuple(sorted(legs, key=lambda leg: leg.key))
         terms = aave_v3.terms_of(market, exact, self._categories.get(mode))
-        return Borrower(user, standing or state.standing(exact, terms), exact, terms)
+        return Borrower(user, account_data or state.account_data(exact, terms), exact, terms)
 
     def unit_values(self, state: PoolState) -> dict[int, UnitValue]:
         """Return the value of one scaled unit of each column."""
-        reserves = {reserve.place: reserve for reserve in state.market.reserves}
+        reserves = {reserve.reserve_id: reserve for reserve in state.market.reserves}
         values = {}
         for column in self.book.columns:
             mode, reserve = column >> 8, reserves.get((column & 255) >> 1)
             price = state.prices.get(reserve.asset) if reserve else None
             if reserve is None or not price or (mode and mode not in self._categories):
                 continue
-            index = self._indexes[reserve.place].indexes[column & 1]
-            terms: aave_v3.AaveReserve | aave_v3.Category = reserve
-            if mode and self._categories[mode].collateral >> reserve.place & 1:
+            index = self._indexes[reserve.reserve_id].indexes[column & 1]
+            terms: aave_v3.AaveReserve | aave_v3.EModeCategory = reserve
+            if mode and self._categories[mode].collateral >> reserve.reserve_id & 1:
                 terms = self._categories[mode]
             bonus = terms.bonus_ppm * (PPM - reserve.fee_ppm) / PPM**2
             dollars = price * index / (RAY * 10 ** (8 + reserve.decimals))
@@ -280,6 +286,8 @@ class PoolReader:
             [partial(reader, [Read(s, calldata(getter)) for getter in _DERIVED]) for s in sources]
         )
         return {
-            reserve.asset: frozenset({source, *(data[12:32] for data in found)} - {b"", bytes(20)})
-            for reserve, source, found in zip(market.reserves, sources, bases, strict=True)
+            reserve.asset: frozenset(
+                {source, *(data[12:32] for data in outputs)} - {b"", bytes(20)}
+            )
+            for reserve, source, outputs in zip(market.reserves, sources, bases, strict=True)
         }

@@ -16,7 +16,7 @@ class Borrower:
     """One user's collateral and debts."""
 
     user: bytes
-    standing: aave_v3.UserStanding
+    account_data: aave_v3.UserAccountData
     legs: tuple[Leg, ...]
     terms: Mapping[bytes, tuple[int, int]]
     """Collateral → (liquidation threshold, bonus) in ppm, with the user's eMode applied."""
@@ -24,7 +24,7 @@ class Borrower:
     @property
     def is_liquidatable(self) -> bool:
         """Whether the health factor is below one."""
-        return self.standing.health_ppm < PPM
+        return self.account_data.health_ppm < PPM
 
     def size(self, kind: LegKind, asset: bytes) -> int:
         """Return the collateral or the debt in an asset."""
@@ -39,42 +39,42 @@ class PoolState:
         market: the reserves.
         prices: asset → 10**-8 USD; 0 if the oracle has none.
         funds: asset → the keeper's balance.
-        free: asset → what Morpho lends without a fee.
+        morpho_liquidity: asset → what Morpho lends without a fee.
         premium_ppm: the pool's flash loan fee.
-        present: the on-chain prices of the assets whose entry in `prices` is a forecast.
+        onchain_prices: the on-chain prices of the assets whose entry in `prices` is a forecast.
     """
 
     market: aave_v3.AaveDeployment
     prices: Mapping[bytes, int] = field(default_factory=dict)
     funds: Mapping[bytes, int] = field(default_factory=dict)
-    free: Mapping[bytes, int] = field(default_factory=dict)
+    morpho_liquidity: Mapping[bytes, int] = field(default_factory=dict)
     premium_ppm: int = 0
-    present: Mapping[bytes, int] = field(default_factory=dict)
+    onchain_prices: Mapping[bytes, int] = field(default_factory=dict)
 
     def lower_price(self, name: bytes) -> int:
         """Return the lower of an asset's forecast and on-chain price."""
-        return min(self.prices[name], self.present.get(name, self.prices[name]))
+        return min(self.prices[name], self.onchain_prices.get(name, self.prices[name]))
 
     def asset(self, name: bytes) -> Asset:
         """Return a reserve's token, decimals and price."""
         reserve = self.market.reserve(name)
         return Asset(reserve.token, reserve.decimals, self.prices.get(name, 0))
 
-    def worth(self, name: bytes, size: int) -> int:
+    def value(self, name: bytes, size: int) -> int:
         """Return the value of an amount in 10**-8 USD."""
         unit: int = 10 ** self.market.reserve(name).decimals
         return size * self.prices.get(name, 0) // unit
 
-    def standing(
+    def account_data(
         self, legs: tuple[Leg, ...], terms: Mapping[bytes, tuple[int, int]]
-    ) -> aave_v3.UserStanding:
+    ) -> aave_v3.UserAccountData:
         """Return collateral, debt and health factor at these prices, as the pool computes them."""
-        held = backing = owed = 0
+        collateral = weighted = debt = 0
         for leg in legs:
-            worth = self.worth(leg.market, leg.size)
+            value = self.value(leg.market, leg.size)
             if leg.kind is LegKind.DEBT:
-                owed += worth
+                debt += value
             else:
-                held += worth
-                backing += worth * terms[leg.market][0]
-        return aave_v3.UserStanding(held, owed, backing // owed if owed else NO_DEBT)
+                collateral += value
+                weighted += value * terms[leg.market][0]
+        return aave_v3.UserAccountData(collateral, debt, weighted // debt if debt else NO_DEBT)

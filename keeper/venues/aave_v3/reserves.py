@@ -7,7 +7,7 @@ from keeper.chain.port import Chain
 from keeper.common.units import symbol
 from keeper.venues.aave_v3 import calls as aave_v3
 from keeper.venues.port import outputs
-from keeper.venues.tokens import name_of, name_read
+from keeper.venues.tokens import symbol_of, symbol_read
 
 
 async def read_reserves(
@@ -25,23 +25,23 @@ async def read_reserves(
         ValueError: the contract is not a pool, or a named token is not one of its reserves.
     """
     at = (await chain.head()).ref
-    (found,) = await outputs(chain, [aave_v3.list_read(market)], at)
+    (found,) = await outputs(chain, [aave_v3.reserves_list_read(market)], at)
     if not found:
         raise ValueError(f"0x{market.pool.hex()} does not answer as an Aave v3 pool")
-    addresses = aave_v3.listed(found)
+    addresses = aave_v3.reserve_tokens_of(found)
     for asset, token in tokens:
         if token not in addresses:
             name = asset.rstrip(b"\0").decode()
             raise ValueError(f"{name}, 0x{token.hex()}, is no reserve of this pool")
-    reads = [aave_v3.stored_read(market, token) for token in addresses]
-    reads += [name_read(token) for token in addresses]
+    reads = [aave_v3.reserve_data_read(market, token) for token in addresses]
+    reads += [symbol_read(token) for token in addresses]
     reads += aave_v3.rules_reads(market, addresses[0]) if addresses else ()
     answers = await outputs(chain, reads, at)
     count, names = len(addresses), {token: asset for asset, token in tokens}
     taken = set(names.values())
     for token, data in zip(addresses, answers[count : 2 * count], strict=True):
         if token not in names:
-            names[token] = _name(name_of(data), token, taken)
+            names[token] = _name(symbol_of(data), token, taken)
             taken.add(names[token])
     reserves = [
         aave_v3.reserve_of(names[token], token, data)

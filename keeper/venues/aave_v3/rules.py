@@ -15,7 +15,7 @@ from keeper.common.units import PPM
 
 FULL_CLOSE_HEALTH_PPM = 950_000
 HALF = PPM // 2
-SMALL = 2_000 * 10**8
+SMALL_POSITION = 2_000 * 10**8
 """A debt or a collateral below this may be closed completely at any health factor below 1."""
 MIN_LEFTOVER = 1_010 * 10**8
 """The pool requires $1,000 of both to remain. The margin covers price moves until mining."""
@@ -26,25 +26,26 @@ class Rules:
     """Which rules a pool follows.
 
     Args:
-        grace: it has grace periods (3.1).
-        liquid: an eMode has a bitmap of its collateral (3.2); before, a reserve names its eMode.
-        dust: it counts the whole position and leaves no dust (3.3).
+        has_grace_periods: it has grace periods (3.1).
+        has_liquid_emodes: an eMode has a bitmap of its collateral (3.2); before, a reserve names
+            its eMode.
+        forbids_dust: it counts the whole position and leaves no dust (3.3).
     """
 
-    grace: bool = True
-    liquid: bool = True
-    dust: bool = True
+    has_grace_periods: bool = True
+    has_liquid_emodes: bool = True
+    forbids_dust: bool = True
 
 
 NEWEST = Rules()
 
 
-def close_ppm(health_ppm: int) -> int:
+def close_factor_ppm(health_ppm: int) -> int:
     """Return the largest share that one call may repay."""
     return PPM if health_ppm <= FULL_CLOSE_HEALTH_PPM else HALF
 
 
-def most_value(rules: Rules, health_ppm: int, total: int, debt: int, collateral: int) -> int:
+def max_repay_value(rules: Rules, health_ppm: int, total: int, debt: int, collateral: int) -> int:
     """Return the maximum value of one debt that may be repaid against one collateral.
 
     Args:
@@ -54,9 +55,9 @@ def most_value(rules: Rules, health_ppm: int, total: int, debt: int, collateral:
         debt: the one to repay.
         collateral: the one to seize.
     """
-    share = close_ppm(health_ppm)
-    if not rules.dust:
+    share = close_factor_ppm(health_ppm)
+    if not rules.forbids_dust:
         return debt * share // PPM
-    if share == PPM or min(debt, collateral) < SMALL:
+    if share == PPM or min(debt, collateral) < SMALL_POSITION:
         return debt
     return min(debt, total * share // PPM)

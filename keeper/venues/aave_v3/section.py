@@ -127,27 +127,27 @@ def _sale(text: str, tokens: Mapping[bytes, bytes]) -> tuple[bytes, bytes, int]:
     return *pair, int(parts[2])
 
 
-async def open_aave(what: AaveSpec, chain: Chain, keeper: bytes) -> AaveVenue:
+async def open_aave(spec: AaveSpec, chain: Chain, keeper: bytes) -> AaveVenue:
     """Return the venue, its reserves and rules read from its contracts.
 
     Raises:
         RemoteFault: the chain cannot be read.
         ValueError: a contract does not match the section.
     """
-    market = await read_reserves(chain, what.market, what.tokens)
+    market = await read_reserves(chain, spec.market, spec.tokens)
     tokens = {reserve.asset: reserve.token for reserve in market.reserves}
-    if what.coin not in tokens:
-        raise ValueError(f"coin {what.coin.rstrip(bytes(1)).decode()!r} is no reserve of this pool")
+    if spec.coin not in tokens:
+        raise ValueError(f"coin {spec.coin.rstrip(bytes(1)).decode()!r} is no reserve of this pool")
     sales = None
-    if what.dex is not None:
+    if spec.dex is not None:
         dollars = [tokens[name] for text in DOLLARS if (name := symbol(text)) in tokens]
         chosen: dict[Pair, bytes] = {
             (sold, bought): uniswap_v3.path_of((tokens[sold], tokens[bought]), (fee,))
-            for sold, bought, fee in what.sales
+            for sold, bought, fee in spec.sales
         }
-        dex = await with_router_version(chain, what.dex)
-        sales = Sales(dex, (tokens[what.coin], *dollars[:1]), chosen, sources_of(dex, what.routes))
-    return AaveVenue(chain, market, sales, keeper, what.coin, what.morpho, what.shares_ppm)
+        dex = await with_router_version(chain, spec.dex)
+        sales = Sales(dex, (tokens[spec.coin], *dollars[:1]), chosen, sources_of(dex, spec.routes))
+    return AaveVenue(chain, market, sales, keeper, spec.coin, spec.morpho, spec.shares_ppm)
 
 
 KIND = Kind.declared(AaveSection, parse, open_aave, "a pool of Aave v3 or of a fork, such as Spark")

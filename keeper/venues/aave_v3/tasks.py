@@ -7,7 +7,7 @@ from keeper.common.units import PPM, symbol_text
 from keeper.venues.aave_v3.calls import AaveReserve
 from keeper.venues.aave_v3.deferred_sales import DeferredSales
 from keeper.venues.aave_v3.pool_state import Borrower, PoolState
-from keeper.venues.aave_v3.rules import MIN_LEFTOVER, most_value
+from keeper.venues.aave_v3.rules import MIN_LEFTOVER, max_repay_value
 from keeper.venues.port import account_of
 from policies.api import Task, Term, Wide
 
@@ -36,47 +36,53 @@ class TaskBuilder:
     gas_units: int
     separate_gas_units: int = 0
 
-    def takes_shares(self, borrower: Borrower) -> bool:
+    def takes_a_tokens(self, borrower: Borrower) -> bool:
         """Return whether the borrower is liquidated for aTokens, which are sold later."""
-        return self.atomic and self.deferred.takes(self.state, borrower)
+        return self.atomic and self.deferred.takes_a_tokens(self.state, borrower)
 
     def uses_loan(self, borrower: Borrower) -> bool:
         """Return whether a flash loan repays the debt, so that own funds are not spent."""
-        return self.atomic and not self.deferred.takes(self.state, borrower)
+        return self.atomic and not self.deferred.takes_a_tokens(self.state, borrower)
 
     def loan(self, borrower: Borrower, debt: AaveReserve, amount: int) -> tuple[int, int]:
         """Return the largest flash loan and its fee in ppm. Morpho's free loans come first."""
         if not self.uses_loan(borrower):
             return 0, 0
-        free = self.state.free.get(debt.asset, 0)
+        free = self.state.morpho_liquidity.get(debt.asset, 0)
         if free > amount * (PPM + MARGIN_PPM) // PPM:
             return min(free, UNLIMITED), 0
-        return (min(debt.cash, UNLIMITED), self.state.premium_ppm) if debt.lends else (0, 0)
+        return (
+            (min(debt.cash, UNLIMITED), self.state.premium_ppm)
+            if debt.flash_loans_enabled
+            else (0, 0)
+        )
 
     def debt_to_repay(self, borrower: Borrower) -> AaveReserve | None:
         """Return the debt of which the highest value can be repaid now."""
         state, best, chosen = self.state, 0, None
         for leg in borrower.legs:
             reserve = state.market.reserve(leg.market)
-            if leg.kind is LegKind.DEBT and not reserve.shut:
-                lent, _ = self.loan(borrower, reserve, leg.size)
-                funds = lent if self.uses_loan(borrower) else state.funds.get(leg.market, 0)
-                worth = state.worth(leg.market, min(leg.size, funds))
-                if worth > best:
-                    best, chosen = worth, reserve
+            if leg.kind is LegKind.DEBT and not reserve.blocked_reason:
+                flash_loan, _ = self.loan(borrower, reserve, leg.size)
+                funds = flash_loan if self.uses_loan(borrower) else state.funds.get(leg.market, 0)
+                value = state.value(leg.market, min(leg.size, funds))
+                if value > best:
+                    best, chosen = value, reserve
         return chosen
 
-    def why_not(self, borrower: Borrower) -> str:
+    def refusal_reason(self, borrower: Borrower) -> str:
         """Return why none of the borrower's debts can be repaid."""
         market = self.state.market
         debts = [market.reserve(leg.market) for leg in borrower.legs if leg.kind is LegKind.DEBT]
         missing = "cannot be lent" if self.uses_loan(borrower) else "is not among own funds"
-        return ", ".join(f"{symbol_text(debt.asset)} {debt.shut or missing}" for debt in debts)
+        return ", ".join(
+            f"{symbol_text(debt.asset)} {debt.blocked_reason or missing}" for debt in debts
+        )
 
     def task(self, task_id: bytes, borrower: Borrower, debt: AaveReserve) -> Task:
         """Return the task of repaying one debt."""
         market, owed = self.state.market, borrower.size(LegKind.DEBT, debt.asset)
-        lent, premium = self.loan(borrower, debt, owed)
+        flash_loan, premium = self.loan(borrower, debt, owed)
         uses_loan = self.uses_loan(borrower)
         terms = [self._term(borrower, debt, asset, owed) for asset in borrower.terms]
         if [term.asset for term in terms] == [debt.asset]:
@@ -88,28 +94,30 @@ class TaskBuilder:
             market.chain,
             market.pool,
             debt.asset,
-            Wide(lent * PPM // (PPM + MARGIN_PPM) if uses_loan else 2**100),
+            Wide(flash_loan * PPM // (PPM + MARGIN_PPM) if uses_loan else 2**100),
             tuple(terms),
             0,
             0,
             self.gas_units if uses_loan else self.separate_gas_units or TWO_STEP_GAS,
             Wide(self._min_left(debt)),
-            loan=Wide(lent),
+            loan=Wide(flash_loan),
             loan_ppm=premium,
         )
 
     def _term(self, borrower: Borrower, debt: AaveReserve, asset: bytes, owed: int) -> Term:
         """Return a collateral's bonus, and how much of the debt may be repaid against it."""
-        state, standing = self.state, borrower.standing
+        state, account_data = self.state, borrower.account_data
         reserve, (threshold, bonus) = state.market.reserve(asset), borrower.terms[asset]
-        value = state.worth(debt.asset, owed)
-        held = state.worth(asset, borrower.size(LegKind.COLLATERAL, asset))
-        limit = most_value(state.market.rules, standing.health_ppm, standing.owed, value, held)
+        value = state.value(debt.asset, owed)
+        held = state.value(asset, borrower.size(LegKind.COLLATERAL, asset))
+        limit = max_repay_value(
+            state.market.rules, account_data.health_ppm, account_data.debt, value, held
+        )
         cover = owed if limit >= value else limit * 10**debt.decimals // state.prices[debt.asset]
         available = min(reserve.cash, UNLIMITED)
-        if self.takes_shares(borrower):
-            available = UNLIMITED if self.deferred.enough(bonus, reserve.fee_ppm) else 0
-        if reserve.shut:
+        if self.takes_a_tokens(borrower):
+            available = UNLIMITED if self.deferred.is_bonus_enough(bonus, reserve.fee_ppm) else 0
+        if reserve.blocked_reason:
             available = 0
         left = Wide(self._min_left(reserve))
         return Term(asset, bonus, threshold, reserve.fee_ppm, left, Wide(available), Wide(cover))
@@ -117,16 +125,16 @@ class TaskBuilder:
     def _min_left(self, reserve: AaveReserve) -> int:
         """Return the amount that a partial liquidation must leave."""
         price = self.state.prices.get(reserve.asset)
-        if not (self.state.market.rules.dust and price):
+        if not (self.state.market.rules.forbids_dust and price):
             return 0
         return int(MIN_LEFTOVER * 10**reserve.decimals // price)
 
-    def amount_to_ask(self, borrower: Borrower, debt: bytes, collateral: bytes, size: int) -> int:
+    def debt_to_cover(self, borrower: Borrower, debt: bytes, collateral: bytes, size: int) -> int:
         """Return the amount to pass to the pool: a little more than all, if all is meant."""
         state = self.state
         bonus = borrower.terms.get(collateral, (0, 0))[1]
-        held = state.worth(collateral, borrower.size(LegKind.COLLATERAL, collateral))
-        owed = state.worth(debt, borrower.size(LegKind.DEBT, debt))
+        held = state.value(collateral, borrower.size(LegKind.COLLATERAL, collateral))
+        owed = state.value(debt, borrower.size(LegKind.DEBT, debt))
         whole = min(owed, held * PPM // (PPM + bonus))
-        is_partial = state.worth(debt, size) * PPM < whole * (PPM - 100)
+        is_partial = state.value(debt, size) * PPM < whole * (PPM - 100)
         return size if is_partial else size * (PPM + MARGIN_PPM) // PPM + 1

@@ -61,7 +61,7 @@ class AaveVenue(IndexedVenue):
         market: the pool with its reserves.
         sales: sells seized collateral; with None it is kept.
         keeper: the account that pays and is paid.
-        coin: the asset that has the native token's price.
+        native_asset: the asset that has the native token's price.
         morpho: Morpho Blue, whose flash loans are free, or empty.
         shares_ppm: the minimum bonus for which aTokens are taken; None takes none.
     """
@@ -74,14 +74,14 @@ class AaveVenue(IndexedVenue):
         market: aave_v3.AaveDeployment,
         sales: Sales | None,
         keeper: bytes,
-        coin: bytes,
+        native_asset: bytes,
         morpho: bytes = b"",
         shares_ppm: int | None = None,
     ) -> None:
         self._pool = PoolReader(market, keeper, morpho)
         super().__init__(chain, self._pool.book, sales, market.pool, ASSUMED_GAS)
         self.addresses = (market.pool,)
-        self._keeper, self._coin, self._morpho = keeper, coin, morpho
+        self._keeper, self._native_asset, self._morpho = keeper, native_asset, morpho
         self._deferred = DeferredSales(sales, shares_ppm)
         self._forecast: PoolState | None = None
         self._head: Header | None = None
@@ -97,14 +97,19 @@ class AaveVenue(IndexedVenue):
     @property
     def _builder(self) -> TaskBuilder:
         state = self._state
-        lends = any(r.lends for r in state.market.reserves) or any(state.free.values())
+        lends = any(r.flash_loans_enabled for r in state.market.reserves) or any(
+            state.morpho_liquidity.values()
+        )
         atomic = self._sales is not None and (bool(self.helper) or (self.shadow and lends))
         return TaskBuilder(state, self._deferred, atomic, self.gas_units, self.separate_gas_units)
 
     @property
     def _native_price(self) -> int:
         """With a forecast, gas counts at the higher price, so a false one cannot hide a cost."""
-        return max(self._state.prices.get(self._coin, 0), self._state.present.get(self._coin, 0))
+        return max(
+            self._state.prices.get(self._native_asset, 0),
+            self._state.onchain_prices.get(self._native_asset, 0),
+        )
 
     # Events.
 
@@ -116,7 +121,7 @@ class AaveVenue(IndexedVenue):
     def change_filter(self) -> tuple[tuple[bytes, ...], tuple[bytes, ...]]:
         """The pool's events, and transfers of its aTokens."""
         market = self._state.market
-        return (market.pool, *(reserve.share for reserve in market.reserves)), events.CHANGES
+        return (market.pool, *(reserve.a_token for reserve in market.reserves)), events.CHANGES
 
     def touched(self, logs: Iterable[Log]) -> set[bytes]:
         """Return the users whose positions changed."""
@@ -127,11 +132,15 @@ class AaveVenue(IndexedVenue):
         state, found = self._state, []
         names = {reserve.token: reserve.asset for reserve in state.market.reserves}
         for log in logs:
-            done = aave_v3.closed(state.market, [log])
-            if done is not None and done.debt in names and done.collateral in names:
-                repaid = state.worth(names[done.debt], done.repaid) // 100
-                seized = state.worth(names[done.collateral], done.seized) // 100
-                found.append(ObservedLiquidation(done.user, log, repaid, seized - repaid))
+            liquidation = aave_v3.liquidation_in(state.market, [log])
+            if (
+                liquidation is not None
+                and liquidation.debt in names
+                and liquidation.collateral in names
+            ):
+                repaid = state.value(names[liquidation.debt], liquidation.repaid) // 100
+                seized = state.value(names[liquidation.collateral], liquidation.seized) // 100
+                found.append(ObservedLiquidation(liquidation.user, log, repaid, seized - repaid))
         return found
 
     def account(self, key: bytes) -> bytes:
@@ -184,21 +193,23 @@ class AaveVenue(IndexedVenue):
 
     def _build(self, keys: Sequence[bytes], head: Header, depth: Sequence[api.Depth]) -> MarketView:
         state, builder, tasks = self._state, self._builder, []
-        near = [b for b in self._borrowers_of(keys) if b.standing.health_ppm < WATCH_PPM]
+        near = [b for b in self._borrowers_of(keys) if b.account_data.health_ppm < WATCH_PPM]
         self._head, self._borrowers = head, {borrower.user: borrower for borrower in near}
-        self.near = tuple(Near(b.standing.health_ppm, b.user, b.standing.owed // 100) for b in near)
+        self.near = tuple(
+            Near(b.account_data.health_ppm, b.user, b.account_data.debt // 100) for b in near
+        )
         self._refusals = {
-            user: why
-            for user, why in self._refusals.items()
+            user: reason
+            for user, reason in self._refusals.items()
             if user not in self._borrowers and self._is_liquidatable(user)
         }
         for borrower in (borrower for borrower in near if borrower.is_liquidatable):
             if debt := builder.debt_to_repay(borrower):
                 tasks.append(builder.task(self._task_id(borrower.user, head.ref), borrower, debt))
             else:
-                self._refusals[borrower.user] = builder.why_not(borrower)
+                self._refusals[borrower.user] = builder.refusal_reason(borrower)
         refusals = list(self._refusals.items())[:3]
-        self.refused = "; ".join(f"0x{user.hex()}: {why}" for user, why in refusals)
+        self.refused = "; ".join(f"0x{user.hex()}: {reason}" for user, reason in refusals)
         self.lacks = self._helper_note()
         if self.refused and not (self.helper or self.shadow) and self.lacks:
             self.refused, self.lacks = f"{self.refused}; {self.lacks}", ""
@@ -225,7 +236,7 @@ class AaveVenue(IndexedVenue):
         for asset, price in self._state.prices.items():
             if not price:
                 found[symbol_text(asset)] = "the oracle has no usable price; its users are skipped"
-        found |= {f"0x{user.hex()}": why for user, why in self._refusals.items()}
+        found |= {f"0x{user.hex()}": reason for user, reason in self._refusals.items()}
         if count := len(self.book.corrections):
             found["audit"] = f"the local health factor of {count} accounts needed a correction"
         return found
@@ -235,14 +246,14 @@ class AaveVenue(IndexedVenue):
         return super().why_skipped(key) or self._refusals.get(key, "")
 
     async def read_bases(self) -> None:
-        """Read which prices are derived from which feeds, if that is due; `foresee` uses it."""
+        """Read which prices are derived from which feeds, if that is due; `forecast` uses it."""
         head = self._head
         if head is not None and head.timestamp >= self._bases_due:
             self._bases = await self._pool.read_bases(BlockReader(self.chain, head))
             self._bases_due = head.timestamp + BASES_S
 
-    async def foresee(self, prices: Mapping[bytes, int]) -> "tuple[AaveVenue, MarketView] | None":
-        """Return a copy of this venue and its view at new prices, or None if they sink no one.
+    async def forecast(self, prices: Mapping[bytes, int]) -> "tuple[AaveVenue, MarketView] | None":
+        """Return a copy of this venue and its view at new prices, or None if it is empty.
 
         The view holds only borrowers that the new prices make liquidatable. Prices that are derived
         from a changed feed, such as wstETH's from ETH's, move in proportion.
@@ -268,7 +279,7 @@ class AaveVenue(IndexedVenue):
         future._forecast = replace(
             state,
             prices={**state.prices, **changed},
-            present={asset: state.prices[asset] for asset in changed},
+            onchain_prices={asset: state.prices[asset] for asset in changed},
             funds={},  # the bids come from another account
         )
         before = self._score(self._unit_values()).health
@@ -288,10 +299,10 @@ class AaveVenue(IndexedVenue):
         needed = self._deferred.allowances(state, self.helper.address)
         borrowers = list(self._borrowers.values())
         if builder.atomic:
-            borrowers = [b for b in borrowers if b.is_liquidatable and builder.takes_shares(b)]
+            borrowers = [b for b in borrowers if b.is_liquidatable and builder.takes_a_tokens(b)]
         else:
             at_risk = self._borrowers_of(self._at_risk[:MAX_CANDIDATES])
-            borrowers += [b for b in at_risk if b.standing.health_ppm < WATCH_PPM]
+            borrowers += [b for b in at_risk if b.account_data.health_ppm < WATCH_PPM]
             # Without any of a borrower's debt tokens, there is no collateral to sell either.
             owned = [asset for asset, amount in state.funds.items() if amount]
             borrowers = [b for b in borrowers if any(b.size(LegKind.DEBT, a) for a in owned)]
@@ -310,7 +321,7 @@ class AaveVenue(IndexedVenue):
         found: dict[Coin, Price] = {
             (chain, token): Price(price, reserve.decimals)
             for reserve in state.market.reserves
-            for token in (reserve.token, reserve.share)
+            for token in (reserve.token, reserve.a_token)
             if (price := state.prices.get(reserve.asset))
         }
         found[chain, NATIVE] = Price(self._native_price, 18)
@@ -337,24 +348,24 @@ class AaveVenue(IndexedVenue):
         borrower = self._borrowers.get(user)
         if borrower is None or self._head is None:
             raise ValueError(f"step {first.id!r} does not liquidate a borrower of the view")
-        if builder.takes_shares(borrower):
+        if builder.takes_a_tokens(borrower):
             return None
         paid, size = state.market.reserve(debt), counted(first, "size")
-        cover = builder.amount_to_ask(borrower, debt, collateral, size)
+        cover = builder.debt_to_cover(borrower, debt, collateral, size)
         _, premium = builder.loan(borrower, paid, cover)
         lender = FlashLoanSource.POOL, state.market.pool
-        if not premium and state.free.get(debt, 0) >= cover:
+        if not premium and state.morpho_liquidity.get(debt, 0) >= cover:
             lender = FlashLoanSource.MORPHO, self._morpho
         gas = self.gas_at(self._head)
         cost = (self.gas_units * gas.price_wei + tip) * gas.coin_price // 10**20
-        least = cost * 10 ** (paid.decimals + 2) // state.lower_price(debt)
+        min_out = cost * 10 ** (paid.decimals + 2) // state.lower_price(debt)
         if sales:
             owed = size + cover * premium // PPM + 1
-            least = max(least, counted(sales[0], "least_out") - owed)
+            min_out = max(min_out, counted(sales[0], "least_out") - owed)
         token = state.market.reserve(collateral).token
         job = close_contract.ClosingJob(state.market.pool, user, paid.token, token, cover)
         path = self._sales.path((collateral, debt))
-        call = close_contract.close(job, self._sales.dex, path, lender, least, state.market.chain)
+        call = close_contract.close(job, self._sales.dex, path, lender, min_out, state.market.chain)
         price, refund = Price(state.prices[debt], paid.decimals), close_contract.RETURNED_PPM
         return Whole(self.helper.send(call, swaps), price, refund, self.helper.override)
 
@@ -370,24 +381,26 @@ class AaveVenue(IndexedVenue):
             borrower = self._borrowers.get(user)
             if borrower is not None:
                 names = named(step, "market"), named(step, "collateral")
-                size = builder.amount_to_ask(borrower, *names, counted(step, "size"))
+                size = builder.debt_to_cover(borrower, *names, counted(step, "size"))
                 step = replace(step, args=tuple(sorted({**dict(step.args), "size": size}.items())))
-            as_share = borrower is not None and builder.takes_shares(borrower)
-            return aave_v3.liquidate(state.market, step, user, as_share=as_share)
+            as_a_token = borrower is not None and builder.takes_a_tokens(borrower)
+            return aave_v3.liquidate(state.market, step, user, as_a_token=as_a_token)
         if self._sales is None or step.venue != self._sales.dex.router:
             raise ValueError(f"step {step.id!r} sells through no pool of this venue")
         pair = named(step, "asset_in"), named(step, "asset_out")
-        amount, least = counted(step, "amount"), counted(step, "least_out")
-        closed = aave_v3.closed(state.market, before[-1].logs) if before else None
+        amount, min_out = counted(step, "amount"), counted(step, "least_out")
+        closed = aave_v3.liquidation_in(state.market, before[-1].logs) if before else None
         if closed is not None:
-            amount, least = closed.seized, least * closed.seized // max(1, amount)
-            if closed.as_share:
+            amount, min_out = closed.seized, min_out * closed.seized // max(1, amount)
+            if closed.as_a_token:
                 return self.helper.send(self._deferred.redeem(state, pair, amount))
         self._deferred.path(pair, amount)
         if tries:
-            least = self._sales.least(amount, state.asset(pair[0]), state.asset(pair[1]), tries)
+            min_out = self._sales.min_proceeds(
+                amount, state.asset(pair[0]), state.asset(pair[1]), tries
+            )
         until_s = (0 if self._head is None else self._head.timestamp) + SWAP_SECONDS
-        return self._sales.swap(pair, amount, least, self._keeper, until_s)
+        return self._sales.swap(pair, amount, min_out, self._keeper, until_s)
 
 
 def _rounded_up(size: int) -> int:
@@ -397,6 +410,6 @@ def _rounded_up(size: int) -> int:
 
 
 def _row(borrower: Borrower) -> Account:
-    health = borrower.standing.health_ppm
+    health = borrower.account_data.health_ppm
     packed = b"".join(leg.pack() for leg in borrower.legs)
     return Account(account_of(borrower.user), health - PPM, 0, 0, 0, health, packed)

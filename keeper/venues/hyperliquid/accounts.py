@@ -129,7 +129,7 @@ def margin_accounts(venue: str, user: UserState, markets: PerpMarkets) -> list[M
                 unsupported=unsupported,
             )
         )  # fmt: skip
-    return [account.checked() for account in found]
+    return [account.reconciled() for account in found]
 
 
 def spot_account(

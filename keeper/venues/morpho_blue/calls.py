@@ -49,7 +49,7 @@ class MorphoMarketParams:
 
 
 @dataclass(frozen=True, slots=True)
-class Pool:
+class MorphoMarketState:
     """A market's state now: total debt, total debt shares, and the collateral's price."""
 
     borrowed: int
@@ -72,7 +72,7 @@ class MorphoPosition:
     shares: int
     collateral: int
 
-    def health_ppm(self, market: MorphoMarketParams, pool: Pool) -> int:
+    def health_ppm(self, market: MorphoMarketParams, pool: MorphoMarketState) -> int:
         """Return the health factor; 2**62 without debt."""
         if not self.shares:
             return 2**62
@@ -122,14 +122,14 @@ def rate_read(market: MorphoMarketParams, state: bytes) -> Read:
     )
 
 
-def pool_of(outputs: Sequence[bytes], now_s: int) -> Pool:
+def pool_of(outputs: Sequence[bytes], now_s: int) -> MorphoMarketState:
     """Return a market's state now, from its totals, its price and its rate."""
     state, price, rate = outputs
     _, _, borrowed, shares, updated, _ = answers(_STATE, state)
     first = int.from_bytes(rate[:32], "big") * max(0, now_s - updated)
     grown = first + first * first // (2 * WAD) + first**3 // (6 * WAD * WAD)
     owed = borrowed + borrowed * grown // WAD
-    return Pool(owed, shares, int.from_bytes(price[:32], "big"))
+    return MorphoMarketState(owed, shares, int.from_bytes(price[:32], "big"))
 
 
 def position_read(morpho: bytes, market: bytes, user: bytes) -> Read:

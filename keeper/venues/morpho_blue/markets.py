@@ -18,11 +18,11 @@ from keeper.common.abi import calldata
 from keeper.common.units import PPM
 from keeper.venues.block_reader import BlockReader
 from keeper.venues.morpho_blue import calls, pre_liquidation
-from keeper.venues.morpho_blue.calls import PRICE_SCALE, WAD, MorphoMarketParams, Pool
+from keeper.venues.morpho_blue.calls import PRICE_SCALE, WAD, MorphoMarketParams, MorphoMarketState
 from keeper.venues.morpho_blue.pre_liquidation import PreLiquidationTerms
 from keeper.venues.position_book import UnitValue
 from keeper.venues.pricing import MAX_PRICE, bounded_price, usd_prices
-from keeper.venues.tokens import Names, price_read
+from keeper.venues.tokens import TokenMetadata, price_read
 from keeper.venues.uniswap_v3 import Asset, Dex
 
 ORACLE_GAS = 1_000_000
@@ -75,7 +75,7 @@ class TrackedMarket:
     watched: bool = False
     """Whether its oracle is read in every block."""
     problem: str = "it has not been read yet"
-    pool: Pool = field(default=Pool(0, 0, 0))
+    pool: MorphoMarketState = field(default=MorphoMarketState(0, 0, 0))
 
     @property
     def lltv(self) -> int:
@@ -94,7 +94,7 @@ _PRICE = calldata("price()")
 class MarketTable:
     """All markets that have a position in the book."""
 
-    def __init__(self, contracts: MorphoContracts, names: Names) -> None:
+    def __init__(self, contracts: MorphoContracts, names: TokenMetadata) -> None:
         self.markets: dict[bytes, TrackedMarket] = {}
         self.offsets: dict[bytes, int] = {}
         """Market → its first column in the position book."""
@@ -115,7 +115,7 @@ class MarketTable:
         restricted = self._contracts.markets or self._contracts.vaults
         return not restricted or market.params.id in self._allowed
 
-    async def learn(self, ids: Iterable[bytes], reader: BlockReader) -> None:
+    async def load_new(self, ids: Iterable[bytes], reader: BlockReader) -> None:
         """Read the fixed parameters of markets and pre-liquidation contracts that are new.
 
         Raises:
@@ -144,13 +144,13 @@ class MarketTable:
 
         The views in `extra` share the oracles' billed call. Their first words are returned.
         """
-        await self.learn(self.offsets, reader)
+        await self.load_new(self.offsets, reader)
         if new := [each for each in self.offsets if self._is_unread(each)]:
             await self.read_all(reader, new)
         watched = [market for market in self.markets.values() if market.watched]
         reads = [market.price_read for market in watched]
         coin = price_read(self._contracts.oracle, self._contracts.coin)
-        found = await _untrusted(reader, [*extra, *reads, coin])
+        found = await _read_untrusted(reader, [*extra, *reads, coin])
         *prices, dollars = found[len(extra) :]
         self.dollars[self._contracts.coin] = bounded_price(dollars)
         for market, data in zip(watched, prices, strict=True):
@@ -187,7 +187,7 @@ class MarketTable:
                 market.problem = "it is not on the allowlist"
         loans = sorted({market.params.loan for market in markets})
         tokens = {self._contracts.coin, *loans, *(m.params.collateral for m in markets)}
-        await self._names.learn(tokens, reader.head.ref)
+        await self._names.load(tokens, reader.head.ref)
         reads = [calls.state_reads(self._contracts.blue, m.params)[0] for m in markets]
         listed = [price_read(self._contracts.oracle, token) for token in loans]
         found = await reader([*reads, *listed])
@@ -196,7 +196,7 @@ class MarketTable:
             raise ValueError(f"0x{self._contracts.blue.hex()} does not answer as Morpho Blue")
         await self._price_loans(dict(zip(loans, found[len(markets) :], strict=True)), reader)
         rates = [calls.rate_read(m.params, data) for m, data in zip(markets, totals, strict=True)]
-        found = await _untrusted(reader, [*rates, *(market.price_read for market in markets)])
+        found = await _read_untrusted(reader, [*rates, *(market.price_read for market in markets)])
         for place, market in enumerate(markets):
             market.totals = totals[place]
             market.rate = found[place] if any(market.params.rates) else bytes(32)
@@ -241,7 +241,7 @@ class MarketTable:
         elif len(market.rate) < 32 or int.from_bytes(market.rate[:32]) > MAX_RATE:
             market.problem = "its interest rate model fails or returns more than 10,000 % a year"
         elif not self.dollars.get(loan):
-            market.problem = f"neither the oracle nor Uniswap prices {self._names.text(loan)}"
+            market.problem = f"neither the oracle nor Uniswap prices {self._names.symbol(loan)}"
         else:
             market.pool = calls.pool_of((market.totals, market.price, market.rate), now_s)
             borrowed, market.problem = market.pool.borrowed, ""
@@ -283,11 +283,11 @@ class MarketTable:
     def name(self, market_id: bytes) -> str:
         """Return a market's tokens and its id, for the status."""
         params, names = self.markets[market_id].params, self._names
-        pair = [names.text(t) for t in (params.collateral, params.loan) if t in names]
+        pair = [names.symbol(t) for t in (params.collateral, params.loan) if t in names]
         return f"{'/'.join(pair) or 'market'} 0x{market_id.hex()}"
 
 
-async def _untrusted(reader: BlockReader, reads: Sequence[Read]) -> list[bytes]:
+async def _read_untrusted(reader: BlockReader, reads: Sequence[Read]) -> list[bytes]:
     """Read views with a tight gas limit; a failure gives an empty response."""
     if not reads:
         return []

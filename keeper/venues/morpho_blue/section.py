@@ -81,7 +81,7 @@ def _market_id(text: Any) -> bytes:
     return bytes.fromhex(digits)
 
 
-async def open_morpho(what: MorphoSpec, chain: Chain, keeper: bytes) -> MorphoVenue:
+async def open_morpho(spec: MorphoSpec, chain: Chain, keeper: bytes) -> MorphoVenue:
     """Return the venue.
 
     Raises:
@@ -89,18 +89,18 @@ async def open_morpho(what: MorphoSpec, chain: Chain, keeper: bytes) -> MorphoVe
         ValueError: a contract is something else, or the oracle does not price the native token.
     """
     reads = [
-        Read(what.blue, calldata("isIrmEnabled(address)", bytes(20))),
-        price_read(what.oracle, what.coin),
+        Read(spec.blue, calldata("isIrmEnabled(address)", bytes(20))),
+        price_read(spec.oracle, spec.coin),
     ]
     enabled, price = await outputs(chain, reads, (await chain.head()).ref)
     if len(enabled) != 32:
-        raise ValueError(f"0x{what.blue.hex()} does not answer as Morpho Blue")
+        raise ValueError(f"0x{spec.blue.hex()} does not answer as Morpho Blue")
     if not int.from_bytes(price, "big"):
-        raise ValueError(f"oracle 0x{what.oracle.hex()} has no price of 0x{what.coin.hex()}")
-    dex = await with_router_version(chain, what.dex)
-    hubs = [token for token in (what.coin, what.dollar) if token]
-    sales = Sales(dex, hubs, optional=sources_of(dex, what.routes))
-    return MorphoVenue(chain, replace(what, dex=dex), sales)
+        raise ValueError(f"oracle 0x{spec.oracle.hex()} has no price of 0x{spec.coin.hex()}")
+    dex = await with_router_version(chain, spec.dex)
+    hubs = [token for token in (spec.coin, spec.dollar) if token]
+    sales = Sales(dex, hubs, optional=sources_of(dex, spec.routes))
+    return MorphoVenue(chain, replace(spec, dex=dex), sales)
 
 
 KIND = Kind.declared(MorphoSection, parse, open_morpho, "all markets of Morpho Blue on a chain")

@@ -22,7 +22,7 @@ from keeper.venues.block_reader import BlockReader
 from keeper.venues.collateral_sales import Pair, Sales
 from keeper.venues.indexed import IndexedVenue, ObservedLiquidation
 from keeper.venues.morpho_blue import calls, events, pre_liquidation
-from keeper.venues.morpho_blue.calls import PRICE_SCALE, WAD, MorphoPosition, Pool
+from keeper.venues.morpho_blue.calls import PRICE_SCALE, WAD, MorphoMarketState, MorphoPosition
 from keeper.venues.morpho_blue.markets import (
     MAX_AMOUNT,
     MarketTable,
@@ -32,7 +32,7 @@ from keeper.venues.morpho_blue.markets import (
 from keeper.venues.port import WATCH_PPM, Near, Whole, counted, named, seed_of
 from keeper.venues.position_book import PositionBook, UnitValue
 from keeper.venues.routes.port import Swap
-from keeper.venues.tokens import Names
+from keeper.venues.tokens import TokenMetadata
 from keeper.venues.uniswap_v3 import Asset
 from policies import api
 from policies.api import Account, MarketView, Task, Term, Wide
@@ -48,7 +48,7 @@ class _Borrower:
 
     key: bytes
     market: TrackedMarket
-    pool: Pool
+    pool: MorphoMarketState
     position: MorphoPosition
     names: Pair
     assets: tuple[Asset, Asset]
@@ -83,7 +83,7 @@ class MorphoVenue(IndexedVenue):
     allowances: tuple[tuple[bytes, bytes, int], ...] = ()
 
     def __init__(self, chain: Chain, contracts: MorphoContracts, sales: Sales) -> None:
-        self._names = Names(chain)
+        self._names = TokenMetadata(chain)
         self._table = MarketTable(contracts, self._names)
         super().__init__(
             chain, PositionBook(self._table.offset), sales, contracts.blue, ASSUMED_GAS
@@ -180,7 +180,7 @@ class MorphoVenue(IndexedVenue):
             ValueError: Morpho does not respond.
         """
         blue, markets = self._contracts.blue, self._table.markets
-        await self._table.learn({key[:-20] for key in keys}, reader)
+        await self._table.load_new({key[:-20] for key in keys}, reader)
         valid = [key for key in keys if key[:-20] in markets]
         pre = [key for key in valid if markets[key[:-20]].pre]
         reads = [Read(blue, _POSITION + markets[k[:-20]].params.id + word(k[-20:])) for k in valid]
@@ -215,7 +215,7 @@ class MorphoVenue(IndexedVenue):
             market, legs = self._table.markets.get(key[:-20]), self.book.legs(key)
             if market is None or market.problem or not legs or legs[_COLLATERAL] >= MAX_AMOUNT:
                 continue
-            params, text = market.params, self._names.text
+            params, text = market.params, self._names.symbol
             names = symbol(f"{text(params.collateral)}@{key[:4].hex()}"), symbol(text(params.loan))
             position, assets = (
                 MorphoPosition(legs[_DEBT], legs[_COLLATERAL]),
@@ -266,9 +266,9 @@ class MorphoVenue(IndexedVenue):
         )
 
     def _row(self, borrower: _Borrower) -> Account:
-        place, (pledged, loan) = (self.chain.id, self._contracts.blue), borrower.names
+        place, (collateral, loan) = (self.chain.id, self._contracts.blue), borrower.names
         legs = [
-            Leg(*place, pledged, LegKind.COLLATERAL, borrower.position.collateral),
+            Leg(*place, collateral, LegKind.COLLATERAL, borrower.position.collateral),
             Leg(*place, loan, LegKind.DEBT, borrower.owed),
         ]
         packed = b"".join(leg.pack() for leg in sorted(legs, key=lambda leg: leg.key) if leg.size)
@@ -276,7 +276,7 @@ class MorphoVenue(IndexedVenue):
         return Account(self.account(borrower.key), health - PPM, 0, 0, 0, health, packed)
 
     def _task(self, borrower: _Borrower, close_factor: int, bonus_ppm: int, head: Header) -> Task:
-        pledged, loan = borrower.names
+        collateral, loan = borrower.names
         return Task(
             self._task_id(borrower.key, head.ref),
             self.account(borrower.key),
@@ -284,7 +284,7 @@ class MorphoVenue(IndexedVenue):
             self._contracts.blue,
             loan,
             Wide(borrower.owed * close_factor // WAD),
-            (Term(pledged, bonus_ppm, borrower.market.lltv * PPM // WAD),),
+            (Term(collateral, bonus_ppm, borrower.market.lltv * PPM // WAD),),
             0,
             0,
             self.gas_units,
@@ -309,15 +309,15 @@ class MorphoVenue(IndexedVenue):
         shares = min(shares, position.shares * terms[0] // WAD)
         gas = self.gas_at(self._head)
         cost = (self.gas_units * gas.price_wei + tip) * gas.coin_price // 10**20
-        least = cost * 10 ** (loan.decimals + 2) // loan.price
+        min_out = cost * 10 ** (loan.decimals + 2) // loan.price
         if len(steps) > 1:
-            least = max(least, counted(steps[1], "least_out") - size)
+            min_out = max(min_out, counted(steps[1], "least_out") - size)
         params, user = borrower.market.params, borrower.key[-20:]
         route = self._routes.dex, self._routes.path(borrower.names)
         if borrower.market.pre:
             contract = borrower.key[:20]
             job = close_contract.ClosingJob(contract, user, params.loan, params.collateral, shares)
-            call = close_contract.pre_liquidate(job, *route, least)
+            call = close_contract.pre_liquidate(job, *route, min_out)
         else:
             factor, value = PPM + terms[1], borrower.value
             takes_all = borrower.owed * factor >= value * PPM and size * factor >= value * (
@@ -325,7 +325,7 @@ class MorphoVenue(IndexedVenue):
             )
             amounts = (position.collateral, 0) if takes_all else (0, shares)
             blue = self._contracts.blue
-            call = close_contract.close_morpho(blue, params.params, user, amounts, route, least)
+            call = close_contract.close_morpho(blue, params.params, user, amounts, route, min_out)
         price, refund = Price(loan.price, loan.decimals), close_contract.RETURNED_PPM
         return Whole(self.helper.send(call, swaps), price, refund, self.helper.override)
 

@@ -2,7 +2,7 @@
 
     account_reads ─▶ account value, requirement, size, open notional, liquidatable size
     liquidate(step) ─▶ ClearingHouse.liquidate(trader, baseToken, size)
-    closed(logs)    ─▶ what a PositionLiquidated closed and paid
+    liquidation_in  ─▶ what a PositionLiquidated closed and paid
 
 A liquidator takes the position over at the mark price, so it needs free collateral of its own and
 should close or hedge what it took. The penalty is a share of that notional; half of it is the
@@ -26,9 +26,9 @@ MICRO = 10**12
 """Protocol units of one µUSD."""
 LIQUIDATION_GAS = 1_700_000
 """Measured 1.61 million."""
-OLD_S = 48 * 3_600
+MAX_FEED_AGE_S = 48 * 3_600
 """Twice the longest time that a price feed may stay as it is."""
-STILL_PROVIDES = "CH_CLWTISO"
+HAS_OPEN_ORDERS = "CH_CLWTISO"
 """ClearingHouse: a trader who provides liquidity is not liquidated before that is cancelled."""
 POSITION_LIQUIDATED = type_hash(
     "PositionLiquidated(address,address,uint256,uint256,uint256,address)"
@@ -64,7 +64,7 @@ class PerpMarket:
 
 
 @dataclass(frozen=True, slots=True)
-class Terms:
+class PerpRatios:
     """Ratios of a deployment, ppm: margin to keep, and what the liquidator is paid."""
 
     margin_ppm: int
@@ -94,10 +94,10 @@ def terms_reads(market: PerpMarket) -> tuple[Read, ...]:
     )
 
 
-def terms_of(outputs: Sequence[bytes]) -> Terms:
+def terms_of(outputs: Sequence[bytes]) -> PerpRatios:
     """Return the ratios; the protocol holds them in ppm."""
     margin, penalty = (int(answers(("uint24",), data)[0]) for data in outputs)
-    return Terms(margin, penalty // 2)
+    return PerpRatios(margin, penalty // 2)
 
 
 def account_reads(market: PerpMarket, trader: bytes) -> tuple[Read, ...]:
@@ -131,14 +131,14 @@ def feed_of(data: bytes, now_s: int) -> int:
     """Return an aggregator's answer in its own unit.
 
     Raises:
-        ValueError: it has no positive answer, or none of late.
+        ValueError: it has no positive answer, or no recent one.
     """
     _, answer, _, updated, _ = answers(("uint80", "int256", "uint256", "uint256", "uint80"), data)
     if answer <= 0:
-        raise ValueError("the feed of the coin's price has no positive answer")
-    if now_s - updated > OLD_S:
+        raise ValueError("the native token's price feed has no positive answer")
+    if now_s - updated > MAX_FEED_AGE_S:
         raise ValueError(
-            f"the feed of the coin's price stands still for {(now_s - updated) // 3600} h"
+            f"the native token's price feed has not been updated for {(now_s - updated) // 3600} h"
         )
     return int(answer)
 
@@ -157,11 +157,11 @@ def liquidatable_read(market: PerpMarket, trader: bytes, value: int) -> Read:
     )
 
 
-def refusal(reason: str) -> str:
+def refusal_text(reason: str) -> str:
     """Return in words why a liquidation failed."""
-    if STILL_PROVIDES in reason:
+    if HAS_OPEN_ORDERS in reason:
         return (
-            "he provides liquidity, too, which somebody has to cancel first (cancelAllExcessOrders)"
+            "the trader provides liquidity, which must be cancelled first (cancelAllExcessOrders)"
         )
     return reason or "nothing can be closed"
 
@@ -208,10 +208,10 @@ def liquidate(market: PerpMarket, step: Step, trader: bytes, held: int) -> Call:
         raise ValueError(f"step {step.id!r} is not a liquidation on this clearing house")
     if not isinstance(size, int):
         raise ValueError(f"step {step.id!r} has a size of the wrong kind")
-    return liquidation(market, trader, size if held > 0 else -size)
+    return liquidation_call(market, trader, size if held > 0 else -size)
 
 
-def liquidation(market: PerpMarket, trader: bytes, size: int) -> Call:
+def liquidation_call(market: PerpMarket, trader: bytes, size: int) -> Call:
     """Return the call that takes over `size` (signed as the position is) of a trader."""
     return Call(
         market.chain,
@@ -235,7 +235,7 @@ class PerpLiquidation:
         return self.penalty // 2
 
 
-def closed(market: PerpMarket, logs: Iterable[Log]) -> PerpLiquidation | None:
+def liquidation_in(market: PerpMarket, logs: Iterable[Log]) -> PerpLiquidation | None:
     """Return what a receipt's liquidation did, or None when there was none."""
     for log in logs:
         if log.address == market.clearing and log.topics[:1] == (POSITION_LIQUIDATED,):

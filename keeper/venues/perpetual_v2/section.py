@@ -47,20 +47,20 @@ def parse(chain: ChainId, section: PerpSection) -> PerpSpec:
     return PerpSpec(market, address_of(section.coin_feed))
 
 
-async def open_perp(what: PerpSpec, chain: Chain, keeper: bytes) -> PerpVenue:
+async def open_perp(spec: PerpSpec, chain: Chain, keeper: bytes) -> PerpVenue:
     """Return the venue; its terms are read with every view.
 
     Raises:
         RemoteFault: the chain cannot be asked.
         ValueError: the coin's feed is none, or not in 10**-8 dollars.
     """
-    reads = [Read(what.coin_feed, calldata("decimals()"))]
+    reads = [Read(spec.coin_feed, calldata("decimals()"))]
     (decimals,) = await outputs(chain, reads, (await chain.head()).ref)
     if int.from_bytes(decimals, "big") != DECIMALS:
         raise ValueError(
-            f"coin_feed 0x{what.coin_feed.hex()} is no feed of dollars with 8 decimals"
+            f"coin_feed 0x{spec.coin_feed.hex()} is no feed of dollars with 8 decimals"
         )
-    return PerpVenue(chain, what.market, keeper, what.coin_feed)
+    return PerpVenue(chain, spec.market, keeper, spec.coin_feed)
 
 
 KIND = Kind.declared(PerpSection, parse, open_perp, "a market of Perpetual Protocol v2")

@@ -1,6 +1,6 @@
 """A Perpetual Protocol v2 market as a venue.
 
-    account value, requirement, size, notional of everybody ─▶ short? ─▶ liquidatable size, gas
+    each trader's value, requirement, size and notional ─▶ liquidatable? ─▶ size to close, gas
     liquidate step ─▶ ClearingHouse.liquidate ─▶ receipt: the penalty, half of it the liquidator's
 
 A liquidator takes the position over at the mark price. A liquidation that fails in simulation, for
@@ -49,9 +49,9 @@ class PerpVenue:
     ) -> None:
         self.chain, self._market, self._native_feed = chain, market, coin_feed
         self._keeper = keeper
-        self._held: dict[bytes, int] = {}
+        self._sizes: dict[bytes, int] = {}
         self._tasks = OpenTasks(market.clearing + market.base)
-        self._coin = 0
+        self._native_price = 0
         self.near: tuple[Near, ...] = ()
         self.shadow, self.lacks = False, ""
         self.refused = ""
@@ -75,7 +75,7 @@ class PerpVenue:
     @property
     def coins(self) -> Mapping[Coin, Price]:
         """The price of gas: the fee is paid inside the venue."""
-        return {(self._market.chain, NATIVE): Price(self._coin, 18)}
+        return {(self._market.chain, NATIVE): Price(self._native_price, 18)}
 
     def people(self, logs: Iterable[Log]) -> frozenset[bytes]:
         """Return the traders in this market."""
@@ -93,10 +93,10 @@ class PerpVenue:
         for user in users:
             reads += perp_v2.account_reads(market, user)
         found = await outputs(self.chain, reads, at)
-        self._coin = perp_v2.feed_of(found[0], head.timestamp)
+        self._native_price = perp_v2.feed_of(found[0], head.timestamp)
         mark, terms = perp_v2.mark_of(found[1]), perp_v2.terms_of(found[2:count])
         rows, tasks = [], []
-        self._held.clear()
+        self._sizes.clear()
         self.refused = ""
         width = perp_v2.ACCOUNT_READS
         near: list[tuple[bool, int, bytes, perp_v2.PerpTrader, int]] = []
@@ -123,7 +123,7 @@ class PerpVenue:
             tuple(rows),
             (api.Price(market.asset, mark, perp_v2.DECIMALS, 0),),
             (),
-            (await gas_of(self.chain, self._coin),),
+            (await gas_of(self.chain, self._native_price),),
             (),
             tuple(tasks),
             heads=((market.chain, at.number),),
@@ -131,21 +131,29 @@ class PerpVenue:
 
     def _row(self, user: bytes, trader: perp_v2.PerpTrader, health: int) -> Account:
         (leg,) = perp_v2.legs_of(self._market, trader)
-        self._held[user] = trader.size
-        need = trader.requirement
-        return Account(account_of(user), trader.value, need, need, need, health, leg.pack())
+        self._sizes[user] = trader.size
+        requirement = trader.requirement
+        return Account(
+            account_of(user),
+            trader.value,
+            requirement,
+            requirement,
+            requirement,
+            health,
+            leg.pack(),
+        )
 
     async def _task(
-        self, user: bytes, trader: perp_v2.PerpTrader, terms: perp_v2.Terms, at: BlockRef
+        self, user: bytes, trader: perp_v2.PerpTrader, terms: perp_v2.PerpRatios, at: BlockRef
     ) -> Task | None:
         market = self._market
         read = perp_v2.liquidatable_read(market, user, trader.value * perp_v2.MICRO)
-        (most,) = await outputs(self.chain, (read,), at)
-        size = perp_v2.size_of(most)
-        call = perp_v2.liquidation(market, user, size)
-        ran = await self.chain.simulate(Read(call.to, call.data, self._keeper), at)
-        if not ran.ok or not size:
-            self.refused = perp_v2.refusal("" if ran.ok else ran.reason)
+        (size_output,) = await outputs(self.chain, (read,), at)
+        size = perp_v2.size_of(size_output)
+        call = perp_v2.liquidation_call(market, user, size)
+        simulation = await self.chain.simulate(Read(call.to, call.data, self._keeper), at)
+        if not simulation.ok or not size:
+            self.refused = perp_v2.refusal_text("" if simulation.ok else simulation.reason)
             return None
         return Task(
             self._tasks.id_of(user, at),
@@ -157,7 +165,7 @@ class PerpVenue:
             (Term(market.asset, terms.bonus_ppm, terms.margin_ppm),),
             0,
             0,
-            ran.gas or perp_v2.LIQUIDATION_GAS,
+            simulation.gas or perp_v2.LIQUIDATION_GAS,
         )
 
     def whole(self, steps: Sequence[Step]) -> Whole | None:
@@ -171,9 +179,9 @@ class PerpVenue:
             ValueError: the step is no liquidation of a trader of the last view, or comes second.
         """
         user = user_of(step)
-        if before or user not in self._held:
+        if before or user not in self._sizes:
             raise ValueError(f"step {step.id!r} is no liquidation of a trader in the view")
-        return perp_v2.liquidate(self._market, step, user, self._held[user])
+        return perp_v2.liquidate(self._market, step, user, self._sizes[user])
 
     def acted(self, task: bytes) -> None:
         """Give the trader's next task a new id."""
@@ -181,5 +189,5 @@ class PerpVenue:
 
     def credited(self, receipts: Sequence[Receipt]) -> int:
         """Return the fees that were credited to the liquidator's margin account."""
-        found = [perp_v2.closed(self._market, receipt.logs) for receipt in receipts]
+        found = [perp_v2.liquidation_in(self._market, receipt.logs) for receipt in receipts]
         return sum(closed.paid for closed in found if closed is not None)

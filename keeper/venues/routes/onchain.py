@@ -25,12 +25,14 @@ class UniswapRoute:
     async def quote(self, sizes: Sequence[int], reader: BlockReader) -> Sequence[int]:
         """Return the quoter's results."""
         found = await reader(uniswap_v3.quote_reads(self.dex, self.path, sizes))
-        return [uniswap_v3.quoted(data) for data in found]
+        return [uniswap_v3.quoted_amount(data) for data in found]
 
     async def swaps(self, amount: int, sandbox: bytes, sender: bytes) -> Sequence[Swap]:
         """Return one swap of the whole balance."""
         call = uniswap_v3.swap(self.dex, self.path, amount, 0, sandbox, _NO_DEADLINE)
-        words = 3 if self.dex.newer else 4  # two offsets, the recipient, and the deadline if any
+        words = (
+            3 if self.dex.is_router02 else 4
+        )  # two offsets, the recipient, and the deadline if any
         return [Swap(self.path[:20], call.to, call.data, _SELECTOR + words * _WORD)]
 
 
@@ -47,7 +49,7 @@ class UniswapSource:
         """Return the path with the highest proceeds, if any has a quote."""
         paths = uniswap_v3.candidates(sold, bought, self.hubs)
         reads = [uniswap_v3.quote_reads(self.dex, path, (size,))[0] for path in paths]
-        path = uniswap_v3.best(paths, await reader(reads))
+        path = uniswap_v3.best_path(paths, await reader(reads))
         return [UniswapRoute(self.dex, path)] if path else []
 
 
@@ -68,7 +70,7 @@ class UnwrapRoute:
         """Return the proceeds. A wrapper returns its underlying token one to one."""
         if self.is_vault:
             reads = [Read(self.token, calldata("previewRedeem(uint256)", size)) for size in sizes]
-            sizes = [uniswap_v3.quoted(data) for data in await reader(reads)]
+            sizes = [uniswap_v3.quoted_amount(data) for data in await reader(reads)]
         return sizes if self.then is None else await self.then.quote(sizes, reader)
 
     async def swaps(self, amount: int, sandbox: bytes, sender: bytes) -> Sequence[Swap]:

@@ -9,7 +9,7 @@ import trio
 
 from keeper.bridges.ccip.calls import MESSAGE_SENT, signed_digest
 from keeper.bridges.ccip.committee import CCIP_FRAME, MAX_ARRIVED, MessageSigner
-from keeper.bridges.ccip.config_checks import Attesters
+from keeper.bridges.ccip.config_checks import VerifierCommittee
 from keeper.bridges.ccip.lane import Ccip
 from keeper.bridges.hyperlane.multisig import MAX_EARLY, MAX_WAITING
 from keeper.bridges.origins import origins_of
@@ -26,12 +26,12 @@ from keeper.settings.keys import address_of
 from tests.support.ccip_lane import HERE, LANE, MESSAGE, THERE, TOKENS, sent_log, told
 
 KEYS = tuple(keccak(bytes([place])) for place in range(4))
-COMMITTEE = Attesters(b"KEEP", tuple(sorted(map(address_of, KEYS))), 3)
+COMMITTEE = VerifierCommittee(b"KEEP", tuple(sorted(map(address_of, KEYS))), 3)
 ORDERED = sorted(KEYS, key=address_of)
 """Keys by rising address: the order of turns and of signatures."""
 
 
-def token(committee: Attesters = COMMITTEE, **changes: Any) -> Ccip:
+def token(committee: VerifierCommittee = COMMITTEE, **changes: Any) -> Ccip:
     here, there = replace(HERE, **changes), THERE
     return Ccip(LANE.asset, 6, [here, there], committee, verifier=LANE.verifier, timing=LANE.timing)
 
@@ -197,7 +197,7 @@ async def test_a_courier_says_what_is_on_its_way_and_brings_it_in_its_turn() -> 
         origins_of(tokens, KEYS[0]), chains, said.append, bring, lambda *one: heard.append(one),
         turn_s=0.0,
     )  # fmt: skip
-    followed, _ = courier._followed  # the third token's committee is others'
+    followed, _ = courier._origins  # the third token's committee is others'
     away.down = True
     await courier._follow(followed)
     assert (said, home.asked) == ([], [1]), "what cannot be asked is not said"

@@ -8,9 +8,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from keeper.bridges.ccip.calls import STATE_CHANGED
-from keeper.bridges.ccip.config_checks import LOCKS, Attesters, CcipEnd
+from keeper.bridges.ccip.config_checks import LOCKING_POOL, CcipEnd, VerifierCommittee
 from keeper.bridges.ccip.lane import PAID_OUT, Ccip
-from keeper.bridges.port import UNBOUNDED, Crossing, LaneTerms, Stage, lane_of
+from keeper.bridges.port import UNBOUNDED, Crossing, LaneTerms, Stage, build_lane
 from keeper.chain.port import Log
 from keeper.common.abi import answers, word
 from keeper.common.hashing import keccak
@@ -43,7 +43,7 @@ OPEN = bucket(0, 0, counts=False)
 
 
 def pool_replies(at: CcipEnd, far: CcipEnd) -> list[bytes]:
-    kind = LOCKS if at.lock_box else "BurnMintTokenPool 2.0.0"
+    kind = LOCKING_POOL if at.lock_box else "BurnMintTokenPool 2.0.0"
     nobody = "0x" + "00" * 20
     found = [
         told("address", *hexed(at.pool)),
@@ -194,7 +194,7 @@ def test_a_pool_that_would_not_pay_out_is_at_fault_unless_nothing_is_left_to_pay
     replies[-1], replies[-2] = bytes(32), b""
     terms = LANE.quoted(BACK, replies)
     assert (terms.capacity, terms.fault) == (0, "")
-    assert fault_of(lane_of(LANE, BACK, terms)) == "no room left"
+    assert fault_of(build_lane(LANE, BACK, terms)) == "no room left"
 
 
 LANE_TRANSFER = LANE.read(raw_of())
@@ -302,7 +302,7 @@ def test_what_is_not_understood_is_no_progress() -> None:
 def test_a_public_lane_asks_who_moves_the_token_and_not_who_signs() -> None:
     ends = [LANE.end(one) for one in (OUT.origin, OUT.destination)]
     public = Ccip(
-        LANE.asset, LANE.decimals, ends, Attesters(b"", (), 0), verifier=bytes(32),
+        LANE.asset, LANE.decimals, ends, VerifierCommittee(b"", (), 0), verifier=bytes(32),
         timing=LANE.timing, security=BridgeClass.MULTISIG,
     )  # fmt: skip
     answered = dict(zip(LANE.quote_reads(OUT), sound(*ends), strict=True))

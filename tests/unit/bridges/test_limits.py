@@ -8,10 +8,18 @@ from typing import Any
 
 import pytest
 
-from keeper.bridges.limits import MAX_DECIDED, AssetPrice, Board, Permit, Quoted, permit, room
+from keeper.bridges.limits import (
+    MAX_SHIPMENTS_PER_WINDOW,
+    AssetPrice,
+    Permit,
+    QuotedLane,
+    RoutingState,
+    max_sendable,
+    permit,
+)
 from keeper.bridges.port import Crossing, LaneTerms
-from keeper.bridges.shipments import REST_MS, Shipment, ShipmentState
-from keeper.bridges.statistics import lane_now, seen_of
+from keeper.bridges.shipments import BACKOFF_MS, Shipment, ShipmentState
+from keeper.bridges.statistics import current_lane, lane_history
 from keeper.common.errors import ConfigError
 from keeper.common.hashing import keccak
 from keeper.common.plan import Step, StepKind
@@ -28,10 +36,10 @@ VENUE = ROUTE.address(OUT)
 LIMITS = RoutingLimits(1_000, 3_000, 3_600, 2_000, transfers=3, coin_wei=7, deadline_s=60)
 
 
-def quoted(terms: LaneTerms | None = None, **changes: Any) -> Quoted:
+def quoted(terms: LaneTerms | None = None, **changes: Any) -> QuotedLane:
     terms = terms or LaneTerms(value=7)
-    lane = lane_now(ROUTE, OUT, terms, seen_of((), terms, (), NOW))
-    return Quoted(ROUTE, OUT, replace(lane, **changes), terms, 0)
+    lane = current_lane(ROUTE, OUT, terms, lane_history((), terms, (), NOW))
+    return QuotedLane(ROUTE, OUT, replace(lane, **changes), terms, 0)
 
 
 def shipment(number: int = 1, value: int = 500 * USD, **changes: Any) -> Shipment:
@@ -42,8 +50,8 @@ def shipment(number: int = 1, value: int = 500 * USD, **changes: Any) -> Shipmen
     return replace(one, **{"state": ShipmentState.SENT, **changes})
 
 
-def board(**changes: Any) -> Board:
-    made = Board(
+def board(**changes: Any) -> RoutingState:
+    made = RoutingState(
         LIMITS, ME, NOW, {(HOME, USDC): 5_000 * USD, (AWAY, USDC): 0}, {(VENUE, OUT): quoted()},
         {USDC: AssetPrice(10**8, 6)}, (), (), lambda _: False, {HOME: 3, AWAY: 4},
     )  # fmt: skip
@@ -56,7 +64,7 @@ def step(**changes: Any) -> Step:
     return Step("move", HOME, StepKind.BRIDGE, VENUE, tuple(sorted(given.items())))
 
 
-def ask(given: Board, *steps: Step, ttl_ms: int = 60_000) -> Permit | str:
+def ask(given: RoutingState, *steps: Step, ttl_ms: int = 60_000) -> Permit | str:
     return permit(given, b"task", steps or (step(),), ttl_ms, "because")
 
 
@@ -64,11 +72,11 @@ def test_what_is_within_all_limits_is_sent() -> None:
     found = ask(board())
     assert isinstance(found, Permit)
     one = found.shipment
-    assert (one.amount, one.brings, one.value) == (900 * USD, 900 * USD, 900 * USD)
-    assert (one.state, one.first, one.verifier) == (ShipmentState.WANTED, 4, ROUTE.verifier)
+    assert (one.amount, one.quoted_out, one.value) == (900 * USD, 900 * USD, 900 * USD)
+    assert (one.state, one.first_block, one.verifier) == (ShipmentState.WANTED, 4, ROUTE.verifier)
     assert [send.to for send in found.sends] == [ENDS[HOME].token, VENUE]
     assert found.sends[-1].value == 7
-    again = ask(board(known=(replace(one, state=ShipmentState.ARRIVED),)))
+    again = ask(board(shipments=(replace(one, state=ShipmentState.ARRIVED),)))
     assert isinstance(again, Permit)
     assert again.shipment.id != one.id, "every one has an id of its own"
 
@@ -84,12 +92,12 @@ def test_what_is_within_all_limits_is_sent() -> None:
         (board(), (step(destination=9),), "chain 9 holds no such asset"),
         (board(), (step(asset=b"x"),), "holds no such asset"),
         (board(), (replace(step(), venue=b"\x07" * 20),), "no configured bridge"),
-        (board(first={HOME: 3}), (), "or it is away"),
+        (board(final_blocks={HOME: 3}), (), "or it is away"),
         (board(quotes={(VENUE, OUT): quoted(LaneTerms(fault="odd"))}), (), "odd"),
         (board(quotes={(VENUE, OUT): quoted(cursed=True)}), (), "cursed"),
-        (board(quotes={(VENUE, OUT): replace(quoted(), doubt="late")}), (), "late"),
-        (board(stopped=lambda _: True), (), "breaker"),
-        (board(leaving={HOME}), (), "another one is leaving"),
+        (board(quotes={(VENUE, OUT): replace(quoted(), known_problem="late")}), (), "late"),
+        (board(is_stopped=lambda _: True), (), "breaker"),
+        (board(busy_chains={HOME}), (), "another one is leaving"),
         (board(), (step(amount=0),), "0 of 5000000000"),
         (board(), (step(amount=-1),), "-1 of 5000000000"),
         (board(available={(HOME, USDC): 899 * USD, (AWAY, USDC): 0}), (), "of 899000000"),
@@ -98,8 +106,8 @@ def test_what_is_within_all_limits_is_sent() -> None:
         (board(quotes={(VENUE, OUT): quoted(p95_ms=60_001)}), (), "over the deadline of 60000"),
         (board(quotes={(VENUE, OUT): quoted(LaneTerms(fee_ppm=3_001))}), (), "over 3000 ppm"),
         (board(quotes={(VENUE, OUT): quoted(LaneTerms(fee_fixed=3 * USD))}), (), "over 3000 ppm"),
-        (board(quotes={(VENUE, OUT): replace(quoted(), coin_cost=3 * USD)}), (), "over 3000 ppm"),
-        (board(quotes={(VENUE, OUT): replace(quoted(), coin_cost=None)}), (), "is not known"),
+        (board(quotes={(VENUE, OUT): replace(quoted(), native_cost=3 * USD)}), (), "over 3000 ppm"),
+        (board(quotes={(VENUE, OUT): replace(quoted(), native_cost=None)}), (), "is not known"),
         (board(quotes={(VENUE, OUT): quoted(LaneTerms(fee_ppm=1))}), (), "brings 899999100"),
         (board(), (step(least_out=0),), "at least"),
         (board(), (step(least_out=None),), "at least"),
@@ -111,26 +119,36 @@ def test_what_is_within_all_limits_is_sent() -> None:
             (),
             "are left of 1000 USD a transfer",
         ),
-        (board(known=[shipment(at) for at in range(3)]), (), "3 transfers are under way"),
-        (board(known=[shipment(value=1_101 * USD)]), (), "left of 2000 USD behind one verifier"),
+        (board(shipments=[shipment(at) for at in range(3)]), (), "3 transfers are under way"),
         (
-            board(known=[shipment(at, state=ShipmentState.ARRIVED) for at in range(5)]),
+            board(shipments=[shipment(value=1_101 * USD)]),
+            (),
+            "left of 2000 USD behind one verifier",
+        ),
+        (
+            board(shipments=[shipment(at, state=ShipmentState.ARRIVED) for at in range(5)]),
             (),
             "left of 3000 USD in 3600 s",
         ),
         (
-            board(known=[shipment(1, 0, state=ShipmentState.DROPPED, ended_ms=NOW - REST_MS + 1)]),
+            board(
+                shipments=[
+                    shipment(1, 0, state=ShipmentState.DROPPED, ended_ms=NOW - BACKOFF_MS + 1)
+                ]
+            ),
             (),
             "came to nothing; next in 1 ms",
         ),
         (
-            board(known=[shipment(1, 0, state=ShipmentState.ARRIVED)] * MAX_DECIDED),
+            board(
+                shipments=[shipment(1, 0, state=ShipmentState.ARRIVED)] * MAX_SHIPMENTS_PER_WINDOW
+            ),
             (),
-            f"{MAX_DECIDED} transfers were tried",
+            f"{MAX_SHIPMENTS_PER_WINDOW} transfers were tried",
         ),
     ],
 )
-def test_every_limit_bites(given: Board, steps: tuple[Step, ...], why: str) -> None:
+def test_every_limit_bites(given: RoutingState, steps: tuple[Step, ...], why: str) -> None:
     found = ask(given, *steps)
     assert isinstance(found, str)
     assert why in found
@@ -141,17 +159,17 @@ def test_what_is_shown_of_a_lane_is_what_may_go_over_it() -> None:
     for given in (
         board(),
         board(prices={USDC: dear}),
-        board(known=[shipment()]),
-        board(known=[shipment(at, state=ShipmentState.ARRIVED) for at in range(4)]),
-        board(known=[shipment(value=1_900 * USD)]),
+        board(shipments=[shipment()]),
+        board(shipments=[shipment(at, state=ShipmentState.ARRIVED) for at in range(4)]),
+        board(shipments=[shipment(value=1_900 * USD)]),
         board(quotes={(VENUE, OUT): quoted(capacity=7)}),
-        board(leaving={HOME}),
+        board(busy_chains={HOME}),
         board(prices={}),
-        board(known=[shipment(at) for at in range(3)]),
+        board(shipments=[shipment(at) for at in range(3)]),
         board(quotes={(VENUE, OUT): quoted(p95_ms=60_001)}),
         board(quotes={(VENUE, OUT): quoted(LaneTerms(value=8))}),
     ):
-        most = room(given, given.quotes[VENUE, OUT])
+        most = max_sendable(given, given.quotes[VENUE, OUT])
         rich = replace(given, available={(HOME, USDC): 10**12, (AWAY, USDC): 0})
         assert not isinstance(ask(rich, step(amount=most + 1, least_out=1)), Permit)
         fits = ask(rich, step(amount=most, least_out=1))
@@ -160,17 +178,17 @@ def test_what_is_shown_of_a_lane_is_what_may_go_over_it() -> None:
 
 def test_limits_end_where_they_should() -> None:
     old = [shipment(at, state=ShipmentState.ARRIVED, decided_ms=NOW - 3_600_000) for at in range(9)]
-    assert isinstance(ask(board(known=old)), Permit), "before the window"
+    assert isinstance(ask(board(shipments=old)), Permit), "before the window"
     other = shipment(value=10**12, verifier=keccak(b"others"), decided_ms=0)
-    assert isinstance(ask(board(known=[other])), Permit), "behind another verifier"
-    dropped = shipment(value=10**12, state=ShipmentState.DROPPED, ended_ms=NOW - REST_MS)
-    assert isinstance(ask(board(known=[dropped])), Permit), "it never left"
+    assert isinstance(ask(board(shipments=[other])), Permit), "behind another verifier"
+    dropped = shipment(value=10**12, state=ShipmentState.DROPPED, ended_ms=NOW - BACKOFF_MS)
+    assert isinstance(ask(board(shipments=[dropped])), Permit), "it never left"
     assert isinstance(ask(board(), ttl_ms=59_999), str), "the policy's own deadline"
     assert isinstance(permit(board(), b"x" * 65, (step(),), 60_000, ""), str)
     twice = [replace(dropped, id=bytes([at]) * 32) for at in range(2)]
-    assert "next in 15000 ms" in str(ask(board(known=twice))), "ever longer"
+    assert "next in 15000 ms" in str(ask(board(shipments=twice))), "ever longer"
     back = [*twice, shipment(3, 0, state=ShipmentState.ARRIVED)]
-    assert isinstance(ask(board(known=back)), Permit), "until one gets through"
+    assert isinstance(ask(board(shipments=back)), Permit), "until one gets through"
 
 
 def test_limits_are_read_and_checked(tmp_path: Path) -> None:

@@ -9,7 +9,7 @@ import trio
 from coincurve import PrivateKey
 from eth_abi.abi import encode
 
-from keeper.bridges.hyperlane.lane import DISPATCH, INSERTED, End, Hyperlane
+from keeper.bridges.hyperlane.lane import DISPATCH, INSERTED, Hyperlane, HyperlaneEnd
 from keeper.bridges.hyperlane.multisig import MAX_EARLY, MAX_WAITING, MessageTree, Validator
 from keeper.bridges.message import HyperlaneMessage
 from keeper.bridges.origins import origins_of
@@ -19,8 +19,8 @@ from keeper.bridges.port import (
     LaneTerms,
     LaneTiming,
     Stage,
-    lane_of,
-    step_sends,
+    build_lane,
+    step_calls,
 )
 from keeper.bridges.relayer import BridgeRelayer
 from keeper.chain.port import BlockRef, Header, Level, Log
@@ -39,8 +39,8 @@ KEYS = tuple(keccak(bytes([place])) for place in range(4))
 VALIDATORS = tuple(map(address_of, KEYS))
 HOOK, BOX, ME = b"\x0a" * 20, b"\x0b" * 20, b"\x0c" * 20
 ENDS = (
-    End(HOME, 1, b"\x01" * 20, BOX, HOOK, b"\x0d" * 20, b"\x0e" * 20),
-    End(AWAY, 2, b"\x02" * 20, b"\x1b" * 20, b"\x1a" * 20, b"\x1d" * 20),
+    HyperlaneEnd(HOME, 1, b"\x01" * 20, BOX, HOOK, b"\x0d" * 20, b"\x0e" * 20),
+    HyperlaneEnd(AWAY, 2, b"\x02" * 20, b"\x1b" * 20, b"\x1a" * 20, b"\x1d" * 20),
 )
 
 
@@ -191,11 +191,11 @@ def step(**changes: Any) -> Step:
 
 def test_a_plan_step_becomes_an_approval_and_a_transfer() -> None:
     bridge = route()
-    allow, transfer = step_sends([bridge], step(), ME, LaneTerms(value=5), 5)
+    allow, transfer = step_calls([bridge], step(), ME, LaneTerms(value=5), 5)
     assert (allow.to, allow.value) == (ENDS[0].token, 0)
     assert (transfer.to, transfer.value) == (ENDS[0].router, 5)
     assert transfer.data[36:68] == word(ME)
-    (other,) = step_sends([bridge], step(recipient=b"\x07" * 20), ME, LaneTerms(), 0)[1:]
+    (other,) = step_calls([bridge], step(recipient=b"\x07" * 20), ME, LaneTerms(), 0)[1:]
     assert other.data[36:68] == word(b"\x07" * 20)
 
 
@@ -216,15 +216,15 @@ def test_a_plan_step_becomes_an_approval_and_a_transfer() -> None:
 )
 def test_steps_that_no_bridge_takes(given: Step, terms: LaneTerms, why: str) -> None:
     with pytest.raises(ValueError, match=why):
-        step_sends([route()], given, ME, terms, 9)
+        step_calls([route()], given, ME, terms, 9)
 
 
 def test_a_lane_carries_the_terms() -> None:
     crossing = Crossing(HOME, AWAY, USDC)
-    lane = lane_of(route(), crossing, LaneTerms(3, 40, 9, 1000), coin_cost=2)
+    lane = build_lane(route(), crossing, LaneTerms(3, 40, 9, 1000), native_cost=2)
     assert (lane.fee_fixed, lane.fee_ppm, lane.capacity, lane.p95_ms) == (5, 40, 1000, 9000)
     assert not lane.cursed
-    assert lane_of(route(), crossing, LaneTerms(fault="x")).cursed
+    assert build_lane(route(), crossing, LaneTerms(fault="x")).cursed
 
 
 # --- the courier, on a chain that lies
@@ -278,13 +278,13 @@ async def test_nothing_is_said_on_leaves_that_do_not_give_the_hooks_root() -> No
 
     chains: Any = {HOME: liar, AWAY: Liar([], MessageTree().root)}
     courier = BridgeRelayer(origins_of([route()], KEYS[0]), chains, said.append, bring)
-    (followed, _) = courier._followed
+    (followed, _) = courier._origins
     for logs in (logs_of(2), logs_of(3)[2:], logs_of(3)[:-1], [*logs_of(3), *logs_of(1)]):
         liar.logs = logs
         with pytest.raises(RemoteFault, match="endpoint_lied"):
             await courier._follow(followed)
         assert said == []
-        assert followed.next == 0
+        assert followed.next_block == 0
     liar.logs = logs_of(3)
     await courier._follow(followed)
     assert [frame[8:40] for frame in said] == [message(nonce).id for nonce in range(3)]
@@ -309,20 +309,20 @@ async def test_how_long_others_messages_take_is_heard() -> None:
     chains: Any = {HOME: home, AWAY: away}
     origins = origins_of([route()], KEYS[0])
     courier = BridgeRelayer(origins, chains, lambda _: None, bring, lambda *one: heard.append(one))
-    (followed, _) = courier._followed
+    (followed, _) = courier._origins
     await courier._follow(followed)
     assert (heard, len(followed.sent_at)) == ([], 3)
     away.done = (1).to_bytes(32, "big")
-    await courier._left(followed)
+    await courier._undelivered(followed)
     assert heard == [("hyperlane", Crossing(HOME, AWAY, USDC), 30_000)] * 3
     assert followed.sent_at == {}
-    await courier._left(followed)
+    await courier._undelivered(followed)
     assert len(heard) == 3, "each is heard once"
 
 
 async def test_one_dead_destination_does_not_stop_the_others() -> None:
     third = ChainId(3)
-    end = End(third, 3, b"\x03" * 20, b"\x2b" * 20, b"\x2a" * 20, b"\x2d" * 20)
+    end = HyperlaneEnd(third, 3, b"\x03" * 20, b"\x2b" * 20, b"\x2a" * 20, b"\x2d" * 20)
     bridge = Hyperlane(
         USDC, (*ENDS, end), VALIDATORS, 1, verifier=keccak(b"us"), timing=LaneTiming(1000, 9000)
     )
@@ -353,7 +353,7 @@ async def test_one_dead_destination_does_not_stop_the_others() -> None:
         third: Liar([], MessageTree().root),
     }
     courier = BridgeRelayer(origins_of([bridge], KEYS[0]), chains, said.append, bring, turn_s=0.0)
-    followed = courier._followed[0]
+    followed = courier._origins[0]
     await courier._follow(followed)
     assert [frame[8:40] for frame in said] == [further.id]
     await courier._deliver(followed)

@@ -8,7 +8,7 @@ import trio
 from eth_abi.abi import decode
 
 from keeper.bridges import known
-from keeper.bridges.port import Crossing, Transfer, brings
+from keeper.bridges.port import Crossing, Transfer, amount_after_fees
 from keeper.bridges.quotes import GasFunds, amount_text, check_routes, token_mismatch
 from keeper.bridges.services import ServiceAnswer, fetch_json, fetch_proof
 from keeper.bridges.settings import bridges_of
@@ -123,7 +123,7 @@ async def test_across_offers_the_suggested_fee_and_needs_no_gas_at_the_destinati
     quote = await check(bridge_of("across"), gas=GAS | {BASE: GasFunds(0, 10**9)})
     assert (quote.reason, quote.seconds, quote.capacity) == ("", 45, 20_000 * USD - 1)
     assert (quote.terms.fee_ppm, quote.terms.fee_fixed) == (375, 62_500)
-    assert brings(quote.terms, quote.min_amount) > 0
+    assert amount_after_fees(quote.terms, quote.min_amount) > 0
 
 
 async def test_an_across_fee_never_exceeds_the_ceiling():
@@ -134,7 +134,9 @@ async def test_an_across_fee_never_exceeds_the_ceiling():
         ME, {chain: BlockRef(chain, 1, bytes(32)) for chain in GAS}, GAS, service(gas=USD),
     )  # fmt: skip
     for amount in (quote.min_amount, quote.capacity):
-        assert amount - brings(quote.terms, amount) <= 2 * USD + amount * 2_000 // 10**6 + 1
+        assert (
+            amount - amount_after_fees(quote.terms, amount) <= 2 * USD + amount * 2_000 // 10**6 + 1
+        )
     assert quote.min_amount > 1_000 * USD
 
 

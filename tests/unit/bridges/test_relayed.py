@@ -9,7 +9,7 @@ from eth_abi.abi import decode, encode
 from keeper.bridges.across.lane import DEPOSITED, Across
 from keeper.bridges.cctp.lane import SENT, Cctp
 from keeper.bridges.cctp.message import decode as burn_of
-from keeper.bridges.port import CallingBridge, Crossing, LaneTerms, Proven, Stage
+from keeper.bridges.port import AttestedBridge, CallingBridge, Crossing, LaneTerms, Stage
 from keeper.bridges.settings import bridges_of
 from keeper.chain.port import BlockRef, Log
 from keeper.common.errors import ConfigError
@@ -95,7 +95,7 @@ def logged(raw: bytes, position: int = 0) -> Log:
 
 def test_a_burn_is_found_proven_and_delivered() -> None:
     _, lane = lanes()
-    assert isinstance(lane, Proven)
+    assert isinstance(lane, AttestedBridge)
     raw = burnt()
     first, second = lane.sent(OUT, [logged(raw), logged(raw, 1)])
     assert first.id != second.id, "two equal burns are two transfers"
@@ -121,7 +121,7 @@ def test_a_burn_is_found_proven_and_delivered() -> None:
     assert read.call.data[4:] == nonce
     assert lane.stage(proven, [bytes(32)]) is Stage.READY
     assert lane.stage(proven, [b"\x01".rjust(32, b"\0")]) is Stage.ARRIVED
-    send = lane.brought(proven)
+    send = lane.delivery_call(proven)
     assert (send.chain, "0x" + send.to.hex()) == (TEN, at(5))
     assert decode(["bytes", "bytes"], send.data[4:]) == (attested, seal)
     assert burn_of(attested).fee == 1

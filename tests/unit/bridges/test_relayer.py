@@ -10,10 +10,10 @@ import trio
 from trio.testing import MockClock
 
 from keeper.bridges.ccip.committee import CCIP_FRAME
-from keeper.bridges.hyperlane.multisig import FRAME
+from keeper.bridges.hyperlane.multisig import HYPERLANE_FRAME
 from keeper.bridges.origin import OriginWatch, ReadyDelivery, SignedMessage
 from keeper.bridges.port import Bridge, BridgeCall, BridgeRead, Crossing, Stage, Transfer
-from keeper.bridges.relayer import BRING_S, SAY_AGAIN_S, BridgeRelayer
+from keeper.bridges.relayer import DELIVERY_TIMEOUT_S, REBROADCAST_S, BridgeRelayer
 from keeper.chain.port import BlockRef, Call, Header, Level, Log
 from keeper.common.errors import RemoteFault
 from keeper.common.hashing import keccak
@@ -74,7 +74,9 @@ class Far:
 class Messages:
     """An origin that signs each log; those of even blocks go to one chain, others to another."""
 
-    def __init__(self, start: int = 1, frame: int = FRAME, checks: tuple[Call, ...] = ()) -> None:
+    def __init__(
+        self, start: int = 1, frame: int = HYPERLANE_FRAME, checks: tuple[Call, ...] = ()
+    ) -> None:
         self.watch = OriginWatch(
             HOME, BlockNumber(start), (BOX,), (b"topic",), KEEPERS, frame, b"home", checks
         )
@@ -168,7 +170,7 @@ async def test_checks_are_asked_at_the_last_block_read_and_a_lie_reads_all_again
 async def test_a_destination_that_is_down_is_waited_for_once_and_the_others_are_served() -> None:
     origin = Messages(start=0)
     world = World(origin)
-    (followed,) = world.courier._followed
+    (followed,) = world.courier._origins
     world.ports[HOME].number, world.ports[FAR].down = 9, True
     with pytest.raises(RemoteFault):  # nobody says when it was sent, and that is all
         await world.courier._follow(followed)
@@ -177,7 +179,7 @@ async def test_a_destination_that_is_down_is_waited_for_once_and_the_others_are_
     await world.courier._deliver(followed)
     assert {send.chain for _, send in world.brought} == {AWAY}
     assert len(world.ports[FAR].asked) == 2
-    await world.courier._left(followed)
+    await world.courier._undelivered(followed)
     assert set(origin.held) == {bytes([at]) for at in (1, 3, 5, 7, 9)}
 
 
@@ -203,7 +205,7 @@ async def test_a_chain_that_stands_still_takes_its_time_and_holds_up_no_other(
     def to(chain: ChainId) -> list[tuple[float, bytes]]:
         return [(at, send.data) for at, send in world.brought if send.chain == chain]
 
-    (followed,) = world.courier._followed
+    (followed,) = world.courier._origins
     with pytest.raises(RemoteFault):
         await world.courier._follow(followed)
     began = trio.current_time()
@@ -214,8 +216,10 @@ async def test_a_chain_that_stands_still_takes_its_time_and_holds_up_no_other(
         home.number = 6  # what is sent meanwhile is signed meanwhile
         await trio.sleep(5.0)
         assert world.said[-1] == b"say\6"
-        await trio.sleep(BRING_S)
-        assert to(AWAY) == [(began, b"\0"), (began + BRING_S + 1.0, b"\2")], "each has its turn"
+        await trio.sleep(DELIVERY_TIMEOUT_S)
+        assert to(AWAY) == [(began, b"\0"), (began + DELIVERY_TIMEOUT_S + 1.0, b"\2")], (
+            "each has its turn"
+        )
         nursery.cancel_scope.cancel()
 
 
@@ -228,20 +232,20 @@ async def test_what_does_not_arrive_is_said_again_and_brought_ever_more_seldom(
     await world.run(3600.0)
     gaps = [later - at for at, later in pairwise(at for at, _ in world.brought)]
     assert gaps == [20.0 * 2**tries for tries in range(7)]
-    assert len(world.said) == 3600 / SAY_AGAIN_S, "at once, and then every ten seconds"
+    assert len(world.said) == 3600 / REBROADCAST_S, "at once, and then every ten seconds"
 
 
 def test_frames_go_to_the_origins_they_are_about() -> None:
     one, same, other = Messages(), Messages(), Messages(frame=CCIP_FRAME)
     courier = World(one, same, other).courier
     one.said, same.said, other.said = Reason.BAD_SIGNATURE, Reason.BAD_SIGNATURE, Reason.DUPLICATE
-    assert courier.take(b"home".ljust(FRAME)) is Reason.BAD_SIGNATURE
+    assert courier.take(b"home".ljust(HYPERLANE_FRAME)) is Reason.BAD_SIGNATURE
     assert courier.take(b"home".ljust(CCIP_FRAME)) is Reason.DUPLICATE
-    assert courier.take(b"else".ljust(FRAME)) is None, "another operator's"
-    assert courier.take(b"home".ljust(FRAME + 1)) is Reason.MALFORMED
+    assert courier.take(b"else".ljust(HYPERLANE_FRAME)) is None, "another operator's"
+    assert courier.take(b"home".ljust(HYPERLANE_FRAME + 1)) is Reason.MALFORMED
     same.said = None
-    assert courier.take(b"home".ljust(FRAME)) is None, "one of both takes it"
+    assert courier.take(b"home".ljust(HYPERLANE_FRAME)) is None, "one of both takes it"
     for kind in (one, other):
         alone = World(kind).courier
-        assert {alone.take(b"else".ljust(size)) for size in (FRAME, CCIP_FRAME)} == {None}
+        assert {alone.take(b"else".ljust(size)) for size in (HYPERLANE_FRAME, CCIP_FRAME)} == {None}
         assert alone.take(b"") is Reason.MALFORMED

@@ -15,7 +15,7 @@ from keeper.bridges.ccip.committee import CCIP_FRAME
 from keeper.bridges.ccip.lane import Ccip
 from keeper.bridges.cctp.lane import Cctp
 from keeper.bridges.hyperlane.lane import Hyperlane
-from keeper.bridges.hyperlane.multisig import FRAME
+from keeper.bridges.hyperlane.multisig import HYPERLANE_FRAME
 from keeper.bridges.origins import origins_of
 from keeper.bridges.port import Bridge, Crossing
 from keeper.bridges.settings import bridges_of
@@ -213,12 +213,14 @@ def test_every_kind_is_a_bridge_and_one_courier_follows_those_that_a_key_signs_f
     routed, signed = section(), token()
     routed["validators"][2] = signed["signers"][1] = ME
     both = origins_of(read(a=signed, b=routed), KEY)
-    assert [(one.watch.chain, one.watch.frame, one.watch.start) for one in both] == [
-        (1, FRAME, 7), (10, FRAME, 0), (1, CCIP_FRAME, 0), (10, CCIP_FRAME, 0),
+    assert [(one.watch.chain, one.watch.frame_size, one.watch.start) for one in both] == [
+        (1, HYPERLANE_FRAME, 7), (10, HYPERLANE_FRAME, 0), (1, CCIP_FRAME, 0), (10, CCIP_FRAME, 0),
     ]  # fmt: skip
     assert {one.watch.keepers for one in both} == {4}
     assert {one.watch.chain for one in origins_of(read(a=token(), b=routed), KEY)} == {1, 10}
-    assert {one.watch.frame for one in origins_of(read(a=signed, b=section()), KEY)} == {CCIP_FRAME}
+    assert {one.watch.frame_size for one in origins_of(read(a=signed, b=section()), KEY)} == {
+        CCIP_FRAME
+    }
     assert read() == ()
     broken = token()
     del broken["tag"]

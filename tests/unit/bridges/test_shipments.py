@@ -7,22 +7,22 @@ import pytest
 
 from keeper.bridges.hyperlane.lane import DISPATCH
 from keeper.bridges.message import HyperlaneMessage
-from keeper.bridges.port import BACK_S, Crossing, LaneTerms, Stage, Transfer
+from keeper.bridges.port import REFUND_S, Crossing, LaneTerms, Stage, Transfer
 from keeper.bridges.shipment_store import KEPT, ShipmentStore
 from keeper.bridges.shipments import (
     MAX_PAYLOAD,
     PlaceInventory,
     Shipment,
-    ShipmentFacts,
+    ShipmentObservation,
     ShipmentState,
     advance,
+    backoff_until,
+    balance_changes,
     delay_reason,
-    effects,
-    resting_until,
-    stocks,
+    inventories,
     transfer_of,
 )
-from keeper.bridges.statistics import LaneTraffic, lane_now, seen_of
+from keeper.bridges.statistics import LaneTraffic, current_lane, lane_history
 from keeper.chain.port import BlockRef, Log, Receipt
 from keeper.common.abi import word
 from keeper.common.hashing import keccak
@@ -53,66 +53,85 @@ FLYING = shipment(state=ShipmentState.SENT, left_ms=NOW + 1, transfer=SENT)
 @pytest.mark.parametrize(
     ("before", "facts", "transfer", "state"),
     [
-        (WANTED, ShipmentFacts(), None, ShipmentState.WANTED),
-        (WANTED, ShipmentFacts(planned=False), None, ShipmentState.DROPPED),
-        (WANTED, ShipmentFacts(failed=True), None, ShipmentState.DROPPED),
-        (WANTED, ShipmentFacts(left=True), SENT, ShipmentState.WANTED),
-        (WANTED, ShipmentFacts(left=True, closed=True), None, ShipmentState.WANTED),
-        (WANTED, ShipmentFacts(left=True, closed=True), SENT, ShipmentState.SENT),
+        (WANTED, ShipmentObservation(), None, ShipmentState.WANTED),
+        (WANTED, ShipmentObservation(planned=False), None, ShipmentState.DROPPED),
+        (WANTED, ShipmentObservation(failed=True), None, ShipmentState.DROPPED),
+        (WANTED, ShipmentObservation(left=True), SENT, ShipmentState.WANTED),
+        (WANTED, ShipmentObservation(left=True, succeeded=True), None, ShipmentState.WANTED),
+        (WANTED, ShipmentObservation(left=True, succeeded=True), SENT, ShipmentState.SENT),
         (
             WANTED,
-            ShipmentFacts(closed=True, final=Stage.ARRIVED, paid=True),
+            ShipmentObservation(succeeded=True, final_stage=Stage.ARRIVED, paid=True),
             SENT,
             ShipmentState.ARRIVED,
         ),
-        (WANTED, ShipmentFacts(final=Stage.ARRIVED, paid=True), SENT, ShipmentState.WANTED),
-        (FLYING, ShipmentFacts(planned=False, failed=True), SENT, ShipmentState.SENT),
-        (FLYING, ShipmentFacts(newest=Stage.ARRIVED), SENT, ShipmentState.SENT),
-        (FLYING, ShipmentFacts(final=Stage.ARRIVED), SENT, ShipmentState.SENT),
-        (FLYING, ShipmentFacts(final=Stage.ARRIVED, paid=False), SENT, ShipmentState.SENT),
-        (FLYING, ShipmentFacts(final=Stage.ARRIVED, paid=True), SENT, ShipmentState.ARRIVED),
-        (FLYING, ShipmentFacts(newest=Stage.RETURNED), SENT, ShipmentState.SENT),
-        (FLYING, ShipmentFacts(final=Stage.RETURNED), SENT, ShipmentState.RETURNED),
+        (
+            WANTED,
+            ShipmentObservation(final_stage=Stage.ARRIVED, paid=True),
+            SENT,
+            ShipmentState.WANTED,
+        ),
+        (FLYING, ShipmentObservation(planned=False, failed=True), SENT, ShipmentState.SENT),
+        (FLYING, ShipmentObservation(head_stage=Stage.ARRIVED), SENT, ShipmentState.SENT),
+        (FLYING, ShipmentObservation(final_stage=Stage.ARRIVED), SENT, ShipmentState.SENT),
+        (
+            FLYING,
+            ShipmentObservation(final_stage=Stage.ARRIVED, paid=False),
+            SENT,
+            ShipmentState.SENT,
+        ),
+        (
+            FLYING,
+            ShipmentObservation(final_stage=Stage.ARRIVED, paid=True),
+            SENT,
+            ShipmentState.ARRIVED,
+        ),
+        (FLYING, ShipmentObservation(head_stage=Stage.RETURNED), SENT, ShipmentState.SENT),
+        (FLYING, ShipmentObservation(final_stage=Stage.RETURNED), SENT, ShipmentState.RETURNED),
     ],
 )
 def test_every_arrow(
-    before: Shipment, facts: ShipmentFacts, transfer: Transfer | None, state: ShipmentState
+    before: Shipment, facts: ShipmentObservation, transfer: Transfer | None, state: ShipmentState
 ) -> None:
     after = advance(before, facts, transfer, NOW + 7)
     assert after.state is state
     assert (after.ended_ms == NOW + 7) is not after.open
     lost = state in (ShipmentState.DROPPED, ShipmentState.RETURNED)
-    assert effects(after, facts)[0] == (0 if lost else 100)
+    assert balance_changes(after, facts)[0] == (0 if lost else 100)
     there = state is ShipmentState.ARRIVED or (
-        state is ShipmentState.SENT and facts.newest is Stage.ARRIVED
+        state is ShipmentState.SENT and facts.head_stage is Stage.ARRIVED
     )
-    assert effects(after, facts)[1] == (99 if there else 0)
+    assert balance_changes(after, facts)[1] == (99 if there else 0)
 
 
 def _places(
-    one: Shipment, facts: ShipmentFacts, home: int, away: int
+    one: Shipment, facts: ShipmentObservation, home: int, away: int
 ) -> tuple[PlaceInventory, PlaceInventory]:
-    found = stocks({one.origin: home, one.destination: away}, [one], {one.id: facts}, {})
+    found = inventories({one.origin: home, one.destination: away}, [one], {one.id: facts}, {})
     return found[one.origin], found[one.destination]
 
 
 @pytest.mark.parametrize(
     ("one", "facts", "home", "away"),
     [
-        (WANTED, ShipmentFacts(), 1_000, 0),
-        (WANTED, ShipmentFacts(left=True), 900, 0),
-        (FLYING, ShipmentFacts(), 900, 0),
+        (WANTED, ShipmentObservation(), 1_000, 0),
+        (WANTED, ShipmentObservation(left=True), 900, 0),
+        (FLYING, ShipmentObservation(), 900, 0),
     ],
 )
 def test_nothing_is_in_two_places_while_it_travels(
-    one: Shipment, facts: ShipmentFacts, home: int, away: int
+    one: Shipment, facts: ShipmentObservation, home: int, away: int
 ) -> None:
     assert _places(one, facts, home, away) == (PlaceInventory(900), PlaceInventory(0, 99))
 
 
 def test_what_is_written_off_took_what_had_left() -> None:
-    assert effects(replace(FLYING, state=ShipmentState.FORGOTTEN), ShipmentFacts()) == (100, 0)
-    assert effects(replace(WANTED, state=ShipmentState.FORGOTTEN), ShipmentFacts()) == (0, 0)
+    assert balance_changes(
+        replace(FLYING, state=ShipmentState.FORGOTTEN), ShipmentObservation()
+    ) == (100, 0)
+    assert balance_changes(
+        replace(WANTED, state=ShipmentState.FORGOTTEN), ShipmentObservation()
+    ) == (0, 0)
 
 
 @pytest.mark.parametrize("reorg", [False, True])
@@ -120,38 +139,44 @@ def test_stocks_and_effects_tell_the_same_story(reorg: bool) -> None:
     """Available, less what own shipments did, never changes: nobody else does anything here."""
     arrived = replace(FLYING, state=ShipmentState.ARRIVED, ended_ms=NOW)
     story = [
-        (WANTED, ShipmentFacts(), 1_000, 0),
-        (WANTED, ShipmentFacts(left=True), 900, 0),
+        (WANTED, ShipmentObservation(), 1_000, 0),
+        (WANTED, ShipmentObservation(left=True), 900, 0),
         *(
-            [(WANTED, ShipmentFacts(), 1_000, 0), (WANTED, ShipmentFacts(left=True), 900, 0)]
+            [
+                (WANTED, ShipmentObservation(), 1_000, 0),
+                (WANTED, ShipmentObservation(left=True), 900, 0),
+            ]
             if reorg
             else []
         ),
-        (FLYING, ShipmentFacts(closed=True), 900, 0),
-        (FLYING, ShipmentFacts(newest=Stage.ARRIVED), 900, 99),
-        *([(FLYING, ShipmentFacts(), 900, 0)] if reorg else []),
-        (FLYING, ShipmentFacts(newest=Stage.ARRIVED), 900, 99),
-        (arrived, ShipmentFacts(), 900, 99),
+        (FLYING, ShipmentObservation(succeeded=True), 900, 0),
+        (FLYING, ShipmentObservation(head_stage=Stage.ARRIVED), 900, 99),
+        *([(FLYING, ShipmentObservation(), 900, 0)] if reorg else []),
+        (FLYING, ShipmentObservation(head_stage=Stage.ARRIVED), 900, 99),
+        (arrived, ShipmentObservation(), 900, 99),
     ]
     for one, facts, home, away in story:
         here, there = _places(one, facts, home, away)
-        taken, brought = effects(one, facts)
+        taken, brought = balance_changes(one, facts)
         assert (here.available + taken, there.available - brought) == (1_000, 0)
         assert there.available + there.in_flight == 99
 
 
 def test_what_arrived_or_came_back_is_counted_once() -> None:
-    assert _places(FLYING, ShipmentFacts(newest=Stage.ARRIVED), 900, 99) == (
+    assert _places(FLYING, ShipmentObservation(head_stage=Stage.ARRIVED), 900, 99) == (
         PlaceInventory(900),
         PlaceInventory(99),
     )
-    back = ShipmentFacts(newest=Stage.RETURNED)
+    back = ShipmentObservation(head_stage=Stage.RETURNED)
     assert _places(FLYING, back, 1_000, 0) == (PlaceInventory(900), PlaceInventory(0, 99)), (
         "until that is final"
     )
     done = replace(FLYING, state=ShipmentState.RETURNED)
-    assert _places(done, ShipmentFacts(), 1_000, 0) == (PlaceInventory(1_000), PlaceInventory(0))
-    only = stocks({FLYING.destination: 5}, [FLYING], {}, {FLYING.destination: 3})
+    assert _places(done, ShipmentObservation(), 1_000, 0) == (
+        PlaceInventory(1_000),
+        PlaceInventory(0),
+    )
+    only = inventories({FLYING.destination: 5}, [FLYING], {}, {FLYING.destination: 3})
     assert only == {FLYING.destination: PlaceInventory(5, 99, 3)}, (
         "a chain that is away hides no other"
     )
@@ -189,14 +214,17 @@ def test_only_a_transfer_to_the_own_account_counts() -> None:
 
 
 def test_what_is_late_or_wrong_is_told() -> None:
-    assert delay_reason(WANTED, ShipmentFacts(), NOW + 240_000, 4) == ""
-    assert "it takes 240 s" in delay_reason(WANTED, ShipmentFacts(), NOW + 240_001, 4)
-    assert delay_reason(FLYING, ShipmentFacts(), NOW + 240_001, 4) == "", "since it left"
-    assert "paid" in delay_reason(FLYING, ShipmentFacts(final=Stage.ARRIVED, paid=False), NOW, 4)
-    odd = ShipmentFacts(closed=True, receipt=_receipt())
+    assert delay_reason(WANTED, ShipmentObservation(), NOW + 240_000, 4) == ""
+    assert "it takes 240 s" in delay_reason(WANTED, ShipmentObservation(), NOW + 240_001, 4)
+    assert delay_reason(FLYING, ShipmentObservation(), NOW + 240_001, 4) == "", "since it left"
+    assert "paid" in delay_reason(
+        FLYING, ShipmentObservation(final_stage=Stage.ARRIVED, paid=False), NOW, 4
+    )
+    odd = ShipmentObservation(succeeded=True, receipt=_receipt())
     assert "no log shows a transfer" in delay_reason(WANTED, odd, NOW, 4)
     assert (
-        delay_reason(replace(FLYING, state=ShipmentState.ARRIVED), ShipmentFacts(), 10**12, 4) == ""
+        delay_reason(replace(FLYING, state=ShipmentState.ARRIVED), ShipmentObservation(), 10**12, 4)
+        == ""
     )
 
 
@@ -205,14 +233,16 @@ def test_a_lane_rests_after_what_came_to_nothing() -> None:
     dropped = shipment(2, state=ShipmentState.DROPPED, ended_ms=NOW)
     back = shipment(3, state=ShipmentState.RETURNED, ended_ms=NOW)
     done = _arrived(4, 5_000)
-    assert resting_until([dropped, dropped], OUT) == NOW + 30_000
-    assert resting_until([back], OUT) == NOW + BACK_S * 1_000 + 15_000
-    assert resting_until([back, done], OUT) == 0
+    assert backoff_until([dropped, dropped], OUT) == NOW + 30_000
+    assert backoff_until([back], OUT) == NOW + REFUND_S * 1_000 + 15_000
+    assert backoff_until([back, done], OUT) == 0
 
 
 def test_a_shipment_on_disk_is_what_was_written() -> None:
     book = ShipmentStore(Store(":memory:"))
-    long = replace(FLYING, amount=BIG, transfer=replace(SENT, amount=BIG), timed=True, told=True)
+    long = replace(
+        FLYING, amount=BIG, transfer=replace(SENT, amount=BIG), latency_measured=True, warned=True
+    )
     book.put(WANTED, shipment(2, state=ShipmentState.DROPPED, ended_ms=7))
     book.put(replace(long, id=WANTED.id))
     assert book.all() == [
@@ -236,44 +266,59 @@ def test_what_is_kept_on_disk_is_bounded() -> None:
 def _arrived(number: int, took: int, **changes: Any) -> Shipment:
     return shipment(
         number, state=ShipmentState.ARRIVED, left_ms=NOW, ended_ms=NOW + took, transfer=SENT,
-        **{"timed": True, **changes},
+        **{"latency_measured": True, **changes},
     )  # fmt: skip
 
 
 def test_a_lane_is_what_was_seen_of_it() -> None:
     terms = LaneTerms()
     few = [_arrived(at, 90_000) for at in range(MIN_DELIVERIES - 1)]
-    lane = lane_now(ROUTE, OUT, terms, seen_of(few, terms, (), NOW))
+    lane = current_lane(ROUTE, OUT, terms, lane_history(few, terms, (), NOW))
     assert (lane.p50_ms, lane.p95_ms, lane.fee_ppm) == (20_000, 60_000, 0), "too few to say so"
-    seen = seen_of([*few, _arrived(99, 90_000)], terms, (), NOW)
-    lane = lane_now(ROUTE, OUT, terms, seen)
+    seen = lane_history([*few, _arrived(99, 90_000)], terms, (), NOW)
+    lane = current_lane(ROUTE, OUT, terms, seen)
     assert (lane.p50_ms, lane.p95_ms, lane.fee_ppm) == (90_000, 90_000, 10_000)
-    assert lane_now(ROUTE, OUT, LaneTerms(fee_ppm=20_000), seen).fee_ppm == 20_000, (
+    assert current_lane(ROUTE, OUT, LaneTerms(fee_ppm=20_000), seen).fee_ppm == 20_000, (
         "never below asked"
     )
     fixed = LaneTerms(fee_fixed=1)
     assert (
-        lane_now(ROUTE, OUT, fixed, seen_of([*few, _arrived(99, 1)], fixed, (), NOW)).fee_ppm == 0
+        current_lane(
+            ROUTE, OUT, fixed, lane_history([*few, _arrived(99, 1)], fixed, (), NOW)
+        ).fee_ppm
+        == 0
     )
-    untimed = [_arrived(at, 90_000, timed=False) for at in range(50)]
-    assert seen_of(untimed, terms, (), NOW).deliveries == ()
+    untimed = [_arrived(at, 90_000, latency_measured=False) for at in range(50)]
+    assert lane_history(untimed, terms, (), NOW).deliveries == ()
 
 
 def test_what_is_overdue_slows_a_lane_and_takes_its_room() -> None:
     terms = LaneTerms(capacity=1_000)
     heard = LaneTraffic()
     for _ in range(300):
-        heard.hear(ROUTE.name, OUT, 10_000)
-    assert len(heard.of(ROUTE.name, OUT)) == 256
-    assert heard.of(ROUTE.name, Crossing(AWAY, HOME, USDC)) == heard.of("ccip", OUT) == ()
-    quick = lane_now(ROUTE, OUT, terms, seen_of((), terms, heard.of(ROUTE.name, OUT)[:20], NOW))
-    assert (quick.p95_ms, quick.room) == (10_000, 1_000)
-    late = [shipment(at, left_ms=NOW) for at in range(3)]
-    young = lane_now(
-        ROUTE, OUT, terms, seen_of(late, terms, heard.of(ROUTE.name, OUT)[:20], NOW + 60_000)
+        heard.record(ROUTE.name, OUT, 10_000)
+    assert len(heard.latencies_of(ROUTE.name, OUT)) == 256
+    assert (
+        heard.latencies_of(ROUTE.name, Crossing(AWAY, HOME, USDC))
+        == heard.latencies_of("ccip", OUT)
+        == ()
     )
-    assert (young.p95_ms, young.room) == (10_000, 700), "on their way, and not late"
-    jam = lane_now(
-        ROUTE, OUT, terms, seen_of(late, terms, heard.of(ROUTE.name, OUT)[:20], NOW + 600_000)
+    quick = current_lane(
+        ROUTE, OUT, terms, lane_history((), terms, heard.latencies_of(ROUTE.name, OUT)[:20], NOW)
+    )
+    assert (quick.p95_ms, quick.available) == (10_000, 1_000)
+    late = [shipment(at, left_ms=NOW) for at in range(3)]
+    young = current_lane(
+        ROUTE,
+        OUT,
+        terms,
+        lane_history(late, terms, heard.latencies_of(ROUTE.name, OUT)[:20], NOW + 60_000),
+    )
+    assert (young.p95_ms, young.available) == (10_000, 700), "on their way, and not late"
+    jam = current_lane(
+        ROUTE,
+        OUT,
+        terms,
+        lane_history(late, terms, heard.latencies_of(ROUTE.name, OUT)[:20], NOW + 600_000),
     )
     assert (jam.p50_ms, jam.p95_ms) == (10_000, 600_000)

@@ -55,7 +55,7 @@ async def test_a_position_has_the_pools_health_factor_and_its_tokens(aave, marke
 
 async def test_the_native_token_is_priced_although_no_account_holds_it(market):
     assert (await position(market)).debts == ()
-    assert market.coin_price == 2_000 * DOLLAR
+    assert market.native_price == 2_000 * DOLLAR
 
 
 def test_a_liquidation_event_names_its_borrower(market):

@@ -46,6 +46,6 @@ async def test_balances_are_read_rarely_unless_a_rescue_is_near(autojump_clock, 
 def test_an_unknown_native_token_counts_at_the_highest_known_price():
     balances = Balances({CHAIN: None}, KEEPER, float)
     assert balances.gas_cost(CHAIN, 0, WAD) == 3_000 * 10**6
-    balances.coin_prices |= {1: 500 * DOLLAR, 2: 2_000 * DOLLAR}
+    balances.native_prices |= {1: 500 * DOLLAR, 2: 2_000 * DOLLAR}
     assert [balances.to_wei(chain, 1_000 * 10**6) for chain in (1, CHAIN)] == [2 * WAD, WAD // 2]
     assert balances.gas_cost(CHAIN, 0, 1) == 1, "a cost is rounded up"

@@ -107,7 +107,7 @@ async def test_a_deposit_at_an_exchange_is_followed_on_the_chain_of_its_burn(cha
 async def test_a_delivery_is_sent_again_only_if_the_last_one_had_no_effect(state, status, indexes):
     executor = Executor()
     executor.tasks[REPAY.key(1)] = LedgerTask(None, state, b"s", 0, (), TaskOutcome(b"", status))
-    bridge = SimpleNamespace(brought=lambda _: REPAY.sends[0], renewal_url=lambda *_: "")
+    bridge = SimpleNamespace(delivery_call=lambda _: REPAY.sends[0], renewal_url=lambda *_: "")
     await tracker_of(executor)._deliver(REPAY, bridge, _Flight(transfer="attested", attempt=1))
     assert [intent.key for intent in executor.submitted] == [REPAY.key(at) for at in indexes]
     assert all(intent.kind is CallKind.BRIDGE_DELIVERY for intent in executor.submitted)

@@ -28,7 +28,7 @@ ELSEWHERE: list[tuple[str, str, str]] = [
     ),
     (
         "a reverted receipt is not success",
-        "tests/simulation/test_execute_lanes.py",
+        "tests/simulation/test_execute_senders.py",
         "test_a_reverted_receipt_is_reported_as_a_failure",
     ),
     (
@@ -38,7 +38,7 @@ ELSEWHERE: list[tuple[str, str, str]] = [
     ),
     (
         "urgent is not delayed by stuck housekeeping",
-        "tests/simulation/test_execute_lanes.py",
+        "tests/simulation/test_execute_senders.py",
         "test_stuck_housekeeping_transactions_do_not_delay_an_urgent_one",
     ),
     (

@@ -9,7 +9,7 @@ from keeper.common.errors import RemoteFault
 from keeper.common.legs import Leg, LegKind
 from keeper.common.reasons import Reason
 from keeper.common.units import ChainId
-from keeper.policy_runtime.deleverage import TASKS, DeleverageRunner
+from keeper.policy_runtime.deleverage import MAX_TASKS, DeleverageRunner
 from keeper.transactions.request import Mode
 from policies.api import Act, PlanStep, Wide
 
@@ -50,4 +50,6 @@ def remembered(mode: Mode, acts: int) -> int:
 
 def test_tasks_invented_by_a_policy_use_no_memory() -> None:
     assert remembered(Mode.SHADOW, 3) == remembered(Mode.LIVE, 3) == 3
-    assert remembered(Mode.SHADOW, 3 * TASKS) == remembered(Mode.LIVE, 3 * TASKS) == TASKS
+    assert (
+        remembered(Mode.SHADOW, 3 * MAX_TASKS) == remembered(Mode.LIVE, 3 * MAX_TASKS) == MAX_TASKS
+    )

@@ -10,7 +10,7 @@ import trio
 
 from keeper.common.metrics import Metrics
 from keeper.common.store import Store
-from keeper.policy_runtime.recorder import QUEUE, CompetitionRecorder
+from keeper.policy_runtime.recorder import MAX_QUEUED, CompetitionRecorder
 from keeper.snapshot.archive import Archive
 from keeper.snapshot.competition.bids import Bid as Offer
 from keeper.snapshot.competition.bids import make_vector
@@ -103,7 +103,7 @@ async def test_a_slow_disk_loses_entries_and_the_next_view_says_its_state(
         with trio.fail_after(5):
             while one._queue.statistics().current_buffer_used:
                 await trio.lowlevel.checkpoint()
-        for number in range(QUEUE + 3):
+        for number in range(MAX_QUEUED + 3):
             one.put(bid(number))
         assert lost(metrics) == 3
         gate.set()

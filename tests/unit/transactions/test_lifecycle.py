@@ -211,7 +211,11 @@ def test_looking_at_a_task_is_asking_for_it() -> None:
 
 def test_a_ledger_of_before_is_taken_over() -> None:
     store = Store(":memory:")
-    store.table("execution", 1, *[table for table in _TABLES if "tx_paid" not in table])
+    store.table(
+        "execution",
+        1,
+        *[table for table in _TABLES if "tx_paid" not in table and "tx_gas" not in table],
+    )
     ledger = TransactionLedger(store)
     hourly(ledger, 0, 100)
     assert ledger.fees()[CHAIN][0] == 100
@@ -431,10 +435,10 @@ def test_only_live_reads_keys(mode: Mode) -> None:
 
 
 def test_live_needs_a_key_per_lane() -> None:
-    keys = {(CHAIN, lane): (lambda n=n: bytes([n]) * 32) for n, lane in enumerate(SenderRole, 1)}
+    keys = {(CHAIN, role): (lambda n=n: bytes([n]) * 32) for n, role in enumerate(SenderRole, 1)}
     assert modes.equip(Mode.LIVE, keys).sends
     with pytest.raises(ConfigError, match="share an account"):
-        modes.equip(Mode.LIVE, {(CHAIN, lane): (lambda: b"\1" * 32) for lane in SenderRole})
+        modes.equip(Mode.LIVE, {(CHAIN, role): (lambda: b"\1" * 32) for role in SenderRole})
     twice = {(ChainId(n), SenderRole.URGENT): (lambda: b"\1" * 32) for n in (1, 2)}
     assert modes.equip(Mode.LIVE, twice).sends, "the same account on two chains is fine"
     with pytest.raises(ConfigError, match="needs a key"):

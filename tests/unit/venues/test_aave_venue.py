@@ -108,7 +108,7 @@ async def test_the_local_health_factor_follows_the_users_emode(aave, mode, terms
     aave.modes[ALICE] = mode
     pool, alice = await read(aave)
     health = 20_000 * terms[0] // 16_500
-    assert alice.standing == calls.UserStanding(20_000 * DOLLAR, 16_500 * DOLLAR, health)
+    assert alice.account_data == calls.UserAccountData(20_000 * DOLLAR, 16_500 * DOLLAR, health)
     assert alice.terms == {WETH: terms}
     scores = pool.book.scores(pool.unit_values(pool.state), [])
     assert scores.health[0] == pytest.approx(health / 1e6, abs=1e-6)
@@ -134,7 +134,7 @@ async def test_a_health_factor_that_differs_from_the_pools_is_corrected(
     aave.borrow(ALICE, 10, usdc)
     aave.hidden_debt = hidden * DOLLAR
     pool, alice = await read(aave, verify=True)
-    assert alice.standing.owed == (usdc + hidden) * DOLLAR
+    assert alice.account_data.debt == (usdc + hidden) * DOLLAR
     assert pool.book.corrections.get(0, 1) == pytest.approx(correction, rel=1e-5)
 
 
@@ -170,7 +170,7 @@ async def test_a_view_holds_the_borrowers_near_liquidation_and_a_task_for_each_u
 @pytest.mark.parametrize("deficit", [0, None], ids=["3.3", "3.2"])
 async def test_the_whole_debt_may_be_repaid_at_a_health_factor_of_95_percent(aave, deficit):
     aave.chain.on(POOL, "getReserveDeficit(address)", deficit)
-    assert [rules.close_ppm(health) for health in (950_000, 950_001)] == [1_000_000, 500_000]
+    assert [rules.close_factor_ppm(health) for health in (950_000, 950_001)] == [1_000_000, 500_000]
     aave.borrow(ALICE, 10, 17_000)
     aave.chain.tokens[USDC_TOKEN].price = 100_000_007
     aave.usdc.borrowed[ALICE] += 1  # its dollar value is rounded, and the task must not be
@@ -277,7 +277,7 @@ async def test_collateral_that_is_lent_out_is_taken_as_shares_and_redeemed_later
     ("bonus", "minimum", "enough"), [(50_000, 45_000, True), (50_000, 45_001, False), (0, 0, True)]
 )
 def test_shares_are_taken_for_the_bonus_after_the_protocols_fee(bonus, minimum, enough):
-    assert DeferredSales(None, minimum).enough(bonus, 100_000) is enough
+    assert DeferredSales(None, minimum).is_bonus_enough(bonus, 100_000) is enough
 
 
 async def test_observed_liquidations_are_valued_unless_a_token_is_unknown(aave):
@@ -317,20 +317,22 @@ async def test_an_emode_of_a_pool_before_version_3_2_is_named_by_its_reserves(aa
     market = await deployment(aave)
     usdc, weth = market.reserves
     old = replace(
-        market, reserves=(usdc, replace(weth, category=2)), rules=rules.Rules(liquid=False)
+        market,
+        reserves=(usdc, replace(weth, category=2)),
+        rules=rules.Rules(has_liquid_emodes=False),
     )
     data = words(32, 9_000, 9_300, 10_200, 0, 160, 0)
-    assert calls.category_of(old, 2, (data, data)) == calls.Category(930_000, 20_000, 0b10)
+    assert calls.category_of(old, 2, (data, data)) == calls.EModeCategory(930_000, 20_000, 0b10)
 
 
 @pytest.mark.parametrize("place", [0, 1, 5])
 def test_an_emode_decides_whether_its_own_collateral_backs_new_debt(place):
-    reserve = calls.AaveReserve(WETH, WETH_TOKEN, 18, 0, 0, place=place, backs=False)
-    own, others = calls.Category(0, 0, 1 << place), calls.Category(0, 0, 255 ^ 1 << place)
-    assert calls.backs(reserve, own, 255 ^ 1 << place)
-    assert not calls.backs(reserve, own, 1 << place)
-    assert not calls.backs(reserve, others, 0)
-    assert not calls.backs(reserve, None, 0)
+    reserve = calls.AaveReserve(WETH, WETH_TOKEN, 18, 0, 0, reserve_id=place, has_ltv=False)
+    own, others = calls.EModeCategory(0, 0, 1 << place), calls.EModeCategory(0, 0, 255 ^ 1 << place)
+    assert calls.backs_new_debt(reserve, own, 255 ^ 1 << place)
+    assert not calls.backs_new_debt(reserve, own, 1 << place)
+    assert not calls.backs_new_debt(reserve, others, 0)
+    assert not calls.backs_new_debt(reserve, None, 0)
 
 
 async def test_a_missing_answer_about_a_reserve_is_not_read_as_no_position(aave):
@@ -373,10 +375,10 @@ async def test_a_forecast_holds_only_the_borrowers_that_the_new_price_makes_liqu
     aave.borrow(CAROL, 10, 14_000)
     venue = await venue_of(aave, own_usdc=20_000)
     with pytest.raises(ValueError, match="not been read"):
-        await venue.foresee({WETH: DOLLAR})
+        await venue.forecast({WETH: DOLLAR})
     present = await venue.view([ALICE, BOB, CAROL], aave.chain.header)
-    assert await venue.foresee({WETH: 1_900 * DOLLAR}) is None
-    _, view = await venue.foresee({WETH: 1_800 * DOLLAR})
+    assert await venue.forecast({WETH: 1_900 * DOLLAR}) is None
+    _, view = await venue.forecast({WETH: 1_800 * DOLLAR})
     assert [(row.account, row.health_ppm) for row in view.accounts] == [(account_of(BOB), 960_000)]
     assert [task.account for task in view.tasks] == [account_of(BOB)]
     assert view.inventory == (), "another account bids"
@@ -388,10 +390,10 @@ async def test_a_forecast_must_be_from_half_to_twice_the_present_price(aave):
     venue = await venue_of(aave)
     await venue.view([ALICE], aave.chain.header)
     for price in (1_000 * DOLLAR, 4_000 * DOLLAR):
-        assert await venue.foresee({WETH: price}) is None
+        assert await venue.forecast({WETH: price}) is None
     for prices in ({WETH: 1_000 * DOLLAR - 1}, {WETH: 4_000 * DOLLAR + 1}, {symbol("X"): 0}):
         with pytest.raises(ValueError, match="but its feed reports"):
-            await venue.foresee(prices)
+            await venue.forecast(prices)
 
 
 async def test_a_price_that_derives_from_a_feed_moves_with_it_within_an_hour(aave):
@@ -404,7 +406,7 @@ async def test_a_price_that_derives_from_a_feed_moves_with_it_within_an_hour(aav
     async def is_liquidatable_after(seconds):
         await venue.view([BOB], aave.chain.mine(seconds))
         await venue.read_bases()
-        return await venue.foresee({USDC: 11 * DOLLAR // 10}) is not None
+        return await venue.forecast({USDC: 11 * DOLLAR // 10}) is not None
 
     assert await is_liquidatable_after(0)
     aave.chain.on(feeds[WETH_TOKEN], "BASE_TO_USD_AGGREGATOR()", [feeds[USDC_TOKEN]])

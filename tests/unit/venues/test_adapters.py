@@ -15,10 +15,10 @@ from keeper.venues import uniswap_v3
 from keeper.venues.aave_v3 import calls as aave_v3
 from keeper.venues.aave_v3.deferred_sales import DeferredSales
 from keeper.venues.aave_v3.pool_state import Borrower, PoolState
-from keeper.venues.aave_v3.rules import Rules, most_value
+from keeper.venues.aave_v3.rules import Rules, max_repay_value
 from keeper.venues.aave_v3.tasks import TaskBuilder
 from keeper.venues.perpetual_v2 import calls as perp_v2
-from keeper.venues.tokens import name_of
+from keeper.venues.tokens import symbol_of
 
 CHAIN = ChainId(10)
 WETH, USDC, ETH = symbol("WETH"), symbol("USDC"), symbol("ETH-USD")
@@ -31,7 +31,9 @@ AAVE = aave_v3.AaveDeployment(
     ORACLE,
     (
         aave_v3.AaveReserve(USDC, DOLLAR, 6, 800_000, 40_000),
-        aave_v3.AaveReserve(WETH, TOKEN, 18, 825_000, 50_000, 100_000, 3, QUOTER, lends=True),
+        aave_v3.AaveReserve(
+            WETH, TOKEN, 18, 825_000, 50_000, 100_000, 3, QUOTER, flash_loans_enabled=True
+        ),
     ),
 )
 PERP = perp_v2.PerpMarket(CHAIN, POOL, DATA, ORACLE, TOKEN, ETH)
@@ -68,7 +70,7 @@ def test_aave_reads_legs_and_terms() -> None:
         return encode(shape, [bits, 0, 0, 0, 0, 0, 0, 3, QUOTER, *[USER] * 3, 0, 0, 0])
 
     assert aave_v3.reserve_of(WETH, TOKEN, stored(bits)) == AAVE.reserves[1]
-    assert aave_v3.reserve_of(WETH, TOKEN, stored(bits | 1 << 60)).shut == "is paused"
+    assert aave_v3.reserve_of(WETH, TOKEN, stored(bits | 1 << 60)).blocked_reason == "is paused"
     with pytest.raises(ValueError, match="no reserve"):
         aave_v3.reserve_of(WETH, TOKEN, stored(0))
     holds = ["uint256"] * 7 + ["uint40", "bool"]
@@ -86,32 +88,36 @@ def test_aave_reads_legs_and_terms() -> None:
 
 
 def test_aave_closes_half_of_everything_or_all() -> None:
-    old, new, k = Rules(grace=False, liquid=False, dust=False), Rules(), 1_000 * 10**8
-    assert most_value(new, 950_000, 30 * k, 20 * k, 20 * k) == 20 * k
-    assert most_value(new, 950_001, 30 * k, 20 * k, 20 * k) == 15 * k
-    assert most_value(new, 950_001, 30 * k, 10 * k, 20 * k) == 10 * k, "less than half of all"
-    assert most_value(new, 990_000, 3 * k, 2 * k - 1, 20 * k) == 2 * k - 1, "a small debt"
-    assert most_value(new, 990_000, 3 * k, 3 * k, 2 * k - 1) == 3 * k, "a small collateral"
-    assert most_value(old, 950_001, 30 * k, 20 * k, 20 * k) == 10 * k, "half of that debt"
-    assert most_value(old, 950_000, 30 * k, 20 * k, 20 * k) == 20 * k
+    old, new, k = (
+        Rules(has_grace_periods=False, has_liquid_emodes=False, forbids_dust=False),
+        Rules(),
+        1_000 * 10**8,
+    )
+    assert max_repay_value(new, 950_000, 30 * k, 20 * k, 20 * k) == 20 * k
+    assert max_repay_value(new, 950_001, 30 * k, 20 * k, 20 * k) == 15 * k
+    assert max_repay_value(new, 950_001, 30 * k, 10 * k, 20 * k) == 10 * k, "less than half of all"
+    assert max_repay_value(new, 990_000, 3 * k, 2 * k - 1, 20 * k) == 2 * k - 1, "a small debt"
+    assert max_repay_value(new, 990_000, 3 * k, 3 * k, 2 * k - 1) == 3 * k, "a small collateral"
+    assert max_repay_value(old, 950_001, 30 * k, 20 * k, 20 * k) == 10 * k, "half of that debt"
+    assert max_repay_value(old, 950_000, 30 * k, 20 * k, 20 * k) == 20 * k
 
 
 def test_aave_says_which_rules_it_follows_and_who_uses_what() -> None:
     word = bytes(32)
-    assert aave_v3.rules_of([word, b"", b""]) == Rules(liquid=False, dust=False)
-    used = aave_v3.used_of((0b01_10_00_11).to_bytes(32, "big"))
-    assert (used.debts, used.pledged, used.places) == (0b1001, 0b0101, 0b1101)
-    assert [one.asset for one in AAVE.within(used.places).reserves] == [USDC, WETH]
-    assert [one.asset for one in AAVE.within(0b1000).reserves] == [WETH]
-    assert name_of(encode(["string"], ["USDC"])) == "USDC"
-    assert name_of(b"MKR".ljust(32, b"\0")) == "MKR"
-    assert name_of(b"\xff" * 32) == ""
+    assert aave_v3.rules_of([word, b"", b""]) == Rules(has_liquid_emodes=False, forbids_dust=False)
+    used = aave_v3.configuration_of((0b01_10_00_11).to_bytes(32, "big"))
+    assert (used.debts, used.collaterals, used.reserve_ids) == (0b1001, 0b0101, 0b1101)
+    assert [one.asset for one in AAVE.with_reserves(used.reserve_ids).reserves] == [USDC, WETH]
+    assert [one.asset for one in AAVE.with_reserves(0b1000).reserves] == [WETH]
+    assert symbol_of(encode(["string"], ["USDC"])) == "USDC"
+    assert symbol_of(b"MKR".ljust(32, b"\0")) == "MKR"
+    assert symbol_of(b"\xff" * 32) == ""
 
 
 def test_one_call_repays_what_is_lent_and_no_more() -> None:
     """A call that needs more than the flash loan would be refused in every block."""
     debts = [Leg(CHAIN, POOL, asset, LegKind.DEBT, 10**20) for asset in (USDC, WETH)]
-    standing = aave_v3.UserStanding(10**12, 10**12, 900_000)
+    standing = aave_v3.UserAccountData(10**12, 10**12, 900_000)
     who = Borrower(USER, standing, tuple(debts), {WETH: (825_000, 50_000)})
     lends = replace(AAVE.reserves[1], cash=10**18)
     state = PoolState(
@@ -161,10 +167,10 @@ def test_aave_reads_what_was_closed() -> None:
         USER.rjust(32, b"\0"),
     )
     data = encode(["uint256", "uint256", "address", "bool"], [5, 6, USER, False])
-    assert aave_v3.closed(AAVE, [log(POOL, topics, data)]) == aave_v3.AaveLiquidation(
+    assert aave_v3.liquidation_in(AAVE, [log(POOL, topics, data)]) == aave_v3.AaveLiquidation(
         TOKEN, DOLLAR, USER, 5, 6
     )
-    assert aave_v3.closed(AAVE, [log(DATA, topics, data)]) is None
+    assert aave_v3.liquidation_in(AAVE, [log(DATA, topics, data)]) is None
 
 
 def test_depth_counts_the_whole_cost_and_never_falls() -> None:
@@ -173,7 +179,7 @@ def test_depth_counts_the_whole_cost_and_never_falls() -> None:
     sizes = [10**18, 2 * 10**18, 4 * 10**18, 8 * 10**18, 16 * 10**18]
     data = [encode(shape, [amount, [0], [0], 0]) for amount in brings]
     weth, usdc = uniswap_v3.Asset(TOKEN, 18, 2_000 * 10**8), uniswap_v3.Asset(DOLLAR, 6, 10**8)
-    points = uniswap_v3.depth_of(weth, usdc, sizes, [*map(uniswap_v3.quoted, data), 0, 1])
+    points = uniswap_v3.depth_of(weth, usdc, sizes, [*map(uniswap_v3.quoted_amount, data), 0, 1])
     assert points == ((10**18, 5_000), (2 * 10**18, 5_000), (4 * 10**18, 20_000))
 
 
@@ -182,8 +188,8 @@ def test_the_best_way_is_one_pool_or_two() -> None:
     assert len(ways) == 4 + 9
     assert WAY in ways
     assert {len(way) for way in ways} == {43, 66}
-    assert uniswap_v3.best(ways[:3], [b"", b"\0" * 31 + b"\2", b"\0" * 31 + b"\1"]) == ways[1]
-    assert uniswap_v3.best(ways[:2], [b"", b""]) == b"", "all are closed"
+    assert uniswap_v3.best_path(ways[:3], [b"", b"\0" * 31 + b"\2", b"\0" * 31 + b"\1"]) == ways[1]
+    assert uniswap_v3.best_path(ways[:2], [b"", b""]) == b"", "all are closed"
 
 
 def test_a_path_of_three_pools_goes_through_both_hubs() -> None:
@@ -196,7 +202,7 @@ def test_swap_calldata_of_both_routers() -> None:
     assert call.to == ROUTER
     old = encode(["(bytes,address,uint256,uint256,uint256)"], [(WAY, USER, 77, 9, 8)])
     assert call.data[4:] == old
-    newer = uniswap_v3.swap(replace(DEX, newer=True), WAY, 9, 8, USER, 77)
+    newer = uniswap_v3.swap(replace(DEX, is_router02=True), WAY, 9, 8, USER, 77)
     assert newer.data[:4] != call.data[:4]
     assert newer.data[4:] == encode(["(bytes,address,uint256,uint256)"], [(WAY, USER, 9, 8)])
 
@@ -209,7 +215,7 @@ def test_perp_numbers_and_signs() -> None:
     (leg,) = perp_v2.legs_of(PERP, trader)
     assert (leg.kind, leg.size, leg.quote) == (LegKind.PERP, -5, 6_000_000)
     ratios = [encode(["uint24"], [n]) for n in (62_500, 25_000)]
-    assert perp_v2.terms_of(ratios) == perp_v2.Terms(62_500, 12_500)
+    assert perp_v2.terms_of(ratios) == perp_v2.PerpRatios(62_500, 12_500)
     wanted = step(StepKind.LIQUIDATE, POOL, size=3)
     for held, size in ((5, 3), (-5, -3)):
         call = perp_v2.liquidate(PERP, wanted, USER, held)
@@ -221,7 +227,7 @@ def test_perp_numbers_and_signs() -> None:
 def test_perp_reads_what_was_closed() -> None:
     topics = (perp_v2.POSITION_LIQUIDATED, USER.rjust(32, b"\0"), TOKEN.rjust(32, b"\0"))
     data = encode(["uint256"] * 3 + ["address"], [10**18, 2, 4 * 10**16, USER])
-    found = perp_v2.closed(PERP, [log(POOL, topics, data)])
+    found = perp_v2.liquidation_in(PERP, [log(POOL, topics, data)])
     assert found == perp_v2.PerpLiquidation(USER, 10**6, 2, 40_000)
     assert found.paid == 20_000
 
@@ -233,8 +239,8 @@ def test_logs_that_no_contract_emits_name_nobody_and_raise_nothing() -> None:
     bad = [log(POOL, topics, b"") for topics in shapes]
     assert aave_v3.borrowers(bad) == ()
     assert perp_v2.traders(PERP, bad) == frozenset()
-    assert aave_v3.closed(AAVE, bad) is None
-    assert perp_v2.closed(PERP, bad) is None
+    assert aave_v3.liquidation_in(AAVE, bad) is None
+    assert perp_v2.liquidation_in(PERP, bad) is None
     user = b"\0" * 12 + USER
     good = log(POOL, (aave_v3.BORROW, b"\0" * 32, user), b"")
     assert aave_v3.borrowers([*bad, good]) == (USER,)
@@ -245,10 +251,10 @@ def test_logs_that_no_contract_emits_name_nobody_and_raise_nothing() -> None:
 
 
 def test_perp_says_what_keeps_a_trader_and_that_a_feed_stands_still() -> None:
-    assert "provides liquidity" in perp_v2.refusal("execution reverted: CH_CLWTISO")
-    assert perp_v2.refusal("CH_EAV") == "CH_EAV"
-    assert perp_v2.refusal("") == "nothing can be closed"
+    assert "provides liquidity" in perp_v2.refusal_text("execution reverted: CH_CLWTISO")
+    assert perp_v2.refusal_text("CH_EAV") == "CH_EAV"
+    assert perp_v2.refusal_text("") == "nothing can be closed"
     answer = b"".join(value.to_bytes(32, "big") for value in (1, 2_000 * 10**8, 0, 1_000, 1))
-    assert perp_v2.feed_of(answer, 1_000 + perp_v2.OLD_S) == 2_000 * 10**8
-    with pytest.raises(ValueError, match="stands still for 49 h"):
+    assert perp_v2.feed_of(answer, 1_000 + perp_v2.MAX_FEED_AGE_S) == 2_000 * 10**8
+    with pytest.raises(ValueError, match="not been updated for 49 h"):
         perp_v2.feed_of(answer, 1_000 + 49 * 3_600)

@@ -26,7 +26,7 @@ JOB = ClosingJob(*(bytes([n]) * 20 for n in range(5, 9)), 1_000)
 
 @pytest.mark.parametrize(("tries", "dollars"), [(0, 1_990), (1, 1_980), (4, 1_900), (99, 1_900)])
 def test_a_failed_sale_never_accepts_more_than_five_percent_loss(tries, dollars):
-    assert Sales(DEX).least(10**18, SOLD, BOUGHT, tries) == dollars * 10**6
+    assert Sales(DEX).min_proceeds(10**18, SOLD, BOUGHT, tries) == dollars * 10**6
 
 
 def test_every_call_carries_its_minimum_profit():

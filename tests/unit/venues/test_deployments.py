@@ -28,7 +28,7 @@ def home_of(tmp_path: Path, chain: int = 8453) -> Path:
 
 
 def test_every_known_place_is_a_section_without_a_typo() -> None:
-    known = deployments.known()
+    known = deployments.known_deployments()
     assert {"aave_v3@base", "aave_v3@spark", "morpho_blue@ethereum"} <= set(known)
     sections = {name.replace("@", "-"): deployments.section_of(name) for name in known}
     specs = venues_of(sections, "places.toml")

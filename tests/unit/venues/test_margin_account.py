@@ -34,7 +34,7 @@ def test_sizes_are_netted_by_underlying():
 
 def test_a_different_price_of_the_venue_is_followed_and_named():
     def checked(reported):
-        return replace(ACCOUNT, holdings=(SPOT, replace(SHORT, reported=reported))).checked()
+        return replace(ACCOUNT, holdings=(SPOT, replace(SHORT, reported=reported))).reconciled()
 
     assert not checked(Decimal(2_201)).mismatch
     assert not checked(ZERO).mismatch

@@ -53,7 +53,7 @@ def executed(swap, balance):
 
 @pytest.mark.parametrize("newer", [False, True])
 async def test_a_uniswap_swap_sells_the_sandboxs_balance_at_either_router(newer):
-    dex = replace(DEX, newer=newer)
+    dex = replace(DEX, is_router02=newer)
     (swap,) = await UniswapRoute(dex, PATH).swaps(5, SANDBOX, KEEPER)
     assert (swap.token, swap.target) == (WETH_TOKEN, ROUTER)
     assert executed(swap, 77) == uniswap_v3.swap(dex, PATH, 77, 0, SANDBOX, 2**40).data
@@ -62,7 +62,9 @@ async def test_a_uniswap_swap_sells_the_sandboxs_balance_at_either_router(newer)
 @pytest.mark.parametrize("newer", [False, True])
 async def test_the_routers_version_is_read_from_the_chain(reader, newer):
     reader.chain.on(ROUTER, "factoryV2()", [BOB] if newer else None)
-    assert (await with_router_version(reader.chain, replace(DEX, newer=not newer))).newer is newer
+    assert (
+        await with_router_version(reader.chain, replace(DEX, is_router02=not newer))
+    ).is_router02 is newer
 
 
 async def test_a_vault_share_is_redeemed_and_its_asset_is_sold(reader):
@@ -102,9 +104,9 @@ async def test_a_venue_sells_a_vault_share_in_the_sandbox(reader):
 
 async def test_a_source_that_hangs_is_reported_after_three_seconds_until_it_answers(autojump_clock):
     sales = Sales(DEX)
-    assert await sales.contained("slow", trio.sleep_forever) is None
+    assert await sales.call_plugin("slow", trio.sleep_forever) is None
     assert (trio.current_time(), sales.problems) == (3, {"route slow": "TooSlowError()"})
-    await sales.contained("slow", trio.lowlevel.checkpoint)
+    await sales.call_plugin("slow", trio.lowlevel.checkpoint)
     assert sales.problems == {}
 
 

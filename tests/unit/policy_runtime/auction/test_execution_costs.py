@@ -15,7 +15,7 @@ async def test_fees_are_read_only_while_they_are_used(autojump_clock, monkeypatc
     read = AsyncMock(return_value=Fees(5, 1))
     monkeypatch.setattr(market_view, "bonuses_of", AsyncMock(return_value={}))
     costs = ExecutionCosts(None, {1: SimpleNamespace(id=1, fees=read)}, {}, (), GasEstimates())
-    monkeypatch.setattr(costs, "coin_price", lambda *_: 1)
+    monkeypatch.setattr(costs, "native_price", lambda *_: 1)
     async with trio.open_nursery() as nursery:
         nursery.start_soon(costs.run)
         await trio.sleep(3_600)

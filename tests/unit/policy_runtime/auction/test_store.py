@@ -19,7 +19,7 @@ def life(book: BidStorage) -> Bidder:
     """Return a bidder as a node makes it when it starts."""
     bidder = Bidder(NETWORK, 1, CONFIG, SIGNER.address, Parameters.devnet())
     for vector in book.load(1):
-        bidder.recall(vector)
+        bidder.restore(vector)
     return bidder
 
 

@@ -4,10 +4,10 @@ from dataclasses import replace
 
 from msgspec.structs import replace as replace_struct
 
-from keeper.bridges.limits import AssetPrice, Quoted
+from keeper.bridges.limits import AssetPrice, QuotedLane
 from keeper.bridges.port import Crossing, LaneTerms
 from keeper.bridges.shipments import PlaceInventory
-from keeper.bridges.statistics import lane_now, seen_of
+from keeper.bridges.statistics import current_lane, lane_history
 from keeper.common.units import ChainId
 from keeper.margin.breaker import chain_scope, class_scope
 from keeper.policy_runtime.routing import inventory
@@ -19,8 +19,12 @@ from tests.support.warp_chains import AWAY, HOME, USDC, WarpWorld
 WORLD = WarpWorld()
 OUT = Crossing(HOME, AWAY, USDC)
 TERMS = LaneTerms(fee_fixed=3, fee_ppm=40, value=7)
-LANE = Quoted(
-    WORLD.route, OUT, lane_now(WORLD.route, OUT, TERMS, seen_of((), TERMS, (), 0)), TERMS, 0
+LANE = QuotedLane(
+    WORLD.route,
+    OUT,
+    current_lane(WORLD.route, OUT, TERMS, lane_history((), TERMS, (), 0)),
+    TERMS,
+    0,
 )
 
 
@@ -56,7 +60,7 @@ def test_an_asset_with_differing_decimals_has_no_price() -> None:
 def test_a_breaker_stops_all_lanes_one_chain_or_one_bridge() -> None:
     def stopped(scope: bytes, level: int = 2) -> bool:
         view = api.MarketView(1, 1, 1, breakers=(api.Breaker(scope, 2, level),))
-        return inventory.stops(view)(LANE)
+        return inventory.stop_predicate(view)(LANE)
 
     bridge = LANE.lane.bridge.ljust(32, b"\0")
     mine, other = (class_scope(one) for one in (BridgeClass.BONDED, BridgeClass.MULTISIG))
@@ -69,19 +73,19 @@ def test_a_breaker_stops_all_lanes_one_chain_or_one_bridge() -> None:
 
 def test_gas_cost_is_converted_to_the_assets_unit_and_rounded_up() -> None:
     gas, price = api.Gas(HOME, 10**9, 2_000 * 10**8), AssetPrice(10**8, 6)
-    assert inventory.coin_cost(gas, price, 0, 300_000) == 600_000
-    assert inventory.coin_cost(gas, price, 1, 300_000) == 600_001
+    assert inventory.native_cost(gas, price, 0, 300_000) == 600_000
+    assert inventory.native_cost(gas, price, 1, 300_000) == 600_001
     assert (
-        inventory.coin_cost(None, price, 1, 300_000)
-        is inventory.coin_cost(gas, None, 1, 300_000)
+        inventory.native_cost(None, price, 1, 300_000)
+        is inventory.native_cost(gas, None, 1, 300_000)
         is None
     )
-    assert inventory.coin_cost(gas, AssetPrice(0, 6), 1, 300_000) is None
+    assert inventory.native_cost(gas, AssetPrice(0, 6), 1, 300_000) is None
 
 
 def test_the_view_fits_into_a_frame() -> None:
     huge = 10**60
-    row = inventory.quote_row(replace(LANE, coin_cost=huge), huge)
+    row = inventory.quote_row(replace(LANE, native_cost=huge), huge)
     assert (row.fee_fixed, row.fee_ppm, row.coin_cost) == (3, 40, (1 << 63) - 1)
     place = inventory.holding((HOME, USDC), PlaceInventory(huge, huge, huge), -huge)
     view = api.MarketView(

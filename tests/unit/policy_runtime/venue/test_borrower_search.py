@@ -51,7 +51,7 @@ async def indexer_of(chain: History, store: Store) -> tuple[BorrowerIndexer, Bor
     )  # fmt: skip
     borrowers = BorrowerSet(store, "here", 1)
     indexer = BorrowerIndexer(venue, borrowers, PositionStore(store, "here"))
-    indexer.saw(await chain.head())
+    indexer.on_head(await chain.head())
     await indexer.start()
     return indexer, borrowers
 

@@ -18,9 +18,9 @@ from keeper.common.units import PPM, BlockNumber, ChainId, symbol
 from keeper.policy_runtime.auction.market_view import desired_bids_of
 from keeper.policy_runtime.reload import fixed_changes
 from keeper.policy_runtime.venue import dispatcher
-from keeper.policy_runtime.venue.borrowers import FRESH, MAX_NEAR, SLICE, BorrowerSet
+from keeper.policy_runtime.venue.borrowers import MAX_NEAR, MAX_UNREAD, ROTATION_SIZE, BorrowerSet
 from keeper.policy_runtime.venue.execution import ActResult
-from keeper.policy_runtime.venue.limits import MAX_LOSS_PPM, act_fault, judged, most_profit
+from keeper.policy_runtime.venue.limits import MAX_LOSS_PPM, act_fault, check_acts, max_profit
 from keeper.policy_runtime.venue.runner import RunnerServices, VenueRunner
 from keeper.settings import config as configs
 from keeper.settings import template
@@ -125,14 +125,14 @@ def test_acts_of_one_view_are_one_a_task_and_together_within_the_funds() -> None
     big = numbers(CLOSE, size=3_000 * 10**6)
     first = change(ACT, size=Wide(3_000 * 10**6), steps=(big,))
     second = change(first, task=other.task)
-    faults = [fault for _, fault in judged(view, [first, first, second, ACT, Skip(b"", "")])]
+    faults = [fault for _, fault in check_acts(view, [first, first, second, ACT, Skip(b"", "")])]
     assert faults[0] == ""
     assert "second act" in faults[1]
     assert "more than this keeper has" in faults[2]
     assert "second act" in faults[3]
     assert len(faults) == 4
     small = change(ACT, task=other.task)
-    assert [fault for _, fault in judged(view, [first, small])] == ["", ""]
+    assert [fault for _, fault in check_acts(view, [first, small])] == ["", ""]
 
 
 def test_a_bid_needs_an_existing_task_and_is_capped_by_the_agreed_bonus() -> None:
@@ -164,12 +164,12 @@ def test_a_bid_needs_an_existing_task_and_is_capped_by_the_agreed_bonus() -> Non
 def test_a_sale_without_a_seizure_is_refused() -> None:
     plain = change(CLOSE, blobs=tuple(x for x in CLOSE.blobs if x[0] != "collateral"))
     assert act_fault(VIEW, change(ACT, steps=(plain,))) == ""
-    assert "nobody seized" in act_fault(VIEW, change(ACT, steps=(plain, SALE)))
+    assert "without seized collateral" in act_fault(VIEW, change(ACT, steps=(plain, SALE)))
 
 
 def test_gas_is_bounded_by_the_bonus_and_not_by_the_policys_estimate() -> None:
     boast = change(ACT, profit=10**30)
-    assert most_profit(VIEW, boast) == most_profit(VIEW, ACT) == 1_000 * 10**6 * 50_000 // PPM
+    assert max_profit(VIEW, boast) == max_profit(VIEW, ACT) == 1_000 * 10**6 * 50_000 // PPM
 
 
 def people(count: int) -> list[bytes]:
@@ -179,22 +179,24 @@ def people(count: int) -> list[bytes]:
 def test_all_accounts_are_polled_in_turn_and_risky_ones_always() -> None:
     store = Store(":memory:")
     roster = BorrowerSet(store, "aave", 10)
-    assert (roster.scanned, roster.look()) == (9, [])
-    everybody = people(2 * SLICE + 10)
+    assert (roster.scanned, roster.next_batch()) == (9, [])
+    everybody = people(2 * ROTATION_SIZE + 10)
     roster.add(everybody, 50)
-    assert roster.look() == roster.look() == everybody, "a look that failed is done again"
-    roster.note(everybody, [Near(900_000, everybody[3], 5)])
+    assert roster.next_batch() == roster.next_batch() == everybody, (
+        "a look that failed is done again"
+    )
+    roster.record_near(everybody, [Near(900_000, everybody[3], 5)])
     seen: set[bytes] = set()
     for _ in range(3):
-        looked = roster.look()
+        looked = roster.next_batch()
         assert everybody[3] in looked
-        assert len(looked) <= SLICE + 1
+        assert len(looked) <= ROTATION_SIZE + 1
         seen |= set(looked)
-        roster.note(looked, [Near(900_000, everybody[3], 5)])
+        roster.record_near(looked, [Near(900_000, everybody[3], 5)])
     assert seen == set(everybody)
     late = b"\xff" * 20
     roster.add([late], None)
-    assert late in roster.look(), "whoever is new is looked at at once"
+    assert late in roster.next_batch(), "whoever is new is looked at at once"
     again = BorrowerSet(store, "aave", 10)
     assert (again.scanned, len(again)) == (50, len(everybody) + 1)
     assert len(BorrowerSet(store, "perp", 0)) == 0
@@ -208,15 +210,19 @@ def test_dust_accounts_do_not_crowd_out_others() -> None:
     dust, borrower = everybody[:MAX_NEAR], everybody[-1]
     owed = dict.fromkeys(dust, 10_000) | {borrower: 5_000 * 10**6}
     blocks = 0
-    while borrower not in (looked := roster.look()):
+    while borrower not in (looked := roster.next_batch()):
         blocks += 1
-        roster.note(looked, [Near(999_000, user, owed[user]) for user in looked if user in owed])
-    assert blocks <= len(everybody) // FRESH
+        roster.record_near(
+            looked, [Near(999_000, user, owed[user]) for user in looked if user in owed]
+        )
+    assert blocks <= len(everybody) // MAX_UNREAD
     for _ in range(20):
-        roster.note(looked, [Near(999_000, user, owed[user]) for user in looked if user in owed])
-        looked = roster.look()
+        roster.record_near(
+            looked, [Near(999_000, user, owed[user]) for user in looked if user in owed]
+        )
+        looked = roster.next_batch()
         assert borrower in looked, "seen near once, he is looked at in every block"
-        assert len(looked) <= MAX_NEAR + SLICE + FRESH
+        assert len(looked) <= MAX_NEAR + ROTATION_SIZE + MAX_UNREAD
 
 
 AAVE = {
@@ -243,9 +249,9 @@ PERP = {
 def test_venues_are_read_from_the_configuration() -> None:
     one, two = venues_of({"perp": PERP, "aave": AAVE}, "keeper.toml")
     assert (one.name, one.chain, one.first_block) == ("aave", ChainId(1), 9)
-    assert isinstance(one.what, AaveSpec)
-    assert one.what.sales == ((WETH, USDC, 500),)
-    assert isinstance(two.what, PerpSpec)
+    assert isinstance(one.parsed, AaveSpec)
+    assert one.parsed.sales == ((WETH, USDC, 500),)
+    assert isinstance(two.parsed, PerpSpec)
     assert two.first_block == 0
 
 
@@ -326,7 +332,7 @@ async def test_an_rpc_fault_of_an_act_is_cleared_by_the_next_block(
     async def examine() -> None:
         ref = BlockRef(chain, BlockNumber(next(blocks)), b"")
         async with trio.open_nursery() as nursery:
-            await desk.examine(cast(Any, SimpleNamespace(ref=ref, timestamp=1)), nursery)
+            await runner.examine(cast(Any, SimpleNamespace(ref=ref, timestamp=1)), nursery)
 
     monkeypatch.setattr(dispatcher, "execute", execute)
     monkeypatch.setattr(dispatcher, "native_price_of", lambda _: 1)
@@ -339,16 +345,16 @@ async def test_an_rpc_fault_of_an_act_is_cleared_by_the_next_block(
         tmp_path, store, cast(Any, executor), b"", lambda _: None, Metrics(), turns
     )
     policy = PolicySpec("x", "policies.liquidation:Liquidation", {})
-    desk = VenueRunner("one", cast(Any, venue), 0, policy, tools)
-    desk.policy = cast(Any, SimpleNamespace(decide=decide, host=desk.policy.host))
+    runner = VenueRunner("one", cast(Any, venue), 0, policy, tools)
+    runner.policy = cast(Any, SimpleNamespace(decide=decide, host=runner.policy.host))
     shown = VIEW
     await examine()
-    assert "no answer" in desk.status()["trouble"]
+    assert "no answer" in runner.status()["trouble"]
     await examine()
-    assert (desk.status()["trouble"], desk.ended["rehearsed"]) == ("", 1), "it is tried again"
+    assert (runner.status()["trouble"], runner.ended["rehearsed"]) == ("", 1), "it is tried again"
     shown = change(VIEW, tasks=(change(TASK, task=b"u" * 32),))
     await examine()
-    assert "no answer" in desk.status()["trouble"]
+    assert "no answer" in runner.status()["trouble"]
     shown = change(VIEW, tasks=())
     await examine()
-    assert desk.status()["trouble"] == "", "another liquidator was faster"
+    assert runner.status()["trouble"] == "", "another liquidator was faster"

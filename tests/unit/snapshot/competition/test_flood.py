@@ -47,8 +47,8 @@ def heard(views: Iterable[int], signers: Iterable[EcdsaSigner]) -> BidPool:
     who = tuple(signers)
     for view in views:
         for signer in who:
-            assert pool.take(commit_frame(signer, view)) is None
-            assert pool.take(REVEAL + vector_of(signer, view).encode()) is None
+            assert pool.add(commit_frame(signer, view)) is None
+            assert pool.add(REVEAL + vector_of(signer, view).encode()) is None
     return pool
 
 
@@ -61,10 +61,10 @@ def frozen(view: int, signers: Iterable[EcdsaSigner], opened: int = 0) -> Round:
 
 def test_only_commitments_and_reveals_of_live_rounds_are_reported() -> None:
     pool = heard((1, 2, 3), SIGNERS[:3])
-    assert {one.view for one in pool.seen()[0]} == {1, 2, 3}
+    assert {one.view for one in pool.report()[0]} == {1, 2, 3}
     state = AwardState(collecting=3, revealing=(frozen(2, SIGNERS[:3], opened=1),))
     pool.advance(3, state)
-    commitments, reveals = pool.seen()
+    commitments, reveals = pool.report()
     assert {one.view for one in commitments} == {3}
     unopened = {pair[1] for pair in state.revealing[0].frozen[1:]}
     newer = {vector_of(signer, 3).commitment for signer in SIGNERS[:3]}
@@ -74,12 +74,12 @@ def test_only_commitments_and_reveals_of_live_rounds_are_reported() -> None:
 def test_a_round_that_waits_for_slow_keepers_is_still_reported() -> None:
     pool = heard((1, 2, 3), SIGNERS[:3])
     pool.advance(3, AwardState(collecting=3, late=(2,)))
-    assert {one.view for one in pool.seen()[0]} == {2, 3}
+    assert {one.view for one in pool.report()[0]} == {2, 3}
 
 
 def test_of_one_round_the_bidders_with_most_at_stake_are_reported() -> None:
     pool = heard((1,), SIGNERS)
-    commitments, _ = pool.seen()
+    commitments, _ = pool.report()
     largest = sorted(STAKES, key=lambda keeper: -STAKES[keeper])[:MAX_BIDDERS]
     assert {one.bidder for one in commitments} == set(largest)
 
@@ -105,7 +105,7 @@ def test_many_bids_and_chains_fit_in_one_observation() -> None:
         committee_of(3),
         EcdsaSigner(seed_of(1)),
         watchers,
-        pool.seen,
+        pool.report,
         lambda: None,
         lambda _: None,
     )
@@ -121,9 +121,9 @@ def test_many_bids_and_chains_fit_in_one_observation() -> None:
 def test_an_older_state_that_comes_late_changes_nothing() -> None:
     pool = heard((3,), SIGNERS[:1])
     pool.advance(3, AwardState(collecting=3))
-    before = pool.seen()
+    before = pool.report()
     pool.advance(1, AwardState(collecting=1))
-    assert (pool.seen(), pool.view) == (before, 3)
+    assert (pool.report(), pool.view) == (before, 3)
 
 
 def crowded(bidders: int) -> tuple[World, list[BidVector]]:

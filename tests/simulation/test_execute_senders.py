@@ -49,9 +49,9 @@ class Rig:
         """Let every sender poll the current chain state twice."""
         for _ in range(2):
             self.executor.poke(CHAIN)
-            for lane in list(self.executor._workers.values()):
-                rounds = lane.rounds
-                while lane.rounds < rounds + 1:
+            for worker in list(self.executor._workers.values()):
+                rounds = worker.rounds
+                while worker.rounds < rounds + 1:
                     self.executor.poke(CHAIN)
                     await trio.lowlevel.checkpoint()
 
@@ -75,7 +75,7 @@ async def rig(mode: Mode = Mode.LIVE, store: Store | None = None) -> AsyncIterat
         contracts={ECHO: echo, FUSED: fused},
     )
     chain.mine(2)
-    keys = {(CHAIN, lane): (lambda i=i: mnemonic_key(i)) for i, lane in enumerate(SenderRole)}
+    keys = {(CHAIN, role): (lambda i=i: mnemonic_key(i)) for i, role in enumerate(SenderRole)}
     executor = Executor(TransactionLedger(own), {CHAIN: chain}, mode, keys, poll_s=60)
     async with trio.open_nursery() as nursery:
         nursery.start_soon(executor.run)
@@ -86,9 +86,9 @@ async def rig(mode: Mode = Mode.LIVE, store: Store | None = None) -> AsyncIterat
         own.close()
 
 
-def intent(number: int, lane: SenderRole = SenderRole.URGENT, **changes: object) -> Intent:
+def intent(number: int, role: SenderRole = SenderRole.URGENT, **changes: object) -> Intent:
     base = Intent(
-        number.to_bytes(32, "big"), CHAIN, lane, ECHO, number.to_bytes(32, "big"),
+        number.to_bytes(32, "big"), CHAIN, role, ECHO, number.to_bytes(32, "big"),
         BlockNumber(1_000), Wei(ETH),
     )  # fmt: skip
     return replace(base, **changes)  # type: ignore[arg-type]  # fields by name
