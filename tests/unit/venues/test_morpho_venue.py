@@ -213,3 +213,53 @@ async def test_a_market_that_leaves_the_vault_is_no_longer_liquidated(morpho):
     await venue.maintain(morpho.chain.mine(86_400))
     assert not (await venue.view([FIRST + ALICE], morpho.chain.header)).tasks
     assert venue.why_skipped(FIRST + ALICE).endswith("it is not on the allowlist")
+
+
+PRE = b"\x24" * 20
+
+
+@pytest.fixture
+def pre(morpho):
+    """Alice is at an LTV of 83 %, half way from her pre-liquidation's 80 % to the market's 86 %."""
+    morpho.positions[FIRST][ALICE] = 10 * WAD, 16_600 * 10**6
+    terms = [percent * WAD // 100 for percent in (80, 20, 60, 101, 103)]
+    morpho.chain.on(FACTORY, "isPreLiquidation(address)", lambda contract: int(contract == PRE))
+    morpho.chain.on(PRE, "ID()", FIRST)
+    morpho.chain.on(PRE, "preLiquidationParams()", [*terms, b"o" + FIRST[:19]])
+    morpho.chain.on(BLUE, "isAuthorized(address,address)", 1)
+    return morpho
+
+
+async def test_a_pre_liquidation_repays_at_most_its_close_factor_through_its_contract(pre):
+    venue = venue_of(pre, factory=FACTORY)
+    (task,) = (await venue.view([FIRST + ALICE, PRE + ALICE, VAULT + BOB], pre.chain.header)).tasks
+    assert (task.account, task.max_size) == (venue.account(PRE + ALICE), 6_640 * 10**6)
+    assert (task.terms[0].bonus_ppm, task.terms[0].threshold_ppm) == (20_000, 800_000)
+    arguments = ("account", task.account), ("size", 10_000 * 10**6)
+    close = Step("one", CHAIN, StepKind.LIQUIDATE, BLUE, arguments)
+    sale = Step("two", CHAIN, StepKind.SWAP, DEX.router, (("least_out", 10_100 * 10**6),))
+    types = "(address,address,address,address,uint256)", "(address,bool,bytes)", "uint256"
+    job, _, least = answers(types, venue.whole([close, sale]).call.data[4:])
+    assert (job[0], job[4], least) == ("0x" + PRE.hex(), 6_640 * 10**12, 100 * 10**6)
+    change = event(BLUE, (events.LIQUIDATE, FIRST, BOB, ALICE))
+    assert venue.touched([change]) == {FIRST + ALICE, PRE + ALICE}
+
+
+async def test_a_revoked_pre_liquidation_gets_no_task(pre):
+    pre.chain.on(BLUE, "isAuthorized(address,address)", 0)
+    assert not (await venue_of(pre, factory=FACTORY).view([PRE + ALICE], pre.chain.header)).tasks
+
+
+@pytest.mark.parametrize(
+    ("dollars", "usdc_price", "problem"),
+    [(0, DOLLAR, "its oracle fails"), (10**30, DOLLAR, "wrong scale"), (2_000, 0, "prices USDC")],
+)
+async def test_a_market_without_usable_prices_is_skipped_by_name(
+    morpho, dollars, usdc_price, problem
+):
+    morpho.add_market(FIRST, dollars=dollars)
+    morpho.chain.tokens[USDC_TOKEN].price = usdc_price
+    morpho.chain.on(DEX.quoter, "quoteExactInput(bytes,uint256)", None)
+    venue = venue_of(morpho)
+    assert not (await venue.view([FIRST + ALICE], morpho.chain.header)).tasks
+    assert problem in venue.skipped()[f"WETH/USDC 0x{FIRST.hex()}"]
