@@ -121,10 +121,10 @@ class AddressBook:
     def addresses(self, peer: bytes) -> tuple[str, ...]:
         """Return a peer's addresses, those from its signed record first."""
         record = self._records.get(peer)
-        mine = record.addresses if record is not None else ()
-        return mine + tuple(a for a in self._known.get(peer, ()) if a not in mine)
+        own_addresses = record.addresses if record is not None else ()
+        return own_addresses + tuple(a for a in self._known.get(peer, ()) if a not in own_addresses)
 
-    def lives(self, host: str) -> bool:
+    def is_known_host(self, host: str) -> bool:
         """Return whether a known peer has an address on this host."""
         places = [*self._known.values(), *(record.addresses for record in self._records.values())]
         return any(address.split("/")[2:3] == [host] for place in places for address in place)

@@ -169,9 +169,9 @@ class Gate:
             self.former = self.committee - committee
         self.committee, self.bonded = committee - {self.me}, bonded - {self.me}
         self._limit_bans()
-        gone = tuple(sorted(before - self.committee - self.bonded))
-        self._forget_labels(gone)
-        return gone
+        removed = tuple(sorted(before - self.committee - self.bonded))
+        self._forget_labels(removed)
+        return removed
 
     def _forget_labels(self, peers: Iterable[bytes]) -> None:
         """Remove these peers' metric labels. A bond can change its peer id, so they accumulate."""
@@ -346,7 +346,7 @@ class Gate:
             return
         now = self.clock()
         before = self.scores.standing(peer, now)
-        self.scores.judge(peer, verdict, now, times)
+        self.scores.apply(peer, verdict, now, times)
         if before is PeerStanding.REFUSED:
             return
         if peer in self.committee:

@@ -178,10 +178,12 @@ class Network(Protocol):
         """Queue a frame to every other committee member."""
         ...
 
-    def publish(self, topic: Topic, frame: bytes, knowing: frozenset[bytes] = frozenset()) -> None:
+    def publish(
+        self, topic: Topic, frame: bytes, already_have: frozenset[bytes] = frozenset()
+    ) -> None:
         """Queue a frame on a topic; it is sent at the gossip rate limit.
 
-        It is not delivered to this node or to the peers in `knowing`, which already have it.
+        It is not delivered to this node or to the peers in `already_have`, which already have it.
         """
         ...
 

@@ -52,7 +52,7 @@ class Rebroadcaster:
         """Return the time at which the next held echo is due."""
         return self._held[0][0] if self._held else math.inf
 
-    def heard(self, member: int, message: Message) -> None:
+    def on_message(self, member: int, message: Message) -> None:
         """Record what a message proves that its sender, which may be this member, already has."""
         match message:
             case Vote(kind=kind, view=view, digest=digest, signer=signer) if signer == member:
@@ -89,11 +89,15 @@ class Rebroadcaster:
             or len(self._voted.get(fact, ())) >= self._enough
         )
 
-    def hold(self, effects: Sequence[Effect], now: float) -> Sequence[Effect]:
+    def delay(self, effects: Sequence[Effect], now: float) -> Sequence[Effect]:
         """Hold back the echoes for near members, and return the effects to perform now."""
         at_once: list[Effect] = []
         for effect in effects:
-            fact = self._echoed(effect.message) if isinstance(effect, Send | Broadcast) else None
+            fact = (
+                self._rebroadcast_fact(effect.message)
+                if isinstance(effect, Send | Broadcast)
+                else None
+            )
             if fact is None:
                 at_once.append(effect)
                 continue
@@ -106,12 +110,12 @@ class Rebroadcaster:
                 continue
             at_once += [Send(far, effect.message) for far in members if far not in near]
             for member in near:
-                echo = Send(member, effect.message)
-                if not self._is_known(echo, fact):
-                    self._held.append((now + HOLD_S, echo, fact))
+                send = Send(member, effect.message)
+                if not self._is_known(send, fact):
+                    self._held.append((now + HOLD_S, send, fact))
         return at_once
 
-    def _echoed(self, message: Message) -> Fact | None:
+    def _rebroadcast_fact(self, message: Message) -> Fact | None:
         """Return the fact that a message rebroadcasts, or None for a message of our own."""
         match message:
             case Certificate(kind=kind, view=view, digest=digest):
@@ -125,6 +129,6 @@ class Rebroadcaster:
 
     def due(self, now: float) -> Sequence[Effect]:
         """Return the echoes whose delay has passed."""
-        ready = [echo for at, echo, _ in self._held if at <= now]
+        ready = [send for at, send, _ in self._held if at <= now]
         self._held = [held for held in self._held if held[0] > now]
         return ready

@@ -26,7 +26,7 @@ REFUSE_AT = 50.0
 HALF_LIFE_S = 60.0
 REFUSAL_S = 10.0
 REFUSAL_MAX_S = 600.0
-FORGIVEN_AFTER_S = 3600.0
+BAN_HISTORY_S = 3600.0
 """After this long without a ban, a peer's next ban has the shortest duration again."""
 PEERS_HELD = 4096
 """Maximum number of score entries; the least recently updated is evicted first."""
@@ -159,7 +159,7 @@ class Scores:
                 record.score, record.at, record.refusals, record.refused_until
             )
 
-    def judge(self, peer: bytes, verdict: Verdict, now: float, times: int = 1) -> PeerStanding:
+    def apply(self, peer: bytes, verdict: Verdict, now: float, times: int = 1) -> PeerStanding:
         """Apply a verdict `times` times and return the peer's new standing."""
         if isinstance(verdict, Accept):
             return self.standing(peer, now)
@@ -170,7 +170,7 @@ class Scores:
         entry.drops[verdict.reason] += times
         entry.score, entry.at = entry.decayed(now) + points * times, now
         if entry.score >= REFUSE_AT:
-            if now - entry.refused_until > FORGIVEN_AFTER_S:
+            if now - entry.refused_until > BAN_HISTORY_S:
                 entry.refusals = 0
             length = min(REFUSAL_S * 2**entry.refusals, REFUSAL_MAX_S)
             entry.refusals = min(entry.refusals + 1, 16)

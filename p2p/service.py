@@ -114,7 +114,7 @@ class ConsensusService:
         core: Consensus,
         network: Network,
         log: VoteLog,
-        tell: Callable[[Effect], None],
+        on_effect: Callable[[Effect], None],
         accept: Callable[[SignedObservation], bool],
         others: Mapping[str | Channel, Take] | None = None,
         clock: Callable[[], float] = time.time,
@@ -126,14 +126,14 @@ class ConsensusService:
             core: the state machine, not started.
             network: carries frames; the caller runs it.
             log: the core's log.
-            tell: gets every `Finalized`, `Jumped`, `Equivocated`, `Refused` and `Noted`.
+            on_effect: gets every `Finalized`, `Jumped`, `Equivocated`, `Refused` and `Noted`.
             accept: whether the application accepts an observation's body.
             others: handlers for the frames of other topics and channels.
             clock: unix time in seconds; a clock jump can cost views but not safety.
             in_thread: write the log in a thread; False on virtual time.
         """
         self._core, self._network, self._log = core, network, log
-        self._notify, self._accept = tell, accept
+        self._notify, self._accept = on_effect, accept
         self._others = dict(others or {})
         self._clock, self._in_thread = clock, in_thread
         self._calls, self._called = trio.open_memory_channel[Act](0)  # callers block until served
@@ -228,9 +228,9 @@ class ConsensusService:
         text = peer_id_text(item.peer)
         if channel != bytes((Channel.CONSENSUS,)):
             raise RemoteFault(text, Reason.MALFORMED, "unknown channel")
-        message, ours = decode(body, text), self._core.committee.epoch
+        message, committee = decode(body, text), self._core.committee.epoch
         sender, epoch = self._core.committee.index_of_peer(item.peer), epoch_of(message)
-        if epoch not in (None, ours) or (sender is None and epoch is None):
+        if epoch not in (None, committee) or (sender is None and epoch is None):
             raise RemoteFault(text, Reason.OTHER_EPOCH)
         if sender is None:
             raise RemoteFault(text, Reason.NOT_A_MEMBER)
@@ -240,8 +240,8 @@ class ConsensusService:
             self._note_lateness(item, message)
         effects = self._core.receive(sender, message, self._clock())
         if isinstance(message, Vote | Certificate | Proposal):
-            self._rebroadcaster.heard(sender, message)
-            return self._rebroadcaster.hold(effects, trio.current_time())
+            self._rebroadcaster.on_message(sender, message)
+            return self._rebroadcaster.delay(effects, trio.current_time())
         return effects
 
     def _on_observation(self, item: Inbound, message: Message) -> Sequence[Effect]:
@@ -274,7 +274,7 @@ class ConsensusService:
                     else:
                         self._log.write(records)
                 case Broadcast(message):
-                    self._rebroadcaster.heard(self._core.me, message)
+                    self._rebroadcaster.on_message(self._core.me, message)
                     self._network.broadcast(_frame(message))
                 case Send(member, message):
                     self._network.send(members[member].peer_id, _frame(message))

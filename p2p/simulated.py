@@ -61,7 +61,7 @@ class SimulatedWire:
         """Change some of the link faults from now on."""
         self.faults = replace(self.faults, **changes)
 
-    def hears(self, source: bytes, target: bytes) -> bool:
+    def is_reachable(self, source: bytes, target: bytes) -> bool:
         """Return whether messages can pass now."""
         if target not in self._nodes or source not in self._nodes:
             return False
@@ -93,9 +93,9 @@ class SimulatedWire:
         """Remove a node that stops. Messages in flight to it are lost."""
         self._nodes.pop(node.me, None)
 
-    def carry(self, source: bytes, target: bytes, deliver: Callable[[], None]) -> None:
+    def transmit(self, source: bytes, target: bytes, deliver: Callable[[], None]) -> None:
         """Deliver zero, one or two copies after a delay, unless partitioned or stopped."""
-        if not self.hears(source, target):
+        if not self.is_reachable(source, target):
             return
         if self._random.random() < self.faults.loss:
             return
@@ -176,19 +176,21 @@ class SimulatedNetwork:
         if peer not in self.gate.committee or self._wire.node(self.me) is not self:
             return
         self.gate.sent(peer, len(frame))
-        self._wire.carry(self.me, peer, lambda: self._deliver(peer, frame))
+        self._wire.transmit(self.me, peer, lambda: self._deliver(peer, frame))
 
     def broadcast(self, frame: bytes) -> None:
         """Queue a frame to every other committee member."""
         for peer in sorted(self.gate.committee):
             self.send(peer, frame)
 
-    def publish(self, topic: Topic, frame: bytes, knowing: frozenset[bytes] = frozenset()) -> None:
+    def publish(
+        self, topic: Topic, frame: bytes, already_have: frozenset[bytes] = frozenset()
+    ) -> None:
         """Queue a frame to every other running node."""
         check_size(len(frame), self.limits.gossip_bytes)
         for peer in self._wire.running():
-            if peer != self.me and peer not in knowing:
-                self._wire.carry(self.me, peer, self._delivery(peer, topic, frame))
+            if peer != self.me and peer not in already_have:
+                self._wire.transmit(self.me, peer, self._delivery(peer, topic, frame))
 
     def _delivery(self, peer: bytes, topic: Topic, frame: bytes) -> Callable[[], None]:
         def deliver() -> None:
@@ -230,7 +232,7 @@ class SimulatedNetwork:
     async def request(self, peer: bytes, protocol: StreamProtocol, frame: bytes) -> bytes:
         """Return a peer's response. If a message is lost, wait until the caller's deadline."""
         node = self._wire.node(peer)
-        if node is None or not self._wire.hears(self.me, peer) or not node.admitted(self.me):
+        if node is None or not self._wire.is_reachable(self.me, peer) or not node.admitted(self.me):
             await trio.lowlevel.checkpoint()
             raise RemoteFault(peer_id_text(peer), Reason.UNREACHABLE)
         answered = trio.Event()
@@ -240,7 +242,7 @@ class SimulatedNetwork:
             answers.append(answer)
             answered.set()
 
-        self._wire.carry(self.me, peer, lambda: node.ask(self.me, protocol, frame, back))
+        self._wire.transmit(self.me, peer, lambda: node.ask(self.me, protocol, frame, back))
         await answered.wait()
         answer = answers[0]
         if isinstance(answer, RemoteFault):
@@ -261,7 +263,7 @@ class SimulatedNetwork:
         handler = self._handlers.get(protocol)
 
         def reply(answer: bytes | RemoteFault) -> None:
-            self._wire.carry(self.me, peer, lambda: back(answer))
+            self._wire.transmit(self.me, peer, lambda: back(answer))
 
         refused = RemoteFault(peer_id_text(self.me), Reason.REFUSED)
         if handler is None or not self.gate.admit_request(peer):

@@ -82,7 +82,7 @@ class Follower:
         committee: Committee,
         network: Network,
         log: VoteLog,
-        tell: Callable[[Finalized], None],
+        on_final: Callable[[Finalized], None],
         seals: Take | None = None,
         links: Take | None = None,
     ) -> None:
@@ -92,17 +92,17 @@ class Follower:
             committee: of the epoch to follow, as the registry names it.
             network: with the committee allowed; the caller runs it.
             log: where final blocks are kept and served from.
-            tell: gets each final block once, in order.
+            on_final: gets each final block once, in order.
             seals: handles frames of the seals topic.
             links: handles consensus frames, because a follower may be invited to a key ceremony.
         """
         self.committee, self._network, self._log = committee, network, log
-        self._notify, self._seals, self._links = tell, seals, links
+        self._notify, self._seals, self._links = on_final, seals, links
         self._scheme = Ecdsa()
         restored = log.restore(committee.epoch, committee.config)
         self.view = restored.final.view if restored.final is not None else 0
         self._digest = restored.final.digest if restored.final is not None else committee.config
-        self._heard = self.view
+        self._highest_seen = self.view
         self._behind = trio.Event()
         HistoryServer(log, lambda: committee.epoch).attach(network)
 
@@ -134,11 +134,11 @@ class Follower:
             return Reject(Reason.MALFORMED)
         if message.epoch != self.committee.epoch:
             return Ignore(Reason.OTHER_EPOCH)
-        if message.view <= self._heard:
+        if message.view <= self._highest_seen:
             return ACCEPT
         if not verify_certificate(self.committee, self._scheme, message):
             return Reject(Reason.BELOW_QUORUM)
-        self._heard = message.view
+        self._highest_seen = message.view
         self._behind.set()
         return ACCEPT
 
@@ -193,5 +193,5 @@ class Follower:
             self._log.write((body, *proof, final))
             self.view, self._digest = body.view, digest
             self._notify(finalized_of(body, digest, history.certificate))
-        self._heard = max(self._heard, self.view)
+        self._highest_seen = max(self._highest_seen, self.view)
         return True

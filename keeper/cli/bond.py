@@ -95,8 +95,8 @@ class _Bonds:
             "until": until,
             "no_shows": no_shows,
         }
-        if (rest := self._rest(keeper)) is not None:
-            value |= {"behind_until": rest.until, "behind_why": rest.why}
+        if (cooldown := self._cooldown(keeper)) is not None:
+            value |= {"behind_until": cooldown.until, "behind_why": cooldown.why}
         if transaction:
             value["transaction"] = transaction
         if as_json:
@@ -108,7 +108,7 @@ class _Bonds:
                 value[name] = at.isoformat(timespec="minutes")
         print_rows("Bond", value.items())
 
-    def _rest(self, keeper: bytes) -> Cooldown | None:
+    def _cooldown(self, keeper: bytes) -> Cooldown | None:
         """Return a keeper's cooldown in this home's latest finalized view, if there is one."""
         if not self.settings.store_file.exists():
             return None

@@ -28,7 +28,7 @@ from keeper.devnet import control, playground, rehearsal
 from keeper.devnet.cluster import Cluster
 from keeper.devnet.deploy import HOURLY
 from keeper.devnet.feeds import KEPT_FRESH_S, Feeds, markets_of, published_prices, read_series
-from keeper.devnet.flaky_rpc.profile import WEATHERS, Profile, forecast
+from keeper.devnet.flaky_rpc.profile import WEATHERS, Profile, load_profiles
 from keeper.devnet.launch import run_cluster
 from keeper.devnet.litecoind import mining
 from keeper.devnet.progress import Progress
@@ -132,7 +132,7 @@ def up(
     if coins and scenario in STANDALONE:
         raise ConfigError(f"the scenario {scenario} has no Litecoin chain", where="--coins")
     chains = max(chains, MIN_CHAINS.get(scenario, 2))
-    profiles = forecast(weather, chains, faster) if weather else []
+    profiles = load_profiles(weather, chains, faster) if weather else []
     options = liquidation.Options(
         seed=seed,
         traders=traders,

@@ -77,7 +77,7 @@ def examine(folder: Path, *, offline: bool) -> Iterator[Finding]:
     spec, finding = home.descriptor(settings)
     yield finding
     yield from home.permissions(settings)
-    mine, finding = home.opened(settings)
+    keys, finding = home.opened(settings)
     yield finding
     yield home.database(settings)
     yield home.policies(settings)
@@ -94,12 +94,12 @@ def examine(folder: Path, *, offline: bool) -> Iterator[Finding]:
         yield home.bootstrap(settings)
         yield from peers.dial_back(settings, status)
     if spec is not None:
-        seen = trio.run(_chains, settings, spec, mine, status is not None)
+        seen = trio.run(_chains, settings, spec, keys, status is not None)
         yield from seen.found
         for chain, client in sorted(settings.light_client.items()):
             yield trio.run(light_clients.check_gloas, ChainId(chain), client)
         yield machine.clock(time.time(), seen.heads)
-        yield from trio.run(guard.examine, settings, mine, is_running(settings.home))
+        yield from trio.run(guard.examine, settings, keys, is_running(settings.home))
 
 
 def _status(settings: Config) -> Any:
@@ -168,7 +168,7 @@ def calls(status: Any) -> Iterator[Finding]:
 
 
 async def _chains(
-    settings: Config, spec: NetworkSpec, mine: Keys | None, up: bool
+    settings: Config, spec: NetworkSpec, keys: Keys | None, up: bool
 ) -> ChainFindings:
     """Check the chains, with one connection per endpoint."""
     urls = [url for some in settings.endpoints.values() for url in some]
@@ -181,7 +181,7 @@ async def _chains(
         async with trio.open_nursery() as nursery:
             for rpc in open_.values():
                 nursery.start_soon(rpc.run)
-            seen = await chains.examine(settings, spec, mine, up, ask)
+            seen = await chains.examine(settings, spec, keys, up, ask)
             nursery.cancel_scope.cancel()
     finally:
         for rpc in open_.values():

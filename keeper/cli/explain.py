@@ -77,8 +77,8 @@ def explain_view(
     lines = tuple((_clock(entry.at_ms), _sentence(entry)) for entry in entries)
     leader = leader_of(committee.config, view, committee.size) if committee else None
     signed = proof.signers if proof else ()
-    everyone = range(committee.size) if committee and proof else ()
-    return Explanation(verdict, leader, lines, tuple(m for m in everyone if m not in signed))
+    members = range(committee.size) if committee and proof else ()
+    return Explanation(verdict, leader, lines, tuple(m for m in members if m not in signed))
 
 
 def _why(entries: tuple[JournalEntry, ...]) -> str:

@@ -107,10 +107,10 @@ def show(name: Name = "", home: Home = Path(), index: Index = 0, as_json: JsonFl
 def _part(shares: PoolShares, account: bytes, value: PoolValue | None) -> dict[str, int]:
     """Return the value of a liquidity provider's shares, pending withdrawal and pending deposit."""
     held = shares.lenders.get(account, Lender(0))
-    least, total = max(0, value.low) if value else 0, max(1, shares.total)
+    low, total = max(0, value.low) if value else 0, max(1, shares.total)
     return {
-        "yours_uusd": least * held.shares // total,
-        "leaving_uusd": least * held.leaving // total,
+        "yours_uusd": low * held.shares // total,
+        "leaving_uusd": low * held.leaving // total,
         "joining_uusd": shares.joining(account),
     }
 

@@ -33,7 +33,7 @@ Address = Annotated[
     ),
 ]
 
-NOWHERE = Path()
+NO_PATH = Path()
 """The network of a standalone keeper."""
 
 
@@ -77,7 +77,7 @@ def _without_secrets(value: str) -> str:
 def _allow_no_network(context: typer.Context, alone: bool) -> bool:
     """Make `--network` optional if `--standalone` is given."""
     if alone:
-        context.default_map = {"network_file": NOWHERE}
+        context.default_map = {"network_file": NO_PATH}
     return alone
 
 
@@ -129,7 +129,7 @@ def init(
     A standalone keeper with two or more chains that CCTP serves gets that bridge for USDC. A keeper
     in a network needs funded accounts and `keeper bond join` before `keeper run`.
     """
-    if alone and network_file != NOWHERE:
+    if alone and network_file != NO_PATH:
         raise ConfigError(
             "these options exclude each other",
             where="--network, --standalone",

@@ -187,8 +187,8 @@ def deploy(path: File, key: Key) -> None:
     secret, notes = read_secret(key), path.with_suffix(".begun")
     if not notes.exists():
         notes.write_text(json.dumps(trio.run(_begin, plan, BatchSender.account(secret))) + "\n")
-    begun = json.loads(notes.read_text())
-    spec = trio.run(_deploy, plan, timings, numbers, secret, begun)
+    started = json.loads(notes.read_text())
+    spec = trio.run(_deploy, plan, timings, numbers, secret, started)
     made.write_text(json.dumps(spec.to_json(), indent=2) + "\n")
     notes.unlink()
     typer.echo(f"{made}: give it to keepers (keeper init --network) and traders")
@@ -199,13 +199,13 @@ async def _deploy(
     timings: Mapping[ChainId, BlockTiming],
     numbers: Parameters,
     secret: bytes,
-    begun: Mapping[str, Any],
+    started: Mapping[str, Any],
 ) -> NetworkSpec:
-    network = bytes.fromhex(begun["network"])
+    network = bytes.fromhex(started["network"])
     receivers = [account_id(network, bytes(19) + bytes([at])) for at in range(4)]
     specs = []
     for chain in plan.chains:
-        at = DeploymentStart(**begun["chains"][str(chain.id)])
+        at = DeploymentStart(**started["chains"][str(chain.id)])
 
         async def work(
             port: EvmChain, one: ChainPlan = chain, at: DeploymentStart = at
@@ -239,7 +239,7 @@ async def _deploy(
         specs.append(await over(chain.rpc, chain.id, work))
     return NetworkSpec(
         network,
-        begun["genesis_time_ms"],
+        started["genesis_time_ms"],
         plan.tick_ms,
         plan.hub,
         tuple(specs),

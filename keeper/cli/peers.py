@@ -47,8 +47,8 @@ def _milliseconds(value: float | None) -> str:
 
 
 def _dropped(drops: Mapping[str, int]) -> str:
-    most = sorted(drops.items(), key=lambda item: (-item[1], item[0]))
-    return ", ".join(f"{TEXTS[Reason(reason)][0]} {count}" for reason, count in most) or "-"
+    top_drops = sorted(drops.items(), key=lambda item: (-item[1], item[0]))
+    return ", ".join(f"{TEXTS[Reason(reason)][0]} {count}" for reason, count in top_drops) or "-"
 
 
 @app.command()

@@ -43,7 +43,7 @@ def share_heaps() -> None:
         ctypes.CDLL(None).mallopt(_M_ARENA_MAX, _HEAPS)
 
 
-def collect_garbage_rarely() -> None:
+def tune_garbage_collector() -> None:
     """Exempt the imported modules from garbage collection, and collect less often.
 
     A view allocates thousands of short-lived objects, which reference counting frees. With the
@@ -100,7 +100,7 @@ def run(
 ) -> None:
     """Run the keeper. Stop it with Ctrl-C or SIGTERM; it resumes from its database."""
     share_heaps()
-    collect_garbage_rarely()
+    tune_garbage_collector()
     with contextlib.ExitStack() as stack:
         lines = stack.enter_context(LogWriter(sys.stderr.fileno()))
         start_logging(log_level, as_json=log_json, into=lines)

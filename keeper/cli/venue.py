@@ -100,8 +100,8 @@ def add(
     row = {key: value for key, value in changed.items() if value != ""}
     if not name:
         name = place.partition("@")[2]
-        there = settings.venues.get(name, {}).get("kind", row["kind"])
-        name = name if there == row["kind"] else deployments.qualified_section_name(place)
+        existing_kind = settings.venues.get(name, {}).get("kind", row["kind"])
+        name = name if existing_kind == row["kind"] else deployments.qualified_section_name(place)
     if not name.replace("_", "").replace("-", "").isalnum() or not name.isascii():
         raise ConfigError(
             f"{name!r} cannot name a section", where="--name", remedy="letters, digits, - and _"

@@ -95,7 +95,7 @@ def _data(name: str, types: Sequence[str], values: Sequence[object]) -> bytes:
     return calldata(f"{name}({','.join(types)})", *values)
 
 
-def bring(decision: SealedDecision, seal: SealTuple, proof: Sequence[bytes]) -> Call:
+def decision_call(decision: SealedDecision, seal: SealTuple, proof: Sequence[bytes]) -> Call:
     """Return the call that submits a decision to its contract. For an award, use `execute`.
 
     Raises:
@@ -108,7 +108,7 @@ def bring(decision: SealedDecision, seal: SealTuple, proof: Sequence[bytes]) -> 
     return Call(decision.chain, decision.contract, data)
 
 
-def bring_by_votes(
+def decision_call_by_votes(
     decision: SealedDecision, votes: Sequence[object], proof: Sequence[bytes]
 ) -> Call:
     """Return the call that submits a committee decision with the members' votes.

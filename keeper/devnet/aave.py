@@ -162,7 +162,7 @@ async def deploy_aave(
     def known(name: str, address: str) -> Contract:
         return Contract(harness, to_checksum_address(address), made[name]["abi"])
 
-    async def stands(made: Contract, key: str) -> Contract:
+    async def place_copy(made: Contract, key: str) -> Contract:
         return made if at is None else await harness.copied(made, at[key])
 
     for name in LIBRARIES:
@@ -174,7 +174,7 @@ async def deploy_aave(
     for role in ROLES:
         await roles.tx(role, harness.me)
     oracle = await make("AaveOracle", book.address, [], [], ZERO, ZERO, 10**8)
-    oracle = await stands(oracle, "oracle")
+    oracle = await place_copy(oracle, "oracle")
     await book.tx("setPriceOracle", oracle.address)
     rates = await make("DefaultReserveInterestRateStrategyV2", book.address)
     logic = await make("PoolInstance", book.address, rates.address)
@@ -187,7 +187,7 @@ async def deploy_aave(
     await book.tx("setPoolConfiguratorImpl", (await make("PoolConfiguratorInstance")).address)
     pool = known("PoolInstance", await book.call("getPool"))
     setter = known("PoolConfiguratorInstance", await book.call("getPoolConfigurator"))
-    data = await stands(await make("AaveProtocolDataProvider", book.address), "data")
+    data = await place_copy(await make("AaveProtocolDataProvider", book.address), "data")
     await book.tx("setPoolDataProvider", data.address)
     share = await make("ATokenInstance", pool.address, ZERO, harness.me)
     debt = await make("VariableDebtTokenInstance", pool.address, ZERO)

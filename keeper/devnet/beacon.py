@@ -245,7 +245,7 @@ class SimulatedBeacon:
         slot = self.slot_of(execution.timestamp)
         if self.faults.stalled:
             return False
-        again = self.knows(execution.block_hash)
+        again = self.has_block(execution.block_hash)
         kept = self._until(execution.block_hash if again else execution.raw[:32])
         if self.blocks and not kept:
             return False
@@ -257,10 +257,12 @@ class SimulatedBeacon:
             del self._parents[next(iter(self._parents))]
         takes = slot > self._highest
         self._highest = max(slot, self._highest)
-        self.blocks = [*kept[-KEPT_BLOCKS:], self._made(slot, execution, kept)] if takes else kept
+        self.blocks = (
+            [*kept[-KEPT_BLOCKS:], self._build_block(slot, execution, kept)] if takes else kept
+        )
         return takes
 
-    def knows(self, block_hash: bytes) -> bool:
+    def has_block(self, block_hash: bytes) -> bool:
         """Return whether an execution block was added."""
         return block_hash in self._parents
 
@@ -271,7 +273,7 @@ class SimulatedBeacon:
             block_hash = self._parents[block_hash]
         return self.blocks[: places[block_hash] + 1] if block_hash in places else []
 
-    def _made(
+    def _build_block(
         self, slot: int, execution: ExecutionHeader, before: list[BeaconBlock]
     ) -> BeaconBlock:
         period, epoch = self.spec.period(slot), slot // self.spec.slots_per_epoch - 2
@@ -312,7 +314,7 @@ class SimulatedBeacon:
         attested, signing = self.blocks[-2:]
         self._answers += 1
         if self.faults.equivocating and self._answers % 2 == 0:
-            attested = self._twin(attested)
+            attested = self._conflicting_block(attested)
         return self._update(attested, signing.slot)
 
     def best(self, period: int) -> Update | None:
@@ -325,7 +327,7 @@ class SimulatedBeacon:
         return None
 
     @staticmethod
-    def _twin(block: BeaconBlock) -> BeaconBlock:
+    def _conflicting_block(block: BeaconBlock) -> BeaconBlock:
         """Return another block of the same slot, with another state of the execution chain."""
         raw = bytearray(block.execution.raw)
         raw[52:84] = hashlib.sha256(raw[52:84]).digest()

@@ -91,7 +91,7 @@ class BeaconNode:
             )
 
     def _known(self, block: dict[str, Any]) -> bool:
-        return self.beacon.knows(bytes.fromhex(block["hash"][2:]))
+        return self.beacon.has_block(bytes.fromhex(block["hash"][2:]))
 
     async def _block(self, method: str, which: str) -> dict[str, Any]:
         found: dict[str, Any] | None = await self._rpc.call(method, [which, False])
@@ -212,21 +212,21 @@ async def run_beacon(rpc_url: str, output: Path, guard: Guard) -> AsyncIterator[
         )
     try:
         await guard(process.pid)
-        told: dict[str, Any] = {}
+        genesis: dict[str, Any] = {}
         final: dict[str, Any] = {}
         with trio.move_on_after(READY_S):
             while "data" not in final and process.poll() is None:
                 await trio.sleep(POLL_S)
-                told = await get_json("127.0.0.1", port, "/eth/v1/beacon/genesis") or {}
+                genesis = await get_json("127.0.0.1", port, "/eth/v1/beacon/genesis") or {}
                 final = await get_json("127.0.0.1", port, "/eth/v1/beacon/headers/finalized") or {}
-        if "data" not in final or "data" not in told:
+        if "data" not in final or "data" not in genesis:
             raise UnreachableError("the simulated beacon finalizes no block", where=str(output))
         yield LightClientConfig(
             f"http://127.0.0.1:{port}",
             Root.parse(final["data"]["root"]),
-            int(told["data"]["genesis_time"]),
-            Root.parse(told["data"]["genesis_validators_root"]),
-            {0: Version.parse(told["data"]["genesis_fork_version"])},
+            int(genesis["data"]["genesis_time"]),
+            Root.parse(genesis["data"]["genesis_validators_root"]),
+            {0: Version.parse(genesis["data"]["genesis_fork_version"])},
             seconds_per_slot=1,
             slots_per_epoch=SLOTS_PER_EPOCH,
             epochs_per_period=EPOCHS_PER_PERIOD,

@@ -275,7 +275,7 @@ async def run_anvil(
     try:
         if guard is not None:
             await guard(process.pid)
-        await _answers(anvil)
+        await _wait_until_ready(anvil)
         if spec.manual_clock:
             await anvil.rpc.call("anvil_setBlockTimestampInterval", [0])
         if spec.timestamp is not None:
@@ -288,7 +288,7 @@ async def run_anvil(
             await anvil.stop()
 
 
-async def _answers(anvil: Anvil) -> None:
+async def _wait_until_ready(anvil: Anvil) -> None:
     with trio.move_on_after(_START_S):
         while anvil.process.poll() is None:
             try:

@@ -42,7 +42,7 @@ SLOW_BLOCK_MS = 10_000
 SLOW_COST, FAST_COST = 500_000, 20_000
 """Assumed µUSD for 110,000 gas on a chain with slow blocks, and with fast ones: 1.5 gwei and
 0.06 gwei at 3,000 dollars."""
-WORTH_THE_GAS = 20
+MIN_GAS_MULTIPLE = 20
 """A transfer is at least this many times its transaction's cost."""
 _OPTIONAL = {"min_bond", "payout_s", "timelock_s", "native_usd"}
 _WEI_PER_UNIT_E8 = 10 ** (18 + PRICE_DECIMALS) // PPM
@@ -57,7 +57,7 @@ _HISTORY = "0x0000F90827F1C53a10cb7A002335175320002935"
 """The history contract of EIP-2935, which keeper/contracts/heads.vy calls."""
 
 TEMPLATE = """\
-# A Flowkeeper network. `keeper network verify` says what would not work, `deploy` puts the
+# A Flowkeeper network. `keeper network verify` reports what would not work, `deploy` puts the
 # contracts on these chains and writes the descriptor that keepers and traders get.
 
 name = "{name}"
@@ -84,7 +84,7 @@ MAX_HEARTBEAT_S = 2 * 86_400
 _CHAIN = """
 [chains.{chain}]
 rpc = ["{url}"]
-# Where markets are traded on a rollup: the feed that says whether its sequencer is up. And what an
+# Where markets are traded on a rollup: the uptime feed of its sequencer. And what an
 # order pays to its filler, in millionths of a dollar: about 250,000 gas.
 # sequencer = "0x…"
 # fill_fee = 100_000
@@ -173,7 +173,7 @@ class BlockTiming:
 
     block_ms: int
     final_s: int
-    tells_blocks: bool = True
+    has_block_history: bool = True
     silent_s: Mapping[bytes, int | None] = field(default_factory=dict)
     prices_e8: Mapping[bytes, int] = field(default_factory=dict)
 
@@ -223,8 +223,8 @@ def _heartbeat(row: Mapping[str, Any], name: str) -> int:
 def _market(name: str, row: object) -> MarketPlan:
     """Return a market; an address alone is a feed with the usual threshold."""
     given = row if isinstance(row, Mapping) else {"feed": row}
-    if odd := set(given) - {"feed", "heartbeat_s", "threshold_ppm", "gap_ppm"}:
-        raise ValueError(f"unknown key {min(odd)!r} of market {name}")
+    if unknown_keys := set(given) - {"feed", "heartbeat_s", "threshold_ppm", "gap_ppm"}:
+        raise ValueError(f"unknown key {min(unknown_keys)!r} of market {name}")
     threshold = _whole(given.get("threshold_ppm", THRESHOLD_PPM), f"threshold_ppm of {name}")
     gap = _whole(given.get("gap_ppm", GAP_PPM), f"gap_ppm of {name}")
     if not 0 < gap <= MAX_GAP_PPM:
@@ -262,8 +262,10 @@ def read(path: Path) -> NetworkPlan:
         known = {field.name for field in dataclasses.fields(NetworkPlan)}
         known -= {"folder", "native_e8"}
         if unexpected := (set(raw) ^ known) - _OPTIONAL:
-            odd = min(unexpected)
-            raise ValueError(f"{odd!r} is {'unknown' if odd in raw else 'missing'}")
+            unknown_keys = min(unexpected)
+            raise ValueError(
+                f"{unknown_keys!r} is {'unknown' if unknown_keys in raw else 'missing'}"
+            )
         chains = tuple(_chain(chain, row) for chain, row in sorted(raw["chains"].items()))
         plan = NetworkPlan(
             str(raw["name"]),
@@ -311,7 +313,7 @@ async def measure(chain: EvmChain, feeds: Sequence[bytes] = ()) -> BlockTiming:
     span = min(_SPAN, int(head.ref.number))
     (old,) = await chain.by_number([head.ref.number - span])
     block_ms = 1000 * (head.timestamp - old.timestamp) // max(1, span)
-    tells = await _reports_block_hashes(chain, int(old.ref.number), old.ref.hash)
+    has_history = await _reports_block_hashes(chain, int(old.ref.number), old.ref.hash)
     reads = [Call(feed, view) for feed in feeds for view in (LATEST_ROUND, DECIMALS)]
     answers = await chain.calls(reads, head.ref) if feeds else ()
     rounds, scales = answers[::2], answers[1::2]
@@ -328,7 +330,9 @@ async def measure(chain: EvmChain, feeds: Sequence[bytes] = ()) -> BlockTiming:
         for answer in (int.from_bytes(one.output[32:64], "big", signed=True),)
         if (price := answer * 10**PRICE_DECIMALS // 10 ** scale.output[31]) > 0
     }
-    return BlockTiming(max(1, block_ms), head.timestamp - final.timestamp, tells, silent_s, prices)
+    return BlockTiming(
+        max(1, block_ms), head.timestamp - final.timestamp, has_history, silent_s, prices
+    )
 
 
 async def _reports_block_hashes(chain: EvmChain, number: int, block_hash: bytes) -> bool:
@@ -366,7 +370,7 @@ def _json(path: Path) -> Any:
 def main_set(base: Parameters, timings: Mapping[ChainId, BlockTiming]) -> Parameters:
     """Return parameters whose time limits allow for the slowest chain's finality."""
     slowest = max(timing.final_s for timing in timings.values())
-    life, outage = 2 * slowest + 600, 4 * slowest + 1_800
+    lifetime, outage = 2 * slowest + 600, 4 * slowest + 1_800
     chains = tuple(
         ChainParameters(
             chain.chain,
@@ -390,7 +394,7 @@ def main_set(base: Parameters, timings: Mapping[ChainId, BlockTiming]) -> Parame
             base.liquidation, window_blocks=300, public_after_blocks=outage
         ),
         clearing=dataclasses.replace(
-            base.clearing, credit_blocks=life, release_blocks=life, transfer_blocks=life
+            base.clearing, credit_blocks=lifetime, release_blocks=lifetime, transfer_blocks=lifetime
         ),
     )
 
@@ -408,7 +412,7 @@ def _with_costs(
         dataclasses.replace(
             one,
             transaction_cost=costs[one.chain],
-            transfer_minimum=WORTH_THE_GAS * costs[one.chain],
+            transfer_minimum=MIN_GAS_MULTIPLE * costs[one.chain],
         )
         for one in base.margin.chains
     )
@@ -475,15 +479,15 @@ def faults(
         timing = timings[chain.id]
         where = f"chain {chain.id}"
         final = f"its blocks are final after {timing.final_s} s"
-        if not timing.tells_blocks:
+        if not timing.has_block_history:
             yield (
                 f"{where}: contracts there cannot tell its blocks (EIP-2935): no member could be"
                 " held to a false one"
             )
         for name in ("credit", "release", "transfer"):
-            life = getattr(clearing, f"{name}_blocks")
-            if life < timing.final_s + _MARGIN_S:
-                yield f"{where}: a {name} lives {life} s, and {final}"
+            lifetime = getattr(clearing, f"{name}_blocks")
+            if lifetime < timing.final_s + _MARGIN_S:
+                yield f"{where}: a {name} lives {lifetime} s, and {final}"
         if limits.state_soft_age_s < timing.final_s + _MARGIN_S:
             yield f"{where}: state is old after {limits.state_soft_age_s} s, and {final}"
         declared = numbers.margin.chain_of[chain.id].finality_s

@@ -32,7 +32,7 @@ POOL_FUNDS, POOL_FUNDS_EACH = 3_000_000 * USD, 50_000 * USD
 latter exceeds half of the largest position.
 """
 SAFE_LEVERAGE_PPM = (1_500_000, 2_500_000, 3_500_000)
-BOLD_LEVERAGE_PPM = (6_400_000, 6_800_000, 7_200_000)
+HIGH_LEVERAGE_PPM = (6_400_000, 6_800_000, 7_200_000)
 """After a fall of 12 %, bold longs are liquidatable and safe longs are not."""
 CREDIT_SLACK_PPM = 1_050_000
 """Credit asked for beyond the venue's own margin: the opening fee counts against it."""
@@ -64,7 +64,7 @@ def make_traders(cluster: Cluster, seed: int, count: int, price_e8: int) -> list
     traders = []
     for at in range(count):
         deposit = draw.randrange(2_000, 20_000) * USD
-        leverage = draw.choice(BOLD_LEVERAGE_PPM if draw.random() < 0.4 else SAFE_LEVERAGE_PPM)
+        leverage = draw.choice(HIGH_LEVERAGE_PPM if draw.random() < 0.4 else SAFE_LEVERAGE_PPM)
         short = draw.random() < 0.25
         on_venue = deposit // 5 if at % 4 == 3 else 0
         traders.append(make_trader(cluster, at, deposit, leverage, price_e8, on_venue, short=short))

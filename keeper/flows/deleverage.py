@@ -14,7 +14,7 @@ from dataclasses import dataclass
 
 from keeper.common.legs import Leg, LegKind
 from keeper.common.units import PPM, ChainId, ceil_div
-from keeper.contracts.records.escrow import NOWHERE
+from keeper.contracts.records.escrow import ZERO_ADDRESS
 from keeper.contracts.records.escrow import FlowLeg as FlowLeg
 from keeper.margin.close import closed_row
 from keeper.margin.engine import AccountMargin, Engine
@@ -115,6 +115,8 @@ def reduction_legs(
         assert escrow is not None, "a reducible position is beside an escrow"
         receiver = index.to_bytes(32, "big")
         legs.append(
-            FlowLeg(leg.chain, escrow, owner, NOWHERE, size, receiver, 0, leg.venue, leg.market)
+            FlowLeg(
+                leg.chain, escrow, owner, ZERO_ADDRESS, size, receiver, 0, leg.venue, leg.market
+            )
         )
     return tuple(legs)

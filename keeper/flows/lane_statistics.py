@@ -35,11 +35,11 @@ from keeper.common.units import PPM, ChainId
 from keeper.contracts.port import Records, Tables
 from keeper.contracts.records.escrow import (
     LOCKED,
-    NOWHERE,
     PAID,
     PLEDGED,
     PREPARED,
     SETTLED,
+    ZERO_ADDRESS,
     FlowLeg,
     decoded,
     outcomes,
@@ -192,7 +192,7 @@ def _observed_fee_ppm(
     net_by_chain: dict[ChainId, int] = {}
     for leg in legs:
         pays = leg.payer == offer.maker
-        receives = leg.vault == NOWHERE and leg.receiver == word(offer.maker)
+        receives = leg.vault == ZERO_ADDRESS and leg.receiver == word(offer.maker)
         if pays == receives or (leg.chain, leg.token) not in tokens:
             continue
         if not _is_paid(tables[leg.chain], flow, leg):

@@ -14,7 +14,7 @@ from dataclasses import replace
 
 from keeper.common.abi import word
 from keeper.common.units import PPM, ceil_div
-from keeper.contracts.records.escrow import NOWHERE, FlowLeg
+from keeper.contracts.records.escrow import ZERO_ADDRESS, FlowLeg
 from keeper.route.graph import Graph, Lane, Place
 from keeper.route.quote import Quote, RouteRequest, quote
 from keeper.settings.network import NetworkSpec
@@ -110,7 +110,7 @@ def route_legs(
         if not isinstance(hop.edge.way, Lane):
             raise ValueError("a flow cannot swap: leave pools out of the route")
         maker, start, end = hop.edge.way.bridge, hop.edge.origin, hop.edge.destination
-        receivers.setdefault(start, []).append((word(maker), NOWHERE, hop.amount))
+        receivers.setdefault(start, []).append((word(maker), ZERO_ADDRESS, hop.amount))
         payers.setdefault(end, []).append((maker, hop.least_out))
     target = route.request.destination
     vault = network.chain(target.chain).contract("Vault")

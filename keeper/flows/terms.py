@@ -16,7 +16,7 @@ from keeper.common.abi import word
 from keeper.common.errors import ConfigError
 from keeper.common.hex_input import read_address
 from keeper.common.units import ChainId, symbol, symbol_text
-from keeper.contracts.records.escrow import NOWHERE, SIDE_BITS, Flow, FlowLeg, FlowTerms
+from keeper.contracts.records.escrow import SIDE_BITS, ZERO_ADDRESS, Flow, FlowLeg, FlowTerms
 from keeper.settings.network import SECONDS, ChainSpec, NetworkSpec
 
 SIDES = {1: "long", -1: "short"}
@@ -108,7 +108,7 @@ def leg_to_json(leg: FlowLeg) -> dict[str, Any]:
         "amount": leg.amount,
         "deposit": leg.deposit,
     }
-    into = {"into": "0x" + leg.vault.hex()} if leg.vault != NOWHERE else {}
+    into = {"into": "0x" + leg.vault.hex()} if leg.vault != ZERO_ADDRESS else {}
     if leg.trades:
         row |= {"market": symbol_text(leg.market), "account": leg.account} | into
         return row | ({"opens": SIDES[leg.opens]} if leg.opens else {})
@@ -150,7 +150,7 @@ def _parse_leg(spec: NetworkSpec, row: Mapping[str, Any]) -> FlowLeg:
         chain=chain.id,
         escrow=escrow,
         payer=read_address(row["payer"]),
-        token=NOWHERE if "market" in row and not deposit else read_token(chain, row["token"]),
+        token=ZERO_ADDRESS if "market" in row and not deposit else read_token(chain, row["token"]),
         amount=amount,
         receiver=b"",
         deposit=deposit,
@@ -172,7 +172,7 @@ def _parse_leg(spec: NetworkSpec, row: Mapping[str, Any]) -> FlowLeg:
     raw = bytes.fromhex(row["receiver"].removeprefix("0x"))
     receiver = raw if len(raw) == 32 else word(read_address(row["receiver"]))
     into = row.get("into", "Vault" if len(raw) == 32 else None)
-    vault = NOWHERE if into is None else _contract(chain, into)
+    vault = ZERO_ADDRESS if into is None else _contract(chain, into)
     return replace(leg, receiver=receiver, vault=vault)
 
 

@@ -96,7 +96,7 @@ class Application(Protocol):
         ...
 
 
-def judge(application: Application, candidate: Candidate) -> Verdict:
+def safe_validate(application: Application, candidate: Candidate) -> Verdict:
     """Return the application's verdict, treating an exception as an invalid payload."""
     try:
         return application.validate(candidate)

@@ -71,7 +71,7 @@ class AgreedChain:
             self.notarized[view] = certificate
         return True
 
-    def adds_nothing(self, kind: Kind, view: int) -> bool:
+    def is_redundant(self, kind: Kind, view: int) -> bool:
         """Return whether a certificate of this kind and view would be redundant."""
         if kind is Kind.FINALIZE:
             top = max(self.final.view, self.finalizing.view if self.finalizing else 0)
@@ -81,7 +81,7 @@ class AgreedChain:
         table = self.nullified if kind is Kind.NULLIFY else self.notarized
         return view in table
 
-    def top(self) -> int:
+    def highest_certified(self) -> int:
         """Return the highest certified view."""
         return max(self.final.view, max(self.notarized, default=0), max(self.nullified, default=0))
 

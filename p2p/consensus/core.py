@@ -32,7 +32,7 @@ from p2p.consensus.application import (
     Valid,
     Wrong,
     candidate_of,
-    judge,
+    safe_validate,
 )
 from p2p.consensus.chain import AgreedChain, BlockId, Start
 from p2p.consensus.effects import (
@@ -186,7 +186,7 @@ class Consensus:
         self._forgotten = 0
         # state of the current view
         self._first_view = 1
-        self._gave_up = False
+        self._must_nullify = False
         """The view timed out, its block is invalid, or its leader is silent."""
         self._timeout = ViewTimeout(timing.bound_s)
         self._failures = 0
@@ -320,7 +320,7 @@ class Consensus:
                 if self._changed:
                     break
         if changed:
-            self._look_for_gaps(now)
+            self._request_missing(now)
 
     def _read_clock(self, now: float) -> None:
         """If the clock moved backwards, shift the timers to keep their remaining durations."""
@@ -367,11 +367,11 @@ class Consensus:
             self._failures += 1
             self._timeout.failed()
             self._note(self.view, "deadline", (self.leader(self.view),))
-            self._gave_up = self._changed = True
+            self._must_nullify = self._changed = True
         if timers.take(Due.RESEND, now):
             self._resend(now)
         if timers.take(Due.NEED, now):
-            self._ask(now)
+            self._send_need(now)
         if timers.take(Due.PROPOSE, now):
             self._changed = True
         if timers.take(Due.RECALL, now):
@@ -387,7 +387,7 @@ class Consensus:
     # input handlers: messages
 
     def _on_message(self, sender: int, message: Message, now: float) -> None:
-        self._presence.heard(sender, now)
+        self._presence.on_message(sender, now)
         self._request_own_votes(sender, now)
         match message:
             case Vote():
@@ -418,7 +418,7 @@ class Consensus:
             self._refuse(sender, Reason.TOO_FAR_AHEAD, f"view {vote.view}")
         elif vote.view < self.view - VIEWS_KEPT:
             self._refuse(sender, Reason.STALE, f"view {vote.view}")
-        elif not self._tally.is_news(vote) or self._is_settled(vote):
+        elif not self._tally.is_relevant(vote) or self._is_settled(vote):
             pass  # a duplicate, or already covered by a certificate
         elif not self._is_signed(vote):
             self._refuse(sender, Reason.BAD_SIGNATURE, f"vote in view {vote.view}")
@@ -440,7 +440,7 @@ class Consensus:
             self._out.extend(Send(other, message) for other in sorted(others))
 
     def _is_settled(self, vote: Vote) -> bool:
-        return self.chain.adds_nothing(vote.kind, vote.view) and not self._tally.contradicts(vote)
+        return self.chain.is_redundant(vote.kind, vote.view) and not self._tally.contradicts(vote)
 
     def _count(self, vote: Vote) -> None:
         """Count a vote; a quorum of equal ones is a certificate."""
@@ -465,7 +465,7 @@ class Consensus:
         if certificate.epoch != self.committee.epoch:
             self._refuse(sender, Reason.OTHER_EPOCH)
             return
-        if self.chain.adds_nothing(certificate.kind, certificate.view):
+        if self.chain.is_redundant(certificate.kind, certificate.view):
             return
         known = self._tally.votes(certificate.kind, certificate.view, certificate.digest)
         if len(certificate.signatures) < self.committee.quorum:
@@ -487,7 +487,7 @@ class Consensus:
             )  # fmt: skip
             if signer == self.me:
                 self._check_own_vote(vote)
-            elif self._tally.is_news(vote):
+            elif self._tally.is_relevant(vote):
                 self._report_equivocation(vote, self._tally.add(vote).contradicts)
 
     def _accept(self, certificate: Certificate) -> None:
@@ -501,7 +501,7 @@ class Consensus:
         if certificate.kind is Kind.NOTARIZE:
             self._notarized[certificate.view] = certificate.digest
             if certificate.view == self.view:
-                self._timeout.worked(VIEW_BOUNDS, self._now - self._began)
+                self._timeout.succeeded(VIEW_BOUNDS, self._now - self._began)
         elif certificate.kind is Kind.FINALIZE:
             self._failures = 0
 
@@ -512,12 +512,12 @@ class Consensus:
             self._refuse(sender, Reason.WRONG_LEADER, f"view {body.view}")
         elif body.view <= self.chain.final.view:
             pass  # a late reply
-        elif body.view > self.view + VIEWS_AHEAD and not self._wants(body):
+        elif body.view > self.view + VIEWS_AHEAD and not self._needs_body(body):
             self._refuse(sender, Reason.TOO_FAR_AHEAD, f"view {body.view}")
         else:
             self._take_proposal(sender, body)
 
-    def _wants(self, body: Proposal) -> bool:
+    def _needs_body(self, body: Proposal) -> bool:
         return self.chain.missing_body() == BlockId(body.view, digest_of(body))
 
     def _take_proposal(self, sender: int, body: Proposal) -> None:
@@ -554,7 +554,7 @@ class Consensus:
             self._refuse(sender, Reason.OTHER_EPOCH, f"epoch {observation.epoch}")
         elif observation.config != self.committee.config:
             self._refuse(sender, Reason.WRONG_CONFIG, f"epoch {observation.epoch}")
-        elif not self._observations.takes(observation, current):
+        elif not self._observations.needs(observation, current):
             pass  # a duplicate, or outside the tick window
         elif not verify_observation(self.committee, self._signer, observation):
             self._refuse(sender, Reason.BAD_SIGNATURE, f"observation of tick {observation.tick}")
@@ -648,7 +648,7 @@ class Consensus:
         if self.may_vote and self._notarized:
             certified, self._notarized = self._notarized, {}
             for view, digest in sorted(certified.items()):
-                self._cast(Kind.FINALIZE, view, digest)
+                self._cast_vote(Kind.FINALIZE, view, digest)
 
     def _finalize(self, now: float) -> None:
         tip = self.chain.finalizing
@@ -656,7 +656,7 @@ class Consensus:
         for ref in path or ():
             assert tip is not None
             body = self.chain.bodies[ref]
-            self._hold(ref, body, adopt=True)
+            self._store_body(ref, body, adopt=True)
             self._writes.append(Final(body.epoch, ref.view, ref.digest))
             self._out.append(finalized_of(body, ref.digest, tip))
             self.chain.finish(ref, body.tick)
@@ -664,30 +664,30 @@ class Consensus:
     def _adopt_certified(self, now: float) -> None:
         while ready := self.chain.adoptable():
             for ref in ready:
-                self._hold(ref, self.chain.bodies[ref], adopt=True)
+                self._store_body(ref, self.chain.bodies[ref], adopt=True)
 
     def _sign_again(self, now: float) -> None:
         final = self.chain.final.view
-        if self._doppelganger and self._doppelganger.is_over(self.chain.top(), final):
+        if self._doppelganger and self._doppelganger.is_over(self.chain.highest_certified(), final):
             self._doppelganger = None
             self._floor = max(self._floor, final + 1)
             self._writes.append(OpenedLog(self.committee.config))
             self._note(self.view, "signing again", (self.me,))
 
     def _advance(self, now: float) -> None:
-        view = max(self.chain.top() + 1, self._first_view)
+        view = max(self.chain.highest_certified() + 1, self._first_view)
         if view <= self.view:
             return
-        self.view, self._gave_up, self._changed = view, False, True
+        self.view, self._must_nullify, self._changed = view, False, True
         self._timers.clear(Due.DEADLINE, Due.RESEND, Due.PROPOSE)
-        self._forget(view)
+        self._prune(view)
         if self.closed_at is not None:
             return
         leader = self.leader(view)
         self._note(view, "entered", (leader,))
         if self._presence.is_silent(leader, now):
             self._note(view, "leader silent", (leader,))
-            self._gave_up = True
+            self._must_nullify = True
             return
         parent = self.chain.parent_for(view)
         tick = self.chain.tick_of(parent) if parent else None
@@ -696,7 +696,7 @@ class Consensus:
         timeout = self.timing.grace_s + VIEW_BOUNDS * self._bound_s
         self._timers.set(Due.DEADLINE, begins + timeout)
 
-    def _forget(self, view: int) -> None:
+    def _prune(self, view: int) -> None:
         low = view - VIEWS_KEPT
         self._floor = max(self._floor, low)
         self._tally.prune(low)
@@ -708,11 +708,11 @@ class Consensus:
 
     def _vote_to_nullify(self, now: float) -> None:
         joins = self._tally.count(Kind.NULLIFY, self.view) > self.committee.faults
-        if self.closed_at is None and (self._gave_up or joins):
+        if self.closed_at is None and (self._must_nullify or joins):
             self._timers.clear(Due.DEADLINE)
             if not self._timers.is_set(Due.RESEND):
                 self._timers.set(Due.RESEND, now + RESEND_BOUNDS * self._bound_s)
-            self._cast(Kind.NULLIFY, self.view, NO_DIGEST)
+            self._cast_vote(Kind.NULLIFY, self.view, NO_DIGEST)
 
     def _vote_to_notarize(self, now: float) -> None:
         body = self._proposals.get(self.view)
@@ -725,12 +725,12 @@ class Consensus:
         match verdict:
             case Valid():
                 ref = BlockId(body.view, digest_of(body))
-                self._hold(ref, body, adopt=True)
-                self._cast(Kind.NOTARIZE, ref.view, ref.digest)
+                self._store_body(ref, body, adopt=True)
+                self._cast_vote(Kind.NOTARIZE, ref.view, ref.digest)
             case Wrong():
                 self._note(body.view, f"wrong: {verdict.reason}", (body.signer,), verdict.detail)
                 del self._proposals[body.view]
-                self._gave_up = self._changed = True
+                self._must_nullify = self._changed = True
             case NotYet():
                 if verdict.missing:
                     self._note(body.view, "not yet", (self.me,), verdict.missing)
@@ -751,7 +751,7 @@ class Consensus:
                 self.committee, self._signer, observation
             ):
                 return Wrong(Reason.WRONG_OBSERVATIONS, f"signature of member {observation.signer}")
-        verdict = judge(self._application, candidate_of(body))
+        verdict = safe_validate(self._application, candidate_of(body))
         if isinstance(verdict, Valid) and verdict.root != body.root:
             return Wrong(Reason.WRONG_DECISIONS, "root")
         return verdict
@@ -769,8 +769,8 @@ class Consensus:
         if draft is not None:
             digest = digest_of(draft)
             body = replace(draft, signature=self._sign(Kind.NOTARIZE, self.view, digest))
-            self._hold(BlockId(self.view, digest), body, adopt=True)
-            self._cast(Kind.NOTARIZE, self.view, digest, body)
+            self._store_body(BlockId(self.view, digest), body, adopt=True)
+            self._cast_vote(Kind.NOTARIZE, self.view, digest, body)
 
     def _draft(self, parent: BlockId, tick: int) -> Proposal | None:
         """Return an unsigned child block of `parent`, or None if it cannot be built now."""
@@ -795,9 +795,9 @@ class Consensus:
         A candidate that the application has started precedes newer ones. Otherwise a computation
         that takes longer than a tick would never finish.
         """
-        begun = self._drafted
-        if begun is not None and (begun.view, begun.parent) == (self.view, parent.digest):
-            yield begun
+        draft = self._drafted
+        if draft is not None and (draft.view, draft.parent) == (self.view, parent.digest):
+            yield draft
         for observations in self._observations.choices(tick, self.committee.quorum):
             yield Candidate(parent.digest, self.view, tick, observations)
 
@@ -820,7 +820,9 @@ class Consensus:
 
     # helpers of the rules
 
-    def _cast(self, kind: Kind, view: int, digest: bytes, body: Proposal | None = None) -> None:
+    def _cast_vote(
+        self, kind: Kind, view: int, digest: bytes, body: Proposal | None = None
+    ) -> None:
         """Sign, persist and send a vote, if the voting rules allow it."""
         signed = {other: vote.digest for other, vote in self._own_votes.get(view, {}).items()}
         if not self.may_vote or view < self._floor or not may_sign(signed, kind, digest):
@@ -832,7 +834,7 @@ class Consensus:
         self._out.append(Broadcast(vote if body is None else body))
         self._count(vote)
 
-    def _hold(self, ref: BlockId, body: Proposal, *, adopt: bool = False) -> None:
+    def _store_body(self, ref: BlockId, body: Proposal, *, adopt: bool = False) -> None:
         self.chain.bodies[ref] = body
         if ref not in self._stored:
             self._stored.add(ref)
@@ -861,7 +863,7 @@ class Consensus:
         self._out.extend(Broadcast(held) for held in (*tops, proof) if held is not None)
         self._timers.set(Due.RESEND, now + RESEND_BOUNDS * self._bound_s)
 
-    def _lacking(self) -> tuple[int, tuple[int, ...]] | None:
+    def _missing_view(self) -> tuple[int, tuple[int, ...]] | None:
         """Return the view to request and the members that must have it, or None."""
         ref = self.chain.missing_body()
         if ref is not None:
@@ -870,23 +872,23 @@ class Consensus:
         gap = self.chain.first_gap(self.view)
         return (gap, ()) if gap is not None else None
 
-    def _look_for_gaps(self, now: float) -> None:
-        if self._lacking() is None:
+    def _request_missing(self, now: float) -> None:
+        if self._missing_view() is None:
             self._timers.clear(Due.NEED)
         elif not self._timers.is_set(Due.NEED):
             self._timers.set(Due.NEED, now + self._bound_s)
 
-    def _ask(self, now: float) -> None:
+    def _send_need(self, now: float) -> None:
         """Send a `Need` to the next member in rotation, preferring the view's signers."""
-        lacking = self._lacking()
+        lacking = self._missing_view()
         if lacking is None or self.committee.size == 1:
             return
         view, signers = lacking
-        everyone = [i for i in range(self.committee.size) if i != self.me]
-        asked = [i for i in signers if i != self.me] or everyone
+        others = [i for i in range(self.committee.size) if i != self.me]
+        asked = [i for i in signers if i != self.me] or others
         self._needs_sent += 1
         self._out.append(Send(asked[(self._needs_sent + self.me) % len(asked)], Need(view)))
-        self._look_for_gaps(now)
+        self._request_missing(now)
 
     def _on_need(self, sender: int, need: Need, now: float) -> None:
         if not self._reply_limit.grants(sender, 1, now):

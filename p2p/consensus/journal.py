@@ -73,7 +73,7 @@ class Journal:
             self.flush()
 
     @property
-    def holds(self) -> bool:
+    def has_pending(self) -> bool:
         """Return whether there is something to write."""
         return bool(self._held)
 

@@ -22,25 +22,30 @@ class Presence:
 
     def __init__(self, committee: Committee, me: int, skip_s: float) -> None:
         self._committee, self._me, self._skip_s = committee, me, skip_s
-        self._heard: dict[int, float] = {}
+        self._last_message_at: dict[int, float] = {}
         self._started = 0.0
 
     def start(self, now: float) -> None:
         """Start the clock. No member counts as silent until `skip_s` has passed."""
         self._started = now
 
-    def heard(self, member: int, now: float) -> None:
+    def on_message(self, member: int, now: float) -> None:
         """Record a message from a member."""
-        self._heard[member] = now
+        self._last_message_at[member] = now
 
     def is_silent(self, member: int, now: float) -> bool:
         """Return whether a member was silent while a quorum, this keeper included, was not."""
-        if member == self._me or now - self._heard.get(member, self._started) <= self._skip_s:
+        if (
+            member == self._me
+            or now - self._last_message_at.get(member, self._started) <= self._skip_s
+        ):
             return False
-        speaking = sum(
-            1 for other, at in self._heard.items() if other != self._me and now - at <= self._skip_s
+        active = sum(
+            1
+            for other, at in self._last_message_at.items()
+            if other != self._me and now - at <= self._skip_s
         )
-        return speaking + 1 >= self._committee.quorum
+        return active + 1 >= self._committee.quorum
 
 
 class ReplyRateLimit:
@@ -71,8 +76,8 @@ class ViewTimeout:
 
     GROWTH, STEPS = 1.5, 8
 
-    def __init__(self, least_s: float) -> None:
-        self._min_s, self._step = least_s, 0
+    def __init__(self, min_s: float) -> None:
+        self._min_s, self._step = min_s, 0
 
     @property
     def bound_s(self) -> float:
@@ -83,7 +88,7 @@ class ViewTimeout:
         """Note that a view did not end in time."""
         self._step = min(self._step + 1, self.STEPS)
 
-    def worked(self, bounds: int, took_s: float) -> None:
+    def succeeded(self, bounds: int, took_s: float) -> None:
         """Note how long a view took that was given `bounds` times D."""
         if self._step and took_s < bounds * self.bound_s / self.GROWTH / 2:
             self._step -= 1

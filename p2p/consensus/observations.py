@@ -20,7 +20,7 @@ class Observations:
         self._ticks: dict[int, dict[int, SignedObservation]] = {}
         self._quorum_at: dict[int, float] = {}
 
-    def takes(self, observation: SignedObservation, current_tick: int) -> bool:
+    def needs(self, observation: SignedObservation, current_tick: int) -> bool:
         """Return whether an observation is needed. Called before its signature is verified."""
         low, high = current_tick - TICKS_KEPT, current_tick + TICKS_AHEAD
         return low <= observation.tick <= high and not self.holds(observation)

@@ -16,7 +16,7 @@ from p2p.consensus.application import (
     NotYet,
     Proposed,
     Verdict,
-    judge,
+    safe_validate,
 )
 from p2p.consensus.chain import Start
 from p2p.consensus.core import Consensus
@@ -84,7 +84,7 @@ class RecordingApplication:
 
     def validate(self, candidate: Candidate) -> Verdict:
         """Return the inner answer."""
-        verdict = judge(self._inner, candidate)
+        verdict = safe_validate(self._inner, candidate)
         self._recorder.answer("validate", pack_verdict(verdict))
         return verdict
 

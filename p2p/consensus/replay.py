@@ -84,20 +84,20 @@ def replay(
     """
     read = entries(file, where)
     committee, me, timing, begins = read_header(next(read, []))
-    play = _Playback(committee.members[me].address, scheme or Ecdsa())
-    core = Consensus(committee, me, play, play, play, timing, begins)
+    playback = _Playback(committee.members[me].address, scheme or Ecdsa())
+    core = Consensus(committee, me, playback, playback, playback, timing, begins)
     pending: tuple[float, Input] | None = None
     for entry in read:
         match entry:
             case ["in", int() | float() as now, *rest] if math.isfinite(now):
-                pending, play.answers = (now, read_input(rest, committee)), []
+                pending, playback.answers = (now, read_input(rest, committee)), []
             case ["ans", str() as question, value]:
-                play.answers.append((question, value))
+                playback.answers.append((question, value))
             case ["effects" | "out" as kind, bytes() as digest] if pending is not None:
                 now, happened = pending
                 effects = core.step(happened, now)
                 digest_of = repr_digest if kind == "out" else effects_digest
-                if play.answers or digest_of(effects) != digest:
+                if playback.answers or digest_of(effects) != digest:
                     raise ReplayMismatch(
                         f"at {now:.6f}: {type(happened).__name__} has other effects"
                     )

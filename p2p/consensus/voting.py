@@ -47,7 +47,7 @@ def leader_of(config: bytes, view: int, members: int) -> int:
 # voting rules
 
 
-class Then(Enum):
+class MayFollow(Enum):
     """Whether a vote may follow another one of the same keeper in the same view."""
 
     ANY = "yes"
@@ -56,25 +56,26 @@ class Then(Enum):
 
 
 N, Z, F = Kind.NOTARIZE, Kind.NULLIFY, Kind.FINALIZE
-AFTER: Mapping[tuple[Kind, Kind], Then] = {
-    (N, N): Then.NEVER,
-    (N, F): Then.SAME,
-    (N, Z): Then.ANY,
-    (F, N): Then.SAME,
-    (F, F): Then.NEVER,
-    (F, Z): Then.NEVER,
-    (Z, N): Then.ANY,
-    (Z, F): Then.NEVER,
-    (Z, Z): Then.NEVER,
+AFTER: Mapping[tuple[Kind, Kind], MayFollow] = {
+    (N, N): MayFollow.NEVER,
+    (N, F): MayFollow.SAME,
+    (N, Z): MayFollow.ANY,
+    (F, N): MayFollow.SAME,
+    (F, F): MayFollow.NEVER,
+    (F, Z): MayFollow.NEVER,
+    (Z, N): MayFollow.ANY,
+    (Z, F): MayFollow.NEVER,
+    (Z, Z): MayFollow.NEVER,
 }
 """(signed, next) → whether it may follow. No kind is signed twice."""
 
 
-def may_sign(mine: Mapping[Kind, bytes], kind: Kind, digest: bytes) -> bool:
-    """Return whether a keeper that signed `mine` in a view may sign this as well."""
+def may_sign(own_votes: Mapping[Kind, bytes], kind: Kind, digest: bytes) -> bool:
+    """Return whether a keeper that signed `own_votes` in a view may sign this as well."""
     return all(
-        AFTER[signed, kind] is Then.ANY or (AFTER[signed, kind] is Then.SAME and held == digest)
-        for signed, held in mine.items()
+        AFTER[signed, kind] is MayFollow.ANY
+        or (AFTER[signed, kind] is MayFollow.SAME and held == digest)
+        for signed, held in own_votes.items()
     )
 
 
@@ -84,9 +85,9 @@ def in_conflict(kind_a: Kind, digest_a: bytes, kind_b: Kind, digest_b: bytes) ->
     A repeated vote is not a conflict, because messages are resent.
     """
     then = AFTER[kind_a, kind_b]
-    if kind_a is kind_b or then is Then.SAME:
+    if kind_a is kind_b or then is MayFollow.SAME:
         return digest_a != digest_b
-    return then is Then.NEVER
+    return then is MayFollow.NEVER
 
 
 def voting_table() -> str:
@@ -150,7 +151,7 @@ class VoteTally:
             None,
         )
 
-    def is_news(self, vote: Vote) -> bool:
+    def is_relevant(self, vote: Vote) -> bool:
         """Return whether a vote can still matter. Called before its signature is verified."""
         held = self._views.get(vote.view)
         if held is None:

@@ -128,7 +128,7 @@ class MemoryLog:
                     if record.view % _PRUNE_EVERY == 0:
                         self._prune(record.view - self._history_views)
                 case Evidence():
-                    if _is_news(record, self._evidence):
+                    if _has_space_for(record, self._evidence):
                         self._evidence.append(record)
 
     def _prune(self, below: int) -> None:
@@ -232,7 +232,7 @@ class StoreLog:
         store = self._store
         with store.durable() if needs_fsync(records) else store.cached() as rows:
             for record in records:
-                if isinstance(record, Evidence) and not _is_news(record, self.evidence()):
+                if isinstance(record, Evidence) and not _has_space_for(record, self.evidence()):
                     continue
                 rows.execute(*_insert(record))
                 if isinstance(record, Final) and record.view % _PRUNE_EVERY == 0:
@@ -303,7 +303,7 @@ class StoreLog:
         return tuple(Evidence(_raw(c), _vote(a), _vote(b)) for c, a, b in found)
 
 
-def _is_news(one: Evidence, held: Sequence[Evidence]) -> bool:
+def _has_space_for(one: Evidence, held: Sequence[Evidence]) -> bool:
     """Return whether fewer than `PAIRS_KEPT` pairs are stored against this culprit."""
     culprit = one.config, one.culprit
     return sum((pair.config, pair.culprit) == culprit for pair in held) < PAIRS_KEPT

@@ -31,7 +31,7 @@ from p2p.gater import Gate
 from p2p.identity import is_peer_id, is_signed_by, peer_id_text
 from p2p.port import Role
 from p2p.scoring import Ignore, PeerRateLimiter, Reject
-from p2p.transport.gossip_control import TOPICS, lean
+from p2p.transport.gossip_control import TOPICS, filter_control
 from p2p.transport.links import FLOOD_S
 
 PROTOCOLS = [TProtocol(PROTOCOL_ID_V12), TProtocol(PROTOCOL_ID_V11)]
@@ -98,7 +98,7 @@ class LeanGossipSub(GossipSub):
         )
 
         self._gate, self._lacks = gate, lacks
-        self.knowing: dict[bytes, frozenset[bytes]] = {}
+        self.already_have: dict[bytes, frozenset[bytes]] = {}
         """For each message being published, by id: the peers that already have its content."""
 
     def _get_peers_to_send(
@@ -108,11 +108,13 @@ class LeanGossipSub(GossipSub):
         origin: ID,
         msg_id: bytes | None = None,
     ) -> Iterable[ID]:
-        ours = msg_forwarder.to_bytes() == self._gate.me
-        knowing = self.knowing.get(msg_id or b"", frozenset())
+        is_own = msg_forwarder.to_bytes() == self._gate.me
+        already_have = self.already_have.get(msg_id or b"", frozenset())
         for peer in super()._get_peers_to_send(topic_ids, msg_forwarder, origin, msg_id):
             target = peer.to_bytes()
-            wanted = target not in knowing if ours else self._lacks(target, origin.to_bytes())
+            wanted = (
+                target not in already_have if is_own else self._lacks(target, origin.to_bytes())
+            )
             if wanted or self._gate.role(target) is Role.FOLLOWER:
                 yield peer
 
@@ -208,7 +210,7 @@ class GuardedPubsub(Pubsub):
             raise RemoteFault(peer_id_text(peer), Reason.OVERSIZE, "subscriptions")
         if rpc.HasField("control"):
             try:
-                rpc.control.CopyFrom(lean(rpc.control))
+                rpc.control.CopyFrom(filter_control(rpc.control))
             except ValueError as error:
                 raise RemoteFault(peer_id_text(peer), Reason.OVERSIZE, str(error)) from error
             await self.router.handle_rpc(rpc, forwarder)
@@ -255,9 +257,9 @@ class GuardedPubsub(Pubsub):
         return buckets[0].take(now) and buckets[1].take(now, size)
 
     async def announce(
-        self, topic: str, data: bytes, knowing: frozenset[bytes] = frozenset()
+        self, topic: str, data: bytes, already_have: frozenset[bytes] = frozenset()
     ) -> None:
-        """Sign and publish a message. It is not delivered to this node or to `knowing`."""
+        """Sign and publish a message. It is not delivered to this node or to `already_have`."""
         message = rpc_pb2.Message(
             data=data, topicIDs=[topic], from_id=self._gate.me, seqno=self._next_seqno()
         )
@@ -265,12 +267,12 @@ class GuardedPubsub(Pubsub):
         message.signature = self.sign_key.sign(signed_bytes(message))
         name = self._gate.me + message.seqno
         self._seen.add(name)
-        if knowing:
-            self._router.knowing[name] = knowing
+        if already_have:
+            self._router.already_have[name] = already_have
         try:
             await self._router.publish(self.my_id, message)
         finally:
-            self._router.knowing.pop(name, None)
+            self._router.already_have.pop(name, None)
 
     async def join(self) -> None:
         """Subscribe to every topic; deliveries go to the inbox, so nothing is queued here."""

@@ -28,7 +28,7 @@ BACK_OFF_MAX_S = 60
 """Maximum graft backoff that a peer can request."""
 
 
-def lean(control: rpc_pb2.ControlMessage) -> rpc_pb2.ControlMessage:
+def filter_control(control: rpc_pb2.ControlMessage) -> rpc_pb2.ControlMessage:
     """Return the part of a control message that the router may see.
 
     Raises:
@@ -51,7 +51,7 @@ def lean(control: rpc_pb2.ControlMessage) -> rpc_pb2.ControlMessage:
     if resent:
         kept.iwant.add(messageIDs=list(resent)[:RESENT_MAX])
     unwanted = dict.fromkeys(
-        messageID for said in control.idontwant for messageID in said.messageIDs
+        messageID for entry in control.idontwant for messageID in entry.messageIDs
     )
     if unwanted:
         ids = [message for message in unwanted if len(message) <= ID_MAX]

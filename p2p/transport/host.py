@@ -123,13 +123,13 @@ class Libp2pNetwork:
             self.limits,
             self._metrics,
             lambda: unix + time.monotonic() - started,
-            self._cut,
+            self._cut_off,
             book,
         )
         self.inbox = self.gate.inbox
         self.book = AddressBook(read_address(text) for text in known)
         self._answerer = RequestServer(self.gate)
-        self._answerer.serve(StreamProtocol.PEERS, self._exchanged)
+        self._answerer.serve(StreamProtocol.PEERS, self._on_address_records)
         self._answerer.serve(StreamProtocol.DIAL_BACK, self._dial_back)
         self._relaying = Relaying(seed, self.gate, self._link, self._metrics)
         self._links: dict[bytes, tuple[Link, trio.CancelScope]] = {}
@@ -137,7 +137,7 @@ class Libp2pNetwork:
         self._published = trio.Event()
         self._admission = trio.Event()
         self._changed = trio.Event()
-        self._hang_ups: trio.MemorySendChannel[Sequence[INetConn]] | None = None
+        self._close_queue: trio.MemorySendChannel[Sequence[INetConn]] | None = None
         self._awaited: dict[bytes, trio.Event] = {}
         self._host: IHost | None = None
         self.addresses: tuple[str, ...] = ()
@@ -183,11 +183,11 @@ class Libp2pNetwork:
             wait = min(2 * wait, RESTART_MAX_S)
 
     async def _run_once(self, task_status: Any) -> None:
-        async with self._hosted() as (host, pubsub), trio.open_nursery() as nursery:
+        async with self._running_host() as (host, pubsub), trio.open_nursery() as nursery:
             sender, receiver = trio.open_memory_channel[Sequence[INetConn]](256)
-            self._host, self._hang_ups = host, sender
+            self._host, self._close_queue = host, sender
             try:
-                await nursery.start(self._hang_up_all, receiver)
+                await nursery.start(self._close_queued, receiver)
                 nursery.start_soon(self._publish_all, pubsub)
                 nursery.start_soon(self._keep_links)
                 nursery.start_soon(self._keep_scores)
@@ -195,12 +195,12 @@ class Libp2pNetwork:
                 task_status.started(self.addresses)
                 await trio.sleep_forever()
             finally:
-                self._host = self._hang_ups = None
+                self._host = self._close_queue = None
                 self._links.clear()
                 self.gate.save()
 
     @asynccontextmanager
-    async def _hosted(self) -> AsyncIterator[tuple[IHost, GuardedPubsub]]:
+    async def _running_host(self) -> AsyncIterator[tuple[IHost, GuardedPubsub]]:
         host_text, port = endpoint(self._listen)
         check_port(host_text, port)
         host = self._new_host()
@@ -209,7 +209,7 @@ class Libp2pNetwork:
         assert isinstance(host, BasicHost)
         swarm.retry_config = RetryConfig(max_retries=0)  # links have their own backoff
         swarm.register_notifee(ConnectionWatch(self._connection_changed))
-        half_open = HalfOpen(self.gate.clock, self.book.lives)
+        half_open = HalfOpen(self.gate.clock, self.book.is_known_host)
         guard_inbound(swarm, half_open, self.gate.denied)
         guard_muxer(swarm, self._fault, self.gate.cost)
         guard_dialling(swarm)
@@ -292,7 +292,7 @@ class Libp2pNetwork:
         """
         before = self.gate.committee, self.gate.bonded
         for peer in self.gate.allow(committee, bonded):
-            self._hang_up(peer)
+            self._disconnect(peer)
         if before == (self.gate.committee, self.gate.bonded):
             return
         self.book.keep_only(self.gate.committee | self.gate.bonded | {self.me})
@@ -302,26 +302,26 @@ class Libp2pNetwork:
         changed, self._changed = self._changed, trio.Event()
         changed.set()
 
-    def _cut(self, peer: bytes, reason: Reason) -> None:
+    def _cut_off(self, peer: bytes, reason: Reason) -> None:
         log.warning("peer_cut_off", peer=peer_id_text(peer), reason=reason.value)
-        self._hang_up(peer)
+        self._disconnect(peer)
 
     def _fault(self, peer: bytes, reason: Reason) -> None:
         self.gate.report(peer, Reject(reason))
 
-    def _hang_up(self, peer: bytes) -> None:
+    def _disconnect(self, peer: bytes) -> None:
         self.close_soon(self.connections(peer))
 
     def close_soon(self, connections: Sequence[INetConn]) -> None:
         """Close connections in the background."""
-        if self._hang_ups is not None and connections:
+        if self._close_queue is not None and connections:
             try:
-                self._hang_ups.send_nowait(connections)
+                self._close_queue.send_nowait(connections)
             except trio.WouldBlock:
                 peer = connections[0].muxed_conn.peer_id.to_bytes()
                 log.warning("too_many_hang_ups", peer=peer_id_text(peer))
 
-    async def _hang_up_all(
+    async def _close_queued(
         self, due: trio.MemoryReceiveChannel[Sequence[INetConn]], *, task_status: Any
     ) -> None:
         async with trio.open_nursery() as nursery:
@@ -361,12 +361,12 @@ class Libp2pNetwork:
             self.send(peer, frame)
 
     async def _serve_link(self, stream: INetStream) -> None:
-        await serve_link(stream, self.gate, self._took)
+        await serve_link(stream, self.gate, self._on_frame)
 
     async def _serve_relaying(self, stream: INetStream) -> None:
-        await serve_link(stream, self.gate, self._took, self._relaying.take)
+        await serve_link(stream, self.gate, self._on_frame, self._relaying.take)
 
-    def _took(self, peer: bytes, body: bytes) -> bool:
+    def _on_frame(self, peer: bytes, body: bytes) -> bool:
         if self.gate.role(peer) is not Role.COMMITTEE:
             self.gate.report(peer, self.gate.not_a_member(peer))
             return self.gate.admit_message(peer, len(body), self.limits.frame_bytes)
@@ -395,7 +395,7 @@ class Libp2pNetwork:
         with scope:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self._exchange_with, link)
-                await link.keep(self, self._dials_first(link.peer))
+                await link.maintain(self, self._dials_first(link.peer))
 
     def _dials_first(self, peer: bytes) -> bool:
         # The peer dials us only if both of us are members.
@@ -424,12 +424,12 @@ class Libp2pNetwork:
         if up and peer in self._awaited:
             self._awaited.pop(peer).set()
         if up:
-            self._kick(peer)
+            self._redial(peer)
 
-    def _kick(self, peer: bytes) -> None:
+    def _redial(self, peer: bytes) -> None:
         held = self._links.get(peer)
         if held is not None:
-            held[0].kick()
+            held[0].redial()
 
     async def connected(self, peer: bytes) -> None:
         """Return once a live connection exists."""
@@ -471,15 +471,17 @@ class Libp2pNetwork:
 
     # gossip
 
-    def publish(self, topic: Topic, frame: bytes, knowing: frozenset[bytes] = frozenset()) -> None:
+    def publish(
+        self, topic: Topic, frame: bytes, already_have: frozenset[bytes] = frozenset()
+    ) -> None:
         """Queue a frame on a topic; it is sent at the gossip rate limit."""
         check_size(len(frame), self.limits.gossip_bytes)
-        if knowing and knowing.issuperset(self.gate.connections()):
+        if already_have and already_have.issuperset(self.gate.connections()):
             return
         if len(self._outbox) >= self.limits.publish_queue:
             self._outbox.popleft()
             self._lost.inc()
-        self._outbox.append((topic.value, frame, knowing))
+        self._outbox.append((topic.value, frame, already_have))
         self._published.set()
 
     async def _publish_all(self, pubsub: GuardedPubsub) -> None:
@@ -529,7 +531,7 @@ class Libp2pNetwork:
                 return await dialback.answer(peer, remote[0], request)
         return b""
 
-    def _exchanged(self, peer: bytes, frame: bytes) -> bytes:
+    def _on_address_records(self, peer: bytes, frame: bytes) -> bytes:
         self._learn(peer, frame)
         return pack_records(self.book.records())
 
@@ -541,7 +543,7 @@ class Libp2pNetwork:
                     self._learn_own(record.counter)  # from an earlier run with a fast clock
                 elif record.peer in keepers and self.book.learn(record):
                     self.gate.traffic(record.peer).addresses = record.addresses
-                    self._kick(record.peer)
+                    self._redial(record.peer)
         except ValueError as error:
             raise RemoteFault(peer_id_text(source), Reason.MALFORMED, str(error)) from error
 
@@ -553,11 +555,13 @@ class Libp2pNetwork:
     async def _exchange_with(self, link: Link) -> None:
         while True:
             await link.went_up.wait()
-            mine = pack_records(record for record in self.book.records() if record.peer == self.me)
+            own_records = pack_records(
+                record for record in self.book.records() if record.peer == self.me
+            )
             try:
                 with trio.move_on_after(self.limits.request_read_s):
                     self._learn(
-                        link.peer, await self.request(link.peer, StreamProtocol.PEERS, mine)
+                        link.peer, await self.request(link.peer, StreamProtocol.PEERS, own_records)
                     )
             except RemoteFault as fault:
                 if fault.reason is Reason.MALFORMED:

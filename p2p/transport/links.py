@@ -133,7 +133,7 @@ class Link:
         self._queue: deque[bytes] = deque()
         self._wake = trio.Event()
         self._pinged: deque[tuple[bytes, float]] = deque(maxlen=8)
-        self._heard = self._next_ping = 0.0
+        self._last_pong_at = self._next_ping = 0.0
         self._writes_since = math.inf
         self._forwarded: deque[bytes] = deque(maxlen=FORWARDED_FRAMES)
         self._report = self._reported = b""
@@ -141,7 +141,7 @@ class Link:
         self.relays = False
         """Whether the link is up and the peer speaks version 2."""
         self.went_up = trio.Event()
-        self._kicked = trio.Event()
+        self._redial_now = trio.Event()
 
     def put(self, body: bytes, kind: int = MESSAGE) -> None:
         """Queue a message; drops the oldest when full."""
@@ -165,11 +165,11 @@ class Link:
         self._report = frame(CONNECTIONS, report)
         self._wake.set()
 
-    def kick(self) -> None:
+    def redial(self) -> None:
         """Retry now, because an address was learned or the peer connected to us."""
-        self._kicked.set()
+        self._redial_now.set()
 
-    async def keep(self, dialler: Dialler, dials_first: bool) -> None:
+    async def maintain(self, dialler: Dialler, dials_first: bool) -> None:
         """Keep the link up until cancelled."""
         back_off = self._limits.back_off_s
         while True:
@@ -178,7 +178,7 @@ class Link:
             try:
                 await self._connect(dialler, dials_first)
                 used = tuple(dialler.connections(self.peer))
-                await self._carry(await dialler.open_link(self.peer))
+                await self._run_stream(await dialler.open_link(self.peer))
             except* (LinkDown, *NETWORK_FAULTS):
                 dialler.close_soon(used)  # a connection that came in since then stays
             except* RemoteFault as faults:
@@ -191,9 +191,9 @@ class Link:
                 self._forwarded.clear()
             if trio.current_time() - began > self._limits.dead_s:
                 back_off = self._limits.back_off_s
-            self._kicked = trio.Event()
+            self._redial_now = trio.Event()
             with trio.move_on_after(back_off * random.uniform(0.8, 1.2)) as waited:
-                await self._kicked.wait()
+                await self._redial_now.wait()
             back_off = min(2 * back_off, self._limits.back_off_max_s)
             if not waited.cancelled_caught:
                 back_off = self._limits.back_off_s
@@ -217,8 +217,8 @@ class Link:
         if not dialler.is_connected(self.peer):
             raise LinkDown("no address answers")
 
-    async def _carry(self, stream: INetStream) -> None:
-        self._heard = self._next_ping = trio.current_time()
+    async def _run_stream(self, stream: INetStream) -> None:
+        self._last_pong_at = self._next_ping = trio.current_time()
         self._writes_since = math.inf
         self._wake = trio.Event()
         self.up, self.relays, self._reported = True, stream.get_protocol() == RELAYING, b""
@@ -252,8 +252,8 @@ class Link:
             if (
                 now - self._next_ping > self._limits.keep_alive_s
             ):  # we stalled; a pong may be unread
-                self._heard = now
-            if now - self._heard > self._limits.dead_s:
+                self._last_pong_at = now
+            if now - self._last_pong_at > self._limits.dead_s:
                 raise LinkDown("no pong")
             out = bytearray()
             if now >= self._next_ping - (self._limits.keep_alive_s if self._queue else 0):
@@ -292,13 +292,13 @@ class Link:
                 raise RemoteFault(peer_id_text(self.peer), Reason.OVERSIZE, str(error)) from error
             for kind, token in frames:
                 if kind == PONG:
-                    self._ponged(token)
+                    self._on_pong(token)
 
-    def _ponged(self, token: bytes) -> None:
+    def _on_pong(self, token: bytes) -> None:
         now = trio.current_time()
         for sent, at in self._pinged:
             if sent == token:
-                self._heard = now
+                self._last_pong_at = now
                 self._gate.round_trip(self.peer, now - at)
                 return
 

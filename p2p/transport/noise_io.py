@@ -46,7 +46,7 @@ class Socket(ReadWriteCloser):
         """
         if not self._held and n != 0:
             await self._receive()
-        return self._taken(len(self._held) if n is None else n)
+        return self._consume(len(self._held) if n is None else n)
 
     async def packet(self) -> bytes:
         """Return the next packet, which is prefixed with a two-byte length.
@@ -60,9 +60,9 @@ class Socket(ReadWriteCloser):
         size += int.from_bytes(held[:LENGTH_BYTES], "big")
         while len(held) < size:
             await self._receive()
-        return self._taken(size)[LENGTH_BYTES:]
+        return self._consume(size)[LENGTH_BYTES:]
 
-    def _taken(self, size: int) -> bytes:
+    def _consume(self, size: int) -> bytes:
         taken = bytes(self._held[:size])
         del self._held[:size]
         return taken

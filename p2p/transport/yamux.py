@@ -83,22 +83,22 @@ class FastLock:
     """A lock that does not yield when it is free, unlike `trio.Lock`."""
 
     def __init__(self) -> None:
-        self._taken, self._waiting = False, trio.lowlevel.ParkingLot()
+        self._consume, self._waiting = False, trio.lowlevel.ParkingLot()
 
     async def __aenter__(self) -> None:
-        if self._taken:
+        if self._consume:
             await self._waiting.park()  # until it is handed over
-        self._taken = True
+        self._consume = True
 
     async def __aexit__(self, *_: object) -> None:
         if self._waiting:
             self._waiting.unpark()
         else:
-            self._taken = False
+            self._consume = False
 
 
 @types.coroutine
-def promptly(work: Coroutine[Any, Any, None], seconds: float) -> Generator[Any, Any, None]:
+def with_lazy_timeout(work: Coroutine[Any, Any, None], seconds: float) -> Generator[Any, Any, None]:
     """Await a coroutine that rarely blocks, and create the costly timeout only if it does.
 
     `work` must not open a cancel scope before it waits for the first time.
@@ -149,7 +149,7 @@ class Stream(IMuxedStream):
         self.changed.set()
         self.changed = trio.Event()
 
-    def fed(self, body: bytes) -> None:
+    def on_data(self, body: bytes) -> None:
         """Append received data to the buffer.
 
         Raises:
@@ -392,9 +392,9 @@ class Muxer(IMuxedConn):
     def forget_closed(self, stream: Stream) -> None:
         """Release a stream that both sides have closed."""
         if stream.is_closed and self._streams.pop(stream.number, None) is not None:
-            self._inbound -= self._is_theirs(stream.number)
+            self._inbound -= self._is_remote_id(stream.number)
 
-    def _is_theirs(self, number: int) -> bool:
+    def _is_remote_id(self, number: int) -> bool:
         return number % 2 == (0 if self.is_initiator else 1)
 
     # wire
@@ -413,7 +413,7 @@ class Muxer(IMuxedConn):
         async with self._writing:
             whole = False
             try:
-                await promptly(self.secured_conn.write(frame), WRITE_S)
+                await with_lazy_timeout(self.secured_conn.write(frame), WRITE_S)
                 whole = True
             except trio.TooSlowError:
                 raise MuxedStreamReset("the peer does not read") from None
@@ -421,7 +421,7 @@ class Muxer(IMuxedConn):
                 if not whole:  # half a frame may be on the wire: nothing can follow it
                     self._scope.cancel()
 
-    async def _hold(self, size: int) -> None:
+    async def _fill_buffer(self, size: int) -> None:
         """Read until the buffer holds `size` bytes."""
         while len(self._buffer) < size:
             chunk = await self.secured_conn.read()
@@ -429,15 +429,15 @@ class Muxer(IMuxedConn):
                 raise EOFError("connection ended")
             self._buffer += chunk
 
-    def _taken(self, size: int) -> bytes:
+    def _consume(self, size: int) -> bytes:
         taken = bytes(self._buffer[:size])
         del self._buffer[:size]
         return taken
 
     async def _read(self) -> None:
         for count in itertools.count(1):
-            await self._hold(HEADER.size)
-            version, kind, flags, number, length = HEADER.unpack(self._taken(HEADER.size))
+            await self._fill_buffer(HEADER.size)
+            version, kind, flags, number, length = HEADER.unpack(self._consume(HEADER.size))
             self._last_received = trio.current_time()
             if not self._frames.take(self._last_received, self._cost()):
                 raise Misbehaviour(Reason.RATE_LIMITED, "too many frames")
@@ -450,8 +450,8 @@ class Muxer(IMuxedConn):
                     raise Misbehaviour(Reason.OVERSIZE, "receive window exceeded")
                 if len(self._buffer) < length:
                     with trio.fail_after(BODY_S):
-                        await self._hold(length)
-                await self._on_stream(flags, number, self._taken(length), 0)
+                        await self._fill_buffer(length)
+                await self._on_stream(flags, number, self._consume(length), 0)
             elif kind == WINDOW:
                 await self._on_stream(flags, number, b"", length)
             elif kind == PING:
@@ -467,13 +467,13 @@ class Muxer(IMuxedConn):
     async def _on_stream(self, flags: int, number: int, body: bytes, send_window: int) -> None:
         stream = self._streams.get(number)
         if flags & SYN:
-            if stream is not None or not self._is_theirs(number):
+            if stream is not None or not self._is_remote_id(number):
                 raise Misbehaviour(Reason.MALFORMED, "stream number in use")
             stream = await self._opened(number)
         if stream is None:
             return  # late frames of a stream that was reset
         if body:
-            stream.fed(body)
+            stream.on_data(body)
         stream.send_window += send_window
         if stream.send_window > 2**32:
             raise Misbehaviour(Reason.MALFORMED, "send window overflow")

@@ -33,7 +33,7 @@ from keeper.transactions.ledger import (
 )
 from keeper.transactions.request import Intent, SenderRole, TaskState
 from scripts.benches._figure import at_least, at_most
-from scripts.benches._measures import FLAT, RECOVERY_S, recovery_s, resident_mb, say
+from scripts.benches._measures import FLAT, RECOVERY_S, progress, recovery_s, resident_mb
 
 HEADED = type_hash("Headed(uint64,uint32,bytes32)")
 CHAIN, CONTRACT = ChainId(7), b"\x11" * 20
@@ -70,7 +70,7 @@ class Aging:
         first = self.block * 10_000
         logs = [
             *_ended(self.block - 1),
-            *_begun(self.block),
+            *_opening_events(self.block),
             *(((HEADED, _word(first + n)), bytes(64)) for n in range(headers)),
             *(((LEAF_USED, _word(first + n)), b"") for n in range(used)),
             *(
@@ -125,11 +125,11 @@ def _word(number: int) -> bytes:
     return number.to_bytes(32, "big")
 
 
-Told = tuple[tuple[bytes, ...], bytes]
+EventData = tuple[tuple[bytes, ...], bytes]
 """Topics and data of an event."""
 
 
-def _begun(block: int) -> list[Told]:
+def _opening_events(block: int) -> list[EventData]:
     """Return the events that open five flows, five orders and two large decisions in a block."""
     first = block * 10_000
     return [
@@ -139,7 +139,7 @@ def _begun(block: int) -> list[Told]:
     ]
 
 
-def _ended(block: int) -> list[Told]:
+def _ended(block: int) -> list[EventData]:
     """Return the events that end them in the next block, with ten tasks and a penalty."""
     first = block * 10_000
     return [
@@ -155,12 +155,12 @@ def _ended(block: int) -> list[Told]:
 def _lived(days: int, *, folds: bool) -> tuple[tuple[float, ...], tuple[float, ...]]:
     """Return the measurements after three quarters of the days, and after all of them."""
     with tempfile.TemporaryDirectory() as folder:
-        life = Aging(Path(folder) / "keeper.db", folds=folds)
-        life.live(days * 3 // 4)
-        first = life.measured()
-        life.live(days // 4)
-        last = life.measured()
-    say(f"memory in MB, files in MB, start in s: {first}, {last}")
+        aging = Aging(Path(folder) / "keeper.db", folds=folds)
+        aging.live(days * 3 // 4)
+        first = aging.measured()
+        aging.live(days // 4)
+        last = aging.measured()
+    progress(f"memory in MB, files in MB, start in s: {first}, {last}")
     return first, last
 
 

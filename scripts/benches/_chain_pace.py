@@ -93,8 +93,8 @@ async def _follow(block_s: float, final_s: int, step: int) -> tuple[int, float, 
     async with trio.open_nursery() as nursery:
         nursery.start_soon(watcher.run)
         await trio.sleep(600)
-        calls, begun, since = endpoint.calls, trio.current_time(), {endpoint.final: 0.0}
-        while trio.current_time() < begun + HOUR_S:
+        calls, calls_before, since = endpoint.calls, trio.current_time(), {endpoint.final: 0.0}
+        while trio.current_time() < calls_before + HOUR_S:
             since.setdefault(endpoint.final, trio.current_time())
             newest = watcher.index.newest
             if newest is not None and since.get(newest.number):

@@ -64,6 +64,6 @@ def cpu_s(pid: int) -> float:
     return own + sum(cpu_s(int(child)) for child in children)
 
 
-def say(text: str) -> None:
+def progress(text: str) -> None:
     """Print a progress message."""
     sys.stderr.write(text + "\n")

@@ -27,7 +27,7 @@ from p2p.transport.host import Libp2pNetwork
 from tests.support.p2p_contract import id_of, seed_of
 from tests.support.p2p_ports import free_ports
 
-LOOK_S = 0.23
+POLL_S = 0.23
 """The resource sampling interval, chosen not to coincide with any of a node's timers."""
 LINKED_S = 60.0
 """The timeout for forming a full mesh on a loaded machine; measuring starts afterwards."""
@@ -49,7 +49,7 @@ class Holdings:
             self.memory.append(resident())
             self.tasks.append(trio.lowlevel.current_statistics().tasks_living)
             self.streams.append(streams_of(network))
-            await trio.sleep(LOOK_S)
+            await trio.sleep(POLL_S)
 
 
 @dataclass

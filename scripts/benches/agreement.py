@@ -108,7 +108,7 @@ def views_with_f_dead() -> None:
     at_least("agreement.finals_in_60s.n31_f_dead", finals, "views", 300)
 
 
-class Patient(Keeper):
+class DeadlineCounter(Keeper):
     """Counts the deadlines it missed."""
 
     def perform(self, effects: Sequence[Effect]) -> None:
@@ -125,7 +125,7 @@ def slow_links(size: int) -> None:
     MISSED.clear()
     timing = Timing(0.0, tick_s=0.5, bound_s=0.15, grace_s=0.05, skip_s=3.0, heartbeat_s=1.0)
     weather = Weather(calm_at=0.0, delay=(0.5, 1.0))
-    cluster = Cluster(size, 1, weather=weather, timing=timing, keeper=Patient).run(60.0)
+    cluster = Cluster(size, 1, weather=weather, timing=timing, keeper=DeadlineCounter).run(60.0)
     finals = min(len(one.finals) for one in cluster.keepers)
     name = f"agreement.slow_links.n{size}"
     figure(f"{name}.finals", finals, "views in 60 s")
@@ -180,23 +180,23 @@ class Real(Keeper):
     def deliver(self, sender: int, message: Message) -> None:
         """Record the messages that member 0 receives."""
         if self.index == 0:
-            HEARD.append((self.cluster.now, sender, encode(message)))
+            RECEIVED.append((self.cluster.now, sender, encode(message)))
         super().deliver(sender, message)
 
     def wake(self) -> None:
         """Keep when member 0 wakes."""
         if self.index == 0:
-            HEARD.append((self.cluster.now, 0, b""))
+            RECEIVED.append((self.cluster.now, 0, b""))
         super().wake()
 
     def send(self, to: int | None, message: Message) -> None:
         """Keep member 0's own observations."""
         if self.index == 0 and isinstance(message, SignedObservation):
-            HEARD.append((self.cluster.now, 0, encode(message)))
+            RECEIVED.append((self.cluster.now, 0, encode(message)))
         super().send(to, message)
 
 
-HEARD: list[tuple[float, int, bytes]] = []
+RECEIVED: list[tuple[float, int, bytes]] = []
 
 
 def bench_committee(size: int, peers: Sequence[bytes] | None = None) -> Committee:
@@ -219,7 +219,7 @@ def recovery_ms(times: int = 500) -> float:
 
 def cpu_of_a_view(size: int = 31) -> None:
     """Measure one member's CPU time for a view, wire apart from core, alone in the process."""
-    HEARD.clear()
+    RECEIVED.clear()
     timing = Timing(0.0, tick_s=0.5, bound_s=0.1, grace_s=0.05, skip_s=2.0, heartbeat_s=1.0)
     committee = bench_committee(size)
     Cluster(size, 1, weather=CALM, timing=timing, keeper=Real, committee=committee).run(15.0)
@@ -240,7 +240,7 @@ def _replay(committee: Committee, timing: Timing) -> tuple[float, float]:
     core.start(0.0)
     core_s = wire_s = 0.0
     finals = 0
-    for now, sender, raw in HEARD:
+    for now, sender, raw in RECEIVED:
         begin = time.process_time()
         message = decode(raw) if raw else None
         parsed = time.process_time()
@@ -286,7 +286,7 @@ def taking_part(seconds: float) -> Job:
         signer = EcdsaSigner(keccak(b"bench %d" % node.index))
         roots = (keccak(b"h"), keccak(b"p"), keccak(b"r"))
 
-        def tell(effect: Effect) -> None:
+        def on_effect(effect: Effect) -> None:
             if isinstance(effect, Finalized):
                 final[effect.view] = time.monotonic()
 
@@ -295,7 +295,7 @@ def taking_part(seconds: float) -> Job:
             log.write((OpenedLog(committee.config),))
             application = _Noting(committee.config, proposed)
             core = Consensus(committee, node.index, signer, application, log, timing)
-            service = ConsensusService(core, node.network, log, tell, lambda seen: True)
+            service = ConsensusService(core, node.network, log, on_effect, lambda seen: True)
             async with trio.open_nursery() as nursery:
                 await nursery.start(service.run)
                 for tick in range(1, int(seconds / timing.tick_s)):

@@ -177,7 +177,7 @@ async def member(
     log.write((OpenedLog(committee.config),))
     core = Consensus(committee, index, signer, application, log, timing)
 
-    def say(kind: bytes, body: bytes) -> None:
+    def deliver(kind: bytes, body: bytes) -> None:
         bid_pool.add(kind + body)
         if kind == REVEAL:
             application.offer(body)
@@ -191,7 +191,7 @@ async def member(
             application.offer(frame[1:])
         return ACCEPT
 
-    def tell(effect: Effect) -> None:
+    def on_effect(effect: Effect) -> None:
         if not isinstance(effect, Finalized):
             return
         snapshot = application.states.get(effect.digest)
@@ -202,24 +202,24 @@ async def member(
         view, state = snapshot.header.view, decode(snapshot.book.rules["award"])
         bid_pool.advance(view, state)
         for body in bidder.follow(view, state)[0]:
-            say(REVEAL, body)
-        wishes = [
+            deliver(REVEAL, body)
+        bids = [
             DesiredBid(task.target.subject, task.reserve + index, task.value, profit=1)
             for task in state.tasks
         ]
-        if state.collecting and wishes:
+        if state.collecting and bids:
             salt = keccak(b"salt" + bytes([index]) + view.to_bytes(8, "big"))
-            commit = bidder.commit(state.collecting, wishes, PLENTY, salt, signer.sign)
+            commit = bidder.commit(state.collecting, bids, PLENTY, salt, signer.sign)
             if commit is not None:
                 for task in state.tasks:
                     bench.began.setdefault(task.id, (view, snapshot.header.tick))
-                say(COMMIT, commit.encode())
+                deliver(COMMIT, commit.encode())
 
     service = ConsensusService(
         core,
         network,
         log,
-        tell,
+        on_effect,
         lambda signed: application.check_observation(signed) is None,
         {Topic.BIDS: take},
     )

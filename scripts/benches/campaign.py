@@ -19,7 +19,7 @@ MOVES, MOVES_PER_SEED = 200_000, 500
 
 def main(moves: int = MOVES, seed: int = 0, commit: str = "") -> None:
     """Play seed after seed, each on new chains, and name the seeds that violate an invariant."""
-    total, violated, begun = Counter[str](), Counter[str](), time.process_time()
+    total, violated, started = Counter[str](), Counter[str](), time.process_time()
     while total["moves"] < moves:
         run = Campaign(seed, 1 if commit else RULE_SETS[-1], commit)
         try:
@@ -30,7 +30,7 @@ def main(moves: int = MOVES, seed: int = 0, commit: str = "") -> None:
             sys.stderr.write(f"seed {seed}, move {run.counts['moves']}: {violation}\n")
         seed, total = seed + 1, total + run.counts
     at_least("campaign.steps", total["moves"], "steps", moves)
-    figure("campaign.pace", total["moves"] / (time.process_time() - begun), "steps/s")
+    figure("campaign.pace", total["moves"] / (time.process_time() - started), "steps/s")
     if commit:
         for invariant, count in sorted(violated.items()):
             figure(f"campaign.{commit}.{invariant}", count, "runs")

@@ -17,7 +17,7 @@ from keeper.cli.devnet import CACHE
 from keeper.common.abi import word
 from keeper.common.quantile import quantile
 from keeper.common.units import ChainId
-from keeper.contracts.records.escrow import NOWHERE, Flow, FlowLeg, FlowTerms
+from keeper.contracts.records.escrow import ZERO_ADDRESS, Flow, FlowLeg, FlowTerms
 from keeper.devnet.flow_actors import FlowActors, Party
 from keeper.devnet.launch import run_cluster
 from keeper.devnet.results import read_chains, read_store
@@ -83,7 +83,7 @@ def gas_of_reductions(net: Net) -> tuple[int, int]:
         at_chain = net.worlds[at].at
         place = (ChainId(net.worlds[at].chain), at_chain["Escrow"], net.worlds[at].actor("alice"))
         leg = FlowLeg(
-            *place, NOWHERE, size // 2, bytes(32), vault=at_chain["Perps"], market=ETH_USD
+            *place, ZERO_ADDRESS, size // 2, bytes(32), vault=at_chain["Perps"], market=ETH_USD
         )
         legs.append(leg)
     made = Flow.of(NETWORK, FlowTerms(EPOCH, 0, 0, net.worlds[0].now + 600), legs)

@@ -142,9 +142,9 @@ def dkg_ms(t: int, n: int, suite: Suite = TR) -> float:
     best = float("inf")
     for run in range(3):
         start = time.process_time()
-        mine = Participant(suite, ids[0], ids, t, seeded(("mine", run)))
-        package = mine.round1()
-        dealt = mine.round2(others)
+        participant = Participant(suite, ids[0], ids, t, seeded(("mine", run)))
+        package = participant.round1()
+        dealt = participant.round2(others)
         used = time.process_time() - start
         assert isinstance(dealt, dict)
         received: dict[Identifier, Secret] = {}
@@ -152,7 +152,7 @@ def dkg_ms(t: int, n: int, suite: Suite = TR) -> float:
             coefficients = member._coefficients
             received[i] = suite.group.polynomial(coefficients, ids[0])
         start = time.process_time()
-        share = mine.finalize(received)
+        share = participant.finalize(received)
         used += time.process_time() - start
         assert isinstance(share, KeyShare)
         assert package.identifier == ids[0]
@@ -168,15 +168,15 @@ def ceremony_ms(t: int, n: int) -> float:
     words = [(i, e) for i, m in enumerate(net.members) for e in m.start(0.0)]  # type: ignore[arg-type]  # an Instant
     done = 0
     while words:
-        said: list[tuple[int, object]] = []
+        sent: list[tuple[int, object]] = []
         for sender, effect in words:
             if isinstance(effect, Completed):
                 done += 1
             if isinstance(effect, Broadcast):
                 for i, member in enumerate(net.members):
                     if i != sender and isinstance(member, Ceremony):
-                        said += [(i, e) for e in member.receive(sender, effect.message)]
-        words = said  # type: ignore[assignment]  # effects
+                        sent += [(i, e) for e in member.receive(sender, effect.message)]
+        words = sent  # type: ignore[assignment]  # effects
     assert done == n
     return (time.process_time() - start) * 1000 / n
 

@@ -24,9 +24,9 @@ def main() -> bool:
     few, many = gas["Awards.execute: winner, n = 4"], gas["Awards.execute: winner, n = 31"]
     good.append(at_most("winner at n = 31 over n = 4", many / few, "ratio", 1.001))
     seal = gas["seal, exec: with the epoch's key and expiry"]
-    for name, least in (("3-of-4", 2.0), ("11-of-16", 6.0), ("21-of-31", 10.0)):
+    for name, minimum in (("3-of-4", 2.0), ("11-of-16", 6.0), ("21-of-31", 10.0)):
         ratio = gas[f"{name} ECDSA votes, exec"] / seal
-        good.append(at_least(f"{name} ECDSA votes over the seal", ratio, "ratio", least))
+        good.append(at_least(f"{name} ECDSA votes over the seal", ratio, "ratio", minimum))
     for name, (value, limit) in gas_figures().items():
         if limit is None:
             good.append(figure(name, value, "gas"))

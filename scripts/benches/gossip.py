@@ -60,20 +60,20 @@ def rounds(pace_s: float, count: int) -> Job:
         votes: Counter[tuple[int, int]] = Counter()
         needed = quorum(node.size)
 
-        def say(kind: int, number: int, at: float) -> None:
+        def send(kind: int, number: int, at: float) -> None:
             room = BYTES if kind == PROPOSE else 64
             body = struct.pack(">BId", kind, number, at) + bytes(room)
             node.network.broadcast(body + signer.sign(keccak(body)))
-            hear(kind, number, at)
+            receive(kind, number, at)
 
-        def hear(kind: int, number: int, at: float) -> None:
+        def receive(kind: int, number: int, at: float) -> None:
             if kind == PROPOSE:
-                say(PREPARE, number, at)
+                send(PREPARE, number, at)
                 return
             votes[kind, number] += 1
             if votes[kind, number] == needed:
                 if kind == PREPARE:
-                    say(COMMIT, number, at)
+                    send(COMMIT, number, at)
                 else:
                     took.append(time.monotonic() - at)
 
@@ -82,14 +82,14 @@ def rounds(pace_s: float, count: int) -> Job:
                 item = await node.network.inbox.receive()
                 body, signature = item.frame[:-64], item.frame[-64:]
                 assert recover(keccak(body), signature) is not None
-                hear(*struct.unpack(">BId", body[:13]))
+                receive(*struct.unpack(">BId", body[:13]))
 
         async with trio.open_nursery() as nursery:
             nursery.start_soon(listen)
             for number in range(count):
                 await node.until(number * pace_s)
                 if number % node.size == node.index:
-                    say(PROPOSE, number, time.monotonic())
+                    send(PROPOSE, number, time.monotonic())
             await trio.sleep(1)
             nursery.cancel_scope.cancel()
         return {"took": took}

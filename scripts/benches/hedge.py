@@ -69,7 +69,7 @@ def cheapest(views: Sequence[MarketView]) -> float:
     places = [one.venue for one in views[0].venues]
     count = len(places)
     total = len(views) * count * 4
-    cost, most, rows = np.zeros(total), np.full(total, np.inf), Rows()
+    cost, upper, rows = np.zeros(total), np.full(total, np.inf), Rows()
     for at, view in enumerate(views):
         books = ViewIndex(view)
         price = books.prices[ETH].price / 1e8
@@ -85,7 +85,7 @@ def cheapest(views: Sequence[MarketView]) -> float:
             cost[first + 2] = (venue.fee_fixed + gas) / 1e6
             share = (after.now_ms - view.now_ms) / DAY_MS
             cost[first + 3] = -venue.funding_ppm / PPM * price * share
-            most[first + 2], most[first + 3] = 0 if stopped else 1, room
+            upper[first + 2], upper[first + 3] = 0 if stopped else 1, room
             before = [(first + 3 - count * 4, -1.0)] if at else []
             rows.add([(first + 3, 1), (first, -1), (first + 1, 1), *before], 0, 0)
             rows.add([(first, 1), (first + 1, 1), (first + 2, -room)], -np.inf, 0)
@@ -98,7 +98,7 @@ def cheapest(views: Sequence[MarketView]) -> float:
     found = milp(
         cost,
         integrality=whole,
-        bounds=Bounds(np.zeros(total), most),
+        bounds=Bounds(np.zeros(total), upper),
         constraints=LinearConstraint(matrix, np.array(rows.low), np.array(rows.high)),
         options={"time_limit": LIMIT_S, "mip_rel_gap": 0.01},
     )
@@ -110,11 +110,11 @@ def main() -> None:
     inside, paid, best = [], 0.0, 0.0
     for seed in range(1, SEEDS + 1):
         world, views = played(seed)
-        spent, least = -world.score.net / 1e6, cheapest(views[::EVERY])
+        spent, lower = -world.score.net / 1e6, cheapest(views[::EVERY])
         figure(f"hedge.day{seed}.cost", spent, "USD")
-        figure(f"hedge.day{seed}.cheapest", least, "USD")
+        figure(f"hedge.day{seed}.cheapest", lower, "USD")
         inside.append(world.score.inside_ppm)
-        paid, best = paid + spent, best + least
+        paid, best = paid + spent, best + lower
     at_least("hedge.inside", sum(inside) / len(inside) / 10_000, "%", 99.0)
     at_most("hedge.cost_over_cheapest", paid / best, "x", 1.2)
 

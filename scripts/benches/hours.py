@@ -34,7 +34,7 @@ from keeper.devnet.scenarios.liquidation import (
 from keeper.devnet.traders import Trader, TraderActions, make_traders
 from keeper.web.client import get_json
 from scripts.benches._figure import at_most, figure
-from scripts.benches._measures import FLAT, cpu_s, private_mb, say
+from scripts.benches._measures import FLAT, cpu_s, private_mb, progress
 
 MINUTES = 120.0
 EVERY_S = 400.0
@@ -68,33 +68,33 @@ async def _shock(cluster: Cluster, feeds: Feeds, traders: list[Trader]) -> list[
     """Drop and restore a price; return the liquidated traders with their losses."""
     price = feeds.prices[MARKET]
     await feeds.move(MARKET, OPTIONS.shock_ppm)
-    await quiet(cluster, "liquidations and claims", OPTIONS.patience(180))
+    await quiet(cluster, "liquidations and claims", OPTIONS.timeout_s(180))
     await feeds.set(MARKET, price)
-    await quiet(cluster, "what came after", OPTIONS.patience(180))
+    await quiet(cluster, "what came after", OPTIONS.timeout_s(180))
     lost, port = [], cluster.keepers[0].http_port
     for trader in traders:
         seen = await get_json("127.0.0.1", port, f"/account?id=0x{trader.account.hex()}")
-        gone = trader.size - sum(leg["size"] for leg in seen["legs"] if leg["kind"] == "perp")
-        if gone:
+        closed = trader.size - sum(leg["size"] for leg in seen["legs"] if leg["kind"] == "perp")
+        if closed:
             left = seen.get("equity_uusd", 0)  # an empty account has no margin entry
             spent = trader.on_hub + trader.on_venue - left
-            lost.append(replace(trader, size=gone, on_hub=max(0, spent), on_venue=0))
+            lost.append(replace(trader, size=closed, on_hub=max(0, spent), on_venue=0))
     return lost
 
 
 async def _live(cluster: Cluster, feeds: Feeds, traders: list[Trader], seconds: float) -> int:
     """Play shock after shock; return how many positions were liquidated."""
     end, liquidated, away = time.monotonic() + seconds, 0, set[bytes]()
-    while (begun := time.monotonic()) < end:
+    while (started := time.monotonic()) < end:
         lost = await _shock(cluster, feeds, traders)
         liquidated += len({trader.account for trader in lost} - away)
-        await trio.sleep(max(0.0, min(end, begun + EVERY_S) - time.monotonic()))
+        await trio.sleep(max(0.0, min(end, started + EVERY_S) - time.monotonic()))
         desk = TraderActions(cluster, lost)
         try:
-            await take_positions(cluster, desk, desk, replace(OPTIONS, traders=len(lost)), say)
+            await take_positions(cluster, desk, desk, replace(OPTIONS, traders=len(lost)), progress)
             away = set()
         except LocalError as fault:  # a breaker that a shock has tripped: they come back later
-            say(f"positions are not taken: {fault}")
+            progress(f"positions are not taken: {fault}")
             away = {trader.account for trader in lost}
     return liquidated
 
@@ -113,8 +113,8 @@ async def _start(cluster: Cluster, keeper: KeeperProcess) -> tuple[float, float]
     )
     assert keeper.process is not None
     taken = cpu_s(keeper.process.pid)
-    told = (keeper.home / "keeper.log").read_text().rpartition(LOADED)[2]
-    return float(told.split(maxsplit=1)[0]), taken
+    log_text = (keeper.home / "keeper.log").read_text().rpartition(LOADED)[2]
+    return float(log_text.split(maxsplit=1)[0]), taken
 
 
 async def _measure(cluster: Cluster) -> Taken:
@@ -140,7 +140,7 @@ async def _both(seconds: float) -> tuple[Taken, Taken, int]:
                 CACHE,
                 keepers=4,
                 chains=2,
-                announce=say,
+                announce=progress,
                 accounts=OPTIONS.traders + 20,
             ) as cluster,
             publishing_prices(cluster) as (feeds, _),
@@ -148,10 +148,10 @@ async def _both(seconds: float) -> tuple[Taken, Taken, int]:
             await cluster.wait("a sealed view", all_sealed, 60)
             traders = make_traders(cluster, OPTIONS.seed, OPTIONS.traders, feeds.prices[MARKET])
             desk = TraderActions(cluster, traders)
-            await take_positions(cluster, desk, desk, OPTIONS, say)
+            await take_positions(cluster, desk, desk, OPTIONS, progress)
             liquidated = await _live(cluster, feeds, traders, seconds / 2)
             first = await _measure(cluster)
-            say(f"{first}")
+            progress(f"{first}")
             liquidated += await _live(cluster, feeds, traders, seconds / 2)
             return first, await _measure(cluster), liquidated
 

@@ -88,7 +88,7 @@ async def play(faults: list[Fault], receiver: Receiver) -> bool:
         ):
             await act()
             at = time.monotonic()
-            took = await _heard(receiver, before, title) - at
+            took = await _received_at(receiver, before, title) - at
             held.append(at_most(f"messages.{fault.name}.{moment}", took, "s", LIMIT_S))
         await trio.sleep(AFTER_S)
         titles = [title for _, title in receiver.came[before:] if not title.endswith(SLOW)]
@@ -99,12 +99,12 @@ async def play(faults: list[Fault], receiver: Receiver) -> bool:
     return all(held)
 
 
-async def _heard(receiver: Receiver, since: int, title: str) -> float:
+async def _received_at(receiver: Receiver, since: int, title: str) -> float:
     """Return when a message with this title came, or infinity."""
     with trio.move_on_after(TIMEOUT_S):
         while True:
-            for at, said in receiver.came[since:]:
-                if said.endswith(f": {title}"):
+            for at, message in receiver.came[since:]:
+                if message.endswith(f": {title}"):
                     return at
             await trio.sleep(0.05)
     return float("inf")
@@ -112,7 +112,7 @@ async def _heard(receiver: Receiver, since: int, title: str) -> float:
 
 async def _ready(one: KeeperProcess) -> None:
     with trio.fail_after(TIMEOUT_S):
-        while not ((said := await one.ready()) and said["ready"]):  # noqa: ASYNC110
+        while not ((message := await one.ready()) and message["ready"]):  # noqa: ASYNC110
             await trio.sleep(0.2)
 
 
@@ -152,7 +152,7 @@ class Disk:
 
 
 def _home(
-    home: Path, anvils: list[Anvil], towns: list[GuardStage], receiver: Receiver
+    home: Path, anvils: list[Anvil], stages: list[GuardStage], receiver: Receiver
 ) -> tuple[int, Keys]:
     """Make a home; return its port and keys."""
     password, port = home.parent / "password", free_port()
@@ -163,7 +163,7 @@ def _home(
         p2p_port=None, http_port=port, password_file=password, work=QUICK,
     )  # fmt: skip
     with (home / "keeper.toml").open("a") as file:
-        file.write("".join(stage.sections() for stage in towns) + _notify(receiver))
+        file.write("".join(stage.sections() for stage in stages) + _notify(receiver))
     return port, made
 
 
@@ -184,18 +184,18 @@ async def alone(folder: Path, receiver: Receiver) -> bool:
             for at in range(3)
         ]
         # A chain without a venue is hardly read, so each chain that gets a fault has one.
-        towns = [await deploy_stage(anvil, at, CACHE / "npm") for at, anvil in enumerate(anvils)]
-        stage = towns[0]
+        stages = [await deploy_stage(anvil, at, CACHE / "npm") for at, anvil in enumerate(anvils)]
+        stage = stages[0]
         mounted = await stack.enter_async_context(disk.mounted())
         home = disk.folder / "home"
-        port, keys = _home(home, anvils, towns, receiver)
-        urgent, purse = (
+        port, keys = _home(home, anvils, stages, receiver)
+        urgent, settlement = (
             to_checksum_address(role_address(keys.operator, lane))
             for lane in (SenderRole.URGENT, SenderRole.SETTLEMENT)
         )
         for anvil in anvils:
-            for who in (urgent, purse):
-                await anvil.rpc.call("anvil_setBalance", [who, hex(100 * ETHER)])
+            for account in (urgent, settlement):
+                await anvil.rpc.call("anvil_setBalance", [account, hex(100 * ETHER)])
         borrower = stage.harness.people[GUARDED]
         for anvil in anvils:
             await command(home, "venue", "deploy-helper", "--chain", str(anvil.chain))
@@ -213,7 +213,7 @@ async def alone(folder: Path, receiver: Receiver) -> bool:
                 "A guard lacks funds",
                 "The guard has funds again",
                 partial(stage.price, START * 4 // 5),
-                partial(stage.usdc.tx, "mint", purse, 8_000 * USD),
+                partial(stage.usdc.tx, "mint", settlement, 8_000 * USD),
             )
         )
         if mounted:

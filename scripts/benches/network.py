@@ -42,7 +42,7 @@ from keeper.devnet.scenarios.report import UNEXPLAINED
 from keeper.devnet.traders import TraderActions, make_traders
 from scripts.benches._aging import aged
 from scripts.benches._figure import at_least, at_most, figure
-from scripts.benches._measures import IDLE_S, VIEW, cpu_s, resident_mb, say, watch_pace
+from scripts.benches._measures import IDLE_S, VIEW, cpu_s, progress, resident_mb, watch_pace
 from tests.support.frost_net import Net, UnboundedSigner
 
 
@@ -70,9 +70,9 @@ class Cost(NamedTuple):
 async def _cost(tick_ms: int, seconds: float) -> Cost:
     with tempfile.TemporaryDirectory() as folder:
         async with run_cluster(
-            Path(folder), CACHE, keepers=4, chains=2, announce=say, tick_ms=tick_ms
+            Path(folder), CACHE, keepers=4, chains=2, announce=progress, tick_ms=tick_ms
         ) as cluster:
-            await liquidation.run(cluster, liquidation.Options(shock_ppm=0, kill=False), say)
+            await liquidation.run(cluster, liquidation.Options(shock_ppm=0, kill=False), progress)
             pids = [one.process.pid for one in cluster.keepers if one.process is not None]
             one = cluster.keepers[0]
             before, first, start = sum(map(cpu_s, pids)), await _view_of(one), time.monotonic()
@@ -106,18 +106,18 @@ async def _shock_s(traders: int) -> float:
     """Return seconds from the fall of prices until everything is done."""
     at: dict[str, float] = {}
 
-    def hear(text: str) -> None:
-        say(text)
+    def on_progress(text: str) -> None:
+        progress(text)
         at["moved" if "moves by" in text else "done" if "close and withdraw" in text else text] = (
             time.monotonic()
         )
 
     with tempfile.TemporaryDirectory() as folder:
         async with run_cluster(
-            Path(folder), CACHE, keepers=4, chains=2, announce=hear, accounts=traders + 20
+            Path(folder), CACHE, keepers=4, chains=2, announce=on_progress, accounts=traders + 20
         ) as cluster:
             options = liquidation.Options(traders=traders, kill=False)
-            _require_ok(await liquidation.run(cluster, options, hear))
+            _require_ok(await liquidation.run(cluster, options, on_progress))
     return at["done"] - at["moved"]
 
 
@@ -146,7 +146,7 @@ async def _sealed_s(size: int) -> float:
 
     with tempfile.TemporaryDirectory() as folder:
         async with run_cluster(
-            Path(folder), CACHE, keepers=size, chains=2, announce=say
+            Path(folder), CACHE, keepers=size, chains=2, announce=progress
         ) as cluster:
             await run(cluster)
     return time.monotonic() - start
@@ -165,7 +165,9 @@ BUSY = "import time; end = time.monotonic() + {:f}\nwhile time.monotonic() < end
 async def _loaded(processes: int, seconds: float) -> tuple[int, int, float]:
     """Return (members refused, views under load, seconds until two views a second come again)."""
     with tempfile.TemporaryDirectory() as folder:
-        async with run_cluster(Path(folder), CACHE, keepers=4, chains=2, announce=say) as cluster:
+        async with run_cluster(
+            Path(folder), CACHE, keepers=4, chains=2, announce=progress
+        ) as cluster:
             await cluster.wait("a sealed view", liquidation.all_sealed, 60)
             one = cluster.keepers[0]
             first = await _view_of(one)
@@ -211,13 +213,13 @@ async def _restarted(processes: int) -> tuple[int, int]:
     """Return the largest seal gap, and the fewest new final views, in the minute after the load."""
     with tempfile.TemporaryDirectory() as folder:
         async with (
-            run_cluster(Path(folder), CACHE, keepers=4, chains=2, announce=say) as cluster,
+            run_cluster(Path(folder), CACHE, keepers=4, chains=2, announce=progress) as cluster,
             publishing_prices(cluster) as (feeds, _),
         ):
             await cluster.wait("a sealed view", liquidation.all_sealed, 60)
             options, price = liquidation.Options(), feeds.prices[liquidation.MARKET]
             traders = TraderActions(cluster, make_traders(cluster, 1, options.traders, price))
-            await liquidation.take_positions(cluster, traders, traders, options, say)
+            await liquidation.take_positions(cluster, traders, traders, options, progress)
             async with trio.open_nursery() as nursery:
                 for _ in range(processes):
                     busy = [sys.executable, "-c", BUSY.format(RESTART_LOAD_S)]
@@ -256,7 +258,7 @@ def weather() -> None:
     report = _scenario("--weather", "mainnet")
     tasks, per_task = report["tasks_executed"], report["transactions_per_task"]
     for cause in report["extra_transactions"]:
-        say(cause)
+        progress(cause)
     explained = sum(UNEXPLAINED not in cause for cause in report["extra_transactions"])
     figure("network.weather.transactions_per_task", per_task, "transactions")
     unexplained = round(per_task * tasks) - tasks - explained

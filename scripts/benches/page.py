@@ -52,10 +52,10 @@ async def main() -> None:
                     spent = 0.0
                     for _ in range(LOOKS):
                         trio.from_thread.run_sync(shop.view)
-                        begun = time.process_time()
+                        started = time.process_time()
                         trio.from_thread.run_sync(shop.look)
                         time.sleep(LOOK_S)
-                        spent += time.process_time() - begun
+                        spent += time.process_time() - started
                     return few, times, spent / (LOOKS * LOOK_S)
 
             few, times, share = await trio.to_thread.run_sync(visit)

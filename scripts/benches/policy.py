@@ -51,10 +51,10 @@ MAX_RECOVERIES = 7.1
 
 def view_of(accounts: int, tasks: int, number: int) -> MarketView:
     """Return a seeded view."""
-    chance = random.Random(number)
+    rng = random.Random(number)
     rows, open_tasks = [], []
     for index in range(accounts):
-        owner, size = chance.randbytes(32), chance.randrange(10**18, 10**19)
+        owner, size = rng.randbytes(32), rng.randrange(10**18, 10**19)
         perp = Leg(CHAIN, VENUE, ETH, 2, size, -2050 * size // 10**12, 0)
         legs = api.pack_legs([perp, Leg(1, VENUE, USDC, 0, 10**9, 0, 0)])
         need = 2000 * size // 10**12 // 20
@@ -62,7 +62,7 @@ def view_of(accounts: int, tasks: int, number: int) -> MarketView:
         if index < tasks:
             open_tasks.append(
                 Task(
-                    chance.randbytes(32), owner, CHAIN, VENUE, ETH, Wide(10**20),
+                    rng.randbytes(32), owner, CHAIN, VENUE, ETH, Wide(10**20),
                     (Term(ETH, 20_000, 50_000),), 0,
                 )
             )  # fmt: skip
@@ -141,20 +141,22 @@ class Lag:
 
 async def sins() -> None:
     """Measure the event loop's lag under each hostile policy; the best of a few tries counts."""
-    from keeper.cli.run import collect_garbage_rarely  # the other parts measure memory
+    from keeper.cli.run import tune_garbage_collector  # the other parts measure memory
 
-    collect_garbage_rarely()  # as a node does; a full collection otherwise scans every module
+    tune_garbage_collector()  # as a node does; a full collection otherwise scans every module
     view, worst = view_of(100, 20, 1), 0.0
-    for name, wish, cause in SINS:
-        tries = [await sin(name, {"budget_ms": 1500, **wish}, cause, view) for _ in range(TRIES)]
+    for name, decision, cause in SINS:
+        tries = [
+            await sin(name, {"budget_ms": 1500, **decision}, cause, view) for _ in range(TRIES)
+        ]
         at_most(f"policy_lag_{name.lower()}", min(tries), "ms", 20)
         worst = max(worst, min(tries))
     at_most("policy_lag_of_the_worst_sin", worst, "ms", 20)
 
 
-async def sin(name: str, wish: dict[str, int], cause: str, view: MarketView) -> float:
+async def sin(name: str, decision: dict[str, int], cause: str, view: MarketView) -> float:
     """Return the loop's lag while one hostile policy is started, asked twice and ended."""
-    budget_ms, mem_mb = wish["budget_ms"], wish.get("mem_mb", 0)
+    budget_ms, mem_mb = decision["budget_ms"], decision.get("mem_mb", 0)
     spec = PolicySpec(name, plugin(name), budget_ms=budget_ms, mem_mb=mem_mb)
     lag, host = Lag(), PolicyHost(spec)
     async with trio.open_nursery() as nursery:
@@ -169,11 +171,11 @@ async def sin(name: str, wish: dict[str, int], cause: str, view: MarketView) -> 
 
 def series_of(path: Path) -> None:
     """Write a day of minutes with a fall of a tenth in the evening."""
-    chance, price = random.Random(5), 1_800.0
+    rng, price = random.Random(5), 1_800.0
     lines = ["date,unix,low,high,open,close"]
     for minute in range(24 * 60):
         drift = -0.0018 if 1_290 <= minute < 1_350 else 0.0
-        after = price * (1 + drift + chance.gauss(0, 0.0004))
+        after = price * (1 + drift + rng.gauss(0, 0.0004))
         low, high = min(price, after) * 0.9995, max(price, after) * 1.0005
         row = f"-,{1_700_000_000 + 60 * minute},{low:.2f},{high:.2f},{price:.2f},{after:.2f}"
         lines.append(row)
@@ -222,9 +224,9 @@ async def day(folder: Path) -> None:
 
 def idle_s() -> float:
     """Return how long the cores of this process had nothing to do since the machine's start."""
-    mine = {f"cpu{core}" for core in os.sched_getaffinity(0)}
+    own_cores = {f"cpu{core}" for core in os.sched_getaffinity(0)}
     rows = [row.split() for row in Path("/proc/stat").read_text().splitlines()]
-    ticks = sum(int(row[4]) + int(row[5]) for row in rows if row[0] in mine)
+    ticks = sum(int(row[4]) + int(row[5]) for row in rows if row[0] in own_cores)
     return ticks / os.sysconf("SC_CLK_TCK")
 
 

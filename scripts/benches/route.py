@@ -48,40 +48,40 @@ def cpu(run: Callable[[], T], times: int = 3) -> tuple[float, T]:
 
 def network(pools: int, tokens: int, weighted: bool, seed: int = 1) -> Problem:
     """Return products as CFMMRouter.jl's bench makes them, or half products, half weighted."""
-    chance = np.random.default_rng(seed)
+    rng = np.random.default_rng(seed)
     made: list[Pool] = []
     for place in range(pools):
-        first, second = map(int, chance.choice(tokens, 2, replace=False))
+        first, second = map(int, rng.choice(tokens, 2, replace=False))
         low, high = (100, 200) if weighted else (1, 1000)
-        reserves = (float(chance.uniform(low, high)), float(chance.uniform(low, high)))
-        gamma = 0.997 if weighted or chance.integers(2) else 1.0
+        reserves = (float(rng.uniform(low, high)), float(rng.uniform(low, high)))
+        gamma = 0.997 if weighted or rng.integers(2) else 1.0
         if weighted and place % 2:
             made.append(Weighted((first, second), reserves, (0.8, 0.2), gamma))
         else:
             made.append(Product((first, second), reserves, gamma))
-    return arbitrage(tuple(map(float, chance.uniform(0.1, 1.0, tokens))), tuple(made))
+    return arbitrage(tuple(map(float, rng.uniform(0.1, 1.0, tokens))), tuple(made))
 
 
 def ticked(pools: int, tokens: int, seed: int = 1) -> Problem:
     """Return Uniswap v3 pools of five ranges each, near the prices of their tokens."""
-    chance = np.random.default_rng(seed)
-    worth = chance.uniform(0.1, 1.0, tokens)
+    rng = np.random.default_rng(seed)
+    prices = rng.uniform(0.1, 1.0, tokens)
     made: list[Pool] = []
     for _ in range(pools):
-        first, second = map(int, chance.choice(tokens, 2, replace=False))
-        price = float(worth[first] / worth[second] * chance.uniform(0.9, 1.1))
-        edges = price * np.cumprod([0.8, *chance.uniform(1.02, 1.15, 5)])
+        first, second = map(int, rng.choice(tokens, 2, replace=False))
+        price = float(prices[first] / prices[second] * rng.uniform(0.9, 1.1))
+        edges = price * np.cumprod([0.8, *rng.uniform(1.02, 1.15, 5)])
         ranges = tuple(
-            Range(float(low), float(high), float(chance.uniform(100, 2000)))
+            Range(float(low), float(high), float(rng.uniform(100, 2000)))
             for low, high in pairwise(edges)
         )
         made.append(Concentrated((first, second), price, ranges, 0.997))
-    return arbitrage(tuple(map(float, worth)), tuple(made))
+    return arbitrage(tuple(map(float, prices)), tuple(made))
 
 
 def lanes(chains: int, bridges: int, seed: int) -> tuple[tuple[Lane, ...], Rebalancing]:
     """Return a seeded bridge network and a task: half of the chains have, half need."""
-    chance = np.random.default_rng(seed)
+    rng = np.random.default_rng(seed)
     kinds = list(BridgeClass)
     made = []
     for bridge in range(bridges):
@@ -89,32 +89,31 @@ def lanes(chains: int, bridges: int, seed: int) -> tuple[tuple[Lane, ...], Rebal
         slow = (7_200_000, 1_800_000, 300_000, 60_000)[kind]
         for origin in range(chains):
             for other in range(chains):
-                if origin == other or chance.random() > 0.6:
+                if origin == other or rng.random() > 0.6:
                     continue
-                late = int(slow * chance.uniform(0.5, 1.5))
+                late = int(slow * rng.uniform(0.5, 1.5))
                 made.append(
                     Lane(
                         bytes([bridge + 1]) * 20,
                         ChainId(origin + 1),
                         ChainId(other + 1),
                         symbol("USDC"),
-                        int(chance.integers(1, 30)) * 10**6,
-                        int(chance.integers(10, 1500)),
+                        int(rng.integers(1, 30)) * 10**6,
+                        int(rng.integers(10, 1500)),
                         late // 2,
                         late,
-                        int(chance.integers(50, 800)) * 10**9,
+                        int(rng.integers(50, 800)) * 10**9,
                         kind,
                         bytes([bridge % 5 + 1]) * 32,
                     )
                 )
     half = chains // 2
     need = tuple(
-        (ChainId(half + at + 1), int(chance.integers(100, 400)) * 10**9)
-        for at in range(chains - half)
+        (ChainId(half + at + 1), int(rng.integers(100, 400)) * 10**9) for at in range(chains - half)
     )
     total = sum(amount for _, amount in need)
     surplus = tuple((ChainId(at + 1), total * 3 // (2 * half)) for at in range(half))
-    gas = tuple((ChainId(at + 1), int(chance.integers(1, 40)) * 10**6) for at in range(chains))
+    gas = tuple((ChainId(at + 1), int(rng.integers(1, 40)) * 10**6) for at in range(chains))
     exposure = tuple((bytes([at + 1]) * 32, total * 2 // 3) for at in range(min(bridges, 5)))
     cases = scenarios(hazards_of(made))
     task = Rebalancing(surplus, need, 10_000_000, gas, exposure, cases, 950_000, total // 2, 50_000)
@@ -135,13 +134,13 @@ def pools() -> None:
         at_most(f"route.dual.{kind}.10000.gap", abs(found.gap) * 1e9, "ppb", GAP * 1e9)
         figure(f"route.dual.{kind}.10000.shortfall", found.shortfall * 1e9, "ppb")
     market = market_of(network(4_642, 136, True))
-    mine, first = cpu(partial(solve_dual, market))
-    theirs, second = cpu(partial(solve_conic, market), 1)
-    figure("route.dual.mixed.4642", mine * 1e3, "ms")
-    figure("route.clarabel.mixed.4642", theirs * 1e3, "ms")
-    at_least("route.dual_over_clarabel.4642", theirs / mine, "x", 20.0)
-    apart = abs(first.value - second.value) / abs(second.value)
-    at_most("route.dual_against_clarabel.4642", apart * 1e9, "ppb", 1000)
+    dual, first = cpu(partial(solve_dual, market))
+    conic, second = cpu(partial(solve_conic, market), 1)
+    figure("route.dual.mixed.4642", dual * 1e3, "ms")
+    figure("route.clarabel.mixed.4642", conic * 1e3, "ms")
+    at_least("route.dual_over_clarabel.4642", conic / dual, "x", 20.0)
+    gap = abs(first.value - second.value) / abs(second.value)
+    at_most("route.dual_against_clarabel.4642", gap * 1e9, "ppb", 1000)
     problem = network(4_642, 136, True)
     found = solve_dual(market_of(problem))
     sealed = certify(problem, found, int(found.value))

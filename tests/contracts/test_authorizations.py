@@ -10,7 +10,7 @@ from keeper.common.merkle import merkle_root
 from keeper.common.store import Store
 from keeper.common.units import ChainId
 from keeper.contracts import leaves
-from keeper.contracts.calls import bring
+from keeper.contracts.calls import decision_call
 from keeper.contracts.leaves import LeafKind
 from keeper.node.duties.authorization import Authorizations, call_of, needs_votes
 from keeper.settings.network import SECONDS, ChainSpec, NetworkSpec
@@ -120,5 +120,5 @@ def test_contracts_of_the_first_release_take_a_seal_for_a_change_of_committee() 
     change = Decision(kind, ChainId(1), bytes(20), b"", bytes(32), (2, 3, bytes(32), bytes(32), 4))
     assert needs_votes(setting().network, change) is False
     assert needs_votes(replace(setting().network, generation=SECONDS), change)
-    call = bring(change, (1, 5, bytes(32), 0, 0, 0), ())
+    call = decision_call(change, (1, 5, bytes(32), 0, 0, 0), ())
     assert call.data[:4].hex() == "738053a3", "as that release deployed it"

@@ -13,7 +13,13 @@ from keeper.chain.index.table import FOLDING, IndexedLog, Table
 from keeper.common.hashing import keccak
 from keeper.common.units import ChainId, symbol
 from keeper.contracts import leaves
-from keeper.contracts.calls import BY_VOTES, NEEDS_VOTES, bring, bring_by_votes, execute
+from keeper.contracts.calls import (
+    BY_VOTES,
+    NEEDS_VOTES,
+    decision_call,
+    decision_call_by_votes,
+    execute,
+)
 from keeper.contracts.port import Call
 from keeper.contracts.records.bonds import bonds
 from keeper.contracts.records.positions import pool_account
@@ -175,16 +181,16 @@ class Net:
         proof = sealed.proof(decision.leaf)
         if decision.kind in BY_VOTES:
             fields, sigs = voted(sealed.seal[2], view=self.world.view)
-            self.send(bring_by_votes(decision, (*fields, sigs), proof))
+            self.send(decision_call_by_votes(decision, (*fields, sigs), proof))
             return
         if self.world.call("Committee", "group_key", EPOCH).value:
             try:
-                self.send(bring(decision, sealed.seal, proof))
+                self.send(decision_call(decision, sealed.seal, proof))
                 return
             except Reverted as refused:
                 if str(refused) != NEEDS_VOTES:
                     raise
-        self.send(bring(decision, keep_root(self.world, sealed).seal, proof))
+        self.send(decision_call(decision, keep_root(self.world, sealed).seal, proof))
 
     def settle(self) -> None:
         """Decide views until nothing is left to transfer."""

@@ -8,8 +8,8 @@ import pytest
 
 from keeper.common.abi import word
 from keeper.common.units import ChainId
-from keeper.contracts.records.escrow import NOWHERE, Flow, FlowLeg, FlowTerms
-from keeper.contracts.records.perps import legs, lines
+from keeper.contracts.records.escrow import ZERO_ADDRESS, Flow, FlowLeg, FlowTerms
+from keeper.contracts.records.perps import legs, order_queues
 from keeper.flows.lanes import open_obligations
 from keeper.flows.payments import payments
 from keeper.settings.parameters import Parameters
@@ -71,7 +71,7 @@ def reduction(net: Net, at: int, size: int, who: str = "alice", **changes: Any) 
         chain=ChainId(world.chain),
         escrow=world.at["Escrow"],
         payer=world.actor(who),
-        token=NOWHERE,
+        token=ZERO_ADDRESS,
         amount=size,
         receiver=bytes(32),
         vault=world.at["Perps"],
@@ -141,7 +141,7 @@ class Deal:
     def carry_out(self) -> None:
         """Anyone fills the orders that reductions have placed."""
         for at, spec in enumerate(self.net.spec.chains):
-            for over, placed in lines(spec, self.net.tables[at]).values():
+            for over, placed in order_queues(spec, self.net.tables[at]).values():
                 for _ in range(placed - over):
                     self.net.fill(at, "alice")
 

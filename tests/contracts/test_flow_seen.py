@@ -16,10 +16,10 @@ from keeper.common.errors import RemoteFault
 from keeper.common.units import PPM, ChainId, symbol
 from keeper.contracts.records.escrow import (
     LOCKED,
-    NOWHERE,
     PAID,
     PREPARED,
     SETTLED,
+    ZERO_ADDRESS,
     Flow,
     FlowLeg,
     FlowTerms,
@@ -218,7 +218,7 @@ def as_logged(flow: Flow, leg: FlowLeg) -> list[IndexedLog]:
     ]
 
 
-@pytest.mark.parametrize(("vault", "count"), [(NOWHERE, 1), (b"\x0b" * 20, 0)])
+@pytest.mark.parametrize(("vault", "count"), [(ZERO_ADDRESS, 1), (b"\x0b" * 20, 0)])
 def test_a_payment_into_a_vault_is_not_a_payment_to_a_maker(
     net: LoggedNet, vault: bytes, count: int
 ) -> None:

@@ -563,7 +563,7 @@ async def test_12_a_peer_that_reconnects_during_a_disconnect_is_kept() -> None:
         known = await comes_back_while_closed(swarm, attacker, lambda: _close(held(peer)))
         assert known == 1
         assert network.is_connected(peer)
-        network._hang_up(peer)
+        network._disconnect(peer)
         assert await attacker.cut_off()
     async with stock() as (host, address, _), attacked(address) as attacker:
         swarm = host.get_network()

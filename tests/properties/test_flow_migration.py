@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 from keeper.common.abi import word
 from keeper.common.errors import ConfigError
 from keeper.common.units import PPM, ChainId, symbol, symbol_text
-from keeper.contracts.records.escrow import NOWHERE
+from keeper.contracts.records.escrow import ZERO_ADDRESS
 from keeper.flows.lanes import LaneState, MakerOffer, build_graph, build_lane, read_offers
 from keeper.flows.migration import (
     collateral_shortfall,
@@ -80,7 +80,7 @@ def test_payments_conserve_every_wei(
     arrived = [leg for leg in legs if leg.receiver == ACCOUNT]
     assert sum(leg.amount for leg in arrived) == found.delivered
     assert all(leg.vault == bytes([13]) * 20 for leg in arrived)
-    assert all(leg.vault == NOWHERE for leg in legs if leg not in arrived)
+    assert all(leg.vault == ZERO_ADDRESS for leg in legs if leg not in arrived)
     # No maker pays more on a chain than it holds there, and each keeps at least its fee.
     for offer, now in conditions.items():
         paying = [leg for leg in legs if (leg.payer, leg.chain) == (offer.maker, offer.destination)]

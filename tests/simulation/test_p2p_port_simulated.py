@@ -23,7 +23,7 @@ def test_port(scenario: Scenario) -> None:
             other = world.node(peer)
             return (
                 other is not None
-                and world.hears(node.me, peer)
+                and world.is_reachable(node.me, peer)
                 and node.admitted(peer)
                 and other.admitted(node.me)
             )

@@ -19,7 +19,7 @@ from keeper.chain.index.table import Table
 from keeper.common.abi import word
 from keeper.common.hashing import keccak, type_hash
 from keeper.common.merkle import merkle_proof
-from keeper.contracts.calls import BY_VOTES, SealTuple, bring, bring_by_votes
+from keeper.contracts.calls import BY_VOTES, SealTuple, decision_call, decision_call_by_votes
 from keeper.contracts.order import ORDER, Order
 from keeper.contracts.port import Call
 from keeper.contracts.records.events import leaf_used, rows, unsigned
@@ -334,17 +334,17 @@ class Campaign:
             return
         if decision.kind in BY_VOTES:
             votes = self.council.votes(epoch, view, root)
-            refused = self.submit(at, bring_by_votes(decision, votes, proof))
+            refused = self.submit(at, decision_call_by_votes(decision, votes, proof))
         elif epoch in chain.revoked:
             refused = NEEDS_VOTES
         else:
-            refused = self.submit(at, bring(decision, seal, proof))
+            refused = self.submit(at, decision_call(decision, seal, proof))
         if refused == NEEDS_VOTES:
             votes = self.council.votes(epoch, view, root)
             if root not in chain.voted and self.send(at, "Snapshots", "ensure_votes", *votes):
                 return
             chain.voted.add(root)
-            refused = self.submit(at, bring(decision, (epoch, view, root, 0, 0, 0), proof))
+            refused = self.submit(at, decision_call(decision, (epoch, view, root, 0, 0, 0), proof))
         late = not refused or any(reason in refused for reason in LATE)
         require(late, "service", f"an honest {decision.kind} was refused: {refused}")
         if decision.kind == "Revocation" and not refused:

@@ -10,7 +10,7 @@ from keeper.common.abi import word
 from keeper.common.hashing import abi_hash, keccak
 from keeper.common.merkle import merkle_proof, merkle_root
 from keeper.contracts import leaves
-from keeper.contracts.calls import bring, execute
+from keeper.contracts.calls import decision_call, execute
 from keeper.contracts.order import filled_event, unfilled_event
 from keeper.contracts.records.events import unsigned
 from keeper.contracts.records.intents import orders
@@ -209,7 +209,7 @@ class Thief:
         if kind == "Award":
             call = execute(forged, seal, proof, fields[4], run.id("thief"))
         else:
-            call = bring(forged, seal, proof)
+            call = decision_call(forged, seal, proof)
         accepted = not run.submit(at, call, "thief")
         run.counts["forged"] += accepted
         run.counts[f"forged {kind}"] += accepted

@@ -174,7 +174,7 @@ class Auditor:
                 pass
 
     def _vote(self, vote: Vote) -> None:
-        if vote.signer >= self._committee.size or not self._tally.is_news(vote):
+        if vote.signer >= self._committee.size or not self._tally.is_relevant(vote):
             return
         digest = vote_hash(self._committee, vote.kind, vote.view, vote.digest)
         address = self._committee.members[vote.signer].address

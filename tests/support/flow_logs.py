@@ -8,7 +8,7 @@ from keeper.chain.index.table import IndexedLog
 from keeper.common.abi import word
 from keeper.common.units import ChainId
 from keeper.contracts.port import Call
-from keeper.contracts.records.escrow import NOTHING, NOWHERE, Flow, FlowLeg, FlowTerms
+from keeper.contracts.records.escrow import ZERO_ADDRESS, ZERO_WORD, Flow, FlowLeg, FlowTerms
 from keeper.flows.lane_statistics import Block
 from keeper.flows.payments import payments
 from tests.support.contracts import EPOCH, NETWORK, Receipt
@@ -54,7 +54,7 @@ class LoggedNet(Net):
     def leg(self, at: int, payer: str, receiver: str, amount: int, **more: Any) -> FlowLeg:
         """Return a payment on a chain; with a market, the reduction of the payer's position."""
         world = self.worlds[at]
-        reduces = more.get("market", NOTHING) != NOTHING
+        reduces = more.get("market", ZERO_WORD) != ZERO_WORD
         return FlowLeg(
             chain=ChainId(world.chain),
             escrow=world.at["Escrow"],
@@ -62,7 +62,7 @@ class LoggedNet(Net):
             token=world.at[more.pop("token", "DevToken")],
             amount=amount,
             receiver=bytes(32) if reduces else word(world.actor(receiver)),
-            vault=world.at["Perps"] if reduces else NOWHERE,
+            vault=world.at["Perps"] if reduces else ZERO_ADDRESS,
             **more,
         )
 

@@ -19,7 +19,7 @@ from keeper.chain.index.table import FOLDING, IndexedLog, Table
 from keeper.common.hashing import keccak
 from keeper.common.merkle import merkle_proof, merkle_root
 from keeper.common.units import ChainId, symbol
-from keeper.contracts.calls import BY_VOTES, bring, bring_by_votes
+from keeper.contracts.calls import BY_VOTES, decision_call, decision_call_by_votes
 from keeper.contracts.leaves import header_leaf
 from keeper.contracts.port import Call
 from keeper.margin.breaker import BreakerLevel, RestrictedAction, chain_scope
@@ -274,9 +274,9 @@ class Net:
         if decision.kind in BY_VOTES:
             epoch, view, root, *_ = seal
             words = voted(root, epoch=epoch, view=view)
-            self.do(bring_by_votes(decision, (*words[0], words[1]), proof))
+            self.do(decision_call_by_votes(decision, (*words[0], words[1]), proof))
         else:
-            self.do(bring(decision, seal, proof))
+            self.do(decision_call(decision, seal, proof))
 
     def do(self, call: Call, who: str = "anyone") -> list[IndexedLog]:
         """Send a call and return its logs; raises `Reverted` if it reverts."""

@@ -23,7 +23,7 @@ from keeper.common.hashing import keccak
 from keeper.common.merkle import merkle_proof
 from keeper.common.units import ChainId, symbol
 from keeper.contracts import decode_result, encode_call
-from keeper.contracts.calls import SealTuple, bring, execute
+from keeper.contracts.calls import SealTuple, decision_call, execute
 from keeper.contracts.port import Call
 from keeper.devnet.chains import Anvil
 from keeper.devnet.deploy import NewMarket, account_id, deploy_chain, install_committee
@@ -384,7 +384,7 @@ class TwoChains:
         decision, seal, proof = self.sealed[decision.leaf]
         if decision.kind == "Penalty":
             seal = await self._store_root(decision.chain, seal)
-        call = bring(decision, seal, proof)
+        call = decision_call(decision, seal, proof)
         return await self._call(call, self.keepers[0].secret)
 
     async def _store_root(self, chain: ChainId, seal: SealTuple) -> SealTuple:

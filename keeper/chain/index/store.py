@@ -15,7 +15,7 @@ from keeper.chain.index.table import IndexedLog, Table, first_table
 from keeper.chain.port import Log as ChainLog
 from keeper.common.hashing import keccak
 from keeper.common.store import Store
-from keeper.contracts.records.terminal_events import ENDINGS, ENDS
+from keeper.contracts.records.terminal_events import ENDS, TERMINAL_EVENTS
 from keeper.settings.network import ChainSpec
 
 EVERY_BLOCKS = 600
@@ -121,7 +121,7 @@ class IndexStore:
         endings: list[IndexedLog] = []
         for block, position, key, data in rows:
             log, place = _log(block, key, data), (block, position)
-            if not self._folded or not log.topics or log.topics[0] not in ENDINGS:
+            if not self._folded or not log.topics or log.topics[0] not in TERMINAL_EVENTS:
                 replaced[key, key + b"\0"] = place
                 continue
             endings.append(log)

@@ -27,7 +27,7 @@ from heapq import merge
 
 from keeper.chain.index.rows import Row, Rows, Topics
 from keeper.common.hashing import keccak
-from keeper.contracts.records.terminal_events import ENDINGS, ENDS, HEADS
+from keeper.contracts.records.terminal_events import ENDS, HEADS, TERMINAL_EVENTS
 
 BUCKETS = 256
 """One byte of a key's hash: a block with few changes stays cheap, and an empty table is small."""
@@ -118,7 +118,7 @@ class Table:
         folded = self.folded
         for log in logs:
             topic, topics = log.topics[:1], log.topics[1:]
-            if not folded or not topic or topic[0] not in ENDINGS:
+            if not folded or not topic or topic[0] not in TERMINAL_EVENTS:
                 changes.setdefault(log.event, {})[topics] = log.data
                 if folded and topics and topic[0] in _ENDING:
                     begun.setdefault(log.event + topics[0], []).append(topics)
@@ -189,7 +189,7 @@ class Table:
 
     def get(self, address: bytes, *topics: bytes) -> bytes | None:
         """Return the data of the last event with exactly these topics, or None."""
-        if not self.folded or topics[0] not in ENDINGS:
+        if not self.folded or topics[0] not in TERMINAL_EVENTS:
             key = address + b"".join(topics)
             found = self.buckets[keccak(key)[0]].get(key)
             if found is not None:

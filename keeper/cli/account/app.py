@@ -28,7 +28,7 @@ from keeper.common.errors import ConfigError
 from keeper.common.legs import Leg, LegKind
 from keeper.common.units import PPM, symbol_text
 from keeper.contracts.records.ledger import decode
-from keeper.contracts.records.perps import lines
+from keeper.contracts.records.perps import order_queues
 from keeper.contracts.records.positions import LEDGER_STATE, accounts
 from keeper.flows.certified_state import CertifiedState, account_id, load_state, open_archive
 from keeper.flows.client import MarginAccountState
@@ -79,7 +79,7 @@ def _size(state: CertifiedState, leg: Leg) -> str:
 
 def _orders(state: CertifiedState, account: bytes) -> list[dict[str, int]]:
     """Return how many orders wait to be filled, by chain."""
-    found = [(spec.id, lines(spec, state.tables[spec.id])) for spec in state.spec.chains]
+    found = [(spec.id, order_queues(spec, state.tables[spec.id])) for spec in state.spec.chains]
     waiting = {chain: each.get(account, (0, 0)) for chain, each in found}
     return [
         {"chain": chain, "waiting": placed - over}

@@ -49,11 +49,11 @@ async def _with_sender(
     work: Callable[[CliSender], Awaitable[T]],
 ) -> T:
     notes = notes_of(settings)
-    say = partial(typer.echo, err=True)
+    report = partial(typer.echo, err=True)
     return await over(
         settings.endpoints[chain],
         chain,
-        lambda port: work(CliSender(port, sender_of(key), notes, say)),
+        lambda port: work(CliSender(port, sender_of(key), notes, report)),
     )
 
 

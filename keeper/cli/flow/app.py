@@ -37,7 +37,7 @@ from keeper.common.files import read_json
 from keeper.common.units import ChainId, symbol_text
 from keeper.contracts import encode_call
 from keeper.contracts.records import escrow
-from keeper.contracts.records.escrow import LOCKED, NOWHERE, PLEDGED, Flow, FlowLeg, FlowTerms
+from keeper.contracts.records.escrow import LOCKED, PLEDGED, ZERO_ADDRESS, Flow, FlowLeg, FlowTerms
 from keeper.flows.certified_state import CertifiedState, load_state, open_archive
 from keeper.flows.payments import payments
 from keeper.flows.terms import MAX_WAIT_S, flow_to_json, make_flow, read_flow, read_legs
@@ -137,12 +137,12 @@ def _stage(settings: config.Config, flow: Flow, index: int) -> int:
 
 def _enter(settings: config.Config, flow: Flow, secret: bytes, function: str) -> list[str]:
     """Approve, then pledge or lock a payer's remaining legs. Return the transaction hashes."""
-    payer, sent, mine = address_of(secret), list[str](), False
+    payer, sent, own_address = address_of(secret), list[str](), False
     wanted = LOCKED if function == "prepare" else PLEDGED
     for index, leg in enumerate(flow.legs):
         if leg.payer != payer:
             continue
-        mine = True
+        own_address = True
         stage = _stage(settings, flow, index)
         if stage >= wanted:
             continue
@@ -153,7 +153,7 @@ def _enter(settings: config.Config, flow: Flow, secret: bytes, function: str) ->
             approve = encode_call("DevToken", "approve", leg.escrow, due)
             calls.insert(0, BatchCall(leg.token, approve))
         sent += send(settings, leg.chain, secret, calls)
-    if not mine:
+    if not own_address:
         raise ConfigError(
             f"no leg is paid by 0x{payer.hex()}", where="--key", remedy="give a payer's key"
         )
@@ -182,7 +182,7 @@ def effect(leg: FlowLeg) -> str:
     if leg.trades:
         does = {1: "opens a long", -1: "opens a short", 0: "reduces"}[leg.opens]
         return f"{does} {symbol_text(leg.market)} of account {leg.account}"
-    if leg.vault == NOWHERE:
+    if leg.vault == ZERO_ADDRESS:
         return f"pays 0x{leg.receiver[12:].hex()}"
     return f"pays into account 0x{leg.receiver.hex()}"
 
@@ -196,14 +196,14 @@ def flows_of(state: CertifiedState) -> list[dict[str, Any]]:
         if records is None:
             continue
         for lock in escrow.prepared(spec, records):
-            came, late = escrow.outcome(spec, records, lock.flow)
+            outcome, late = escrow.outcome(spec, records, lock.flow)
             start = {"flow": lock.flow, "outcome": 0, "late": 0}
             start |= {"arm_by": lock.terms.arm_by, "lock_by": lock.terms.lock_by, "legs": []}
             flow = found.setdefault(lock.flow, start)
             row = rows.get(lock.flow)
-            flow["outcome"] = max(flow["outcome"], came, 0 if row is None else row.outcome)
+            flow["outcome"] = max(flow["outcome"], outcome, 0 if row is None else row.outcome)
             flow["late"] |= late | (0 if row is None else row.late)
-            flow["legs"].append(_leg(lock, came, late))
+            flow["legs"].append(_leg(lock, outcome, late))
     for flow in found.values():
         flow["outcome"] = OUTCOMES[flow["outcome"]]
         flow["late"] = [at for at in range(16) if flow["late"] >> at & 1]
@@ -211,9 +211,9 @@ def flows_of(state: CertifiedState) -> list[dict[str, Any]]:
     return [flow for _, flow in sorted(found.items())]
 
 
-def _leg(one: escrow.EscrowedLeg, came: int, late: int) -> dict[str, Any]:
+def _leg(one: escrow.EscrowedLeg, outcome: int, late: int) -> dict[str, Any]:
     done = "opened" if one.leg.opens else "reduced" if one.leg.trades else "paid"
-    left = {0: "escaped", 1: done, 2: "returned"}[came]
+    left = {0: "escaped", 1: done, 2: "returned"}[outcome]
     held = "locked" if one.stage == LOCKED else "deposit placed"
     if one.stage == PLEDGED and late >> one.index & 1:
         held = "deposit lost"
@@ -225,7 +225,7 @@ def _leg(one: escrow.EscrowedLeg, came: int, late: int) -> dict[str, Any]:
         "amount": one.leg.amount,
         "deposit": one.leg.deposit,
         "does": effect(one.leg),
-        "settled": OUTCOMES[came],
+        "settled": OUTCOMES[outcome],
         "state": left if one.left else held,
     }
 

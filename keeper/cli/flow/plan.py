@@ -198,12 +198,16 @@ def conditions(
     seen = recent_deliveries(settings, state, offers)
     found = {}
     for offer in offers:
-        there = state.spec.chain(offer.destination)
-        token = next((token.address for token in there.tokens if token.asset == offer.asset), None)
+        destination = state.spec.chain(offer.destination)
+        token = next(
+            (token.address for token in destination.tokens if token.asset == offer.asset), None
+        )
         if token is not None:
-            (held,) = ask(settings, there.id, token, "DevToken", "balanceOf", offer.maker)
-            held += 0 if flow is None else _given(settings, flow, there.id, token, offer.maker)
-            due = promised.get((Place(there.id, offer.asset), offer.maker), 0)
+            (held,) = ask(settings, destination.id, token, "DevToken", "balanceOf", offer.maker)
+            held += (
+                0 if flow is None else _given(settings, flow, destination.id, token, offer.maker)
+            )
+            due = promised.get((Place(destination.id, offer.asset), offer.maker), 0)
             stopped = _stopped(state, settings, offer)
             deliveries = seen.get(offer, ())
             found[offer] = LaneState(held, due, limit, deposit_ppm, stopped, deliveries)

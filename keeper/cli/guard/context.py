@@ -97,9 +97,11 @@ class GuardContext:
                 remedy=f"name a venue of kind {' or '.join(GUARDED)}",
             )
         if kind == MORPHO and not IS_ID(market):
-            said = f"{market!r} is no market" if market else "a position is in one of the markets"
+            problem = (
+                f"{market!r} is no market" if market else "a position is in one of the markets"
+            )
             raise ConfigError(
-                f"{said} of {section}",
+                f"{problem} of {section}",
                 where="--venue",
                 remedy=f"{section}/0x…, with the 64 digits of a market's id as its page shows them",
             )

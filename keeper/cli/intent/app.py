@@ -105,13 +105,15 @@ def open_order(
     user = address_of(secret)
     (nonce,) = ask(settings, origin.id, settler, "Intents", "nonces", user)
     now = head_time(settings, origin.id)
-    begun = _begun(settings, settler, wanted, now)
-    if begun and not resumes(settings, origin.id, secret, _calls(settler, wanted, begun)):
-        begun = None
-    asked_for = begun or asked(home, row, wanted, now)
+    unconfirmed = _unconfirmed_order(settings, settler, wanted, now)
+    if unconfirmed and not resumes(
+        settings, origin.id, secret, _calls(settler, wanted, unconfirmed)
+    ):
+        unconfirmed = None
+    asked_for = unconfirmed or asked(home, row, wanted, now)
     made = resolve(spec.id, origin.id, settler, user=user, nonce=nonce, order=asked_for)
-    if begun and nonce:  # an order that is already open used the previous nonce
-        before = resolve(spec.id, origin.id, settler, user=user, nonce=nonce - 1, order=begun)
+    if unconfirmed and nonce:  # an order that is already open used the previous nonce
+        before = resolve(spec.id, origin.id, settler, user=user, nonce=nonce - 1, order=unconfirmed)
         (locked,) = ask(settings, origin.id, settler, "Intents", "orders", before.order_id)
         made = before if int(locked[0], 16) else made
     _warn_of_low_fee(spec, origin, wanted)
@@ -125,12 +127,14 @@ def _warn_of_low_fee(
     order: Order,
     planner: Planner | None = None,
 ) -> None:
-    there = spec.chain(ChainId(order.destination_chain))
-    if note := order_fee_note(origin, there, order, planner):
+    destination = spec.chain(ChainId(order.destination_chain))
+    if note := order_fee_note(origin, destination, order, planner):
         typer.echo(f"note: {note}. The file's amounts are in the token's smallest unit.", err=True)
 
 
-def _begun(settings: config.Config, settler: bytes, order: Order, now: int) -> OnchainOrder | None:
+def _unconfirmed_order(
+    settings: config.Config, settler: bytes, order: Order, now: int
+) -> OnchainOrder | None:
     """Return this order with its deadline if an earlier attempt left it unconfirmed."""
     for to, data in notes_of(settings).calls():
         deadline = int.from_bytes(data[36:68], "big")

@@ -125,20 +125,20 @@ def read_order(spec: NetworkSpec, row: Mapping[str, Any], where: str) -> tuple[C
 
     _check_names(row, where)
     origin = field("origin", partial(_settler_chain, spec))
-    there = field("destination", partial(_settler_chain, spec))
-    recipient = field("recipient", partial(_recipient, there))
+    destination = field("destination", partial(_settler_chain, spec))
+    recipient = field("recipient", partial(_recipient, destination))
     field("fill_within_s", lambda _: within_s(row))
     if "health_ppm" in row:
         field("health_ppm", partial(_integer, bits=62))
     return origin, Order(
         input_token=field("input_token", partial(read_token, origin)),
         input_amount=field("input_amount", partial(_integer, bits=256)),
-        output_token=word(field("output_token", partial(read_token, there))),
+        output_token=word(field("output_token", partial(read_token, destination))),
         output_amount=field("output_amount", partial(_integer, bits=256)),
         recipient=word(recipient),
-        vault=word(there.vault if len(recipient) == 32 else b""),
-        destination_chain=there.id,
-        destination_settler=word(settler_of(there)),
+        vault=word(destination.vault if len(recipient) == 32 else b""),
+        destination_chain=destination.id,
+        destination_settler=word(settler_of(destination)),
     )
 
 

@@ -56,8 +56,8 @@ CrashGasOption = Annotated[
 
 
 def _on_chain(settings: Settings, chain: str, gas_gwei: float, crash_gas_gwei: float) -> Settings:
-    calm, crash = round(gas_gwei * GWEI), round(crash_gas_gwei * GWEI)
-    return msgspec.structs.replace(settings, chain=chain, gas_wei=calm, crash_gas_wei=crash)
+    normal_gas, crash = round(gas_gwei * GWEI), round(crash_gas_gwei * GWEI)
+    return msgspec.structs.replace(settings, chain=chain, gas_wei=normal_gas, crash_gas_wei=crash)
 
 
 def _named(context: typer.Context, name: str) -> str:
@@ -139,7 +139,7 @@ def backtest(
     with plain_errors():
         if export is not None:
             tabular.check_path(export)
-        outputs = (html, export, export and _beside(export))
+        outputs = (html, export, export and _decisions_path(export))
         protect_inputs(outputs, (record, accounts, config, others))
         if html is not None and not html.parent.is_dir():
             raise FileNotFoundError(2, "there is no such folder", str(html.parent))
@@ -168,7 +168,7 @@ def backtest(
             html.write_text(found.page(), encoding="utf-8")
         if export is not None:
             found.save(export)
-            tabular.save(found.decisions, _beside(export))
+            tabular.save(found.decisions, _decisions_path(export))
     print_prints(found.scores)
     if as_json:
         print_json(found.as_json())
@@ -188,10 +188,10 @@ def backtest(
     if html is not None:
         console().print(f"report: {html}")
     if export is not None:
-        console().print(f"closes: {export}, decisions: {_beside(export)}")
+        console().print(f"closes: {export}, decisions: {_decisions_path(export)}")
 
 
-def _beside(export: Path) -> Path:
+def _decisions_path(export: Path) -> Path:
     return export.with_name(f"{export.stem}-decisions{export.suffix}")
 
 

@@ -50,20 +50,20 @@ def promote_home(
     before = load(home)
     known = before.policy_modes.get(kind, {}).get("policy") == policy
     was = before.mode_of(kind) if kind in before.policy_modes else "off"
-    here, there = MODES.index(was), MODES.index(to)
-    if not known and there > MODES.index("shadow"):
+    old_rank, new_rank = MODES.index(was), MODES.index(to)
+    if not known and new_rank > MODES.index("shadow"):
         raise ConfigError(
             f"{policy} never ran here as its {kind} policy",
             where=str(home),
             remedy="promote it to shadow first; there it decides and sends nothing",
         )
-    if there > here + 1:
+    if new_rank > old_rank + 1:
         raise ConfigError(
-            f"{was} to {to} skips {MODES[here + 1]}",
+            f"{was} to {to} skips {MODES[old_rank + 1]}",
             where=str(home),
-            remedy=f"promote it to {MODES[here + 1]} first and look at what it does",
+            remedy=f"promote it to {MODES[old_rank + 1]} first and look at what it does",
         )
-    if there > MODES.index("shadow") and (why := fault()):
+    if new_rank > MODES.index("shadow") and (why := fault()):
         raise ConfigError(
             f"{policy} does not pass its checks with this node's settings: {why}",
             where="keeper policy check",

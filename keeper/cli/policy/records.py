@@ -208,8 +208,10 @@ def replay_(
         print_json(facts)
     else:
         differ = len(found.different)
-        said = f"{differ} of {found.views} views differ" if differ else "every decision is the same"
-        console().print(f"{policy} over {found.views} views of {record}: {said}")
+        summary = (
+            f"{differ} of {found.views} views differ" if differ else "every decision is the same"
+        )
+        console().print(f"{policy} over {found.views} views of {record}: {summary}")
         if found.reworded:
             console().print(f"{found.reworded} views differ only in the wording of a reason")
         rows = [
@@ -315,15 +317,15 @@ def _line(entry: Decided, decision: Decision) -> dict[str, Any]:
 def _history_lines(history: replay.Story) -> Iterator[str]:
     """Yield the history of a task in sentences. Consecutive equal decisions appear once."""
     yield f"Task {history.task.hex()}"
-    for said, group in groupby(history.decisions, key=lambda one: (one[0].source, one[1])):
+    for summary, group in groupby(history.decisions, key=lambda one: (one[0].source, one[1])):
         entries = [entry for entry, _ in group]
         first, last = entries[0].view, entries[-1].view
         when = f"View {first}" if first == last else f"Views {first} to {last}"
-        yield f"{when}: {said[0]} {replay.sentence(said[1])}"
+        yield f"{when}: {summary[0]} {replay.sentence(summary[1])}"
         if entries[0].fault:
             yield f"  because the policy had failed: {entries[0].fault}"
-    for who, price in dict.fromkeys((bid.bidder, bid.price) for bid in history.bids):
-        name = who.hex() or "this keeper"
+    for bidder, price in dict.fromkeys((bid.bidder, bid.price) for bid in history.bids):
+        name = bidder.hex() or "this keeper"
         yield f"Bid of {name}: {report.money(price)} USD"
     for lost in history.uncertified:
         yield (

@@ -26,23 +26,23 @@ def check(
     Every hop is recomputed on your own graph, and the bound is proven from the plan's prices. The
     request comes from the plan, so confirm that it is yours. The exit status is 1 on rejection.
     """
-    mine = read_graph(graph)
+    own_graph = read_graph(graph)
     value = read_json(plan)
     claimed = read_plan(value.get("plan") if isinstance(value, dict) else None, str(plan))
-    found = quote_of(mine, claimed)
+    found = quote_of(own_graph, claimed)
     if isinstance(found, str):
         raise ConfigError(
             found, where=str(plan), remedy="check that the graph has the plan's lanes and pools"
         )
     certificate, asked = found.certificate, plain_plan(claimed)["request"]
-    fault = check_quote(mine, found.request, found, most_gap)
+    fault = check_quote(own_graph, found.request, found, most_gap)
     if as_json:
         print_json({"check": fault or "ok", "gap_ppb": certificate.gap_ppb, "request": asked})
     else:
         ends = f"{asked['from']} to {asked['to']}"
         rows: list[tuple[str, object]] = [("asked", f"{asked['amount']} from {ends}")]
         rows += [("within", f"{asked['deadline_ms']} ms")] if asked["deadline_ms"] else []
-        rows += [("at most", f"{most} behind {one}") for one, most in asked["limits"].items()]
+        rows += [("at most", f"{maximum} behind {one}") for one, maximum in asked["limits"].items()]
         rows += [("not over", bridge) for bridge in asked["exclude"]]
         rows += [("sent", found.sent)]
         rows += [

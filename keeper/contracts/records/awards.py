@@ -35,7 +35,7 @@ class Execution:
 
 
 @dataclass(frozen=True, slots=True)
-class Absence:
+class NoShow:
     """A winner that did not execute, and the part of its bond that is at stake."""
 
     chain: ChainId
@@ -51,10 +51,10 @@ def executions(spec: ChainSpec, records: Records) -> Iterator[Execution]:
         yield Execution(spec.id, task, account, address(keeper), rank, data[32:64], *amounts)
 
 
-def absences(spec: ChainSpec, records: Records) -> Iterator[Absence]:
+def no_shows(spec: ChainSpec, records: Records) -> Iterator[NoShow]:
     """Yield the winners that did not execute, sorted by task."""
     for (task, keeper), data in rows(records, spec.contract("Awards"), NO_SHOW, 2, 1):
-        yield Absence(spec.id, task, address(keeper), unsigned(data, 0))
+        yield NoShow(spec.id, task, address(keeper), unsigned(data, 0))
 
 
 def voided(spec: ChainSpec, records: Records) -> frozenset[bytes]:

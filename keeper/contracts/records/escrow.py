@@ -29,8 +29,8 @@ REFUNDED = type_hash("Refunded(bytes32,uint256,uint256)")
 COMPENSATED = type_hash("Compensated(bytes32,uint256,uint256,address,address,uint256)")
 PLEDGED, LOCKED = 1, 2
 """Stages of a leg: its deposit is placed; its amount is locked too."""
-NOWHERE = bytes(20)
-NOTHING = bytes(32)
+ZERO_ADDRESS = bytes(20)
+ZERO_WORD = bytes(32)
 """The market of a leg that is a payment."""
 SIDE_BITS = 248
 """A trade's side is stored above this many bits of the receiver: 1 long, 2 short, 0 close."""
@@ -83,8 +83,8 @@ class FlowLeg:
         receiver: 32 bytes: an address, or the account that `vault` credits. In a trade, the index
             of the payer's margin account, with the side to open in the top byte.
         deposit: an amount of the token that the payer forfeits if it does not lock.
-        vault: the vault that receives the amount, or `NOWHERE`; in a trade, the venue.
-        market: the market of the position to change, or `NOTHING`.
+        vault: the vault that receives the amount, or `ZERO_ADDRESS`; in a trade, the venue.
+        market: the market of the position to change, or `ZERO_WORD`.
         index: the leg's position in the flow.
     """
 
@@ -95,14 +95,14 @@ class FlowLeg:
     amount: int
     receiver: bytes
     deposit: int = 0
-    vault: bytes = NOWHERE
-    market: bytes = NOTHING
+    vault: bytes = ZERO_ADDRESS
+    market: bytes = ZERO_WORD
     index: int = 0
 
     @property
     def trades(self) -> bool:
         """Whether it changes a position, instead of making a payment."""
-        return self.market != NOTHING
+        return self.market != ZERO_WORD
 
     @property
     def opens(self) -> int:

@@ -60,10 +60,10 @@ def rows(
         words: minimum number of data words.
     """
     if contract is not None:
-        yield from whole(records.records(contract, topic), topics, words)
+        yield from well_formed(records.records(contract, topic), topics, words)
 
 
-def whole(found: Iterable[Row], topics: int, words: int) -> Iterator[Row]:
+def well_formed(found: Iterable[Row], topics: int, words: int) -> Iterator[Row]:
     """Yield the records with exactly `topics` indexed arguments and at least `words` data words."""
     for indexed, data in found:
         if len(indexed) == topics and len(data) >= words * WORD:

@@ -21,7 +21,7 @@ from keeper.common.legs import Leg, LegKind
 from keeper.common.memoize import once
 from keeper.common.units import ChainId
 from keeper.contracts.port import Records
-from keeper.contracts.records.events import Piece, rows, signed, unsigned, whole
+from keeper.contracts.records.events import Piece, rows, signed, unsigned, well_formed
 from keeper.contracts.records.request_index import cached_index
 from keeper.settings.network import ChainSpec
 
@@ -118,7 +118,7 @@ def _requests_at(
     return cached_index(
         lambda piece: {
             account: CreditRequest(chain, venue, account, unsigned(data, 0), unsigned(data, 1))
-            for (account,), data in whole(piece, 1, 2)
+            for (account,), data in well_formed(piece, 1, 2)
         }
     )
 
@@ -130,7 +130,7 @@ def _limits_at(chain: ChainId, venue: bytes) -> Callable[[Piece], tuple[CreditLi
             CreditLimit(
                 chain, venue, account, unsigned(data, 0), unsigned(data, 1), unsigned(data, 2)
             )
-            for (account,), data in whole(piece, 1, 3)
+            for (account,), data in well_formed(piece, 1, 3)
         ),
         PIECES_HELD,
     )
@@ -174,7 +174,7 @@ def funding(spec: ChainSpec, records: Records) -> dict[bytes, int]:
     return {market: signed(data, 0) for (market,), data in rows(records, venue, FUNDING, 1, 1)}
 
 
-def lines(spec: ChainSpec, records: Records) -> dict[bytes, tuple[int, int]]:
+def order_queues(spec: ChainSpec, records: Records) -> dict[bytes, tuple[int, int]]:
     """Return account → (number of finished orders, number of all orders), sorted by account.
 
     Generation 1 contracts trade immediately and have no orders.

@@ -59,7 +59,8 @@ class PoolShares:
         answered: requests before this second have been served.
         own: shares without an owner.
         lenders: account → its shares, if it has any.
-        doubted: the time since which much of the pool's value has depended on doubtful debts, or 0
+        bad_debt_since: the time since which much of the pool's value has depended on doubtful
+            debts, or 0
             if it does not.
         committed: loans whose money the pool has taken and whose shares are not priced yet, and
             later requests of the same lenders, in order. `at` is when each was accepted.
@@ -68,7 +69,7 @@ class PoolShares:
     answered: int = 0
     own: Wide = 0
     lenders: Mapping[bytes, Lender] = field(default_factory=dict)
-    doubted: Later[int] = 0
+    bad_debt_since: Later[int] = 0
     committed: Later[tuple[PoolRequest, ...]] = ()
 
     def joining(self, account: bytes | None = None) -> int:
@@ -80,22 +81,22 @@ class PoolShares:
         """All shares."""
         return self.own + sum(lender.shares for lender in self.lenders.values())
 
-    def joined(self, account: bytes, amount: int, worth: int) -> "PoolShares":
+    def with_deposit(self, account: bytes, amount: int, value: int) -> "PoolShares":
         """Return the pool after an account has deposited an amount.
 
         Args:
             account: the liquidity provider.
             amount: µUSD.
-            worth: the pool's upper value before the deposit; not negative.
+            value: the pool's upper value before the deposit; not negative.
         """
-        worth += 1  # rounded up
-        own = self.own if self.total else worth * UNIT
+        value += 1  # rounded up
+        own = self.own if self.total else value * UNIT
         total = self.total or own
         held = self.lenders.get(account, Lender(0))
-        held = replace(held, shares=held.shares + amount * total // worth)
+        held = replace(held, shares=held.shares + amount * total // value)
         return replace(self, own=own, lenders={**self.lenders, account: held})
 
-    def asked(self, account: bytes, part: int) -> "PoolShares":
+    def with_withdrawal(self, account: bytes, part: int) -> "PoolShares":
         """Return the pool with `part` ppm of an account's unqueued shares queued for withdrawal."""
         held = self.lenders.get(account)
         if held is None:
@@ -104,32 +105,32 @@ class PoolShares:
         held = replace(held, leaving=held.leaving + more)
         return replace(self, lenders={**self.lenders, account: held})
 
-    def line(self, worth: int) -> dict[bytes, int]:
+    def withdrawal_queue(self, value: int) -> dict[bytes, int]:
         """Return account → the maximum µUSD of its queued withdrawal."""
         total = self.total
         return {
-            account: max(0, worth) * one.leaving // total
+            account: max(0, value) * one.leaving // total
             for account, one in sorted(self.lenders.items())
             if one.leaving
         }
 
-    def paid(
-        self, worth: int, free: int, *, small_first: bool = False
+    def pay_queue(
+        self, value: int, free: int, *, small_first: bool = False
     ) -> tuple["PoolShares", dict[bytes, int]]:
         """Pay all queued withdrawals in the same proportion; return the pool and µUSD per lender.
 
         Args:
-            worth: the pool's lower value.
+            value: the pool's lower value.
             free: the part of it that open positions do not need.
             small_first: if too little is free for all, pay in full the claims that are at most an
                 equal part of it, so that a large claim does not delay them.
         """
-        line = self.line(worth)
+        line = self.withdrawal_queue(value)
         if small_first and free * MIN_PAYOUT_DIVISOR < sum(line.values()):
             line = {account: claim for account, claim in line.items() if claim * len(line) <= free}
         wanted = sum(line.values())
         part = min(free, wanted)
-        if worth <= 0 or part * MIN_PAYOUT_DIVISOR < wanted:
+        if value <= 0 or part * MIN_PAYOUT_DIVISOR < wanted:
             return self, {}
         lenders, amounts = dict(self.lenders), dict[bytes, int]()
         for account, amount in line.items():

@@ -6,8 +6,8 @@
 
 A terminal event ends the contract's records whose arguments begin with the event's own. An
 account table that folds prunes both once the agreed state includes them
-(keeper/chain/index/table.py). So a rule may read an event of `ENDINGS` in the view that includes
-it, but not in a later view.
+(keeper/chain/index/table.py). So a rule may read an event of `TERMINAL_EVENTS` in the view that
+includes it, but not in a later view.
 """
 
 from collections.abc import Mapping
@@ -33,7 +33,7 @@ ENDS: Mapping[bytes, bytes] = {
     PAID: PREPARED,
 }
 """Event → the event whose records end with it."""
-ENDINGS = HEADS | ENDS.keys() | {
+TERMINAL_EVENTS = HEADS | ENDS.keys() | {
     LEAF_USED, GIVEN, EXECUTED, NO_SHOW, VOIDED, SLASHED, FALSE_HEAD, REFUNDED, COMPENSATED,
 }  # fmt: skip
 """All terminal events."""

@@ -28,7 +28,7 @@ from keeper.contracts.records.events import (
     address_at,
     rows,
     unsigned,
-    whole,
+    well_formed,
 )
 from keeper.contracts.records.request_index import among, cached_index
 from keeper.settings.network import ChainSpec
@@ -125,7 +125,7 @@ def listed_requests(
 
 
 def _open_requests(chain: ChainId, vault: bytes, found: Iterable[Row]) -> Iterator[WithdrawRequest]:
-    for (account, token), data in whole(found, 2, 3):
+    for (account, token), data in well_formed(found, 2, 3):
         if amount := unsigned(data, 0):
             to, nonce = address_at(data, 1), unsigned(data, 2)
             yield WithdrawRequest(chain, vault, account, address(token), amount, to, nonce)
@@ -152,7 +152,7 @@ def queued_leaves(records: Records, vault: bytes) -> dict[bytes, tuple[bytes, by
     return found
 
 
-def ripe_leaves(records: Records, vault: bytes, now: int) -> list[bytes]:
+def finishable_leaves(records: Records, vault: bytes, now: int) -> list[bytes]:
     """Return the queued decisions for which `finish` can be called at this time, sorted."""
     waiting = queued_leaves(records, vault)
     found = rows(records, vault, QUEUED, 2, 3)

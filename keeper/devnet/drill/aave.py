@@ -103,7 +103,7 @@ def target_of(
     )
 
 
-class _Floor:
+class _Fork:
     """The forked chain, with controllable feeds and a funded keeper."""
 
     def __init__(self, anvil: Anvil, chain: EvmChain, target: DrillTarget) -> None:
@@ -185,18 +185,18 @@ class _Floor:
 class _Session:
     """Runs the policy and the executor for one drill."""
 
-    def __init__(self, floor: _Floor, host: PolicyHost, executor: Executor, store: Store) -> None:
-        self.floor, self.host, self.executor = floor, host, executor
-        coin = floor.target.collateral
-        self.venue = AaveVenue(floor.chain, floor.market, None, floor.keeper, coin)
+    def __init__(self, fork: _Fork, host: PolicyHost, executor: Executor, store: Store) -> None:
+        self.fork, self.host, self.executor = fork, host, executor
+        coin = fork.target.collateral
+        self.venue = AaveVenue(fork.chain, fork.market, None, fork.keeper, coin)
         self.acts = ActStore(store, "drill")
 
     async def view(self, user: bytes) -> MarketView:
-        return await self.venue.view([user], await self.floor.chain.head())
+        return await self.venue.view([user], await self.fork.chain.head())
 
     async def close(self, user: bytes, price_ppm: int) -> Line:
         """Let the policy close one account at the present price."""
-        before = health = await self.floor.health(user)
+        before = health = await self.fork.health(user)
         predicted = realised = closes = 0
         why = "the policy saw no task"
         for _ in range(ROUNDS):
@@ -213,16 +213,16 @@ class _Session:
             if why:
                 break
             cap = fee_cap_of(max_profit(view, acts[0]), native_price_of(self.venue))
-            begun = StartedAct(acts[0], view.view, cap)
-            done = await execute(self.executor, self.venue, begun, self.floor.keeper, self.acts)
-            self.venue.acted(begun.act.task)
+            started = StartedAct(acts[0], view.view, cap)
+            done = await execute(self.executor, self.venue, started, self.fork.keeper, self.acts)
+            self.venue.acted(started.act.task)
             if not done.succeeded:
                 why = f"{done.outcomes[-1].status.value}: {done.outcomes[-1].detail}"
                 break
             closes += 1
-            await self.floor.anvil.mine(QUIET_BLOCKS)
+            await self.fork.anvil.mine(QUIET_BLOCKS)
             predicted, realised = predicted + done.predicted, realised + done.realised
-            health, why = await self.floor.health(user), acts[0].why
+            health, why = await self.fork.health(user), acts[0].why
             if health >= PPM:
                 break
         healed = closes > 0 and health > before
@@ -250,7 +250,7 @@ async def drill(
     async with run_anvil(binary, copy) as anvil:
         chain = EvmChain(target.chain, [anvil.url], DepthFinality(1), attempt_s=20)
         try:
-            floor = _Floor(anvil, chain, target)
+            floor = _Fork(anvil, chain, target)
             await floor.prepare()
             users = await floor.borrowers()
             if not users:
@@ -266,22 +266,22 @@ async def drill(
 
 
 async def _fall(
-    floor: _Floor, spec: PolicySpec, users: Sequence[bytes], key: bytes, progress: Progress
+    fork: _Fork, spec: PolicySpec, users: Sequence[bytes], key: bytes, progress: Progress
 ) -> list[Line]:
     """Lower the price step by step until every account was closed."""
     store, host = Store(":memory:"), PolicyHost(spec)
-    keys = {(floor.market.chain, SenderRole.URGENT): lambda: key}
-    chains = {floor.market.chain: floor.chain}
+    keys = {(fork.market.chain, SenderRole.URGENT): lambda: key}
+    chains = {fork.market.chain: fork.chain}
     executor = Executor(TransactionLedger(store), chains, Mode.LIVE, keys, poll_s=0.02)
     done: dict[bytes, Line] = {}
     async with trio.open_nursery() as nursery:
         nursery.start_soon(executor.run)
         await nursery.start(host.run)
-        session = _Session(floor, host, executor, store)
+        session = _Session(fork, host, executor, store)
         price_ppm = PPM
         for _ in range(MAX_STEPS):
             left = [user for user in users if user not in done or not done[user].liquidated]
-            health = await floor.healths(left)
+            health = await fork.healths(left)
             for user in left:
                 if health[user] >= PPM:
                     continue
@@ -290,7 +290,7 @@ async def _fall(
             if all(user in done and done[user].liquidated for user in users):
                 break
             price_ppm = price_ppm * (PPM - FALL_PPM) // PPM
-            await floor.fall(price_ppm)
+            await fork.fall(price_ppm)
         nursery.cancel_scope.cancel()
     store.close()
     never = "never fell below a health of 1"

@@ -101,23 +101,23 @@ class DrillSession:
         self.bidder = Bidder(
             self.network.id, setting.epoch, setting.config, signer.address, setting.parameters
         )
-        self._apart = system_accounts(self.network)
+        self._system_accounts = system_accounts(self.network)
         self._coin = coin_market(setting.parameters)
         self._acts: dict[bytes, Act] = {}
         self._run: set[bytes] = set()
         self.tallies: dict[bytes, Tally] = {}
         self.bonuses: dict[Place, int] = {}
 
-    async def learn(self) -> None:
+    async def read_bonuses(self) -> None:
         """Read the venues' liquidation bonuses."""
         markets = [market.symbol for market in self.committee.setting.parameters.margin.markets]
         for copy in self.committee.copies.by_chain.values():
             self.bonuses |= await bonuses_of(self.network, copy.chain, markets)
 
-    def find_people(self) -> None:
+    def find_accounts(self) -> None:
         """Record every account that holds a position."""
         for account, legs in self.committee.snapshot.legs.items():
-            if account not in self._apart and any(_is_open(leg) for leg in legs):
+            if account not in self._system_accounts and any(_is_open(leg) for leg in legs):
                 self.tallies[account] = Tally()
 
     @property
@@ -360,8 +360,8 @@ async def _both_ways(session: DrillSession) -> None:
     moving = {market.symbol for market in committee.setting.parameters.margin.markets} & set(start)
     await committee.copies.publish(start)
     await committee.view()
-    await session.learn()
-    session.find_people()
+    await session.read_bonuses()
+    session.find_accounts()
     if not session.tallies:
         raise LocalError(
             "nobody holds a position here",

@@ -89,7 +89,7 @@ def load(name: str) -> Profile:
     return Profile(**row)
 
 
-def forecast(weather: str, chains: int, times: float) -> list[Profile]:
+def load_profiles(weather: str, chains: int, times: float) -> list[Profile]:
     """Return the profile of each chain, the hub first.
 
     Raises:

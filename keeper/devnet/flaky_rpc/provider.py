@@ -49,7 +49,7 @@ class Provider:
 
     async def _answer(self, body: Any, calls: Sequence[Any]) -> tuple[int, Any]:
         self._requests += 1
-        if self._every(self.profile.limited_every) or self._over(len(calls)):
+        if self._every(self.profile.limited_every) or self._is_rate_limited(len(calls)):
             self.refused["limited"] += 1
             return 429, _error(None, -32005, "too many requests per second")
         if self._every(self.profile.broken_every):
@@ -68,7 +68,7 @@ class Provider:
     def _every(self, count: int) -> bool:
         return count > 0 and self._requests % count == 0
 
-    def _over(self, calls: int) -> bool:
+    def _is_rate_limited(self, calls: int) -> bool:
         if not self.profile.calls_per_s:
             return False
         now = trio.current_time()
@@ -136,8 +136,8 @@ class Provider:
             width = int(query["toBlock"], 16) - int(query["fromBlock"], 16) + 1
         except (KeyError, TypeError, ValueError):
             return ""
-        most = self.profile.log_range
-        return f"range {width} exceeds limit of {most}" if 0 < most < width else ""
+        max_range = self.profile.log_range
+        return f"range {width} exceeds limit of {max_range}" if 0 < max_range < width else ""
 
 
 def _tag(call: Any) -> str | None:

@@ -18,7 +18,7 @@ from keeper.common.errors import RemoteFault
 from keeper.devnet.flaky_rpc.profile import Profile
 from keeper.devnet.flaky_rpc.provider import Provider, serve
 
-_LOOK_S = 0.25
+_POLL_S = 0.25
 _SUBSCRIPTION = "0x1"
 
 
@@ -26,7 +26,7 @@ _SUBSCRIPTION = "0x1"
 async def serve_socket(provider: Provider) -> AsyncIterator[str]:
     """Serve a provider's websocket on loopback inside the context, and yield its address."""
     async with trio.open_nursery() as nursery:
-        handle = partial(_talk, provider)
+        handle = partial(_serve_connection, provider)
         listen = partial(trio_websocket.serve_websocket, handle, "127.0.0.1", 0, None)
         server = await nursery.start(listen)
         yield f"ws://127.0.0.1:{server.port}"
@@ -39,7 +39,7 @@ def provided(profile: Profile, chain: Rpc) -> AbstractAsyncContextManager[str]:
     return serve_socket(provider) if profile.drop_s else serve(provider)
 
 
-async def _talk(provider: Provider, request: trio_websocket.WebSocketRequest) -> None:
+async def _serve_connection(provider: Provider, request: trio_websocket.WebSocketRequest) -> None:
     connection = await request.accept()
     try:
         with trio.move_on_after(provider.profile.drop_s):
@@ -75,7 +75,7 @@ async def _push_heads(provider: Provider, connection: Any) -> None:
             number = known
         if number != known:
             known = number
-            told = {"subscription": _SUBSCRIPTION, "result": {"number": number}}
-            note = {"jsonrpc": "2.0", "method": "eth_subscription", "params": told}
+            parameters = {"subscription": _SUBSCRIPTION, "result": {"number": number}}
+            note = {"jsonrpc": "2.0", "method": "eth_subscription", "params": parameters}
             await connection.send_message(json.dumps(note))
-        await trio.sleep(_LOOK_S)
+        await trio.sleep(_POLL_S)

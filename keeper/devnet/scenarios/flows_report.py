@@ -104,63 +104,63 @@ Facts = Mapping[ChainId, ChainFacts]
 
 
 async def make_report(
-    floor: FlowActors, facts: Facts, stores: Sequence[StoreFacts], story: FlowStory
+    actors: FlowActors, facts: Facts, stores: Sequence[StoreFacts], record: FlowStory
 ) -> dict[str, Any]:
     """Return the report; `ok` holds only if every assertion does."""
     best = max(stores, key=lambda store: len(store.views))
-    flows = (*story.committed, story.grief, story.pair)
+    flows = (*record.committed, record.grief, record.pair)
     liquidated = {log.topics[2] for chain in facts.values() for _, (log, *_) in _tasks(chain)}
     escrowed = {
-        str(chain): await floor.held(chain, floor.contract(chain, "Escrow")) for chain in facts
+        str(chain): await actors.held(chain, actors.contract(chain, "Escrow")) for chain in facts
     }
     report: dict[str, Any] = {
         "ok": False,
         "chains": len(facts),
         "keepers": len(stores),
-        "routes": [_route(run, story) for run in story.committed],
+        "routes": [_route(run, record) for run in record.committed],
         "outcomes": {flow.why: _outcomes(facts, flow) for flow in flows},
         "conflicting_outcomes": _conflicts(stores, flows),
         "delivered": {
-            "planned": sum(run.route.delivered for run in story.committed if run.route),
-            "paid": _paid_to(facts, story.owner),
+            "planned": sum(run.route.delivered for run in record.committed if run.route),
+            "paid": _paid_to(facts, record.owner),
         },
-        "deposit_paid_to_who_had_locked": _compensated(facts, story.grief),
-        "order": _order(facts, story.order),
-        "reduced": _reduced(facts, story),
-        "off_by": _off_by(floor, story),
+        "deposit_paid_to_who_had_locked": _compensated(facts, record.grief),
+        "order": _order(facts, record.order),
+        "reduced": _reduced(facts, record),
+        "off_by": _off_by(actors, record),
         "left_in_escrows": escrowed,
-        "conserved": conserved(floor.cluster, facts, best),
+        "conserved": conserved(actors.cluster, facts, best),
         "liquidated": sorted(
             name
             for name, account in (
-                *(("owner", story.owner), ("twin", story.twin)),
-                ("hedger", story.reduced.account),
+                *(("owner", record.owner), ("twin", record.twin)),
+                ("hedger", record.reduced.account),
             )
             if account in liquidated
         ),
         **{
             name: spread(values)
             for name, values in times(
-                floor, facts, best, [run.flow for run in (*story.committed, story.pair)]
+                actors, facts, best, [run.flow for run in (*record.committed, record.pair)]
             ).items()
         },
         "gas": _gas(facts),
     }
-    report["failed"] = _failed(report, story, facts)
+    report["failed"] = _failed(report, record, facts)
     report["ok"] = not report["failed"]
     return report
 
 
-def _failed(report: Mapping[str, Any], story: FlowStory, facts: Facts) -> list[str]:
+def _failed(report: Mapping[str, Any], record: FlowStory, facts: Facts) -> list[str]:
     """Return the assertions that do not hold."""
     routes = [route["makers"] for route in report["routes"]]
-    flows = (*story.committed, story.grief, story.pair)
+    flows = (*record.committed, record.grief, record.pair)
     wanted = {flow.why: flow.outcome for flow in flows}
     checks = {
         "the cheapest lane is taken": routes[0] == ["near"],
         "a lane without capacity is replaced by another": routes[1] == ["over", "on"],
         "a cursed lane is left for another": routes[2] == ["far"],
-        "a flow ran over three chains": len(report["outcomes"][story.committed[1].why]) == 3,
+        "a flow ran over three chains": len(report["outcomes"][record.committed[1].why]) == 3,
         "every chain with a leg knows the one outcome": all(
             found and set(found.values()) == {wanted[why]}
             for why, found in report["outcomes"].items()
@@ -172,14 +172,14 @@ def _failed(report: Mapping[str, Any], story: FlowStory, facts: Facts) -> list[s
         "no keeper holds two outcomes of a flow": report["conflicting_outcomes"] == 0,
         "what was planned arrived": report["delivered"]["planned"] == report["delivered"]["paid"],
         "who did not lock paid who had": report["deposit_paid_to_who_had_locked"]
-        == story.grief.flow.legs[0].deposit,
+        == record.grief.flow.legs[0].deposit,
         "the order was delivered once, by a keeper, who was paid": report["order"]
-        == {"delivered": 1, "paid": story.order.given, "to_a_keeper": True},
+        == {"delivered": 1, "paid": record.order.given, "to_a_keeper": True},
         "both sides of the pair were reduced as planned, and it stays hedged": report["reduced"]
         == {
             "venues": 2,
-            "closed": [size for _, size in story.reduced.plan.closes],
-            "left": [leg.size - _signed(leg, size) for leg, size in story.reduced.plan.closes],
+            "closed": [size for _, size in record.reduced.plan.closes],
+            "left": [leg.size - _signed(leg, size) for leg, size in record.reduced.plan.closes],
             "net": 0,
         },
         "everybody holds what the flows say": not report["off_by"],
@@ -195,18 +195,18 @@ def _tasks(facts: ChainFacts) -> list[tuple[bytes, list[ChainLog]]]:
     return list(executions(facts).items()) if facts.spec.contract("Awards") else []
 
 
-def _route(played: Played, story: FlowStory) -> dict[str, Any]:
-    assert played.route is not None
-    hops = played.route.hops
+def _route(flow_run: Played, record: FlowStory) -> dict[str, Any]:
+    assert flow_run.route is not None
+    hops = flow_run.route.hops
     return {
-        "why": played.why,
-        "makers": [story.names[maker] for maker in played.makers],
+        "why": flow_run.why,
+        "makers": [record.names[maker] for maker in flow_run.makers],
         "chains": [hops[0].edge.origin.chain, *(hop.edge.destination.chain for hop in hops)],
-        "sent": played.route.sent,
-        "delivered": played.route.delivered,
-        "bound": played.route.certificate.bound,
-        "left_out": [f"{name}: {why}" for name, why in played.route.left_out],
-        "health_ppm_before": played.health_ppm,
+        "sent": flow_run.route.sent,
+        "delivered": flow_run.route.delivered,
+        "bound": flow_run.route.certificate.bound,
+        "left_out": [f"{name}: {why}" for name, why in flow_run.route.left_out],
+        "health_ppm_before": flow_run.health_ppm,
     }
 
 
@@ -214,11 +214,11 @@ def _events(facts: ChainFacts, wanted: bytes, flow: bytes) -> list[ChainLog]:
     return [log for log in facts.events("Escrow", wanted) if log.topics[1] == flow]
 
 
-def _outcomes(facts: Facts, played: Played) -> dict[str, int]:
+def _outcomes(facts: Facts, flow_run: Played) -> dict[str, int]:
     """Return chain → its settled outcome, or -1 if it settled more than once."""
     found = {}
     for chain, one in facts.items():
-        logs = _events(one, SETTLED, played.flow.id)
+        logs = _events(one, SETTLED, flow_run.flow.id)
         if logs:
             found[str(chain)] = unsigned(logs[0].data, 0) if len(logs) == 1 else -1
     return found
@@ -226,14 +226,16 @@ def _outcomes(facts: Facts, played: Played) -> dict[str, int]:
 
 def _conflicts(stores: Sequence[StoreFacts], flows: Sequence[Played]) -> int:
     """Return how many flows have more than one outcome over all keepers' archives."""
-    said: dict[object, set[object]] = defaultdict(set)
+    decided: dict[object, set[object]] = defaultdict(set)
     for store in stores:
         for view in store.views:
             for decision in view.decisions:
                 if decision.kind == "FlowOutcome":
-                    said[decision.fields[0]].add(decision.fields[1:])
-    wrong = {flow for flow, outcomes in said.items() if len(outcomes) > 1}
-    wrong |= {flow.flow.id for flow in flows if said[flow.flow.id] != {(flow.outcome, flow.late)}}
+                    decided[decision.fields[0]].add(decision.fields[1:])
+    wrong = {flow for flow, outcomes in decided.items() if len(outcomes) > 1}
+    wrong |= {
+        flow.flow.id for flow in flows if decided[flow.flow.id] != {(flow.outcome, flow.late)}
+    }
     return len(wrong)
 
 
@@ -281,45 +283,45 @@ def _signed(leg: Leg, size: int) -> int:
     return size if leg.size > 0 else -size
 
 
-def _reduced(facts: Facts, story: FlowStory) -> dict[str, Any]:
+def _reduced(facts: Facts, record: FlowStory) -> dict[str, Any]:
     """Return what the pair's flow closed according to the escrows, and what remains open."""
-    logs = [log for chain in facts.values() for log in _events(chain, PAID, story.pair.flow.id)]
+    logs = [log for chain in facts.values() for log in _events(chain, PAID, record.pair.flow.id)]
     return {
-        "venues": len({leg.chain for leg in story.left}),
+        "venues": len({leg.chain for leg in record.left}),
         "closed": [unsigned(log.data, 2) for log in sorted(logs, key=lambda log: log.topics[2])],
-        "left": [leg.size for leg in story.left],
-        "net": sum(leg.size for leg in story.left),
+        "left": [leg.size for leg in record.left],
+        "net": sum(leg.size for leg in record.left),
     }
 
 
-def _off_by(floor: FlowActors, story: FlowStory) -> dict[str, int]:
+def _off_by(actors: FlowActors, record: FlowStory) -> dict[str, int]:
     """Return each balance that differs from what the flows imply, with the difference."""
-    due: dict[tuple[ChainId, bytes], int] = defaultdict(int, story.minted)
-    for run in story.committed:
+    due: dict[tuple[ChainId, bytes], int] = defaultdict(int, record.minted)
+    for run in record.committed:
         for leg in run.flow.legs:
             due[leg.chain, leg.payer] -= leg.amount
             due[leg.chain, leg.receiver[12:]] += leg.amount
-    hub = floor.cluster.spec.hub
-    owner = story.committed[0].flow.legs[0].payer
-    due[hub, owner] -= story.order.given
-    late, waited = story.grief.flow.legs
+    hub = actors.cluster.spec.hub
+    owner = record.committed[0].flow.legs[0].payer
+    due[hub, owner] -= record.order.given
+    late, waited = record.grief.flow.legs
     due[late.chain, late.payer] -= late.deposit
     due[late.chain, waited.payer] += late.deposit
     return {
-        f"{story.names[who]} on {chain}": held - due[chain, who]
-        for (chain, who), held in story.held.items()
-        if held != due[chain, who]
+        f"{record.names[address]} on {chain}": held - due[chain, address]
+        for (chain, address), held in record.held.items()
+        if held != due[chain, address]
     }
 
 
 def times(
-    floor: FlowActors, facts: Facts, store: StoreFacts, flows: Sequence[Flow]
+    actors: FlowActors, facts: Facts, store: StoreFacts, flows: Sequence[Flow]
 ) -> dict[str, list[float]]:
     """Return how long each committed flow took, by what is measured.
 
     Block times are whole seconds, so a figure of seconds may be off by one.
     """
-    spec = floor.cluster.spec
+    spec = actors.cluster.spec
     sealed = {
         decision.fields[0]: view
         for view in reversed(store.views)

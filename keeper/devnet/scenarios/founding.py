@@ -138,7 +138,7 @@ def _waiting_for(code: str) -> Callable[[Seen], bool]:
 async def prepared(folder: Path, cache: Path, hosts: Hosts) -> AsyncIterator[Founding]:
     """Run two chains without a network, and yield operators that have typed nothing yet."""
     async with run_chains(folder, cache, hosts.chains) as chains:
-        people = []
+        operators = []
         for at, machine in enumerate((*hosts.machines, Machine())):
             home = folder / ("founder" if at > MEMBERS else f"operator-{at}") / "home"
             home.parent.mkdir()
@@ -147,45 +147,45 @@ async def prepared(folder: Path, cache: Path, hosts: Hosts) -> AsyncIterator[Fou
             variables = chains.variables | {"HOST": machine.address}
             variables |= {"BOND": str(bond), "MORE": str(MEMBER_BOND - SMALL_BOND)}
             ports = free_port(), free_port()
-            people.append(
+            operators.append(
                 Operator(at, home, *ports, guard=chains.guard, machine=machine, variables=variables)
             )
         try:
-            yield Founding(people[-1], people[:-1], chains)
+            yield Founding(operators[-1], operators[:-1], chains)
         finally:
             with trio.CancelScope(shield=True):
-                await _each(people, Operator.stop)
+                await _each(operators, Operator.stop)
 
 
 async def run(
     folder: Path, cache: Path, announce: Announce, hosts: Hosts | None = None
 ) -> dict[str, Any]:
     """Play the scenario and return its report."""
-    async with prepared(folder, cache, hosts or Hosts()) as story:
+    async with prepared(folder, cache, hosts or Hosts()) as scenario:
         announce("the founder writes the plan and deploys it")
-        cluster = await story.deploy()
+        cluster = await scenario.deploy()
         report: dict[str, Any] = {}
         async with publishing_prices(cluster) as (feeds, _):
-            report["founding_commands"] = await story.found(cluster, announce)
-            *members, fifth = story.operators
+            report["founding_commands"] = await scenario.found(cluster, announce)
+            *members, fifth = scenario.operators
             announce("a fifth keeper joins with a bond that is too small for a seat")
-            await story.prepare(fifth)
+            await scenario.prepare(fifth)
             with (fifth.home / "keeper.toml").open("a") as file:
                 file.write(OUTBID)
             await fifth.launch(JOIN)
             price = feeds.prices[MARKET]
-            bold = [
+            leveraged = [
                 make_trader(cluster, at, 3_000 * USD, 7_000_000, price) for at in range(TRADERS)
             ]
-            traders = TraderActions(cluster, bold)
+            traders = TraderActions(cluster, leveraged)
             await take_positions(cluster, traders, traders, Options(traders=TRADERS), announce)
             await cluster.wait("the fifth bond", _waiting_for("seat_price"), 60, [fifth])
-            await story.check(fifth)
+            await scenario.check(fifth)
             announce(f"{MARKET} falls by 12 %")
             await feeds.move(MARKET, -120_000)
             report |= await _earnings(members, fifth, announce)
             report |= await _handover(cluster, members, fifth, announce)
-        report["dial_back"] = {str(at): grade for at, grade in sorted(story.dial_backs.items())}
+        report["dial_back"] = {str(at): grade for at, grade in sorted(scenario.dial_backs.items())}
     wanted = {
         "founding took at most 14 commands": report["founding_commands"] <= 14,
         "the keeper without a seat executed an award": report["unseated_awards"] > 0,

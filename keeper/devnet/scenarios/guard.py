@@ -147,23 +147,23 @@ async def deploy_stage(anvil: Anvil, domain: int, cache: Path, debt: int = DEBT)
         dex = await deploy_uniswap(harness, weth.address, cache)
         await dex.add_pool((usdc, weth), (20_000_000 * USD, 10_000 * ETHER))
         cctp = await harness.own("DevCctp", domain, usdc.address, harness.people[ATTESTER])
-        people = [*OTHERS, *([(GUARDED, debt), (TWIN, debt)] if domain == 0 else [])]
-        for who, owed in people:
-            user = harness.people[who]
+        borrowers = [*OTHERS, *([(GUARDED, debt), (TWIN, debt)] if domain == 0 else [])]
+        for borrower, owed in borrowers:
+            user = harness.people[borrower]
             await aave.borrow(user, weth, 10 * ETHER, usdc, owed * USD)
     return GuardStage(domain, harness, aave, dex, weth, usdc, feed, cctp)
 
 
-async def _join(towns: Sequence[GuardStage]) -> None:
+async def _join(stages: Sequence[GuardStage]) -> None:
     """Register the CCTP contracts with each other."""
-    for stage in towns:
-        for other in towns:
+    for stage in stages:
+        for other in stages:
             if other is not stage:
                 there = other.cctp.raw.rjust(32, b"\0")
                 await stage.cctp.tx("addRemoteTokenMessenger", other.domain, there)
 
 
-def _bridge(towns: Sequence[GuardStage], port: int) -> str:
+def _bridge(stages: Sequence[GuardStage], port: int) -> str:
     ends = "".join(
         f"""
 [bridges.usdc.chains.{stage.anvil.chain}]
@@ -172,7 +172,7 @@ messenger = "{stage.cctp.address}"
 transmitter = "{stage.cctp.address}"
 token = "{stage.usdc.address}"
 """
-        for stage in towns
+        for stage in stages
     )
     return f"""
 [bridges.usdc]
@@ -195,8 +195,8 @@ async def command(home: Path, *words: str) -> str:
         capture_stdout=True, capture_stderr=True,
     )  # fmt: skip
     if done.returncode != 0:
-        said = (done.stderr or b"").decode().strip()
-        raise LocalError(f"keeper {' '.join(words[:2])}: {said}", where=str(home))
+        stderr = (done.stderr or b"").decode().strip()
+        raise LocalError(f"keeper {' '.join(words[:2])}: {stderr}", where=str(home))
     return (done.stdout or b"").decode()
 
 
@@ -219,34 +219,34 @@ async def _order(home: Path, stage: GuardStage) -> None:
 @asynccontextmanager
 async def _keeper(
     folder: Path,
-    towns: Sequence[GuardStage],
+    stages: Sequence[GuardStage],
     urls: Sequence[str],
     port: int,
     guard: Any,
     script: Script,
 ) -> AsyncIterator[tuple[KeeperProcess, Keys]]:
     """Run one standalone keeper, with its funds on the second chain."""
-    home, (here, there) = folder / "keeper-0", towns
+    home, (here, there) = folder / "keeper-0", stages
     password = folder / "password"
     password.write_text(PASSWORD + "\n")
     password.chmod(0o600)
     one = KeeperProcess(0, home, free_port(), 0, guard=guard)
     made = home_folder.make(
         home, None,
-        {stage.anvil.chain: (url,) for stage, url in zip(towns, urls, strict=True)}, PASSWORD,
+        {stage.anvil.chain: (url,) for stage, url in zip(stages, urls, strict=True)}, PASSWORD,
         mode="live", p2p_port=None, http_port=one.http_port, password_file=password, work=QUICK,
     )  # fmt: skip
     with (home / "keeper.toml").open("a") as file:
-        file.write("".join(stage.sections() for stage in towns) + _bridge(towns, port))
+        file.write("".join(stage.sections() for stage in stages) + _bridge(stages, port))
     account, keeper_account = (
         to_checksum_address(role_address(made.operator, lane))
         for lane in (SenderRole.URGENT, SenderRole.SETTLEMENT)
     )
-    for stage in towns:
-        for who in (account, keeper_account):
-            await stage.anvil.rpc.call("anvil_setBalance", [who, hex(COIN_WEI)])
+    for stage in stages:
+        for borrower in (account, keeper_account):
+            await stage.anvil.rpc.call("anvil_setBalance", [borrower, hex(COIN_WEI)])
     await there.usdc.tx("mint", keeper_account, script.funds * USD)
-    for stage in towns:
+    for stage in stages:
         await command(home, "venue", "deploy-helper", "--chain", str(stage.anvil.chain))
     add = "guard", "add", here.harness.people[GUARDED], "--venue", "aave0"
     if script.is_replay:
@@ -296,26 +296,26 @@ async def run(
         announce(
             "deploying Aave v3 and Uniswap v3 on both (compiled the first time: half a minute)"
         )
-        towns = [
+        stages = [
             await deploy_stage(anvil, at, cache / "npm", script.debt)
             for at, anvil in enumerate(anvils)
         ]
-        await _join(towns)
+        await _join(stages)
         urls = [anvil.url for anvil in anvils]
         for at, sky in enumerate(weather):
             urls[at] = await stack.enter_async_context(provided(sky, anvils[at].rpc))
         issuer = CctpAttester(
-            anvils[0].key(ATTESTER), {stage.domain: stage.cctp for stage in towns}
+            anvils[0].key(ATTESTER), {stage.domain: stage.cctp for stage in stages}
         )
         async with trio.open_nursery() as nursery:
             port = free_port()
             nursery.start_soon(issuer.run, port)
             announce("setting up a standalone keeper, and adding an account to its guard")
-            async with _keeper(folder, towns, urls, port, guard, script) as (one, keys):
-                report = await _play(towns, one, keys, announce, script)
+            async with _keeper(folder, stages, urls, port, guard, script) as (one, keys):
+                report = await _play(stages, one, keys, announce, script)
                 if script.is_replay:
                     announce("the owner withdraws the guard's remaining USDC")
-                    report |= await _withdraw(towns, one.home, keys, report["failed"])
+                    report |= await _withdraw(stages, one.home, keys, report["failed"])
                 if keep is not None:
                     announce(f"dashboard: http://127.0.0.1:{one.http_port}/ home: {one.home}")
                     await keep(report)
@@ -324,7 +324,7 @@ async def run(
 
 
 async def _play(
-    towns: Sequence[GuardStage], one: KeeperProcess, keys: Keys, announce: Announce, script: Script
+    stages: Sequence[GuardStage], one: KeeperProcess, keys: Keys, announce: Announce, script: Script
 ) -> dict[str, Any]:
     await _ready(one)
     lowest_health = 100 * ETHER
@@ -332,10 +332,10 @@ async def _play(
         announce(f"ether is at {dollars} dollars")
         end = trio.current_time() + patient(REPLAY_PAUSE_S)
         async with trio.open_nursery() as nursery:
-            for stage in towns:
+            for stage in stages:
                 nursery.start_soon(stage.price, dollars)
         # The health factor is read before the pause, in which the guard answers this price.
-        health = await towns[0].aave.health(towns[0].harness.people[GUARDED])
+        health = await stages[0].aave.health(stages[0].harness.people[GUARDED])
         lowest_health = min(lowest_health, health)
         # A replay's pause includes the time that the prices took.
         await trio.sleep_until(end if script.is_replay else trio.current_time() + patient(PAUSE_S))
@@ -344,16 +344,16 @@ async def _play(
     status = await one.status() or {}
     predicted = sum(row.get("predicted_uusd", 0) for row in status.get("desks", ()))
     announce("reading the chains")
-    return await _report(towns, keys, predicted, script, lowest_health)
+    return await _report(stages, keys, predicted, script, lowest_health)
 
 
 async def _withdraw(
-    towns: Sequence[GuardStage], home: Path, keys: Keys, failed: list[str]
+    stages: Sequence[GuardStage], home: Path, keys: Keys, failed: list[str]
 ) -> dict[str, Any]:
     """Withdraw the guard's USDC on both chains, and return the report's entries for that."""
 
     async def held(account: str) -> int:
-        return sum([await stage.usdc.call("balanceOf", account) for stage in towns])
+        return sum([await stage.usdc.call("balanceOf", account) for stage in stages])
 
     guard = to_checksum_address(role_address(keys.operator, SenderRole.SETTLEMENT))
     left = await held(guard)
@@ -369,8 +369,8 @@ async def _withdraw(
 async def _ready(one: KeeperProcess) -> None:
     with trio.move_on_after(patient(READY_S)):
         while True:
-            said = await one.ready()
-            if said is not None and said["ready"]:
+            readiness = await one.ready()
+            if readiness is not None and readiness["ready"]:
                 return
             await trio.sleep(0.2)
     raise LocalError(f"the keeper is not ready: {await one.ready()}", where=str(one.home))
@@ -388,20 +388,22 @@ async def _time(stage: GuardStage, log: dict[str, Any]) -> int:
 
 
 async def _report(
-    towns: Sequence[GuardStage], keys: Keys, predicted: int, script: Script, lowest_health: int
+    stages: Sequence[GuardStage], keys: Keys, predicted: int, script: Script, lowest_health: int
 ) -> dict[str, Any]:
     """Return what the chains show."""
-    here = towns[0]
+    here = stages[0]
     guarded = here.harness.people[GUARDED].lower()
     closed, earned = list[tuple[int, str]](), 0
-    for stage in towns:
+    for stage in stages:
         logs = await _logs(stage.aave.pool, LIQUIDATION_CALL)
         closed += [(stage.domain, "0x" + log["topics"][3][-40:]) for log in logs]
         earned += await _earned(stage, to_checksum_address(keys.address), script.steps[-1])
-    lost = {who for who in closed if who == (0, guarded)}
-    left = [await _time(stage, log) for stage in towns for log in await _logs(stage.cctp, SENT)]
-    came = [await _time(stage, log) for stage in towns for log in await _logs(stage.cctp, RECEIVED)]
-    took = [after - before for before, after in zip(sorted(left), sorted(came), strict=False)]
+    lost = {borrower for borrower in closed if borrower == (0, guarded)}
+    left = [await _time(stage, log) for stage in stages for log in await _logs(stage.cctp, SENT)]
+    arrived = [
+        await _time(stage, log) for stage in stages for log in await _logs(stage.cctp, RECEIVED)
+    ]
+    took = [after - before for before, after in zip(sorted(left), sorted(arrived), strict=False)]
     health = await here.aave.health(here.harness.people[GUARDED])
     value = {
         "guarded_saved": int(not lost and health > ETHER),
@@ -410,13 +412,13 @@ async def _report(
         "unguarded_liquidated": len(set(closed) - lost),
         "profit_predicted": round(predicted / PPM, 2),
         "profit_realised": round(earned / PPM, 2),
-        "transfers": len(came),
+        "transfers": len(arrived),
         "latency": max(took, default=0),
         "unwound": len(await _unwound(here)),
     }
     failed = [
-        said
-        for said, holds in (
+        assertion
+        for assertion, holds in (
             ("the guarded account is saved", value["guarded_saved"] == 1),
             (
                 "its twin without a guard is liquidated",

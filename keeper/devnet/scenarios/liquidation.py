@@ -18,7 +18,7 @@ from keeper.common.units import PPM, symbol
 from keeper.devnet.cluster import Cluster, patient
 from keeper.devnet.feeds import Feeds, publishing_prices
 from keeper.devnet.results import read_chains, read_events, read_store
-from keeper.devnet.scenarios.report import RunStory, make_report, unhealthy
+from keeper.devnet.scenarios.report import RunRecord, make_report, unhealthy
 from keeper.devnet.traders import Trader, TraderActions, make_traders
 
 MARKET = "ETH-USD"
@@ -51,7 +51,7 @@ class Options:
     final_s: int = 0
     """Extra finality delay. A task waits for finality several times."""
 
-    def patience(self, seconds: float) -> float:
+    def timeout_s(self, seconds: float) -> float:
         """Return a timeout for 60 traders, scaled to this run's traders and finality."""
         return (seconds + 10 * self.final_s) * max(1.0, self.traders / 60)
 
@@ -76,15 +76,15 @@ async def _play(
 async def take_positions(
     cluster: Cluster,
     actions: TraderActions,
-    everybody: TraderActions,
+    all_traders: TraderActions,
     options: Options,
     announce: Announce,
 ) -> None:
-    """Make the deposits of `everybody`, then open the positions of `actions` with credit."""
+    """Make the deposits of `all_traders`, then open the positions of `actions` with credit."""
     announce(f"views are sealed; {options.traders} traders deposit and ask for credit")
     if len(actions.traders) <= AT_ONCE:
-        await everybody.fund()
-        await everybody.deposit_and_ask()
+        await all_traders.fund()
+        await all_traders.deposit_and_ask()
         await _open_with_credit(cluster, actions, options, announce)
         return
     depositing, opening = trio.Lock(), trio.Lock()
@@ -110,12 +110,12 @@ async def _open_with_credit(
     await until(
         f"{len(actions.traders)} certified credits",
         lambda: _credited(actions),
-        options.patience(60),
+        options.timeout_s(60),
     )
     announce("credit is certified and applied; positions are opened")
     last = await actions.open()
     await cluster.wait(
-        "a cut with all positions", cut_passed(actions.venue.id, last), options.patience(60)
+        "a cut with all positions", cut_passed(actions.venue.id, last), options.timeout_s(60)
     )
 
 
@@ -123,16 +123,16 @@ async def fall_and_clear(
     cluster: Cluster, actions: TraderActions, feeds: Feeds, options: Options, announce: Announce
 ) -> dict[str, Any]:
     """Move the price, wait for the liquidations, let some traders withdraw, and report."""
-    story = await _shock(cluster, feeds, options, announce)
-    story = await _settle_down(cluster, options, story, announce)
-    leaving = _leaving(actions.traders, story, options)
+    record = await _shock(cluster, feeds, options, announce)
+    record = await _settle_down(cluster, options, record, announce)
+    leaving = _leaving(actions.traders, record, options)
     announce(f"{len(leaving)} traders {'close and ' if options.close else ''}withdraw")
-    story = await _leave(cluster, actions, leaving, story, options, announce)
-    await quiet(cluster, "everything cleared", options.patience(60))
+    record = await _leave(cluster, actions, leaving, record, options, announce)
+    await quiet(cluster, "everything cleared", options.timeout_s(60))
     announce("reading chains and stores")
     facts = await read_chains(cluster)
     stores = [await read_store(keeper) for keeper in cluster.keepers]
-    return make_report(cluster, facts, stores, story)
+    return make_report(cluster, facts, stores, record)
 
 
 def all_sealed(seen: Seen) -> bool:
@@ -171,13 +171,13 @@ async def until(what: str, holds: Callable[[], Any], seconds: float) -> None:
     raise LocalError(f"{what} did not happen in {seconds:g} s")
 
 
-async def _shock(cluster: Cluster, feeds: Feeds, options: Options, announce: Announce) -> RunStory:
+async def _shock(cluster: Cluster, feeds: Feeds, options: Options, announce: Announce) -> RunRecord:
     """Move the price and return the expected results.
 
     The accounts are read first, because keepers start to liquidate them as soon as the price moves.
     """
     if not (options.prices or options.shock_ppm):
-        return RunStory(0, frozenset(), 0, (0, 0))
+        return RunRecord(0, frozenset(), 0, (0, 0))
     facts = {
         chain: await read_events(anvil.rpc, cluster.spec.chain(chain))
         for chain, anvil in cluster.chains.items()
@@ -191,14 +191,14 @@ async def _shock(cluster: Cluster, feeds: Feeds, options: Options, announce: Ann
         await feeds.move(MARKET, options.shock_ppm)
     block = await cluster.hub.rpc.call("eth_getBlockByNumber", ["latest", False])
     prices = {symbol(name): price for name, price in feeds.prices.items()}
-    sick = unhealthy(cluster, facts, prices)
-    announce(f"{len(sick)} accounts are below maintenance")
-    return RunStory(int(block["timestamp"], 16), sick, 0, (0, 0))
+    unhealthy_accounts = unhealthy(cluster, facts, prices)
+    announce(f"{len(unhealthy_accounts)} accounts are below maintenance")
+    return RunRecord(int(block["timestamp"], 16), unhealthy_accounts, 0, (0, 0))
 
 
 async def _settle_down(
-    cluster: Cluster, options: Options, story: RunStory, announce: Announce
-) -> RunStory:
+    cluster: Cluster, options: Options, record: RunRecord, announce: Announce
+) -> RunRecord:
     """Kill and restart a keeper in the middle of the work; wait until everything is done."""
     if options.kill:
         victim = cluster.keepers[-1]
@@ -209,37 +209,37 @@ async def _settle_down(
             await victim.process.wait()
         await trio.sleep(2.0)
         await victim.start()
-        story = replace(story, restarts=story.restarts + 1)
+        record = replace(record, restarts=record.restarts + 1)
         announce(f"keeper {victim.index} restarts; the others continued")
     # an account with credit may still gain, so bad debt is shared only when the credit expires
-    await quiet(cluster, "liquidations and claims", options.patience(180))
-    return story
+    await quiet(cluster, "liquidations and claims", options.timeout_s(180))
+    return record
 
 
 async def quiet(cluster: Cluster, what: str, seconds: float) -> None:
     """Wait until no keeper has anything open for a while."""
-    calm = 0
+    idle_polls = 0
 
     def idle(seen: Seen) -> bool:
-        nonlocal calm
+        nonlocal idle_polls
         busy = any(
             value.get(name, 1)
             for value in seen.values()
             for name in ("unhealthy", "tasks", "awards", "outstanding", "unsettled")
         )
-        calm = 0 if busy else calm + 1
-        return calm >= QUIET_POLLS
+        idle_polls = 0 if busy else idle_polls + 1
+        return idle_polls >= QUIET_POLLS
 
     await cluster.wait(what, idle, seconds)
 
 
-def _leaving(traders: Sequence[Trader], story: RunStory, options: Options) -> list[Trader]:
+def _leaving(traders: Sequence[Trader], record: RunRecord, options: Options) -> list[Trader]:
     """Return a few unaffected traders. If they keep their positions, only shorts qualify."""
-    well = [
-        trader for trader in traders if trader.account not in story.liquidatable and trader.on_hub
+    healthy = [
+        trader for trader in traders if trader.account not in record.liquidatable and trader.on_hub
     ]
-    shorts = [trader for trader in well if trader.size < 0][: LEAVING // 2]
-    longs = [trader for trader in well if trader.size > 0][: LEAVING - len(shorts)]
+    shorts = [trader for trader in healthy if trader.size < 0][: LEAVING // 2]
+    longs = [trader for trader in healthy if trader.size > 0][: LEAVING - len(shorts)]
     return shorts + longs if options.close else shorts
 
 
@@ -247,10 +247,10 @@ async def _leave(
     cluster: Cluster,
     actions: TraderActions,
     leaving: list[Trader],
-    story: RunStory,
+    record: RunRecord,
     options: Options,
     announce: Announce,
-) -> RunStory:
+) -> RunRecord:
     """Close positions, wait for settlement, then withdraw part of each deposit."""
     before = await actions.tokens_of(leaving)
     if options.close:
@@ -267,4 +267,4 @@ async def _leave(
 
     await until("certified withdrawals", paid, 120)
     got = sum(await actions.tokens_of(leaving)) - sum(before)
-    return replace(story, withdrawn=(asked, got))
+    return replace(record, withdrawn=(asked, got))

@@ -206,15 +206,15 @@ async def run(cluster: Cluster, announce: Announce) -> dict[str, Any]:
     """
     if len(cluster.keepers) < MIN_KEEPERS:
         raise ConfigError(f"this scenario needs at least {MIN_KEEPERS} keepers", where="--keepers")
-    story = OrdersScenario(cluster, announce)
+    scenario = OrdersScenario(cluster, announce)
     urls = {str(chain): anvil.url for chain, anvil in cluster.chains.items()}
     try:
         async with publishing_prices(cluster):
             await cluster.wait("a sealed view", all_sealed, 60)
             announce("a keeper joins with a custom policy; fillers and users get funds")
             async with trio.open_nursery() as nursery:
-                nursery.start_soon(story.join)
-                for client in (story.user, story.trader):
+                nursery.start_soon(scenario.join)
+                for client in (scenario.user, scenario.trader):
                     owner = bytes.fromhex(client.address[2:])
                     await playground.faucet(
                         cluster.contracts, urls, owner, playground.FAUCET_TOKENS
@@ -224,17 +224,17 @@ async def run(cluster: Cluster, announce: Announce) -> dict[str, Any]:
                 "a trader holds a position, protects it and withdraws; a user orders a delivery"
             )
             async with trio.open_nursery() as nursery:
-                nursery.start_soon(_blocking, story.trade)
-                won = await story.until_custom_wins(kill=False)
+                nursery.start_soon(_blocking, scenario.trade)
+                won = await scenario.until_custom_wins(kill=False)
             announce("the custom keeper takes its seat")  # a committee change would excuse a winner
             await cluster.wait(
                 "the next committee",
                 lambda seen: all(one.get("members") == len(seen) for one in seen.values()),
                 180,
-                [*cluster.keepers, story.custom],
+                [*cluster.keepers, scenario.custom],
             )
-            missed = await story.until_custom_wins(kill=True)
-            return await story.report(won, missed)
+            missed = await scenario.until_custom_wins(kill=True)
+            return await scenario.report(won, missed)
     finally:
         with trio.CancelScope(shield=True):
-            await story.custom.stop()
+            await scenario.custom.stop()

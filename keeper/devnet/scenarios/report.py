@@ -36,7 +36,7 @@ UNEXPLAINED = "the chain shows no cause"
 
 
 @dataclass(frozen=True, slots=True)
-class RunStory:
+class RunRecord:
     """What the scenario did, to be compared with what the chains show.
 
     Args:
@@ -64,10 +64,10 @@ def unhealthy(
         dict.fromkeys(tables, AGES_S),
     )
     engine = Engine(marks)
-    apart = system_accounts(cluster.spec)
+    system = system_accounts(cluster.spec)
     found = set()
     for account, legs in accounts(cluster.spec, tables).items():
-        if account in apart:
+        if account in system:
             continue
         try:
             if not engine.margin(engine.rows(legs)).healthy:
@@ -81,7 +81,7 @@ def make_report(
     cluster: Cluster,
     facts: Mapping[ChainId, ChainFacts],
     stores: Sequence[StoreFacts],
-    story: RunStory,
+    record: RunRecord,
 ) -> dict[str, Any]:
     """Return the report; `ok` holds only if every assertion does."""
     best = max(stores, key=lambda store: len(store.views))
@@ -96,28 +96,28 @@ def make_report(
         "seals_verified": {
             str(chain): len(_with_seal(one)) for chain, one in sorted(facts.items())
         },
-        "liquidatable": len(story.liquidatable),
-        "liquidated": len(executed & story.liquidatable),
-        "healthy_touched": len(executed - story.liquidatable),
-        "claims_paid": _claims_paid(cluster, facts, best, story.liquidatable & executed),
+        "liquidatable": len(record.liquidatable),
+        "liquidated": len(executed & record.liquidatable),
+        "healthy_touched": len(executed - record.liquidatable),
+        "claims_paid": _claims_paid(cluster, facts, best, record.liquidatable & executed),
         "conserved": conserved(cluster, facts, best),
         "double_executions": sum(len(logs) > 1 for logs in done.values()),
-        "keeper_restarts": story.restarts,
+        "keeper_restarts": record.restarts,
         "tick_to_final_ms": spread(_tick_to_final(cluster, stores)),
-        "shock_to_award_s": spread(_shock_to_award(best.views, story)),
-        "shock_to_claim_s": spread(_shock_to_claim(facts, best.views, story)),
+        "shock_to_award_s": spread(_shock_to_award(best.views, record)),
+        "shock_to_claim_s": spread(_shock_to_claim(facts, best.views, record)),
         "gas": _gas(facts, venue),
         "transactions_per_task": _per_task(venue, len(done)),
         "extra_transactions": extra_transactions(venue),
         "tasks_executed": len(done),
-        "withdrawn_uusd": {"asked": story.withdrawn[0], "got": story.withdrawn[1]},
+        "withdrawn_uusd": {"asked": record.withdrawn[0], "got": record.withdrawn[1]},
     }
-    report["failed"] = _failed(report, story)
+    report["failed"] = _failed(report, record)
     report["ok"] = not report["failed"]
     return report
 
 
-def _failed(report: Mapping[str, Any], story: RunStory) -> list[str]:
+def _failed(report: Mapping[str, Any], record: RunRecord) -> list[str]:
     """Return the assertions that do not hold."""
     checks = {
         "healthy_touched is 0": report["healthy_touched"] == 0,
@@ -130,7 +130,7 @@ def _failed(report: Mapping[str, Any], story: RunStory) -> list[str]:
         "withdrawals were paid": report["withdrawn_uusd"]["got"]
         == report["withdrawn_uusd"]["asked"],
     }
-    if story.shock_s:
+    if record.shock_s:
         checks["the shock made somebody liquidatable"] = report["liquidatable"] > 0
     else:
         checks["nothing was liquidated"] = report["tasks_executed"] == 0
@@ -198,29 +198,31 @@ def _first_time(views: Sequence[Archived], kind: str) -> dict[bytes, float]:
     }
 
 
-def _shock_to_award(views: Sequence[Archived], story: RunStory) -> list[float]:
-    if not story.shock_s:
+def _shock_to_award(views: Sequence[Archived], record: RunRecord) -> list[float]:
+    if not record.shock_s:
         return []
-    return [at - story.shock_s for at in _first_time(views, "Award").values() if at > story.shock_s]
+    return [
+        at - record.shock_s for at in _first_time(views, "Award").values() if at > record.shock_s
+    ]
 
 
 def _shock_to_claim(
-    facts: Mapping[ChainId, ChainFacts], views: Sequence[Archived], story: RunStory
+    facts: Mapping[ChainId, ChainFacts], views: Sequence[Archived], record: RunRecord
 ) -> list[float]:
     """Return seconds from the shock to the block in which a liquidated account has paid."""
-    if not story.shock_s:
+    if not record.shock_s:
         return []
     payers = {
         decision.leaf
         for view in views
         for decision in view.decisions
-        if decision.kind == "Transfer" and decision.fields[0] in story.liquidatable
+        if decision.kind == "Transfer" and decision.fields[0] in record.liquidatable
     }
     return [
-        float(chain.times[log.block] - story.shock_s)
+        float(chain.times[log.block] - record.shock_s)
         for chain in facts.values()
         for log in chain.events("Vault", LEAF_USED)
-        if log.topics[1] in payers and chain.times[log.block] >= story.shock_s
+        if log.topics[1] in payers and chain.times[log.block] >= record.shock_s
     ]
 
 

@@ -11,7 +11,7 @@ from keeper.chain.index.watcher import Watcher
 from keeper.common.hashing import keccak
 from keeper.common.units import ChainId
 from keeper.contracts import encode_call
-from keeper.contracts.calls import BY_VOTES, bring, bring_by_votes
+from keeper.contracts.calls import BY_VOTES, decision_call, decision_call_by_votes
 from keeper.contracts.port import Call
 from keeper.contracts.records.committee import revoked
 from keeper.settings.network import SECONDS, NetworkSpec
@@ -32,8 +32,8 @@ def call_of(network: NetworkSpec, decision: Decision, view: SealedView) -> Call:
     """Return the call that submits a decision with a view's seal or votes."""
     certified = view.certify(decision.leaf)
     if view.votes is not None and needs_votes(network, decision):
-        return bring_by_votes(decision, view.votes, certified.proof)
-    return bring(decision, certified.seal, certified.proof)
+        return decision_call_by_votes(decision, view.votes, certified.proof)
+    return decision_call(decision, certified.seal, certified.proof)
 
 
 def named(task: bytes, view: SealedView) -> bytes:

@@ -27,7 +27,7 @@ from keeper.common.units import ChainId
 from keeper.contracts import encode_call
 from keeper.contracts.port import Call as Sending
 from keeper.contracts.records.events import unsigned
-from keeper.contracts.records.perps import FILLED, ORDERED, lines
+from keeper.contracts.records.perps import FILLED, ORDERED, order_queues
 from keeper.flows.fill_fee import fill_fee
 from keeper.settings.network import ChainSpec, NetworkSpec
 from keeper.transactions.executor import Executor
@@ -81,7 +81,7 @@ class _Venue:
             return False
         if now >= self.again:
             self.fee = await fill_fee(self.watcher.chain, self.address)
-            self.lines = waiting(lines(self.spec, newest.table))
+            self.lines = waiting(order_queues(self.spec, newest.table))
             self.until = newest.number
             self.again = now + READ_AGAIN_S
         if self.fee is None or head.number <= self.until:

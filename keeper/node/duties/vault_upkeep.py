@@ -26,8 +26,8 @@ from keeper.contracts import encode_call
 from keeper.contracts.port import Call
 from keeper.contracts.records.vault import (
     balances,
+    finishable_leaves,
     handing_over,
-    ripe_leaves,
     vaults,
     withdraw_requests,
 )
@@ -116,7 +116,7 @@ class VaultUpkeep:
                 continue
             records, now = newest.table, self._network.clock(newest.number, newest.timestamp)
             for vault in vaults(spec, records):
-                for leaf in ripe_leaves(records, vault.vault, now):
+                for leaf in finishable_leaves(records, vault.vault, now):
                     if leaf in ours:
                         yield UpkeepCall(spec.id, vault.vault, "finish", (leaf,)), False
             for chain in handing_over(spec, records, now):

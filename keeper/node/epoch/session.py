@@ -339,7 +339,7 @@ class Session:
                         self._on_effect(Noted(view, "state missing", detail=why))
                         log.warning("state_missing", view=view, why=why)
                 await rest(JOURNAL_S)
-                if self._journal.holds:
+                if self._journal.has_pending:
                     await trio.to_thread.run_sync(self._journal.flush)
         finally:
             self._journal.flush()

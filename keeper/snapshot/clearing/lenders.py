@@ -74,10 +74,11 @@ class Lenders:
         before = ledger.houses.get(spec.id, PoolShares())
         has_bad_debt = 0 <= value.high < BAD_DEBT_DIVISOR * (value.high - value.low)
         shares = replace(
-            before, doubted=(before.doubted or self._final_time) if has_bad_debt else 0
+            before,
+            bad_debt_since=(before.bad_debt_since or self._final_time) if has_bad_debt else 0,
         )
         ledger = _with_shares(ledger, spec, shares)
-        must_wait = has_bad_debt and self._final_time < shares.doubted + BAD_DEBT_WAIT_S
+        must_wait = has_bad_debt and self._final_time < shares.bad_debt_since + BAD_DEBT_WAIT_S
         if must_wait or stopped(self.context, RestrictedAction.WITHDRAW, spec.id):
             return ledger, value
         debts = Counter[bytes]()
@@ -104,7 +105,7 @@ class Lenders:
                 shares, value = _apply_request(shares, value, request)
         answered = due[-1].at + 1 if due else shares.answered
         shares = replace(shares, answered=answered, committed=tuple(committed))
-        shares, paid = shares.paid(value.low, value.low - needed, small_first=two_steps)
+        shares, paid = shares.pay_queue(value.low, value.low - needed, small_first=two_steps)
         debts.subtract(paid)
         ledger = self._book_debts(spec, _with_shares(ledger, spec, shares), debts)
         return ledger, value.plus(-sum(paid.values()))
@@ -190,8 +191,8 @@ def _apply_request(
 ) -> tuple[PoolShares, PoolValue]:
     """Return the shares and the pool's value after one request."""
     if request.part:
-        return shares.asked(request.account, request.part), value
-    return shares.joined(request.account, request.lend, value.high), value.plus(request.lend)
+        return shares.with_withdrawal(request.account, request.part), value
+    return shares.with_deposit(request.account, request.lend, value.high), value.plus(request.lend)
 
 
 def _with_shares(ledger: LossLedger, spec: ChainSpec, shares: PoolShares) -> LossLedger:

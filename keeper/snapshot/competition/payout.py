@@ -18,7 +18,7 @@ from keeper.common.codec import Codec, Later, Spread, Wide
 from keeper.common.round_robin import turn_of
 from keeper.common.units import PPM, ChainId
 from keeper.contracts.leaves import TRANSFER
-from keeper.contracts.records.awards import absences, executions
+from keeper.contracts.records.awards import executions, no_shows
 from keeper.contracts.records.positions import SystemAccount, system_account
 from keeper.contracts.records.vault import balances
 from keeper.snapshot import clock
@@ -154,7 +154,7 @@ def _add_executions(
                 after[execution.keeper] = replace(
                     record, executed=record.executed + 1, gas=record.gas + refund
                 )
-        for absent in absences(spec, records):
+        for absent in no_shows(spec, records):
             record = after.get(absent.keeper, _EMPTY_RECORD)
             after[absent.keeper] = replace(record, missed=record.missed + 1)
     return after

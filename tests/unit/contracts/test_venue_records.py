@@ -95,7 +95,7 @@ def test_task_outcomes_are_decoded() -> None:
     (done,) = awards.executions(SPEC_B, table)
     assert (done.rank, done.size, done.bonus, done.keeper) == (1, 30, 40, keeper)
     assert done.spent == 7
-    assert [absence.amount for absence in awards.absences(SPEC_B, table)] == [50]
+    assert [absence.amount for absence in awards.no_shows(SPEC_B, table)] == [50]
     assert awards.voided(SPEC_B, table) == {LEAF}
 
 

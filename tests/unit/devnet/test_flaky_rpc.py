@@ -12,7 +12,7 @@ from keeper.chain.evm.client import EvmChain
 from keeper.chain.port import ChainEvent, FinalizedBlock, Level, Retract
 from keeper.common.errors import ConfigError, RemoteFault
 from keeper.common.units import ChainId
-from keeper.devnet.flaky_rpc.profile import MAINNET, forecast, load
+from keeper.devnet.flaky_rpc.profile import MAINNET, load, load_profiles
 from keeper.devnet.flaky_rpc.provider import Provider, serve
 from keeper.devnet.flaky_rpc.socket import serve_socket
 from tests.support.light_client import execution_block
@@ -52,12 +52,12 @@ class Node:
 def test_every_profile_is_read_and_scaled() -> None:
     for name in MAINNET:
         assert load(name).final_blocks >= 2
-    hub, venue = forecast("mainnet", 2, 100)
+    hub, venue = load_profiles("mainnet", 2, 100)
     assert (hub.mined_s, hub.final_blocks) == (1, 9)
     assert (venue.mined_s, venue.final_blocks) == (1, 11)
     assert load("arbitrum").scaled(1).final_blocks == 1_080, "a local chain has whole seconds"
     with pytest.raises(ConfigError, match="no provider profile"):
-        forecast("fog", 2, 1)
+        load_profiles("fog", 2, 1)
 
 
 async def persisting(ask: Callable[[], Awaitable[Any]]) -> Any:

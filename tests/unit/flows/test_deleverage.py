@@ -7,7 +7,7 @@ from hypothesis import strategies as st
 
 from keeper.common.legs import Leg, LegKind
 from keeper.common.units import PPM, ChainId, ceil_div, symbol
-from keeper.contracts.records.escrow import NOWHERE
+from keeper.contracts.records.escrow import ZERO_ADDRESS
 from keeper.flows.deleverage import Reduction, plan, reducible_positions, reduction_legs
 from keeper.margin.engine import Engine
 from keeper.margin.marks import Marks
@@ -136,7 +136,7 @@ def test_the_flow_has_a_leg_for_every_reduction() -> None:
         (leg.chain, leg.market, size) for leg, size in found.closes
     ]
     assert {(leg.payer, leg.token, leg.receiver, leg.due) for leg in made} == {
-        (OWNER, NOWHERE, (3).to_bytes(32, "big"), 0)
+        (OWNER, ZERO_ADDRESS, (3).to_bytes(32, "big"), 0)
     }
     values = found.values(ENGINE)
     (leg, size) = found.closes[0]

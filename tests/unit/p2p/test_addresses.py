@@ -26,7 +26,7 @@ def test_the_newest_record_precedes_configured_addresses() -> None:
 def test_a_host_is_known_if_a_peer_has_an_address_there() -> None:
     book = AddressBook([(OTHER, "/ip4/10.0.0.9/tcp/1")])
     assert book.learn(make_record(SEED, PEER, 5, (*HOME, "junk")))
-    assert [book.lives(host) for host in ("10.0.0.9", "10.0.0.1", "10.0.0.2", "")] == [
+    assert [book.is_known_host(host) for host in ("10.0.0.9", "10.0.0.1", "10.0.0.2", "")] == [
         True, True, False, False,
     ]  # fmt: skip
 

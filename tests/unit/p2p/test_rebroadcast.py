@@ -33,13 +33,13 @@ def recipients(effects: Sequence[Effect]) -> list[int]:
 
 def test_own_messages_and_other_effects_are_never_delayed() -> None:
     said = [Broadcast(vote(Kind.NOTARIZE, ME)), Noted(5, "entered"), Broadcast(BLOCK)]
-    held = echoes().hold(said[:2], 0.0)
+    held = echoes().delay(said[:2], 0.0)
     assert list(held) == said[:2]
 
 
 def test_a_certificate_reaches_far_members_at_once_and_near_ones_later() -> None:
     one, effect = echoes(far=(3,)), Broadcast(certificate(Kind.FINALIZE))
-    assert recipients(one.hold([effect], 1.0)) == [3]
+    assert recipients(one.delay([effect], 1.0)) == [3]
     assert one.deadline == 1.0 + HOLD_S
     assert one.due(1.0) == []
     assert recipients(one.due(1.0 + HOLD_S)) == [1, 2]
@@ -48,46 +48,46 @@ def test_a_certificate_reaches_far_members_at_once_and_near_ones_later() -> None
 
 def test_nothing_is_delayed_if_all_members_are_distant() -> None:
     effects = [Broadcast(certificate(Kind.NOTARIZE)), Send(2, vote(Kind.FINALIZE, 1))]
-    assert list(echoes(far=(1, 2, 3)).hold(effects, 0.0)) == effects
+    assert list(echoes(far=(1, 2, 3)).delay(effects, 0.0)) == effects
 
 
 def test_a_certificate_is_not_sent_to_a_member_that_has_it() -> None:
     one = echoes()
-    one.heard(1, vote(Kind.FINALIZE, 1))  # which needs the certificate of N
-    one.hold([Broadcast(certificate(Kind.NOTARIZE))], 0.0)
-    one.heard(2, certificate(Kind.NOTARIZE))
+    one.on_message(1, vote(Kind.FINALIZE, 1))  # which needs the certificate of N
+    one.delay([Broadcast(certificate(Kind.NOTARIZE))], 0.0)
+    one.on_message(2, certificate(Kind.NOTARIZE))
     assert recipients(one.due(1.0)) == [3]
 
 
 def test_nothing_is_rebroadcast_after_all_members_voted() -> None:
     one = echoes()
     for member in range(3):
-        one.heard(member, vote(Kind.FINALIZE, member))
-    one.hold([Broadcast(certificate(Kind.FINALIZE)), Send(3, vote(Kind.FINALIZE, 1))], 0.0)
-    one.heard(3, vote(Kind.FINALIZE, 3))
+        one.on_message(member, vote(Kind.FINALIZE, member))
+    one.delay([Broadcast(certificate(Kind.FINALIZE)), Send(3, vote(Kind.FINALIZE, 1))], 0.0)
+    one.on_message(3, vote(Kind.FINALIZE, 3))
     assert one.due(1.0) == []
 
 
 def test_relayed_votes_do_not_suppress_a_rebroadcast() -> None:
     one = echoes()
-    one.hold([Broadcast(certificate(Kind.FINALIZE))], 0.0)
+    one.delay([Broadcast(certificate(Kind.FINALIZE))], 0.0)
     for member in range(4):
-        one.heard(2, vote(Kind.FINALIZE, member))
+        one.on_message(2, vote(Kind.FINALIZE, member))
     assert recipients(one.due(1.0)) == [1, 2, 3]
 
 
 def test_a_vote_for_another_block_keeps_the_rebroadcast() -> None:
     one = echoes()
     for member, digest in ((0, DIGEST), (1, DIGEST), (2, DIGEST), (3, OTHER)):
-        one.heard(member, vote(Kind.FINALIZE, member, digest))
-    one.hold([Broadcast(certificate(Kind.FINALIZE))], 0.0)
+        one.on_message(member, vote(Kind.FINALIZE, member, digest))
+    one.delay([Broadcast(certificate(Kind.FINALIZE))], 0.0)
     assert recipients(one.due(1.0)) == [1, 2, 3]
 
 
 def test_a_block_goes_to_those_that_did_not_vote_for_it() -> None:
     one = echoes()
-    one.heard(1, BLOCK)
-    one.heard(2, vote(Kind.NOTARIZE, 2))
-    one.heard(3, vote(Kind.NOTARIZE, 3, OTHER))
-    one.hold([Send(2, BLOCK), Send(3, BLOCK)], 0.0)
+    one.on_message(1, BLOCK)
+    one.on_message(2, vote(Kind.NOTARIZE, 2))
+    one.on_message(3, vote(Kind.NOTARIZE, 3, OTHER))
+    one.delay([Send(2, BLOCK), Send(3, BLOCK)], 0.0)
     assert recipients(one.due(1.0)) == [3]

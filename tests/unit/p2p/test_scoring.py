@@ -6,7 +6,7 @@ from keeper.common.reasons import Reason
 from p2p import scoring
 from p2p.scoring import (
     ACCEPT,
-    FORGIVEN_AFTER_S,
+    BAN_HISTORY_S,
     HALF_LIFE_S,
     PEERS_HELD,
     REFUSAL_MAX_S,
@@ -23,7 +23,7 @@ PEER = b"peer"
 
 def offend(scores: Scores, reason: Reason, times: int, now: float = 0.0) -> PeerStanding:
     for _ in range(times):
-        scores.judge(PEER, Reject(reason), now)
+        scores.apply(PEER, Reject(reason), now)
     return scores.standing(PEER, now)
 
 
@@ -42,7 +42,7 @@ def test_a_ban_expires_and_doubles_up_to_a_limit() -> None:
         assert scores.standing(PEER, now + length) is not PeerStanding.REFUSED
         now += length
         length = min(2 * length, REFUSAL_MAX_S)
-    now += FORGIVEN_AFTER_S + REFUSAL_MAX_S
+    now += BAN_HISTORY_S + REFUSAL_MAX_S
     offend(scores, Reason.OVERSIZE, 3, now)
     assert scores.standing(PEER, now + REFUSAL_S) is not PeerStanding.REFUSED
 
@@ -60,27 +60,27 @@ def test_honest_traffic_never_mutes(reason: Reason) -> None:
     scores = Scores()
     for second in range(600):
         for _ in range(5):
-            scores.judge(PEER, Ignore(reason), float(second))
+            scores.apply(PEER, Ignore(reason), float(second))
     assert scores.standing(PEER, 600.0) is PeerStanding.GOOD
 
 
 def test_ignored_messages_cost_few_points_for_any_reason() -> None:
     scores = Scores()
     for _ in range(100):
-        scores.judge(PEER, Ignore(Reason.MALFORMED), 0.0)
+        scores.apply(PEER, Ignore(Reason.MALFORMED), 0.0)
     assert scores.standing(PEER, 0.0) is PeerStanding.GOOD
 
 
 def test_a_flood_of_anything_adds_up() -> None:
     scores = Scores()
     for _ in range(600):
-        scores.judge(PEER, Ignore(Reason.RATE_LIMITED), 0.0)
+        scores.apply(PEER, Ignore(Reason.RATE_LIMITED), 0.0)
     assert scores.standing(PEER, 0.0) is PeerStanding.REFUSED
 
 
 def test_acceptance_is_free_and_leaves_no_entry() -> None:
     scores = Scores()
-    assert scores.judge(PEER, ACCEPT, 0.0) is PeerStanding.GOOD
+    assert scores.apply(PEER, ACCEPT, 0.0) is PeerStanding.GOOD
     assert scores.records() == ()
 
 
@@ -97,7 +97,7 @@ def test_scores_can_change_while_records_are_read(monkeypatch: pytest.MonkeyPatc
     offend(scores, Reason.BAD_SIGNATURE, 1)
 
     def made(peer: bytes, *fields: float) -> tuple[bytes, ...]:
-        scores.judge(b"another", Reject(Reason.MALFORMED), 0.0)
+        scores.apply(b"another", Reject(Reason.MALFORMED), 0.0)
         return (peer,)
 
     monkeypatch.setattr(scoring, "PeerScore", made)
@@ -106,16 +106,16 @@ def test_scores_can_change_while_records_are_read(monkeypatch: pytest.MonkeyPatc
 
 def test_drops_are_sorted_by_frequency() -> None:
     scores = Scores()
-    scores.judge(PEER, Ignore(Reason.STALE), 0.0)
-    scores.judge(PEER, Ignore(Reason.DUPLICATE), 0.0)
-    scores.judge(PEER, Ignore(Reason.DUPLICATE), 0.0)
+    scores.apply(PEER, Ignore(Reason.STALE), 0.0)
+    scores.apply(PEER, Ignore(Reason.DUPLICATE), 0.0)
+    scores.apply(PEER, Ignore(Reason.DUPLICATE), 0.0)
     assert scores.drops(PEER) == ((Reason.DUPLICATE, 2), (Reason.STALE, 1))
 
 
 def test_the_score_table_is_bounded() -> None:
     scores = Scores()
     for number in range(PEERS_HELD + 100):
-        scores.judge(number.to_bytes(4, "big"), Reject(Reason.MALFORMED), 0.0)
+        scores.apply(number.to_bytes(4, "big"), Reject(Reason.MALFORMED), 0.0)
     assert len(scores.records()) == PEERS_HELD
 
 

@@ -12,7 +12,7 @@ import trio
 from keeper.common.hashing import keccak
 from keeper.common.metrics import Metrics
 from keeper.common.store import Store
-from keeper.contracts.calls import NEEDS_VOTES, bring
+from keeper.contracts.calls import NEEDS_VOTES, decision_call
 from keeper.node.duties import authorization
 from keeper.node.duties.authorization import Authorizations
 from keeper.node.duties.relayer import DecisionRelayer
@@ -107,7 +107,9 @@ async def test_hundreds_of_decisions_read_each_sealed_view_once(autojump_clock: 
     first = archive.get(1)
     assert first is not None
     expected = SealedView(SPEC.id, first).certify(sealed[0].leaf)
-    assert bring(sealed[0], expected.seal, expected.proof).data in {one.data for one in chain.begun}
+    assert decision_call(sealed[0], expected.seal, expected.proof).data in {
+        one.data for one in chain.begun
+    }
     assert {one.key for one in chain.begun} == {
         keccak(one.leaf + snapshots[0].root) for one in sealed
     }
@@ -199,7 +201,9 @@ async def test_a_decision_that_needs_votes_is_resent_under_a_stored_root(
     (decision,) = snapshot.decisions
     stored = voted.certify(decision.leaf)
     assert stored.seal[5] == 0
-    assert (intents[-1].data == bring(decision, stored.seal, stored.proof).data) == (sent == 3)
+    assert (intents[-1].data == decision_call(decision, stored.seal, stored.proof).data) == (
+        sent == 3
+    )
 
 
 def member_of_four(archive, me, submit):

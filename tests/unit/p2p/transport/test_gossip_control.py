@@ -11,7 +11,7 @@ from p2p.transport.gossip_control import (
     TOPICS,
     UNWANTED_MAX,
     WANTED_MAX,
-    lean,
+    filter_control,
 )
 
 TOPIC = min(TOPICS)
@@ -26,8 +26,8 @@ def test_honest_control_messages_pass() -> None:
         control.ihave.add(topicID=topic, messageIDs=[ID])
     control.iwant.add(messageIDs=[ID])
     control.idontwant.add(messageIDs=[ID])
-    assert lean(control) == control
-    assert not lean(rpc_pb2.ControlMessage()).ByteSize()
+    assert filter_control(control) == control
+    assert not filter_control(rpc_pb2.ControlMessage()).ByteSize()
 
 
 def test_unknown_topics_are_dropped() -> None:
@@ -35,14 +35,14 @@ def test_unknown_topics_are_dropped() -> None:
     control.graft.add(topicID="invented")
     control.prune.add(topicID="invented", backoff=1 << 60)
     control.ihave.add(topicID="invented", messageIDs=[ID])
-    assert not lean(control).ByteSize()
+    assert not filter_control(control).ByteSize()
 
 
 def test_a_prune_loses_its_peer_list_and_its_backoff_is_capped() -> None:
     control = rpc_pb2.ControlMessage()
     prune = control.prune.add(topicID=TOPIC, backoff=1 << 60)
     prune.peers.add(peerID=b"whom to dial", signedPeerRecord=b"where")
-    (kept,) = lean(control).prune
+    (kept,) = filter_control(control).prune
     assert not kept.peers
     assert kept.backoff == BACK_OFF_MAX_S
 
@@ -51,7 +51,7 @@ def test_iwant_ids_are_deduplicated_and_bounded() -> None:
     control = rpc_pb2.ControlMessage()
     control.iwant.add(messageIDs=[ID] * 5000)
     control.iwant.add(messageIDs=[ID, *(b"%046d" % number for number in range(5000))])
-    (kept,) = lean(control).iwant
+    (kept,) = filter_control(control).iwant
     assert len(kept.messageIDs) == len(set(kept.messageIDs)) == RESENT_MAX
 
 
@@ -60,7 +60,7 @@ def test_ids_are_bounded_in_number_and_length() -> None:
     control.ihave.add(topicID=TOPIC, messageIDs=[b"a" * (ID_MAX + 1), *[ID] * 5000])
     control.idontwant.add(messageIDs=[b"a" * (ID_MAX + 1)])
     control.idontwant.add(messageIDs=[b"%046d" % number for number in range(5000)])
-    kept = lean(control)
+    kept = filter_control(control)
     assert list(kept.ihave[0].messageIDs) == [ID] * WANTED_MAX
     assert len(kept.idontwant[0].messageIDs) == UNWANTED_MAX
     assert all(len(one) <= ID_MAX for one in kept.idontwant[0].messageIDs)
@@ -71,7 +71,7 @@ def test_too_many_entries_are_a_fault(kind: str) -> None:
     control = rpc_pb2.ControlMessage()
     for _ in range(ENTRIES_MAX):
         getattr(control, kind).add()
-    lean(control)
+    filter_control(control)
     getattr(control, kind).add()
     with pytest.raises(ValueError, match="too many"):
-        lean(control)
+        filter_control(control)

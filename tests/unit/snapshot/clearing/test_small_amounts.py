@@ -116,10 +116,12 @@ def test_requests_of_empty_accounts_do_not_block_a_second_answer(rule_set, junk,
 def test_a_large_lender_does_not_delay_a_small_one():
     shares = PoolShares(lenders={ALICE: Lender(100, 100), BOB: Lender(999_900, 999_900)})
     worth = 1_000_000 * USD
-    assert shares.paid(worth, 200_000 * USD)[1] == {}
-    after, paid = shares.paid(worth, 200_000 * USD, small_first=True)
+    assert shares.pay_queue(worth, 200_000 * USD)[1] == {}
+    after, paid = shares.pay_queue(worth, 200_000 * USD, small_first=True)
     assert (paid, after.lenders) == ({ALICE: 100 * USD}, {BOB: shares.lenders[BOB]})
-    assert shares.paid(worth, worth // 2, small_first=True) == shares.paid(worth, worth // 2)
+    assert shares.pay_queue(worth, worth // 2, small_first=True) == shares.pay_queue(
+        worth, worth // 2
+    )
 
 
 @pytest.mark.parametrize(("deficit", "stops"), [(10 * USD - 1, False), (10 * USD, True)])
