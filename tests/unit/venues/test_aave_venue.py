@@ -412,3 +412,37 @@ async def test_a_price_that_derives_from_a_feed_moves_with_it_within_an_hour(aav
     aave.chain.on(feeds[WETH_TOKEN], "BASE_TO_USD_AGGREGATOR()", [feeds[USDC_TOKEN]])
     assert await is_liquidatable_after(3_599)
     assert not await is_liquidatable_after(1)
+
+
+async def test_a_quoted_borrower_is_shown_at_once_and_confirmed_by_the_next_view(aave):
+    aave.borrow(BOB, 10, 15_000)
+    venue = await venue_of(aave)
+    await venue.view([BOB], aave.chain.header)
+    await venue.maintain(aave.chain.header)
+    aave.chain.tokens[WETH_TOKEN].price = 1_800 * DOLLAR
+    aave.borrow(BOB, 10, 1_000)  # a repayment that the book has not seen
+    head = aave.chain.mine()
+    view = await venue.view((), head)
+    assert ([task.account for task in view.tasks], venue.unconfirmed) == ([account_of(BOB)], True)
+    assert view.depth
+    assert ((await venue.view((), head)).tasks, venue.unconfirmed) == ((), False)
+
+
+async def test_a_guarded_account_is_never_liquidated(aave):
+    venue = await venue_of(aave)
+    venue.guarded = {ALICE}
+    for users in ([ALICE], ()):
+        assert not (await venue.view(users, aave.chain.mine())).tasks
+    assert "guarded by this keeper" in venue.why_skipped(ALICE)
+    venue.guarded = set()
+    assert (await venue.view((), aave.chain.mine())).tasks
+
+
+async def test_learned_gas_falls_at_once_and_rises_by_at_most_a_quarter(aave):
+    venue = await venue_of(aave)
+    for used, learned in ((400_000, 400_000), (900_000, 500_000), (300_000, 300_000)):
+        venue.note_simulation([liquidation(1)], used)
+        venue.note_separate_gas(used)
+        assert venue.gas_units == venue.separate_gas_units == learned
+    venue.note_simulation([liquidation(1), sale()], None)
+    assert venue.gas_units == 300_000
