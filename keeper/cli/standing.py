@@ -227,7 +227,8 @@ def _fault_on_hub(
 
     if network is None:
         raise ConfigError("no key to trust is given", remedy="add --network FILE or --group-key")
-    connection = open_client(network, Path(), rpc, None, address="0x" + "00" * 20).connection
+    anyone = "0x" + "11" * 20  # a client needs an owner, which these views ignore
+    connection = open_client(network, Path(), rpc, None, address=anyone).connection
     hub, epoch = connection.spec.chain(connection.spec.hub), made.sealed.epoch
     if connection.spec.id != made.statement.network or not 0 <= epoch < 2**32:
         return "the statement is about another network than the descriptor"
