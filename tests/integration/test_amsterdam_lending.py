@@ -19,7 +19,6 @@ from keeper.guard.funding import UNLIMITED, approvals
 from keeper.guard.unwind_order import permit_call, unwind_call
 from keeper.settings.keys import address_of
 from keeper.transactions.fees import Schedule, dependent_gas
-from tests.integration.test_guard_unwind_orders import GUARD, OWNER, v2_order
 from tests.support.across_contracts import spoke
 from tests.support.amsterdam import (
     Machine,
@@ -32,6 +31,7 @@ from tests.support.amsterdam import (
 )
 from tests.support.guard_chains import order_of, signed_by
 from tests.support.lending import ETHER, USD, lending
+from tests.support.unwinds import GUARD, OWNER, v2_order
 
 pytestmark = [pytest.mark.anvil, pytest.mark.npm]
 CCTP_BURN, CCTP_DELIVERY = 169_914, 237_401

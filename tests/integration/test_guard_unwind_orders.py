@@ -11,60 +11,22 @@ from eth_account import Account
 from eth_account.messages import encode_typed_data
 from vyper import compile_code
 
-from keeper.chain.evm.connect import over
 from keeper.cli.common import wallet
 from keeper.cli.guard.context import GuardContext
 from keeper.devnet.chains import free_port
 from keeper.guard.formatting import NO_DEBT
-from keeper.guard.position import Position, TokenPosition
 from keeper.guard.unwind_order import helper_data
-from keeper.guard.unwind_quote import quote_unwind
 from keeper.settings import keys
 from keeper.venues.close_contract import DEPLOYER
-from keeper.venues.uniswap_v3 import Dex
 from tests.integration.test_guard_cli import keeper, made
 from tests.support.browser import chromium
 from tests.support.guard_chains import order_of, refusal, signed_by, undone
 from tests.support.lending import E8, ETHER, USD, lending
 from tests.support.safe import deploy_safe, safe_signature
+from tests.support.unwinds import GUARD, OWNER, STRANGER, quoted, raw, send, v2_order
 
 pytestmark = [pytest.mark.anvil, pytest.mark.npm]
-OWNER, GUARD, STRANGER = 1, 6, 7
 HOSTILE = Path(__file__).parents[1] / "contracts/hostile"
-
-
-def raw(address):
-    return bytes.fromhex(address[2:])
-
-
-def v2_order(world, **changes):
-    limits = {"version": 2, "max_amount": 10**12, "executor": raw(world.harness.people[GUARD])}
-    return order_of(world, OWNER, **(limits | {"nonce": 1} | changes))
-
-
-async def quoted(world, signed, token, price, router=None):
-    """Return the owner's position, with one collateral at a threshold of 83 %, and its quote."""
-    anvil, owner = world.harness.anvil, world.harness.people[OWNER]
-    held = await (await world.aave.share(token)).call("balanceOf", owner)
-    owed = (await world.aave.pool.call("getUserAccountData", owner))[1] // 100
-    position = Position(
-        raw(owner), anvil.chain, min(await world.aave.health(owner) // 10**12, NO_DEBT),
-        (TokenPosition(world.usdc.raw, "USDC", 6, owed, E8),) if owed else (),
-        (TokenPosition(token.raw, "COLLATERAL", 18, held, price * E8, 830_000),),
-    )  # fmt: skip
-    dex = Dex(anvil.chain, (router or world.dex.router02).raw, world.dex.quoter.raw)
-    sender = raw(world.harness.people[GUARD])
-    return position, await over(
-        [anvil.url], anvil.chain, lambda port: quote_unwind(port, signed, position, dex, sender)
-    )
-
-
-async def send(world, calls):
-    assert calls
-    for call in calls:
-        await world.harness.send(
-            "0x" + call.to.hex(), "0x" + call.data.hex(), world.harness.people[GUARD]
-        )
 
 
 async def test_an_order_limits_amount_price_executor_and_reuse(anvil_binary: Path) -> None:
@@ -217,7 +179,7 @@ async def test_a_quote_finds_the_deep_route_and_stays_below_the_ceiling(anvil_bi
             (replace(first, signature=low_v[0], permit=low_v[1]), world.dex.router02, 2),
         ):
             async with undone(harness):
-                position, quote = await quoted(world, each, staked, 2_220, router)
+                position, quote = await quoted(world, each, staked, 2_220, router=router)
                 assert not quote.reason
                 calls = await quote.calls(position, 80_000 * USD)
                 assert len(calls) == transactions

@@ -3,25 +3,21 @@
 import pytest
 import trio
 
-from keeper.chain.evm.connect import over
 from keeper.chain.gas_estimates import CallKind
 from keeper.common.abi import calldata
 from keeper.common.store import Store
 from keeper.common.units import symbol
 from keeper.guard.adapters.aave_v3 import AaveMarket
 from keeper.guard.formatting import NO_DEBT
-from keeper.guard.position import Position, TokenPosition
 from keeper.guard.rescue import GuardedAccount, RescueMethod, RescueState
 from keeper.guard.store import GuardStore
 from keeper.guard.unwind_order import unwind_call
-from keeper.guard.unwind_quote import quote_unwind
 from keeper.venues.aave_v3.calls import AaveDeployment
 from keeper.venues.close_contract import sandbox_address, with_swaps
 from keeper.venues.routes import sources, zerox
 from keeper.venues.routes.onchain import UniswapSource, UnwrapRoute
 from keeper.venues.routes.port import Swap
 from keeper.venues.uniswap_v3 import Dex
-from tests.integration.test_guard_unwind_orders import GUARD, OWNER, STRANGER, raw, send, v2_order
 from tests.integration.test_venue_routes import SHARE, swap_api
 from tests.support.aave_crowd import compiled
 from tests.support.amsterdam import assert_figures, regular_blocks, under_both
@@ -34,7 +30,8 @@ from tests.support.guard_chains import (
     undone,
     until,
 )
-from tests.support.lending import E8, ETHER, USD, lending
+from tests.support.lending import ETHER, USD, lending
+from tests.support.unwinds import GUARD, OWNER, STRANGER, quoted, raw, send, v2_order
 
 pytestmark = [pytest.mark.anvil, pytest.mark.npm]
 VAULT, WRAPPER, PLAIN = range(3)
@@ -135,24 +132,6 @@ async def test_a_hostile_route_stays_within_the_signed_order(anvil_binary):
             for holder in (unwind.address, "0x" + box.hex(), thief):
                 assert await held.call("balanceOf", holder) == 0
         assert "cancelled" in await why(signed, trade())
-
-
-async def quoted(world, signed, token, price, routes=None):
-    anvil, owner = world.harness.anvil, world.harness.people[OWNER]
-    held = await (await world.aave.share(token)).call("balanceOf", owner)
-    owed = (await world.aave.pool.call("getUserAccountData", owner))[1] // 100
-    position = Position(
-        raw(owner), anvil.chain, min(await world.aave.health(owner) // 10**12, NO_DEBT),
-        (TokenPosition(world.usdc.raw, "USDC", 6, owed, E8),) if owed else (),
-        (TokenPosition(token.raw, "SHARE", 18, held, price * E8, 830_000),),
-    )  # fmt: skip
-    dex = Dex(anvil.chain, world.dex.router02.raw, world.dex.quoter.raw)
-    sender = raw(world.harness.people[GUARD])
-    return position, await over(
-        [anvil.url],
-        anvil.chain,
-        lambda port: quote_unwind(port, signed, position, dex, sender, routes),
-    )
 
 
 async def test_each_kind_of_route_unwinds_a_loan(anvil_binary, monkeypatch):

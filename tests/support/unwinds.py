@@ -1,0 +1,64 @@
+"""Orders and quotes for the tests of unwinds on unmodified Aave v3 and Uniswap v3."""
+
+from collections.abc import Sequence
+from typing import Any
+
+from keeper.bridges.port import BridgeCall
+from keeper.chain.evm.connect import over
+from keeper.devnet.contract_harness import Contract
+from keeper.guard.formatting import NO_DEBT
+from keeper.guard.position import Position, TokenPosition
+from keeper.guard.unwind_order import SignedOrder
+from keeper.guard.unwind_quote import UnwindQuote, quote_unwind
+from keeper.venues.uniswap_v3 import Dex
+from tests.support.guard_chains import order_of
+from tests.support.lending import E8, Lending
+
+OWNER, GUARD, STRANGER = 1, 6, 7
+"""Indexes of the chain's funded accounts."""
+
+
+def raw(address: str) -> bytes:
+    """Return the bytes of a hex text."""
+    return bytes.fromhex(address[2:])
+
+
+def v2_order(world: Lending, **changes: Any) -> Any:
+    """Return the owner's order for `UnwindV2`, which only the guard may execute."""
+    limits = {"version": 2, "max_amount": 10**12, "executor": raw(world.harness.people[GUARD])}
+    return order_of(world, OWNER, **(limits | {"nonce": 1} | changes))
+
+
+async def quoted(
+    world: Lending,
+    signed: SignedOrder,
+    token: Contract,
+    price: int,
+    routes: Any = None,
+    router: Contract | None = None,
+) -> tuple[Position, UnwindQuote]:
+    """Return the owner's position, with one collateral at a threshold of 83 %, and its quote."""
+    anvil, owner = world.harness.anvil, world.harness.people[OWNER]
+    held = await (await world.aave.share(token)).call("balanceOf", owner)
+    owed = (await world.aave.pool.call("getUserAccountData", owner))[1] // 100
+    position = Position(
+        raw(owner), anvil.chain, min(await world.aave.health(owner) // 10**12, NO_DEBT),
+        (TokenPosition(world.usdc.raw, "USDC", 6, owed, E8),) if owed else (),
+        (TokenPosition(token.raw, "SHARE", 18, held, price * E8, 830_000),),
+    )  # fmt: skip
+    dex = Dex(anvil.chain, (router or world.dex.router02).raw, world.dex.quoter.raw)
+    sender = raw(world.harness.people[GUARD])
+    return position, await over(
+        [anvil.url],
+        anvil.chain,
+        lambda port: quote_unwind(port, signed, position, dex, sender, routes),
+    )
+
+
+async def send(world: Lending, calls: Sequence[BridgeCall]) -> None:
+    """Send a quote's calls as the guard."""
+    assert calls
+    for call in calls:
+        await world.harness.send(
+            "0x" + call.to.hex(), "0x" + call.data.hex(), world.harness.people[GUARD]
+        )
