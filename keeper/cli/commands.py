@@ -49,7 +49,7 @@ SECTIONS: dict[str, dict[str, Command]] = {
     "Run a network": {
         "network": Command("network", "Plan, deploy and verify a network."),
         "bond": Command("bond", "Post, withdraw or claim a keeper's bond."),
-        "join": Command("join", "Add a keeper to a running local devnet."),
+        "join": Command("join", "Post a bond and run a keeper in a network or a devnet."),
         "committee": Command("committee", "Generate and recover the committee's threshold key."),
         "peers": Command("peers", "Show peers, their latency and dropped messages."),
         "parameters": Command("parameters", "Show and propose governance parameters."),

@@ -12,11 +12,12 @@ from typing import TYPE_CHECKING, Any
 
 import trio
 from eth_typing import HexStr
-from eth_utils.address import is_hex_address, to_checksum_address
+from eth_utils.address import to_checksum_address
 
 from keeper.common.errors import LocalError
 from keeper.contracts import artifact
 from keeper.devnet.chains import Anvil
+from keeper.devnet.contract_calls import checksummed, entries
 from keeper.settings.keys import address_of
 
 if TYPE_CHECKING:
@@ -46,14 +47,6 @@ def linked(made: Mapping[str, Any], libraries: Mapping[str, str]) -> str:
     return "0x" + body
 
 
-def _checksummed(value: Any) -> Any:
-    """Return call arguments whose lower-case addresses have the checksum that web3 requires."""
-    if isinstance(value, list | tuple):
-        return [_checksummed(item) for item in value]
-    is_address = isinstance(value, str) and value.startswith("0x") and is_hex_address(value)
-    return to_checksum_address(value) if is_address else value
-
-
 @dataclass
 class Contract:
     """One deployed contract. Functions are named as in `transfer`, or by their whole signature."""
@@ -69,7 +62,7 @@ class Contract:
 
     def data(self, name: str, *args: Any) -> str:
         """Return the data of a call."""
-        return str(self._with(name).encode_abi(name, _checksummed(args)))
+        return str(self._with(name).encode_abi(name, checksummed(args)))
 
     async def tx(self, name: str, *args: Any, sender: str | None = None) -> "TxReceipt":
         """Send a call and return its receipt.
@@ -81,11 +74,10 @@ class Contract:
 
     async def call(self, name: str, *args: Any) -> Any:
         """Return a call's result: one value, or a list of several."""
-        return await self._with(name).functions[name](*_checksummed(args)).call()
+        return await self._with(name).functions[name](*checksummed(args)).call()
 
     def _with(self, name: str) -> "AsyncContract":
-        """Return a web3 contract with only this function, because a whole ABI is slow to load."""
-        abi = [entry for entry in self.abi if entry.get("name") == name.partition("(")[0]]
+        abi = entries(self.abi, name.partition("(")[0])
         return self.chain.w3.eth.contract(to_checksum_address(self.address), abi=abi)
 
 
@@ -131,11 +123,8 @@ class ContractHarness:
 
     async def deploy(self, abi: Sequence[Mapping[str, Any]], code: str, *args: Any) -> Contract:
         """Deploy creation code with constructor arguments."""
-        constructor = [entry for entry in abi if entry["type"] == "constructor"]
-        factory = self.w3.eth.contract(abi=constructor, bytecode=code)
-        receipt = await self.send(
-            None, factory.constructor(*_checksummed(args)).data_in_transaction
-        )
+        factory = self.w3.eth.contract(abi=entries(abi, "constructor"), bytecode=code)
+        receipt = await self.send(None, factory.constructor(*checksummed(args)).data_in_transaction)
         return Contract(self, str(receipt["contractAddress"]), abi)
 
     async def copied(self, made: Contract, where: str, slots: int = SLOTS) -> Contract:

@@ -14,7 +14,7 @@ from dataclasses import dataclass
 
 from keeper.common.hashing import abi_hash
 from keeper.common.units import PPM, ChainId, symbol
-from keeper.contracts import deploy_data, encode_call
+from keeper.devnet.contract_calls import creation, transaction
 from keeper.settings.network import ChainSpec, Feed, Token
 from keeper.settings.parameters import Parameters
 from keeper.transactions.batch_sender import BatchCall, BatchSender, created
@@ -311,12 +311,12 @@ class _Batch:
     def create(self, name: str, *args: object) -> bytes:
         """Add a creation and return its address."""
         address = self.next_address
-        self.sends.append(BatchCall(None, deploy_data(name, *args)))
+        self.sends.append(creation(name, *args))
         return address
 
     def call(self, name: str, to: bytes, function: str, *args: object) -> None:
         """Add a call."""
-        self.sends.append(BatchCall(to, encode_call(name, function, *args)))
+        self.sends.append(transaction(name, to, function, *args))
 
 
 def _limit(
@@ -352,5 +352,5 @@ async def install_committee(
     """Register the first committee's key on every chain; the deployer can do this once."""
     for chain in chains:
         committee = chain.contract("Committee")
-        data = encode_call("Committee", "genesis", epoch, group_key, config, list(members))
-        await wallets[chain.id].send(BatchCall(committee, data))
+        genesis = transaction("Committee", committee, "genesis", epoch, group_key, config, members)
+        await wallets[chain.id].send(genesis)

@@ -15,11 +15,11 @@ from keeper.chain.concurrent import gather
 from keeper.chain.rpc import Rpc
 from keeper.common.errors import ConfigError
 from keeper.common.units import PPM, ChainId, symbol_text
-from keeper.contracts import decode_result, encode_call
+from keeper.devnet.contract_calls import transaction, view
 from keeper.devnet.control import take_price_requests
 from keeper.devnet.litecoind import FIRST_PRICE
 from keeper.settings.network import ChainSpec
-from keeper.transactions.batch_sender import BatchCall, BatchSender
+from keeper.transactions.batch_sender import BatchSender
 from policies.data.series import Reading, read
 
 FRESH_S = 15.0
@@ -66,13 +66,10 @@ class Feeds:
         await gather([partial(self._publish_on, chain) for chain in chains])
 
     async def _publish_on(self, chain: ChainSpec) -> None:
+        prices = {feed.address: self.prices[symbol_text(feed.market)] for feed in chain.feeds}
         sends = [
-            BatchCall(
-                feed.address,
-                encode_call("DevFeed", "set_answer", self.prices[symbol_text(feed.market)]),
-                gas=200_000,
-            )
-            for feed in chain.feeds
+            transaction("DevFeed", feed, "set_answer", price, gas=200_000)
+            for feed, price in prices.items()
         ]
         await self.cluster.wallets[chain.id].send(*sends)
 
@@ -90,12 +87,11 @@ class Feeds:
 
 async def published_prices(chains: Sequence[ChainSpec], rpcs: Mapping[int, Rpc]) -> dict[str, int]:
     """Return the latest price of every feed, by symbol."""
-    prices, data = {}, "0x" + encode_call("DevFeed", "latestRoundData").hex()
+    prices = {}
     for chain in chains:
         for feed in chain.feeds:
-            call = {"to": "0x" + feed.address.hex(), "data": data}
-            raw = bytes.fromhex((await rpcs[chain.id].call("eth_call", [call, "latest"]))[2:])
-            prices[symbol_text(feed.market)] = decode_result("DevFeed", "latestRoundData", raw)[1]
+            answer = await view(rpcs[chain.id], "DevFeed", feed.address, "latestAnswer")
+            prices[symbol_text(feed.market)] = answer
     return prices
 
 

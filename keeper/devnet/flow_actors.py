@@ -11,10 +11,10 @@ from dataclasses import dataclass
 import trio
 
 from keeper.common.units import ChainId
-from keeper.contracts import decode_result, encode_call
 from keeper.contracts.port import Call
 from keeper.contracts.records.escrow import Flow
 from keeper.devnet.cluster import Cluster
+from keeper.devnet.contract_calls import transaction, view
 from keeper.flows.lanes import MakerOffer
 from keeper.margin.breaker import BreakerLevel, RestrictedAction
 from keeper.settings.keys import address_of
@@ -76,8 +76,8 @@ class FlowActors:
         for (chain, who), amount in sorted(holdings.items()):
             token, escrow = self.token(chain), self.contract(chain, "Escrow")
             wanted.setdefault(chain, {})[who] = [
-                BatchCall(token, encode_call("DevToken", "mint", who, amount), gas=GAS),
-                BatchCall(token, encode_call("DevToken", "approve", escrow, ENDLESS), gas=GAS),
+                transaction("DevToken", token, "mint", who, amount, gas=GAS),
+                transaction("DevToken", token, "approve", escrow, ENDLESS, gas=GAS),
             ]
         await self.send(wanted)
 
@@ -89,9 +89,10 @@ class FlowActors:
         wanted: dict[ChainId, dict[bytes, list[BatchCall]]] = {}
         for index, leg in enumerate(flow.legs):
             if leg.payer in payers:
-                data = encode_call("Escrow", function, *flow.entry(index))
                 some = wanted.setdefault(leg.chain, {}).setdefault(leg.payer, [])
-                some.append(BatchCall(leg.escrow, data, gas=GAS))
+                some.append(
+                    transaction("Escrow", leg.escrow, function, *flow.entry(index), gas=GAS)
+                )
         return await self.send(wanted)
 
     async def call(self, calls: Sequence[Call], who: bytes) -> None:
@@ -110,10 +111,7 @@ class FlowActors:
 
     async def ask(self, chain: ChainId, to: bytes, name: str, function: str, *args: object) -> int:
         """Return the integer result of a view function at the head."""
-        call = {"to": "0x" + to.hex(), "data": "0x" + encode_call(name, function, *args).hex()}
-        raw = await self.cluster.chains[chain].rpc.call("eth_call", [call, "latest"])
-        (value,) = decode_result(name, function, bytes.fromhex(raw[2:]))
-        return int(value)
+        return int(await view(self.cluster.chains[chain].rpc, name, to, function, *args))
 
     async def held(self, chain: ChainId, who: bytes) -> int:
         """Return a party's token balance on a chain."""

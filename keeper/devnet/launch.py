@@ -22,10 +22,10 @@ import trio
 from keeper.chain.concurrent import gather
 from keeper.common.hashing import keccak
 from keeper.common.units import ChainId, symbol
-from keeper.contracts import deploy_data, encode_call
 from keeper.devnet.beacon_node import run_beacon
 from keeper.devnet.chains import Anvil, AnvilSpec, ensure_anvil, free_port, run_anvil
 from keeper.devnet.cluster import Cluster, KeeperProcess
+from keeper.devnet.contract_calls import creation, transaction
 from keeper.devnet.deploy import HOURLY, NewMarket, account_id, deploy_chain, install_committee
 from keeper.devnet.flaky_rpc.profile import Profile
 from keeper.devnet.flaky_rpc.socket import provided
@@ -226,7 +226,7 @@ def _adapted(parameters: Parameters, accounts: int) -> Parameters:
 
 async def _priced(wallet: BatchSender, hub: ChainSpec) -> ChainSpec:
     """Return the hub with a feed for litecoin."""
-    (sent,) = await wallet.send(BatchCall(None, deploy_data("DevFeed", "LTC", FIRST_PRICE)))
+    (sent,) = await wallet.send(creation("DevFeed", "LTC", FIRST_PRICE))
     assert sent.contract is not None, "a creation names its contract"
     feeds = sorted((*hub.feeds, Feed(LTC, sent.contract)), key=lambda feed: feed.market)
     return replace(hub, feeds=tuple(feeds))
@@ -298,9 +298,11 @@ async def join(cluster: Cluster, keepers: Sequence[KeeperProcess]) -> None:
     raws = []
     for keeper in keepers:
         assert keeper.keys is not None
-        data = encode_call("Bonds", "join", admin, keeper.keys.peer_id)
+        bond = transaction(
+            "Bonds", bonds, "join", admin, keeper.keys.peer_id, value=BOND_WEI, gas=500_000
+        )
         wallet = BatchSender(hub.rpc, hub.chain, keeper.keys.operator)
-        raws += await wallet.sign([BatchCall(bonds, data, BOND_WEI, gas=500_000)])
+        raws += await wallet.sign([bond])
     await broadcast(hub.rpc, raws)
 
 

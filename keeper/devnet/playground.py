@@ -17,11 +17,12 @@ from keeper.chain.http import HttpRpc
 from keeper.common.abi import word
 from keeper.common.errors import LocalError
 from keeper.common.units import ChainId
-from keeper.contracts import artifact, decode_result, deploy_data, encode_call
+from keeper.contracts import artifact
 from keeper.contracts.records.positions import pool_account
 from keeper.devnet.cctp_attester import CctpAttester
 from keeper.devnet.chains import free_port
 from keeper.devnet.cluster import Cluster, patient
+from keeper.devnet.contract_calls import creation, transaction, view
 from keeper.devnet.contract_harness import Contract, ContractHarness
 from keeper.settings.keys import address_of
 from keeper.settings.network import ChainSpec, NetworkSpec
@@ -51,14 +52,14 @@ async def run_bridge(cluster: Cluster) -> AsyncIterator[None]:
         addresses[domain] = created(wallet.address, await wallet.nonce())
     async with trio.open_nursery() as nursery:
         for domain, chain in chains.items():
-            code = deploy_data("DevCctp", domain, chain.tokens[0].address, address_of(key))
+            bridge = creation("DevCctp", domain, chain.tokens[0].address, address_of(key))
+            link = ("DevCctp", addresses[domain], "addRemoteTokenMessenger")
             links = [
-                encode_call("DevCctp", "addRemoteTokenMessenger", other, word(there))
+                transaction(*link, other, word(there), gas=_GAS)
                 for other, there in addresses.items()
                 if other != domain
             ]
-            calls = [BatchCall(addresses[domain], link, gas=_GAS) for link in links]
-            nursery.start_soon(cluster.wallets[chain.id].send, BatchCall(None, code), *calls)
+            nursery.start_soon(cluster.wallets[chain.id].send, bridge, *links)
     contracts = {
         domain: Contract(
             ContractHarness(cluster.chains[chain.id]),
@@ -95,10 +96,8 @@ def _bridge_settings(
 def mint_calls(chain: ChainSpec, receiver: bytes, whole_tokens: int) -> list[BatchCall]:
     """Return the calls that mint an amount of each of a chain's test tokens."""
     return [
-        BatchCall(
-            token.address,
-            encode_call("DevToken", "mint", receiver, whole_tokens * 10**token.decimals),
-            gas=_GAS,
+        transaction(
+            "DevToken", token.address, "mint", receiver, whole_tokens * 10**token.decimals, gas=_GAS
         )
         for token in chain.tokens
     ]
@@ -111,11 +110,11 @@ def deposit_calls(
     token = chain.tokens[0]
     amount = whole_tokens * 10**token.decimals
     calls = (
-        (token.address, encode_call("DevToken", "mint", payer, amount)),
-        (token.address, encode_call("DevToken", "approve", chain.vault, amount)),
-        (chain.vault, encode_call("Vault", "deposit_for", account, token.address, amount)),
+        ("DevToken", token.address, "mint", payer, amount),
+        ("DevToken", token.address, "approve", chain.vault, amount),
+        ("Vault", chain.vault, "deposit_for", account, token.address, amount),
     )
-    return [BatchCall(to, data, gas=2 * _GAS) for to, data in calls]
+    return [transaction(*call, gas=2 * _GAS) for call in calls]
 
 
 def keeper_calls(
@@ -163,10 +162,8 @@ async def fund(cluster: Cluster) -> None:
 
 
 async def _pool_credit(cluster: Cluster, chain: ChainSpec) -> int:
-    data = encode_call("Perps", "credit", pool_account(cluster.spec, chain.id))
-    call = {"to": "0x" + (chain.contract("Perps") or b"").hex(), "data": "0x" + data.hex()}
-    raw = await cluster.chains[chain.id].rpc.call("eth_call", [call, "latest"])
-    return int(decode_result("Perps", "credit", bytes.fromhex(raw[2:]))[0][0])
+    rpc, pool = cluster.chains[chain.id].rpc, pool_account(cluster.spec, chain.id)
+    return int((await view(rpc, "Perps", chain.contract("Perps"), "credit", pool))[0])
 
 
 async def faucet(

@@ -15,15 +15,15 @@ from eth_utils.address import to_checksum_address
 
 from keeper.chain.concurrent import gather
 from keeper.common.units import ChainId, symbol, symbol_text
-from keeper.contracts import deploy_data
 from keeper.devnet import network_plan
 from keeper.devnet.chains import Anvil, AnvilSpec, ensure_anvil, run_anvil
+from keeper.devnet.contract_calls import creation
 from keeper.devnet.feeds import FIRST_PRICES
 from keeper.devnet.launch import FIRST_CHAIN, PASSWORD
 from keeper.devnet.reaper import Guard, run_reaper
 from keeper.settings.keys import address_of
 from keeper.settings.network import ChainSpec, Feed, Token
-from keeper.transactions.batch_sender import BatchCall, BatchSender
+from keeper.transactions.batch_sender import BatchSender
 
 PLAN, VARIABLES = "mine.toml", "env.sh"
 DEPLOYER, ADMIN = 2, 3
@@ -104,8 +104,8 @@ class Rehearsal:
 
 async def _deploy_assets(wallet: BatchSender, priced: Sequence[str]) -> ChainSpec:
     made = await wallet.send(
-        BatchCall(None, deploy_data("DevToken", "USD Coin", COLLATERAL, 6)),
-        *(BatchCall(None, deploy_data("DevFeed", name, FIRST_PRICES[name])) for name in priced),
+        creation("DevToken", "USD Coin", COLLATERAL, 6),
+        *(creation("DevFeed", name, FIRST_PRICES[name]) for name in priced),
     )
     token, *feeds = (one.contract or b"" for one in made)
     return ChainSpec(

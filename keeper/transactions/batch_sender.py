@@ -3,13 +3,15 @@
     calls ─▶ estimate gas ─▶ sign ─▶ one batch ─▶ receipts ─▶ the calls that depended on those
 
 This is for deployments and for the actors of a devnet scenario. A keeper's own transactions go
-through the executor, which survives crashes; this sender does not.
+through the executor, which survives crashes; this sender does not. web3 reads the nonce and makes
+the estimates. Batches use the RPC layer, which returns a result for each request that succeeded.
 """
 
 from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
-from typing import Any
+from functools import cached_property
+from typing import TYPE_CHECKING, Any, cast
 
 import trio
 from eth_abi.abi import decode
@@ -20,11 +22,14 @@ from keeper.chain.evm import rlp
 from keeper.chain.rpc import Rpc, RpcError
 from keeper.common.errors import LocalError, RemoteFault
 from keeper.common.hashing import keccak
-from keeper.common.reasons import Reason
 from keeper.common.text import printable
 from keeper.common.units import ChainId
 from keeper.settings.keys import address_of
 from keeper.transactions.fees import gas_limit
+
+if TYPE_CHECKING:
+    from web3.eth import AsyncEth
+    from web3.types import TxParams
 
 POLL_S, PART = 0.1, 8
 """The pause between receipt queries is an eighth of the time waited so far, and at least POLL_S."""
@@ -85,6 +90,12 @@ class BatchSender:
         self._turn = trio.Lock()
         self.address = address_of(secret)
 
+    @cached_property
+    def _eth(self) -> "AsyncEth":
+        from keeper.chain.trio_web3 import plain_web3  # web3 is slow to import
+
+        return plain_web3(self.rpc).eth
+
     @staticmethod
     def account(secret: bytes) -> bytes:
         """Return the account of a key."""
@@ -92,10 +103,7 @@ class BatchSender:
 
     async def nonce(self) -> int:
         """Return the next nonce, pending transactions counted."""
-        answer = await self.rpc.call(
-            "eth_getTransactionCount", ["0x" + self.address.hex(), "pending"]
-        )
-        return int(answer, 16)
+        return await self._eth.get_transaction_count(to_checksum_address(self.address), "pending")
 
     async def sign(self, sends: Sequence[BatchCall]) -> list[str]:
         """Return raw transactions in nonce order.
@@ -119,28 +127,28 @@ class BatchSender:
         """
         if all(send.gas for send in sends):
             return list(sends)
+        from web3.exceptions import ContractLogicError, Web3RPCError
+
         ready: list[BatchCall] = []
         block = await self.rpc.call("eth_getBlockByNumber", ["latest", False])
         for send in sends:
             if send.gas:
                 ready.append(send)
                 continue
-            if ready and send.to and send.data:
-                code = await self.rpc.call("eth_getCode", [_hex(send.to), "latest"])
-                if code == "0x":
-                    break
+            to = {"to": to_checksum_address(send.to)} if send.to else {}
+            if ready and to and send.data and not await self._eth.get_code(to["to"]):
+                break
             message = {
-                "from": _hex(self.address),
-                "data": _hex(send.data),
-                "value": hex(send.value),
+                "from": to_checksum_address(self.address),
+                "data": send.data,
+                "value": send.value,
             }
-            message |= {"to": _hex(send.to)} if send.to else {}
             try:
-                estimate = int(await self.rpc.call("eth_estimateGas", [message]), 16)
-            except RpcError as error:
+                estimate = await self._eth.estimate_gas(cast("TxParams", message | to))
+            except (RpcError, ContractLogicError, Web3RPCError) as error:
                 if ready:
                     break
-                if error.reason is not Reason.REVERTED:
+                if isinstance(error, RpcError):  # the endpoint failed, not the call
                     raise
                 what = f"a transaction reverted in simulation: {error.message}"
                 raise LocalError(what, where=self.rpc.name) from error

@@ -31,7 +31,7 @@ class AmsterdamNode:
         tx = Transaction("0x" + SENDER.hex(), to, data, 0, nonce, nonce + 1, 1_800_000_000 + nonce)
         return self.machine.run(tx, gas, keep)
 
-    def estimate(self, message):
+    def estimate(self, message, _block):
         """Return a gas limit that suffices and is at most 5% too high."""
         call = (message.get("to"), message["data"])
         result = self.run(*call, BLOCK_GAS)

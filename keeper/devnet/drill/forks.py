@@ -22,10 +22,10 @@ from keeper.chain.index.observation import SeenPrice
 from keeper.chain.index.watcher import Watcher
 from keeper.common.errors import LocalError
 from keeper.common.units import ChainId
-from keeper.contracts import encode_call
 from keeper.devnet.chains import Anvil, AnvilSpec, ensure_anvil, run_anvil
+from keeper.devnet.contract_calls import transaction
 from keeper.settings.network import ChainSpec, NetworkSpec
-from keeper.transactions.batch_sender import BatchCall, BatchSender
+from keeper.transactions.batch_sender import BatchSender
 from keeper.transactions.request import MIN_TIMESTAMP, passed
 
 FUNDS_WEI = 10**26
@@ -150,8 +150,8 @@ class ChainForks:
             await copy.anvil.mine()
         hub = self.by_chain[self.network.hub]
         wallet = BatchSender(hub.anvil.rpc, hub.spec.id, secret)
-        data = encode_call("Bonds", "join", b"\x01" * 20, b"drill")
-        await wallet.send(BatchCall(hub.spec.contract("Bonds"), data, BOND_WEI, gas=1_000_000))
+        join = ("Bonds", hub.spec.contract("Bonds"), "join", b"\x01" * 20, b"drill")
+        await wallet.send(transaction(*join, value=BOND_WEI, gas=1_000_000))
         for copy in self.by_chain.values():
             await copy.anvil.rpc.call("evm_setAutomine", [False])
 

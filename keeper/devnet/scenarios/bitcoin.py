@@ -22,7 +22,6 @@ from keeper.chain.bitcoin.networks import NETWORKS
 from keeper.chain.bitcoin.vault import NO_EXIT_KEY, vault_address
 from keeper.common.errors import ConfigError, RemoteFault
 from keeper.common.units import PPM, symbol
-from keeper.contracts import encode_call
 from keeper.contracts.records.committee import installed
 from keeper.contracts.records.events import signed
 from keeper.contracts.records.perps import POSITION
@@ -30,6 +29,7 @@ from keeper.contracts.records.positions import pool_account
 from keeper.contracts.records.vault import balance
 from keeper.devnet.chains import free_port
 from keeper.devnet.cluster import Cluster, KeeperProcess
+from keeper.devnet.contract_calls import transaction
 from keeper.devnet.feeds import Feeds, publishing_prices
 from keeper.devnet.launch import address_of_peer, fund, join, make_home
 from keeper.devnet.litecoind import COIN, FIRST_PRICE, LEDGER
@@ -45,7 +45,7 @@ from keeper.devnet.scenarios.report import conserved
 from keeper.devnet.traders import Trader, TraderActions, make_trader, venue_chain
 from keeper.flows.certified_state import CertifiedState, load_state
 from keeper.flows.deposits import deposit_address
-from keeper.transactions.batch_sender import BatchCall, BatchSender
+from keeper.transactions.batch_sender import BatchSender
 
 Announce = Callable[[str], None]
 
@@ -157,8 +157,8 @@ class _Play:
     async def _ask(self, token: bytes, amount: int, to: bytes) -> None:
         hub = self.cluster.spec.chain(self.cluster.spec.hub)
         vault, rpc = hub.contract("Vault"), self.cluster.hub.rpc
-        data = encode_call("Vault", "request_withdraw", 0, token, amount, to)
-        await BatchSender(rpc, hub.id, self.trader.secret).send(BatchCall(vault, data))
+        request = transaction("Vault", vault, "request_withdraw", 0, token, amount, to)
+        await BatchSender(rpc, hub.id, self.trader.secret).send(request)
 
     async def _state(self) -> CertifiedState:
         """Return what the first keeper holds as certified, as `keeper account` reads it."""
@@ -306,17 +306,15 @@ class _Play:
         ours, paid_in, paid_out, fees = dict[tuple[str, int], int](), 0, 0, 0
         for height in range(self.begin + 1, await daemon.ask("getblockcount") + 1):
             block = await daemon.ask("getblock", await daemon.ask("getblockhash", height), 2)
-            for transaction in block["tx"][1:]:
-                places = [
-                    (spent.get("txid", ""), spent.get("vout", 0)) for spent in transaction["vin"]
-                ]
+            for mined in block["tx"][1:]:
+                places = [(spent.get("txid", ""), spent.get("vout", 0)) for spent in mined["vin"]]
                 spent = sum(ours.pop(place, 0) for place in places)
                 kept = total = 0
-                for output in transaction["vout"]:
+                for output in mined["vout"]:
                     value = amount_of(output["value"])
                     total += value
                     if output["scriptPubKey"]["hex"] in scripts:
-                        ours[transaction["txid"], output["n"]] = value
+                        ours[mined["txid"], output["n"]] = value
                         kept += value
                 if spent:
                     paid_out, fees = paid_out + total - kept, fees + spent - total

@@ -18,11 +18,11 @@ from typing import Any
 from keeper.common.abi import word
 from keeper.common.errors import LocalError
 from keeper.common.units import PPM, ChainId, symbol
-from keeper.contracts import encode_call
 from keeper.contracts.order import resolve
 from keeper.contracts.records.escrow import Flow, FlowLeg, FlowTerms
 from keeper.contracts.records.positions import accounts, funding
 from keeper.devnet.cluster import Cluster
+from keeper.devnet.contract_calls import transaction
 from keeper.devnet.feeds import Feeds, publishing_prices
 from keeper.devnet.flow_actors import GAS, FlowActors, Party
 from keeper.devnet.results import ChainFacts, read_chains, read_store
@@ -48,7 +48,6 @@ from keeper.margin.marks import Marks
 from keeper.route.graph import Place
 from keeper.route.quote import RouteRequest, check_quote
 from keeper.snapshot.settlement.flow import ABORT, COMMIT
-from keeper.transactions.batch_sender import BatchCall
 from keeper.transactions.key_derivation import role_address
 from keeper.transactions.request import SenderRole
 
@@ -190,15 +189,18 @@ class _Stage:
             for keeper in self.cluster.keepers
             if keeper.keys is not None
         ]
-        mints = [encode_call("DevToken", "mint", filler, 2 * ASKED) for filler in self.fillers]
-        await wallet.send(*(BatchCall(token, data, gas=GAS) for data in mints))
+        mints = [
+            transaction("DevToken", token, "mint", filler, 2 * ASKED, gas=GAS)
+            for filler in self.fillers
+        ]
+        await wallet.send(*mints)
 
     async def _put_reserve(self) -> None:
         """Put the owner's reserve into another margin account of the same owner."""
         vault, token = self.floor.contract(self.hub, "Vault"), self.floor.token(self.hub)
         sends = [
-            BatchCall(token, encode_call("DevToken", "approve", vault, RESERVE), gas=GAS),
-            BatchCall(vault, encode_call("Vault", "deposit", 1, token, RESERVE), gas=GAS),
+            transaction("DevToken", token, "approve", vault, RESERVE, gas=GAS),
+            transaction("Vault", vault, "deposit", 1, token, RESERVE, gas=GAS),
         ]
         await self.floor.send({self.hub: {self.owner.owner: sends}})
 
@@ -218,8 +220,8 @@ class _Stage:
         """Withdraw the reserve, and wait until the certified release is paid."""
         vault, token = self.floor.contract(self.hub, "Vault"), self.floor.token(self.hub)
         owner = self.owner.owner
-        data = encode_call("Vault", "request_withdraw", 1, token, RESERVE, owner)
-        await self.floor.send({self.hub: {owner: [BatchCall(vault, data, gas=GAS)]}})
+        request = transaction("Vault", vault, "request_withdraw", 1, token, RESERVE, owner, gas=GAS)
+        await self.floor.send({self.hub: {owner: [request]}})
 
         async def came() -> bool:
             return await self.floor.held(self.hub, owner) >= RESERVE
@@ -359,8 +361,8 @@ class _Stage:
         """Let the third chain's breaker stop a maker."""
         scope = maker.address.ljust(32, b"\0")
         breaker = self.floor.contract(self.third, "Breaker")
-        data = encode_call("Breaker", "pause", scope)
-        await self.cluster.wallets[self.third].send(BatchCall(breaker, data, gas=GAS))
+        pause = transaction("Breaker", breaker, "pause", scope, gas=GAS)
+        await self.cluster.wallets[self.third].send(pause)
         self.announce(f"the breaker of chain {self.third} stops the maker of the second route")
 
     async def _order(self) -> Ordered:
@@ -381,8 +383,8 @@ class _Stage:
         resolved = resolve(spec.id, self.hub, settler, user=owner, nonce=0, order=asked)
         struct = (asked.fill_deadline, asked.order_data_type, asked.order_data)
         sends = [
-            BatchCall(token, encode_call("DevToken", "approve", settler, GIVEN), gas=GAS),
-            BatchCall(settler, encode_call("Intents", "open", struct), gas=2 * GAS),
+            transaction("DevToken", token, "approve", settler, GIVEN, gas=GAS),
+            transaction("Intents", settler, "open", struct, gas=2 * GAS),
         ]
         self.announce(f"an order asks for {ASKED} at the venue within {seconds} s")
         await self.floor.send({self.hub: {owner: sends}})

@@ -12,13 +12,13 @@ from typing import Any
 import trio
 
 from keeper.common.units import PPM, ChainId, symbol
-from keeper.contracts import decode_result, encode_call
 from keeper.devnet.cluster import Cluster
+from keeper.devnet.contract_calls import transaction, view
 from keeper.devnet.feeds import Feeds, publishing_prices
 from keeper.devnet.scenarios.liquidation import MARKET, all_sealed, until
 from keeper.devnet.traders import FIRST_ACCOUNT, USD, Trader, TraderActions
 from keeper.settings.network import ChainSpec
-from keeper.transactions.batch_sender import BatchCall, BatchSender
+from keeper.transactions.batch_sender import BatchSender
 
 COLLATERAL, CREDIT = 11_000 * USD, 3_000 * USD
 BASIS, STEP, STEPS = 8_000, 3_000, 12
@@ -61,11 +61,8 @@ class Watch:
         """Return what an account holds at each venue."""
         found = []
         for venue in self.venues:
-            perps = venue.contract("Perps") or b""
-            data = "0x" + encode_call("Perps", "position", account, symbol(MARKET)).hex()
-            ask = [{"to": "0x" + perps.hex(), "data": data}, "latest"]
-            answer = await self.cluster.chains[venue.id].rpc.call("eth_call", ask)
-            found.append(int(decode_result("Perps", "position", bytes.fromhex(answer[2:]))[0][0]))
+            rpc, perps = self.cluster.chains[venue.id].rpc, venue.contract("Perps")
+            found.append((await view(rpc, "Perps", perps, "position", account, symbol(MARKET)))[0])
         return found
 
     async def run(self) -> None:
@@ -194,7 +191,7 @@ async def _ask_again(cluster: Cluster, twin: Trader, venues: tuple[ChainSpec, ..
         perps = venue.contract("Perps")
         assert perps is not None, "a venue of the cluster"
         wallet = BatchSender(cluster.chains[venue.id].rpc, venue.id, twin.secret)
-        await wallet.send(BatchCall(perps, encode_call("Perps", "request_credit", 0, CREDIT)))
+        await wallet.send(transaction("Perps", perps, "request_credit", 0, CREDIT))
 
 
 async def _disturb(cluster: Cluster, chain: ChainId, watch: Watch, announce: Announce) -> None:

@@ -24,6 +24,7 @@ from keeper.contracts import encode_call
 from keeper.contracts.records.positions import SystemAccount, system_account
 from keeper.contracts.records.vault import balances, queued_leaves
 from keeper.devnet.cluster import Cluster, KeeperProcess, keeper_command
+from keeper.devnet.contract_calls import transaction
 from keeper.devnet.deploy import Delays, VaultRules, deploy_vault
 from keeper.devnet.feeds import Feeds, publishing_prices
 from keeper.devnet.results import read_chains, read_store
@@ -31,7 +32,7 @@ from keeper.devnet.scenarios import liquidation
 from keeper.devnet.scenarios.liquidation import MARKET, Announce, Options, until
 from keeper.devnet.traders import USD, Trader, TraderActions, make_trader, make_traders
 from keeper.settings.network import ChainSpec
-from keeper.transactions.batch_sender import BatchCall, BatchSender, broadcast
+from keeper.transactions.batch_sender import BatchSender, broadcast
 from p2p.consensus.quorum import quorum
 
 HOURLY = 300_000 * USD
@@ -190,7 +191,7 @@ async def _elsewhere(cluster: Cluster, spec: ChainSpec, voters: Sequence[KeeperP
     raws = []
     for voter in voters:
         assert voter.keys is not None
-        vote = BatchCall(spec.vault, encode_call("Vault", "hand_over", made), gas=500_000)
+        vote = transaction("Vault", spec.vault, "hand_over", made, gas=500_000)
         raws += await BatchSender(rpc, spec.id, voter.keys.operator).sign([vote])
     await broadcast(rpc, raws)
     return made
@@ -230,7 +231,7 @@ async def _move_dust(cluster: Cluster, announce: Announce) -> None:
     """Move what keepers leave, such as the rest of the members' fees, like `keeper vault move`."""
     for chain, facts in (await read_chains(cluster)).items():
         calls = [
-            BatchCall(facts.spec.vault, encode_call("Vault", "move", account, token), gas=500_000)
+            transaction("Vault", facts.spec.vault, "move", account, token, gas=500_000)
             for account, token, amount in balances(facts.spec, facts.table)
             if amount
         ]
