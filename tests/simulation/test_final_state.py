@@ -2,6 +2,7 @@
 
 from collections.abc import Callable, Sequence
 from dataclasses import replace
+from itertools import pairwise
 from typing import Any, cast
 
 import pytest
@@ -187,3 +188,25 @@ def test_an_underivable_state_is_fetched_from_a_peer_or_reported(held: bool) -> 
         assert taker.state.last_error.startswith(named) is not held
 
     trio.run(main, clock=MockClock(autojump_threshold=0))
+
+
+async def test_an_overloaded_peer_gets_one_request_at_a_time_with_growing_timeouts(autojump_clock):
+    requests = []
+
+    async def request(*_):
+        began = trio.current_time()
+        try:
+            await trio.sleep_forever()
+        finally:
+            requests.append((began, trio.current_time()))
+
+    giver, network = lonely(), SimulatedNetwork(SimulatedWire(1), SEEDS[1])
+    network.request = request
+    taker = Machine(network, lambda: [peer_id_of(SEEDS[0])])
+    candidate = proposed(giver.application, after(CONFIG, 1, giver.tables, 1))
+    taker.boot(blocks(2))
+    taker.application.adopt(digest(1), candidate)
+    with trio.move_on_after(60):
+        await taker.state.run()
+    assert [round(end - began) for began, end in requests[:5]] == [2, 4, 8, 16, 16]
+    assert all(one[1] <= following[0] for one, following in pairwise(requests))

@@ -4,7 +4,8 @@ from types import SimpleNamespace
 
 from keeper.common.store import Store
 from keeper.contracts.records.positions import SystemAccount, system_account
-from keeper.node.dashboard.event_log import EventLog
+from keeper.node.dashboard.earnings import Earnings
+from keeper.node.dashboard.event_log import EarningKind, EventLog
 from keeper.node.dashboard.network_income import NetworkIncome
 from keeper.snapshot.competition.payout import PayoutRule
 from tests.support.clearing_model import NETWORK, USD, A, World
@@ -49,3 +50,18 @@ def test_rpc_calls_are_booked_every_hour(tmp_path):
         income.look(now)
     assert log.earned() == [("rpc_calls", 1, -20_000)]
     assert "48,000 RPC calls a day, about $14.40 a month" in income.rpc_text()
+
+
+def test_the_page_subtracts_gas_and_rpc_calls_from_the_income(tmp_path):
+    income, log = keeper(tmp_path, World(), price=10)
+    log.earn(b"payout", EarningKind.MEMBER_REWARDS, 10 * USD)
+    for now in (0, 3_600):
+        income.look(now)
+    ledger = SimpleNamespace(fees=lambda: {A: (4, 1_000_000)})  # gwei, worth $3
+    page = Earnings(log, ledger, SimpleNamespace(held={}), lambda _: 3_000 * 10**8).part()
+    assert {row["what"]: row["uusd"] for row in page["flow"]} == {
+        "Member rewards": 10 * USD,
+        "RPC calls, at the configured price": -20_000,
+        "Gas for everything else": -3 * USD,
+        "After costs": 6_980_000,
+    }

@@ -13,7 +13,7 @@ from keeper.chain.port import Simulation
 from keeper.common.metrics import Metrics
 from keeper.common.store import Store
 from keeper.policy_runtime.auction.bid_pool import COMMIT, REVEAL
-from keeper.policy_runtime.auction.bidder import Bidder, DesiredBid, Reservation
+from keeper.policy_runtime.auction.bidder import UNHEARD, Bidder, DesiredBid, Reservation
 from keeper.policy_runtime.auction.market_view import market_view
 from keeper.policy_runtime.auction.runner import AuctionRunner
 from keeper.policy_runtime.filling.runner import AUCTION_VIEWS, MAX_TRIES, Filler
@@ -22,6 +22,7 @@ from keeper.snapshot.competition.bids import MAX_BIDS, decode_reveal
 from keeper.transactions.request import Mode, Status, TaskOutcome
 from policies import api
 from policies.filling import Filling
+from policies.records.format import UncertifiedBid
 from policies.sandbox.process import PolicySpec
 from tests.support.clearing_model import BOND, NETWORK, USD, USDC, A, B
 from tests.support.order_model import KEEPERS, OrderWorld, payee
@@ -227,3 +228,11 @@ async def test_the_auction_runner_publishes_the_fillers_bids(tmp_path, liquidati
     (row,) = runner.status()["order_auctions"]
     assert (row["order"], row["winner"]) == ("0x" + order.hex(), "0x" + me.hex())
     assert (len(node.sent), len(frames), runner.uncertified) == (2, 2, 0)
+
+    runner.bidder.pending[vector.view] = vector  # as if its finished round had not certified it
+    runner.on_final(world.view())
+    assert runner.status()["bids_uncertified"] == 1
+    (entry,) = parts.recorder.put.call_args.args
+    assert entry == UncertifiedBid(
+        vector.view, vector.offers[0].subject, vector.offers[0].price, UNHEARD
+    )
