@@ -24,7 +24,7 @@ app = typer.Typer(no_args_is_help=True, help="Inspect auction tasks, rounds and 
 
 
 def _state(archive: Archive, home: Path) -> tuple[int, AwardState]:
-    held = archive.newest_book()
+    held = archive.newest_state()
     if held is None or "award" not in held[1].rules:
         raise ConfigError(
             "this node has no finalized view yet", where=str(home), remedy="keeper status"

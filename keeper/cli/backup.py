@@ -6,7 +6,7 @@ from typing import Annotated
 import typer
 
 from keeper.cli.common.output import Home, JsonFlag, print_value
-from keeper.node.backup import left_out, save
+from keeper.node.backup import not_backed_up, save
 from keeper.node.backup import restore as make_home
 
 app = typer.Typer(no_args_is_help=True, help="Create or restore a backup.")
@@ -23,7 +23,7 @@ def create(
     The keeper may keep running. Other files in the home are left out and listed. The password is
     never included, so store it separately.
     """
-    others = left_out(home.resolve())
+    others = not_backed_up(home.resolve())
     size = save(home.resolve(), file.expanduser())
     listed = {"left_out": others} if as_json else {"left out": ", ".join(others) or "nothing"}
     print_value("A backup was made", {"file": str(file), "bytes": size, **listed}, as_json=as_json)

@@ -112,7 +112,7 @@ class _Bonds:
         """Return a keeper's cooldown in this home's latest finalized view, if there is one."""
         if not self.settings.store_file.exists():
             return None
-        held = Archive(Store(self.settings.store_file, read_only=True)).newest_book()
+        held = Archive(Store(self.settings.store_file, read_only=True)).newest_state()
         return None if held is None else cooldown_of(self.spec, held[1], keeper, int(time.time()))
 
 

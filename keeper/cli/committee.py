@@ -121,7 +121,7 @@ def accept(
 ) -> None:
     """Sign the config hash, take part in the key generation, and store the encrypted share."""
     settings, opened, plan = _agreed(home, plan_file, config_hash)
-    files = committee_files.Files(settings.keys, plan.epoch)
+    files = committee_files.KeyFiles(settings.keys, plan.epoch)
     files.check_free()
     outcome = _run(plan, opened, settings, CeremonyTiming(join_s=wait, linger_s=linger))
     work = keyfile.QUICK if quick_keys else keyfile.SAFE
@@ -155,7 +155,7 @@ def reshare(
     all members have finished, or the old shares remain usable.
     """
     settings, opened, plan = _agreed(home, plan_file, config_hash)
-    files = committee_files.Files(settings.keys, plan.epoch)
+    files = committee_files.KeyFiles(settings.keys, plan.epoch)
     password = settings.password().encode()
     share = keyfile.load_key_share(files.share, password) if files.share.exists() else None
     old = share.group if share is not None else _group_of(group_file)
@@ -237,7 +237,7 @@ def _run(
 
 
 def _print_made(
-    title: str, plan: CeremonyPlan, files: committee_files.Files, share: KeyShare, as_json: bool
+    title: str, plan: CeremonyPlan, files: committee_files.KeyFiles, share: KeyShare, as_json: bool
 ) -> None:
     value = {
         "epoch": plan.epoch,
@@ -289,7 +289,7 @@ def status(home: Home, as_json: JsonFlag = False) -> None:
     """Show the shares this home holds, and check each against its public record."""
     settings, opened = _opened(home)
     rows = []
-    for files in committee_files.Files.all(settings.keys):
+    for files in committee_files.KeyFiles.all(settings.keys):
         share = keyfile.load_key_share(files.share, settings.password().encode())
         rows.append(_row(files, share, opened))
     if as_json:
@@ -301,7 +301,7 @@ def status(home: Home, as_json: JsonFlag = False) -> None:
         print_rows(f"Epoch {row['epoch']}", row.items())
 
 
-def _row(files: committee_files.Files, share: KeyShare, opened: keys.Keys) -> dict[str, object]:
+def _row(files: committee_files.KeyFiles, share: KeyShare, opened: keys.Keys) -> dict[str, object]:
     group: GroupKey = share.group
     sound = "absent: keeper committee recover, with recovery-E.bin of another member"
     if files.record.exists():
@@ -338,7 +338,7 @@ def recover(
             where=str(record),
             remedy="give recovery-E.bin of a ceremony that this home took part in",
         ) from error
-    files = committee_files.Files(settings.keys, held.terms.epoch)
+    files = committee_files.KeyFiles(settings.keys, held.terms.epoch)
     files.restore(share, held, settings.password().encode())
     typer.echo(f"{files.share}: share {share.identifier} of 0x{share.group.x_only.hex()}")
 

@@ -18,7 +18,7 @@ from keeper.common.errors import UnreachableError
 from keeper.common.units import ChainId
 from keeper.node.doctor import chains, guard, home, light_clients, machine, peers, signer
 from keeper.node.doctor.chains import ChainFindings
-from keeper.node.doctor.finding import Finding, Grade, bad, fine, fit, odd
+from keeper.node.doctor.finding import Finding, Grade, can_start, failure, ok, warning
 from keeper.node.doctor.retry import call_with_retry
 from keeper.settings.config import Config, policy_modes_text
 from keeper.settings.keys import Keys
@@ -26,7 +26,11 @@ from keeper.settings.network import NetworkSpec
 
 app = typer.Typer()
 
-_MARK = {Grade.FINE: "[green]ok  [/]", Grade.ODD: "[yellow]odd [/]", Grade.BAD: "[red]BAD [/]"}
+_MARK = {
+    Grade.OK: "[green]ok  [/]",
+    Grade.WARNING: "[yellow]odd [/]",
+    Grade.FAILURE: "[red]BAD [/]",
+}
 
 
 @app.command()
@@ -48,21 +52,23 @@ def doctor(
     if as_json:
         print_json(
             [
-                {"check": f.check, "grade": f.grade.value, "says": f.says, "remedy": f.remedy}
+                {"check": f.check, "grade": f.grade.value, "says": f.message, "remedy": f.remedy}
                 for f in found
             ]
         )
     else:
         count = Counter(finding.grade for finding in found)
-        typer.echo(f"{count[Grade.FINE]} fine, {count[Grade.ODD]} odd, {count[Grade.BAD]} bad")
-    wrong = not fit(found) or (strict and any(f.grade is not Grade.FINE for f in found))
+        typer.echo(
+            f"{count[Grade.OK]} fine, {count[Grade.WARNING]} odd, {count[Grade.FAILURE]} bad"
+        )
+    wrong = not can_start(found) or (strict and any(f.grade is not Grade.OK for f in found))
     raise typer.Exit(int(wrong))
 
 
 def _print(finding: Finding) -> None:
     out = console()
     out.print(_MARK[finding.grade], end="")
-    out.print(f"{finding.check}: {finding.says}", markup=False, soft_wrap=True)
+    out.print(f"{finding.check}: {finding.message}", markup=False, soft_wrap=True)
     if finding.remedy:
         out.print(f"       → {finding.remedy}", markup=False, soft_wrap=True)
 
@@ -114,7 +120,7 @@ def waiting(status: Any, settings: Config) -> Iterator[Finding]:
     """Check that the running node uses the policies in keeper.toml, which it reads at startup."""
     runs = status.get("policies") if isinstance(status, dict) else None
     if runs and runs != settings.policy_modes:
-        yield odd(
+        yield warning(
             "policies_running",
             f"the node still runs {policy_modes_text(runs)}; "
             f"keeper.toml has {policy_modes_text(settings.policy_modes)}",
@@ -130,21 +136,21 @@ def running(status: Any) -> Iterator[Finding]:
         linked = sum(bool(peer["connected"]) for peer in status["peers"])
         faults = dict(status.get("policy_faults", {}))
     except (KeyError, TypeError, ValueError, AttributeError):
-        yield bad(
+        yield failure(
             "running",
             "another program answers on the HTTP port",
             "stop it, or choose another http.port in keeper.toml",
         )
         return
     if reasons:
-        yield odd("running", "; ".join(reasons), "keeper status; keeper explain VIEW")
+        yield warning("running", "; ".join(reasons), "keeper status; keeper explain VIEW")
     else:
-        yield fine("running", f"ready, {linked} peers linked, {dropped} messages dropped")
+        yield ok("running", f"ready, {linked} peers linked, {dropped} messages dropped")
     yield from calls(status)
     if faults:
         text = ", ".join(f"{name}: {count}" for name, count in faults.items())
         last = str(status.get("policy_fault", ""))
-        yield odd(
+        yield warning(
             "policy_faults", f"{text}; the last: {last}" if last else text, "keeper policy check"
         )
 
@@ -162,9 +168,11 @@ def calls(status: Any) -> Iterator[Finding]:
         plans = f"common plans allow {FREE_CALLS}, or paid {PAID_CALLS}"
         text = f"one endpoint gets {count} calls a day; {plans}"
         if count > PAID_CALLS:
-            yield odd(f"calls_{chain}", text, "a larger plan, a node of your own, or fewer markets")
+            yield warning(
+                f"calls_{chain}", text, "a larger plan, a node of your own, or fewer markets"
+            )
         elif count:
-            yield fine(f"calls_{chain}", text)
+            yield ok(f"calls_{chain}", text)
 
 
 async def _chains(

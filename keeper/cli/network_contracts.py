@@ -65,4 +65,4 @@ async def describe_seats(hub: EvmChain, spec: NetworkSpec) -> str:
         return (result,) if len(view.abi["outputs"]) == 1 else tuple(result)
 
     found = await seat_cost(spec, read)
-    return "; ".join(text for one in found for text in (one.says, one.remedy) if text)
+    return "; ".join(text for one in found for text in (one.message, one.remedy) if text)

@@ -43,7 +43,7 @@ def try_out(
 def events(as_json: JsonFlag = False) -> None:
     """List the alerts that are sent, with their urgency, title and resolution message."""
     rows = [
-        (name, kind.state.value, kind.title, kind.over, f"{kind.quiet_s:.0f}")
+        (name, kind.state.value, kind.title, kind.resolved, f"{kind.quiet_s:.0f}")
         for name, kind in KINDS.items()
         if kind.state in (Urgency.ACT, Urgency.SOON)
     ]

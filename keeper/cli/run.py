@@ -125,7 +125,7 @@ def run(
                 return node
 
             name = f"Keeper {short(opened.address)}, {current.node.mode} mode"
-            await supervisor.live(current, make, name)
+            await supervisor.supervise(current, make, name)
 
         # With --follow, a reload could not apply a new mode, so the command must not report one.
         reloads = spec is None and not follow

@@ -159,7 +159,7 @@ def _read_store(keeper: KeeperProcess) -> StoreFacts:
     store = Store(keeper.home / "keeper.db", read_only=True)
     try:
         archive = Archive(store)
-        held = archive.newest_book()
+        held = archive.newest_state()
         return StoreFacts(tuple(archive.since(0)), None if held is None else held[1])
     finally:
         store.close()

@@ -173,7 +173,7 @@ def load_state(home: Path) -> CertifiedState:
         RemoteFault: an endpoint does not answer.
     """
     settings, spec, archive = open_archive(home)
-    view, stored = archive.newest(), archive.newest_book()
+    view, stored = archive.newest(), archive.newest_state()
     if view is None or stored is None:
         raise ConfigError(
             "this node has no finalized view yet", where=str(home), remedy="keeper status"

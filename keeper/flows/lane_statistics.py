@@ -49,7 +49,7 @@ from keeper.contracts.records.events import WORD, unsigned
 from keeper.flows.lanes import MakerOffer
 from keeper.route.congestion import MIN_DELIVERIES, WINDOW, SeenDelivery
 from keeper.settings.network import ChainSpec, NetworkSpec
-from keeper.snapshot.settlement.flow import COMMIT, Locked
+from keeper.snapshot.settlement.flow import COMMIT, FlowRecords
 
 MAX_FLOWS = 1_024
 """Flows whose block times are fetched, shared equally among the lanes so that one maker cannot
@@ -163,19 +163,19 @@ def _committed_flows(
     network: NetworkSpec, tables: Tables, makers: frozenset[bytes]
 ) -> Iterator[tuple[bytes, tuple[FlowLeg, ...]]]:
     """Yield the payments of flows in which a maker pays, and which all their chains committed."""
-    flows: dict[bytes, Locked] = {}
+    flows: dict[bytes, FlowRecords] = {}
     for spec in network.chains:
         if spec.id not in tables:
             continue
         flow_outcomes = outcomes(spec, tables[spec.id])
         for lock in prepared(spec, tables[spec.id]):
             if flow_outcomes.get(lock.flow, (0, 0))[0] == COMMIT:
-                flows.setdefault(lock.flow, Locked()).legs[lock.index] = lock
+                flows.setdefault(lock.flow, FlowRecords()).legs[lock.index] = lock
     for flow, locked in sorted(flows.items()):
-        legs = locked.agreed
+        legs = locked.known_legs
         if any(leg.trades for leg in legs) or makers.isdisjoint(leg.payer for leg in legs):
             continue
-        if locked.is_known(network.id, flow):
+        if locked.has_all_legs(network.id, flow):
             yield flow, legs
 
 

@@ -102,10 +102,12 @@ GRADES: dict[TripRule, Grades] = {
 }
 NO_PRICE: Grades = (*REDUCE_ONLY, (RestrictedAction.LIQUIDATE, BreakerLevel.STOP))
 GRACE: Grades = ((RestrictedAction.LIQUIDATE, BreakerLevel.STOP),)
-HELD = frozenset({TripRule.ORACLE, TripRule.STATE_AGE, TripRule.CASCADE, TripRule.EXPOSURE})
+WITH_HYSTERESIS = frozenset(
+    {TripRule.ORACLE, TripRule.STATE_AGE, TripRule.CASCADE, TripRule.EXPOSURE}
+)
 """Rules with hysteresis: they reset only after `hold_s` of normal readings, to avoid flapping."""
 
-ABOUT: dict[TripRule, str] = {
+DESCRIPTIONS: dict[TripRule, str] = {
     TripRule.ORACLE: "a price is missing, old, far from its 5-minute mean, or uncertain",
     TripRule.STATE_AGE: "the agreed state of a chain is stale, so its recent activity is unknown",
     TripRule.CURSE: "a chain violated its finality, so its data cannot be trusted",
@@ -117,7 +119,7 @@ ABOUT: dict[TripRule, str] = {
     TripRule.EXPOSURE: "too much value depends on one class of bridge",
     TripRule.PAUSE: "governance paused, or the grace period after a pause has not ended",
 }
-RELEASE: dict[TripRule, str] = {
+RESET_CONDITIONS: dict[TripRule, str] = {
     TripRule.ORACLE: "when readings have been within every limit for hold_s",
     TripRule.STATE_AGE: "when the agreed state has been within the age limit for hold_s",
     TripRule.CURSE: "when governance lifts it, never automatically",
@@ -136,7 +138,8 @@ class Trip:
     Args:
         scope: the 32-byte ID of what it applies to; zero means everywhere.
         since: the agreed time of the trip, in seconds.
-        until: the agreed time or block at which it expires, or 0 for never. For a rule in `HELD`,
+        until: the agreed time or block at which it expires, or 0 for never. For a rule in
+            `WITH_HYSTERESIS`,
             the earliest time at which it can reset.
         why: an explanation for the operator, with the values.
     """
@@ -188,8 +191,8 @@ def next_board(
     """Return the board after one tick's readings.
 
     A reading trips or resets only its own rule and scope. A trip without a reading remains until it
-    expires. A rule in `HELD` resets after `hold_s` of normal readings. A repeated trip keeps its
-    original `since`.
+    expires. A rule in `WITH_HYSTERESIS` resets after `hold_s` of normal readings. A repeated trip
+    keeps its original `since`.
 
     Args:
         board: the board of the previous tick.
@@ -203,7 +206,7 @@ def next_board(
             key = (rule.value, scope)
             known = state.get(key)
             if trip is None:
-                if known is None or rule not in HELD or now >= known.until:
+                if known is None or rule not in WITH_HYSTERESIS or now >= known.until:
                     state.pop(key, None)
             elif known is not None and known.grades == trip.grades:
                 since = known.since
@@ -218,19 +221,19 @@ def _expired(trip: Trip, now: int) -> bool:
     return timed and trip.until != NO_END and now >= trip.until
 
 
-Judgement = tuple[TripRule, bytes, Trip | None]
-TripMaker = Callable[[TripRule, bytes, str], Judgement]
+TripUpdate = tuple[TripRule, bytes, Trip | None]
+TripMaker = Callable[[TripRule, bytes, str], TripUpdate]
 
 
 def _evaluate(
     reading: Reading, state: dict[tuple[str, bytes], Trip], now: int, limits: BreakerParameters
-) -> Sequence[Judgement]:
+) -> Sequence[TripUpdate]:
     """Return the effects of a reading as (rule, scope, trip), where None means a reset."""
 
     def trip(
         rule: TripRule, scope: bytes, why: str, until: int = NO_END, grades: Grades | None = None
-    ) -> Judgement:
-        if rule in HELD:
+    ) -> TripUpdate:
+        if rule in WITH_HYSTERESIS:
             until = now + limits.hold_s
         return (rule, scope, Trip(rule, scope, grades or GRADES[rule], now, until, why))
 
@@ -252,10 +255,10 @@ def _evaluate(
             return [trip(TripRule.CURSE, chain_scope(chain), f"chain {chain}: {what}")]
         case Lifted(scope):
             return [(TripRule.CURSE, scope, None)]
-        case Shortfall(chain, seen, owed, insurance):
+        case Shortfall(chain, chain_time, owed, insurance):
             if owed < limits.bad_debt_begin or owed * PPM <= insurance * limits.insurance_ppm:
                 return []
-            until = seen + limits.negative_gate_blocks
+            until = chain_time + limits.negative_gate_blocks
             why = (
                 f"traders owe {owed} µUSD beyond what they have and insurance holds {insurance}; "
                 f"withdrawals wait until block or time {until} of chain {chain}"
@@ -265,9 +268,9 @@ def _evaluate(
             if known is not None and known.until >= until:
                 return []
             return [trip(TripRule.NEGATIVE, scope, why, until)]
-        case ClockReading(chain, seen):
+        case ClockReading(chain, chain_time):
             known = state.get((TripRule.NEGATIVE.value, chain_scope(chain)))
-            over = known is not None and seen >= known.until
+            over = known is not None and chain_time >= known.until
             return [(TripRule.NEGATIVE, chain_scope(chain), None)] if over else []
         case CascadeReading():
             fault = _cascade_fault(reading, limits)
@@ -307,8 +310,8 @@ def _oracle_fault(
         return f"{name} has no positive price", NO_PRICE
     if reading.age_s > limits.oracle_age_s:
         return f"the price of {name} is {reading.age_s} s old, above {limits.oracle_age_s} s", None
-    apart = abs(reading.price - reading.mean)
-    if apart * PPM > reading.mean * limits.divergence_ppm:
+    deviation = abs(reading.price - reading.mean)
+    if deviation * PPM > reading.mean * limits.divergence_ppm:
         limit = _percent(limits.divergence_ppm)
         return f"{name} at {reading.price} is over {limit} from its mean {reading.mean}", None
     if reading.confidence_ppm > limits.confidence_ppm:
@@ -321,8 +324,8 @@ def _cascade_fault(reading: CascadeReading, limits: BreakerParameters) -> str | 
     if reading.multiplier_ppm > limits.cascade_ppm:
         found, limit = _percent(reading.multiplier_ppm), _percent(limits.cascade_ppm)
         return f"the cascade multiplier is {found}, above {limit}"
-    matters = reading.bad_debt >= limits.bad_debt_begin
-    if matters and reading.bad_debt * PPM > reading.insurance * limits.insurance_ppm:
+    is_material = reading.bad_debt >= limits.bad_debt_begin
+    if is_material and reading.bad_debt * PPM > reading.insurance * limits.insurance_ppm:
         drop = _percent(limits.insurance_probe_ppm)
         debt, fund = reading.bad_debt, reading.insurance
         return (
@@ -333,9 +336,9 @@ def _cascade_fault(reading: CascadeReading, limits: BreakerParameters) -> str | 
 
 def _exposure(
     classes: Sequence[int], trip: TripMaker, limits: BreakerParameters
-) -> list[Judgement]:
+) -> list[TripUpdate]:
     total = sum(classes)
-    found: list[Judgement] = []
+    found: list[TripUpdate] = []
     for index, (value, cap) in enumerate(zip(classes, limits.class_cap_ppm, strict=True)):
         scope = class_scope(index)
         if value * PPM > total * cap:
@@ -355,11 +358,11 @@ def allowed(
     board: Board, action: RestrictedAction, scopes: Iterable[bytes]
 ) -> tuple[BreakerLevel, tuple[str, ...]]:
     """Return the strictest level of an action over scopes (and everywhere), and why."""
-    asked = {EVERYWHERE, *scopes}
+    relevant = {EVERYWHERE, *scopes}
     level, reasons = BreakerLevel.CLOSED, []
     for trip in board:
         grade = dict(trip.grades).get(action, BreakerLevel.CLOSED)
-        if trip.scope in asked and grade > BreakerLevel.CLOSED:
+        if trip.scope in relevant and grade > BreakerLevel.CLOSED:
             level = max(level, grade)
             reasons.append(f"{trip.rule.value} ({scope_text(trip.scope)}): {trip.why}")
     return level, tuple(reasons)
@@ -383,12 +386,12 @@ def grades_on(
     A trip of this chain or of its bridge class applies to the whole chain. Trips of other chains
     and classes are ignored.
     """
-    here = {EVERYWHERE, chain_scope(chain), class_scope(bridge_class)}
+    chain_wide = {EVERYWHERE, chain_scope(chain), class_scope(bridge_class)}
     found: dict[tuple[bytes, RestrictedAction], BreakerLevel] = {}
     for trip in board:
-        if trip.scope not in here and trip.scope.startswith((b"chain:", b"class:")):
+        if trip.scope not in chain_wide and trip.scope.startswith((b"chain:", b"class:")):
             continue
-        scope = EVERYWHERE if trip.scope in here else trip.scope
+        scope = EVERYWHERE if trip.scope in chain_wide else trip.scope
         for action, level in trip.grades:
             found[scope, action] = max(found.get((scope, action), BreakerLevel.CLOSED), level)
     return found
@@ -406,5 +409,11 @@ def changes(old: Board, new: Board) -> list[tuple[bytes, RestrictedAction, Break
 
 def explain(rule: TripRule) -> str:
     """Describe a rule for an operator: its cause, the actions it restricts and its reset."""
-    held = [f"{action.name.lower()}: {level.name.lower()}" for action, level in GRADES[rule]]
-    return f"{rule.value}: {ABOUT[rule]}.\nRestricts: {', '.join(held)}.\nResets {RELEASE[rule]}."
+    restrictions = [
+        f"{action.name.lower()}: {level.name.lower()}" for action, level in GRADES[rule]
+    ]
+    return (
+        f"{rule.value}: {DESCRIPTIONS[rule]}.\n"
+        f"Restricts: {', '.join(restrictions)}.\n"
+        f"Resets {RESET_CONDITIONS[rule]}."
+    )

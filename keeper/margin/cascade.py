@@ -70,9 +70,9 @@ def market_depth(open_sizes: Mapping[RateKey, int], marks: Marks) -> int:
     traded = [(g, u.depth) for g, u in zip(notional, underlyings, strict=True) if g and u.depth]
     if not traded:
         return sum_of_depths(marks.parameters)
-    whole = sum(g for g, _ in traded)
+    total = sum(g for g, _ in traded)
     impact = sum(ceil_div(g * g * SCALE, depth) for g, depth in traded)
-    return max(1, whole * whole * SCALE // impact)
+    return max(1, total * total * SCALE // impact)
 
 
 def sum_of_depths(parameters: MarginParameters) -> int:
@@ -83,15 +83,15 @@ def sum_of_depths(parameters: MarginParameters) -> int:
 def margins_of(found: Sequence[tuple[AccountMargin, int, int]]) -> Margins:
     """Convert margins, each with its `batch.exposures`, to the arrays of a curve."""
     count = len(found)
-    whole = [
+    rows = [
         (
             *(m.equity, m.initial_equity, m.imr, m.mmr, m.requirement, m.initial_requirement),
             *(m.health_ppm, gross, direction),
         )
         for m, gross, direction in found
     ]
-    if all(-HEALTH_LIMIT <= value <= HEALTH_LIMIT for row in whole for value in row):
-        values = np.array(whole, np.int64).reshape(count, 9).T
+    if all(-HEALTH_LIMIT <= value <= HEALTH_LIMIT for row in rows for value in row):
+        values = np.array(rows, np.int64).reshape(count, 9).T
         local = np.array([margin.healthy_local for margin, _, _ in found], np.bool_)
         return Margins.of(np.ascontiguousarray(values), local)
     out = Margins.empty(count)
@@ -106,17 +106,17 @@ def curves(margins: Margins) -> tuple[Curve, Curve]:
 
 
 def reading(
-    both: tuple[Curve, Curve], depth: int, limits: BreakerParameters, insurance: int
+    curve_pair: tuple[Curve, Curve], depth: int, limits: BreakerParameters, insurance: int
 ) -> CascadeReading:
     """Return the reading for the cascade breaker.
 
     Args:
-        both: curves of falling and rising prices.
+        curve_pair: curves of falling and rising prices.
         depth: µUSD that moves the market by a factor e.
         limits: the price moves to simulate.
         insurance: the insurance fund, in µUSD.
     """
     worst = max(
-        stress.worst_multiplier_ppm(curve, depth, limits.cascade_probe_ppm) for curve in both
+        stress.worst_multiplier_ppm(curve, depth, limits.cascade_probe_ppm) for curve in curve_pair
     )
-    return CascadeReading(worst, both[0].bad_debt(limits.insurance_probe_ppm), insurance)
+    return CascadeReading(worst, curve_pair[0].bad_debt(limits.insurance_probe_ppm), insurance)

@@ -9,10 +9,10 @@ def closed_row(row: Row, size: int, bonus: int) -> tuple[Row, int]:
 
     The proceeds less the bonus are added to the quote. Both are rounded against the account.
     """
-    rate, held, quote, paid = row
-    signed = size if held > 0 else -size
+    rate, position, quote, funding_index = row
+    signed = size if position > 0 else -size
     notional = ceil_div(size * rate.price, rate.divisor)
-    got = signed * rate.price // rate.divisor
-    moved = -held * (rate.funding - paid) // FUNDING_UNIT
-    left = quote + moved + got - ppm_ceil(notional, bonus)
-    return (rate, held - signed, left, rate.funding), notional
+    proceeds = signed * rate.price // rate.divisor
+    funding = -position * (rate.funding - funding_index) // FUNDING_UNIT
+    new_quote = quote + funding + proceeds - ppm_ceil(notional, bonus)
+    return (rate, position - signed, new_quote, rate.funding), notional

@@ -226,7 +226,7 @@ class Engine:
         loss = self.scenarios.worst_loss(deltas)
         worst = loss - premium
         worst_open = -(-loss * self.parameters.initial_scenario_ppm // PPM) - premium
-        keep = open_ = 0
+        maintenance_total = open_ = 0
         for underlying, sums in hedges.items():
             hedge = Hedge(*sums)
             surcharge = self._surcharge.get(hedge.chains)
@@ -234,20 +234,24 @@ class Engine:
                 surcharge = bridge_surcharge(self.parameters, hedge.chains)
                 self._surcharge[hedge.chains] = surcharge
             divergence = self.parameters.underlyings[underlying].basis_ppm + surcharge
-            keep += hedge_requirement(hedge, hedge.maintenance, divergence)
+            maintenance_total += hedge_requirement(hedge, hedge.maintenance, divergence)
             open_ += hedge_requirement(hedge, hedge.initial, divergence)
-        return max(keep, worst, 0), max(open_, worst_open, 0)
+        return max(maintenance_total, worst, 0), max(open_, worst_open, 0)
 
     def _account(
-        self, venues: Mapping[int, list[int]], initial_equity: int, keep: int, open_: int
+        self,
+        venues: Mapping[int, list[int]],
+        initial_equity: int,
+        maintenance_total: int,
+        open_: int,
     ) -> AccountMargin:
         parts = []
         equity = imr = mmr = 0
         for index, (own, initial, maintenance) in venues.items():
             chain, venue = self.marks.venues[index]
             local = self.parameters.local_of.get((chain, venue), self.parameters.local_ppm)
-            holds = local == 0 or own * PPM >= maintenance * local
-            parts.append(VenueMargin(chain, venue, own, initial, maintenance, holds))
+            is_healthy = local == 0 or own * PPM >= maintenance * local
+            parts.append(VenueMargin(chain, venue, own, initial, maintenance, is_healthy))
             equity += own
             imr += initial
             mmr += maintenance
@@ -257,11 +261,11 @@ class Engine:
             initial_equity=initial_equity,
             imr=imr,
             mmr=mmr,
-            requirement=keep,
+            requirement=maintenance_total,
             initial_requirement=open_,
-            healthy_global=equity >= keep,
+            healthy_global=equity >= maintenance_total,
             healthy_local=all(part.healthy for part in parts),
-            health_ppm=health_ppm(equity, keep),
+            health_ppm=health_ppm(equity, maintenance_total),
             venues=tuple(parts),
         )
 

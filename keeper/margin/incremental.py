@@ -6,8 +6,8 @@
 A margin depends only on an account's legs and their rates, so a reused margin equals the reference
 result exactly. Rates depend on prices, funding and the age of each chain's state. The age is
 bucketed in minutes, so in a quiet market a view costs only a comparison. Aggregates over all
-margins are also updated incrementally. Collateral-only accounts, which are not in `stakes`,
-therefore cost almost nothing even when there are thousands of them.
+margins are also updated incrementally. Collateral-only accounts, which are not in
+`exposed_margins`, therefore cost almost nothing even when there are thousands of them.
 """
 
 from collections.abc import Callable, Iterable, Mapping
@@ -36,92 +36,109 @@ class IncrementalMargins:
         self, engine: Engine, legs: Legs, before: "IncrementalMargins | None" = None
     ) -> None:
         self.legs, self._marks = legs, engine.marks
-        self._made: dict[str, tuple[tuple[object, ...], Any]] = {}
-        self._known = {} if before is None else before._made
+        self._cache: dict[str, tuple[tuple[object, ...], Any]] = {}
+        self._parent_cache = {} if before is None else before._cache
         self.changed: frozenset[bytes] | None = None
         """Accounts whose legs or rates differ from the parent's; None where it is not known."""
-        moved = None if before is None else _moved(before._marks, engine.marks, before._users)
-        if before is None or moved is None:
-            self._users: _Users = _users({}, legs, {}, legs)
+        changed_rates = (
+            None
+            if before is None
+            else _changed_rates(before._marks, engine.marks, before._accounts_by_rate)
+        )
+        if before is None or changed_rates is None:
+            self._accounts_by_rate: _AccountsByRate = _index_by_rate({}, legs, {}, legs)
             self.margins = _margins(engine, legs, {}, legs)
             return
         fresh = _differing(before.legs, legs)
-        self._users = _users(before._users, fresh, before.legs, legs)
-        self.changed = frozenset(fresh).union(*(self._users.get(key, ()) for key in moved))
+        self._accounts_by_rate = _index_by_rate(before._accounts_by_rate, fresh, before.legs, legs)
+        self.changed = frozenset(fresh).union(
+            *(self._accounts_by_rate.get(key, ()) for key in changed_rates)
+        )
         if self.changed:
             self.margins = _margins(engine, legs, before.margins, self.changed)
         else:
-            self.margins, self._made = before.margins, before._made
+            self.margins, self._cache = before.margins, before._cache
 
     @cached_property
-    def holders(self) -> tuple[bytes, ...]:
+    def exposed_accounts(self) -> tuple[bytes, ...]:
         """Accounts with more than collateral, sorted."""
-        keys = (key for key in self._users if key[0] is not LegKind.COLLATERAL)
-        return tuple(sorted(set[bytes]().union(*(self._users[key] for key in keys))))
+        keys = (key for key in self._accounts_by_rate if key[0] is not LegKind.COLLATERAL)
+        return tuple(sorted(set[bytes]().union(*(self._accounts_by_rate[key] for key in keys))))
 
     @cached_property
-    def stakes(self) -> dict[bytes, AccountMargin]:
-        """The margins of `holders`. No other account has a requirement or a liability."""
-        return {holder: self.margins[holder] for holder in self.holders if holder in self.margins}
+    def exposed_margins(self) -> dict[bytes, AccountMargin]:
+        """The margins of `exposed_accounts`. No other account has a requirement or a liability."""
+        return {
+            holder: self.margins[holder]
+            for holder in self.exposed_accounts
+            if holder in self.margins
+        }
 
-    def once(
+    def cached(
         self,
         name: str,
-        given: tuple[object, ...],
+        inputs: tuple[object, ...],
         make: Callable[[], T],
         renew: Callable[[T, frozenset[bytes]], T] | None = None,
     ) -> T:
-        """Return a cached value that is derived from these margins and from `given`.
+        """Return a cached value that is derived from these margins and from `inputs`.
 
         Args:
             name: the cache key.
-            given: the other inputs, which are compared by identity.
+            inputs: the other inputs, which are compared by identity.
             make: computes the value from scratch.
             renew: updates the parent view's value, given the accounts that changed.
         """
-        held, known = self._made.get(name), self._known.get(name)
-        if held is None or not _same(held[0], given):
-            if renew is None or known is None or self.changed is None or not _same(known[0], given):
-                held = given, make()
+        entry, parent_entry = self._cache.get(name), self._parent_cache.get(name)
+        if entry is None or not _same(entry[0], inputs):
+            if (
+                renew is None
+                or parent_entry is None
+                or self.changed is None
+                or not _same(parent_entry[0], inputs)
+            ):
+                entry = inputs, make()
             else:
-                held = given, renew(known[1], self.changed)
-            self._made[name] = held
-        value: T = held[1]
+                entry = inputs, renew(parent_entry[1], self.changed)
+            self._cache[name] = entry
+        value: T = entry[1]
         return value
 
     def total(
         self,
         name: str,
-        given: tuple[object, ...],
+        inputs: tuple[object, ...],
         width: int,
         values: Callable[[bytes], tuple[int, ...]],
     ) -> tuple[int, ...]:
-        """Sum `width` values over all accounts with a margin, cached as in `once`."""
-        none = (0,) * width
+        """Sum `width` values over all accounts with a margin, cached as in `cached`."""
+        zeros = (0,) * width
 
         def renew(known: _Sums, changed: Iterable[bytes]) -> _Sums:
             each, sums = dict(known[0]), known[1]
             for account in changed:
-                new = values(account) if account in self.margins else none
-                old = each.get(account, none)
+                new = values(account) if account in self.margins else zeros
+                old = each.get(account, zeros)
                 each[account] = new
                 sums = tuple([total + b - a for total, a, b in zip(sums, old, new, strict=True)])
             return each, sums
 
-        return self.once(name, given, lambda: renew(({}, none), self.margins), renew)[1]
+        return self.cached(name, inputs, lambda: renew(({}, zeros), self.margins), renew)[1]
 
 
 _Sums = tuple[Mapping[bytes, tuple[int, ...]], tuple[int, ...]]
 """Account → its values, and their sums."""
-_Users = Mapping[RateKey, AbstractSet[bytes]]
+_AccountsByRate = Mapping[RateKey, AbstractSet[bytes]]
 """Rate → accounts whose margins depend on it."""
 
 
-def _same(held: tuple[object, ...], given: tuple[object, ...]) -> bool:
-    return all(a is b for a, b in zip(held, given, strict=True))
+def _same(cached_inputs: tuple[object, ...], inputs: tuple[object, ...]) -> bool:
+    return all(a is b for a, b in zip(cached_inputs, inputs, strict=True))
 
 
-def _moved(before: Marks, now: Marks, users: _Users) -> frozenset[RateKey] | None:
+def _changed_rates(
+    before: Marks, now: Marks, accounts_by_rate: _AccountsByRate
+) -> frozenset[RateKey] | None:
     """Return the keys whose rate changed, or None if the parameters differ.
 
     Rates are resolved in their previous order, so that venues keep their indices. A key that was
@@ -129,27 +146,31 @@ def _moved(before: Marks, now: Marks, users: _Users) -> frozenset[RateKey] | Non
     """
     if before.parameters is not now.parameters:
         return None
-    moved = {key for key in users if key not in before.rates}
+    changed_rates = {key for key in accounts_by_rate if key not in before.rates}
     for key, rate in before.rates.items():
         try:
             if now.rate_of(key) != rate:
-                moved.add(key)
+                changed_rates.add(key)
         except Unpriced:
-            moved.add(key)
-    return frozenset(moved)
+            changed_rates.add(key)
+    return frozenset(changed_rates)
 
 
 def _differing(before: Legs, now: Legs) -> set[bytes]:
     """Return the accounts whose legs differ."""
     if before is now:
         return set()
-    fresh = [account for account, held in now.items() if before.get(account) is not held]
+    fresh = [
+        account for account, account_legs in now.items() if before.get(account) is not account_legs
+    ]
     return {account for account in fresh if before.get(account) != now[account]} | (
         before.keys() - now.keys()
     )
 
 
-def _users(known: _Users, fresh: Iterable[bytes], before: Legs, now: Legs) -> _Users:
+def _index_by_rate(
+    known: _AccountsByRate, fresh: Iterable[bytes], before: Legs, now: Legs
+) -> _AccountsByRate:
     """Update the index from rates to accounts after the legs of some accounts changed."""
     touched: dict[RateKey, set[bytes]] = {}
     for account in fresh:
@@ -167,16 +188,16 @@ def _margins(
 ) -> dict[bytes, AccountMargin]:
     """Return the margins after those of some accounts have changed, sorted by account."""
     margins = dict(known)
-    made: dict[tuple[Leg, ...], AccountMargin] = {}  # many accounts may have identical legs
+    by_legs: dict[tuple[Leg, ...], AccountMargin] = {}  # many accounts may have identical legs
     for account in sorted(changed):
-        held = legs.get(account, ())
+        account_legs = legs.get(account, ())
         try:
-            if held and held not in made:
-                made[held] = engine.margin(engine.rows(held))
+            if account_legs and account_legs not in by_legs:
+                by_legs[account_legs] = engine.margin(engine.rows(account_legs))
         except Unpriced:
-            held = ()
-        if held:
-            margins[account] = made[held]
+            account_legs = ()
+        if account_legs:
+            margins[account] = by_legs[account_legs]
         else:
             margins.pop(account, None)
     return margins if margins.keys() <= known.keys() else dict(sorted(margins.items()))

@@ -138,8 +138,8 @@ def _fault(fact: SealedFact, check_seal: SealCheck) -> str | None:
 
 def _has_other_domain(struct: Struct, fact: SealedFact) -> bool:
     """Return whether a struct names a different network or epoch than the seal."""
-    placed = struct.fields()[:2] == [("bytes32", "network"), ("uint32", "epoch")]
-    return placed and struct.values[:2] != (fact.network, fact.epoch)
+    has_domain = struct.fields()[:2] == [("bytes32", "network"), ("uint32", "epoch")]
+    return has_domain and struct.values[:2] != (fact.network, fact.epoch)
 
 
 def _header_fault(fact: SealedFact) -> str | None:

@@ -77,12 +77,12 @@ def assess(book: Positions, marks: Marks, engine: str = PYTHON) -> Tick:
         Unpriced: a key has no price or parameters.
         ValueError: there is no such engine, or a holding has a negative size.
     """
-    line = marks.parameters.near_ppm
+    threshold = marks.parameters.near_ppm
     if engine == PYTHON:
-        totals, watched = _screened(book, marks, line)
+        totals, watched = _screened(book, marks, threshold)
     else:
         margins = evaluate_book(book, marks, engine)
-        totals, watched = margins.totals(), _below(book, margins, line)
+        totals, watched = margins.totals(), _below(book, margins, threshold)
     return Tick(
         count=len(book),
         equity=totals[0],
@@ -134,8 +134,8 @@ def sum_by_key(book: Positions, values: Ints) -> list[int]:
     return sums
 
 
-def _below(book: Positions, margins: Margins, line: int) -> list[Watched]:
-    low = np.flatnonzero((margins.health < line) | ~margins.local)
+def _below(book: Positions, margins: Margins, threshold: int) -> list[Watched]:
+    low = np.flatnonzero((margins.health < threshold) | ~margins.local)
     found = []
     for index in map(int, low):
         equity, _, imr, mmr, requirement, _, health, local = margins.row(index)
@@ -167,7 +167,7 @@ class _Spec(NamedTuple):
     divisor: int
     factor: int  # perp: the funding index; else: the weight
     quiet: int  # else: the scale of the key
-    least: int  # -quiet
+    negative_quiet: int  # -quiet
     keep: int
     open: int
 
@@ -190,13 +190,13 @@ def requirement_factor(parameters: MarginParameters) -> int:
 
 
 def _screened(
-    book: Positions, marks: Marks, line: int
+    book: Positions, marks: Marks, threshold: int
 ) -> tuple[tuple[int, int, int], list[Watched]]:
     """Return totals and watched accounts of the Python engine."""
     parameters, engine = marks.parameters, Engine(marks)
     rates = [marks.rate_of(key) for key in book.keys]
-    whole = parameters.local_ppm > 0 or any(v.local_ppm > 0 for v in parameters.venues)
-    odd = {owner(book, leg) for leg in book.wide}
+    needs_full_model = parameters.local_ppm > 0 or any(v.local_ppm > 0 for v in parameters.venues)
+    oversized = {owner(book, leg) for leg in book.wide}
     screen = Screen(rates, book.scales, parameters)
     legs = zip(book.key, book.size, book.quote, book.funding, strict=True)
     equities = imrs = mmrs = start = 0
@@ -204,13 +204,18 @@ def _screened(
     for index, end in enumerate(islice(book.starts, 1, None)):
         count, start = end - start, end
         equity, imr, mmr, bound = screen.sums(islice(legs, count))
-        if whole or index in odd or count > LEGS_LIMIT or equity * PPM < line * bound:
+        if (
+            needs_full_model
+            or index in oversized
+            or count > LEGS_LIMIT
+            or equity * PPM < threshold * bound
+        ):
             entries = book.entries(index)
             margin = engine.margin(
                 [(rates[k], size, quote, paid) for k, size, quote, paid in entries]
             )
             equity, imr, mmr = margin.equity, margin.imr, margin.mmr
-            if margin.health_ppm < line or not margin.healthy_local:
+            if margin.health_ppm < threshold or not margin.healthy_local:
                 watched.append(watched_of(index, book.account(index), margin))
         equities += equity
         imrs += imr
@@ -234,7 +239,7 @@ class Screen:
         specs, worst = self._specs, self._min_ratio
         equity = imr = mmr = gross = count = 0
         for key, size, quote, paid in legs:
-            kind, price, divisor, factor, quiet, least, keep, open_ = specs[key]
+            kind, price, divisor, factor, quiet, negative_quiet, keep, open_ = specs[key]
             if kind == 2:
                 value = size * price
                 if size > 0:
@@ -245,7 +250,7 @@ class Screen:
                     equity += quote - notional
                 if factor != paid:
                     equity += size * (paid - factor) // 1_000_000_000_000
-                if size > quiet or size < least:
+                if size > quiet or size < negative_quiet:
                     keep, open_ = ratios(self._rates[key], size)
                 if keep > worst:
                     worst = keep

@@ -34,7 +34,7 @@ from keeper.transactions.bitcoin_lock import MARKER
 
 RESTORED = "restored"
 """File in `keys` that holds the Unix time at which the home was restored."""
-FORGOTTEN = {
+EXCLUDED_SCHEMAS = {
     "agreement": ("agreement_*",),
     "agreement_journal": ("agreement_*",),
     "frost_sign_lock": ("frost_*",),
@@ -103,7 +103,7 @@ def save(home: Path, target: Path) -> int:
     return target.stat().st_size
 
 
-def left_out(home: Path) -> list[str]:
+def not_backed_up(home: Path) -> list[str]:
     """Return the files and folders of a home that the operator must back up separately."""
     known = (*FILES, *DATABASES, *TRANSIENT)
     return [printable(name) for name in _entries(home) if not _matches(name, known)]
@@ -120,7 +120,7 @@ def _matches(name: str, patterns: tuple[str, ...]) -> bool:
 
 
 def _copy_database(source: Path, target: Path) -> None:
-    """Copy a consistent snapshot of a database, without the tables in `FORGOTTEN`."""
+    """Copy a consistent snapshot of a database, without the tables in `EXCLUDED_SCHEMAS`."""
     with closing(sqlite3.connect(target, isolation_level=None, uri=True)) as copy:
         copy.execute("ATTACH ? AS home", (f"{source.resolve().as_uri()}?mode=ro",))
         copy.execute("BEGIN")
@@ -129,12 +129,12 @@ def _copy_database(source: Path, target: Path) -> None:
             " ORDER BY type = 'index'"
         ).fetchall()
         for kind, name, table, statement in parts:
-            if any(_matches(table, tables) for tables in FORGOTTEN.values()):
+            if any(_matches(table, tables) for tables in EXCLUDED_SCHEMAS.values()):
                 continue
             copy.execute(statement)
             if kind == "table":
                 copy.execute(f'INSERT INTO main."{name}" SELECT * FROM home."{name}"')  # noqa: S608 its own names
-        copy.executemany("DELETE FROM main.schema WHERE name = ?", [(r,) for r in FORGOTTEN])
+        copy.executemany("DELETE FROM main.schema WHERE name = ?", [(r,) for r in EXCLUDED_SCHEMAS])
         copy.execute("COMMIT")
 
 
@@ -171,7 +171,7 @@ def _contents(home: Path) -> list[Path]:
     return [path for path in home.iterdir() if path.name != "lost+found"]
 
 
-class _Metered:
+class _LimitedStream:
     """A stream that refuses to go past a limit. tarfile reads headers of any size into memory."""
 
     def __init__(self, file: gzip.GzipFile) -> None:
@@ -188,7 +188,7 @@ class _Metered:
 def _unpack(source: Path, home: Path) -> None:
     total = 0
     with gzip.open(source) as compressed:
-        stream = _Metered(compressed)
+        stream = _LimitedStream(compressed)
         with tarfile.open(fileobj=cast(IO[bytes], stream), mode="r|") as archive:
             for count, member in enumerate(archive, 1):
                 total += member.size

@@ -38,12 +38,12 @@ class BaseNode(ABC):
     """
 
     executor: Executor
-    owner: NetworkDashboard | StandaloneDashboard
+    dashboard: NetworkDashboard | StandaloneDashboard
 
     def __init__(self, config: Config, keys: Keys, chains: Iterable[ChainId]) -> None:
         self.config, self.keys = config, keys
         self.metrics = Metrics()
-        self.held = LoopLagMonitor(self.metrics)
+        self.loop_lag = LoopLagMonitor(self.metrics)
         self.store = Store(config.store_file)
         try:
             self.store.hold()
@@ -85,10 +85,12 @@ class BaseNode(ABC):
     def _add_guard(self, chains: Mapping[ChainId, Chain]) -> None:
         funds = account_of(self.keys, SenderRole.SETTLEMENT)
         self.guard = guard_of(self.config, chains, self.executor, funds, self.metrics)
-        self._guard_page = GuardDashboard(
+        self._guard_dashboard = GuardDashboard(
             self.guard,
             self._events,
-            lambda title, *rest: self._notifier.announce(f"{self.owner.name()}: {title}", *rest),
+            lambda title, *rest: self._notifier.announce(
+                f"{self.dashboard.name()}: {title}", *rest
+            ),
         )
 
     def _venue_manager(
@@ -109,12 +111,12 @@ class BaseNode(ABC):
     def _add_overview(self, *accounts: Accounts) -> None:
         """Build the dashboard. It lists the guarded accounts before `accounts`."""
         self.overview = Overview(
-            self.owner.name,
+            self.dashboard.name,
             self.keys.address,
             self._events,
-            (self.owner, self._guard_page, self.held),
-            (self._guard_page, *accounts),
-            lambda: self._guard_page.stands() + self.owner.say(),
+            (self.dashboard, self._guard_dashboard, self.loop_lag),
+            (self._guard_dashboard, *accounts),
+            lambda: self._guard_dashboard.status_sentence() + self.dashboard.status_sentence(),
             self._notifier,
             self.metrics,
         )

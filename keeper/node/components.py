@@ -57,7 +57,7 @@ class NodeComponents:
     record: Callable[[int], BinaryIO] | None = None
     random_bytes: Callable[[int], bytes] = os.urandom
 
-    def agree(self, snapshot: Snapshot) -> None:
+    def announce_cut(self, snapshot: Snapshot) -> None:
         """Pass the block numbers of a finalized snapshot's cut to the watchers."""
         for ref in snapshot.header.cut:
             self.watchers[ref.chain].agree(ref.number)

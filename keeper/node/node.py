@@ -32,7 +32,7 @@ from keeper.node.epoch.committee_files import card_addresses
 from keeper.node.epoch.manager import EpochManager
 from keeper.node.monitoring.heartbeat import report_liveness
 from keeper.node.monitoring.reachability import ReachabilityMonitor
-from keeper.node.startup import reach
+from keeper.node.startup import wait_for_endpoints
 from keeper.settings.config import Config
 from keeper.settings.keys import Keys
 from keeper.settings.network import NetworkSpec
@@ -144,33 +144,37 @@ class Node(BaseNode):
             self.recorder,
             self._record,
         )
-        self.floor = self._venue_manager(config, contracts, keys.address)
+        self.venues = self._venue_manager(config, contracts, keys.address)
         self.slasher = Slasher(network, self.executor, self.watchers[network.hub])
         self.epochs = EpochManager(self.parts, config, self._work)
         self.equivocations = 0
-        seen = NetworkStatus(
+        network_status = NetworkStatus(
             self.parts,
             self.p2p,
             self.epochs,
             self.light_clients,
-            self.floor.status,
+            self.venues.status,
             lambda: self.equivocations,
             lambda: self.reachability.result,
         )
         self._add_guard(contracts)
-        parts = (
-            seen.status,
+        status_sources = (
+            network_status.status,
             lambda: {"guards": self.guard.status(), "policies": config.policy_modes},
         )
         self.status = StatusRoutes(
-            config.node.mode, self.metrics, seen.health, parts, lambda: self.epochs.shown
+            config.node.mode,
+            self.metrics,
+            network_status.health,
+            status_sources,
+            lambda: self.epochs.snapshots,
         )
         self.owners = OwnerKeyStore(network, self.store, self.chains, self.watchers)
-        self.margins = MarginsRoute(self.owners, lambda: self.epochs.shown)
-        self.owner: NetworkDashboard = NetworkDashboard(
-            self.parts, self.epochs, seen, config, self._events
+        self.margins = MarginsRoute(self.owners, lambda: self.epochs.snapshots)
+        self.dashboard: NetworkDashboard = NetworkDashboard(
+            self.parts, self.epochs, network_status, config, self._events
         )
-        self._add_overview(self.owner.accounts)
+        self._add_overview(self.dashboard.accounts)
 
     def _newest_cut(self, chain: ChainId) -> SeenHead | None:
         """Return the block of a chain that the newest archived view was cut at."""
@@ -186,8 +190,8 @@ class Node(BaseNode):
     def _native_price(self, chain: ChainId) -> int:
         """Return the price of a chain's native token from any feed that has it, or 0."""
         market = self.config.coins.get(chain)
-        seen = (price for watcher in self.watchers.values() for price in watcher.prices)
-        return next((price.price_e8 for price in seen if price.market == market), 0)
+        prices = (price for watcher in self.watchers.values() for price in watcher.prices)
+        return next((price.price_e8 for price in prices if price.market == market), 0)
 
     def _on_evidence(self, evidence: Evidence) -> None:
         self.equivocations += 1
@@ -213,7 +217,7 @@ class Node(BaseNode):
         server = Server(
             self.config.http.host, self.config.http.port, self.routes(), self.config.http.names
         )
-        with closing(self.store), self.held:
+        with closing(self.store), self.loop_lag:
             async with trio.open_nursery() as nursery:
                 await nursery.start(server.run)
                 on_unreached = {
@@ -221,7 +225,7 @@ class Node(BaseNode):
                     for chain, one in self.watchers.items()
                     if not one.spec.ledger
                 }
-                await reach(self.config.endpoints, on_unreached, nursery)
+                await wait_for_endpoints(self.config.endpoints, on_unreached, nursery)
                 for client in self.light_clients.values():
                     nursery.start_soon(client.run, self.chains[client.chain].block)
                 for watcher in self.watchers.values():
@@ -229,11 +233,13 @@ class Node(BaseNode):
                 nursery.start_soon(self.executor.run)
                 nursery.start_soon(self.recorder.run)
                 nursery.start_soon(self.slasher.run)
-                nursery.start_soon(self.owner.run)
+                nursery.start_soon(self.dashboard.run)
                 nursery.start_soon(self.overview.run)
-                nursery.start_soon(self.floor.run)
+                nursery.start_soon(self.venues.run)
                 nursery.start_soon(self.guard.run)
-                nursery.start_soon(report_liveness, self.config.notify, self.guard, self.owner.name)
+                nursery.start_soon(
+                    report_liveness, self.config.notify, self.guard, self.dashboard.name
+                )
                 await self._until_indexed([self.network.hub])
                 self._admit_now()  # before the first frame, so that no peer meets an empty registry
                 await nursery.start(self.p2p.run)

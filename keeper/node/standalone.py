@@ -27,7 +27,7 @@ from keeper.node.api.status import Health, StatusRoutes
 from keeper.node.base import BaseNode
 from keeper.node.dashboard.standalone import StandaloneDashboard
 from keeper.node.monitoring.heartbeat import report_liveness
-from keeper.node.startup import reach
+from keeper.node.startup import wait_for_endpoints
 from keeper.policy_runtime.venue.manager import VenueManager
 from keeper.settings.config import Config
 from keeper.settings.keys import Keys
@@ -68,25 +68,25 @@ class StandaloneNode(BaseNode):
             schedules=dict.fromkeys(SenderRole, SCHEDULES[SenderRole.URGENT]),
             metrics=self.metrics,
         )
-        self.followed = {chain: PassiveChainHealth(port) for chain, port in self.chains.items()}
+        self.chain_health = {chain: PassiveChainHealth(port) for chain, port in self.chains.items()}
         self._add_recorder(b"", self.chains)
         self._add_guard(self.chains)
         self._failures: dict[str, str] = {}
-        self.floor = self._liquidators(config)
+        self.venues = self._liquidators(config)
         self.status = StatusRoutes(config.node.mode, self.metrics, self.health, (self._status,))
-        self.owner: StandaloneDashboard = StandaloneDashboard(
+        self.dashboard: StandaloneDashboard = StandaloneDashboard(
             config,
             keys.address,
             self.chains,
-            self._followed,
+            self._chain_status,
             {SenderRole.URGENT.value: account_of(keys, SenderRole.URGENT)},
-            self._venues,
+            self._venue_statuses,
             self._events,
             ledger,
             self.executor.unsigned,
-            self._guard_page.native_price,
+            self._guard_dashboard.native_price,
         )
-        self.recorder.on_entry = self.owner.hear
+        self.recorder.on_entry = self.dashboard.on_record_entry
         self._add_overview()
 
     def _liquidators(self, config: Config) -> VenueManager:
@@ -103,7 +103,7 @@ class StandaloneNode(BaseNode):
             without_venues = msgspec.structs.replace(config, venues={})
             return self._venue_manager(without_venues, self.chains, sender)
 
-    async def _isolated(self, name: str, run: Callable[[], Awaitable[None]]) -> None:
+    async def _run_restarting(self, name: str, run: Callable[[], Awaitable[None]]) -> None:
         """Run a component, and restart it after an unexpected exception."""
         while True:
             try:
@@ -117,10 +117,10 @@ class StandaloneNode(BaseNode):
             await trio.sleep(RESTART_S)
             del self._failures[name]
 
-    def _venues(self) -> list[dict[str, Any]]:
+    def _venue_statuses(self) -> list[dict[str, Any]]:
         """Return the status of the liquidators, and a row for each component that failed."""
         failed = [{"venue": name, "trouble": why} for name, why in self._failures.items()]
-        return self.floor.status() + failed
+        return self.venues.status() + failed
 
     async def run(self, *, task_status: Any = trio.TASK_STATUS_IGNORED) -> None:
         """Run until cancelled.
@@ -132,25 +132,31 @@ class StandaloneNode(BaseNode):
         server = Server(
             http.host, http.port, self.status.routes() | self.overview.routes(), http.names
         )
-        with closing(self.store), self.held:
+        with closing(self.store), self.loop_lag:
             async with trio.open_nursery() as nursery:
                 await nursery.start(server.run)
-                nursery.start_soon(self._isolated, "gas monitor", self.owner.run)
-                nursery.start_soon(self._isolated, "dashboard", self.overview.run)
-                on_unreached = {chain: partial(self._unreached, chain) for chain in self.followed}
-                await reach(self.config.endpoints, on_unreached, nursery, failover=True)
+                nursery.start_soon(self._run_restarting, "gas monitor", self.dashboard.run)
+                nursery.start_soon(self._run_restarting, "dashboard", self.overview.run)
+                on_unreached = {
+                    chain: partial(self._unreached, chain) for chain in self.chain_health
+                }
+                await wait_for_endpoints(
+                    self.config.endpoints, on_unreached, nursery, failover=True
+                )
                 for client in self.light_clients.values():
                     follow = partial(client.run, self.chains[client.chain].block)
-                    nursery.start_soon(self._isolated, "light client", follow)
-                for follower in self.followed.values():
+                    nursery.start_soon(self._run_restarting, "light client", follow)
+                for follower in self.chain_health.values():
                     nursery.start_soon(follower.run)
                 nursery.start_soon(self.executor.run)
                 nursery.start_soon(self.recorder.run)
                 task_status.started()
                 log.info("keeper_started", alone=True, mode=self.config.node.mode, http=server.port)
-                nursery.start_soon(self.floor.run)
+                nursery.start_soon(self.venues.run)
                 nursery.start_soon(self.guard.run)
-                nursery.start_soon(report_liveness, self.config.notify, self.guard, self.owner.name)
+                nursery.start_soon(
+                    report_liveness, self.config.notify, self.guard, self.dashboard.name
+                )
 
     def health(self) -> Health:
         """Return the readiness: every chain is followed, and every venue runs and has gas."""
@@ -161,23 +167,23 @@ class StandaloneNode(BaseNode):
         ]
         venue_statuses = [
             ("venue", f"{row['venue']}: {row['trouble']}")
-            for row in self._venues()
+            for row in self._venue_statuses()
             if row["trouble"]
         ]
-        gas = [("gas", why) for why in self.owner.out_of_gas()]
+        gas = [("gas", why) for why in self.dashboard.out_of_gas()]
         return Health((*chains, *venue_statuses, *gas, *not_ready(self.guard.statuses())))
 
     def _last_error(self, chain: ChainId) -> str:
         client = self.light_clients.get(chain)
-        return self.followed[chain].last_error or (client.last_error if client else "")
+        return self.chain_health[chain].last_error or (client.last_error if client else "")
 
     def _unreached(self, chain: ChainId, why: str) -> None:
         """Record why a chain cannot be followed yet; empty once it can."""
-        self.followed[chain].unreached = why
+        self.chain_health[chain].unreached = why
 
-    def _followed(self, chain: ChainId) -> dict[str, Any]:
+    def _chain_status(self, chain: ChainId) -> dict[str, Any]:
         """Return what /status shows of a chain."""
-        follower, timestamp = self.followed[chain], self.chains[chain].latest.timestamp
+        follower, timestamp = self.chain_health[chain], self.chains[chain].latest.timestamp
         return {
             "head": follower.head,
             "final": follower.final.number if follower.final else None,
@@ -193,8 +199,8 @@ class StandaloneNode(BaseNode):
             "phase": "alone",
             "keccak": hashing.BACKEND,
             "lanes": {role.value: account_of(self.keys, role) for role in SENDER_ROLES},
-            "chains": {str(chain): self._followed(chain) for chain in self.followed},
-            "desks": self._venues(),
+            "chains": {str(chain): self._chain_status(chain) for chain in self.chain_health},
+            "desks": self._venue_statuses(),
             "guards": self.guard.status(),
             "policies": self.config.policy_modes,
             "peers": [],

@@ -26,7 +26,7 @@ TIMEOUT_S = 3.0
 """Startup waits this long for all chains, to reject a wrong endpoint before any work is done."""
 
 
-async def reach(
+async def wait_for_endpoints(
     endpoints: Mapping[ChainId, Sequence[str]],
     report_wait: Mapping[ChainId, Callable[[str], None]],
     nursery: trio.Nursery,
@@ -40,14 +40,14 @@ async def reach(
     """
     waiting, done = set(report_wait), trio.Event()
 
-    async def one(chain: ChainId) -> None:
+    async def wait_for(chain: ChainId) -> None:
         await until_reached(chain, endpoints[chain], report_wait[chain], failover=failover)
         waiting.discard(chain)
         if not waiting:
             done.set()
 
     for chain in report_wait:
-        nursery.start_soon(one, chain)
+        nursery.start_soon(wait_for, chain)
     with trio.move_on_after(TIMEOUT_S if report_wait else 0):
         await done.wait()
 
@@ -90,12 +90,12 @@ async def until_reached(
             nursery.start_soon(endpoints.run)
             while True:
                 answers = await endpoints.poll(identify, skip_open=False)
-                heard = [each for each, _ in answers]
-                silent = [
-                    endpoint.last_error for endpoint in endpoints.health if endpoint not in heard
+                answered = [each for each, _ in answers]
+                errors = [
+                    endpoint.last_error for endpoint in endpoints.health if endpoint not in answered
                 ]
-                if silent and last_error != silent[0]:
-                    last_error = silent[0]
+                if errors and last_error != errors[0]:
+                    last_error = errors[0]
                     log.warning(
                         "endpoint_silent", chain=chain, answer=len(answers), error=last_error
                     )

@@ -40,7 +40,7 @@ class SupervisedNode(Protocol):
 LOCK_FILE = "keeper.lock"
 MIN_FREE_BYTES = 1 << 20
 """Free bytes needed before a node restarts: a few minutes of its votes."""
-LOOK_S = 2.0
+POLL_S = 2.0
 
 
 @contextmanager
@@ -71,7 +71,7 @@ def locked(home: Path) -> Iterator[None]:
         os.close(file)
 
 
-async def live(config: Config, make: Callable[[], SupervisedNode], name: str) -> None:
+async def supervise(config: Config, make: Callable[[], SupervisedNode], name: str) -> None:
     """Run a node until cancelled. If its database cannot be written, wait and restart it.
 
     Args:
@@ -83,17 +83,17 @@ async def live(config: Config, make: Callable[[], SupervisedNode], name: str) ->
         LocalError: the node cannot work until the operator acts.
     """
     while True:
-        found: StoreBlockedError | None = None
+        blocked: StoreBlockedError | None = None
         if config.node.mode == "live":
             disk_reserve.fill(config.store_file.parent)
         try:
             await make().run()
         except* StoreBlockedError as group:
-            found = _first(group)
-        if found is None:
+            blocked = _first(group)
+        if blocked is None:
             return
-        log.warning("node_waits", error=str(found))
-        await _until_writable(config, found, StorageOutage(config, name, found))
+        log.warning("node_waits", error=str(blocked))
+        await _until_writable(config, blocked, StorageOutage(config, name, blocked))
         log.info("node_goes_on")
 
 
@@ -102,7 +102,7 @@ def _first(group: BaseExceptionGroup[StoreBlockedError]) -> StoreBlockedError:
     return _first(one) if isinstance(one, BaseExceptionGroup) else one
 
 
-async def _until_writable(config: Config, why: StoreBlockedError, owner: StorageOutage) -> None:
+async def _until_writable(config: Config, why: StoreBlockedError, outage: StorageOutage) -> None:
     health = Health((("database", str(why)),))
     routes = {
         "/livez": lambda _: Response(b'{"live": true}'),
@@ -110,25 +110,25 @@ async def _until_writable(config: Config, why: StoreBlockedError, owner: Storage
     }
     async with trio.open_nursery() as nursery:
         await nursery.start(Server(config.http.host, config.http.port, routes).run)
-        nursery.start_soon(owner.run)
+        nursery.start_soon(outage.run)
         writable = False
         while not writable:
-            owner.look()
-            await trio.sleep(LOOK_S)
-            writable = await trio.to_thread.run_sync(_writable, config.store_file, owner)
+            outage.poll()
+            await trio.sleep(POLL_S)
+            writable = await trio.to_thread.run_sync(_writable, config.store_file, outage)
         nursery.cancel_scope.cancel()
 
 
-def _writable(file: Path, owner: StorageOutage) -> bool:
+def _writable(file: Path, outage: StorageOutage) -> bool:
     """Return whether the disk has space and no other program writes to the database."""
     try:
-        with tempfile.TemporaryFile(dir=file.parent) as trial:
-            trial.write(bytes(MIN_FREE_BYTES))
-            trial.flush()
-            os.fsync(trial.fileno())
+        with tempfile.TemporaryFile(dir=file.parent) as probe:
+            probe.write(bytes(MIN_FREE_BYTES))
+            probe.flush()
+            os.fsync(probe.fileno())
         with closing(Store(file)) as store:
             store.hold()
-            owner.keep(store)
+            outage.save_alerts(store)
     except (OSError, StoreBlockedError):
         return False
     return True

@@ -29,7 +29,7 @@ from keeper.policy_runtime.context import NodeContext
 from keeper.policy_runtime.loop import Decider, PolicyLoop, configured_policy
 from keeper.settings.config import Config
 from keeper.settings.network import NetworkSpec
-from keeper.snapshot.derive import Setting, Snapshot
+from keeper.snapshot.derive import EpochSetting, Snapshot
 from keeper.transactions.executor import Executor
 from keeper.transactions.key_derivation import role_address
 from keeper.transactions.profiles import REDUCE
@@ -198,7 +198,7 @@ class DeleverageRunner(PolicyLoop):
 
 
 def deleverage_runner(
-    node: NodeContext, config: Config, setting: Setting, costs: ExecutionCosts
+    node: NodeContext, config: Config, setting: EpochSetting, costs: ExecutionCosts
 ) -> DeleverageRunner | None:
     """Return the deleverage runner, or None if no such policy is configured.
 

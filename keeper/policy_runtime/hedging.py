@@ -36,7 +36,7 @@ from keeper.policy_runtime.deleverage import OWN_ACCOUNTS
 from keeper.policy_runtime.loop import Decider, PolicyLoop, configured_policy
 from keeper.settings.config import Config
 from keeper.settings.network import SECONDS, ChainSpec, NetworkSpec
-from keeper.snapshot.derive import Setting, Snapshot
+from keeper.snapshot.derive import EpochSetting, Snapshot
 from keeper.transactions.accounts import account_of
 from keeper.transactions.executor import Executor
 from keeper.transactions.key_derivation import role_address
@@ -435,7 +435,7 @@ def _decode_or_none(name: str, found: Simulation) -> Any:
 
 
 def hedger_of(
-    node: NodeContext, config: Config, setting: Setting, costs: ExecutionCosts
+    node: NodeContext, config: Config, setting: EpochSetting, costs: ExecutionCosts
 ) -> Hedger | None:
     """Return the hedger, or None if no hedging policy is configured.
 

@@ -25,8 +25,8 @@ from keeper.common.reasons import Reason
 from keeper.contracts.records.committee import FIRST_EPOCH
 from keeper.snapshot.decisions import AttachedObservation, Decision
 from keeper.snapshot.derive import (
+    EpochSetting,
     MissingInputs,
-    Setting,
     Snapshot,
     Tables,
     decision_leaves,
@@ -83,7 +83,7 @@ class SnapshotApplication:
 
     def __init__(
         self,
-        setting: Setting,
+        setting: EpochSetting,
         tables: Tables,
         storage: StateStorage | None = None,
         worker: DerivationWorker | None = None,
@@ -97,10 +97,10 @@ class SnapshotApplication:
         self.missing: dict[bytes, MissingState] = {}
         """Certified blocks, by digest, whose state could not be derived here."""
         self._derived: dict[bytes, Snapshot] = {}
-        self.waits = False
+        self.retry_needed = False
         """Whether a call lacked a result. The caller clears this before it retries."""
 
-    def offer(self, body: bytes) -> bytes:
+    def add_body(self, body: bytes) -> bytes:
         """Keep a body (a bid reveal) that a proposal may have to attach; return its hash."""
         digest = keccak(body)
         self.bodies[digest] = body
@@ -178,7 +178,7 @@ class SnapshotApplication:
             result: DerivationResult | None = work()
         else:
             result = self._worker.ask(key, work)
-        self.waits |= result is None or isinstance(result, MissingInputs)
+        self.retry_needed |= result is None or isinstance(result, MissingInputs)
         return result
 
     def restore_missing(self, digest: bytes, raw: bytes) -> Snapshot | None:
@@ -243,7 +243,7 @@ class SnapshotApplication:
         found = self.states.pop(digest, None)
         if found is not None:
             self.states[digest] = found
-        self.waits |= found is None
+        self.retry_needed |= found is None
         return found
 
     def _cache(self, key: bytes, snapshot: Snapshot) -> None:

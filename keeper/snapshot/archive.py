@@ -226,7 +226,7 @@ class Archive:
 
         Legs and margins are not stored, because the next view derives them again.
         """
-        newest, stored = self.newest(), self.newest_book()
+        newest, stored = self.newest(), self.newest_state()
         if newest is None or stored is None or newest.header.view != stored[0]:
             return None
         if stored[1].hash() != newest.header.book_hash:
@@ -241,7 +241,7 @@ class Archive:
             self._counts = finals, seals
         return self._counts
 
-    def newest_book(self) -> tuple[int, SnapshotState] | None:
+    def newest_state(self) -> tuple[int, SnapshotState] | None:
         """Return (view, state) of the newest final snapshot."""
         rows = self._store.read("SELECT view, book FROM newest_book")
         if not rows:

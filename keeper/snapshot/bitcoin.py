@@ -75,7 +75,7 @@ def age_s(context: Context, chain: ChainId) -> int:
     return max(0, ceil_div(context.now_ms, 1000) - block.timestamp - usual)
 
 
-def backed(context: Context, leg: Leg) -> Leg:
+def capped_by_bonds(context: Context, leg: Leg) -> Leg:
     """Return coin collateral, scaled down if the vault holds more than the committee's bonds.
 
     This limits the network's exposure. It is no guarantee: no rule slashes a quorum that steals.
@@ -86,19 +86,19 @@ def backed(context: Context, leg: Leg) -> Leg:
         return leg
     from keeper.chain.bitcoin.ledger import HELD  # slow import, needed only with Bitcoin
 
-    held = int.from_bytes(table.get(leg.venue, HELD) or b"", "big")
+    vault_balance = int.from_bytes(table.get(leg.venue, HELD) or b"", "big")
     price, asset = context.prices.get(leg.market), context.parameters.margin.asset_of[leg.market]
-    if price is None or not held:
+    if price is None or not vault_balance:
         return leg
-    worth = held * price.price_e8 // 10 ** (asset.decimals + 2)
-    stake = _stake(context)
-    return leg if stake >= worth else replace(leg, size=leg.size * stake // worth)
+    value = vault_balance * price.price_e8 // 10 ** (asset.decimals + 2)
+    stake = _total_bond(context)
+    return leg if stake >= value else replace(leg, size=leg.size * stake // value)
 
 
-def _stake(context: Context) -> int:
+def _total_bond(context: Context) -> int:
     """Return the total bond of the committee's members, µUSD."""
     hub = context.network.hub
     records = context.tables.get(hub)
-    known = {} if records is None else bonds(context.network.chain(hub), records)
-    stakes = [known[who].amount for who in context.members if who in known]
+    bond_of = {} if records is None else bonds(context.network.chain(hub), records)
+    stakes = [bond_of[member].amount for member in context.members if member in bond_of]
     return sum(stakes) // context.parameters.competition.bond_per_unit

@@ -27,7 +27,7 @@ from keeper.margin.breaker import (
 )
 from keeper.margin.engine import Engine
 from keeper.margin.marks import Unpriced
-from keeper.snapshot.bitcoin import age_s, backed
+from keeper.snapshot.bitcoin import age_s, capped_by_bonds
 from keeper.snapshot.decisions import Context
 
 GRADED = type_hash("Graded(bytes32,uint8,uint8,uint64,uint64)")
@@ -80,7 +80,7 @@ def reliable_legs(context: Context, engine: Engine, legs: Iterable[Leg]) -> tupl
     kept = []
     for leg in legs:
         if leg.chain not in unreliable:
-            kept.append(backed(context, leg))
+            kept.append(capped_by_bonds(context, leg))
         elif leg.kind is LegKind.PERP:
             kept.append(without_gain(engine, leg))
         elif leg.kind is LegKind.DEBT:

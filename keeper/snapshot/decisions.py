@@ -155,7 +155,7 @@ class Context:
     @property
     def exposed_margins(self) -> Mapping[bytes, AccountMargin]:
         """The margins of accounts with positions or debts. No other account has a requirement."""
-        return self.incremental.stakes
+        return self.incremental.exposed_margins
 
     @property
     def clocks(self) -> dict[ChainId, int]:
@@ -177,7 +177,7 @@ class Context:
         leaf = kind.leaf(self.network.id, self.epoch, chain, contract, *fields)
         return Decision(kind.name, chain, contract, key, leaf, fields, expiry, holds)
 
-    def seen_chains(self) -> Iterator[tuple[ChainSpec, Table]]:
+    def chains_at_cut(self) -> Iterator[tuple[ChainSpec, Table]]:
         """Yield every chain of the network that the cut holds, with its table."""
         for spec in self.network.chains:
             table = self.tables.get(spec.id)
@@ -186,7 +186,7 @@ class Context:
 
     def vaults_at_cut(self) -> Iterator[tuple[ChainSpec, Table]]:
         """Yield the same for each vault. A chain has several after a vault was replaced."""
-        for spec, table in self.seen_chains():
+        for spec, table in self.chains_at_cut():
             for vault in vaults(spec, table):
                 yield vault, table
 

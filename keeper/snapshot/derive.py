@@ -31,7 +31,7 @@ from keeper.settings.network import NetworkSpec
 from keeper.settings.parameters import Parameters
 from keeper.settings.parameters.margin import SEAL_ALL
 from keeper.snapshot import block_rate, dust, forgery, governance
-from keeper.snapshot.clearing.recovery import misplaced
+from keeper.snapshot.clearing.recovery import collateral_corrections
 from keeper.snapshot.cut import choose_cut
 from keeper.snapshot.decisions import (
     AgreedPrice,
@@ -62,7 +62,7 @@ class Tables(Protocol):
 
 
 @dataclass(frozen=True, slots=True)
-class Setting:
+class EpochSetting:
     """The constants of an epoch.
 
     Args:
@@ -123,7 +123,7 @@ class Snapshot:
     cache: DerivationCache | None = field(default=None, compare=False, repr=False)
     failures: tuple[str, ...] = field(default=(), compare=False, repr=False)
 
-    def parameters(self, setting: Setting) -> Parameters:
+    def parameters(self, setting: EpochSetting) -> Parameters:
         """Return the set that was in force."""
         return governance.in_force(setting.parameters, self.book.rules.get(governance.STATE, b""))
 
@@ -132,7 +132,7 @@ class Snapshot:
         """The agreed block per chain."""
         return {ref.chain: ref for ref in self.header.cut}
 
-    def leaves(self, setting: Setting) -> list[bytes]:
+    def leaves(self, setting: EpochSetting) -> list[bytes]:
         """Return the leaves under the root: the header first, then the decisions in order."""
         return decision_leaves(setting, self.header, self.decisions)
 
@@ -145,7 +145,7 @@ class MissingInputs:
     bodies: frozenset[bytes] = frozenset()
 
 
-def genesis(setting: Setting) -> Snapshot:
+def genesis(setting: EpochSetting) -> Snapshot:
     """Return the state before the first view."""
     rules = {rule.name: rule.initial() for rule in setting.rules} | {governance.STATE: b""}
     state = replace(EMPTY_STATE, rules=rules)
@@ -168,7 +168,7 @@ def genesis(setting: Setting) -> Snapshot:
 
 
 def decision_leaves(
-    setting: Setting, header: SnapshotHeader, decisions: Sequence[Decision]
+    setting: EpochSetting, header: SnapshotHeader, decisions: Sequence[Decision]
 ) -> list[bytes]:
     """Return the Header leaf, then one leaf a decision."""
     header_hash = header_leaf(setting.network.id, header.epoch, header.view, header.hash())
@@ -176,7 +176,7 @@ def decision_leaves(
 
 
 def derive(
-    setting: Setting,
+    setting: EpochSetting,
     tables: Tables,
     parent: Snapshot,
     view: int,
@@ -243,7 +243,7 @@ def _run(
         return rule.after_failure(context, state), ()
 
 
-def _after_the_last(setting: Setting, parent: Snapshot, view: int, tick: int) -> Snapshot:
+def _after_the_last(setting: EpochSetting, parent: Snapshot, view: int, tick: int) -> Snapshot:
     """Return a snapshot without decisions, which only helps to finalize the epoch's last one."""
     header = replace(parent.header, view=view, tick=tick, previous=parent.header.hash())
     root = merkle_root(decision_leaves(setting, header, ()))
@@ -251,7 +251,7 @@ def _after_the_last(setting: Setting, parent: Snapshot, view: int, tick: int) ->
 
 
 def _in_flight_after(
-    setting: Setting, parent: Snapshot, tables: Mapping[ChainId, Table]
+    setting: EpochSetting, parent: Snapshot, tables: Mapping[ChainId, Table]
 ) -> tuple[Decision, ...]:
     """Return the decisions that were in flight after the parent.
 
@@ -274,7 +274,7 @@ def _in_flight_after(
 
 
 def _context(
-    setting: Setting,
+    setting: EpochSetting,
     tables: Tables,
     parent: Snapshot,
     view: int,
@@ -327,7 +327,7 @@ def _context(
     if setting.rule_set >= 2:
         sources = replace(
             sources,
-            corrections=misplaced(network, at_cut, forged, before),
+            corrections=collateral_corrections(network, at_cut, forged, before),
             dust=dust.advance(before.get(dust.STATE, b""), parameters, prices),
         )
     cache = parent.cache
@@ -380,7 +380,7 @@ def _context(
 
 
 def _assemble(
-    setting: Setting,
+    setting: EpochSetting,
     parent: Snapshot,
     context: Context,
     states: Mapping[str, bytes],
@@ -480,7 +480,7 @@ def watch_root(context: Context) -> bytes:
 
     if parameters.margin.watch_health_ppm < SEAL_ALL:
         return merkle_root(watch_leaves(parameters, epoch, context.exposed_margins))
-    return context.incremental.once(f"watch root {epoch}", (parameters,), make, renew)[1].root
+    return context.incremental.cached(f"watch root {epoch}", (parameters,), make, renew)[1].root
 
 
 def payload_bytes(snapshot: Snapshot, attachments: Mapping[bytes, bytes]) -> bytes:

@@ -183,7 +183,7 @@ def _coins_must_move(context: Context, current: Rotation) -> bool:
         return False
     began_s = (context.network.genesis_time_ms + current.since * context.network.tick_ms) // 1000
     within_wait = context.now_ms // 1000 < began_s + COIN_WAIT_S
-    return within_wait and has_unmoved_coins(context.seen_chains(), began_s)
+    return within_wait and has_unmoved_coins(context.chains_at_cut(), began_s)
 
 
 def _candidates(context: Context, current: Rotation, due: bool) -> tuple[tuple[Member, ...], int]:
@@ -210,7 +210,7 @@ def _revocations(context: Context, current: Rotation) -> tuple[Decision, ...]:
     }
     decisions = []
     for epoch in current.stolen:
-        for spec, table in context.seen_chains():
+        for spec, table in context.chains_at_cut():
             contract = spec.contract("Committee")
             key = spec.id.to_bytes(8, "big") + epoch.to_bytes(4, "big")
             if contract is None or epoch in revoked(spec, table) or key in in_flight:

@@ -13,7 +13,7 @@ from keeper.margin.proof import DECISION, SealedFact, Struct
 from keeper.margin.tree import STATE_TYPE, WATCH_TYPE
 from keeper.snapshot.archive import Archived
 from keeper.snapshot.derive import (
-    Setting,
+    EpochSetting,
     Snapshot,
     decision_leaves,
     watch_leaves,
@@ -90,7 +90,7 @@ def margin_facts(margin: AccountMargin | None) -> dict[str, Any]:
 
 
 def prove_account(
-    setting: Setting, snapshot: Snapshot, archived: Archived, group_key: int, account: bytes
+    setting: EpochSetting, snapshot: Snapshot, archived: Archived, group_key: int, account: bytes
 ) -> list[SealedFact]:
     """Return the proof of an account's state, and of its margin where it is watched.
 
@@ -117,7 +117,7 @@ def prove_account(
 
 
 def prove_margin(
-    setting: Setting, snapshot: Snapshot, archived: Archived, group_key: int, account: bytes
+    setting: EpochSetting, snapshot: Snapshot, archived: Archived, group_key: int, account: bytes
 ) -> SealedFact:
     """Return the proof of a margin that the view seals; arguments as for `prove_account`."""
     parameters, margin = snapshot.parameters(setting), snapshot.margins[account]
@@ -128,7 +128,7 @@ def prove_margin(
     return _fact(setting, archived, group_key, "watch", fact, proof)
 
 
-def prove_decisions(setting: Setting, archived: Archived, group_key: int) -> SealedFact:
+def prove_decisions(setting: EpochSetting, archived: Archived, group_key: int) -> SealedFact:
     """Return the proof of a sealed view's header, and so of its sums and roots.
 
     If the Merkle path is empty, the committee decided nothing else in that view.
@@ -145,7 +145,7 @@ def prove_decisions(setting: Setting, archived: Archived, group_key: int) -> Sea
 
 
 def _fact(
-    setting: Setting,
+    setting: EpochSetting,
     archived: Archived,
     group_key: int,
     tree: str,

@@ -77,7 +77,7 @@ class NoncePool:
             return None
         return self._pairs.get(coordinator, {}).pop(handle.counter, None)
 
-    def ahead(self, coordinator: Identifier) -> int:
+    def available(self, coordinator: Identifier) -> int:
         """Return how many pairs a coordinator may still spend."""
         return len(self._pairs.get(coordinator, {}))
 
@@ -95,7 +95,7 @@ class NoncePool:
         raise TypeError("a nonce pool is never pickled or copied")
 
 
-class CommitmentBook:
+class CommitmentStore:
     """The points a coordinator may still spend, per signer.
 
     Invariants: per signer one boot, counters strictly ascending, at most MAX_AHEAD kept; an entry
@@ -133,6 +133,6 @@ class CommitmentBook:
         if identifier in self._unused:
             self._unused[identifier].clear()
 
-    def ahead(self, identifier: Identifier) -> int:
+    def available(self, identifier: Identifier) -> int:
         """Return how many signatures this signer is ready for."""
         return len(self._unused.get(identifier, ()))

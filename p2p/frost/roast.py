@@ -16,7 +16,7 @@ from dataclasses import dataclass, field
 
 from p2p.frost.aggregate import Culprits, Signature, aggregate, verify_share
 from p2p.frost.keys import GroupKey
-from p2p.frost.nonces import CommitmentBook, PublishedNonce
+from p2p.frost.nonces import CommitmentStore, PublishedNonce
 from p2p.frost.round1 import sorted_commitments
 from p2p.frost.round2 import SignatureShare, SigningPackage, SigningSession
 from p2p.frost.suite import Identifier
@@ -58,10 +58,10 @@ class Coordinator:
         self,
         group: GroupKey,
         message: bytes,
-        book: CommitmentBook,
+        commitments: CommitmentStore,
         preference: Sequence[Identifier] = (),
     ) -> None:
-        self._group, self._message, self._book = group, message, book
+        self._group, self._message, self._commitments = group, message, commitments
         rank = {identifier: place for place, identifier in enumerate(preference)}
         self._order = sorted(group.identifiers, key=lambda i: (rank.get(i, len(rank)), i))
         self._open: dict[int, _OpenSession] = {}
@@ -72,11 +72,11 @@ class Coordinator:
 
     def open(self) -> SigningAttempt | None:
         """Start an attempt with t ready signers, or return None if fewer are ready."""
-        self._audit()
+        self._verify_late_shares()
         ready = [i for i in self._order if self._is_ready(i)][: self._group.min_signers]
         if len(ready) < self._group.min_signers or self.signature is not None:
             return None
-        nonces = [nonce for i in sorted(ready) if (nonce := self._book.take(i)) is not None]
+        nonces = [nonce for i in sorted(ready) if (nonce := self._commitments.take(i)) is not None]
         package = SigningPackage(
             self._message, sorted_commitments([nonce.commitments for nonce in nonces])
         )
@@ -92,9 +92,9 @@ class Coordinator:
 
     def _is_ready(self, identifier: Identifier) -> bool:
         idle = identifier not in self._pending and identifier not in self.excluded
-        return idle and self._book.ahead(identifier) > 0
+        return idle and self._commitments.available(identifier) > 0
 
-    def _audit(self) -> None:
+    def _verify_late_shares(self) -> None:
         """Check every share of attempts that did not finish in time."""
         for attempt in self._open.values():
             attempt.late = True
@@ -135,13 +135,14 @@ class Coordinator:
     def waiting(self) -> tuple[tuple[SigningAttempt, tuple[Identifier, ...]], ...]:
         """The open attempts, each with the signers that have not answered."""
         return tuple(
-            (held.attempt, tuple(i for i in held.missing if i not in self.excluded))
-            for held in self._open.values()
+            (open_attempt.attempt, tuple(i for i in open_attempt.missing if i not in self.excluded))
+            for open_attempt in self._open.values()
         )
 
     @property
     def is_blocked(self) -> bool:
         """Whether every open attempt includes an excluded signer and so cannot finish."""
         return all(
-            self.excluded.intersection(held.session.identifiers) for held in self._open.values()
+            self.excluded.intersection(open_attempt.session.identifiers)
+            for open_attempt in self._open.values()
         )

@@ -1,5 +1,7 @@
 """Run one member's `SealSigner` on trio.
 
+A seal is the committee's threshold signature of the decisions of one consensus round (a view).
+
     inbox ─ frames from members, views that became final ─▶ Signer ─▶ effects in order
     PersistLock   the database, before anything later        Sealed ─▶ on_seal
 

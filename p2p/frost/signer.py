@@ -1,5 +1,8 @@
 """Seal final views: one member's signer and coordinator, as a pure state machine.
 
+A view is one round of consensus. Its seal is the committee's FROST signature of the Merkle root of
+its decisions, which contracts verify.
+
     start(now)                     → nonces published ahead to every member
     sign_request(now, view, root)  the block of this view is final here
     receive(member, message, now)  a `p2p.frost.messages` message, sender authenticated
@@ -46,7 +49,7 @@ from p2p.frost.messages import (
     SignRequest,
     WantNonces,
 )
-from p2p.frost.nonces import CommitmentBook, NoncePool
+from p2p.frost.nonces import CommitmentStore, NoncePool
 from p2p.frost.roast import Coordinator, SigningAttempt
 from p2p.frost.round2 import SignatureShare, SigningPackage, SigningSession, sign
 from p2p.frost.signlock import Locks
@@ -55,9 +58,9 @@ from p2p.scoring import PeerRateLimiter
 
 WINDOW = 64
 """Views kept below the newest: more than the backlog of seals that can await a repair."""
-HELD = 4
+MAX_EARLY_REQUESTS = 4
 """Requests kept per member for views that are not final here yet."""
-ASKED_PER_S, ASKED_BURST = 4.0, 16.0
+NONCE_REQUESTS_PER_S, NONCE_REQUEST_BURST = 4.0, 16.0
 """Batches of nonces a member may ask for: each costs us half a millisecond. An honest coordinator
 asks after a restart or lost messages. It is never refused for long, because it cannot seal without
 nonces."""
@@ -180,7 +183,7 @@ class SealSigner:
 
     Invariants: a nonce pair gives at most one share; a share is returned only after a PersistLock
     of its view and digest, and never for a second digest of a view; all state is bounded by WINDOW,
-    HELD and the nonce pool; at most one nonce request per member and backoff is sent.
+    MAX_EARLY_REQUESTS and the nonce pool; at most one nonce request per member and backoff is sent.
     """
 
     def __init__(
@@ -189,13 +192,16 @@ class SealSigner:
         self._setup, self._group = setup, setup.share.group
         self.me = setup.share.identifier - 1
         self._pool = NoncePool(setup.share, boot, random_bytes)
-        self._book = CommitmentBook()
+        self._commitments = CommitmentStore()
         self._locks = dict(locks.digests) if locks else {}
         self._floor = locks.floor if locks else 0
         self._views: dict[int, _View] = {}
         self._seals: dict[int, Seal] = {}
-        self._held: dict[int, list[SignRequest]] = {}
-        self._asked = {member: PeerRateLimiter(ASKED_PER_S, ASKED_BURST) for member in self.members}
+        self._early_requests: dict[int, list[SignRequest]] = {}
+        self._nonce_request_limits = {
+            member: PeerRateLimiter(NONCE_REQUESTS_PER_S, NONCE_REQUEST_BURST)
+            for member in self.members
+        }
         self._retries = PeerRateLimiter(RETRIES_PER_S, RETRIES_BURST)
         self._nonce_requests: dict[int, _NonceRequest] = {}
         self._now = Instant(0.0)
@@ -219,7 +225,7 @@ class SealSigner:
         for member in self.members:
             fresh = self._publish(member, self._setup.timing.ahead)
             if member == self.me:
-                self._book.add(Identifier(member + 1), fresh.batch(Identifier(member + 1)))
+                self._commitments.add(Identifier(member + 1), fresh.batch(Identifier(member + 1)))
             else:
                 effects.append(Send(member, fresh))
         return tuple(effects)
@@ -235,13 +241,13 @@ class SealSigner:
         wait = rank * self._setup.timing.fallback_s
         self._views[view] = _View(root, digest, Instant(now + wait), rank)
         effects: list[Effect] = []
-        for member, held in sorted(self._held.items()):
-            for request in [request for request in held if request.view == view]:
-                held.remove(request)
+        for member, early in sorted(self._early_requests.items()):
+            for request in [request for request in early if request.view == view]:
+                early.remove(request)
                 effects += self._serve(member, request)
         if rank == 0:
             effects += self._coordinate(view)
-        return self._done(effects)
+        return self._advance(effects)
 
     def receive(
         self, member: int, message: SigningMessage, now: Instant | None = None
@@ -257,22 +263,22 @@ class SealSigner:
             pending.backoff_s = min(pending.backoff_s, NONCE_RETRY_S)
         match message:
             case Nonces():
-                return self._done(self._stock(member, message))
+                return self._advance(self._on_nonces(member, message))
             case SignRequest():
-                return self._done(self._requested(member, message))
+                return self._advance(self._on_sign_request(member, message))
             case Share():
-                return self._done(self._shared(member, message))
+                return self._advance(self._on_share(member, message))
             case SigningRefusal():
-                return self._done(self._refused(member, message))
+                return self._advance(self._on_refusal(member, message))
             case WantNonces():
-                return self._done(self._wanted(member))
+                return self._advance(self._on_nonce_request(member))
             case Seal():
-                return self._done(self._sealed(member, message))
+                return self._advance(self._on_seal(member, message))
 
     def tick(self, now: Instant) -> tuple[Effect, ...]:
         """Open the attempts and take over the views that are due."""
         self._now = now
-        return self._done([])
+        return self._advance([])
 
     # ---- signer
 
@@ -280,22 +286,22 @@ class SealSigner:
         batch = self._pool.publish(Identifier(member + 1), count)
         return Nonces.of(self._setup.epoch, batch)
 
-    def _wanted(self, member: int) -> list[Effect]:
+    def _on_nonce_request(self, member: int) -> list[Effect]:
         # Ignore how many it already has: they may have been lost in transit or by its restart.
-        if not self._asked[member].take(self._now):
+        if not self._nonce_request_limits[member].take(self._now):
             return [ShareRefused(member, Reason.RATE_LIMITED, "asks for nonces too often")]
         return [Send(member, self._publish(member, self._setup.timing.ahead))]
 
-    def _requested(self, member: int, request: SignRequest) -> list[Effect]:
+    def _on_sign_request(self, member: int, request: SignRequest) -> list[Effect]:
         if request.view in self._seals:
             return [Send(member, self._seals[request.view])]
         if request.view in self._views:
             return self._serve(member, request)
         if self._is_old(request.view):
             return [ShareRefused(member, Reason.STALE, f"view {request.view}")]
-        held = self._held.setdefault(member, [])
-        held.append(request)
-        del held[:-HELD]
+        early = self._early_requests.setdefault(member, [])
+        early.append(request)
+        del early[:-MAX_EARLY_REQUESTS]
         return []
 
     def _serve(self, member: int, request: SignRequest) -> list[Effect]:
@@ -303,24 +309,24 @@ class SealSigner:
         state = self._views[request.view]
         served = state.served.setdefault(member, {})
         if request.attempt in served:
-            asked, answer = served[request.attempt]
-            if asked != request:
+            earlier, answer = served[request.attempt]
+            if earlier != request:
                 return [ShareRefused(member, Reason.DUPLICATE, f"attempt {request.attempt}")]
             return [Send(member, answer)]
         if request.root != state.root:
             return [ShareRefused(member, Reason.OTHER_ROOT, f"view {request.view}")]
         if len(served) > self._group.max_signers - self._group.min_signers:
             return [ShareRefused(member, Reason.TOO_MANY_ATTEMPTS, f"view {request.view}")]
-        made = self._make_share(member, request, state)
-        if isinstance(made, ShareRefused):
-            return [made]
-        if made is None:  # the coordinator drops all our commitments and needs new ones
+        signed = self._make_share(member, request, state)
+        if isinstance(signed, ShareRefused):
+            return [signed]
+        if signed is None:  # the coordinator drops all our commitments and needs new ones
             fresh = self._publish(member, self._setup.timing.ahead)
             refusal = SigningRefusal(self._setup.epoch, request.view, request.attempt, fresh)
             served[request.attempt] = request, refusal
             return [ShareRefused(member, Reason.SPENT_NONCE), Send(member, refusal)]
         fresh = self._publish(member, 1)
-        share = Share(self._setup.epoch, request.view, request.attempt, made.z, fresh)
+        share = Share(self._setup.epoch, request.view, request.attempt, signed.z, fresh)
         served[request.attempt] = request, share
         self._locks[request.view] = state.digest
         lock = PersistLock(self._setup.epoch, request.view, state.digest)
@@ -354,11 +360,11 @@ class SealSigner:
 
     # ---- coordinator
 
-    def _stock(self, member: int, nonces: Nonces) -> list[Effect]:
+    def _on_nonces(self, member: int, nonces: Nonces) -> list[Effect]:
         identifier = Identifier(member + 1)
-        if nonces.points and not self._book.add(identifier, nonces.batch(identifier)):
+        if nonces.points and not self._commitments.add(identifier, nonces.batch(identifier)):
             return [ShareRefused(member, Reason.STALE, f"nonces of earlier run {nonces.boot}")]
-        if nonces.points and self._book.ahead(identifier) == len(nonces.points):
+        if nonces.points and self._commitments.available(identifier) == len(nonces.points):
             self._nonce_requests.pop(member, None)
             for state in self._views.values():  # these waited for nonces
                 if state.coordinator and not state.coordinator.waiting:
@@ -369,7 +375,7 @@ class SealSigner:
         """Ask the members whose nonces are used up, each with its own backoff."""
         effects: list[Effect] = []
         for member in self.members:
-            if member == self.me or self._book.ahead(Identifier(member + 1)):
+            if member == self.me or self._commitments.available(Identifier(member + 1)):
                 continue
             pending = self._nonce_requests.get(member)
             if pending is None:
@@ -393,11 +399,11 @@ class SealSigner:
         for _, negated in sorted(due):
             if self._retries.wait(self._now):
                 break
-            state, made = self._views[-negated], self._coordinate(-negated)
-            if any(isinstance(e, Send) and isinstance(e.message, SignRequest) for e in made):
+            state, new_effects = self._views[-negated], self._coordinate(-negated)
+            if any(isinstance(e, Send) and isinstance(e.message, SignRequest) for e in new_effects):
                 self._retries.take(self._now)
                 state.spent += 1
-            effects += made
+            effects += new_effects
         return effects
 
     def _coordinate(self, view: int) -> list[Effect]:
@@ -405,11 +411,11 @@ class SealSigner:
         state = self._views[view]
         if state.coordinator is None:
             first = [Identifier(member + 1) for member in (self.me, *self._setup.leaders(view))]
-            state.coordinator = Coordinator(self._group, state.digest, self._book, first)
+            state.coordinator = Coordinator(self._group, state.digest, self._commitments, first)
             state.timeout_s = self._setup.timing.timeout_s
-            return self._open(view, state)
+            return self._open_attempt(view, state)
         opened = state.coordinator.opened
-        effects = self._open(view, state)
+        effects = self._open_attempt(view, state)
         if state.coordinator.opened > opened or not state.coordinator.waiting:
             return effects
         state.timeout_s = min(state.timeout_s * 2, 32 * self._setup.timing.timeout_s)
@@ -422,7 +428,7 @@ class SealSigner:
     def _request(self, view: int, state: _View, attempt: SigningAttempt) -> SignRequest:
         return SignRequest(self._setup.epoch, view, state.root, attempt.number, attempt.nonces)
 
-    def _open(self, view: int, state: _View) -> list[Effect]:
+    def _open_attempt(self, view: int, state: _View) -> list[Effect]:
         """Open an attempt if t signers are ready; ask those without nonces for more."""
         assert state.coordinator is not None
         attempt = state.coordinator.open()
@@ -443,43 +449,43 @@ class SealSigner:
             if not isinstance(effect, Send):
                 result.append(effect)
             elif isinstance(effect.message, Share):
-                result += self._shared(self.me, effect.message)
+                result += self._on_share(self.me, effect.message)
             elif isinstance(effect.message, SigningRefusal):
-                result += self._refused(self.me, effect.message)
+                result += self._on_refusal(self.me, effect.message)
         return result
 
-    def _shared(self, member: int, share: Share) -> list[Effect]:
-        effects = self._stock(member, share.fresh)
+    def _on_share(self, member: int, share: Share) -> list[Effect]:
+        effects = self._on_nonces(member, share.fresh)
         state = self._views.get(share.view)
         if state is None or state.coordinator is None:
             return effects
-        made = SignatureShare(Identifier(member + 1), share.z)
-        result = state.coordinator.take(share.attempt, made)
+        signed = SignatureShare(Identifier(member + 1), share.z)
+        result = state.coordinator.take(share.attempt, signed)
         if isinstance(result, Signature):
             seal = Seal(self._setup.epoch, share.view, state.root, result)
             return [*effects, Broadcast(seal), *self._finish(seal)]
         if isinstance(result, Culprits):
             effects += [ShareRefused(i - 1, Reason.BAD_SHARE) for i in result.identifiers]
             if state.coordinator.is_blocked:
-                effects += self._open(share.view, state)
+                effects += self._open_attempt(share.view, state)
         return effects
 
-    def _refused(self, member: int, refusal: SigningRefusal) -> list[Effect]:
+    def _on_refusal(self, member: int, refusal: SigningRefusal) -> list[Effect]:
         identifier, state = Identifier(member + 1), self._views.get(refusal.view)
-        asked = (
+        was_asked = (
             state is not None
             and state.coordinator is not None
             and state.coordinator.refuse(refusal.attempt, identifier)
         )
-        if not asked or state is None or state.coordinator is None:
+        if not was_asked or state is None or state.coordinator is None:
             return [ShareRefused(member, Reason.STALE, "refusal of nothing asked")]
-        self._book.drop(identifier)
-        effects = self._stock(member, refusal.fresh)
+        self._commitments.drop(identifier)
+        effects = self._on_nonces(member, refusal.fresh)
         if state.coordinator.is_blocked:
-            effects += self._open(refusal.view, state)
+            effects += self._open_attempt(refusal.view, state)
         return effects
 
-    def _sealed(self, member: int, seal: Seal) -> list[Effect]:
+    def _on_seal(self, member: int, seal: Seal) -> list[Effect]:
         if seal.view in self._seals or self._is_old(seal.view):
             return []
         digest = seal_digest(self._setup.network, self._setup.epoch, seal.view, seal.root)
@@ -503,15 +509,15 @@ class SealSigner:
             self._retries.tokens = min(self._retries.burst, self._retries.tokens + state.spent)
         return [RootSigned(seal.epoch, seal.view, seal.root, seal.signature)]
 
-    def _done(self, effects: list[Effect]) -> tuple[Effect, ...]:
+    def _advance(self, effects: list[Effect]) -> tuple[Effect, ...]:
         """Prune old views, retry those that are due, and set the deadline."""
         if len(self._views) + len(self._seals) > WINDOW:
             oldest = self._oldest()
             for kept in (self._views, self._seals, self._locks):
                 for view in [view for view in kept if view < oldest]:
                     del kept[view]
-        for held in self._held.values():
-            held[:] = [r for r in held if not self._is_old(r.view) and r.view not in self._seals]
+        for early in self._early_requests.values():
+            early[:] = [r for r in early if not self._is_old(r.view) and r.view not in self._seals]
         effects += self._retry_due()
         self.deadline = min((state.deadline for state in self._views.values()), default=None)
         if self.deadline is not None and (wait := self._retries.wait(self._now)):

@@ -180,7 +180,7 @@ async def member(
     def deliver(kind: bytes, body: bytes) -> None:
         bid_pool.add(kind + body)
         if kind == REVEAL:
-            application.offer(body)
+            application.add_body(body)
         network.publish(Topic.BIDS, kind + body)
 
     def take(peer: bytes, frame: bytes) -> Verdict:
@@ -188,7 +188,7 @@ async def member(
         if reason is not None:
             return verdict_of(reason)
         if frame[:1] == REVEAL:
-            application.offer(frame[1:])
+            application.add_body(frame[1:])
         return ACCEPT
 
     def on_effect(effect: Effect) -> None:

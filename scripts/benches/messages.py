@@ -55,7 +55,7 @@ TIMEOUT_S = 90.0
 AFTER_S = 12.0
 """The pause between two faults, in which a duplicate alert would arrive."""
 CACHE = Path.home() / ".cache" / "flowkeeper"
-SLOW = KINDS["slow"].title.removesuffix("."), KINDS["slow"].over
+SLOW = KINDS["slow"].title.removesuffix("."), KINDS["slow"].resolved
 """Alerts caused by a loaded machine, which are not counted for a fault."""
 Act = Callable[[], Awaitable[object]]
 

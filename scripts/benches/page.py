@@ -10,7 +10,7 @@ from pathlib import Path
 
 import trio
 
-from keeper.node.dashboard.overview import LOOK_S
+from keeper.node.dashboard.overview import POLL_S
 from scripts.benches._figure import at_most, figure
 from tests.support.browser import Browser, chromium
 from tests.support.page import Shop, served
@@ -54,9 +54,9 @@ async def main() -> None:
                         trio.from_thread.run_sync(shop.view)
                         started = time.process_time()
                         trio.from_thread.run_sync(shop.look)
-                        time.sleep(LOOK_S)
+                        time.sleep(POLL_S)
                         spent += time.process_time() - started
-                    return few, times, spent / (LOOKS * LOOK_S)
+                    return few, times, spent / (LOOKS * POLL_S)
 
             few, times, share = await trio.to_thread.run_sync(visit)
     figure("page.load.12", sorted(few)[2], "s")

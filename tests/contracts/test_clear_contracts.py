@@ -36,7 +36,7 @@ from keeper.snapshot.competition.award import REVEAL_VIEWS, AwardRule
 from keeper.snapshot.competition.bids import Bid, make_vector
 from keeper.snapshot.competition.state import AwardState, decode
 from keeper.snapshot.decisions import AttachedObservation, CutBlock, Decision
-from keeper.snapshot.derive import MissingInputs, Setting, Snapshot, derive, genesis
+from keeper.snapshot.derive import EpochSetting, MissingInputs, Snapshot, derive, genesis
 from keeper.snapshot.rotation import CommitteeRule, rotation_of
 from keeper.transactions.batch_sender import created
 from tests.support.contracts import (
@@ -111,7 +111,7 @@ class Net:
         rules = (*clearing, AwardRule(), VetoRule(), CommitteeRule())
         parameters = Parameters.devnet([self.chain])
         digest, config = keccak(b"digest"), keccak(b"config")
-        self.setting = Setting(
+        self.setting = EpochSetting(
             self.network, parameters, digest, 1, config, MEMBERS, 1, 3, rules, rule_set=2
         )
         self.snapshot: Snapshot = genesis(self.setting)

@@ -86,7 +86,7 @@ def test_both_sides_are_opened_together(net: Net) -> None:
 def seen(net: Net) -> Any:
     """Return the context that the clearing rules read: the network, its tables and clocks."""
     clocks = {ChainId(world.chain): world.now for world in net.worlds}
-    live = SimpleNamespace(once=lambda name, given, make: make())
+    live = SimpleNamespace(cached=lambda name, given, make: make())
     tables = net.records()
     return SimpleNamespace(network=net.spec, tables=tables, clocks=clocks, cut={}, incremental=live)
 

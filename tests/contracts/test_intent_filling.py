@@ -54,7 +54,7 @@ def seen(net: Net) -> list[Deliverable]:
 def test_an_order_filled_with_its_calls_is_paid(net: Net) -> None:
     resolved = opened(net, wanted(net))
     (one,) = seen(net)
-    assert (one.open.id, one.given, one.asked) == (resolved.order_id, USDC, USDC)
+    assert (one.open.id, one.input_asset, one.output_asset) == (resolved.order_id, USDC, USDC)
     for call in one.calls(net.worlds[0].actor("dave")):
         net.do(call, "bob")
     assert seen(net) == []  # delivered, and not closed yet

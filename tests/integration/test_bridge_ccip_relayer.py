@@ -173,7 +173,7 @@ class Gossip:
         assert topic is Topic.MESSAGES
         for place, node in self._nodes.items():
             if place != self._me:
-                assert node.take(b"peer", frame) in (ACCEPT, Ignore(Reason.DUPLICATE))
+                assert node.on_frame(b"peer", frame) in (ACCEPT, Ignore(Reason.DUPLICATE))
 
 
 def node_of(world: Pooled, key: bytes, executor: object, network: object) -> BridgeRelayers:
@@ -204,13 +204,15 @@ async def test_a_node_takes_frames_of_either_kind_and_refuses_a_chain_it_does_no
 ) -> None:
     async with pooled(anvil_binary) as world:
         stranger = node_of(world, keccak(b"stranger"), None, None)
-        assert stranger.take(b"peer", bytes(CCIP_FRAME)) == ACCEPT, "another operator's business"
+        assert stranger.on_frame(b"peer", bytes(CCIP_FRAME)) == ACCEPT, (
+            "another operator's business"
+        )
         with fail_after(5):
             await stranger.run()
         node = node_of(world, KEYS[0], None, None)
         odd = world.route.ends[0].selector.to_bytes(8, "big") + bytes(CCIP_FRAME - 8)
-        assert node.take(b"peer", odd) == Ignore(Reason.BAD_SIGNATURE)
-        assert node.take(b"peer", bytes(HYPERLANE_FRAME)) == ACCEPT
+        assert node.on_frame(b"peer", odd) == Ignore(Reason.BAD_SIGNATURE)
+        assert node.on_frame(b"peer", bytes(HYPERLANE_FRAME)) == ACCEPT
         crippled = replace(world, ends={HOME: world.ends[HOME]})
         with pytest.raises(ConfigError, match=f"names chain {AWAY}, which the network"):
             node_of(crippled, KEYS[0], None, None)

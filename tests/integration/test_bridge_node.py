@@ -92,13 +92,13 @@ async def test_a_keeper_that_is_not_a_validator_relays_nothing(anvil_binary: Pat
         network = SimpleNamespace(publish=lambda _topic, frame: said.append(frame))
         idle = couriers_of(world, None, network, b"\x07" * 32)
         await idle.run()
-        assert idle.take(b"peer", b"anything") is ACCEPT
+        assert idle.on_frame(b"peer", b"anything") is ACCEPT
         assert said == []
         mine = couriers_of(world, None, network, KEYS[0])
-        assert mine.take(b"peer", b"short") == Reject(Reason.MALFORMED)
+        assert mine.on_frame(b"peer", b"short") == Reject(Reason.MALFORMED)
         other = world.sites.pop(CHAINS[1])
         with pytest.raises(ConfigError, match="which the network does not have"):
             couriers_of(world, None, network, KEYS[0])
         world.sites[CHAINS[1]] = other
         strange = CHAINS[0].to_bytes(4, "big") + bytes(HYPERLANE_FRAME - 4)
-        assert mine.take(b"peer", strange) == Ignore(Reason.BAD_SIGNATURE)
+        assert mine.on_frame(b"peer", strange) == Ignore(Reason.BAD_SIGNATURE)

@@ -33,9 +33,9 @@ def worst(found: list[Finding]) -> dict[str, Grade]:
     grades: dict[str, Grade] = {}
     for one in found:
         rank = list(Grade).index
-        known = grades.get(one.check, Grade.FINE)
+        known = grades.get(one.check, Grade.OK)
         grades[one.check] = max(known, one.grade, key=rank)
-        assert one.grade is Grade.FINE or one.remedy
+        assert one.grade is Grade.OK or one.remedy
     return grades
 
 
@@ -80,11 +80,11 @@ async def test_the_doctor_follows_a_keepers_state(anvil_binary: Path, tmp_path: 
         poor = await look()
         expected: dict[str, Any] = dict.fromkeys(
             (f"chain_{A}", f"chain_{A}_contracts", f"chain_{A}_breaker", "keys", "network"),
-            Grade.FINE,
+            Grade.OK,
         )
         assert expected.items() <= poor.items()
-        assert poor["bond"] is Grade.ODD
-        assert poor[f"chain_{A}_gas"] is Grade.BAD  # live, and nothing to pay with
+        assert poor["bond"] is Grade.WARNING
+        assert poor[f"chain_{A}_gas"] is Grade.FAILURE  # live, and nothing to pay with
         coins = [BatchCall(role_address(mine.operator, lane), value=10**18) for lane in SenderRole]
         await wallet.send(*coins)
         opened = keys.load(config.load(tmp_path / "home").keys, "secret")
@@ -94,8 +94,8 @@ async def test_the_doctor_follows_a_keepers_state(anvil_binary: Path, tmp_path: 
         await wallet.send(BatchCall(own.address, value=200 * 10**18))
         await own.send(BatchCall(bonds, join, 100 * 10**18, gas=500_000))
         rich = await look()
-        assert (rich["bond"], rich[f"chain_{A}_gas"]) == (Grade.FINE, Grade.FINE)
-        assert Grade.BAD not in rich.values()
+        assert (rich["bond"], rich[f"chain_{A}_gas"]) == (Grade.OK, Grade.OK)
+        assert Grade.FAILURE not in rich.values()
         await wallet.send(BatchCall(breaker, encode_call("Breaker", "pause", bytes(32))))
-        assert (await look())[f"chain_{A}_breaker"] is Grade.ODD
-    assert (await look())[f"chain_{A}"] is Grade.BAD  # the chain is gone
+        assert (await look())[f"chain_{A}_breaker"] is Grade.WARNING
+    assert (await look())[f"chain_{A}"] is Grade.FAILURE  # the chain is gone

@@ -200,9 +200,9 @@ def test_a_plan_must_match_its_hash(homes: list[Path], tmp_path: Path) -> None:
 
 
 def test_a_key_of_an_epoch_is_not_made_twice(tmp_path: Path) -> None:
-    files = committee_files.Files(tmp_path, 7)
+    files = committee_files.KeyFiles(tmp_path, 7)
     files.check_free()
     files.share.write_bytes(b"there")
     with pytest.raises(KeyFileError, match="key of that epoch"):
         files.check_free()
-    assert list(committee_files.Files.all(tmp_path)) == [files]
+    assert list(committee_files.KeyFiles.all(tmp_path)) == [files]

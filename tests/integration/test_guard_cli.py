@@ -177,7 +177,7 @@ async def test_a_standalone_keeper_decides_in_shadow_mode(
             nursery.start_soon(node.run)
             with fail_after(40):
                 while True:
-                    (desk,) = node.floor.status() or [{}]
+                    (desk,) = node.venues.status() or [{}]
                     if desk.get("acts"):
                         break
                     await world.harness.anvil.mine()

@@ -66,7 +66,7 @@ async def test_an_assistant_learns_why_and_gets_the_proof(tmp_path: Path) -> Non
 
         return asyncio.run(ask())
 
-    status = StatusRoutes("live", shop.metrics, lambda: Health(()), (), lambda: shop.shown)
+    status = StatusRoutes("live", shop.metrics, lambda: Health(()), (), lambda: shop.snapshots)
     routes = status.routes() | shop.overview.routes()
     async with trio.open_nursery() as nursery:
         server = Server("127.0.0.1", free_port(), routes)

@@ -8,7 +8,7 @@ from typer.testing import CliRunner
 
 from keeper.cli.main import app
 from keeper.common.metrics import Metrics
-from keeper.node.dashboard.overview import LOOK_S
+from keeper.node.dashboard.overview import POLL_S
 from keeper.node.monitoring.notifier import Notifier
 from keeper.settings.sections import Notify
 from tests.support.clearing_model import A
@@ -33,8 +33,8 @@ async def test_a_fault_brings_one_message_and_its_end_another(
     shop.overview._notifier = messenger
 
     def looks(seconds: float) -> None:
-        for _ in range(int(seconds / LOOK_S)):
-            shop.look(LOOK_S)
+        for _ in range(int(seconds / POLL_S)):
+            shop.look(POLL_S)
 
     async def next_message() -> dict[str, str]:
         return await trio.to_thread.run_sync(receiver.got.get, True, 20)

@@ -23,7 +23,7 @@ from keeper.settings.parameters import Parameters
 from keeper.snapshot.archive import Archive
 from keeper.snapshot.clearing.transfer import TransferRule
 from keeper.snapshot.competition.award import AwardRule
-from keeper.snapshot.derive import Setting, Snapshot, genesis
+from keeper.snapshot.derive import EpochSetting, Snapshot, genesis
 from keeper.transactions.executor import Executor
 from keeper.transactions.request import Intent, TaskOutcome
 from policies.sandbox.process import PolicySpec
@@ -125,7 +125,7 @@ async def kept(spec: NetworkSpec, urls: Mapping[ChainId, str], file: Path) -> Sn
     assert newest_of(file) is None
     rules = (TransferRule(), AwardRule())
     parameters = Parameters.decode(spec.parameters)
-    setting = Setting(spec, parameters, b"d" * 32, 1, b"c" * 32, (b"m" * 20,), 0, 1, rules)
+    setting = EpochSetting(spec, parameters, b"d" * 32, 1, b"c" * 32, (b"m" * 20,), 0, 1, rules)
     async with copies_of(spec, urls, CACHE) as copies:
         council = SoloCommittee(copies, setting, genesis(setting))
         made = [await council.derive() for _ in range(3)][-1]

@@ -25,7 +25,7 @@ from keeper.snapshot.clearing.transfer import TransferRule
 from keeper.snapshot.competition.award import AwardRule
 from keeper.snapshot.competition.bids import decode_commit, decode_reveal
 from keeper.snapshot.competition.state import AwardState
-from keeper.snapshot.derive import Setting, genesis
+from keeper.snapshot.derive import EpochSetting, genesis
 from keeper.transactions.request import Mode
 from p2p.port import Topic
 from policies.records.format import Decided, Entry, Viewed
@@ -116,7 +116,7 @@ async def test_a_trader_bids_what_a_task_is_worth_and_wins_it(
             parameters = Parameters.decode(spec.parameters)
             rules = (TransferRule(), AwardRule())
             me = address_of(secret)
-            setting = Setting(
+            setting = EpochSetting(
                 spec, parameters, b"d" * 32, 1, b"c" * 32, (me,), faults=0, quorum=1, rules=rules
             )
             council, road = SoloCommittee(copies, setting, genesis(setting)), Road()

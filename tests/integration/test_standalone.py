@@ -50,7 +50,7 @@ async def headed(node: StandaloneNode) -> None:
     """Return once every chain has told its newest block."""
     with fail_after(60):
         while True:
-            if all(one.head is not None for one in node.followed.values()):
+            if all(one.head is not None for one in node.chain_health.values()):
                 return
             await trio.sleep(0.05)
 
@@ -80,12 +80,12 @@ async def test_a_standalone_keeper_reports_its_chains(
             ready = await get_json("127.0.0.1", port, "/readyz")
             assert ready == {"ready": True, "reasons": [], "notes": []}
             await headed(node)
-            node.overview.look(trio.current_time())
+            node.overview.poll(trio.current_time())
             page = await get_json("127.0.0.1", port, "/overview")
             assert page["verdict"]["why"] == "It follows 2 chains."
             assert [row["standing"] for row in page["network"]["chains"]] == ["read", "read"]
             found = await trio.to_thread.run_sync(examined, home)
-            assert not [one for one in found if one.grade is Grade.BAD]
+            assert not [one for one in found if one.grade is Grade.FAILURE]
             checks = {one.check for one in found}
             assert {"network", "chain_31501_gas"} <= checks
             assert not checks & {"bond", "p2p_port", "bootstrap", "chain_31501_contracts"}
@@ -94,7 +94,7 @@ async def test_a_standalone_keeper_reports_its_chains(
             monkeypatch.setattr("keeper.chain.passive_health.IDLE_S", 0.1)
             await until(node, ready=False)
             assert "31502" in node.health().reasons[0][1]
-            node.overview.look(trio.current_time())
+            node.overview.poll(trio.current_time())
             assert node.overview.verdict(trio.current_time()).title == "A chain cannot be read."
             nursery.cancel_scope.cancel()
 
@@ -126,11 +126,11 @@ async def test_the_key_can_be_in_a_remote_signer(
             assert done.succeeded
             assert await node.chains[anvil.chain].balances([b"\x77" * 20]) == (7,)
             found = {one.check: one for one in await trio.to_thread.run_sync(examined, home)}
-            assert found["signer_urgent"].says.startswith(f"signs for {account}")
-            assert account[2:] in found[f"chain_{anvil.chain}_gas"].says.lower()
+            assert found["signer_urgent"].message.startswith(f"signs for {account}")
+            assert account[2:] in found[f"chain_{anvil.chain}_gas"].message.lower()
             service.load(b"\5" * 32)
             found = {one.check: one for one in await trio.to_thread.run_sync(examined, home)}
-            assert found["signer_urgent"].grade is Grade.BAD
+            assert found["signer_urgent"].grade is Grade.FAILURE
             assert "load that key" in found["signer_urgent"].remedy
             nursery.cancel_scope.cancel()
     service.close()

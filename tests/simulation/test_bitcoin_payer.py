@@ -104,7 +104,7 @@ class Members:
         self.frames += 1
         to = self.peers.index(peer)
         if not {sender, to} & self.silent:
-            self.payers[to].take(self.peers[sender], frame[1:])
+            self.payers[to].on_frame(self.peers[sender], frame[1:])
 
     def final(self) -> None:
         """Finalize the next view and notify every payer."""

@@ -16,14 +16,14 @@ from keeper.common.reasons import Reason
 from keeper.contracts.records.committee import Epoch
 from keeper.node.epoch.catch_up import EpochCatchUp
 from keeper.node.epoch.ceremony import (
+    GeneratedKey,
     KeyCeremony,
-    Made,
     ceremony_frame,
     fetch_committee,
-    held_share,
-    keep_share,
+    load_share,
     record_of,
-    recovered,
+    recover_share,
+    save_share,
     terms_of,
 )
 from keeper.settings.keys import Keys
@@ -266,10 +266,10 @@ async def pump(network: SimulatedNetwork, ceremony: KeyCeremony) -> None:
         item = await network.inbox.receive()
         frame = ceremony_frame(item)
         if frame is not None:
-            network.report(item.peer, ceremony.take(item.peer, frame))
+            network.report(item.peer, ceremony.on_frame(item.peer, frame))
 
 
-async def make(hall: Hall, chosen: Committee) -> list[Made]:
+async def make(hall: Hall, chosen: Committee) -> list[GeneratedKey]:
     """Run key generation and return each member's result."""
     ceremonies = [KeyCeremony(chosen, keys_of(i), hall.networks[i]) for i in range(chosen.size)]
     async with trio.open_nursery() as nursery:
@@ -279,7 +279,7 @@ async def make(hall: Hall, chosen: Committee) -> list[Made]:
         for ceremony in ceremonies:
             await ceremony.done.wait()
         nursery.cancel_scope.cancel()
-    made = [ceremony.made for ceremony in ceremonies if ceremony.made is not None]
+    made = [ceremony.result for ceremony in ceremonies if ceremony.result is not None]
     assert len(made) == chosen.size
     return made
 
@@ -289,18 +289,20 @@ def test_a_member_that_crashed_before_saving_recovers_its_share_from_the_record(
 ) -> None:
     async def play(hall: Hall) -> None:
         made = await make(hall, SECOND)
-        assert await recovered(SECOND, keys_of(4), hall.networks[4]) is None, "nobody serves it"
+        assert await recover_share(SECOND, keys_of(4), hall.networks[4]) is None, "nobody serves it"
         for index in (0, 1, 2, 3):  # keeper 4 crashes before it saves its share
             folder = tmp_path / str(index)
             folder.mkdir()
-            keep_share(folder, 2, made[index], "secret", QUICK)
-            assert held_share(folder, SECOND, "secret") == made[index][0]
+            save_share(folder, 2, made[index], "secret", QUICK)
+            assert load_share(folder, SECOND, "secret") == made[index][0]
         hall.networks[0].serve(StreamProtocol.RECOVERY, lambda _, q: record_of(tmp_path / "0", q))
-        found = await recovered(SECOND, keys_of(4), hall.networks[4])
+        found = await recover_share(SECOND, keys_of(4), hall.networks[4])
         assert found is not None
         assert found[0].signing_share == made[4][0].signing_share
         other = committee(2, range(1, 5))
-        assert await recovered(other, keys_of(4), hall.networks[4]) is None, "of another committee"
+        assert await recover_share(other, keys_of(4), hall.networks[4]) is None, (
+            "of another committee"
+        )
 
     run(play)
 
@@ -308,7 +310,7 @@ def test_a_member_that_crashed_before_saving_recovers_its_share_from_the_record(
 def test_a_new_node_learns_the_committee_from_the_recovery_record(tmp_path: Path) -> None:
     async def play(hall: Hall) -> None:
         made = (await make(hall, SECOND))[0]
-        keep_share(tmp_path, 2, made, "secret", QUICK)
+        save_share(tmp_path, 2, made, "secret", QUICK)
         hall.networks[0].serve(StreamProtocol.RECOVERY, lambda _, q: record_of(tmp_path, q))
         hall.networks[1].serve(StreamProtocol.RECOVERY, lambda *_: b"no record")
         rules = SimpleNamespace(digest=lambda: SECOND.parameters_digest)
@@ -327,9 +329,9 @@ def test_the_share_of_a_committee_that_never_took_office_is_retired(tmp_path: Pa
         made = []
         for chosen in (SECOND, committee(2, OLD)):
             made.append((await make(hall, chosen))[0])
-            keep_share(tmp_path, 2, made[-1], "secret", QUICK)
-        assert held_share(tmp_path, SECOND, "secret") is None
-        assert held_share(tmp_path, committee(2, OLD), "secret") == made[1][0]
+            save_share(tmp_path, 2, made[-1], "secret", QUICK)
+        assert load_share(tmp_path, SECOND, "secret") is None
+        assert load_share(tmp_path, committee(2, OLD), "secret") == made[1][0]
         assert (tmp_path / "share-2.retired-1.key").exists(), "nothing is lost"
 
     run(play)
@@ -338,11 +340,11 @@ def test_the_share_of_a_committee_that_never_took_office_is_retired(tmp_path: Pa
 def test_a_lost_share_can_be_saved_again_next_to_its_record(tmp_path: Path) -> None:
     async def play(hall: Hall) -> None:
         made = (await make(hall, SECOND))[0]
-        keep_share(tmp_path, 2, made, "secret", QUICK)
+        save_share(tmp_path, 2, made, "secret", QUICK)
         (tmp_path / "share-2.key").unlink()
-        assert held_share(tmp_path, SECOND, "secret") is None
-        keep_share(tmp_path, 2, made, "secret", QUICK)
-        assert held_share(tmp_path, SECOND, "secret") == made[0]
+        assert load_share(tmp_path, SECOND, "secret") is None
+        save_share(tmp_path, 2, made, "secret", QUICK)
+        assert load_share(tmp_path, SECOND, "secret") == made[0]
 
     run(play)
 
@@ -350,13 +352,13 @@ def test_a_lost_share_can_be_saved_again_next_to_its_record(tmp_path: Path) -> N
 def test_an_interrupted_share_replacement_can_be_repeated(tmp_path: Path) -> None:
     async def play(hall: Hall) -> None:
         made = (await make(hall, SECOND))[0]
-        keep_share(tmp_path, 2, made, "secret", QUICK)
+        save_share(tmp_path, 2, made, "secret", QUICK)
         fresh = tmp_path / "fresh"
         fresh.mkdir()
-        keep_share(fresh, 2, made, "secret", QUICK)  # and then the power failed
+        save_share(fresh, 2, made, "secret", QUICK)  # and then the power failed
         (fresh / ".share-2.key.1").touch()
-        keep_share(tmp_path, 2, made, "secret", QUICK)
-        assert held_share(tmp_path, SECOND, "secret") == made[0]
+        save_share(tmp_path, 2, made, "secret", QUICK)
+        assert load_share(tmp_path, SECOND, "secret") == made[0]
         assert (tmp_path / "share-2.retired-2.key").exists(), "nothing is lost"
 
     run(play)
@@ -381,7 +383,7 @@ def test_a_share_from_a_reshare_can_be_recovered() -> None:
                 nursery.start_soon(deal, index)
         record = again[0].recovery.encode()
         hall.networks[0].serve(StreamProtocol.RECOVERY, lambda _, __: record)
-        found = await recovered(SECOND, keys_of(4), hall.networks[4])
+        found = await recover_share(SECOND, keys_of(4), hall.networks[4])
         assert found is not None
         assert found[0].signing_share == again[4].share.signing_share
         assert found[0].signing_share != made[4][0].signing_share

@@ -189,10 +189,10 @@ def seal_times(net: Net, views: range, leader: int) -> list[float]:
 class Stingy(signer.SealSigner):
     """Negative control: refuses nonces once enough are outstanding, as an older release did."""
 
-    def _wanted(self, member: int) -> list[signer.Effect]:
-        if self._pool.ahead(Identifier(member + 1)) >= MAX_AHEAD:
+    def _on_nonce_request(self, member: int) -> list[signer.Effect]:
+        if self._pool.available(Identifier(member + 1)) >= MAX_AHEAD:
             return [signer.ShareRefused(member, Reason.RATE_LIMITED)]
-        return super()._wanted(member)
+        return super()._on_nonce_request(member)
 
 
 @pytest.mark.parametrize("kind", [signer.SealSigner, Stingy])
@@ -232,7 +232,7 @@ def test_nonce_requests_are_rate_limited_only_briefly() -> None:
     asked, now = net.signers[0], Instant(net.now)
     answers = [asked.receive(2, WantNonces(1), now) for _ in range(100)]
     given = [effects for effects in answers if isinstance(effects[0], signer.Send)]
-    assert len(given) == signer.ASKED_BURST
+    assert len(given) == signer.NONCE_REQUEST_BURST
     (again,) = asked.receive(2, WantNonces(1), Instant(now + 1))
     assert isinstance(again, signer.Send)
 
@@ -308,7 +308,7 @@ def test_state_stays_bounded_under_a_flood() -> None:
     for view in range(10, 400):
         target.receive(1, dataclasses.replace(request, view=view))
         target.receive(1, Nonces(1, 1, view * 100, ()))
-    assert sum(len(held) for held in target._held.values()) <= signer.HELD
+    assert sum(len(held) for held in target._early_requests.values()) <= signer.MAX_EARLY_REQUESTS
     for view in range(2, 300):
         net.final(view, ROOT, [0])
     assert len(target._views) <= signer.WINDOW + 1

@@ -368,7 +368,7 @@ async def test_the_dashboard_shows_price_limit_reserves_bridges_and_costs(autoju
         assert row["address"] == "0x" + world.accounts[0].owner.hex()
         assert row["facts"].startswith("Liquidation price: WETH at $1,093.75. $7,07")
         assert (row["standing"], row["where"]) == ("protected", "Memory on chain 1001")
-        part = world.dashboard.parts(now())["guard"]
+        part = world.dashboard.sections(now())["guard"]
         assert [dollars(one["uusd"]) for one in part["reserves"]] == [0, 17_077]
         assert [one["standing"] for one in part["bridges"]] == ["usable"]
         assert all(one["uusd"] > one["cost_uusd"] > 0 for one in part["rescues"])

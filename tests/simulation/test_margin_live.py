@@ -78,9 +78,9 @@ def test_derived_values_are_cached_while_margins_and_inputs_are_unchanged() -> N
         Engine(Marks(support.PRICES, {}, marks.parameters, support.AGES)), held, first
     )
     for live, given in ((first, one), (same, one), (same, other)):
-        live.once("name", (given,), lambda: made.append(1))
+        live.cached("name", (given,), lambda: made.append(1))
     assert len(made) == 2
     risen = {market: price * 2 for market, price in support.PRICES.items()}
     later = IncrementalMargins(Engine(Marks(risen, {}, marks.parameters, support.AGES)), held, same)
-    later.once("name", (other,), lambda: made.append(1))
+    later.cached("name", (other,), lambda: made.append(1))
     assert len(made) == 3

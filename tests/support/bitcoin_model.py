@@ -128,7 +128,7 @@ class CoinWorld:
             rule_set=self.rule_set,
             outstanding=tuple(self.decisions),
             cut={CHAIN: CutBlock(CHAIN, self.height, b"", b"", self.time)},
-            seen_chains=lambda: [(self.spec, self.table)],
+            chains_at_cut=lambda: [(self.spec, self.table)],
         )
         self.state, made = BitcoinRule().derive(cast(Context, context), self.state)
         assert made == ()

@@ -98,7 +98,7 @@ async def serve(network: Libp2pNetwork, bridge_relayers: BridgeRelayers) -> None
     while True:
         item = await network.inbox.receive()
         if item.protocol == Topic.MESSAGES:
-            network.report(item.peer, bridge_relayers.take(item.peer, item.frame))
+            network.report(item.peer, bridge_relayers.on_frame(item.peer, item.frame))
 
 
 async def fund(world: Bridged, account: bytes) -> None:

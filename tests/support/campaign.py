@@ -34,7 +34,7 @@ from keeper.settings.parameters import Parameters
 from keeper.snapshot.breaker_levels import GRADED
 from keeper.snapshot.clearing.breakers import decode
 from keeper.snapshot.decisions import AttachedObservation, CutBlock, Decision
-from keeper.snapshot.derive import MissingInputs, Setting, Snapshot, derive, genesis
+from keeper.snapshot.derive import EpochSetting, MissingInputs, Snapshot, derive, genesis
 from keeper.snapshot.rotation import is_closed, rotation_of
 from p2p.consensus.quorum import faults, quorum
 from tests.support.campaign_attackers import Attackers
@@ -287,10 +287,10 @@ class Campaign:
         if decode(self.snapshot.book.rules["breakers"]).board or self.disturbed == self.now:
             self.calm_since = self.now
 
-    def _setting(self) -> Setting:
+    def _setting(self) -> EpochSetting:
         """Return the constants of the current epoch."""
         members, epoch = self.council.members, self.council.epoch
-        return Setting(
+        return EpochSetting(
             *(self.network, self.parameters, keccak(b"digest"), epoch, self.council.configs[epoch]),
             *(members, faults(len(members)), quorum(len(members)), rules(self.network)),
             lambda book: is_closed(epoch, book),

@@ -38,7 +38,7 @@ from keeper.snapshot.competition.award import AwardRule
 from keeper.snapshot.competition.bids import Bid, BidVector, make_vector
 from keeper.snapshot.competition.state import AwardState, decode
 from keeper.snapshot.decisions import AttachedObservation, CutBlock, Decision, DecisionRule
-from keeper.snapshot.derive import MissingInputs, Setting, Snapshot, derive, genesis
+from keeper.snapshot.derive import EpochSetting, MissingInputs, Snapshot, derive, genesis
 from keeper.snapshot.outstanding import NEED_VOTES
 
 A, B = ChainId(31501), ChainId(31502)
@@ -218,7 +218,7 @@ class World:
         self.chains = {chain: ModelChain(chain, self.network) for chain in (A, B)}
         self.addresses = tuple(bytes([100 + i]) * 20 for i in range(self.members))
         faults = (self.members - 1) // 3
-        self.setting = Setting(
+        self.setting = EpochSetting(
             self.network,
             self.parameters,
             keccak(b"digest"),

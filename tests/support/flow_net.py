@@ -27,7 +27,7 @@ from keeper.settings.network import SECONDS, ChainSpec, Feed, NetworkSpec, Token
 from keeper.settings.parameters import Parameters
 from keeper.snapshot.breaker_levels import GRADED
 from keeper.snapshot.decisions import AttachedObservation, CutBlock, Decision, DecisionRule
-from keeper.snapshot.derive import MissingInputs, Setting, Snapshot, derive, genesis
+from keeper.snapshot.derive import EpochSetting, MissingInputs, Snapshot, derive, genesis
 from keeper.snapshot.settlement.attest import AttestationRule
 from keeper.snapshot.settlement.flow import FlowRule
 from keeper.snapshot.state import SnapshotState
@@ -143,8 +143,8 @@ class Net:
         self.mine(LAG + 1)
 
     @property
-    def setting(self) -> Setting:
-        return Setting(
+    def setting(self) -> EpochSetting:
+        return EpochSetting(
             network=self.spec,
             parameters=self.parameters,
             digest=keccak(b"digest"),

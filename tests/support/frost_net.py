@@ -36,11 +36,11 @@ class Recovery:
 class UnboundedSigner(SealSigner):
     """Control: every batch of nonces reopens every idle view, and each of them asks again."""
 
-    def _stock(self, member: int, nonces: messages.Nonces) -> list[signer.Effect]:
-        effects = super()._stock(member, nonces)
+    def _on_nonces(self, member: int, nonces: messages.Nonces) -> list[signer.Effect]:
+        effects = super()._on_nonces(member, nonces)
         for view, state in sorted(self._views.items()):
             if state.coordinator and not state.coordinator.waiting:
-                effects += self._open(view, state)
+                effects += self._open_attempt(view, state)
         return effects
 
     def _request_nonces(self) -> list[signer.Effect]:

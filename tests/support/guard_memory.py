@@ -44,8 +44,13 @@ from keeper.guard.unwind_routes import SaleOffer
 from keeper.guard.venues import LendingVenues
 from keeper.node.dashboard.event_log import EventLog
 from keeper.node.dashboard.guard import GuardDashboard
-from keeper.node.dashboard.overview import LOOK_S
-from keeper.node.monitoring.alert_tracker import AlertRaised, AlertResolved, AlertTracker, judge
+from keeper.node.dashboard.overview import POLL_S
+from keeper.node.monitoring.alert_tracker import (
+    AlertRaised,
+    AlertResolved,
+    AlertTracker,
+    overall_status,
+)
 from keeper.node.monitoring.alerts import Urgency
 from keeper.settings.parameters import BridgeClass
 from keeper.transactions.ledger import LedgerTask
@@ -554,13 +559,13 @@ class World:
 
     async def _look(self) -> None:
         while True:
-            self.dashboard.look(now())
+            self.dashboard.poll(now())
             self.changes += self.alerts.step(now(), self.dashboard.active_alerts(now()))
-            await trio.sleep(LOOK_S)
+            await trio.sleep(POLL_S)
 
     @property
     def verdict(self) -> Urgency:
-        return judge(self.alerts.standing(now()), "").state
+        return overall_status(self.alerts.active(now()), "").state
 
     def raised(self) -> dict[str, str]:
         """Return the alerts that the owner was sent and that are not resolved: text by key."""

@@ -18,7 +18,7 @@ from keeper.policy_runtime.instance import PolicyInstance
 from keeper.settings.network import NetworkSpec
 from keeper.settings.parameters import Parameters
 from keeper.snapshot.clearing.transfer import TransferRule
-from keeper.snapshot.derive import Setting, genesis
+from keeper.snapshot.derive import EpochSetting, genesis
 from keeper.transactions.batch_sender import BatchCall, BatchSender
 from keeper.transactions.executor import Executor
 from keeper.transactions.ledger import TransactionLedger
@@ -53,7 +53,9 @@ class OwnKeeper:
     def __init__(self, forks: ChainForks, secret: bytes) -> None:
         spec, rules = forks.network, (TransferRule(),)
         parameters = Parameters.decode(spec.parameters)
-        self.setting = Setting(spec, parameters, b"d" * 32, 1, b"c" * 32, (b"m" * 20,), 0, 1, rules)
+        self.setting = EpochSetting(
+            spec, parameters, b"d" * 32, 1, b"c" * 32, (b"m" * 20,), 0, 1, rules
+        )
         self.committee = SoloCommittee(forks, self.setting, genesis(self.setting))
         self.forks, self.store = forks, Store(":memory:")
         self.chains = {chain: fork.chain for chain, fork in forks.by_chain.items()}

@@ -82,7 +82,7 @@ class Shop:
         )
         self.store = Store(home / "keeper.db")
         self.archive, self.diary = Archive(self.store), EventLog(self.store)
-        self.shown = SnapshotRoutes(self.world.setting, self.archive, 1)
+        self.snapshots = SnapshotRoutes(self.world.setting, self.archive, 1)
         self.now, self.metrics = NOW, Metrics()
         self.ill = b""
         """The account that this keeper liquidated."""
@@ -109,7 +109,7 @@ class Shop:
         ]
         self.work = Mock(spec=MemberWork)
         self.work.risk, self.work.hedger = SimpleNamespace(tick=None, report=None), None
-        self.work.trader = SimpleNamespace(
+        self.work.auction = SimpleNamespace(
             seat=SimpleNamespace(host=SimpleNamespace(faults={})), recent=[]
         )
         self.parts = cast(
@@ -133,7 +133,7 @@ class Shop:
                 phase="member",
                 work=self.work,
                 committee=self.committee,
-                shown=self.shown,
+                snapshots=self.snapshots,
                 waits=list,
             ),
         )
@@ -153,11 +153,11 @@ class Shop:
             self.diary,
             (self.owner,),
             (self.owner.accounts,),
-            self.owner.say,
+            self.owner.status_sentence,
             metrics=self.metrics,
         )
         for chain in (A, B):
-            self.owner._gas_balances.held[chain] = {"urgent": GasBalance(ME, 10**18, 900)}
+            self.owner._gas_balances.balances[chain] = {"urgent": GasBalance(ME, 10**18, 900)}
         for who in KEEPERS:
             self.world.bond(who)
         self._open(traders)
@@ -182,8 +182,8 @@ class Shop:
         digest = header.view.to_bytes(32, "big")
         self.archive.add(digest, snapshot, int(self.now * 1000))
         self.archive.add_seal(header.view, (1, 2, 3), int(self.now * 1000))
-        self.shown.on_final(snapshot)
-        self.shown.on_seal(header.view)
+        self.snapshots.on_final(snapshot)
+        self.snapshots.on_seal(header.view)
         for chain, model in self.world.chains.items():
             head = model.head()
             newest = Indexed(head.number, head.hash, head.timestamp, model.table)
@@ -199,7 +199,7 @@ class Shop:
         """Let time pass, and the owner's node look."""
         self.now += seconds
         self.work.state.final_at = self.work.state.sealed_at = self.now
-        self.overview.look(self.now)
+        self.overview.poll(self.now)
 
     def report(self) -> None:
         """Make the risk report of the newest view."""

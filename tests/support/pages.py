@@ -144,7 +144,7 @@ def metrics() -> str:
         "| kind | level | it begins | it is over | quiet, s |",
         "|---|---|---|---|---|",
         *(
-            f"| `{name}` | {kind.state} | {kind.title} | {kind.over} | {kind.quiet_s:.0f} |"
+            f"| `{name}` | {kind.state} | {kind.title} | {kind.resolved} | {kind.quiet_s:.0f} |"
             for name, kind in KINDS.items()
             if kind.state in (Urgency.ACT, Urgency.SOON)
         ),

@@ -27,7 +27,7 @@ from keeper.settings import config, network
 from keeper.settings.keys import Keys
 from keeper.settings.parameters import Parameters
 from keeper.snapshot.decisions import AgreedPrice
-from keeper.snapshot.derive import Setting, genesis
+from keeper.snapshot.derive import EpochSetting, genesis
 from policies.records.folder import RecordFolder
 from tests.support.bridge_node import executor_of, network_of, serve
 from tests.support.hyperlane_contracts import KEYS
@@ -49,7 +49,7 @@ async def run(home: Path, me: int, ports: list[int]) -> None:
         executor=executor, metrics=Metrics(), recorder=SimpleNamespace(put=record.append),
     )  # fmt: skip
     parameters = Parameters.devnet(list(chains))
-    setting = Setting(spec, parameters, spec.digest(), 1, bytes(32), (), 0, 1, ())
+    setting = EpochSetting(spec, parameters, spec.digest(), 1, bytes(32), (), 0, 1, ())
     start = genesis(setting)
     prices = {market: AgreedPrice(market, price, False) for market, price in PRICES.items()}
     snapshot = replace(start, book=replace(start.book, prices=prices))

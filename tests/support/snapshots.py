@@ -14,7 +14,7 @@ from keeper.settings.network import ChainSpec, Feed, NetworkSpec, Token
 from keeper.settings.parameters import Parameters
 from keeper.snapshot.application import SnapshotApplication
 from keeper.snapshot.decisions import Context, CutBlock, Decision, DecisionRule
-from keeper.snapshot.derive import Setting
+from keeper.snapshot.derive import EpochSetting
 from p2p.consensus.application import Candidate, Proposed
 from p2p.types import SignedObservation
 
@@ -89,10 +89,10 @@ def signed(member: int, seen: ObservationBody) -> SignedObservation:
     )
 
 
-def setting(rules: tuple[DecisionRule, ...] = ()) -> Setting:
+def setting(rules: tuple[DecisionRule, ...] = ()) -> EpochSetting:
     """Return the constants of a committee of four."""
     parameters = Parameters.devnet([CHAIN])
-    return Setting(SPEC, parameters, keccak(b"digest"), 1, CONFIG, MEMBERS, 1, 3, rules)
+    return EpochSetting(SPEC, parameters, keccak(b"digest"), 1, CONFIG, MEMBERS, 1, 3, rules)
 
 
 def application(tables: MemoryTables, rules: tuple[DecisionRule, ...] = ()) -> SnapshotApplication:

@@ -36,7 +36,7 @@ from keeper.snapshot.application import SnapshotApplication
 from keeper.snapshot.clearing.conservation import imbalances
 from keeper.snapshot.competition.state import AwardState, decode
 from keeper.snapshot.decisions import CutBlock, Decision
-from keeper.snapshot.derive import Setting, Snapshot
+from keeper.snapshot.derive import EpochSetting, Snapshot
 from keeper.transactions.batch_sender import BatchCall, BatchSender, MinedCall
 from p2p.consensus.application import Candidate, Proposed, Valid
 from p2p.consensus.signing import EcdsaSigner, sign_observation
@@ -174,7 +174,7 @@ class TwoChains:
             config=config,
             members=[member.address for member in members],
         )
-        self.setting = Setting(
+        self.setting = EpochSetting(
             *(self.network, self.parameters, self.network.digest(), 1, config),
             *(tuple(m.address for m in members), faults, quorum, rules()),
             rule_set=RULE_SETS[-1],
@@ -351,7 +351,7 @@ class TwoChains:
             assert keeper.bid_pool.add(frame) is None
         if frame[:1] == REVEAL:
             for application in self.applications:
-                application.offer(frame[1:])
+                application.add_body(frame[1:])
 
     async def auction(self) -> Decision:
         """Let every keeper bid on the one open task; return the award."""

@@ -236,7 +236,7 @@ def trace(name: Name, home: Home = Path(), index: Index = 0, as_json: JsonFlag =
     """List this node's archived decisions about an account, oldest first."""
     _, spec, archive = open_archive(home)
     account = account_id(spec, name, index)
-    held = archive.newest_book()
+    held = archive.newest_state()
     pending = {decision.leaf for decision in held[1].outstanding} if held is not None else set()
     found = [
         {

@@ -25,7 +25,7 @@ from keeper.common.store import Store
 from keeper.contracts import encode_call
 from keeper.flows.certified_state import open_archive
 from keeper.node.duties.authorization import call_of, needs_votes
-from keeper.node.duties.relayer import CARRIED
+from keeper.node.duties.relayer import RELAYED_KINDS
 from keeper.settings.config import Config
 from keeper.settings.network import NetworkSpec
 from keeper.snapshot.archive import Archive
@@ -37,9 +37,9 @@ from p2p.consensus.wal import StoreLog
 
 def waiting(archive: Archive) -> list[Decision]:
     """Return the decisions that have not been executed on their chain yet."""
-    held = archive.newest_book()
+    held = archive.newest_state()
     found = () if held is None else held[1].outstanding
-    return [decision for decision in found if decision.kind in CARRIED]
+    return [decision for decision in found if decision.kind in RELAYED_KINDS]
 
 
 def bring(

@@ -240,7 +240,11 @@ async def _read_chain(
         purpose, gas, actions = _gas_need(settings, holding, guarded, estimates)
         wei = actions * (gas * (fees.base + fees.tip) + fees.data)
         if purpose in _MONITORED:
-            wei += gas_balance.FEW * estimates.largest(port.id) * (2 * fees.base + fees.tip)
+            wei += (
+                gas_balance.MIN_TRANSACTIONS
+                * estimates.largest(port.id)
+                * (2 * fees.base + fees.tip)
+            )
         found.append(replace(holding, purpose=purpose, recommended=_rounded_up(wei)))
     return found
 

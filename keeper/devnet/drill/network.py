@@ -46,7 +46,7 @@ from keeper.snapshot.clearing.transfer import TransferRule
 from keeper.snapshot.competition.award import AwardRule
 from keeper.snapshot.competition.state import AwardState, OpenAward
 from keeper.snapshot.decisions import Decision
-from keeper.snapshot.derive import Setting, Snapshot, genesis
+from keeper.snapshot.derive import EpochSetting, Snapshot, genesis
 from keeper.transactions.executor import Executor
 from keeper.transactions.ledger import TransactionLedger
 from keeper.transactions.request import Intent, Mode, SenderRole, TaskOutcome
@@ -299,7 +299,7 @@ async def drill(
     parameters = Parameters.decode(network.parameters)
     if parent is not None:
         parameters = governance.in_force(parameters, parent.book.rules.get(governance.STATE, b""))
-    setting = Setting(
+    setting = EpochSetting(
         network,
         parameters,
         network.digest(),
@@ -332,14 +332,14 @@ def newest_of(store_file: Path) -> Snapshot | None:
         return None
     store = Store(store_file, read_only=True)
     archive = Archive(store)
-    newest, held = archive.newest(), archive.newest_book()
+    newest, held = archive.newest(), archive.newest_state()
     store.close()
     if newest is None or held is None or newest.header.view != held[0]:
         return None
     return Snapshot(newest.header, held[1], newest.decisions, {}, {}, newest.root)
 
 
-def _begin(setting: Setting, parent: Snapshot | None) -> Snapshot:
+def _begin(setting: EpochSetting, parent: Snapshot | None) -> Snapshot:
     """Return the starting state: a node's book without its auctions, or an empty book.
 
     The block cut is dropped, because a fork's blocks differ from the original's.

@@ -16,7 +16,7 @@ from keeper.devnet.drill.forks import ChainForks
 from keeper.snapshot.competition.bids import Commit
 from keeper.snapshot.competition.state import AwardState, decode
 from keeper.snapshot.decisions import AttachedObservation, CutBlock, Decision
-from keeper.snapshot.derive import MissingInputs, Setting, Snapshot, derive
+from keeper.snapshot.derive import EpochSetting, MissingInputs, Snapshot, derive
 
 SIGNATURE = (1, 1, 1)
 """A placeholder signature, which the fork's committee contract accepts."""
@@ -31,7 +31,7 @@ class SoloCommittee:
     """
 
     copies: ChainForks
-    setting: Setting
+    setting: EpochSetting
     snapshot: Snapshot
     commits: list[Commit] = field(default_factory=list)
     bodies: dict[bytes, bytes] = field(default_factory=dict)

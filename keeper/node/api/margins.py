@@ -17,20 +17,22 @@ class MarginsRoute:
 
     Args:
         owners: the known public keys.
-        shown: returns the certified snapshots; None while there is no committee.
+        snapshots: returns the certified snapshots; None while there is no committee.
     """
 
-    def __init__(self, owners: OwnerKeyStore, shown: Callable[[], SnapshotRoutes | None]) -> None:
-        self._owners, self._shown = owners, shown
-        self._made: tuple[object, Response] | None = None
+    def __init__(
+        self, owners: OwnerKeyStore, snapshots: Callable[[], SnapshotRoutes | None]
+    ) -> None:
+        self._owners, self._snapshots = owners, snapshots
+        self._cached: tuple[object, Response] | None = None
 
     def route(self, _: str) -> Response:
         """Return the response."""
-        shown = self._shown()
-        sealed = None if shown is None else shown.sealed
-        if self._made is None or self._made[0] is not sealed:
-            sheet = None if shown is None else shown.sheet(self._owners.owners)
+        snapshots = self._snapshots()
+        sealed = None if snapshots is None else snapshots.sealed
+        if self._cached is None or self._cached[0] is not sealed:
+            sheet = None if snapshots is None else snapshots.sheet(self._owners.owners)
             if sheet is None:
                 return Response(b'{"error": "no view with margins is sealed here yet"}', 404)
-            self._made = (sealed, Response(table_to_json(sheet).encode()))
-        return self._made[1]
+            self._cached = (sealed, Response(table_to_json(sheet).encode()))
+        return self._cached[1]

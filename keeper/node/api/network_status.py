@@ -12,7 +12,7 @@ from keeper.node.api import status
 from keeper.node.components import NodeComponents
 from keeper.node.epoch.manager import EpochManager
 from keeper.node.epoch.member import MemberWork
-from keeper.node.epoch.rule_versions import ending, outdated
+from keeper.node.epoch.rule_versions import outdated, upcoming
 from keeper.node.monitoring.reachability import UNCHECKED, Reachability
 from keeper.snapshot.competition.cooldown import Cooldown, cooldown_of
 from keeper.transactions.accounts import account_of
@@ -47,7 +47,7 @@ class NetworkStatus:
     ) -> None:
         self.reachability = reachability
         self._parts, self._p2p, self._epochs = parts, p2p, epochs
-        self._light_clients, self.venue_statuses, self._proven = (
+        self._light_clients, self.venue_statuses, self._equivocations = (
             light_clients,
             venue_statuses,
             equivocations,
@@ -58,10 +58,10 @@ class NetworkStatus:
         linked = sum(row.reachable and row.role.value == "committee" for row in self._p2p.peers())
         work = self._epochs.work
         needed = work.session.committee.quorum - 1 if isinstance(work, MemberWork) else 0
-        held_back = outdated(self._parts.network, self._epochs)
-        if work and not held_back:
-            held_back = (work.session if isinstance(work, MemberWork) else work.state).last_error
-        health = status.judge(
+        blocked_by = outdated(self._parts.network, self._epochs)
+        if work and not blocked_by:
+            blocked_by = (work.session if isinstance(work, MemberWork) else work.state).last_error
+        health = status.readiness(
             self._epochs.phase,
             {chain: self.last_error(chain) for chain in self._parts.watchers},
             status.now(),
@@ -69,19 +69,19 @@ class NetworkStatus:
             work.state.sealed_at if work else None,
             linked,
             needed,
-            held_back,
+            blocked_by,
         )
-        rest = self.rest()
+        cooldown = self.cooldown()
         notes = {
-            "outdated": ending(self._parts.network, self._epochs),
-            "behind": rest.text if rest else "",
+            "outdated": upcoming(self._parts.network, self._epochs),
+            "behind": cooldown.text if cooldown else "",
         }
         waits = [(f"wait_{wait.code}", wait.text) for wait in self._epochs.waits()]
         return replace(health, notes=(*(note for note in notes.items() if note[1]), *waits))
 
-    def rest(self) -> Cooldown | None:
+    def cooldown(self) -> Cooldown | None:
         """Return this keeper's current auction cooldown, or None."""
-        newest = None if self._epochs.shown is None else self._epochs.shown.newest
+        newest = None if self._epochs.snapshots is None else self._epochs.snapshots.newest
         if newest is None:
             return None
         return cooldown_of(
@@ -106,7 +106,7 @@ class NetworkStatus:
             "keccak": hashing.BACKEND,
             "generated": epochs.generated,
             "missing": epochs.missing(),
-            "next_committee": epochs.calling.status(),
+            "next_committee": epochs.keygen.status(),
             "waits": [
                 {"code": wait.code, "text": wait.text, "until": wait.until}
                 for wait in epochs.waits()
@@ -117,7 +117,7 @@ class NetworkStatus:
             "lanes": {role.value: account_of(parts.keys, role) for role in SenderRole},
             "chains": {str(chain): self._chain(chain) for chain in parts.watchers},
             "desks": self.venue_statuses(),
-            "evidence": self._proven(),
+            "evidence": self._equivocations(),
             "peers": [peer(row) for row in self._p2p.peers()],
         }
         if epochs.work is not None:

@@ -23,7 +23,7 @@ from keeper.settings.network import NetworkSpec
 
 log = structlog.get_logger(__name__)
 
-LOOK_S = 10.0
+POLL_S = 10.0
 """The poll interval. A poll costs one request for each chain that has new blocks."""
 BATCH = 20
 """Transactions per batch request; providers accept this many on every transport."""
@@ -69,12 +69,12 @@ class OwnerKeyStore:
                 ref = BlockRef(spec.id, BlockNumber(newest.number), newest.hash)
                 for vault in vaults(spec, newest.table):
                     try:
-                        await self._look(vault.vault, spec.start_block, ref)
+                        await self._scan(vault.vault, spec.start_block, ref)
                     except RemoteFault as error:
                         log.debug("owners_not_read", chain=spec.id, why=str(error))
-            await rest(LOOK_S)
+            await rest(POLL_S)
 
-    async def _look(self, vault: bytes, start: int, last: BlockRef) -> None:
+    async def _scan(self, vault: bytes, start: int, last: BlockRef) -> None:
         seen = self._store.read("SELECT block FROM account_owner_seen WHERE vault = ?", (vault,))
         first = BlockNumber(seen[0][0] + 1 if seen else start)
         if first > last.number:

@@ -7,10 +7,10 @@ from keeper.common.units import symbol, symbol_text
 from keeper.flows.standing.margin_table import AccountOwner, MarginRow, MarginTable
 from keeper.margin.proof import dumps
 from keeper.snapshot.archive import Archive
-from keeper.snapshot.derive import Setting, Snapshot, watched
+from keeper.snapshot.derive import EpochSetting, Snapshot, watched
 from keeper.snapshot.summary import account_of, prove_account, prove_decisions, prove_margin
 
-WAITING = 8
+MAX_UNSEALED = 8
 """Finalized snapshots kept until they are sealed, which takes a view or two."""
 OWNER_ACCOUNTS = 32
 """An account's id is a hash of its owner and a number, so only the first numbers are searched."""
@@ -19,22 +19,22 @@ OWNER_ACCOUNTS = 32
 class SnapshotRoutes:
     """Answers account queries from the latest sealed snapshot."""
 
-    def __init__(self, setting: Setting, archive: Archive, group_key: int) -> None:
+    def __init__(self, setting: EpochSetting, archive: Archive, group_key: int) -> None:
         self._setting, self._archive, self._group_key = setting, archive, group_key
         self.newest: Snapshot | None = None
         self.sealed: Snapshot | None = None
-        self._waiting: dict[int, Snapshot] = {}
+        self._unsealed: dict[int, Snapshot] = {}
 
     def on_final(self, snapshot: Snapshot) -> None:
         """Take the newest final snapshot."""
         self.newest = snapshot
-        self._waiting[snapshot.header.view] = snapshot
-        while len(self._waiting) > WAITING:
-            del self._waiting[next(iter(self._waiting))]
+        self._unsealed[snapshot.header.view] = snapshot
+        while len(self._unsealed) > MAX_UNSEALED:
+            del self._unsealed[next(iter(self._unsealed))]
 
     def on_seal(self, view: int) -> None:
         """Note that a view is sealed and archived."""
-        snapshot = self._waiting.get(view)
+        snapshot = self._unsealed.get(view)
         if snapshot is not None:
             self.sealed = snapshot
 
@@ -55,10 +55,10 @@ class SnapshotRoutes:
             if value is not None:
                 for leg in value["legs"]:
                     name = symbol(leg["market"])
-                    underlying, places = (markets if leg["kind"] == "perp" else assets).get(
+                    underlying, decimals = (markets if leg["kind"] == "perp" else assets).get(
                         name, (name, 0)
                     )
-                    leg |= {"underlying": symbol_text(underlying), "decimals": places}
+                    leg |= {"underlying": symbol_text(underlying), "decimals": decimals}
                     leg["price_e8"] = prices[name].price_e8 if name in prices else None
                 found.append(value | {"number": number})
         return found

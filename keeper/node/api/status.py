@@ -59,7 +59,7 @@ class StatusRoutes:
         metrics: the metrics registry.
         health: returns the readiness.
         parts: return each component's fields of /status; later ones override earlier ones.
-        shown: returns the certified snapshots; None if there is no committee.
+        snapshots: returns the certified snapshots; None if there is no committee.
     """
 
     def __init__(
@@ -68,9 +68,9 @@ class StatusRoutes:
         metrics: Metrics,
         health: Callable[[], Health],
         parts: Sequence[Callable[[], Mapping[str, Any]]],
-        shown: Callable[[], SnapshotRoutes | None] = lambda: None,
+        snapshots: Callable[[], SnapshotRoutes | None] = lambda: None,
     ) -> None:
-        self._mode, self._metrics, self._parts, self._shown = mode, metrics, parts, shown
+        self._mode, self._metrics, self._parts, self._snapshots = mode, metrics, parts, snapshots
         self.health = health
 
     def routes(self) -> dict[str, Route]:
@@ -105,8 +105,8 @@ class StatusRoutes:
 
     def _account(self, query: str) -> Response:
         """Serve /account?id=0x…: the account's state in the latest sealed snapshot."""
-        account, shown = account_id(query), self._shown()
-        value = None if shown is None or account is None else shown.account(account)
+        account, snapshots = account_id(query), self._snapshots()
+        value = None if snapshots is None or account is None else snapshots.account(account)
         if value is None:
             return Response(b'{"error": "no such account in the newest sealed snapshot"}', 404)
         return json_response(value)
@@ -117,20 +117,20 @@ class StatusRoutes:
             owner = read_address(parse_qs(query).get("owner", [""])[0])
         except ValueError:
             return Response(b'{"error": "owner is not an address"}', 400)
-        shown = self._shown()
-        found = None if shown is None else shown.accounts_of(owner)
+        snapshots = self._snapshots()
+        found = None if snapshots is None else snapshots.accounts_of(owner)
         if found is None:
             return Response(b'{"error": "there is no sealed snapshot yet"}', 404)
         return json_response(found)
 
     def _proof(self, query: str) -> Response:
         """Serve /proof?id=0x… with an account's proofs, or ?at= with the decisions at a time."""
-        account, shown, proofs = account_id(query), self._shown(), list[str]()
+        account, snapshots, proofs = account_id(query), self._snapshots(), list[str]()
         at = parse_qs(query).get("at", [""])[0]
-        if shown is not None and at.isascii() and at.isdigit() and len(at) < 16:
-            proofs = shown.proof_at(int(at))
-        elif shown is not None and account is not None:
-            proofs = shown.proofs(account)
+        if snapshots is not None and at.isascii() and at.isdigit() and len(at) < 16:
+            proofs = snapshots.proof_at(int(at))
+        elif snapshots is not None and account is not None:
+            proofs = snapshots.proofs(account)
         return json_response(proofs) if proofs else Response(b"[]", 404)
 
 
@@ -144,7 +144,7 @@ def account_id(query: str) -> bytes | None:
     return raw if len(raw) == 32 else None
 
 
-def judge(
+def readiness(
     phase: str,
     chains: Mapping[int, str],
     now: float,
@@ -152,7 +152,7 @@ def judge(
     sealed_at: float | None,
     peers_connected: int,
     peers_needed: int,
-    held_back: str = "",
+    blocked_by: str = "",
 ) -> Health:
     """Return the readiness of a network node.
 
@@ -164,7 +164,7 @@ def judge(
         sealed_at: when the latest seal arrived; None before the first.
         peers_connected: links to other members.
         peers_needed: the number of other members needed for a quorum.
-        held_back: why this keeper cannot or must not take part now; empty if it can.
+        blocked_by: why this keeper cannot or must not take part now; empty if it can.
     """
     reasons = [
         ("chain", f"chain {chain}: {last_error}")
@@ -172,7 +172,7 @@ def judge(
         if last_error
     ]
     if phase == "outdated":
-        return Health((*reasons, (phase, held_back)))
+        return Health((*reasons, (phase, blocked_by)))
     if phase not in {"member", "follower"}:
         reasons.append((phase, f"the node is still in phase {phase!r}"))
         return Health(tuple(reasons))
@@ -180,8 +180,8 @@ def judge(
         reasons.append(
             ("peers", f"{peers_connected} members linked, {peers_needed} make a quorum with us")
         )
-    if held_back:
-        reasons.append(("held_back", held_back))
+    if blocked_by:
+        reasons.append(("held_back", blocked_by))
     for name, at in (("final", final_at), ("sealed", sealed_at)):
         if at is None or now - at > STALE_VIEWS_S:
             age = "ever" if at is None else f"for {now - at:.0f} s"

@@ -24,7 +24,7 @@ from keeper.settings.network import NetworkSpec
 from keeper.settings.parameters import Parameters, RiskGroup
 from keeper.snapshot.derive import Snapshot
 
-LINE = 100
+SPARKLINE_POINTS = 100
 """Points in a sparkline, which is 400 pixels wide."""
 FALLS_PPM = (100_000, 200_000, 300_000)
 ABSENT = -1
@@ -38,7 +38,7 @@ class Accounts(Protocol):
     title: str
     """The heading, such as "My positions"."""
 
-    def say(self) -> str:
+    def summary(self) -> str:
         """Return a one-sentence summary of all accounts."""
         ...
 
@@ -57,7 +57,7 @@ class NetworkAccounts:
     Args:
         network: identifies the system accounts, which are left out.
         parameters: provides the decimals of markets and assets.
-        shown: returns the latest snapshots.
+        snapshots: returns the latest snapshots.
         marks: returns the latest marks, or None before the first.
         event_log: provides each account's last event.
     """
@@ -68,13 +68,13 @@ class NetworkAccounts:
         self,
         network: NetworkSpec,
         parameters: Parameters,
-        shown: Callable[[], SnapshotRoutes | None],
+        snapshots: Callable[[], SnapshotRoutes | None],
         marks: Callable[[], Marks | None],
         event_log: EventLog,
     ) -> None:
-        self._parameters, self._shown, self._marks, self._event_log = (
+        self._parameters, self._snapshots, self._marks, self._event_log = (
             parameters,
-            shown,
+            snapshots,
             marks,
             event_log,
         )
@@ -82,42 +82,41 @@ class NetworkAccounts:
         self._names = {
             (spec.id, address): name for spec in network.chains for name, address in spec.contracts
         }
-        self._lines: deque[tuple[float, array[int]]] = deque(maxlen=LINE)
+        self._samples: deque[tuple[float, array[int]]] = deque(maxlen=SPARKLINE_POINTS)
         self._order: list[str] = []
-        self._seen: Snapshot | None = None
+        self._snapshot: Snapshot | None = None
 
-    def look(self, now: float) -> None:
+    def poll(self, now: float) -> None:
         """Sample every account's health factor."""
-        shown = self._shown()
-        newest = None if shown is None else shown.newest
-        if newest is None or newest is self._seen:
+        snapshots = self._snapshots()
+        newest = None if snapshots is None else snapshots.newest
+        if newest is None or newest is self._snapshot:
             return
-        self._seen = newest
+        self._snapshot = newest
         registry = newest.book.registry
-        line = array("i", [ABSENT]) * len(registry)
+        healths = array("i", [ABSENT]) * len(registry)
         found = []
         for account, margin in newest.margins.items():
             entry = registry.get(account)
             if entry is not None and account not in self._system_accounts:
-                line[entry.index] = max(0, min(MAX_HEALTH, margin.health_ppm))
+                healths[entry.index] = max(0, min(MAX_HEALTH, margin.health_ppm))
                 found.append((margin.health_ppm, account))
         found.sort()
         self._order = ["0x" + account.hex() for _, account in found]
-        self._lines.append((now, line))
+        self._samples.append((now, healths))
 
-    def say(self) -> str:
+    def summary(self) -> str:
         """Return the number of accounts and how many are unhealthy."""
-        newest = self._seen
+        newest = self._snapshot
         if newest is None or not self._order:
             return "None yet. Accounts appear here after their first deposit."
-        worth = dollars(newest.header.totals.equity)
+        equity = dollars(newest.header.totals.equity)
         below = sum(
             not newest.margins[bytes.fromhex(account[2:])].healthy for account in self._order[:99]
         )
         risky = f" {count(below, 'is', 'are')} unhealthy." if below else ""
-        return (
-            f"{count(len(self._order), 'account')}, {worth} in all.{risky} The lowest health first."
-        )
+        accounts = count(len(self._order), "account")
+        return f"{accounts}, {equity} in all.{risky} The lowest health first."
 
     def find(self, text: str) -> Sequence[str]:
         """Return the ids that contain this text, or all ids if it is empty."""
@@ -129,30 +128,34 @@ class NetworkAccounts:
 
     def lowest(self, account: bytes) -> int | None:
         """Return an account's lowest sampled health factor."""
-        line = self._line(account)
-        return min(line) if line else None
+        healths = self._health_history(account)
+        return min(healths) if healths else None
 
-    def _line(self, account: bytes) -> list[int]:
-        entry = None if self._seen is None else self._seen.book.registry.get(account)
+    def _health_history(self, account: bytes) -> list[int]:
+        entry = None if self._snapshot is None else self._snapshot.book.registry.get(account)
         if entry is None:
             return []
         at = entry.index
-        return [line[at] for _, line in self._lines if at < len(line) and line[at] != ABSENT]
+        return [
+            healths[at]
+            for _, healths in self._samples
+            if at < len(healths) and healths[at] != ABSENT
+        ]
 
     def row(self, account: str) -> dict[str, Any] | None:
         """Return one account."""
-        newest, raw = self._seen, b""
+        newest, raw = self._snapshot, b""
         with suppress(ValueError):
             raw = bytes.fromhex(account.removeprefix("0x"))
         margin = None if newest is None else newest.margins.get(raw)
         if newest is None or margin is None:
             return None
         legs = newest.legs.get(raw, ())
-        last = self._event_log.last_about(account)
+        last = self._event_log.last_for(account)
         chains = sorted({leg.chain for leg in legs})
-        passed = max(1, round((self._lines[-1][0] - self._lines[0][0]) / 60))
-        shown = self._shown()
-        sealed = None if shown is None else shown.sealed
+        minutes = max(1, round((self._samples[-1][0] - self._samples[0][0]) / 60))
+        snapshots = self._snapshots()
+        sealed = None if snapshots is None else snapshots.sealed
         return {
             "id": account,
             "name": short(raw),
@@ -162,9 +165,9 @@ class NetworkAccounts:
             "health_ppm": max(0, min(MAX_HEALTH, margin.health_ppm)),
             "floor_ppm": PPM,
             "target_ppm": None,
-            "line": self._line(raw),
-            "span": f"last {passed} min",
-            "falls": self._falls(legs),
+            "line": self._health_history(raw),
+            "span": f"last {minutes} min",
+            "falls": self._after_price_falls(legs),
             "last": last["text"] if last else None,
             "last_at": last["at"] if last else None,
             "next": "Below 1.00 keepers close its positions"
@@ -174,13 +177,13 @@ class NetworkAccounts:
             "proven": sealed is not None and raw in sealed.book.registry,
         }
 
-    def _falls(self, legs: Sequence[Leg]) -> list[dict[str, Any]]:
+    def _after_price_falls(self, legs: Sequence[Leg]) -> list[dict[str, Any]]:
         marks = self._marks()
         if marks is None or not legs:
             return []
         rows = []
         for fall in FALLS_PPM:
-            engine = Engine(fallen(marks, fall))
+            engine = Engine(marks_after_fall(marks, fall))
             try:
                 margin = engine.margin(engine.rows(legs))
             except Unpriced:
@@ -219,7 +222,7 @@ class NetworkAccounts:
         }
 
 
-def fallen(marks: Marks, fall_ppm: int) -> Marks:
+def marks_after_fall(marks: Marks, fall_ppm: int) -> Marks:
     """Return the marks after a fall of all prices except those of stablecoins."""
     table = marks.parameters
     stable = {

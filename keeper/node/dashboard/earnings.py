@@ -5,12 +5,12 @@ from typing import Any
 
 from keeper.common.units import ChainId, ceil_div
 from keeper.node.dashboard.event_log import VERSION_2_LABELS, EarningKind, EventLog
-from keeper.node.dashboard.formatting import chain_name, coins, dollars, gas, title
+from keeper.node.dashboard.formatting import chain_name, dollars, gas, native_amount, title
 from keeper.node.monitoring.gas_balance import GWEI, GasBalanceMonitor
 from keeper.transactions.ledger import TransactionLedger
 from policies.lib.view_index import WEI_PRICE
 
-PLENTY = 1_000
+MAX_SHOWN_COUNT = 1_000
 """Above this number of affordable transactions, the exact count is not shown."""
 LABELS: dict[str, str] = {
     EarningKind.LIQUIDATIONS: "Liquidations, net of gas",
@@ -32,7 +32,7 @@ class Earnings:
         event_log: the recorded earnings, each with the gas that it paid.
         ledger: all gas payments.
         balances: the accounts that pay for gas.
-        coin: returns a chain's native token price in 10**-8 USD, or 0 if it is unknown.
+        native_price: returns a chain's native token price in 10**-8 USD, or 0 if it is unknown.
     """
 
     def __init__(
@@ -40,16 +40,16 @@ class Earnings:
         event_log: EventLog,
         ledger: TransactionLedger,
         balances: GasBalanceMonitor,
-        coin: Callable[[ChainId], int],
+        native_price: Callable[[ChainId], int],
     ) -> None:
-        self._event_log, self._ledger, self._balances, self._coin = (
+        self._event_log, self._ledger, self._balances, self._native_price = (
             event_log,
             ledger,
             balances,
-            coin,
+            native_price,
         )
 
-    def part(self) -> dict[str, Any]:
+    def section(self) -> dict[str, Any]:
         """Return this section of the dashboard."""
         flow: list[dict[str, Any]] = [
             {
@@ -62,24 +62,24 @@ class Earnings:
         ]
         flow += self._gas()
         total = sum(row["uusd"] or 0 for row in flow)
-        say = "Nothing earned or spent yet."
+        summary = "Nothing earned or spent yet."
         if flow:
             flow.append({"id": "sum", "what": "After costs", "times": None, "uusd": total})
-            what = "Earned" if total >= 0 else "Spent"
-            say = f"{what} {dollars(abs(total))} after costs since the home was created."
-        return {"say": say, "flow": flow, "funds": self._funds()}
+            label = "Earned" if total >= 0 else "Spent"
+            summary = f"{label} {dollars(abs(total))} after costs since the home was created."
+        return {"say": summary, "flow": flow, "funds": self._funds()}
 
     def _gas(self) -> list[dict[str, Any]]:
         """Return the gas costs that no other row includes; in native tokens if unpriced."""
-        booked, times, cost, rows = self._event_log.gas_booked(), 0, 0, []
+        recorded, times, cost, rows = self._event_log.gas_recorded(), 0, 0, []
         for chain, (sent, gwei) in self._ledger.fees().items():
-            known, paid = booked.get(chain, (0, 0))
-            count, wei, price = sent - known, max(0, gwei - paid) * GWEI, self._coin(chain)
+            known, paid = recorded.get(chain, (0, 0))
+            count, wei, price = sent - known, max(0, gwei - paid) * GWEI, self._native_price(chain)
             if price:
                 times, cost = times + count, cost + ceil_div(wei * price, WEI_PRICE)
             elif count > 0:
-                what = f"Gas on {chain_name(chain)}: {gas(wei, chain)}"
-                rows.append({"id": f"gas {chain}", "what": what, "times": count, "uusd": None})
+                label = f"Gas on {chain_name(chain)}: {gas(wei, chain)}"
+                rows.append({"id": f"gas {chain}", "what": label, "times": count, "uusd": None})
         if times > 0:
             row = {"id": "gas", "what": "Gas for everything else", "times": times, "uusd": -cost}
             rows.append(row)
@@ -88,14 +88,16 @@ class Earnings:
     def _funds(self) -> list[dict[str, Any]]:
         """Return the sending account with the lowest balance on each chain."""
         rows = []
-        for chain, accounts in sorted(self._balances.held.items()):
+        for chain, accounts in sorted(self._balances.balances.items()):
             name, lowest = min(accounts.items(), key=lambda item: item[1].wei)
             rows.append(
                 {
                     "id": str(chain),
                     "chain": f"{title(chain_name(chain))}, {name}",
-                    "coins": coins(lowest.wei),
-                    "pays": f"{lowest.pays:,}" if lowest.pays < PLENTY else f"over {PLENTY:,}",
+                    "coins": native_amount(lowest.wei),
+                    "pays": f"{lowest.affordable:,}"
+                    if lowest.affordable < MAX_SHOWN_COUNT
+                    else f"over {MAX_SHOWN_COUNT:,}",
                 }
             )
         return rows

@@ -15,9 +15,9 @@ from typing import Any
 from keeper.common.store import Store
 from keeper.node.monitoring.alerts import KINDS, Alert, Remedy, Urgency
 
-KEPT = 10_000
+MAX_EVENTS = 10_000
 """Events to keep: months of a quiet keeper, about 5 MB."""
-BOOKED = 4_096
+MAX_EARNINGS = 4_096
 """Earnings stored individually, so that those reported again after a restart are not counted
 twice. The dashboard sums them every few seconds.
 """
@@ -103,7 +103,7 @@ class EventLog:
             steps={(1, 2): _number_earned, (2, 3): _replace_labels},
         )
 
-    def tell(self, event: DashboardEvent, at_ms: int) -> bool:
+    def add(self, event: DashboardEvent, at_ms: int) -> bool:
         """Store an event, and return whether it is new."""
         facts = json.dumps(event.facts)
         with self._store.cached() as rows:
@@ -117,7 +117,8 @@ class EventLog:
                 ),
             ).rowcount
             rows.execute(
-                "DELETE FROM happenings WHERE id <= (SELECT max(id) FROM happenings) - ?", (KEPT,)
+                "DELETE FROM happenings WHERE id <= (SELECT max(id) FROM happenings) - ?",
+                (MAX_EVENTS,),
             )
         return added == 1
 
@@ -135,7 +136,7 @@ class EventLog:
         found = self._store.read("SELECT id, at FROM happenings ORDER BY id LIMIT 1")
         return found[0][1] if found and found[0][0] > 1 else 0
 
-    def last_about(self, account: str) -> dict[str, Any] | None:
+    def last_for(self, account: str) -> dict[str, Any] | None:
         """Return the newest row about an account."""
         found = self._store.read(
             f"SELECT {_COLUMNS} FROM happenings WHERE account = ? ORDER BY id DESC LIMIT 1",  # noqa: S608 constant text
@@ -154,18 +155,18 @@ class EventLog:
                 found.append(Alert(kind, about, why, tuple(Remedy(*step) for step in todo)))
         return found
 
-    def keep_told(self, began: Iterable[Alert], over: Iterable[Alert] = ()) -> None:
+    def save_announced(self, raised: Iterable[Alert], resolved: Iterable[Alert] = ()) -> None:
         """Store newly announced alerts, and delete the resolved ones."""
         with self._store.cached() as rows:
-            for alert in began:
+            for alert in raised:
                 steps = [(step.text, step.command) for step in alert.todo]
                 raw = json.dumps([alert.kind, alert.about, alert.why, steps])
                 rows.execute("INSERT OR REPLACE INTO told VALUES (?, ?)", (alert.key, raw))
-            rows.executemany("DELETE FROM told WHERE key = ?", [(alert.key,) for alert in over])
+            rows.executemany("DELETE FROM told WHERE key = ?", [(alert.key,) for alert in resolved])
 
     # earnings
 
-    def earn(
+    def record_earning(
         self, key: bytes, what: EarningKind, uusd: int, chain: int = 0, gas_gwei: int = 0
     ) -> None:
         """Record an income or a cost once.
@@ -188,9 +189,9 @@ class EventLog:
                 f"INSERT INTO earned_before SELECT what, chain, 1, uusd, gas_gwei {old}"
                 " ON CONFLICT (what, chain) DO UPDATE SET times = times + 1,"
                 " uusd = uusd + excluded.uusd, gas_gwei = gas_gwei + excluded.gas_gwei",
-                (BOOKED,),
+                (MAX_EARNINGS,),
             )
-            rows.execute(f"DELETE {old}", (BOOKED,))
+            rows.execute(f"DELETE {old}", (MAX_EARNINGS,))
 
     def earned(self) -> list[tuple[str, int, int]]:
         """Return (code, count, µUSD) for each kind of income or cost, largest first."""
@@ -199,7 +200,7 @@ class EventLog:
             " ORDER BY sum(uusd) DESC"
         )
 
-    def gas_booked(self) -> dict[int, tuple[int, int]]:
+    def gas_recorded(self) -> dict[int, tuple[int, int]]:
         """Return the number of recorded transactions and their gas cost in gwei, per chain."""
         found = self._store.read(
             f"SELECT chain, sum(times), sum(gas_gwei) FROM {_ALL_EARNED} WHERE chain > 0"  # noqa: S608 constant text

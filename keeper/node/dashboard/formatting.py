@@ -53,7 +53,7 @@ def chain_name(chain: int) -> str:
 
 def gas(wei: int, chain: int) -> str:
     """Format an amount of a chain's native token with its symbol: 0.25 ETH."""
-    return f"{coins(wei)} {CHAINS[chain][1] if chain in CHAINS else 'coins'}"
+    return f"{native_amount(wei)} {CHAINS[chain][1] if chain in CHAINS else 'coins'}"
 
 
 def title(clause: str) -> str:
@@ -61,7 +61,7 @@ def title(clause: str) -> str:
     return clause[:1].upper() + clause[1:]
 
 
-def coins(wei: int) -> str:
+def native_amount(wei: int) -> str:
     """Format an amount of a native token with up to four decimals, rounded down."""
     return f"{wei // 10**14 / 10**4:,.4f}".rstrip("0").rstrip(".")
 

@@ -15,7 +15,7 @@ from keeper.guard.repay_helper import NOT_NEEDED
 from keeper.guard.rescue import Rescue, RescueMethod, RescueState
 from keeper.guard.service import Guard
 from keeper.guard.status import FALLS_PPM, AccountStatus
-from keeper.node.dashboard.accounts import LINE
+from keeper.node.dashboard.accounts import SPARKLINE_POINTS
 from keeper.node.dashboard.event_log import DashboardEvent, EarningKind, EventLog
 from keeper.node.dashboard.formatting import (
     CHAINS,
@@ -32,7 +32,7 @@ from keeper.node.dashboard.formatting import (
 from keeper.node.dashboard.guard_alerts import GuardAlerts
 from keeper.node.dashboard.portfolio import portfolio_part
 from keeper.node.monitoring.alerts import Alert, Remedy, Urgency
-from keeper.node.monitoring.gas_balance import FEW
+from keeper.node.monitoring.gas_balance import MIN_TRANSACTIONS
 
 URGENCY = {
     ProtectionState.PROTECTED: Urgency.FINE,
@@ -48,7 +48,7 @@ TOTALS = {
     RescueMethod.UNWIND: "Repaid by selling collateral",
 }
 MAX_SHOWN_TRANSACTIONS = 1_000
-NEWS_S = 3_600
+NOTIFY_WITHIN_S = 3_600
 """A rescue that is first seen later than this gets an event and no message."""
 
 Announce = Callable[[str, str, Urgency], None]
@@ -76,21 +76,23 @@ class GuardDashboard:
     ) -> None:
         self._guard, self._events, self._announce, self._clock = guard, events, announce, clock
         self._alerts = GuardAlerts()
-        self._lines: dict[bytes, deque[tuple[float, int]]] = defaultdict(lambda: deque(maxlen=LINE))
+        self._samples: dict[bytes, deque[tuple[float, int]]] = defaultdict(
+            lambda: deque(maxlen=SPARKLINE_POINTS)
+        )
         self._phases: dict[bytes, Phase] = {}
         self._since_ms = events.since_ms()
         """At the first look, older rescues were logged by an earlier run and have been pruned."""
 
-    def look(self, now: float) -> None:
+    def poll(self, now: float) -> None:
         """Sample the health factors, and log the rescues and liquidations that are new."""
         guard, owners = self._guard, {}
         for status in guard.statuses():
             owners[status.account.key] = status.account.owner
             if status.planned is not None:
                 point = now, _bounded(status.planned.state.health_ppm)
-                self._lines[status.account.key].append(point)
-        for removed in self._lines.keys() - owners.keys():
-            del self._lines[removed]
+                self._samples[status.account.key].append(point)
+        for removed in self._samples.keys() - owners.keys():
+            del self._samples[removed]
         phases = {}
         for rescue in guard.journal.rescues.values():
             phase = phases[rescue.id] = phase_of(rescue, guard.progress)
@@ -105,7 +107,7 @@ class GuardDashboard:
                 f"liquidation {found.id} {found.account.hex()}", Urgency.ACT, text,
                 sentence(found.detail), account="0x" + found.account.hex(),
             )  # fmt: skip
-            if self._events.tell(event, int(self._clock() * 1000)):
+            if self._events.add(event, int(self._clock() * 1000)):
                 self._announce(text, event.why, Urgency.ACT)
             guard.liquidations.popleft()
 
@@ -148,7 +150,7 @@ class GuardDashboard:
                     else "of margin added"
                 )
                 text = f"{name} at {rescue.venue}: {amount} {done}"
-            notify = self._clock() - rescue.began_s < NEWS_S
+            notify = self._clock() - rescue.began_s < NOTIFY_WITHIN_S
         facts = ("Amount", amount), ("Health factor before", health(rescue.health_ppm))
         why = f"{sentence(rescue.why)} {result if step != 'began' else ''}".strip()
         event = DashboardEvent(
@@ -156,10 +158,10 @@ class GuardDashboard:
             account="0x" + rescue.account.hex(), facts=facts,
         )  # fmt: skip
         at_s = rescue.began_s if step == "began" else rescue.ended_s or self._clock()
-        if self._events.tell(event, int(at_s * 1000)) and notify:
+        if self._events.add(event, int(at_s * 1000)) and notify:
             self._announce(text, f"{why}\n{self._summary(rescue.account)}", Urgency.SOON)
         if phase is Phase.DONE and rescue.fee:
-            self._events.earn(rescue.id, EarningKind.GUARD_BRIDGE_FEES, -rescue.fee)
+            self._events.record_earning(rescue.id, EarningKind.GUARD_BRIDGE_FEES, -rescue.fee)
 
     def _summary(self, key: bytes) -> str:
         status = self._guard.status_of(key)
@@ -174,14 +176,17 @@ class GuardDashboard:
         yield from self._alerts.step(now, guard.statuses(), address, live=guard.live)
         if guard.journal.error:
             yield Alert("unwritten", "guard.db", f"rescues are not stored: {guard.journal.error}")
-        for chain, wei, pays in self._gas() if guard.live else ():
-            if pays < FEW:
+        for chain, wei, affordable in self._gas() if guard.live else ():
+            if affordable < MIN_TRANSACTIONS:
                 where = chain_name(chain)
-                enough = count(pays, "transaction") if pays else "no transaction"
+                enough = count(affordable, "transaction") if affordable else "no transaction"
                 why = f"the guard's account has {gas(wei, chain)} on {where}, enough for {enough}"
                 step = Remedy(f"Send gas on {where} to", address)
                 yield Alert(
-                    "little_gas" if pays else "gas", f"{address[:6]}… on {where}", why, (step,)
+                    "little_gas" if affordable else "gas",
+                    f"{address[:6]}… on {where}",
+                    why,
+                    (step,),
                 )
 
     def _gas(self) -> Iterator[tuple[ChainId, int, int]]:
@@ -204,7 +209,7 @@ class GuardDashboard:
         same = (prices[other] for other in prices if symbols.get(other, "") == symbols.get(chain))
         return prices.get(chain) or next(same, 0)
 
-    def parts(self, now: float) -> Mapping[str, Mapping[str, Any]]:
+    def sections(self, now: float) -> Mapping[str, Mapping[str, Any]]:
         """Return the part with the guard's funds, if it has accounts."""
         guard = self._guard
         if not guard.owners:
@@ -223,10 +228,10 @@ class GuardDashboard:
                     "id": str(chain),
                     "chain": title(chain_name(chain)),
                     "balance": gas(wei, chain),
-                    "pays": f"{min(pays, MAX_SHOWN_TRANSACTIONS):,}"
-                    + "+" * (pays > MAX_SHOWN_TRANSACTIONS),
+                    "pays": f"{min(affordable, MAX_SHOWN_TRANSACTIONS):,}"
+                    + "+" * (affordable > MAX_SHOWN_TRANSACTIONS),
                 }
-                for chain, wei, pays in self._gas()
+                for chain, wei, affordable in self._gas()
             ],
             "bridges": self._bridges(),
             "rescues": self._totals(),
@@ -267,7 +272,7 @@ class GuardDashboard:
                     row[key] += value
         return list(rows.values())
 
-    def stands(self) -> str:
+    def status_sentence(self) -> str:
         """Return the sentence about the accounts for when there is no alert."""
         protected = [
             status
@@ -284,7 +289,7 @@ class GuardDashboard:
         move = "an adverse price move" if margin else "a price fall"  # a short loses in a rise
         return f"{subject} protected against {move} of {covered // 10_000} %. "
 
-    def say(self) -> str:
+    def summary(self) -> str:
         """Return the caption of the list of positions."""
         if not self._guard.owners:
             return "No position is guarded yet: keeper guard add ACCOUNT"
@@ -310,7 +315,7 @@ class GuardDashboard:
         if status is None:
             return None
         state, decision = status.planned.state if status.planned else None, status.decision
-        last, line = self._events.last_about(account), self._lines[status.account.key]
+        last, line = self._events.last_for(account), self._samples[status.account.key]
         minutes = max(1, round((line[-1][0] - line[0][0]) / 60)) if line else 1
         price = state.liquidation_price if state else ""
         facts = [f"Liquidation price: {price}."] if price else []
@@ -369,12 +374,12 @@ def _fall(status: AccountStatus, fall_ppm: int) -> dict[str, Any]:
     """Return what a gradual price fall would do to an account."""
     assert status.planned is not None
     assert status.decision is not None
-    then = status.planned.state.shocked(fall_ppm).health_ppm
-    acts = status.protection.state is not ProtectionState.UNPROTECTED
-    if then >= status.decision.trigger_ppm:
+    shocked_ppm = status.planned.state.shocked(fall_ppm).health_ppm
+    can_act = status.protection.state is not ProtectionState.UNPROTECTED
+    if shocked_ppm >= status.decision.trigger_ppm:
         state, text = Urgency.FINE, "fine"
-    elif fall_ppm <= status.protection.covered_fall_ppm and acts:
+    elif fall_ppm <= status.protection.covered_fall_ppm and can_act:
         state, text = Urgency.SOON, "guard acts"
     else:
         state, text = Urgency.ACT, "not covered"
-    return {"fall_ppm": fall_ppm, "health_ppm": _bounded(then), "state": state, "then": text}
+    return {"fall_ppm": fall_ppm, "health_ppm": _bounded(shocked_ppm), "state": state, "then": text}

@@ -81,16 +81,16 @@ class GuardAlerts:
                 yield Alert("starting", "guard", "the guarded accounts have not been read yet")
                 continue
             steps = () if kind == "rescuing" else (remedy_of(status, funding_address, live=live),)
-            alert, held = Alert(kind, name, why, steps), previous.get(status.account.key, {})
+            alert, earlier = Alert(kind, name, why, steps), previous.get(status.account.key, {})
             kept = {
                 other: (replace(old, why=why, todo=steps or old.todo), since)
-                for other, (old, since) in held.items()
+                for other, (old, since) in earlier.items()
                 if (protection.endangered or protection.state in _UNSETTLED)
                 and other not in (kind, "unread")
-                and now - since > old.means.settle_s
+                and now - since > old.definition.settle_s
             }
             yield alert
             yield from (old for old, _ in kept.values())
-            if alert.means.state is Urgency.ACT:
-                kept[kind] = alert, held.get(kind, (alert, now))[1]
+            if alert.definition.state is Urgency.ACT:
+                kept[kind] = alert, earlier.get(kind, (alert, now))[1]
             self._urgent[status.account.key] = kept

@@ -13,7 +13,7 @@ from keeper.node.dashboard.formatting import count, health, short
 from policies.api import MarketView
 from policies.records.format import Awarded, RecordError, RecordReader, Sealed, Viewed, files_in
 
-LATELY_MS = 10_000
+MAX_AGE_MS = 10_000
 """A view or a seal older than this does not describe the requested time."""
 AWARDS_MS = 60_000
 """Awards are reported for this long before the time. An auction round and its execution take less.
@@ -57,7 +57,7 @@ class LiquidationHistory:
         """The time of the last seal up to the requested time; 0 if there is none."""
         self._now = 0
         """The last timestamp in the files read so far."""
-        self._seen: MarketView | None = None
+        self._view: MarketView | None = None
         self._awards = deque[tuple[int, Awarded]](maxlen=MAX_ITEMS)
 
     def read(self, file: Path) -> bool:
@@ -72,36 +72,36 @@ class LiquidationHistory:
                 case Viewed(desk=""):
                     now = entry.view.now_ms
                     if now <= self._at_ms:
-                        self._seen = entry.view
+                        self._view = entry.view
                 case Awarded(desk="") if now <= self._at_ms:
                     self._awards.append((now, entry))
-            if now > self._at_ms + LATELY_MS:  # entries close in time are not strictly ordered
+            if now > self._at_ms + MAX_AGE_MS:  # entries close in time are not strictly ordered
                 return False
         self._now = now
         return True
 
     def answer(self) -> dict[str, Any]:
         """Return the answer for the requested time."""
-        if not self._sealed_ms or self._at_ms - self._sealed_ms > LATELY_MS:
+        if not self._sealed_ms or self._at_ms - self._sealed_ms > MAX_AGE_MS:
             return {"answer": "This keeper has no record of that time."}
         won = [
             {"winner": short(one.ranks[0]), "price_uusd": one.price, "view": one.view}
             for at, one in self._awards
             if self._at_ms - at <= AWARDS_MS
         ]
-        seen = self._seen
-        if seen is None or self._at_ms - seen.now_ms > LATELY_MS:
+        view = self._view
+        if view is None or self._at_ms - view.now_ms > MAX_AGE_MS:
             text, positions = "Nothing could be liquidated: no account was below its limit.", []
         else:
-            ppm = {account.account: account.health_ppm for account in seen.accounts}
+            ppm = {account.account: account.health_ppm for account in view.accounts}
             positions = [
                 {
                     "account": "0x" + task.account.hex(),
                     "chain": task.chain,
                     "health": health(ppm[task.account]) if task.account in ppm else None,
                 }
-                for task in seen.tasks[:MAX_ITEMS]
+                for task in view.tasks[:MAX_ITEMS]
             ]
-            text = f"{count(len(seen.tasks), 'position')} could be liquidated, or nearly."
+            text = f"{count(len(view.tasks), 'position')} could be liquidated, or nearly."
         text += f" {count(len(won), 'award')} in the minute before."
         return {"answer": text, "positions": positions, "awards": won}

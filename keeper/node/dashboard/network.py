@@ -9,7 +9,7 @@ from collections.abc import Iterator
 from typing import Any
 
 from keeper.common.units import ChainId
-from keeper.margin.breaker import ABOUT, GRADES, TripRule, scope_text
+from keeper.margin.breaker import DESCRIPTIONS, GRADES, TripRule, scope_text
 from keeper.margin.marks import Marks
 from keeper.margin.report import Report
 from keeper.node.api.network_status import NetworkStatus
@@ -45,7 +45,7 @@ class NetworkDashboard:
     """The dashboard's data source for a node in a network.
 
     Args:
-        parts: the node's components.
+        sections: the node's components.
         epochs: provides the active epoch.
         status: provides the chains' status.
         config: provides the mode, and the price market of each chain's native token.
@@ -60,7 +60,12 @@ class NetworkDashboard:
         config: Config,
         event_log: EventLog,
     ) -> None:
-        self._parts, self._epochs, self._status, self._coins = parts, epochs, status, config.coins
+        self._parts, self._epochs, self._status, self._native_markets = (
+            parts,
+            epochs,
+            status,
+            config.coins,
+        )
         self._config = config
         self._log = StoreLog(parts.store)
         self._view_samples: deque[tuple[float, int]] = deque(maxlen=VIEW_SAMPLES)
@@ -71,33 +76,33 @@ class NetworkDashboard:
         self._gas_balances = GasBalanceMonitor(
             chains, senders, time.time, parts.executor.unsigned, GAS_S, parts.executor.gas
         )
-        self._money = Earnings(
-            event_log, TransactionLedger(parts.store), self._gas_balances, self._coin
+        self._earnings = Earnings(
+            event_log, TransactionLedger(parts.store), self._gas_balances, self._native_price
         )
         self.accounts = NetworkAccounts(
-            parts.network, parts.parameters, lambda: epochs.shown, self._marks, event_log
+            parts.network, parts.parameters, lambda: epochs.snapshots, self._marks, event_log
         )
-        self._income = NetworkIncome(parts, config, event_log, lambda: epochs.shown)
+        self._income = NetworkIncome(parts, config, event_log, lambda: epochs.snapshots)
         me = parts.keys.address
         self._events = NetworkEvents(
             me,
             parts.archive,
             self.accounts,
             event_log,
-            self._coin,
+            self._native_price,
             self.member,
             self._income.decided,
         )
-        parts.recorder.on_entry = self._events.hear
+        parts.recorder.on_entry = self._events.on_record_entry
 
     async def run(self) -> None:
         """Read balances and clocks until cancelled."""
         await self._gas_balances.run()
 
-    def look(self, now: float) -> None:
+    def poll(self, now: float) -> None:
         """Sample the accounts, the new decisions and the current view."""
-        self.accounts.look(now)
-        self._events.look()
+        self.accounts.poll(now)
+        self._events.poll()
         self._income.look(now)
         if self._epochs.work is not None:
             self._view_samples.append((now, self._epochs.work.state.view))
@@ -112,11 +117,13 @@ class NetworkDashboard:
         tick = work.risk.tick if isinstance(work, MemberWork) else None
         return None if tick is None else tick.marks
 
-    def _coin(self, chain: ChainId) -> int:
+    def _native_price(self, chain: ChainId) -> int:
         """Return the agreed price of a chain's native token in 10**-8 USD, or 0."""
-        shown = self._epochs.shown
-        newest = None if shown is None else shown.newest
-        price = None if newest is None else newest.book.prices.get(self._coins.get(chain, b""))
+        snapshots = self._epochs.snapshots
+        newest = None if snapshots is None else snapshots.newest
+        price = (
+            None if newest is None else newest.book.prices.get(self._native_markets.get(chain, b""))
+        )
         return 0 if price is None else price.price_e8
 
     # names
@@ -138,22 +145,22 @@ class NetworkDashboard:
 
     # dashboard sections
 
-    def say(self) -> str:
+    def status_sentence(self) -> str:
         """Return the status sentence for when there is no alert."""
         committee = self.committee
         if committee is None:
             return "It follows its chains."
         others = committee.size - 1
-        does = f"It agrees with {count(others, 'other')}." if others else "It decides alone."
+        activity = f"It agrees with {count(others, 'other')}." if others else "It decides alone."
         if not isinstance(self._epochs.work, MemberWork):
-            does = f"It follows what {count(committee.size, 'keeper')} agree on, and checks it."
-        return " ".join([does, *(sentence(wait.text) for wait in self._epochs.waits())])
+            activity = f"It follows what {count(committee.size, 'keeper')} agree on, and checks it."
+        return " ".join([activity, *(sentence(wait.text) for wait in self._epochs.waits())])
 
-    def parts(self, now: float) -> dict[str, dict[str, Any]]:
+    def sections(self, now: float) -> dict[str, dict[str, Any]]:
         """Return the dashboard sections of a network keeper."""
-        money = self._money.part()
-        money["say"] += self._income.rpc_text()
-        found = {"network": self._network(now), "money": money}
+        earnings = self._earnings.section()
+        earnings["say"] += self._income.rpc_text()
+        found = {"network": self._network(now), "money": earnings}
         if isinstance(self._epochs.work, MemberWork):
             found["risk"] = self._risk(self._epochs.work.risk.report)
         return found
@@ -161,35 +168,37 @@ class NetworkDashboard:
     def _network(self, now: float) -> dict[str, Any]:
         committee, work = self.committee, self._epochs.work
         rows: list[dict[str, Any]] = []
-        say = "No committee is active yet."
+        summary = "No committee is active yet."
         if committee is not None and work is not None:
             view = work.state.view
             signers: set[int] = set()
             for number in range(max(1, view - 4), view + 1):
-                held = self._log.certificate(committee.epoch, Kind.FINALIZE, number)
-                signers |= set(held.signers) if held else set()
+                certificate = self._log.certificate(committee.epoch, Kind.FINALIZE, number)
+                signers |= set(certificate.signers) if certificate else set()
             peers = {row.peer: row for row in self._parts.p2p.peers()}
             for seat, member in enumerate(committee.members):
-                mine = member.address == self._parts.keys.address
-                rows.append(_member(seat, mine, seat in signers, peers.get(member.peer_id)))
+                is_self = member.address == self._parts.keys.address
+                rows.append(_member(seat, is_self, seat in signers, peers.get(member.peer_id)))
             agree = sum(row["state"] == Urgency.FINE for row in rows)
-            say = f"{agree} of {count(committee.size, 'keeper')} agree on view {view:,}"
-            say += (
-                f"; a new one comes every {view_s:.1f} s." if (view_s := self._seconds()) else "."
+            summary = f"{agree} of {count(committee.size, 'keeper')} agree on view {view:,}"
+            summary += (
+                f"; a new one comes every {view_s:.1f} s."
+                if (view_s := self._view_duration_s())
+                else "."
             )
             spare = agree - committee.quorum
             if spare == 0 and committee.size > 1:
-                say += " If one more fails, consensus loses its quorum."
+                summary += " If one more fails, consensus loses its quorum."
         return {
             "title": "Network",
-            "say": say,
+            "say": summary,
             "members": rows,
             "chains": [self._chain(c) for c in self._parts.watchers],
             "venues": venue_rows(self._status.venue_statuses()),
             "hedged": _hedged(work),
         }
 
-    def _seconds(self) -> float | None:
+    def _view_duration_s(self) -> float | None:
         """Return the recent average duration of a view."""
         if len(self._view_samples) < 2:
             return None
@@ -240,9 +249,9 @@ class NetworkDashboard:
             "breakers": [
                 {
                     "id": f"{trip.rule} {trip.scope.hex()}",
-                    "name": f"{scope_text(trip.scope)}: {ABOUT[trip.rule]}",
+                    "name": f"{scope_text(trip.scope)}: {DESCRIPTIONS[trip.rule]}",
                     "state": Urgency.SOON,
-                    "holds": _holds(trip.rule),
+                    "holds": _restricted_actions(trip.rule),
                 }
                 for trip in board
             ],
@@ -256,10 +265,10 @@ def _hedged(work: object) -> list[dict[str, Any]]:
     return [{"id": coin["coin"], "name": coin["coin"], "says": coin["says"]} for coin in coins]
 
 
-def _member(seat: int, mine: bool, agrees: bool, row: PeerView | None) -> dict[str, Any]:
+def _member(seat: int, is_self: bool, agrees: bool, row: PeerView | None) -> dict[str, Any]:
     """Return one committee member's row."""
     state, standing = Urgency.FINE, "agrees"
-    if not mine and (row is None or not row.reachable):
+    if not is_self and (row is None or not row.reachable):
         state, standing = Urgency.SOON, "silent"
     if row is not None and row.standing.value != "good":
         state, standing = Urgency.SOON, row.standing.value
@@ -267,7 +276,7 @@ def _member(seat: int, mine: bool, agrees: bool, row: PeerView | None) -> dict[s
         state, standing = Urgency.UNKNOWN, "late"
     return {
         "id": seat,
-        "name": f"Keeper {seat}, yours" if mine else f"Keeper {seat}",
+        "name": f"Keeper {seat}, yours" if is_self else f"Keeper {seat}",
         "state": state,
         "standing": standing,
         "round_trip_ms": _ms(row.round_trip_s if row else None),
@@ -279,6 +288,6 @@ def _ms(seconds: float | None) -> int | None:
     return None if seconds is None else round(seconds * 1000)
 
 
-def _holds(rule: TripRule) -> str:
+def _restricted_actions(rule: TripRule) -> str:
     """Return the actions that a breaker restricts."""
     return ", ".join(action.name.lower() for action, _ in GRADES[rule])

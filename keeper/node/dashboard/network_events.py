@@ -12,7 +12,7 @@ from keeper.common.units import ChainId, ceil_div
 from keeper.node.dashboard.accounts import NetworkAccounts
 from keeper.node.dashboard.event_log import DashboardEvent, EarningKind, EventLog
 from keeper.node.dashboard.formatting import chain_name, dollars, gas, health, short, title
-from keeper.node.dashboard.receipts import book, record_liquidation
+from keeper.node.dashboard.receipts import record_liquidation, record_receipt
 from keeper.node.monitoring.alerts import Urgency
 from keeper.snapshot.archive import Archive, Archived
 from keeper.snapshot.competition.task import Target
@@ -37,7 +37,7 @@ class NetworkEvents:
         archive: the finalized views.
         accounts: provides the accounts' health history.
         event_log: stores the events.
-        coin: prices gas and bonds.
+        native_price: prices gas and bonds.
         member: returns a keeper's name for its address.
         on_transfer: receives every transfer that a finalized view decided.
     """
@@ -48,17 +48,17 @@ class NetworkEvents:
         archive: Archive,
         accounts: NetworkAccounts,
         event_log: EventLog,
-        coin: NativePrice,
+        native_price: NativePrice,
         member: Callable[[bytes], str],
         on_transfer: Callable[[Decision], None] = lambda _: None,
     ) -> None:
         self._on_transfer = on_transfer
         self._me, self._archive, self._accounts = me, archive, accounts
-        self._event_log, self._coin, self._member = event_log, coin, member
+        self._event_log, self._native_price, self._member = event_log, native_price, member
         self._view: int | None = None
         self._targets: OrderedDict[bytes, Target] = OrderedDict()
 
-    def look(self) -> None:
+    def poll(self) -> None:
         """Log the decisions of the views finalized since the last poll."""
         if self._view is None:
             newest = self._archive.newest()
@@ -85,14 +85,14 @@ class NetworkEvents:
         self._targets[target.subject] = target
         while len(self._targets) > KEPT:
             self._targets.popitem(last=False)
-        who = "Your keeper" if ranks[0] == self._me else self._member(ranks[0])
+        winner = "Your keeper" if ranks[0] == self._me else self._member(ranks[0])
         lowest = self._accounts.lowest(account)
         health_note = "" if lowest is None else f" Its health had fallen to {health(lowest)}."
-        self._event_log.tell(
+        self._event_log.add(
             DashboardEvent(
                 f"award {task.hex()}",
                 Urgency.INFO,
-                f"{who} won the right to liquidate {short(account)}",
+                f"{winner} won the right to liquidate {short(account)}",
                 f"Below 1.00 an account is liquidated.{health_note}",
                 account="0x" + account.hex(),
                 facts=(
@@ -108,10 +108,10 @@ class NetworkEvents:
         task, keeper, amount = decision.fields[:3]
         if keeper != self._me or not isinstance(amount, int) or not isinstance(task, bytes):
             return
-        cost = ceil_div(amount * self._coin(decision.chain), WEI_PRICE)
+        cost = ceil_div(amount * self._native_price(decision.chain), WEI_PRICE)
         if cost:
-            self._event_log.earn(decision.leaf, EarningKind.PENALTIES, -cost)
-        self._event_log.tell(
+            self._event_log.record_earning(decision.leaf, EarningKind.PENALTIES, -cost)
+        self._event_log.add(
             DashboardEvent(
                 f"penalty {decision.leaf.hex()}",
                 Urgency.SOON,
@@ -131,19 +131,19 @@ class NetworkEvents:
             archived.final_ms,
         )
 
-    def hear(self, entry: Entry) -> None:
+    def on_record_entry(self, entry: Entry) -> None:
         """Log a record entry if it is a receipt, and record its earnings."""
         if not isinstance(entry, Received):
             return
         if entry.step != "execute":
-            book(self._event_log, entry, EarningKind.OTHER_WORK)
+            record_receipt(self._event_log, entry, EarningKind.OTHER_WORK)
             record_liquidation(self._event_log, entry)
             return
-        book(self._event_log, entry)
+        record_receipt(self._event_log, entry)
         target = self._targets.get(entry.task)
         target_name = short(target.account) if target else "an account"
         done = bool(entry.status)
-        self._event_log.tell(
+        self._event_log.add(
             DashboardEvent(
                 f"receipt {entry.hash.hex()}",
                 Urgency.FINE if done else Urgency.SOON,

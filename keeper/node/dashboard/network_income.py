@@ -28,9 +28,9 @@ class NetworkIncome:
         parts: NodeComponents,
         config: Config,
         log: EventLog,
-        shown: Callable[[], SnapshotRoutes | None],
+        snapshots: Callable[[], SnapshotRoutes | None],
     ) -> None:
-        self._parts, self._config, self._log, self._shown = parts, config, log, shown
+        self._parts, self._config, self._log, self._snapshots = parts, config, log, snapshots
         self._account = parts.network.account(parts.keys.address)
         self._pools = {system_account(parts.network, pool): row for pool, row in POOLS.items()}
         self._pending: dict[bytes, Decision] = {}
@@ -50,14 +50,14 @@ class NetworkIncome:
         elif (elapsed := now - self._rpc_booked_at) >= BOOK_RPC_S:
             self._rpc_booked_at = now
             if cost := round(self._rpc_uusd_a_day() * elapsed / DAY_S):
-                self._log.earn(self._parts.random_bytes(16), EarningKind.RPC_CALLS, -cost)
+                self._log.record_earning(self._parts.random_bytes(16), EarningKind.RPC_CALLS, -cost)
 
     def _book_payouts(self) -> None:
-        shown, network = self._shown(), self._parts.network
-        if not self._pending or shown is None or shown.newest is None:
+        snapshots, network = self._snapshots(), self._parts.network
+        if not self._pending or snapshots is None or snapshots.newest is None:
             return
-        waiting = {decision.leaf for decision in shown.newest.book.outstanding}
-        cut = shown.newest.header.cut
+        waiting = {decision.leaf for decision in snapshots.newest.book.outstanding}
+        cut = snapshots.newest.header.cut
         clocks = {at.chain: network.clock(at.number, at.timestamp) for at in cut}
         for leaf in self._pending.keys() - waiting:
             payout = self._pending.pop(leaf)
@@ -69,7 +69,7 @@ class NetworkIncome:
                 assert isinstance(amount, int)
                 tokens = network.chain(payout.chain).tokens
                 unit = 10 ** next(one.decimals for one in tokens if one.address == token)
-                self._log.earn(leaf, self._pools[source], amount * PPM // unit)
+                self._log.record_earning(leaf, self._pools[source], amount * PPM // unit)
 
     def _rpc_uusd_a_day(self) -> float:
         return sum(

@@ -1,6 +1,6 @@
 """Poll a keeper's components every few seconds, keep its history, and serve the dashboard.
 
-    every LOOK_S: alerts ─▶ AlertTracker ─┬─ raised, resolved ─▶ EventLog, Notifier
+    every POLL_S: alerts ─▶ AlertTracker ─┬─ raised, resolved ─▶ EventLog, Notifier
                                           └─ verdict ───────┐
     while a client is connected: sections ──────────────────┴─▶ GET /events
     rows, on request: GET /positions, /history
@@ -25,12 +25,12 @@ from keeper.node.dashboard.accounts import Accounts
 from keeper.node.dashboard.event_log import DashboardEvent, EventLog
 from keeper.node.dashboard.formatting import chain_name, sentence
 from keeper.node.monitoring.alert_tracker import (
-    GRAVE,
+    SERIOUS,
     AlertRaised,
     AlertResolved,
     AlertTracker,
     AlertVerdict,
-    judge,
+    overall_status,
 )
 from keeper.node.monitoring.alerts import Alert, Urgency
 from keeper.node.monitoring.notifier import Notifier
@@ -38,7 +38,7 @@ from keeper.web.assets import page_file
 from keeper.web.server import Response, Route, Send, StreamingResponse
 
 log = structlog.get_logger(__name__)
-LOOK_S = 3.0
+POLL_S = 3.0
 """The poll interval, which is also the interval of the page's keep-alive events."""
 ROWS = 8
 """History rows per response: one screenful."""
@@ -56,7 +56,7 @@ FILES = {
 class PageSource(Protocol):
     """A component that supplies alerts and sections to the dashboard."""
 
-    def look(self, now: float) -> None:
+    def poll(self, now: float) -> None:
         """Update time-dependent state. Called at every poll, before the other methods."""
         ...
 
@@ -64,7 +64,7 @@ class PageSource(Protocol):
         """Return the current alerts."""
         ...
 
-    def parts(self, now: float) -> Mapping[str, Mapping[str, Any]]:
+    def sections(self, now: float) -> Mapping[str, Mapping[str, Any]]:
         """Return dashboard sections by name, each with a sentence `say` and table rows."""
         ...
 
@@ -78,8 +78,8 @@ class Overview:
         event_log: the stored history.
         sources: supply alerts and sections.
         accounts: at least one list of accounts, with the owner's own first.
-        fine: returns the status sentence for when there is no alert.
-        messenger: sends notifications.
+        status_sentence: returns the status sentence for when there is no alert.
+        notifier: sends notifications.
         metrics: exports the alerts to Prometheus.
         clock: returns unix seconds for stored events.
     """
@@ -91,21 +91,21 @@ class Overview:
         event_log: EventLog,
         sources: Sequence[PageSource],
         accounts: Sequence[Accounts],
-        fine: Callable[[], str],
-        messenger: Notifier | None = None,
+        status_sentence: Callable[[], str],
+        notifier: Notifier | None = None,
         metrics: Metrics | None = None,
         clock: Callable[[], float] = time.time,
     ) -> None:
         self._name, self._address, self._event_log = name, address, event_log
-        self._sources, self._accounts, self._fine = sources, accounts, fine
-        self._notifier, self._clock = messenger, clock
+        self._sources, self._accounts, self._status_sentence = sources, accounts, status_sentence
+        self._notifier, self._clock = notifier, clock
         self._gauge = (metrics or Metrics()).gauge(
             "keeper_trouble", "1 for each active alert.", ("kind", "about")
         )
         self._tracker = AlertTracker(event_log.announced_alerts())
-        self._looked = trio.Event()
+        self._polled = trio.Event()
         self._readers = 0
-        self._parts: dict[str, bytes] = {}
+        self._sections: dict[str, bytes] = {}
 
     async def run(self) -> None:
         """Poll until cancelled."""
@@ -117,51 +117,51 @@ class Overview:
             if self._notifier is not None:
                 nursery.start_soon(self._notifier.run)
             while True:
-                self.look(trio.current_time())
-                await rest(LOOK_S)
+                self.poll(trio.current_time())
+                await rest(POLL_S)
 
-    def look(self, now: float) -> None:
+    def poll(self, now: float) -> None:
         """Poll every source once."""
         alerts: list[Alert] = []
         for source in self._sources:
-            source.look(now)
+            source.poll(now)
             alerts += source.active_alerts(now)
         changes = self._tracker.step(now, alerts)
         for change in changes:
             self._write(change)
         if changes:
-            began = [change.alert for change in changes if isinstance(change, AlertRaised)]
-            over = [change.alert for change in changes if isinstance(change, AlertResolved)]
-            self._event_log.keep_told(began, over)
+            raised = [change.alert for change in changes if isinstance(change, AlertRaised)]
+            resolved = [change.alert for change in changes if isinstance(change, AlertResolved)]
+            self._event_log.save_announced(raised, resolved)
         for (
             change
         ) in changes:  # after storing: a failed write delays a notification but does not lose it
             self._publish(change)
         if self._readers:
-            self._parts = self._encoded(now)
-        self._looked.set()
-        self._looked = trio.Event()
+            self._sections = self._encoded(now)
+        self._polled.set()
+        self._polled = trio.Event()
 
     def _write(self, change: AlertRaised | AlertResolved) -> None:
         """Add a change to the history."""
         alert, at_ms = change.alert, int(self._clock() * 1000)
-        over = isinstance(change, AlertResolved)
-        state = Urgency.INFO if over or alert.kind == "starting" else alert.means.state
-        text = alert.means.over if over else alert.means.title.removesuffix(".")
+        resolved = isinstance(change, AlertResolved)
+        state = Urgency.INFO if resolved or alert.kind == "starting" else alert.definition.state
+        text = alert.definition.resolved if resolved else alert.definition.title.removesuffix(".")
         about = alert.about
         if about.isdigit():
             about = chain_name(int(about))
         text += f": {about}" if about else ""
-        why = "" if over else sentence(alert.why)
-        key = f"{alert.key} {'over' if over else 'began'} {at_ms}"
-        self._event_log.tell(DashboardEvent(key, state, text, why), at_ms)
+        why = "" if resolved else sentence(alert.why)
+        key = f"{alert.key} {'over' if resolved else 'began'} {at_ms}"
+        self._event_log.add(DashboardEvent(key, state, text, why), at_ms)
 
     def _publish(self, change: AlertRaised | AlertResolved) -> None:
         """Export an alert change to Prometheus, and send a notification."""
         labels = change.alert.kind, change.alert.about
         if isinstance(change, AlertRaised):
             self._gauge.labels(*labels).set(1)
-            if change.alert.means.state in GRAVE:
+            if change.alert.definition.state in SERIOUS:
                 log.warning("alert", kind=labels[0], about=labels[1], why=change.alert.why)
         else:
             self._gauge.remove(*labels)
@@ -170,9 +170,9 @@ class Overview:
 
     def verdict(self, now: float) -> AlertVerdict:
         """Return the overall status."""
-        return judge(self._tracker.standing(now), self._fine())
+        return overall_status(self._tracker.active(now), self._status_sentence())
 
-    def parts(self, now: float) -> dict[str, Any]:
+    def sections(self, now: float) -> dict[str, Any]:
         """Return every section of the dashboard."""
         found: dict[str, Any] = {
             "node": {
@@ -182,23 +182,23 @@ class Overview:
             },
             "verdict": asdict(self.verdict(now)),
             "positions": {
-                "title": self._first().title,
-                "say": self._first().say(),
+                "title": self._primary_accounts().title,
+                "say": self._primary_accounts().summary(),
             },
             "history": self._history(),
         }
         for source in self._sources:
-            found |= source.parts(now)
+            found |= source.sections(now)
         return found
 
-    def _first(self) -> Accounts:
+    def _primary_accounts(self) -> Accounts:
         """Return the accounts to show: the owner's own, if there are any."""
         return next((account for account in self._accounts if account.find("")), self._accounts[-1])
 
     def _history(self) -> dict[str, Any]:
         rows = self._event_log.newest(ROWS)
-        say = "The newest first. Open a row for details." if rows else "Nothing yet."
-        return {"say": say, "rows": rows}
+        summary = "The newest first. Open a row for details." if rows else "Nothing yet."
+        return {"say": summary, "rows": rows}
 
     # HTTP
 
@@ -206,15 +206,15 @@ class Overview:
         """Return the handler of each dashboard path."""
         return {path: page_file(*found) for path, found in FILES.items()} | {
             "/events": lambda _: StreamingResponse(self._feed),
-            "/overview": lambda _: Response(_json(self.parts(trio.current_time()))),
+            "/overview": lambda _: Response(_json(self.sections(trio.current_time()))),
             "/positions": self._positions,
-            "/history": self._older,
+            "/history": self._history_page,
         }
 
     def _encoded(self, now: float) -> dict[str, bytes]:
         return {
             name: b"event: %s\ndata: %s\n\n" % (name.encode(), _json(part))
-            for name, part in self.parts(now).items()
+            for name, part in self.sections(now).items()
         }
 
     async def _feed(self, send: Send) -> None:
@@ -223,27 +223,27 @@ class Overview:
         self._readers += 1
         try:
             if self._readers == 1:
-                self._parts = self._encoded(trio.current_time())
+                self._sections = self._encoded(trio.current_time())
             while True:
-                looked, parts = self._looked, self._parts
-                fresh = [raw for name, raw in parts.items() if sent.get(name) != raw]
-                sent = dict(parts)
+                polled, sections = self._polled, self._sections
+                fresh = [raw for name, raw in sections.items() if sent.get(name) != raw]
+                sent = dict(sections)
                 await send(b"".join(fresh) + b"event: beat\ndata: {}\n\n")
-                await looked.wait()
+                await polled.wait()
         finally:
             self._readers -= 1
 
     def _positions(self, query: str) -> Response:
         """Answer /positions?first=&count=&find= or ?ids=: rows of accounts."""
-        asked = {name: values[0] for name, values in parse_qs(query).items()}
-        text = asked.get("find", "")[:MAX_SEARCH_LENGTH]
-        if "ids" in asked:
-            chosen: Sequence[str] = asked["ids"].split(",")[:MAX_ROWS]
+        parameters = {name: values[0] for name, values in parse_qs(query).items()}
+        text = parameters.get("find", "")[:MAX_SEARCH_LENGTH]
+        if "ids" in parameters:
+            chosen: Sequence[str] = parameters["ids"].split(",")[:MAX_ROWS]
             total = len(chosen)
         else:
-            among = self._accounts if text else (self._first(),)
-            ids = [one for accounts in among for one in accounts.find(text)]
-            first, count = _number(asked, "first", 0), _number(asked, "count", ROWS)
+            lists = self._accounts if text else (self._primary_accounts(),)
+            ids = [one for accounts in lists for one in accounts.find(text)]
+            first, count = _number(parameters, "first", 0), _number(parameters, "count", ROWS)
             chosen, total = ids[first : first + min(count, MAX_ROWS)], len(ids)
         rows = [row for one in chosen if (row := self._row(one)) is not None]
         return Response(_json({"total": total, "rows": rows}))
@@ -251,16 +251,16 @@ class Overview:
     def _row(self, account: str) -> dict[str, Any] | None:
         return next((row for one in self._accounts if (row := one.row(account))), None)
 
-    def _older(self, query: str) -> Response:
+    def _history_page(self, query: str) -> Response:
         """Answer /history?before=&until=: rows before an id, or up to a time in ms."""
-        asked = {name: values[0] for name, values in parse_qs(query).items()}
-        before, until_ms = _number(asked, "before", 0), _number(asked, "until", 0)
+        parameters = {name: values[0] for name, values in parse_qs(query).items()}
+        before, until_ms = _number(parameters, "before", 0), _number(parameters, "until", 0)
         return Response(_json({"rows": self._event_log.newest(ROWS, before, until_ms)}))
 
 
-def _number(asked: Mapping[str, str], name: str, otherwise: int) -> int:
-    text = asked.get(name, "")
-    return int(text) if text.isascii() and text.isdigit() and len(text) < 16 else otherwise
+def _number(parameters: Mapping[str, str], name: str, default: int) -> int:
+    text = parameters.get(name, "")
+    return int(text) if text.isascii() and text.isdigit() and len(text) < 16 else default
 
 
 def _json(value: Any) -> bytes:

@@ -14,19 +14,19 @@ from keeper.node.monitoring.gas_balance import GWEI
 from policies.records.format import Received
 
 
-def book(
+def record_receipt(
     event_log: EventLog, entry: Received, what: EarningKind = EarningKind.LIQUIDATIONS
 ) -> None:
     """Record a transaction's profit and its gas cost."""
     paid = ceil_div(entry.gas_used * entry.gas_price, GWEI)
-    event_log.earn(entry.hash, what, entry.realised, entry.chain, paid)
+    event_log.record_earning(entry.hash, what, entry.realised, entry.chain, paid)
 
 
 def record_liquidation(event_log: EventLog, entry: Received) -> None:
     """Log a liquidation at a venue. Receipts of its preparatory steps are ignored."""
     if not entry.predicted and not entry.realised:
         return
-    event_log.tell(
+    event_log.add(
         DashboardEvent(
             f"receipt {entry.hash.hex()}",
             Urgency.FINE,

@@ -11,17 +11,17 @@ from keeper.guard.wiring import liquidator_chains
 from keeper.node.dashboard.earnings import Earnings
 from keeper.node.dashboard.event_log import EventLog
 from keeper.node.dashboard.formatting import chain_name, count, dollars, sentence, short, title
-from keeper.node.dashboard.receipts import book, record_liquidation
-from keeper.node.dashboard.venues import bids_say, venue_rows
+from keeper.node.dashboard.receipts import record_liquidation, record_receipt
+from keeper.node.dashboard.venues import bids_summary, venue_rows
 from keeper.node.monitoring.alerts import Alert, Remedy, Urgency
 from keeper.node.monitoring.gas_balance import CLOCK_EVERY_S, LIQUIDATOR_EVERY_S, GasBalanceMonitor
-from keeper.node.monitoring.network_checks import machine, unread, unworked
+from keeper.node.monitoring.network_checks import chain_alert, disk_alerts, venue_alerts
 from keeper.policy_runtime.venue.runner import NOT_SENT
 from keeper.settings.config import Config
 from keeper.transactions.ledger import TransactionLedger
 from policies.records.format import Entry, Received
 
-FIRST_S = 15.0
+FIRST_ANSWER_S = 15.0
 """How long a chain may take to answer for the first time."""
 
 
@@ -67,7 +67,7 @@ class StandaloneDashboard:
             LIQUIDATOR_EVERY_S if paying else CLOCK_EVERY_S,
             ledger.gas,
         )
-        self._money = Earnings(event_log, ledger, self._gas_balances, native_price)
+        self._earnings = Earnings(event_log, ledger, self._gas_balances, native_price)
         self._event_log = event_log
 
     async def run(self) -> None:
@@ -84,17 +84,17 @@ class StandaloneDashboard:
             if alert.kind == "gas"
         ]
 
-    def hear(self, entry: Entry) -> None:
+    def on_record_entry(self, entry: Entry) -> None:
         """Log a record entry if it is a receipt, and record its earnings."""
         if isinstance(entry, Received):
-            book(self._event_log, entry)
+            record_receipt(self._event_log, entry)
             record_liquidation(self._event_log, entry)
 
     def name(self) -> str:
         """Return this keeper's name and mode."""
         return f"Keeper {short(self._address)}, {self._config.modes_text}"
 
-    def say(self) -> str:
+    def status_sentence(self) -> str:
         """Return the status sentence for when there is no alert."""
         venue_statuses = self._venue_statuses()
         on = f" and works on {count(len(venue_statuses), 'venue')}" if venue_statuses else ""
@@ -106,12 +106,12 @@ class StandaloneDashboard:
         )
         if acts:
             mode = self._config.mode_of("liquidation")
-            worth = dollars(
+            predicted = dollars(
                 sum(venue_status.get("predicted_uusd", 0) for venue_status in venue_statuses)
             )
             sentences.append(
                 f"In {mode} mode it sends nothing:"
-                f" {count(acts, 'liquidation')} would have brought {worth}."
+                f" {count(acts, 'liquidation')} would have brought {predicted}."
             )
         sentences += [
             sentence(f"{venue_status['venue']}: {venue_status['notes']}")
@@ -121,32 +121,32 @@ class StandaloneDashboard:
         sentences += [
             sentence(f"{venue_status['venue']}: {bids}")
             for venue_status in venue_statuses
-            if (bids := bids_say(venue_status))
+            if (bids := bids_summary(venue_status))
         ]
         return " ".join(sentences)
 
-    def look(self, now: float) -> None:
+    def poll(self, now: float) -> None:
         """Remember the time of the first poll."""
         self._began = min(self._began, now)
 
     def active_alerts(self, now: float) -> Iterator[Alert]:
         """Yield the current alerts."""
-        yield from machine(self._config.home)
+        yield from disk_alerts(self._config.home)
         for chain in self._chains:
             reported = self._status(chain)
-            if reported["head"] is None and now - self._began < FIRST_S:
+            if reported["head"] is None and now - self._began < FIRST_ANSWER_S:
                 yield Alert(
                     "starting", str(chain), f"it asks {chain_name(chain)} for its newest block"
                 )
             elif reported["trouble"]:
-                yield unread(chain, str(reported["trouble"]))
+                yield chain_alert(chain, str(reported["trouble"]))
             elif reported.get("warnings"):
                 step = Remedy("Check the endpoints:", "keeper doctor")
                 yield Alert("endpoint", str(chain), "; ".join(reported["warnings"])[:300], (step,))
         yield from self._gas_balances.active_alerts()
-        yield from unworked(self._venue_statuses())
+        yield from venue_alerts(self._venue_statuses())
 
-    def parts(self, now: float) -> dict[str, dict[str, Any]]:
+    def sections(self, now: float) -> dict[str, dict[str, Any]]:
         """Return the dashboard sections."""
         rows = []
         for chain in self._chains:
@@ -161,7 +161,7 @@ class StandaloneDashboard:
                     "age_s": reported.get("age_s"),
                 }
             )
-        say = "This keeper works without a network. To join one, run: keeper join"
-        network = {"title": "Chains", "say": say, "members": [], "chains": rows}
+        summary = "This keeper works without a network. To join one, run: keeper join"
+        network = {"title": "Chains", "say": summary, "members": [], "chains": rows}
         network |= {"venues": venue_rows(self._venue_statuses())}
-        return {"network": network, "money": self._money.part()}
+        return {"network": network, "money": self._earnings.section()}

@@ -4,7 +4,7 @@ from collections.abc import Iterator, Mapping
 from typing import Any
 
 from keeper.node.dashboard.formatting import chain_name, count, dollars, sentence
-from keeper.node.dashboard.venues import venue_says
+from keeper.node.dashboard.venues import venue_summary
 from keeper.settings.config import policy_modes_text
 
 PRICE = 100
@@ -17,13 +17,15 @@ def rows(value: Mapping[str, Any]) -> Iterator[Row]:
     for name, item in value.items():
         match name:
             case "desks":
-                yield from ((f"venue {one['venue']}", sentence(venue_says(one))) for one in item)
+                yield from ((f"venue {one['venue']}", sentence(venue_summary(one))) for one in item)
             case "policies":
                 yield "policies", policy_modes_text(item)
             case "guards":
-                yield from ((f"guards {one['account']}", guarded(one)) for one in item)
+                yield from ((f"guards {one['account']}", guard_text(one)) for one in item)
             case "chains":
-                yield from ((chain_name(int(chain)), followed(one)) for chain, one in item.items())
+                yield from (
+                    (chain_name(int(chain)), chain_text(one)) for chain, one in item.items()
+                )
             case "lanes":
                 yield from ((f"{role} account", address) for role, address in item.items())
             case "peers" if item:
@@ -69,22 +71,24 @@ def routing_rows(routing: Mapping[str, Any]) -> Iterator[Row]:
         if one["age_s"] is not None or one["trouble"]:
             age = "" if one["age_s"] is None else f", {one['age_s']:,} s old"
             text = f"{one['asset']} from chain {one['origin']} to {one['destination']}"
-            trouble = f" {sentence(one['trouble'])}" if one["trouble"] else ""
-            yield f"shipment {one['shipment'][:12]}", f"{text}: {one['state']}{age}.{trouble}"
+            problem = f" {sentence(one['trouble'])}" if one["trouble"] else ""
+            yield f"shipment {one['shipment'][:12]}", f"{text}: {one['state']}{age}.{problem}"
 
 
-def guarded(one: Mapping[str, Any]) -> str:
+def guard_text(account: Mapping[str, Any]) -> str:
     """Describe a guarded position's health and the guard's current or planned action."""
-    stands = "not read yet" if one["health"] is None else f"health {one['health']}"
-    return f"{one['venue']}: {stands}. " + " ".join(
-        sentence(text) for text in (*one["open"], one["says"], one["trouble"]) if text
+    health_text = "not read yet" if account["health"] is None else f"health {account['health']}"
+    return f"{account['venue']}: {health_text}. " + " ".join(
+        sentence(text) for text in (*account["open"], account["says"], account["trouble"]) if text
     )
 
 
-def followed(one: Mapping[str, Any]) -> str:
+def chain_text(chain: Mapping[str, Any]) -> str:
     """Describe how far a chain has been read."""
-    if one["trouble"]:
-        return sentence(one["trouble"])
-    final = "no final block yet" if one["final"] is None else f"final up to block {one['final']:,}"
-    calls = one.get("calls_a_day")
+    if chain["trouble"]:
+        return sentence(chain["trouble"])
+    final = (
+        "no final block yet" if chain["final"] is None else f"final up to block {chain['final']:,}"
+    )
+    calls = chain.get("calls_a_day")
     return f"Read, {final}" + (f"; {calls:,.0f} calls a day." if calls else ".")

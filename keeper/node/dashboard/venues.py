@@ -26,7 +26,7 @@ SHOWN_SKIPS = 3
 """Skipped markets and sales that are named in the text; `keeper status --json` has the rest."""
 
 
-def venue_says(venue: Mapping[str, Any]) -> str:
+def venue_summary(venue: Mapping[str, Any]) -> str:
     """Summarize one liquidator's borrowers, actions, earnings and problems."""
     if "people" not in venue:
         return f"not opened yet: {venue['trouble']}"
@@ -41,7 +41,7 @@ def venue_rows(venue_statuses: Iterable[Mapping[str, Any]]) -> list[dict[str, An
             "name": venue["venue"],
             "state": Urgency.SOON if venue["trouble"] else Urgency.FINE,
             "standing": "not read" if venue["trouble"] else "read",
-            "says": sentence(venue_says(venue)),
+            "says": sentence(venue_summary(venue)),
         }
         for venue in venue_statuses
     ]
@@ -62,7 +62,7 @@ def _parts(venue: Mapping[str, Any]) -> Iterator[str]:
         yield f"{earned} earned of {expected} expected"
     if venue["kept_uusd"]:
         yield f"{dollars(venue['kept_uusd'])} kept unsold"
-    yield bids_say(venue)
+    yield bids_summary(venue)
     if "scoreboard" in venue:
         yield scoreboard_text(venue["scoreboard"])
     if skipped := venue.get("skipped"):
@@ -91,7 +91,7 @@ def scoreboard_text(summary: Mapping[str, Any], price: float = USD_PER_MILLION_C
     return "; ".join(parts)
 
 
-def bids_say(venue: Mapping[str, Any]) -> str:
+def bids_summary(venue: Mapping[str, Any]) -> str:
     """Summarize the outcomes of bids for price updates; empty if no auction is configured."""
     auction = venue.get("auction")
     if auction is None:
@@ -99,7 +99,7 @@ def bids_say(venue: Mapping[str, Any]) -> str:
     ended = [
         f"{auction['bids'][how]} {label}" for how, label in BIDS.items() if how in auction["bids"]
     ]
-    heard = f"{count(auction['updates'], 'auctioned price')} heard"
-    text = f"{heard}, bids: {', '.join(ended) or 'none yet'}"
-    worth = auction["realised_uusd"]
-    return text + (f", {dollars(worth)} earned by them" if worth else "")
+    updates = f"{count(auction['updates'], 'auctioned price')} heard"
+    text = f"{updates}, bids: {', '.join(ended) or 'none yet'}"
+    earned = auction["realised_uusd"]
+    return text + (f", {dollars(earned)} earned by them" if earned else "")

@@ -7,52 +7,57 @@ from keeper.chain.bitcoin.client import network_of
 from keeper.chain.bitcoin.daemons import checked_pin
 from keeper.common.endpoint_url import shown
 from keeper.common.errors import RemoteFault
-from keeper.node.doctor.finding import Finding, bad, fine, odd
+from keeper.node.doctor.finding import Finding, failure, ok, warning
 from keeper.settings.network import ChainSpec
 
-Ask = Callable[[str, str, Sequence[Any]], Awaitable[Any]]
+RpcCall = Callable[[str, str, Sequence[Any]], Awaitable[Any]]
 
 
-async def daemons(chain: ChainSpec, urls: Sequence[str], ask: Ask) -> list[Finding]:
+async def daemons(chain: ChainSpec, urls: Sequence[str], rpc: RpcCall) -> list[Finding]:
     """Return one finding for each daemon of a chain, or one for an invalid start block."""
     try:
         pin = checked_pin(chain.start_block, chain.pin) if chain.start_block else None
     except ValueError as error:
         remedy = "correct start_block and pin of this chain in network.json"
-        return [bad(f"chain_{chain.id}_start", str(error), remedy)]
+        return [failure(f"chain_{chain.id}_start", str(error), remedy)]
     network, found = network_of(chain), []
     for at, url in enumerate(urls):
         check, name = f"chain_{chain.id}_daemon_{at}", shown(url)
         try:
-            first = await ask(url, "getblockhash", (0,))
-            state = await ask(url, "getblockchaininfo", ())
+            first = await rpc(url, "getblockhash", (0,))
+            state = await rpc(url, "getblockchaininfo", ())
             behind = state["headers"] - state["blocks"]
             pruned_below = state.get("pruneheight", 0) if state.get("pruned") else None
             start = pin
             if pin and state["blocks"] >= chain.start_block:
-                start = await ask(url, "getblockhash", (chain.start_block,))
+                start = await rpc(url, "getblockhash", (chain.start_block,))
         except (RemoteFault, KeyError, TypeError) as error:
             remedy = f"start it, or correct [chains.{chain.id}] in keeper.toml"
-            found.append(bad(check, f"{name} does not answer as a daemon: {error}", remedy))
+            found.append(failure(check, f"{name} does not answer as a daemon: {error}", remedy))
             continue
         if first != network.genesis_id[::-1].hex():
             text = f"{name} serves another ledger than {network.name}"
-            found.append(bad(check, text, "give the address of a daemon of this ledger"))
+            found.append(failure(check, text, "give the address of a daemon of this ledger"))
         elif behind > 1:
             text = f"{name} is still syncing {behind} blocks"
-            found.append(bad(check, text, "wait until it has synced"))
+            found.append(failure(check, text, "wait until it has synced"))
         elif start != pin:
             text = f"{name} has {start} as block {chain.start_block}, but the pin is {pin}"
-            found.append(bad(check, text, "compare the pin in network.json with a block explorer"))
+            found.append(
+                failure(check, text, "compare the pin in network.json with a block explorer")
+            )
         elif pruned_below is not None:
-            grade, text = odd, f"{name} prunes blocks, so a keeper that was offline may miss some"
+            grade, text = (
+                warning,
+                f"{name} prunes blocks, so a keeper that was offline may miss some",
+            )
             if pruned_below > chain.start_block:
                 text = (
                     f"{name} has pruned the blocks below {pruned_below}, and a new keeper needs"
                     f" every block from {chain.start_block} on"
                 )
-                grade = bad
+                grade = failure
             found.append(grade(check, text, "run the daemon with prune=0"))
         else:
-            found.append(fine(check, f"{name}: {network.name}, block {state['blocks']}"))
+            found.append(ok(check, f"{name}: {network.name}, block {state['blocks']}"))
     return found

@@ -31,7 +31,7 @@ from keeper.contracts.records.bonds import BondStatus
 from keeper.contracts.releases import release_of
 from keeper.guard.wiring import roles_of
 from keeper.margin.breaker import EVERYWHERE, BreakerLevel, RestrictedAction
-from keeper.node.doctor.finding import Finding, bad, fine, odd
+from keeper.node.doctor.finding import Finding, failure, ok, warning
 from keeper.node.doctor.pinned_call import check_pinned_call
 from keeper.node.doctor.releases import check_releases
 from keeper.node.doctor.seats import seat_cost
@@ -47,13 +47,13 @@ SLOW_S = 1.0
 """Two ticks: an endpoint this slow makes every observation late."""
 MAX_LAG = 5
 """The maximum difference in height between the endpoints of one chain."""
-FEW = 20
+MIN_TRANSACTIONS = 20
 """An account should hold gas for this many transactions."""
 
 _MALFORMED = (TypeError, ValueError, KeyError)
 """The errors that parsing a malformed response can raise."""
 
-Ask = Callable[[str, str, Sequence[Any]], Awaitable[Any]]
+RpcCall = Callable[[str, str, Sequence[Any]], Awaitable[Any]]
 """(endpoint, method, params) → result, or RemoteFault."""
 
 
@@ -77,15 +77,15 @@ def endpoints(chain: ChainId, samples: Sequence[Sample]) -> list[Finding]:
         remedy = f"check its URL and its provider, or replace it in [chains.{chain}]"
         if not sample.why and sample.chain != chain:
             remedy = f"replace it in [chains.{chain}] with an endpoint of {chain_name(chain)}"
-            found.append(bad(check, f"{name} serves chain {sample.chain}, not {chain}", remedy))
+            found.append(failure(check, f"{name} serves chain {sample.chain}, not {chain}", remedy))
         elif sample.why:
-            found.append(bad(check, f"{name} does not answer: {sample.why}", remedy))
+            found.append(failure(check, f"{name} does not answer: {sample.why}", remedy))
         elif sample.took_s > SLOW_S:
             text = f"{name} takes {sample.took_s:.1f} s for an answer"
-            found.append(odd(check, text, "use a closer endpoint"))
+            found.append(warning(check, text, "use a closer endpoint"))
         else:
             text = f"{name}: block {sample.number}, {sample.took_s * 1000:.0f} ms"
-            found.append(fine(check, text))
+            found.append(ok(check, text))
     return found
 
 
@@ -101,15 +101,15 @@ def compare_endpoints(
     """
     check = f"chain_{chain}_agreement"
     if len(hashes) < 2:
-        return odd(
+        return warning(
             check,
             "finality depends on a single endpoint",
             f"add two endpoints of other providers to [chains.{chain}], or a"
             f" [light_client.{chain}]",
         )
     if len(set(hashes.values())) > 1:
-        rows = "; ".join(f"{shown(url)}: {seen[:12]}…" for url, seen in hashes.items())
-        return bad(
+        rows = "; ".join(f"{shown(url)}: {block_hash[:12]}…" for url, block_hash in hashes.items())
+        return failure(
             check,
             f"endpoints disagree on a block: {rows}",
             "find out which one is wrong, and remove it",
@@ -117,33 +117,35 @@ def compare_endpoints(
     lowest, highest = (f(samples, key=lambda one: one.number) for f in (min, max))
     lag = highest.number - lowest.number
     if lag > MAX_LAG:
-        return odd(check, f"{shown(lowest.url)} lags {lag} blocks behind", "use another endpoint")
-    return fine(check, f"{len(hashes)} endpoints agree, at most {lag} blocks apart")
+        return warning(
+            check, f"{shown(lowest.url)} lags {lag} blocks behind", "use another endpoint"
+        )
+    return ok(check, f"{len(hashes)} endpoints agree, at most {lag} blocks apart")
 
 
 def contracts(chain: ChainId, sizes: Mapping[str, int]) -> Finding:
     """Check that every contract in the descriptor has code."""
     absent = sorted(name for name, size in sizes.items() if size == 0)
     if absent:
-        return bad(
+        return failure(
             f"chain_{chain}_contracts",
             f"there is no code at {', '.join(absent)}",
             "copy network.json again, or fix the endpoint: it may serve another network",
         )
-    return fine(f"chain_{chain}_contracts", f"{len(sizes)} contracts")
+    return ok(f"chain_{chain}_contracts", f"{len(sizes)} contracts")
 
 
 def breakers(chain: ChainId, levels: Mapping[RestrictedAction, int], paused: bool) -> Finding:
     """Report the chain-wide restrictions of the breaker."""
-    held = [
+    restrictions = [
         f"{action.name.lower()} {BreakerLevel(level).name.lower()}"
         for action, level in sorted(levels.items())
         if 0 < level <= BreakerLevel.CURSED
     ]
-    text = "; ".join((["paused by governance"] if paused else []) + held)
+    text = "; ".join((["paused by governance"] if paused else []) + restrictions)
     if text:
-        return odd(f"chain_{chain}_breaker", text, "see why: keeper breaker list HOME/tick")
-    return fine(f"chain_{chain}_breaker", "nothing is held back")
+        return warning(f"chain_{chain}_breaker", text, "see why: keeper breaker list HOME/tick")
+    return ok(f"chain_{chain}_breaker", "nothing is held back")
 
 
 def gas(
@@ -156,19 +158,19 @@ def gas(
     units: int,
 ) -> Finding:
     """Check that an account can pay for its transactions of `units` gas each."""
-    check, one = f"chain_{chain}_gas", max(1, price * units)
-    text = f"{role} 0x{address.hex()} can pay for {balance // one} transactions"
+    check, cost = f"chain_{chain}_gas", max(1, price * units)
+    text = f"{role} 0x{address.hex()} can pay for {balance // cost} transactions"
     remedy = f"send the native token on {chain_name(chain)} to {to_checksum_address(address)}"
-    if balance < one:
-        return (bad if live else odd)(check, text, remedy)
-    return odd(check, text, remedy) if balance < FEW * one else fine(check, text)
+    if balance < cost:
+        return (failure if live else warning)(check, text, remedy)
+    return warning(check, text, remedy) if balance < MIN_TRANSACTIONS * cost else ok(check, text)
 
 
 def nonces(chain: ChainId, role: str, mined: int, pending: int, running: bool) -> Finding | None:
     """Report transactions of an earlier run that are still pending; None if there are none."""
     if pending <= mined or running:
         return None
-    return odd(
+    return warning(
         f"chain_{chain}_nonces",
         f"{pending - mined} transactions of {role} wait to be mined",
         "start the node, which resumes them; keeper tx list shows them",
@@ -179,21 +181,21 @@ def bond(status: BondStatus, amount: int, minimum: int) -> Finding:
     """Check the keeper's bond on the hub."""
     match status:
         case BondStatus.ACTIVE if amount >= minimum:
-            return fine("bond", f"{amount / 10**18:g} at stake")
+            return ok("bond", f"{amount / 10**18:g} at stake")
         case BondStatus.ACTIVE:
-            return odd(
+            return warning(
                 "bond",
                 f"{amount / 10**18:g} at stake, below the minimum {minimum / 10**18:g}",
                 "keeper bond post",
             )
         case BondStatus.NONE:
-            return odd("bond", "no bond: this node can only follow", "keeper bond join")
+            return warning("bond", "no bond: this node can only follow", "keeper bond join")
         case BondStatus.LEAVING:
-            return odd("bond", "this keeper is leaving", "keeper bond status")
+            return warning("bond", "this keeper is leaving", "keeper bond status")
         case BondStatus.JAILED:
-            return odd("bond", "the hub jailed this keeper for no-shows", "keeper bond unjail")
+            return warning("bond", "the hub jailed this keeper for no-shows", "keeper bond unjail")
         case BondStatus.TOMBSTONED:
-            return bad(
+            return failure(
                 "bond", "this keeper equivocated and is permanently banned", "make a new home"
             )
 
@@ -207,74 +209,80 @@ class ChainFindings:
 
 
 async def examine(
-    settings: Config, spec: NetworkSpec, mine: Keys | None, running: bool, ask: Ask
+    settings: Config, spec: NetworkSpec, keys: Keys | None, running: bool, rpc: RpcCall
 ) -> ChainFindings:
     """Check all chains concurrently."""
-    seen = ChainFindings()
+    findings = ChainFindings()
     parts: dict[ChainId, ChainFindings] = {}
 
     async def one(chain: ChainSpec) -> None:
-        parts[chain.id] = await _chain(settings, spec, chain, mine, running, ask)
+        parts[chain.id] = await _chain(settings, spec, chain, keys, running, rpc)
 
     async with trio.open_nursery() as nursery:
         for chain in spec.chains:
             nursery.start_soon(one, chain)
     for _, part in sorted(parts.items()):
-        seen.found += part.found
-        seen.heads += part.heads
-    return seen
+        findings.found += part.found
+        findings.heads += part.heads
+    return findings
 
 
 async def _chain(
     settings: Config,
     spec: NetworkSpec,
     chain: ChainSpec,
-    mine: Keys | None,
+    keys: Keys | None,
     running: bool,
-    ask: Ask,
+    rpc: RpcCall,
 ) -> ChainFindings:
     if chain.ledger:
         from keeper.node.doctor.bitcoin import daemons  # loaded only for UTXO chains
 
-        return ChainFindings(await daemons(chain, settings.endpoints.get(chain.id, ()), ask))
+        return ChainFindings(await daemons(chain, settings.endpoints.get(chain.id, ()), rpc))
     samples: dict[str, Sample] = {}
 
     async def sample(url: str) -> None:
-        samples[url] = await _sample(url, ask)
+        samples[url] = await _sample(url, rpc)
 
     async with trio.open_nursery() as nursery:
         for url in settings.endpoints.get(chain.id, ()):
             nursery.start_soon(sample, url)
     ordered = [samples[url] for url in settings.endpoints.get(chain.id, ())]
-    seen = ChainFindings(endpoints(chain.id, ordered))
-    works = [sample for sample in ordered if not sample.why and sample.chain == chain.id]
-    if not works:
-        return seen
-    seen.heads.append(median_low(work.timestamp for work in works))
-    best = min(works, key=lambda one: one.took_s).url
+    findings = ChainFindings(endpoints(chain.id, ordered))
+    responding = [sample for sample in ordered if not sample.why and sample.chain == chain.id]
+    if not responding:
+        return findings
+    findings.heads.append(median_low(endpoint.timestamp for endpoint in responding))
+    best = min(responding, key=lambda one: one.took_s).url
 
     async def call(method: str, *params: Any) -> Any:
-        return await ask(best, method, params)
+        return await rpc(best, method, params)
 
     try:
-        seen.found.append(compare_endpoints(chain.id, await _hashes(works, ask), works))
+        findings.found.append(
+            compare_endpoints(chain.id, await _hashes(responding, rpc), responding)
+        )
         max_age_s = _max_state_age(spec)
         client = settings.light_client.get(chain.id)
         before_gloas = client is not None and client.gloas_epoch < 0
-        seen.found += await _check_finality_and_forks(chain.id, works, max_age_s, before_gloas, ask)
-        seen.found += await _history(chain, works, ask)
+        findings.found += await _check_finality_and_forks(
+            chain.id, responding, max_age_s, before_gloas, rpc
+        )
+        findings.found += await _history(chain, responding, rpc)
         roles = tuple(SenderRole) if chain.contracts else roles_of(settings, chain.id)
         live = settings.node.mode == "live"
         estimates = stored_gas_estimates(settings.store_file)
-        seen.found += await _contents(spec, chain, mine, roles, live, running, call, estimates)
+        findings.found += await _check_contracts_and_accounts(
+            spec, chain, keys, roles, live, running, call, estimates
+        )
     except (FlowkeeperError, DecodingError, ArithmeticError, *_MALFORMED) as error:
         text = f"{shown(best)} returned a malformed response: {type(error).__name__} {error}"
         remedy = "use another endpoint"
         if _is_provider_limit(error):
             text = f"the remaining checks were skipped, because a provider refuses: {error}"
             remedy = "check the provider's plan and key, or use another endpoint"
-        seen.found.append(bad(f"chain_{chain.id}", text, remedy))
-    return seen
+        findings.found.append(failure(f"chain_{chain.id}", text, remedy))
+    return findings
 
 
 def _is_provider_limit(error: Exception) -> bool:
@@ -282,12 +290,12 @@ def _is_provider_limit(error: Exception) -> bool:
     return isinstance(error, RpcError) and error.refusal in RESTS
 
 
-async def _sample(url: str, ask: Ask) -> Sample:
+async def _sample(url: str, rpc: RpcCall) -> Sample:
     start = trio.current_time()
     try:
-        number = int(await ask(url, "eth_chainId", ()), 16)
+        number = int(await rpc(url, "eth_chainId", ()), 16)
         took = trio.current_time() - start
-        block = await ask(url, "eth_getBlockByNumber", ("latest", False))
+        block = await rpc(url, "eth_getBlockByNumber", ("latest", False))
         return Sample(url, took, number, int(block["number"], 16), int(block["timestamp"], 16))
     except RemoteFault as fault:
         return Sample(url, why=str(fault))
@@ -295,12 +303,12 @@ async def _sample(url: str, ask: Ask) -> Sample:
         return Sample(url, why=f"no answer of an EVM chain ({type(error).__name__})")
 
 
-async def _hashes(works: Sequence[Sample], ask: Ask) -> dict[str, str]:
-    common = max(0, min(work.number for work in works) - 1)
+async def _hashes(responding: Sequence[Sample], rpc: RpcCall) -> dict[str, str]:
+    common = max(0, min(endpoint.number for endpoint in responding) - 1)
     found = {}
-    for work in works:
-        block = await ask(work.url, "eth_getBlockByNumber", (hex(common), False))
-        found[work.url] = str(block["hash"])
+    for endpoint in responding:
+        block = await rpc(endpoint.url, "eth_getBlockByNumber", (hex(common), False))
+        found[endpoint.url] = str(block["hash"])
     return found
 
 
@@ -316,54 +324,54 @@ def finality(chain: ChainId, name: str, lag_s: int, oldest_s: int) -> Finding:
     check, text = f"chain_{chain}_final", f"{name}: blocks are final after {lag_s} s"
     if 0 < oldest_s < lag_s:
         text += f", and the network takes state as old after {oldest_s} s"
-        return bad(
+        return failure(
             check, text, "the network's parameters do not fit this chain: tell its governors"
         )
-    return fine(check, text)
+    return ok(check, text)
 
 
-async def _history(chain: ChainSpec, works: Sequence[Sample], ask: Ask) -> list[Finding]:
+async def _history(chain: ChainSpec, responding: Sequence[Sample], rpc: RpcCall) -> list[Finding]:
     """Check that the logs since the contracts' first block can be read."""
     addresses = [to_checksum_address(at) for _, at in chain.contracts]
     first = hex(chain.start_block)
     query = {"address": addresses, "fromBlock": first, "toBlock": first}
     found = []
-    for work in works if addresses else ():
+    for endpoint in responding if addresses else ():
         try:
-            await ask(work.url, "eth_getLogs", (query,))
+            await rpc(endpoint.url, "eth_getLogs", (query,))
         except RemoteFault as fault:
             if _is_provider_limit(fault):
                 raise
             text = (
-                f"{shown(work.url)} has block {work.number}, and no logs of block"
+                f"{shown(endpoint.url)} has block {endpoint.number}, and no logs of block"
                 f" {chain.start_block}, where the contracts begin: {fault}"
             )
-            found.append(bad(f"chain_{chain.id}_history", text, "use one that keeps all logs"))
+            found.append(failure(f"chain_{chain.id}_history", text, "use one that keeps all logs"))
     return found
 
 
 async def _check_finality_and_forks(
-    chain: ChainId, works: Sequence[Sample], oldest_s: int, before_gloas: bool, ask: Ask
+    chain: ChainId, responding: Sequence[Sample], oldest_s: int, before_gloas: bool, rpc: RpcCall
 ) -> list[Finding]:
     """Check the next fork, block finality, and state proofs of finalized blocks."""
     found = []
-    for work in works:
-        name = shown(work.url)
-        found += await check_pinned_call(chain, work.url, ask)
-        final = await ask(work.url, "eth_getBlockByNumber", ("finalized", False))
+    for endpoint in responding:
+        name = shown(endpoint.url)
+        found += await check_pinned_call(chain, endpoint.url, rpc)
+        final = await rpc(endpoint.url, "eth_getBlockByNumber", ("finalized", False))
         if final is None:
             text = f"{name} knows no final block"
-            found.append(bad(f"chain_{chain}_final", text, "use another endpoint, or wait"))
+            found.append(failure(f"chain_{chain}_final", text, "use another endpoint, or wait"))
             continue
-        lag = work.timestamp - int(final["timestamp"], 16)
+        lag = endpoint.timestamp - int(final["timestamp"], 16)
         found.append(finality(chain, name, lag, oldest_s))
         try:
-            await ask(work.url, "eth_getProof", ("0x" + "00" * 20, [], final["number"]))
+            await rpc(endpoint.url, "eth_getProof", ("0x" + "00" * 20, [], final["number"]))
         except RemoteFault as fault:
             found.append(unproven(chain, name, str(fault)))
-    head = await ask(works[0].url, "eth_getBlockByNumber", ("latest", False))
+    head = await rpc(responding[0].url, "eth_getBlockByNumber", ("latest", False))
     try:
-        config = await ask(works[0].url, "eth_config", ())
+        config = await rpc(responding[0].url, "eth_config", ())
     except RemoteFault:
         config = None  # older nodes lack eth_config (EIP-7910)
     return [*found, *forks(chain, head, config, before_gloas)]
@@ -371,7 +379,7 @@ async def _check_finality_and_forks(
 
 def unproven(chain: ChainId, name: str, why: str) -> Finding:
     """Report that an endpoint has no state proofs, so an index cannot be verified against it."""
-    return odd(
+    return warning(
         f"chain_{chain}_proofs",
         f"{name} proves no state of final blocks: {why}",
         "reth: --rpc.eth-proof-window 100000; or use an endpoint with archive state",
@@ -385,7 +393,7 @@ def forks(chain: ChainId, head: Any, config: Any, before_gloas: bool) -> Iterato
         codec.header(chain, head)
     except ValueError as error:
         text = f"this release cannot parse its latest header ({error})"
-        yield bad(check, text, "install a newer release")
+        yield failure(check, text, "install a newer release")
         return
     following = config.get("next") if isinstance(config, dict) else None
     if not isinstance(following, dict):
@@ -393,17 +401,17 @@ def forks(chain: ChainId, head: Any, config: Any, before_gloas: bool) -> Iterato
     day = datetime.fromtimestamp(int(following["activationTime"]), UTC).date()
     if codec.NEWEST_FIELD in head:
         text = f"a fork follows on {day}, after {codec.NEWEST_FORK}, the last one known here"
-        yield odd(check, text, newer)
+        yield warning(check, text, newer)
     elif before_gloas:
         text = (
             f"a fork follows on {day}: if it is {codec.NEWEST_FORK}, the light client"
             " stops at that fork, because gloas_epoch is not set"
         )
-        yield odd(
+        yield warning(
             check, text, f"add the fork to forks and set gloas_epoch in [light_client.{chain}]"
         )
     else:
-        yield fine(check, f"a fork follows on {day}; headers are known up to {codec.NEWEST_FORK}")
+        yield ok(check, f"a fork follows on {day}; headers are known up to {codec.NEWEST_FORK}")
 
 
 Call = Callable[..., Awaitable[Any]]
@@ -417,21 +425,21 @@ async def _read(call: Call, at: bytes, name: str, function: str, *args: object) 
 
 async def _newest_vault(call: Call, at: bytes, code: bytes) -> bytes:
     """Return the code of the last vault in the line of successors whose delay has passed."""
-    seen = {at}
+    findings = {at}
     while (release_of("Vault", code) or 0) >= 2:  # version 1 cannot have a successor
         successor, ready, _ = await _read(call, at, "Vault", "successor")
         at = bytes.fromhex(successor[2:])
-        if not 0 < ready <= time.time() or at in seen:
+        if not 0 < ready <= time.time() or at in findings:
             break
-        seen.add(at)
+        findings.add(at)
         code = bytes.fromhex((await call("eth_getCode", successor, "latest"))[2:])
     return code
 
 
-async def _contents(
+async def _check_contracts_and_accounts(
     spec: NetworkSpec,
     chain: ChainSpec,
-    mine: Keys | None,
+    keys: Keys | None,
     roles: Sequence[SenderRole],
     live: bool,
     running: bool,
@@ -457,24 +465,24 @@ async def _contents(
         found.append(breakers(chain.id, levels, paused))
     if chain.id == spec.hub and sizes.get("Bonds") and sizes.get("Committee"):
         found += await seat_cost(spec, partial(_read, call))
-    if mine is None:
+    if keys is None:
         return found
     estimates.observe(chain.id, amsterdam)
     price, units = int(await call("eth_gasPrice"), 16), estimates.largest(chain.id)
     for role in roles:
-        address = account_of(mine, role)
-        who = to_checksum_address(address)
-        balance = int(await call("eth_getBalance", who, "latest"), 16)
+        address = account_of(keys, role)
+        checksummed = to_checksum_address(address)
+        balance = int(await call("eth_getBalance", checksummed, "latest"), 16)
         found.append(gas(chain.id, ACCOUNT_NAMES[role], address, balance, price, live, units))
         mined, pending = [
-            int(await call("eth_getTransactionCount", who, tag), 16)
+            int(await call("eth_getTransactionCount", checksummed, tag), 16)
             for tag in ("latest", "pending")
         ]
         waiting = nonces(chain.id, ACCOUNT_NAMES[role], mined, pending, running)
         found += [waiting] if waiting is not None else []
     bonds = chain.contract("Bonds")
     if chain.id == spec.hub and bonds is not None and sizes["Bonds"]:
-        ((amount, _, _, _, status),) = await _read(call, bonds, "Bonds", "stake", mine.address)
+        ((amount, _, _, _, status),) = await _read(call, bonds, "Bonds", "stake", keys.address)
         minimum = (await _read(call, bonds, "Bonds", "parameters"))[0]
         found.append(bond(BondStatus(status), amount, minimum))
     return found

@@ -6,38 +6,38 @@ from enum import StrEnum
 
 
 class Grade(StrEnum):
-    """The severity of a finding. A node with a `BAD` finding cannot work."""
+    """The severity of a finding. A node with a `FAILURE` finding cannot work."""
 
-    FINE = "fine"
-    ODD = "odd"
-    BAD = "bad"
+    OK = "fine"
+    WARNING = "odd"
+    FAILURE = "bad"
 
 
 @dataclass(frozen=True, slots=True)
 class Finding:
-    """One check's result. Every finding that is not fine has a remedy."""
+    """One check's result. Every finding that is not OK has a remedy."""
 
     check: str
     grade: Grade
-    says: str
+    message: str
     remedy: str = ""
 
 
-def fine(check: str, says: str) -> Finding:
+def ok(check: str, message: str) -> Finding:
     """Return a passed check."""
-    return Finding(check, Grade.FINE, says)
+    return Finding(check, Grade.OK, message)
 
 
-def odd(check: str, says: str, remedy: str) -> Finding:
+def warning(check: str, message: str, remedy: str) -> Finding:
     """Return a warning, with which the node can still work."""
-    return Finding(check, Grade.ODD, says, remedy)
+    return Finding(check, Grade.WARNING, message, remedy)
 
 
-def bad(check: str, says: str, remedy: str) -> Finding:
+def failure(check: str, message: str, remedy: str) -> Finding:
     """Return an error that prevents the node from working."""
-    return Finding(check, Grade.BAD, says, remedy)
+    return Finding(check, Grade.FAILURE, message, remedy)
 
 
-def fit(found: Iterable[Finding]) -> bool:
+def can_start(found: Iterable[Finding]) -> bool:
     """Return whether a node can start."""
-    return all(finding.grade is not Grade.BAD for finding in found)
+    return all(finding.grade is not Grade.FAILURE for finding in found)

@@ -10,7 +10,7 @@ from keeper.guard.status import AccountStatus
 from keeper.guard.wiring import guards_accounts
 from keeper.node.dashboard.formatting import short
 from keeper.node.dashboard.guard_alerts import remedy_of
-from keeper.node.doctor.finding import Finding, Grade, bad, fine, odd
+from keeper.node.doctor.finding import Finding, Grade, failure, ok, warning
 from keeper.settings.config import Config
 from keeper.settings.keys import Keys
 from keeper.transactions.accounts import account_of
@@ -25,7 +25,8 @@ async def examine(config: Config, keys: Keys | None, running: bool) -> list[Find
     async def findings(guard: Guard) -> list[Finding]:
         address = guard.venues.funding_address
         found = [
-            judge(status, address, live=guard.live, running=running) for status in guard.statuses()
+            grade_account(status, address, live=guard.live, running=running)
+            for status in guard.statuses()
         ]
         return found + await _key_findings(guard)
 
@@ -34,7 +35,7 @@ async def examine(config: Config, keys: Keys | None, running: bool) -> list[Find
             return []
         return await inspect(config, account_of(keys, SenderRole.SETTLEMENT), findings)
     except FlowkeeperError as error:
-        return [bad("guard", str(error), "`keeper guard list` shows the guarded accounts")]
+        return [failure("guard", str(error), "`keeper guard list` shows the guarded accounts")]
 
 
 async def _key_findings(guard: Guard) -> list[Finding]:
@@ -49,21 +50,23 @@ async def _key_findings(guard: Guard) -> list[Finding]:
         except RemoteFault as fault:
             checks = [KeyCheck(f"its keys cannot be checked: {fault}", "check its settings", True)]
         for check in checks:
-            grade = Grade.BAD if check.fatal else Grade.ODD if check.remedy else Grade.FINE
+            grade = Grade.FAILURE if check.fatal else Grade.WARNING if check.remedy else Grade.OK
             found.append(Finding("exchange", grade, f"{name}: {check.text}", check.remedy))
     return found
 
 
-def judge(status: AccountStatus, funding_address: str, *, live: bool, running: bool) -> Finding:
+def grade_account(
+    status: AccountStatus, funding_address: str, *, live: bool, running: bool
+) -> Finding:
     """Grade one account. A keeper that is not live or not started yet gets only a warning."""
     state = status.protection.state
-    shown = status.protection if running else while_stopped(status.protection)
+    protection = status.protection if running else while_stopped(status.protection)
     name = f"{short(status.account.owner)} at {status.account.venue}"
-    text = f"{name} is {shown.state.value}: {shown.reason}"
+    text = f"{name} is {protection.state.value}: {protection.reason}"
     if not running and (state is ProtectionState.PROTECTED or state in _TOLERABLE):
-        return odd("guard", text, "Start the keeper: keeper run")
+        return warning("guard", text, "Start the keeper: keeper run")
     if state is ProtectionState.PROTECTED:
-        return fine("guard", text)
+        return ok("guard", text)
     remedy = remedy_of(status, funding_address, live=live)
     tolerable = state in _TOLERABLE or (not live and state is ProtectionState.UNPROTECTED)
-    return (odd if tolerable else bad)("guard", text, f"{remedy.text} {remedy.command}")
+    return (warning if tolerable else failure)("guard", text, f"{remedy.text} {remedy.command}")

@@ -7,7 +7,7 @@ from pathlib import Path
 
 from keeper.common.errors import FlowkeeperError, LocalError, StoreError
 from keeper.common.store import Store
-from keeper.node.doctor.finding import Finding, bad, fine, odd
+from keeper.node.doctor.finding import Finding, failure, ok, warning
 from keeper.settings import config, keys, network
 from keeper.settings.config import Config
 from keeper.settings.keys import IDENTITY, OPERATOR, Keys
@@ -24,8 +24,8 @@ def _failed(check: str, error: FlowkeeperError) -> Finding:
     """Convert an error into a finding with its location and remedy."""
     if isinstance(error, LocalError):
         where = f" at {error.where}" if error.where else ""
-        return bad(check, f"{error.what}{where}", error.remedy or "see docs")
-    return bad(check, str(error), "see docs")
+        return failure(check, f"{error.what}{where}", error.remedy or "see docs")
+    return failure(check, str(error), "see docs")
 
 
 def settings_of(home: Path) -> tuple[Config | None, Finding]:
@@ -34,7 +34,7 @@ def settings_of(home: Path) -> tuple[Config | None, Finding]:
         settings = config.load(home)
     except LocalError as error:
         return None, _failed("configuration", error)
-    return settings, fine("configuration", settings.modes_text)
+    return settings, ok("configuration", settings.modes_text)
 
 
 def descriptor(settings: Config) -> tuple[NetworkSpec | None, Finding]:
@@ -42,7 +42,7 @@ def descriptor(settings: Config) -> tuple[NetworkSpec | None, Finding]:
     if settings.alone:
         chains = tuple(ChainSpec(chain, ()) for chain in settings.endpoints)
         spec = NetworkSpec(bytes(32), 0, 1, chains[0].id, chains)
-        return spec, fine("network", f"none: this keeper works alone, on {len(chains)} chains")
+        return spec, ok("network", f"none: this keeper works alone, on {len(chains)} chains")
     try:
         spec = network.load(settings.network_file)
         parameters = Parameters.decode(spec.parameters)
@@ -50,38 +50,40 @@ def descriptor(settings: Config) -> tuple[NetworkSpec | None, Finding]:
         return None, _failed("network", error)
     except ValueError as error:
         remedy = "copy network.json again from the network's deployer"
-        return None, bad("network", str(error), remedy)
+        return None, failure("network", str(error), remedy)
     missing = sorted(chain.id for chain in spec.chains if chain.id not in settings.endpoints)
     if missing:
-        return spec, bad(
+        return spec, failure(
             "network",
             f"no endpoint for chain {missing[0]}",
             f'add [chains.{missing[0]}] with rpc = ["http://…"] to keeper.toml',
         )
     short = f"{spec.id.hex()[:8]}…, parameters {parameters.digest.hex()[:8]}…"
-    return spec, fine("network", f"{len(spec.chains)} chains, network {short}")
+    return spec, ok("network", f"{len(spec.chains)} chains, network {short}")
 
 
 def private(
-    check: str, path: Path, mask: int = 0o077, wrong: Callable[[str, str, str], Finding] = bad
+    check: str, path: Path, mask: int = 0o077, report: Callable[[str, str, str], Finding] = failure
 ) -> Finding:
     """Check the permissions of a file or directory."""
     try:
         mode = path.stat().st_mode
     except OSError as error:
-        return bad(check, f"{path}: {error.strerror}", "restore it from a backup, or `keeper init`")
+        return failure(
+            check, f"{path}: {error.strerror}", "restore it from a backup, or `keeper init`"
+        )
     if mode & mask:
         wanted = "700" if path.is_dir() else "600"
-        return wrong(
+        return report(
             check, f"others can read {path} (mode {mode & 0o777:o})", f"chmod {wanted} {path}"
         )
-    return fine(check, f"{path.name}: mode {mode & 0o777:o}")
+    return ok(check, f"{path.name}: mode {mode & 0o777:o}")
 
 
 def permissions(settings: Config) -> list[Finding]:
     """Check the permissions of the keys, the password and the settings, which may hold API keys."""
     found = [private("key_folder", settings.keys, 0o022)]
-    found.append(private("settings_file", settings.home / "keeper.toml", 0o007, odd))
+    found.append(private("settings_file", settings.home / "keeper.toml", 0o007, warning))
     own = (settings.keys / OPERATOR, settings.keys / IDENTITY)
     others = sorted(set(settings.keys.glob("*.key")) - set(own))
     found += [private("key_files", path) for path in (*own, *others)]
@@ -93,10 +95,10 @@ def permissions(settings: Config) -> list[Finding]:
 def opened(settings: Config) -> tuple[Keys | None, Finding]:
     """Decrypt the keys with the password, as the node will."""
     try:
-        mine = keys.of(settings)
+        decrypted = keys.of(settings)
     except LocalError as error:
         return None, _failed("keys", error)
-    return mine, fine("keys", f"operator 0x{mine.address.hex()}")
+    return decrypted, ok("keys", f"operator 0x{decrypted.address.hex()}")
 
 
 def database(settings: Config) -> Finding:
@@ -104,17 +106,17 @@ def database(settings: Config) -> Finding:
     voted = sorted(settings.keys.glob("epoch-*.voted"))
     if not settings.store_file.exists():
         if voted:
-            return bad(
+            return failure(
                 "database",
                 f"{settings.store_file.name} is gone, but this keeper has voted ({voted[-1].name})",
                 "restore it from a backup: without it this keeper could contradict its own votes",
             )
-        return fine("database", "will be created at the first start")
+        return ok("database", "will be created at the first start")
     try:
         Store(settings.store_file, read_only=True).close()
     except StoreError as error:
         return _failed("database", error)
-    return fine("database", f"{settings.store_file.stat().st_size / 2**20:.1f} MiB, undamaged")
+    return ok("database", f"{settings.store_file.stat().st_size / 2**20:.1f} MiB, undamaged")
 
 
 def policies(settings: Config) -> Finding:
@@ -124,18 +126,20 @@ def policies(settings: Config) -> Finding:
             spec_of(name)
         except LookupError as error:
             remedy = "see `keeper policy list`, or correct [policies] in keeper.toml"
-            return bad("policies", f"{kind}: {error}", remedy)
+            return failure("policies", f"{kind}: {error}", remedy)
     if not settings.policies:
-        return fine("policies", "none")
+        return ok("policies", "none")
     names = ", ".join(f"{kind} = {name}" for kind, name in settings.policies.items())
     try:
         found = isolation()
     except PolicyFault as fault:
-        return bad("policies", f"{names}; {fault.detail}", "no policy can run; report this error")
+        return failure(
+            "policies", f"{names}; {fault.detail}", "no policy can run; report this error"
+        )
     if found.complete:
-        return fine("policies", f"{names}; isolation: {found}")
+        return ok("policies", f"{names}; isolation: {found}")
     remedy = "run only policies that you trust, or use Linux with Landlock and libseccomp"
-    return odd("policies", f"{names}; isolation: {found}", remedy)
+    return warning("policies", f"{names}; isolation: {found}", remedy)
 
 
 def _bindable(host: str, port: int) -> OSError | None:
@@ -153,10 +157,10 @@ def port(check: str, host: str, number: int, running: bool) -> Finding:
     """Check that the node can listen on a port."""
     error = _bindable(host, number)
     if error is None:
-        return fine(check, f"{host}:{number} is free")
+        return ok(check, f"{host}:{number} is free")
     if running and error.errno == errno.EADDRINUSE:
-        return fine(check, f"{host}:{number} is held by the running node")
-    return bad(
+        return ok(check, f"{host}:{number} is held by the running node")
+    return failure(
         check,
         f"cannot listen on {host}:{number}: {error.strerror}",
         "stop the program that uses the port, or choose another port in keeper.toml",
@@ -175,7 +179,7 @@ def ports(settings: Config, running: bool) -> list[Finding]:
     found = [port("p2p_port", host, number, running), served]
     if host in ("0.0.0.0", "::") and not settings.p2p.announce:  # noqa: S104 - compared, not bound
         found.append(
-            odd(
+            warning(
                 "p2p_port",
                 f"this node announces the unspecified address {host}",
                 "set p2p.announce to its public address or DNS name",
@@ -191,7 +195,7 @@ def _dial(host: str, number: int) -> None:
 def bootstrap(settings: Config, dial: Callable[[str, int], None] = _dial) -> Finding:
     """Check that at least one bootstrap peer is reachable."""
     if not settings.p2p.bootstrap:
-        return odd(
+        return warning(
             "bootstrap",
             "no bootstrap peer is configured",
             "set p2p.bootstrap to a known keeper's address",
@@ -205,5 +209,7 @@ def bootstrap(settings: Config, dial: Callable[[str, int], None] = _dial) -> Fin
         except OSError as error:
             errors.append(f"{address}: {error}")
         else:
-            return fine("bootstrap", f"{address} answers")
-    return odd("bootstrap", "; ".join(errors), "ask another operator for an address that answers")
+            return ok("bootstrap", f"{address} answers")
+    return warning(
+        "bootstrap", "; ".join(errors), "ask another operator for an address that answers"
+    )

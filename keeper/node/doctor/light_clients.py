@@ -5,35 +5,35 @@ import trio
 from keeper.chain.light_client.rest import BeaconRest, ScheduledFork
 from keeper.common.errors import ConfigError, RemoteFault
 from keeper.common.units import ChainId
-from keeper.node.doctor.finding import Finding, bad, fine, odd
-from keeper.node.doctor.retry import ASK_S
+from keeper.node.doctor.finding import Finding, failure, ok, warning
+from keeper.node.doctor.retry import TIMEOUT_S
 from keeper.settings.sections import LightClientConfig
 
 
 async def check_gloas(chain: ChainId, settings: LightClientConfig) -> Finding:
     """Read the beacon node's fork schedule and grade the settings against it."""
-    check, why = f"chain_{chain}_gloas", f"no answer in {ASK_S:g} s"
-    with trio.move_on_after(ASK_S):
+    check, why = f"chain_{chain}_gloas", f"no answer in {TIMEOUT_S:g} s"
+    with trio.move_on_after(TIMEOUT_S):
         try:
             return _graded(chain, settings, await BeaconRest(settings.beacon).gloas())
         except (ConfigError, RemoteFault) as error:
             why = str(error)
     text = f"cannot compare gloas_epoch with the beacon node's fork schedule: {why}"
-    return odd(check, text, f"check beacon in [light_client.{chain}]")
+    return warning(check, text, f"check beacon in [light_client.{chain}]")
 
 
 def _graded(chain: ChainId, settings: LightClientConfig, fork: ScheduledFork | None) -> Finding:
     check, section, epoch = f"chain_{chain}_gloas", f"[light_client.{chain}]", settings.gloas_epoch
     if fork is None and epoch < 0:
-        return fine(check, "the beacon node has no Gloas fork scheduled")
+        return ok(check, "the beacon node has no Gloas fork scheduled")
     if fork is None:
         text = f"gloas_epoch is {epoch}, but the beacon node has no Gloas fork scheduled"
         remedy = f"update the beacon node, or remove gloas_epoch and its fork from {section}"
-        return bad(check, text, remedy)
+        return failure(check, text, remedy)
     version = "0x" + fork.version.hex()
     theirs = f"Gloas begins at epoch {fork.epoch} with version {version}"
     if epoch == fork.epoch and settings.forks[epoch] == fork.version:
-        return fine(check, theirs)
+        return ok(check, theirs)
     ours = "gloas_epoch is not set"
     if epoch >= 0:
         ours = f"gloas_epoch is {epoch} with version 0x{settings.forks[epoch].hex()}"
@@ -41,4 +41,4 @@ def _graded(chain: ChainId, settings: LightClientConfig, fork: ScheduledFork | N
         f"confirm the fork with a second source, then set gloas_epoch = {fork.epoch} and"
         f' "{fork.epoch}" = "{version}" in the forks of {section}'
     )
-    return bad(check, f"{ours}, but the beacon node reports that {theirs}", remedy)
+    return failure(check, f"{ours}, but the beacon node reports that {theirs}", remedy)

@@ -9,10 +9,10 @@ from pathlib import Path
 
 from keeper.common import hashing
 from keeper.margin import batch
-from keeper.node.doctor.finding import Finding, bad, fine, odd
+from keeper.node.doctor.finding import Finding, failure, ok, warning
 
 SYNCS = 21
-SLOW_SYNC_S, DEAD_SYNC_S = 0.02, 0.2
+SLOW_SYNC_S, MAX_SYNC_S = 0.02, 0.2
 """A vote costs one fsync. At 20 ms a view still ends within its tick; at 200 ms it does not."""
 MIN_FREE, LOW_FREE = 256 * 2**20, 2 * 2**30
 """Free bytes for a day and for a month of journals."""
@@ -25,8 +25,8 @@ OLD_HEAD_S = 120
 def keccak(backend: str = hashing.BACKEND) -> Finding:
     """Check the keccak backend that was chosen at import."""
     if backend == "tiny-keccak":
-        return fine("keccak", backend)
-    return odd(
+        return ok("keccak", backend)
+    return warning(
         "keccak",
         f"{backend} is several times slower than tiny-keccak",
         "pip install tiny-keccak",
@@ -38,8 +38,8 @@ def engines(names: Sequence[str] | None = None) -> Finding:
     names = batch.available() if names is None else names
     text = ", ".join(names)
     if batch.NUMBA in names:
-        return fine("engines", text)
-    return odd(
+        return ok("engines", text)
+    return warning(
         "engines",
         f"{text}; books of many thousand accounts are slower than with numba",
         "pip install numba",
@@ -65,27 +65,27 @@ def sync_times(folder: Path) -> list[float]:
 
 def disk_sync(took: Sequence[float]) -> Finding:
     """Grade the latency of a durable write."""
-    middle = statistics.median(took)
-    text = f"a durable write takes {middle * 1000:.1f} ms (worst {max(took) * 1000:.1f} ms)"
+    median = statistics.median(took)
+    text = f"a durable write takes {median * 1000:.1f} ms (worst {max(took) * 1000:.1f} ms)"
     remedy = "put the home on a local disk with a write cache that survives power loss"
-    if middle > DEAD_SYNC_S:
-        return bad("disk_sync", f"{text}: votes would come too late", remedy)
-    if middle > SLOW_SYNC_S:
-        return odd("disk_sync", text, remedy)
-    return fine("disk_sync", text)
+    if median > MAX_SYNC_S:
+        return failure("disk_sync", f"{text}: votes would come too late", remedy)
+    if median > SLOW_SYNC_S:
+        return warning("disk_sync", text, remedy)
+    return ok("disk_sync", text)
 
 
 def disk_space(free: int) -> Finding:
     """Grade the free space on the home's disk."""
     text = f"{free / 2**30:.1f} GiB free"
     if free < MIN_FREE:
-        return bad(
+        return failure(
             "disk_space", text, "free some space: a full disk stops the journal and the node"
         )
     return (
-        odd("disk_space", text, "free some space soon")
+        warning("disk_space", text, "free some space soon")
         if free < LOW_FREE
-        else fine("disk_space", text)
+        else ok("disk_space", text)
     )
 
 
@@ -98,18 +98,20 @@ def clock(now: float, heads: Sequence[int]) -> Finding:
     """
     remedy = "let chrony or systemd-timesyncd keep the clock"
     if not heads:
-        return odd("clock", "no chain answered to compare it with", "fix the endpoints first")
+        return warning("clock", "no chain answered to compare it with", "fix the endpoints first")
     ahead = max(heads) - now
     if ahead > AHEAD_S:
-        return bad("clock", f"a block is {ahead:.0f} s in the future: this clock is behind", remedy)
+        return failure(
+            "clock", f"a block is {ahead:.0f} s in the future: this clock is behind", remedy
+        )
     if -ahead > OLD_HEAD_S:
-        return odd(
+        return warning(
             "clock",
             f"the newest block of all chains is {-ahead:.0f} s old: they have halted, or this "
             "clock is ahead",
             remedy,
         )
-    return fine("clock", f"the newest block of all chains is {max(0, -ahead):.0f} s old")
+    return ok("clock", f"the newest block of all chains is {max(0, -ahead):.0f} s old")
 
 
 def examine(home: Path) -> list[Finding]:
@@ -122,6 +124,6 @@ def examine(home: Path) -> list[Finding]:
         found.append(disk_space(shutil.disk_usage(home).free))
     except OSError as error:
         found.append(
-            bad("disk_sync", f"cannot write to the home: {error}", f"make {home} writable")
+            failure("disk_sync", f"cannot write to the home: {error}", f"make {home} writable")
         )
     return found

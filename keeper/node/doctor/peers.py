@@ -8,7 +8,7 @@ from urllib.parse import urlsplit
 import trio
 
 from keeper.common.errors import LocalError
-from keeper.node.doctor.finding import Finding, bad, fine, odd
+from keeper.node.doctor.finding import Finding, failure, ok, warning
 from keeper.node.monitoring.reachability import UNCHECKED, Reach, Reachability, check
 from keeper.settings.config import Config
 from p2p.transport.hardening import check_port
@@ -35,7 +35,7 @@ def loopback(settings: Config) -> Iterator[Finding]:
     hosts = {urlsplit(url).hostname for urls in settings.endpoints.values() for url in urls}
     local = (None, "localhost", "::1")
     if remote or any(host not in local and not str(host).startswith("127.") for host in hosts):
-        yield bad(
+        yield failure(
             "p2p_address",
             f"the keeper listens on {settings.p2p.listen}, which other machines cannot reach",
             'set p2p.listen = "/ip4/0.0.0.0/tcp/4001", and p2p.announce to its public address',
@@ -56,9 +56,9 @@ def dial_back(settings: Config, status: Any) -> Iterator[Finding]:
     else:
         result = UNCHECKED
     if result.state is Reach.REACHABLE:
-        yield fine("dial_back", result.text)
+        yield ok("dial_back", result.text)
     else:
-        yield odd("dial_back", result.text, _REMEDIES[result.state])
+        yield warning("dial_back", result.text, _REMEDIES[result.state])
 
 
 async def _ask(settings: Config) -> Reachability:

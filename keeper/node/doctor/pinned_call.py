@@ -6,7 +6,7 @@ from typing import Any
 from keeper.common.endpoint_url import shown
 from keeper.common.errors import RemoteFault
 from keeper.common.units import ChainId
-from keeper.node.doctor.finding import Finding, bad
+from keeper.node.doctor.finding import Finding, failure
 
 _EMPTY_CALL = {"to": "0x" + "00" * 20, "data": "0x"}
 
@@ -24,5 +24,5 @@ async def check_pinned_call(
         )
     except RemoteFault as fault:
         what = f"{shown(url)} cannot run eth_call at a block hash: {fault.detail}"
-        return [bad(f"chain_{chain}_calls", what, "use an endpoint that supports EIP-1898")]
+        return [failure(f"chain_{chain}_calls", what, "use an endpoint that supports EIP-1898")]
     return []

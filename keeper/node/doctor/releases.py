@@ -4,7 +4,7 @@ from collections.abc import Iterator, Mapping
 
 from keeper.common.units import ChainId
 from keeper.contracts.releases import defects, describe, describe_versions, release_of
-from keeper.node.doctor.finding import Finding, fine, odd
+from keeper.node.doctor.finding import Finding, ok, warning
 
 _PAGE = "docs/how-to/upgrade.md"
 _AMSTERDAM_SAFE = 3
@@ -24,16 +24,16 @@ def check_releases(
     found = {name: release_of(name, code) for name, code in sorted(codes.items()) if code}
     versions = {name: version for name, version in found.items() if version is not None}
     if unknown := sorted(found.keys() - versions.keys()):
-        yield odd(
+        yield warning(
             f"chain_{chain}_code",
             f"the code of {', '.join(unknown)} belongs to no known release",
             "check network.json with the network's founders, or install a newer release",
         )
     check, version = f"chain_{chain}_release", describe_versions(versions.values())
     if known := defects(versions):
-        yield odd(check, f"{version}: {describe(known)}", f"see {_PAGE}")
+        yield warning(check, f"{version}: {describe(known)}", f"see {_PAGE}")
     elif versions and not unknown:
-        yield fine(check, f"{version}: no known defects, but not audited")
+        yield ok(check, f"{version}: no known defects, but not audited")
     vault = versions.get("Vault", _AMSTERDAM_SAFE)
     if vault < _AMSTERDAM_SAFE:
         when = "since this chain activated" if amsterdam else "once this chain activates"
@@ -42,7 +42,7 @@ def check_releases(
             if vault > 1
             else "this vault cannot migrate: owners must withdraw or exit"
         )
-        yield odd(
+        yield warning(
             f"chain_{chain}_amsterdam",
             f"{when} the Amsterdam fork, the vault can fail to count deposits of a token that it"
             " does not hold yet, and releases of that token then revert",

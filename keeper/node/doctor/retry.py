@@ -10,7 +10,7 @@ from keeper.chain.rpc import Rpc, RpcError
 from keeper.common.errors import RemoteFault
 from keeper.common.reasons import Reason
 
-ASK_S = 10.0
+TIMEOUT_S = 10.0
 """Timeout for one response of an endpoint."""
 PAUSES_S = (1.0, 2.0, 4.0)
 """The pauses before each repetition. Most providers count requests per second."""
@@ -28,11 +28,11 @@ async def call_with_retry(rpc: Rpc, method: str, params: Sequence[Any]) -> Any:
         except RpcError as fault:
             if fault.refusal is not EndpointRefusal.RATE:
                 raise
-            await trio.sleep(min(max(pause_s, fault.rest_s or 0), ASK_S))
+            await trio.sleep(min(max(pause_s, fault.rest_s or 0), TIMEOUT_S))
     return await _call(rpc, method, params)
 
 
 async def _call(rpc: Rpc, method: str, params: Sequence[Any]) -> Any:
-    with trio.move_on_after(ASK_S):
+    with trio.move_on_after(TIMEOUT_S):
         return await rpc.call(method, params)
-    raise RemoteFault(rpc.name, Reason.UNREACHABLE, f"no answer in {ASK_S:g} s")
+    raise RemoteFault(rpc.name, Reason.UNREACHABLE, f"no answer in {TIMEOUT_S:g} s")

@@ -5,7 +5,7 @@ from typing import Any
 
 from keeper.contracts.records.bonds import BondStatus
 from keeper.contracts.records.committee import Epoch, registered_committee, rule_set_of
-from keeper.node.doctor.finding import Finding, fine, odd
+from keeper.node.doctor.finding import Finding, ok, warning
 from keeper.settings.network import RULE_SETS, NetworkSpec
 from keeper.settings.parameters import Parameters
 from keeper.snapshot.seats import takeover_cost
@@ -69,9 +69,9 @@ async def seat_cost(spec: NetworkSpec, read: Read) -> list[Finding]:
         )
     newest = takeover_cost(amounts, seats, min_bond, RULE_SETS[-1])
     if newest <= cost:
-        return [fine("seats", text)]
+        return [ok("seats", text)]
     remedy = (
         f"under rule set {RULE_SETS[-1]} it costs {newest / 10**18:g}: unless `keeper parameters"
         f" show` has a date for that set, run `keeper parameters announce {RULE_SETS[-1]}`"
     )
-    return [odd("seats", text, remedy)]
+    return [warning("seats", text, remedy)]

@@ -2,7 +2,7 @@
 
 import trio
 
-from keeper.node.doctor.finding import Finding, bad, fine, odd
+from keeper.node.doctor.finding import Finding, failure, ok, warning
 from keeper.settings.sections import SignerSection
 from keeper.transactions.web3signer import NotSigned, RemoteSigner
 
@@ -22,13 +22,13 @@ async def signs(section: SignerSection) -> list[Finding]:
         try:
             await RemoteSigner(section.url, address).check()
         except NotSigned as fault:
-            found.append(bad(check, f"{fault.culprit}: {fault.detail}", fault.remedy))
+            found.append(failure(check, f"{fault.culprit}: {fault.detail}", fault.remedy))
             continue
         took = trio.current_time() - began
         text = f"signs for 0x{address.hex()} in {took:.2f} s"
         if took > SLOW_S:
             remedy = "move the signer closer; its delay lets competitors win"
-            found.append(odd(check, text, remedy))
+            found.append(warning(check, text, remedy))
         else:
-            found.append(fine(check, text))
+            found.append(ok(check, text))
     return found

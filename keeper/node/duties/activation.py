@@ -33,19 +33,21 @@ from keeper.transactions.profiles import ACTIVATE
 log = structlog.get_logger(__name__)
 
 
-def may_begin(network: NetworkSpec, seen: Mapping[ChainId, Indexed | None], epoch: int) -> bool:
+def may_begin(
+    network: NetworkSpec, newest_blocks: Mapping[ChainId, Indexed | None], epoch: int
+) -> bool:
     """Return whether a change is ready on every chain, or is already installed on one.
 
     Args:
         network: the descriptor.
-        seen: the latest finalized block of each chain.
+        newest_blocks: the latest finalized block of each chain.
         epoch: the next epoch.
     """
     ready = []
     for spec in network.chains:
         if spec.ledger:
             continue
-        newest = seen.get(spec.id)
+        newest = newest_blocks.get(spec.id)
         if newest is None:
             ready.append(False)
             continue
@@ -85,20 +87,20 @@ class Activator:
             rotation = self._rotation
             if rotation is not None and rotation.group_key and self._may_begin(rotation):
                 for spec in [spec for spec in self._network.chains if not spec.ledger]:
-                    await self._look(spec, rotation)
+                    await self._activate_if_due(spec, rotation)
             await rest(1.0)
 
     def _may_begin(self, rotation: Rotation) -> bool:
-        seen = {chain: watcher.index.newest for chain, watcher in self._watchers.items()}
-        return may_begin(self._network, seen, rotation.epoch + 1)
+        newest_blocks = {chain: watcher.index.newest for chain, watcher in self._watchers.items()}
+        return may_begin(self._network, newest_blocks, rotation.epoch + 1)
 
-    async def _look(self, spec: ChainSpec, rotation: Rotation) -> None:
+    async def _activate_if_due(self, spec: ChainSpec, rotation: Rotation) -> None:
         newest, number = self._watchers[spec.id].index.newest, rotation.epoch + 1
         if newest is None or installed(spec, newest.table, number) is not None:
             return
         change = pending(spec, newest.table, number)
-        there = self._network.clock(newest.number, newest.timestamp)
-        if change is None or there < change.ready_at:
+        chain_time = self._network.clock(newest.number, newest.timestamp)
+        if change is None or chain_time < change.ready_at:
             return
         turns, ready, now = self._turns[spec.id], change.ready_at, self._clock()
         turns.keep((ready,), now)

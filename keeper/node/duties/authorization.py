@@ -30,13 +30,13 @@ def needs_votes(network: NetworkSpec, decision: Decision) -> bool:
 
 def call_of(network: NetworkSpec, decision: Decision, view: SealedView) -> Call:
     """Return the call that submits a decision with a view's seal or votes."""
-    certified = view.certify(decision.leaf)
+    proven = view.certify(decision.leaf)
     if view.votes is not None and needs_votes(network, decision):
-        return decision_call_by_votes(decision, view.votes, certified.proof)
-    return decision_call(decision, certified.seal, certified.proof)
+        return decision_call_by_votes(decision, view.votes, proven.proof)
+    return decision_call(decision, proven.seal, proven.proof)
 
 
-def named(task: bytes, view: SealedView) -> bytes:
+def task_key(task: bytes, view: SealedView) -> bytes:
     """Return a task's id. A submission with votes is a different call, so it gets another id."""
     return task if view.votes is None else task + b"votes"
 
@@ -60,21 +60,21 @@ class Authorizations:
         """Return a view, or None while it is not sealed here."""
         return self._sealed.view(number)
 
-    def deciding(self, chain: ChainId, leaf: bytes, from_view: int = 0) -> SealedView | None:
+    def for_leaf(self, chain: ChainId, leaf: bytes, from_view: int = 0) -> SealedView | None:
         """Return a view that decided a leaf, with a proof that this chain accepts; or None."""
         view = self._sealed.containing(leaf, from_view)
-        revoked_epochs = self._shut(chain)
+        revoked_epochs = self._revoked_epochs(chain)
         if not revoked_epochs or (
             view is not None and view.archived.header.epoch not in revoked_epochs
         ):
             return view
-        return self.voted(leaf, from_view)
+        return self.with_votes(leaf, from_view)
 
     def of(self, decision: Decision) -> SealedView | None:
         """Return the view that authorizes a decision, or None while it is not available."""
         if needs_votes(self._network, decision):
-            return self.voted(decision.leaf)
-        return self.deciding(decision.chain, decision.leaf)
+            return self.with_votes(decision.leaf)
+        return self.for_leaf(decision.chain, decision.leaf)
 
     async def prepare(self, decision: Decision, view: SealedView, deadline: int) -> None:
         """Store a view's root by votes on a chain that does not accept the view's seal.
@@ -91,10 +91,10 @@ class Authorizations:
         intent = SETTLE.intent(key, Call(chain, snapshots, data), deadline, "keep a root by votes")
         await self._executor.submit(intent, settled=False)
 
-    def voted(self, leaf: bytes, from_view: int = 0) -> SealedView | None:
+    def with_votes(self, leaf: bytes, from_view: int = 0) -> SealedView | None:
         """Return a view that decided a leaf, with its finality votes; None if there is none."""
         return voted_view(self._network.id, self._archive, self._votes, leaf, from_view)
 
-    def _shut(self, chain: ChainId) -> frozenset[int]:
+    def _revoked_epochs(self, chain: ChainId) -> frozenset[int]:
         newest = self._watchers[chain].index.newest if chain in self._watchers else None
         return frozenset() if newest is None else revoked(self._network.chain(chain), newest.table)

@@ -25,7 +25,7 @@ from keeper.common.errors import RemoteFault
 from keeper.common.metrics import Metrics
 from keeper.common.units import ChainId
 from keeper.contracts.calls import execute
-from keeper.node.duties.authorization import Authorizations, named
+from keeper.node.duties.authorization import Authorizations, task_key
 from keeper.settings.network import NetworkSpec
 from keeper.snapshot.competition.state import AwardState, OpenAward
 from keeper.snapshot.seals import SealedView
@@ -36,7 +36,7 @@ from keeper.transactions.request import Status, TaskOutcome
 
 log = structlog.get_logger(__name__)
 
-LOOK_S = 0.25
+POLL_S = 0.25
 """The poll interval for new heads while an award waits for its window."""
 _SIGNED = (Status.SUCCEEDED, Status.REVERTED, Status.SUPERSEDED)
 """Outcomes that can still change until their block is final."""
@@ -67,12 +67,12 @@ class AwardRunner:
         watchers: Mapping[ChainId, Watcher],
         address: bytes,
         metrics: Metrics,
-        told: Callable[[OpenAward, int, TaskOutcome], Awaitable[None]],
+        on_outcome: Callable[[OpenAward, int, TaskOutcome], Awaitable[None]],
     ) -> None:
         self._authorizations, self._executor = authorizations, executor
         self._watchers, self._address = watchers, address
         self._clock = network.clock
-        self._account, self._on_outcome = network.account(address), told
+        self._account, self._on_outcome = network.account(address), on_outcome
         self._open: dict[bytes, tuple[OpenAward, int]] = {}
         self._tried: set[bytes] = set()
         self._unmined = Counter[ChainId]()
@@ -91,9 +91,9 @@ class AwardRunner:
         ranked.sort(key=lambda one: (one[1], one[0].start))
         self._open = {award.task.id: (award, rank) for award, rank in ranked}
         self._tried &= set(self._open)
-        self.poke()
+        self.wake()
 
-    def poke(self) -> None:
+    def wake(self) -> None:
         """Check again now, because a seal or a block has arrived."""
         self._wake.set()
 
@@ -109,7 +109,7 @@ class AwardRunner:
                         self._tried.add(task)
                         self._unmined[chain] += 1
                         nursery.start_soon(self._execute, award, rank)
-                with trio.move_on_after(LOOK_S if self._open else math.inf):
+                with trio.move_on_after(POLL_S if self._open else math.inf):
                     await self._wake.wait()
 
     def _due(self, award: OpenAward, rank: int) -> bool:
@@ -120,7 +120,7 @@ class AwardRunner:
         return self._view(award) is not None
 
     def _view(self, award: OpenAward) -> SealedView | None:
-        return self._authorizations.deciding(award.task.target.chain, award.leaf, award.task.view)
+        return self._authorizations.for_leaf(award.task.target.chain, award.leaf, award.task.view)
 
     async def _execute(self, award: OpenAward, rank: int) -> None:
         try:
@@ -131,7 +131,7 @@ class AwardRunner:
             return
         finally:
             self._unmined[award.task.target.chain] -= 1
-        self.poke()
+        self.wake()
         if outcome is None:
             return
         if outcome.status in _SIGNED:
@@ -145,15 +145,13 @@ class AwardRunner:
         view = self._view(award)
         if view is None:
             return None
-        certified = view.certify(award.leaf)
-        call = execute(
-            certified.decision, certified.seal, certified.proof, award.task.size, self._account
-        )
+        proven = view.certify(award.leaf)
+        call = execute(proven.decision, proven.seal, proven.proof, award.task.size, self._account)
         intent = EXECUTE.intent(
-            named(award.task.id + bytes([rank]), view),
+            task_key(award.task.id + bytes([rank]), view),
             call,
             window_end(award, rank),
             f"execute award of rank {rank}",
         )
-        await self._authorizations.prepare(certified.decision, view, intent.deadline)
+        await self._authorizations.prepare(proven.decision, view, intent.deadline)
         return await self._executor.submit(replace(intent, exclusive=True), settled=False)

@@ -37,7 +37,7 @@ log = structlog.get_logger(__name__)
 
 INBOX = 512
 """Queued frames: a few payments' worth with 31 members. A lost frame is requested again."""
-AGAIN_S = 30.0
+RECHECK_S = 30.0
 """The interval for checking a broadcast payment, which a daemon may have dropped."""
 
 
@@ -46,7 +46,7 @@ Seat = tuple[Committee, KeyShare]
 
 
 @dataclass(slots=True)
-class _Ring:
+class _SigningGroup:
     """A committee for whose outputs this member signs."""
 
     committee: Committee
@@ -65,14 +65,14 @@ class _Open:
     Args:
         chain, payment: identify it.
         spends: its transactions by id; each depends on the previous one.
-        done: the transactions that are fully signed.
+        signed: the transactions that are fully signed.
     """
 
     chain: ChainId
     payment: BitcoinPayment
     spends: Mapping[bytes, Spend]
-    looks: float = 0.0
-    done: dict[bytes, bytes] = field(default_factory=dict)
+    next_check: float = 0.0
+    signed: dict[bytes, bytes] = field(default_factory=dict)
 
 
 class Payer:
@@ -100,8 +100,8 @@ class Payer:
         sends: bool = True,
     ) -> None:
         self._network, self._chains, self._lock, self._p2p = network, chains, lock, p2p
-        self._rings = [
-            _Ring(
+        self._groups = [
+            _SigningGroup(
                 committee,
                 BatchSigner(share, committee.epoch, random_bytes),
                 RoundRobin[bytes](committee.size),
@@ -112,7 +112,7 @@ class Payer:
         self._open: dict[bytes, _Open] = {}
         self._refused: dict[BitcoinPayment, float] = {}
         """Payments that the lock refused, with the time of the next attempt."""
-        self._put, self._take = trio.open_memory_channel[tuple[bytes, bytes] | None](INBOX)
+        self._sender, self._receiver = trio.open_memory_channel[tuple[bytes, bytes] | None](INBOX)
 
     # inputs
 
@@ -126,24 +126,31 @@ class Payer:
                 return  # a peer supplied this state; the next one is derived locally
             new = []
             for payment in payments:
-                held = self._open.get(payment.leaf)
-                if held is not None and held.payment == payment:
-                    found[payment.leaf] = held
+                open_payment = self._open.get(payment.leaf)
+                if open_payment is not None and open_payment.payment == payment:
+                    found[payment.leaf] = open_payment
                 elif self._refused.get(payment, 0.0) <= _now():
                     new.append(payment)
             if new:
                 unspent = self._unspent(tables)
-                found |= {held.payment.leaf: held for held in self._allow(chain, new, unspent)}
+                found |= {
+                    open_payment.payment.leaf: open_payment
+                    for open_payment in self._lock_inputs(chain, new, unspent)
+                }
         gone = self._open.keys() - found.keys()
         self._open = found
         if gone and self._chains.keys() <= tables.keys():
             self._lock.forget(self._unspent(tables))
-        made = {name: spend for held in found.values() for name, spend in held.spends.items()}
-        for ring in self._rings:
-            ring.signer.retain(tuple(made))
-            own = [name for name, spend in made.items() if self._ring(spend) is ring]
-            ring.turns.keep(own, _now())
-        self._poke()
+        transactions = {
+            name: spend
+            for open_payment in found.values()
+            for name, spend in open_payment.spends.items()
+        }
+        for group in self._groups:
+            group.signer.retain(tuple(transactions))
+            own = [name for name, spend in transactions.items() if self._group_of(spend) is group]
+            group.turns.keep(own, _now())
+        self._wake()
 
     def _unspent(self, tables: Mapping[ChainId, Table]) -> frozenset[bytes]:
         """Return the unspent outputs of all chains, because the shared lock releases all others."""
@@ -152,19 +159,19 @@ class Payer:
             coin for chain in read for coin in _unspent(self._network, chain, tables[chain])
         )
 
-    def take(self, peer: bytes, frame: bytes) -> Verdict:
+    def on_frame(self, peer: bytes, frame: bytes) -> Verdict:
         """Take a frame of a member."""
         try:
-            self._put.send_nowait((peer, frame))
+            self._sender.send_nowait((peer, frame))
         except trio.WouldBlock:
             log.debug("coin_frame_dropped")
         return ACCEPT
 
-    def _poke(self) -> None:
-        if self._put.statistics().current_buffer_used == 0:
-            self._put.send_nowait(None)
+    def _wake(self) -> None:
+        if self._sender.statistics().current_buffer_used == 0:
+            self._sender.send_nowait(None)
 
-    def _allow(
+    def _lock_inputs(
         self, chain: ChainId, payments: Sequence[BitcoinPayment], unspent: frozenset[bytes]
     ) -> Iterator[_Open]:
         """Lock the inputs of payments, and yield the payments that may be signed."""
@@ -180,25 +187,27 @@ class Payer:
         self._refused = {one: until for one, until in self._refused.items() if until > now}
         for payment, locked in zip(payments, self._lock.acquire(claims, unspent), strict=True):
             if locked:
-                made = spends(network, payment)
-                self._want(payment, made)
-                yield _Open(chain, payment, {spend.transaction.txid: spend for spend in made})
+                transactions = spends(network, payment)
+                self._allow_signing(payment, transactions)
+                yield _Open(
+                    chain, payment, {spend.transaction.txid: spend for spend in transactions}
+                )
             else:
                 log.warning("payment_not_signed", chain=chain, leaf=payment.leaf.hex())
-                self._refused[payment] = now + AGAIN_S
+                self._refused[payment] = now + RECHECK_S
 
-    def _want(self, payment: BitcoinPayment, made: Sequence[Spend]) -> None:
+    def _allow_signing(self, payment: BitcoinPayment, transactions: Sequence[Spend]) -> None:
         """Allow signing these transactions, and send nonce commitments to the first leader."""
-        for spend in made:
-            ring = self._ring(spend)
-            if ring is not None:
-                ring.signer.allow(_job(spend))
-                first = _first(payment) % ring.committee.size
-                self._perform(ring, ring.signer.offer(first, spend.transaction.txid))
+        for spend in transactions:
+            group = self._group_of(spend)
+            if group is not None:
+                group.signer.allow(_job(spend))
+                first = _first(payment) % group.committee.size
+                self._perform(group, group.signer.offer(first, spend.transaction.txid))
 
-    def _ring(self, spend: Spend) -> _Ring | None:
+    def _group_of(self, spend: Spend) -> _SigningGroup | None:
         key = spend.spent[0][0].committee
-        return next((ring for ring in self._rings if ring.key == key), None)
+        return next((group for group in self._groups if group.key == key), None)
 
     # main loop
 
@@ -207,17 +216,17 @@ class Payer:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._lead_due)
             while True:
-                deadlines = [ring.signer.deadline for ring in self._rings]
+                deadlines = [group.signer.deadline for group in self._groups]
                 due = min(
                     (deadline for deadline in deadlines if deadline is not None), default=math.inf
                 )
                 with trio.move_on_at(due) as scope:
-                    item = await self._take.receive()
+                    item = await self._receiver.receive()
                     if item is not None:
                         self._receive(*item)
                 if scope.cancelled_caught:
-                    for ring in self._rings:
-                        self._perform(ring, ring.signer.tick(_now()))
+                    for group in self._groups:
+                        self._perform(group, group.signer.tick(_now()))
 
     def _receive(self, peer: bytes, frame: bytes) -> None:
         try:
@@ -225,77 +234,81 @@ class Payer:
         except RemoteFault as fault:
             self._p2p.report(peer, verdict_of(fault.reason))
             return
-        for ring in self._rings:
-            member = ring.committee.index_of_peer(peer)
-            if ring.committee.epoch == message.epoch and member is not None:
-                self._perform(ring, ring.signer.receive(member, message, _now()))
+        for group in self._groups:
+            member = group.committee.index_of_peer(peer)
+            if group.committee.epoch == message.epoch and member is not None:
+                self._perform(group, group.signer.receive(member, message, _now()))
 
-    def _perform(self, ring: _Ring, effects: Sequence[Effect]) -> None:
+    def _perform(self, group: _SigningGroup, effects: Sequence[Effect]) -> None:
         for effect in effects:
             match effect:
                 case Send(member, message):
-                    peer = ring.committee.members[member].peer_id
+                    peer = group.committee.members[member].peer_id
                     self._p2p.send(peer, bytes((Channel.COINS,)) + encode(message))
                 case Signed(name, signatures):
                     self._signed(name, signatures)
                 case Refused(member, reason, detail):
                     log.debug("coin_share_refused", member=member, reason=reason, detail=detail)
-                    if member != ring.signer.me:
-                        peer = ring.committee.members[member].peer_id
+                    if member != group.signer.me:
+                        peer = group.committee.members[member].peer_id
                         self._p2p.report(peer, verdict_of(reason))
 
     def _signed(self, name: bytes, signatures: Sequence[bytes]) -> None:
-        for held in self._open.values():
-            if name in held.spends:
-                transaction = held.spends[name].transaction
-                held.done[name] = transaction.signed(
+        for open_payment in self._open.values():
+            if name in open_payment.spends:
+                transaction = open_payment.spends[name].transaction
+                open_payment.signed[name] = transaction.signed(
                     [(signature,) for signature in signatures]
                 ).encode()
-                held.looks = 0.0
+                open_payment.next_check = 0.0
 
     # turns
 
     async def _lead_due(self) -> None:
         """Lead signing for the payments whose turn has come, and broadcast the signed ones."""
         while True:
-            for held in list(self._open.values()):
-                await self._look(held)
+            for open_payment in list(self._open.values()):
+                await self._advance(open_payment)
             await trio.sleep(1.0)
 
-    async def _look(self, held: _Open) -> None:
+    async def _advance(self, open_payment: _Open) -> None:
         """Advance one payment's transactions, each after the daemons have the previous one."""
-        now, chain = _now(), self._chains[held.chain]
-        if now < held.looks or not (held.done or any(self._is_due(held, n) for n in held.spends)):
+        now, chain = _now(), self._chains[open_payment.chain]
+        if now < open_payment.next_check or not (
+            open_payment.signed or any(self._is_due(open_payment, n) for n in open_payment.spends)
+        ):
             return
         try:
-            if not await chain.is_spent(held.payment.coins[0].outpoint):
-                for name in held.spends:
-                    if not await chain.is_waiting(name) and not await self._bring(held, name):
+            if not await chain.is_spent(open_payment.payment.coins[0].outpoint):
+                for name in open_payment.spends:
+                    if not await chain.is_waiting(name) and not await self._broadcast_or_sign(
+                        open_payment, name
+                    ):
                         return
         except RemoteFault as fault:
-            log.warning("payment_not_taken", chain=held.chain, error=str(fault))
-        held.looks = now + AGAIN_S
+            log.warning("payment_not_taken", chain=open_payment.chain, error=str(fault))
+        open_payment.next_check = now + RECHECK_S
 
-    async def _bring(self, held: _Open, name: bytes) -> bool:
+    async def _broadcast_or_sign(self, open_payment: _Open, name: bytes) -> bool:
         """Broadcast a signed transaction, or start signing it. Return whether it was sent."""
-        if name in held.done:
+        if name in open_payment.signed:
             if self._sends:
-                await self._chains[held.chain].submit(held.done[name])
-                log.info("paid", chain=held.chain, leaf=held.payment.leaf.hex())
+                await self._chains[open_payment.chain].submit(open_payment.signed[name])
+                log.info("paid", chain=open_payment.chain, leaf=open_payment.payment.leaf.hex())
             return self._sends
-        ring = self._ring(held.spends[name])
-        if ring is not None and self._is_due(held, name):
-            ring.turns.tried(name, _now())
-            self._perform(ring, ring.signer.coordinate(_now(), name))
+        group = self._group_of(open_payment.spends[name])
+        if group is not None and self._is_due(open_payment, name):
+            group.turns.tried(name, _now())
+            self._perform(group, group.signer.coordinate(_now(), name))
         return False
 
-    def _is_due(self, held: _Open, name: bytes) -> bool:
+    def _is_due(self, open_payment: _Open, name: bytes) -> bool:
         """Return whether it is this member's turn to have a transaction signed."""
-        ring = self._ring(held.spends[name])
-        if ring is None or self._open.get(held.payment.leaf) is not held:
+        group = self._group_of(open_payment.spends[name])
+        if group is None or self._open.get(open_payment.payment.leaf) is not open_payment:
             return False
-        turn = turn_of(ring.signer.me, ring.committee.size, _first(held.payment))
-        return _now() >= ring.turns.at(name, turn)
+        turn = turn_of(group.signer.me, group.committee.size, _first(open_payment.payment))
+        return _now() >= group.turns.at(name, turn)
 
 
 def _first(payment: BitcoinPayment) -> int:

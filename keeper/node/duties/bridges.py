@@ -64,7 +64,9 @@ class BridgeRelayers:
         """
         where = str(config.home / "keeper.toml")
         bridges = bridges_of(config.bridges, parts.network.id, where)
-        _known([at.origin for bridge in bridges for at in bridge.crossings()], parts, where)
+        _require_network_chains(
+            [at.origin for bridge in bridges for at in bridge.crossings()], parts, where
+        )
         others = [bridge for bridge in bridges if parts.keys.address not in signers_of(bridge)]
         if others:
             skipped = f"this keeper signs for {len(bridges) - len(others)} of {len(bridges)}"
@@ -78,7 +80,7 @@ class BridgeRelayers:
             self.traffic.record,
         )
 
-    def take(self, peer: bytes, frame: bytes) -> Verdict:
+    def on_frame(self, peer: bytes, frame: bytes) -> Verdict:
         """Handle a frame of the messages topic."""
         del peer
         reason = self._relayer.take(frame)
@@ -93,7 +95,7 @@ class BridgeRelayers:
         await self._relayer.run()
 
 
-def _known(chains: Sequence[ChainId], parts: NodeComponents, where: str) -> None:
+def _require_network_chains(chains: Sequence[ChainId], parts: NodeComponents, where: str) -> None:
     """Refuse a bridge to a chain outside the network.
 
     Raises:

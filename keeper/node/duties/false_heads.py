@@ -28,7 +28,7 @@ QUEUE = 64
 """Queued reports: one per member, of at most 31."""
 
 
-class HeadWatch:
+class FalseHeadReporter:
     """Compares the heads that members signed with this node's chains, as member `me`."""
 
     def __init__(
@@ -39,28 +39,28 @@ class HeadWatch:
         me: int,
     ) -> None:
         self._network, self._executor, self._watchers, self._me = network, executor, watchers, me
-        self._put, self._take = trio.open_memory_channel[FalseHead](QUEUE)
+        self._sender, self._receiver = trio.open_memory_channel[FalseHead](QUEUE)
         self._accused: set[int] = {me}
 
-    def look(self, observations: Sequence[SignedObservation]) -> None:
+    def on_observations(self, observations: Sequence[SignedObservation]) -> None:
         """Take the observations of a final view."""
         fresh = [signed for signed in observations if signed.signer not in self._accused]
-        for head in find_false_heads(fresh, self._known):
+        for head in find_false_heads(fresh, self._own_hash):
             try:
-                self._put.send_nowait(head)
+                self._sender.send_nowait(head)
             except trio.WouldBlock:
                 return
             self._accused.add(head.signed.signer)
             log.warning("false_head", member=head.signed.signer, chain=head.head.chain)
 
-    def _known(self, chain: ChainId, number: int) -> bytes | None:
+    def _own_hash(self, chain: ChainId, number: int) -> bytes | None:
         watcher = self._watchers.get(chain)
         return None if watcher is None else watcher.index.hash_at(number)
 
     async def run(self) -> None:
         """Report until cancelled."""
         while True:
-            await self._report(await self._take.receive())
+            await self._report(await self._receiver.receive())
 
     async def _report(self, found: FalseHead) -> None:
         chain = found.head.chain

@@ -23,13 +23,13 @@ from keeper.contracts.records.perps import realised_of
 from keeper.contracts.records.positions import pot_account
 from keeper.settings.network import NetworkSpec
 from keeper.settings.parameters import Parameters
-from keeper.snapshot.derive import Setting, Snapshot
+from keeper.snapshot.derive import EpochSetting, Snapshot
 from keeper.transactions.executor import Executor
 from keeper.transactions.profiles import TEND
 
 log = structlog.get_logger(__name__)
 
-LOOK_S = 2.0
+POLL_S = 2.0
 TRANSACTIONS = 5
 """A split costs its own call, and then one vault transfer for each of the four pools."""
 DOUBLINGS = 6
@@ -50,7 +50,7 @@ class FeeDistributor:
 
     def __init__(
         self,
-        setting: Setting,
+        setting: EpochSetting,
         watchers: Mapping[ChainId, Watcher],
         executor: Executor,
         me: int,
@@ -71,10 +71,10 @@ class FeeDistributor:
     async def run(self) -> None:
         """Split full pots until cancelled."""
         while True:
-            await self.look()
-            await rest(LOOK_S)
+            await self.poll()
+            await rest(POLL_S)
 
-    async def look(self) -> None:
+    async def poll(self) -> None:
         """Split every full pot for which it is this member's turn."""
         full = {}
         for spec in self._network.chains:

@@ -36,15 +36,15 @@ from keeper.transactions.profiles import TRADE
 
 log = structlog.get_logger(__name__)
 
-LOOK_S = 2.0
+POLL_S = 2.0
 """The poll interval for a venue's new blocks."""
-IDLE_LOOK_S, ACTIVE_S = 16.0, 600.0
+IDLE_POLL_S, ACTIVE_S = 16.0, 600.0
 """The poll interval after `ACTIVE_S` without orders: 5,400 calls a day instead of 43,200. The first
 order after a pause is filled up to this much later, at the same price.
 """
-READ_AGAIN_S = 600.0
+REREAD_S = 600.0
 """The interval for rereading orders from finalized blocks, since a reorg may have removed some."""
-AT_ONCE = 64
+BATCH_SIZE = 64
 """Orders simulated per batch: this member's own and the least recently checked first."""
 
 Order = tuple[bytes, int]
@@ -53,7 +53,7 @@ Order = tuple[bytes, int]
 
 def waiting(found: Mapping[bytes, tuple[int, int]]) -> dict[bytes, tuple[int, int]]:
     """Return the accounts that have a pending order."""
-    return {account: line for account, line in found.items() if line[0] < line[1]}
+    return {account: queue for account, queue in found.items() if queue[0] < queue[1]}
 
 
 @dataclass(slots=True)
@@ -67,11 +67,11 @@ class _Venue:
     fee: int | None = None
     until: int = 0
     """Newest block read."""
-    again: float = 0.0
+    reread_at: float = 0.0
     """The time of the next full reread."""
-    lines: dict[bytes, tuple[int, int]] = field(default_factory=dict)
+    queues: dict[bytes, tuple[int, int]] = field(default_factory=dict)
     """Account → (completed orders, placed orders), for accounts with a pending order."""
-    looked: dict[Order, tuple[float, bool]] = field(default_factory=dict)
+    checked: dict[Order, tuple[float, bool]] = field(default_factory=dict)
     """Order → (time of its last check, whether it could be filled)."""
 
     async def read(self, now: float) -> bool:
@@ -79,11 +79,11 @@ class _Venue:
         head, newest = self.watcher.head, self.watcher.index.newest
         if head is None or newest is None:
             return False
-        if now >= self.again:
+        if now >= self.reread_at:
             self.fee = await fill_fee(self.watcher.chain, self.address)
-            self.lines = waiting(order_queues(self.spec, newest.table))
+            self.queues = waiting(order_queues(self.spec, newest.table))
             self.until = newest.number
-            self.again = now + READ_AGAIN_S
+            self.reread_at = now + REREAD_S
         if self.fee is None or head.number <= self.until:
             return False
         while self.until < head.number:
@@ -92,24 +92,24 @@ class _Venue:
             )
             for log in logs:
                 account, number = log.topics[1], unsigned(log.data, 0)
-                over, placed = self.lines.get(account, (number - 1, number - 1))
+                completed, placed = self.queues.get(account, (number - 1, number - 1))
                 if log.topics[0] == FILLED:
-                    over = max(over, number)
-                self.lines[account] = over, max(placed, number)
+                    completed = max(completed, number)
+                self.queues[account] = completed, max(placed, number)
             self.until = until
-        self.lines = waiting(self.lines)
-        oldest = [(account, over + 1) for account, (over, _) in self.lines.items()]
-        self.looked = {one: self.looked.get(one, (now - LOOK_S, False)) for one in oldest}
+        self.queues = waiting(self.queues)
+        oldest = [(account, completed + 1) for account, (completed, _) in self.queues.items()]
+        self.checked = {one: self.checked.get(one, (now - POLL_S, False)) for one in oldest}
         return bool(oldest)
 
-    async def judge(self, fee_account: bytes, now: float, turns: Mapping[Order, int]) -> None:
+    async def simulate(self, fee_account: bytes, now: float, turns: Mapping[Order, int]) -> None:
         """Simulate fills to find the orders that would pay their fee now.
 
         `turns` has the candidates, each with the number of members that go before this one.
         """
         length = self.turns.turn_length
-        chosen = sorted(turns, key=lambda one: (self.looked[one][0] + turns[one] * length, one))
-        del chosen[AT_ONCE:]
+        chosen = sorted(turns, key=lambda one: (self.checked[one][0] + turns[one] * length, one))
+        del chosen[BATCH_SIZE:]
         calls = [
             Call(self.address, encode_call("Perps", "fill", account, fee_account))
             for account, _ in chosen
@@ -118,8 +118,8 @@ class _Venue:
         answers = await self.watcher.chain.calls(calls, head.ref)
         for one, answer in zip(chosen, answers, strict=True):
             pays = answer.ok and unsigned(answer.output, 0) >= (self.fee or 0)
-            self.looked[one] = now, pays
-        self.turns.keep((one for one, (_, pays) in self.looked.items() if pays), now)
+            self.checked[one] = now, pays
+        self.turns.keep((one for one, (_, pays) in self.checked.items() if pays), now)
 
 
 class TradeFiller:
@@ -162,20 +162,20 @@ class TradeFiller:
         active_at = self._clock()
         while True:
             try:
-                await self.look(venue, nursery)
+                await self.poll(venue, nursery)
             except RemoteFault as fault:
                 log.warning("orders_not_read", chain=venue.spec.id, error=str(fault))
-            active_at = self._clock() if venue.lines else active_at
-            await rest(LOOK_S if self._clock() - active_at < ACTIVE_S else IDLE_LOOK_S)
+            active_at = self._clock() if venue.queues else active_at
+            await rest(POLL_S if self._clock() - active_at < ACTIVE_S else IDLE_POLL_S)
 
-    async def look(self, venue: _Venue, nursery: trio.Nursery) -> None:
+    async def poll(self, venue: _Venue, nursery: trio.Nursery) -> None:
         """Start filling the orders that have a price and for which it is this member's turn."""
         now = self._clock()
         if not await venue.read(now):
             return
-        free = (one for one in venue.looked if (venue.spec.id, one) not in self._busy)
-        await venue.judge(self._fee_account, now, {one: self._turn(one) for one in free})
-        for order, (_, pays) in venue.looked.items():
+        free = (one for one in venue.checked if (venue.spec.id, one) not in self._busy)
+        await venue.simulate(self._fee_account, now, {one: self._turn(one) for one in free})
+        for order, (_, pays) in venue.checked.items():
             busy = (venue.spec.id, order) in self._busy
             if pays and not busy and now >= venue.turns.at(order, self._turn(order)):
                 venue.turns.tried(order, now)

@@ -1,5 +1,8 @@
 """Relay sealed decisions to their chains.
 
+A decision is an instruction for a contract, such as a withdrawal. It is sealed once the committee
+has threshold-signed its view, and outstanding until it is executed or expires.
+
     final + sealed ─▶ outstanding decisions ─▶ our turn? ─▶ intent (key = leaf) ─▶ executor
                             ▲                                                     │
                             └── still outstanding after TURN_S: next member ◄─────┘
@@ -31,7 +34,7 @@ from keeper.common.units import ChainId
 from keeper.contracts import encode_call
 from keeper.contracts.calls import NEEDS_VOTES
 from keeper.contracts.port import Call
-from keeper.node.duties.authorization import Authorizations, call_of, named
+from keeper.node.duties.authorization import Authorizations, call_of, task_key
 from keeper.settings.network import NetworkSpec
 from keeper.snapshot.decisions import Decision
 from keeper.snapshot.derive import Snapshot
@@ -45,13 +48,13 @@ log = structlog.get_logger(__name__)
 
 HEADER_S = 6 * 3600.0
 """The interval for posting a header to each chain. Only external readers need these headers."""
-LOOKED_AT = 64
+CHECKS_PER_YIELD = 64
 """Decisions checked before yielding to other tasks. Each check is one query by key."""
 MAX_PAUSE_S = 300.0
 """A member pauses for half of a decision's age between attempts, up to this long. A decision that
 another member relayed stays outstanding until it is final, and every attempt costs RPC calls.
 """
-CARRIED = frozenset(
+RELAYED_KINDS = frozenset(
     {
         *("Credit", "Release", "Transfer", "Penalty", "Attestation", "BreakerChange"),
         *("FlowOutcome", "Filled", "Unfilled", "Stop", "Stay"),
@@ -114,12 +117,12 @@ class DecisionRelayer:
         self._slots = {chain.id: trio.CapacityLimiter(MAX_IN_FLIGHT) for chain in network.chains}
         """Unmined decisions per chain. More would wait at the sender, and be simulated twice."""
         self._wake = trio.Event()
-        self._mine = 0
+        self._header_view = 0
         """The latest sealed view whose header this member should post."""
         self._headers = headers
         ages = headers.ages() if headers else {}
         self._posted = {chain: clock() - age for chain, age in ages.items()}
-        self._brought = metrics.counter(
+        self._relayed = metrics.counter(
             "keeper_decisions_brought_total", "Decisions relayed to a chain.", ("kind", "status")
         )
         self._waiting = metrics.gauge(
@@ -131,7 +134,7 @@ class DecisionRelayer:
         current = {
             d.leaf: d
             for d in snapshot.book.outstanding
-            if d.kind in CARRIED and not self._network.chain(d.chain).ledger
+            if d.kind in RELAYED_KINDS and not self._network.chain(d.chain).ledger
         }
         now = self._clock()
         self._items = {
@@ -144,7 +147,7 @@ class DecisionRelayer:
     def on_seal(self, view: int) -> None:
         """Record that a view is sealed and archived."""
         if view % self._size == self._me:
-            self._mine = max(self._mine, view)
+            self._header_view = max(self._header_view, view)
         self._wake.set()
 
     async def run(self) -> None:
@@ -153,11 +156,11 @@ class DecisionRelayer:
             while True:
                 self._wake = trio.Event()
                 self._post_headers(nursery)
-                await self._bring_due(nursery)
+                await self._relay_due(nursery)
                 with trio.move_on_after(1.0 if self._items else math.inf):
                     await self._wake.wait()
 
-    async def _bring_due(self, nursery: trio.Nursery) -> None:
+    async def _relay_due(self, nursery: trio.Nursery) -> None:
         """Start relaying the decisions that are due longest, while their chains have slots."""
         due = sorted(filter(self._due, self._items.values()), key=self._due_at)
         for number, item in enumerate(due, 1):
@@ -170,8 +173,8 @@ class DecisionRelayer:
                 item.busy = True
                 now = self._clock()
                 self._turns.tried(leaf, now, min((now - item.since) / 2, MAX_PAUSE_S))
-                nursery.start_soon(self._carry, item, view)
-            elif number % LOOKED_AT == 0:
+                nursery.start_soon(self._relay, item, view)
+            elif number % CHECKS_PER_YIELD == 0:
                 await trio.lowlevel.checkpoint()
 
     def _due(self, item: _Item) -> bool:
@@ -183,12 +186,12 @@ class DecisionRelayer:
         leaf = item.decision.leaf
         return self._turns.at(leaf, turn_of(self._me, self._size, int.from_bytes(leaf[:4], "big")))
 
-    async def _carry(self, item: _Item, view: SealedView) -> None:
+    async def _relay(self, item: _Item, view: SealedView) -> None:
         try:
             try:
                 intent, outcome = await self._submit(item.decision, view)
                 if NEEDS_VOTES in outcome.detail:
-                    voted = self._authorizations.voted(item.decision.leaf)
+                    voted = self._authorizations.with_votes(item.decision.leaf)
                     if voted is not None:
                         intent, outcome = await self._submit(item.decision, voted)
             finally:
@@ -196,7 +199,7 @@ class DecisionRelayer:
                 self._wake.set()
             if outcome.transaction:  # mined: wait for finality without holding a slot
                 outcome = await self._executor.wait(intent.key)
-            self._brought.labels(item.decision.kind, outcome.status.value).inc()
+            self._relayed.labels(item.decision.kind, outcome.status.value).inc()
             log.debug("brought", kind=item.decision.kind, status=outcome.status.value)
         except RemoteFault as fault:
             log.warning("bring_failed", kind=item.decision.kind, error=str(fault))
@@ -204,27 +207,27 @@ class DecisionRelayer:
             item.busy = False
 
     async def _submit(self, decision: Decision, view: SealedView) -> tuple[Intent, TaskOutcome]:
-        intent = self._bringing(decision, view)
+        intent = self._intent_for(decision, view)
         await self._authorizations.prepare(decision, view, intent.deadline)
         return intent, await self._executor.submit(intent, settled=False)
 
-    def _bringing(self, decision: Decision, view: SealedView) -> Intent:
+    def _intent_for(self, decision: Decision, view: SealedView) -> Intent:
         call = call_of(self._network, decision, view)
         # A decision that is sealed again in a later view is a new task.
-        key = keccak(named(decision.leaf + view.archived.root, view))
+        key = keccak(task_key(decision.leaf + view.archived.root, view))
         deadline = decision.expiry or _deadline(self._network, view)
         return SETTLE.intent(key, call, deadline, f"bring {decision.kind}")
 
     # headers
 
     def _post_headers(self, nursery: trio.Nursery) -> None:
-        if not self._mine:
+        if not self._header_view:
             return
         now = self._clock()
         for chain in self._network.chains:
             if now - self._posted.get(chain.id, -math.inf) >= HEADER_S * self._size:
                 self._posted[chain.id] = now
-                nursery.start_soon(self._post_header, chain.id, self._mine)
+                nursery.start_soon(self._post_header, chain.id, self._header_view)
 
     async def _post_header(self, chain: ChainId, number: int) -> None:
         snapshots, view = (

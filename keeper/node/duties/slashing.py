@@ -30,7 +30,7 @@ class Slasher:
 
     def __init__(self, network: NetworkSpec, executor: Executor, hub: Watcher) -> None:
         self._network, self._executor, self._hub = network, executor, hub
-        self._put, self._take = trio.open_memory_channel[Evidence](QUEUE)
+        self._sender, self._receiver = trio.open_memory_channel[Evidence](QUEUE)
         self._culprits: set[tuple[bytes, int]] = set()
         """The reported members of the latest committee, as (config hash, seat)."""
 
@@ -40,7 +40,7 @@ class Slasher:
         if culprit in self._culprits:
             return
         try:
-            self._put.send_nowait(evidence)
+            self._sender.send_nowait(evidence)
         except trio.WouldBlock:
             return
         self._culprits = {one for one in self._culprits if one[0] == evidence.config} | {culprit}
@@ -48,7 +48,7 @@ class Slasher:
     async def run(self) -> None:
         """Submit until cancelled."""
         while True:
-            evidence = await self._take.receive()
+            evidence = await self._receiver.receive()
             await self._submit(evidence)
 
     async def _submit(self, evidence: Evidence) -> None:

@@ -40,10 +40,10 @@ from keeper.transactions.profiles import TEND
 
 log = structlog.get_logger(__name__)
 
-AT_ONCE = 16
+MAX_CONCURRENT = 16
 """One member's concurrent calls, limited so that its other transactions are not starved."""
-LOOK_S = 1.0
-LATER = 7
+POLL_S = 1.0
+DELAY_TURNS = 7
 """Extra turns for a balance with a pending payment: half a minute, enough for a sealed decision to
 arrive. Then the balance moves, and the payment is decided again.
 """
@@ -89,27 +89,27 @@ class VaultUpkeep:
         """Send due calls until cancelled."""
         async with trio.open_nursery() as nursery:
             while True:
-                self.look(nursery)
-                await rest(LOOK_S)
+                self.poll(nursery)
+                await rest(POLL_S)
 
-    def look(self, nursery: trio.Nursery) -> None:
+    def poll(self, nursery: trio.Nursery) -> None:
         """Start the calls for which it is this member's turn."""
         snapshot, now = self._snapshot, self._clock()
         if snapshot is None:
             return
-        found = dict(self._found(snapshot))
+        found = dict(self._needed_calls(snapshot))
         self._turns.keep(found, now)
-        for job, later in found.items():
+        for job, delayed in found.items():
             turn = turn_of(self._me, self._size, int.from_bytes(job.arguments[0][:4], "big"))
-            due = self._turns.at(job, turn + (LATER if later else 0))
-            if now >= due and job not in self._busy and len(self._busy) < AT_ONCE:
+            due = self._turns.at(job, turn + (DELAY_TURNS if delayed else 0))
+            if now >= due and job not in self._busy and len(self._busy) < MAX_CONCURRENT:
                 self._turns.tried(job, now)
                 self._busy.add(job)
-                nursery.start_soon(self._do, job)
+                nursery.start_soon(self._send, job)
 
-    def _found(self, snapshot: Snapshot) -> Iterator[tuple[UpkeepCall, bool]]:
+    def _needed_calls(self, snapshot: Snapshot) -> Iterator[tuple[UpkeepCall, bool]]:
         """Yield the needed calls, each with whether it should be delayed."""
-        ours = legitimate_leaves(snapshot.book.rules)
+        legitimate = legitimate_leaves(snapshot.book.rules)
         for spec in self._network.chains:
             newest = self._watchers[spec.id].index.newest
             if newest is None or spec.ledger:
@@ -117,12 +117,12 @@ class VaultUpkeep:
             records, now = newest.table, self._network.clock(newest.number, newest.timestamp)
             for vault in vaults(spec, records):
                 for leaf in finishable_leaves(records, vault.vault, now):
-                    if leaf in ours:
+                    if leaf in legitimate:
                         yield UpkeepCall(spec.id, vault.vault, "finish", (leaf,)), False
             for chain in handing_over(spec, records, now):
-                yield from self._left(snapshot, chain, records)
+                yield from self._balances_to_move(snapshot, chain, records)
 
-    def _left(
+    def _balances_to_move(
         self, snapshot: Snapshot, spec: ChainSpec, records: Table
     ) -> Iterator[tuple[UpkeepCall, bool]]:
         """Yield the balances to move out of a replaced vault."""
@@ -131,22 +131,26 @@ class VaultUpkeep:
             for decision in snapshot.book.outstanding
             if decision.contract == spec.vault and decision.kind in ("Release", "Transfer")
         }
-        asked = {(request.account, request.token) for request in withdraw_requests(spec, records)}
+        requested = {
+            (request.account, request.token) for request in withdraw_requests(spec, records)
+        }
         for account, token, amount in balances(spec, records):
-            if self._worth(snapshot, spec, token, amount):
-                later = account in paying or (account, token) in asked
-                yield UpkeepCall(spec.id, spec.vault, "move", (account, token)), later
+            if self._is_worth_moving(snapshot, spec, token, amount):
+                delayed = account in paying or (account, token) in requested
+                yield UpkeepCall(spec.id, spec.vault, "move", (account, token)), delayed
 
-    def _worth(self, snapshot: Snapshot, spec: ChainSpec, token: bytes, amount: int) -> bool:
+    def _is_worth_moving(
+        self, snapshot: Snapshot, spec: ChainSpec, token: bytes, amount: int
+    ) -> bool:
         """Return whether a balance is worth a transfer."""
         asset = next((one for one in spec.tokens if one.address == token), None)
         price = None if asset is None else snapshot.book.prices.get(asset.asset)
         if asset is None or price is None:
             return False
-        worth: int = amount * price.price_e8 // 10 ** (asset.decimals + 2)
-        return worth >= self._parameters.clearing.transfer_minimum
+        value: int = amount * price.price_e8 // 10 ** (asset.decimals + 2)
+        return value >= self._parameters.clearing.transfer_minimum
 
-    async def _do(self, job: UpkeepCall) -> None:
+    async def _send(self, job: UpkeepCall) -> None:
         deadline = self._watchers[job.chain].time + TEND.life_s
         data = encode_call("Vault", job.function, *job.arguments)
         place = job.chain.to_bytes(8, "big") + job.vault + deadline.to_bytes(8, "big")

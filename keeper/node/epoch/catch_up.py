@@ -25,7 +25,7 @@ ANSWER_S = 3.0
 """The timeout for one peer's response."""
 
 
-VAIN_ROUNDS = 2
+MAX_IDLE_ROUNDS = 2
 """Rounds without progress before the active epoch is abandoned."""
 
 
@@ -55,7 +55,7 @@ class EpochCatchUp:
     async def run(self) -> None:
         """Return once a later epoch is proven active and no peer helps to finish this one."""
         idle_rounds = 0
-        while idle_rounds < VAIN_ROUNDS:
+        while idle_rounds < MAX_IDLE_ROUNDS:
             await trio.sleep(POLL_S)
             later = self._newest()
             if later is not None and later.epoch > self._committee.epoch:
@@ -82,11 +82,11 @@ class EpochCatchUp:
                 proven = ahead is not None and verify_history(later, Ecdsa(), ahead)
         return proven
 
-    async def _ask(self, peer: bytes, question: Sync) -> History | None:
+    async def _ask(self, peer: bytes, request: Sync) -> History | None:
         """Return a peer's unverified history, or None if it has none."""
         try:
             with trio.fail_after(ANSWER_S):
-                raw = await self._network.request(peer, StreamProtocol.SYNC, encode(question))
+                raw = await self._network.request(peer, StreamProtocol.SYNC, encode(request))
             answer = decode(raw, peer_id_text(peer)) if raw else None
         except (trio.TooSlowError, RemoteFault):
             return None

@@ -22,7 +22,7 @@ from keeper.common.errors import LocalError, RemoteFault
 from keeper.common.reasons import Reason
 from keeper.common.units import Instant
 from keeper.contracts.records.committee import Epoch, registered_committee, rule_set_of
-from keeper.node.epoch.committee_files import Files
+from keeper.node.epoch.committee_files import KeyFiles
 from keeper.settings.keys import Keys
 from keeper.settings.network import NetworkSpec
 from p2p.frost.ceremony import Broadcast, Ceremony, Completed, Effect, Failed
@@ -47,7 +47,7 @@ RECORD_S = 5.0
 RETRY_S = 2.0
 """The pause between two ceremonies, and between two rounds of requests for a record."""
 
-Made = tuple[KeyShare, Recovery]
+GeneratedKey = tuple[KeyShare, Recovery]
 
 
 class CeremonyFailed(LocalError):
@@ -82,17 +82,17 @@ class KeyCeremony:
         self._machine = Ceremony(
             terms_of(committee), Secret(keys.identity), random_bytes=os.urandom, hello_number=number
         )
-        self._put, self._take = trio.open_memory_channel[tuple[int, CeremonyMessage]](FRAMES)
-        self.made: Made | None = None
+        self._sender, self._receiver = trio.open_memory_channel[tuple[int, CeremonyMessage]](FRAMES)
+        self.result: GeneratedKey | None = None
         self.done = trio.Event()
 
-    def take(self, peer: bytes, frame: bytes) -> Verdict:
+    def on_frame(self, peer: bytes, frame: bytes) -> Verdict:
         """Take one frame of the ceremony's channel."""
         if peer not in self._peers:
             return Ignore(Reason.NOT_A_MEMBER)  # the peer may still be in an earlier ceremony
         try:
             message = CeremonyMessage.decode(frame)
-            self._put.send_nowait((self._peers.index(peer), message))
+            self._sender.send_nowait((self._peers.index(peer), message))
         except (RemoteFault, ValueError):
             return Reject(Reason.MALFORMED)
         except trio.WouldBlock:
@@ -101,7 +101,7 @@ class KeyCeremony:
 
     def missing(self) -> tuple[bytes, ...]:
         """Return the peers that the ceremony is waiting for."""
-        if self.made is not None:
+        if self.result is not None:
             return ()
         return tuple(self._peers[member] for member in self._machine.missing)
 
@@ -114,7 +114,7 @@ class KeyCeremony:
         self._perform(self._machine.start(_now()))
         while self._machine.deadline is not None:
             with trio.move_on_at(self._machine.deadline or math.inf) as scope:
-                member, message = await self._take.receive()
+                member, message = await self._receiver.receive()
                 self._perform(self._machine.receive(member, message))
             if scope.cancelled_caught:
                 self._perform(self._machine.tick(_now()))
@@ -125,7 +125,7 @@ class KeyCeremony:
                 case Broadcast(message):
                     self._network.broadcast(bytes((Channel.CEREMONY,)) + message.encode())
                 case Completed(share, recovery):
-                    self.made = (share, recovery)
+                    self.result = (share, recovery)
                     self.done.set()
                     log.info("key_generated", group=share.group.x_only.hex())
                 case Failed(faults):
@@ -142,15 +142,15 @@ def hello_number(spec: NetworkSpec, committee: Committee) -> int | None:
     return time.time_ns() if rule_set_of(spec, committee) >= 2 else None
 
 
-async def make_key(
+async def generate_key(
     spec: NetworkSpec,
     committee: Committee,
     keys: Keys,
     network: Network,
     nursery: trio.Nursery,
-    began: Callable[[KeyCeremony], None],
-    failed: Callable[[CeremonyFailed], None] = lambda _: None,
-) -> Made:
+    on_start: Callable[[KeyCeremony], None],
+    on_failure: Callable[[CeremonyFailed], None] = lambda _: None,
+) -> GeneratedKey:
     """Run ceremonies until one succeeds, or until a peer supplies the record of one that did.
 
     Args:
@@ -159,39 +159,39 @@ async def make_key(
         keys: this member's keys.
         network: connects the members.
         nursery: runs a finished ceremony while it still answers other members.
-        began: receives each new ceremony, to route frames to it.
-        failed: receives each failure with the members at fault.
+        on_start: receives each new ceremony, to route frames to it.
+        on_failure: receives each failure with the members at fault.
     """
-    made: list[Made] = []
+    generated: list[GeneratedKey] = []
 
     async def attempt(ceremony: KeyCeremony) -> None:
         try:
             await ceremony.run()
         except CeremonyFailed as failure:
-            failed(failure)
+            on_failure(failure)
             log.warning("ceremony_failed", error=str(failure))
             ceremony.done.set()
 
     async def ask(scope: trio.CancelScope) -> None:
         while True:
             await trio.sleep(RETRY_S)
-            found = await recovered(committee, keys, network)
+            found = await recover_share(committee, keys, network)
             if found is not None:
-                made.append(found)
+                generated.append(found)
                 scope.cancel()
 
     async with trio.open_nursery() as racing:
         racing.start_soon(ask, racing.cancel_scope)
         while True:
             ceremony = KeyCeremony(committee, keys, network, hello_number(spec, committee))
-            began(ceremony)
+            on_start(ceremony)
             nursery.start_soon(attempt, ceremony)
             await ceremony.done.wait()
-            if ceremony.made is not None:
-                made.append(ceremony.made)
+            if ceremony.result is not None:
+                generated.append(ceremony.result)
                 racing.cancel_scope.cancel()
             await trio.sleep(RETRY_S)
-    return made[0]
+    return generated[0]
 
 
 def ceremony_frame(item: Inbound) -> bytes | None:
@@ -204,26 +204,28 @@ def ceremony_frame(item: Inbound) -> bytes | None:
 # storing and serving shares and records
 
 
-def held_share(folder: Path, committee: Committee, password: str) -> KeyShare | None:
+def load_share(folder: Path, committee: Committee, password: str) -> KeyShare | None:
     """Return the share of a committee's key kept in a folder, or None.
 
     Raises:
         KeyFileError: the file is damaged or the password is wrong.
     """
-    files = Files(folder, committee.epoch)
+    files = KeyFiles(folder, committee.epoch)
     if not files.share.exists() or not _is_of(files, committee):
         return None
     return load_key_share(files.share, password.encode())
 
 
-def _is_of(files: Files, committee: Committee) -> bool:
+def _is_of(files: KeyFiles, committee: Committee) -> bool:
     """Return whether a stored share belongs to this committee. One without a record is accepted."""
     if not files.record.exists():
         return True
     return Recovery.decode(files.record.read_bytes()).terms.config == committee.config
 
 
-def keep_share(folder: Path, epoch: int, made: Made, password: str, work: KdfCost = SAFE) -> None:
+def save_share(
+    folder: Path, epoch: int, generated: GeneratedKey, password: str, cost: KdfCost = SAFE
+) -> None:
     """Write the encrypted share, and the public record that restores it with the identity key.
 
     Existing files of this epoch are retired: those of a committee that was never installed, or
@@ -233,11 +235,11 @@ def keep_share(folder: Path, epoch: int, made: Made, password: str, work: KdfCos
     Raises:
         KeyFileError: a file cannot be written.
     """
-    files, (share, recovery) = Files(folder, epoch), made
+    files, (share, recovery) = KeyFiles(folder, epoch), generated
     if not any(path.exists() for path in files.paths):
-        files.save(share, recovery, password.encode(), work)
+        files.save(share, recovery, password.encode(), cost)
         return
-    retired = files.replace(share, recovery, password.encode(), work)
+    retired = files.replace(share, recovery, password.encode(), cost)
     log.warning(
         "key_files_retired",
         files=[path.name for path in retired],
@@ -245,19 +247,19 @@ def keep_share(folder: Path, epoch: int, made: Made, password: str, work: KdfCos
     )
 
 
-def record_of(folder: Path, question: bytes) -> bytes:
+def record_of(folder: Path, request: bytes) -> bytes:
     """Return the recovery record of the requested epoch (4 bytes), or empty bytes.
 
     Raises:
         RemoteFault: the request is malformed.
     """
-    if len(question) != 4:
+    if len(request) != 4:
         raise RemoteFault("peer", Reason.MALFORMED, "not an epoch")
-    record = Files(folder, int.from_bytes(question, "big")).record
+    record = KeyFiles(folder, int.from_bytes(request, "big")).record
     return record.read_bytes() if record.exists() else b""
 
 
-async def recovered(committee: Committee, keys: Keys, network: Network) -> Made | None:
+async def recover_share(committee: Committee, keys: Keys, network: Network) -> GeneratedKey | None:
     """Fetch the ceremony's record from the other members, and return this keeper's share of it.
 
     The record is that of the latest ceremony, because the key may have been reshared.

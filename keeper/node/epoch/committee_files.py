@@ -1,4 +1,4 @@
-"""The files of a committee's key: cards, the ceremony plan, shares and records.
+"""The files of a committee's key generation: operator cards, the plan, shares and records.
 
     Card   one operator's address and peer id, signed by both keys to bind them together
     Plan   all cards in member order, network, epoch, parameters ──▶ config, `p2p.types.Committee`
@@ -232,7 +232,7 @@ def _json(path: Path) -> Any:
 
 
 @dataclass(frozen=True, slots=True)
-class Files:
+class KeyFiles:
     """The files of one epoch's key in a home."""
 
     folder: Path
@@ -264,7 +264,7 @@ class Files:
         return self.share, self.record, self.group
 
     @classmethod
-    def all(cls, folder: Path) -> Iterator["Files"]:
+    def all(cls, folder: Path) -> Iterator["KeyFiles"]:
         """Iterate over the epochs a home holds shares of, ascending."""
         epochs = (path.stem.removeprefix("share-") for path in folder.glob("share-*.key"))
         for epoch in sorted(int(text) for text in epochs if text.isdigit()):
@@ -281,10 +281,10 @@ class Files:
                 )
 
     def save(
-        self, share: KeyShare, recovery: Recovery, password: bytes, work: keyfile.KdfCost
+        self, share: KeyShare, recovery: Recovery, password: bytes, cost: keyfile.KdfCost
     ) -> None:
         """Write the encrypted share, then the public files. Raises KeyFileError."""
-        keyfile.save_key_share(self.share, share, password, os.urandom, work)
+        keyfile.save_key_share(self.share, share, password, os.urandom, cost)
         keyfile.write_new(self.record, recovery.encode())
         keyfile.write_new(self.group, share.group.encode())
 
@@ -307,7 +307,7 @@ class Files:
         return False
 
     def replace(
-        self, share: KeyShare, recovery: Recovery, password: bytes, work: keyfile.KdfCost
+        self, share: KeyShare, recovery: Recovery, password: bytes, cost: keyfile.KdfCost
     ) -> tuple[Path, ...]:
         """Write the new files to a staging folder, retire the old ones, and move the new ones in.
 
@@ -317,10 +317,10 @@ class Files:
         Raises:
             KeyFileError: a file cannot be written.
         """
-        fresh = Files(self.folder / "fresh", self.epoch)
+        fresh = KeyFiles(self.folder / "fresh", self.epoch)
         fresh.folder.mkdir(mode=0o700, exist_ok=True)
         retired = self._retire(fresh.paths)  # left by an interrupted attempt
-        fresh.save(share, recovery, password, work)
+        fresh.save(share, recovery, password, cost)
         retired += self._retire(self.paths)
         for new, path in zip(fresh.paths, self.paths, strict=True):
             new.rename(path)
@@ -337,7 +337,7 @@ class Files:
 
 def card_addresses(folder: Path) -> tuple[str, ...]:
     """Return the addresses from the cards of the newest key, if it was made from cards."""
-    held = list(Files.all(folder))
+    held = list(KeyFiles.all(folder))
     if not held or not held[-1].addresses.exists():
         return ()
     return tuple(read_text(held[-1].addresses).split())

@@ -14,7 +14,7 @@ import trio
 from keeper.snapshot.application import DerivationResult
 from keeper.snapshot.derive import MissingInputs
 
-HELD = 8
+MAX_ENTRIES = 8
 """The limit of stored results and of queued requests: one per view, plus competing proposals."""
 
 
@@ -25,24 +25,24 @@ class DerivationThread:
     """
 
     def __init__(self) -> None:
-        self._asked: dict[bytes, Callable[[], DerivationResult]] = {}
-        self._made: dict[bytes, DerivationResult | Exception] = {}
-        self._at = b""
+        self._queued: dict[bytes, Callable[[], DerivationResult]] = {}
+        self._results: dict[bytes, DerivationResult | Exception] = {}
+        self._running = b""
         """The key of the running derivation."""
         self._wake = trio.Event()
 
     def ask(self, key: bytes, work: Callable[[], DerivationResult]) -> DerivationResult | None:
         """Return the result for a key, or queue it and return None. Newer requests may evict it."""
-        made = self._made.pop(key, None)
-        if isinstance(made, Exception):
-            raise made
-        if made is not None:
-            return made
-        if key != self._at:
-            self._asked.pop(key, None)
-            self._asked[key] = work
-            if len(self._asked) > HELD:
-                del self._asked[next(iter(self._asked))]
+        result = self._results.pop(key, None)
+        if isinstance(result, Exception):
+            raise result
+        if result is not None:
+            return result
+        if key != self._running:
+            self._queued.pop(key, None)
+            self._queued[key] = work
+            if len(self._queued) > MAX_ENTRIES:
+                del self._queued[next(iter(self._queued))]
             self._wake.set()
         return None
 
@@ -51,18 +51,18 @@ class DerivationThread:
         while True:
             await self._wake.wait()
             self._wake = trio.Event()
-            while self._asked:
-                key, work = self._asked.popitem()
-                made: DerivationResult | Exception
-                self._at = key
+            while self._queued:
+                key, work = self._queued.popitem()
+                result: DerivationResult | Exception
+                self._running = key
                 try:
-                    made = await trio.to_thread.run_sync(work)
+                    result = await trio.to_thread.run_sync(work)
                 except Exception as error:  # noqa: BLE001 - from a peer's payload: the caller handles it
-                    made = error
-                self._at = b""
-                if isinstance(made, MissingInputs) and made.blocks:
+                    result = error
+                self._running = b""
+                if isinstance(result, MissingInputs) and result.blocks:
                     continue  # the request is repeated when the block is indexed
-                self._made[key] = made
-                if len(self._made) > HELD:
-                    del self._made[next(iter(self._made))]
+                self._results[key] = result
+                if len(self._results) > MAX_ENTRIES:
+                    del self._results[next(iter(self._results))]
                 await done()

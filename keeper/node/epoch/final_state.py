@@ -4,7 +4,7 @@
                      │ no: this node's chains lag, or it was offline
                      └─▶ missing ─▶ retry at every new block ─▶ still missing: fetch from peers
 
-A finalized block's header commits to the hash of the state (`book`), so any peer may supply the
+A finalized block's header commits to the hash of the state, so any peer may supply the
 state. Members and followers both use this module.
 """
 
@@ -33,7 +33,7 @@ log = structlog.get_logger(__name__)
 TIMEOUT_S = 2.0
 """The timeout for fetching a state from one peer, and the wait before a missing one is fetched."""
 MAX_BACKOFF = 8
-"""Largest factor on these timeouts. It doubles after every round without a book: with a fixed
+"""Largest factor on these timeouts. It doubles after every round without a state: with a fixed
 timeout a busy peer would encode answer after answer, and each would arrive too late."""
 DIGEST = 32
 PART = 1 << 20
@@ -45,7 +45,7 @@ MAX_PARTS = 64
 """
 PARTS_S = 8.0
 """The timeout for all parts from one peer."""
-FETCHED_AT_ONCE = 4
+MAX_FETCHES = 4
 """Missing states requested per round, newest first. One is enough to continue."""
 LOST_KEPT = 256
 """Finalized blocks kept while their state is missing: minutes' worth. Peers supply only recent
@@ -65,12 +65,12 @@ class ViewGauges:
         self.sealed = metrics.gauge("keeper_sealed_view", "Newest sealed view.")
 
 
-def begin_of(archive: Archive, epoch: int) -> Start:
+def epoch_start(archive: Archive, epoch: int) -> Start:
     """Return an epoch's start in the archive: after the previous epoch's last view."""
-    held = archive.state()
-    if held is None or not is_closed(epoch - 1, held[1].book):
+    stored = archive.state()
+    if stored is None or not is_closed(epoch - 1, stored[1].book):
         return Start()
-    return Start(held[1].header.view, held[1].header.tick)
+    return Start(stored[1].header.view, stored[1].header.tick)
 
 
 class FinalState:
@@ -103,10 +103,10 @@ class FinalState:
         self.application, self._archive, self._network = application, archive, network
         self._sources, self._on_final, self._on_seal = sources, on_final, on_seal
         self._lost: dict[int, Finalized] = {}
-        self._early: dict[int, SealNumbers] = {}
+        self._early_seals: dict[int, SealNumbers] = {}
         self.missing: dict[int, str] = {}
         """Views whose state no queried peer supplied, with a description of their responses."""
-        self._vain: frozenset[bytes] = frozenset()
+        self._unreliable: frozenset[bytes] = frozenset()
         """Peers whose last multi-part response was invalid. They are asked last."""
         self._backoff = 1
         self.view = 0
@@ -119,25 +119,25 @@ class FinalState:
         self.restored = trio.Event()
         self.sealed = trio.Event()
         """Set and replaced at every seal."""
-        network.serve(StreamProtocol.STATE, self._answer)
-        network.serve(StreamProtocol.STATE_PARTS, self._answer_part)
+        network.serve(StreamProtocol.STATE, self._serve_state)
+        network.serve(StreamProtocol.STATE_PARTS, self._serve_state_part)
 
     def resume(self, epoch: int) -> None:
         """Resume from the archived state of the latest finalized view, if there is one.
 
         An epoch without a view starts after the last view of the previous epoch.
         """
-        held = self._archive.state()
-        if held is not None:
-            self._go_on(epoch, *held)
+        stored = self._archive.state()
+        if stored is not None:
+            self._resume_from(epoch, *stored)
         for kept, later in self._archive.pending_states():
             if later.header.epoch == epoch and later.header.view > self.view:
                 self.application.states[kept] = later
 
-    def _go_on(self, epoch: int, digest: bytes, snapshot: Snapshot) -> None:
+    def _resume_from(self, epoch: int, digest: bytes, snapshot: Snapshot) -> None:
         if snapshot.header.epoch == epoch:
             self.application.restore(digest, snapshot)
-            self._stand(snapshot)
+            self._advance_to(snapshot)
         elif is_closed(epoch - 1, snapshot.book):
             self.application.restore(self.application.setting.config, snapshot)
             self.view = snapshot.header.view
@@ -167,7 +167,7 @@ class FinalState:
             if block is not None:
                 self.take(block)
 
-    def take_seal(self, view: int, numbers: SealNumbers) -> None:
+    def on_seal(self, view: int, numbers: SealNumbers) -> None:
         """Take a verified seal of a view that this node has finalized or soon will."""
         self.seals += 1
         self.sealed_view = max(self.sealed_view, view)
@@ -175,31 +175,31 @@ class FinalState:
         self.sealed.set()
         self.sealed = trio.Event()
         if view > self.view:
-            self._early[view] = numbers
-            for old in sorted(self._early)[:-EARLY_SEALS]:
-                del self._early[old]
+            self._early_seals[view] = numbers
+            for old in sorted(self._early_seals)[:-EARLY_SEALS]:
+                del self._early_seals[old]
             return
         self._archive.add_seal(view, numbers, _now_ms())
         self._on_seal(view)
 
     def _finish(self, digest: bytes, snapshot: Snapshot) -> None:
         view = snapshot.header.view
-        for older in [lost for lost in self._lost if lost <= view]:
+        for older in [pending_view for pending_view in self._lost if pending_view <= view]:
             del self._lost[older]
         self.application.drop_missing_up_to(view)
         if view <= self.view:
             return
         self._archive.add(digest, snapshot, _now_ms())
         self.final_at = trio.current_time()
-        self._stand(snapshot)
+        self._advance_to(snapshot)
         self.finals += 1
         self._on_final(snapshot)
-        seal = self._early.pop(view, None)
+        seal = self._early_seals.pop(view, None)
         if seal is not None:
             self._archive.add_seal(view, seal, _now_ms())
             self._on_seal(view)
 
-    def _stand(self, snapshot: Snapshot) -> None:
+    def _advance_to(self, snapshot: Snapshot) -> None:
         self.view = snapshot.header.view
         if self.application.setting.is_last(snapshot.book):
             self.last = snapshot
@@ -221,7 +221,7 @@ class FinalState:
             missing = self.application.missing
             views = {digest: missing[digest].header.view for digest in waited & missing.keys()}
             reasons: dict[int, str] = {}
-            for digest in sorted(views, key=lambda digest: -views[digest])[:FETCHED_AT_ONCE]:
+            for digest in sorted(views, key=lambda digest: -views[digest])[:MAX_FETCHES]:
                 answers = await self._fetch(digest, views[digest])
                 if not answers:
                     break
@@ -238,22 +238,22 @@ class FinalState:
     async def _fetch(self, digest: bytes, view: int) -> str:
         """Ask each peer for the state after a block; return the reason if none has it."""
         without, silent = [], []
-        for peer in sorted(self._sources(), key=self._vain.__contains__):
+        for peer in sorted(self._sources(), key=self._unreliable.__contains__):
             try:
-                raw = await self._book(peer, digest, view)
+                raw = await self._request_state(peer, digest, view)
             except (trio.TooSlowError, RemoteFault):
                 silent.append(peer_id_text(peer))
                 continue
             snapshot = self.application.restore_missing(digest, raw)
             if snapshot is not None:
-                self._vain -= {peer}
+                self._unreliable -= {peer}
                 self._restore(digest, snapshot)
             if digest not in self.application.missing:  # or it was derived meanwhile
                 return ""
             without.append(peer_id_text(peer))
         return _missing_text(view, without, silent)
 
-    async def _book(self, peer: bytes, digest: bytes, view: int) -> bytes:
+    async def _request_state(self, peer: bytes, digest: bytes, view: int) -> bytes:
         """Fetch the state after a block from a peer, in parts if it exceeds one response."""
         try:
             with trio.fail_after(self._backoff * TIMEOUT_S):
@@ -263,12 +263,12 @@ class FinalState:
         except RemoteFault as fault:
             if fault.reason is not Reason.REFUSED:
                 raise
-        self._vain |= {peer}  # until all parts have arrived and are verified
+        self._unreliable |= {peer}  # until all parts have arrived and are verified
         raw = bytearray()
         with trio.fail_after(self._backoff * PARTS_S):
             for part in range(MAX_PARTS):
-                question = digest + part.to_bytes(4, "big")
-                more = await self._network.request(peer, StreamProtocol.STATE_PARTS, question)
+                request = digest + part.to_bytes(4, "big")
+                more = await self._network.request(peer, StreamProtocol.STATE_PARTS, request)
                 raw += more
                 if len(more) < PART:
                     break
@@ -286,7 +286,7 @@ class FinalState:
         self.restored.set()
         self.restored = trio.Event()
 
-    def _answer(self, peer: bytes, frame: bytes) -> bytes:
+    def _serve_state(self, peer: bytes, frame: bytes) -> bytes:
         """Return the state after a view, or empty bytes if this node does not have it."""
         if len(frame) != 8:
             raise RemoteFault(peer.hex(), Reason.MALFORMED, "not a view")
@@ -296,7 +296,7 @@ class FinalState:
                 return snapshot.book.encode()
         return b""
 
-    def _answer_part(self, peer: bytes, frame: bytes) -> bytes:
+    def _serve_state_part(self, peer: bytes, frame: bytes) -> bytes:
         """Return one part of the state after a block. The last part is short or empty."""
         if len(frame) != DIGEST + 4:
             raise RemoteFault(peer.hex(), Reason.MALFORMED, "not a part")

@@ -56,16 +56,16 @@ class FollowerWork:
         epoch: Epoch,
         rules: tuple[DecisionRule, ...],
         registry: Registry,
-        calling: NextCommitteeKeygen,
+        keygen: NextCommitteeKeygen,
     ) -> None:
         self.parts, self.committee, self._epoch = parts, committee, epoch
-        self._calling = calling
+        self._keygen = keygen
         self._group_key = TR.group.decode(b"\x02" + epoch.group_key.to_bytes(32, "big"))
         self.setting = setting_of(parts, committee, rules)
-        self.shown = SnapshotRoutes(self.setting, parts.archive, epoch.group_key)
-        self._apart = DerivationThread()
+        self.snapshots = SnapshotRoutes(self.setting, parts.archive, epoch.group_key)
+        self._derivation = DerivationThread()
         self.state = FinalState(
-            SnapshotApplication(self.setting, IndexTables(parts.watchers), worker=self._apart),
+            SnapshotApplication(self.setting, IndexTables(parts.watchers), worker=self._derivation),
             parts.archive,
             parts.p2p,
             self._sources,
@@ -78,43 +78,43 @@ class FollowerWork:
             committee, parts.p2p, registry.newest_committee, lambda: self.state.view, self._follow
         )
         name = config.policies.get("liquidation", "liquidation")
-        self.trader = AuctionRunner(
+        self.auction = AuctionRunner(
             parts,
             self.setting,
             spec_of(name, config.settings_of("liquidation")),
-            self.state.application.offer,
-            lambda state: self.runner.on_state(state),
+            self.state.application.add_body,
+            lambda state: self.award_runner.on_state(state),
             config.coins,
             Mode(config.mode_of("liquidation")),
         )
-        filler = filler_of(parts, config, self.setting, self.trader, None)
-        promised, costs = dict if filler is None else filler.promised, self.trader.costs
+        filler = filler_of(parts, config, self.setting, self.auction, None)
+        promised, costs = dict if filler is None else filler.promised, self.auction.costs
         self.routing = routing_of(parts, config, self.setting, costs, promised, LaneTraffic())
         share_funds(filler, self.routing)
-        self.runner: AwardRunner = AwardRunner(
+        self.award_runner: AwardRunner = AwardRunner(
             parts.network,
             Authorizations(parts.network, parts.archive, self._log, parts.watchers, parts.executor),
             parts.executor,
             parts.watchers,
             parts.keys.address,
             parts.metrics,
-            self.trader.on_award_run,
+            self.auction.on_award_run,
         )
 
     async def _compete(self) -> None:
         """Bid and execute awards. Without a bond, no policy is started and no fees are read."""
-        await self.trader.bonded.wait()
+        await self.auction.bonded.wait()
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(self.trader.run)
-            nursery.start_soon(self.runner.run)
+            nursery.start_soon(self.auction.run)
+            nursery.start_soon(self.award_runner.run)
             if self.routing is not None:
                 nursery.start_soon(self.routing.run)
 
     def _on_seal(self, view: int) -> None:
         self._gauges.sealed.set(self.state.sealed_view)
-        self.shown.on_seal(view)
+        self.snapshots.on_seal(view)
         self.parts.recorder.on_seal(view)
-        self.runner.poke()
+        self.award_runner.wake()
 
     def _sources(self) -> list[bytes]:
         return [member.peer_id for member in self.committee.members]
@@ -127,12 +127,12 @@ class FollowerWork:
             self.parts.p2p,
             self._log,
             self.state.take,
-            self._take_seal,
-            self._take_link,
+            self._on_seal_frame,
+            self._on_consensus_frame,
         )
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self.state.run)
-            nursery.start_soon(self._apart.run, self._retry)
+            nursery.start_soon(self._derivation.run, self._retry)
             for watcher in self.parts.watchers.values():
                 nursery.start_soon(self._retry_indexed, watcher)
             nursery.start_soon(follower.run)
@@ -146,20 +146,20 @@ class FollowerWork:
         """Ignore a history of this epoch, because the follower requests the same one."""
 
     def _on_final(self, snapshot: Snapshot) -> None:
-        self.parts.agree(snapshot)
+        self.parts.announce_cut(snapshot)
         self._gauges.final.set(snapshot.header.view)
-        self._calling.on_final(snapshot)
-        self.shown.on_final(snapshot)
+        self._keygen.on_final(snapshot)
+        self.snapshots.on_final(snapshot)
         self.parts.recorder.on_final(snapshot)
-        self.trader.on_final(snapshot)
+        self.auction.on_final(snapshot)
         if self.routing is not None:
             self.routing.on_final(snapshot)
 
-    def _take_link(self, peer: bytes, frame: bytes) -> Verdict:
+    def _on_consensus_frame(self, peer: bytes, frame: bytes) -> Verdict:
         """Handle a consensus protocol frame. Only ceremony frames concern a future member."""
         if frame[:1] != bytes((Channel.CEREMONY,)):
             return ACCEPT  # meant for members; this keeper is linked as a candidate
-        return self._calling.take(peer, frame[1:])
+        return self._keygen.on_frame(peer, frame[1:])
 
     async def _retry_indexed(self, watcher: Watcher) -> None:
         while True:
@@ -169,7 +169,7 @@ class FollowerWork:
     async def _retry(self) -> None:
         self.state.retry()
 
-    def _take_seal(self, peer: bytes, frame: bytes) -> Verdict:
+    def _on_seal_frame(self, peer: bytes, frame: bytes) -> Verdict:
         """Take a seal from gossip if it is the group's signature."""
         if len(frame) != SEAL_BYTES:
             return verdict_of(Reason.MALFORMED)
@@ -184,7 +184,7 @@ class FollowerWork:
         message = seal_message(self.committee.network, epoch, view, root)
         if not verify_signature(TR, self._group_key, message, signature):
             return verdict_of(Reason.BAD_SIGNATURE)
-        self.state.take_seal(view, signature.evm())
+        self.state.on_seal(view, signature.evm())
         return ACCEPT
 
     def status(self) -> dict[str, Any]:
@@ -195,6 +195,6 @@ class FollowerWork:
             "members": self.committee.size,
             "final_view": self.state.view,
             "sealed_view": self.state.sealed_view,
-            **self.trader.status(),
+            **self.auction.status(),
             "routing": None if self.routing is None else self.routing.status(),
         }

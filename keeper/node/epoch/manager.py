@@ -26,16 +26,16 @@ from keeper.node.api.snapshots import SnapshotRoutes
 from keeper.node.components import NodeComponents
 from keeper.node.epoch import waits
 from keeper.node.epoch.ceremony import (
+    GeneratedKey,
     KeyCeremony,
-    Made,
     ceremony_frame,
     fetch_committee,
-    held_share,
-    keep_share,
-    make_key,
-    recovered,
+    generate_key,
+    load_share,
+    recover_share,
+    save_share,
 )
-from keeper.node.epoch.committee_files import Files
+from keeper.node.epoch.committee_files import KeyFiles
 from keeper.node.epoch.follower import FollowerWork
 from keeper.node.epoch.member import MemberWork, rules
 from keeper.node.epoch.next_committee import NextCommitteeKeygen
@@ -61,23 +61,23 @@ RECORD_TRIES = 20
 class EpochManager:
     """Runs the current epoch."""
 
-    def __init__(self, parts: NodeComponents, config: Config, sealing: KdfCost) -> None:
+    def __init__(self, parts: NodeComponents, config: Config, kdf_cost: KdfCost) -> None:
         """Store the dependencies.
 
         Args:
             parts: the node's components.
             config: provides the key folder and the password.
-            sealing: the key derivation cost for new key files.
+            kdf_cost: the key derivation cost for new key files.
         """
-        self.parts, self._config, self._sealing = parts, config, sealing
+        self.parts, self._config, self._kdf_cost = parts, config, kdf_cost
         self.registry = Registry(parts.network, parts.watchers, parts.store)
-        self.calling = NextCommitteeKeygen(parts, config.keys, config.password, sealing)
+        self.keygen = NextCommitteeKeygen(parts, config.keys, config.password, kdf_cost)
         self.phase = "starting"
         self.committee: Committee | None = None
         self.work: MemberWork | FollowerWork | None = None
         self.generated: dict[str, object] | None = None
-        self._first: KeyCeremony | None = None
-        self._left = 0
+        self._first_ceremony: KeyCeremony | None = None
+        self._abandoned = 0
         """The latest epoch that the network finished without this keeper."""
 
     @property
@@ -85,13 +85,17 @@ class EpochManager:
         return self.parts.keys
 
     @property
-    def shown(self) -> SnapshotRoutes | None:
+    def snapshots(self) -> SnapshotRoutes | None:
         """The snapshots that this keeper can serve, or None while no epoch is active."""
-        return None if self.work is None else self.work.shown
+        return None if self.work is None else self.work.snapshots
 
     def missing(self) -> list[str]:
         """Return the peers that the first ceremony waits for."""
-        return [peer_id_text(peer) for peer in self._first.missing()] if self._first else []
+        return (
+            [peer_id_text(peer) for peer in self._first_ceremony.missing()]
+            if self._first_ceremony
+            else []
+        )
 
     def waits(self) -> list[waits.Wait]:
         """Return everything that this keeper or its committee is waiting for."""
@@ -100,15 +104,15 @@ class EpochManager:
             return []
         links = {row.peer: row for row in parts.p2p.peers()}
         if self.registry.newest() is None:
-            missing = self._first.missing() if self._first else ()
-            record = Files(self._config.keys, FIRST_EPOCH).record
+            missing = self._first_ceremony.missing() if self._first_ceremony else ()
+            record = KeyFiles(self._config.keys, FIRST_EPOCH).record
             count = len(bonded(parts.network, tables))
             return [waits.founding(parts.network, self.phase, count, missing, links, record)]
-        if self.work is None or (newest := self.work.shown.newest) is None:
+        if self.work is None or (newest := self.work.snapshots.newest) is None:
             return []
         setting = (self.work.session if isinstance(self.work, MemberWork) else self.work).setting
         seat = waits.SeatWaits(setting, newest, tables, parts.keys.address)
-        return seat.all(self.calling.missing(), links)
+        return seat.all(self.keygen.missing(), links)
 
     def member_peers(self) -> frozenset[bytes]:
         """Return the peers to treat as members: of the active, the latest and the next committee.
@@ -125,29 +129,29 @@ class EpochManager:
             if committee is not None
             for m in committee.members
         }
-        return frozenset(seated) | self.calling.peers
+        return frozenset(seated) | self.keygen.peers
 
     async def run(self) -> None:
         """Work through the epochs until cancelled."""
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(self.calling.run)
+            nursery.start_soon(self.keygen.run)
             while True:
-                epoch = self._due()
+                epoch = self._next_epoch()
                 if epoch is not None:
-                    await self._work_in(epoch)
+                    await self._run_epoch(epoch)
                 elif self.registry.newest() is None:
                     await self._first_key()
                 else:
                     self.phase = "waiting"  # for the local index to catch up with the archive
                     await trio.sleep(POLL_S)
 
-    def _due(self) -> Epoch | None:
-        newest, held = self.registry.newest(), self.parts.archive.state()
-        if newest is None or held is None:
+    def _next_epoch(self) -> Epoch | None:
+        newest, stored = self.registry.newest(), self.parts.archive.state()
+        if newest is None or stored is None:
             return newest
-        header, book = held[1].header, held[1].book
-        number = header.epoch + is_closed(header.epoch, book)
-        return self.registry.epoch(number) if number > self._left else newest
+        header, agreed = stored[1].header, stored[1].book
+        number = header.epoch + is_closed(header.epoch, agreed)
+        return self.registry.epoch(number) if number > self._abandoned else newest
 
     # the first key
 
@@ -158,13 +162,13 @@ class EpochManager:
         long as all of its members are bonded, in whichever order they are seated.
         """
         network, tables = self.parts.network, self.registry.tables()
-        record = Files(self._config.keys, FIRST_EPOCH).record
+        record = KeyFiles(self._config.keys, FIRST_EPOCH).record
         with suppress(OSError, ValueError, KeyError):  # no usable record, or a member has no bond
             terms = Recovery.decode(record.read_bytes()).terms
             owners = {peer: key for key, (_, peer) in one_a_peer(bonded(network, tables)).items()}
             members = tuple(Member(owners[host], host) for host in terms.hosts)
-            made = committee_of(network, FIRST_EPOCH, members, network.rule_set)
-            if made.config == terms.config and made.size >= network.committee_size:
+            committee = committee_of(network, FIRST_EPOCH, members, network.rule_set)
+            if committee.config == terms.config and committee.size >= network.committee_size:
                 return members
         return candidates(network, tables)
 
@@ -176,12 +180,12 @@ class EpochManager:
             await trio.sleep(POLL_S)
             return
         committee = committee_of(network, FIRST_EPOCH, members, network.rule_set)
-        share = await self._held(committee)
+        share = await self._load_share(committee)
         if share is None:
             self.phase = "ceremony"
             await self._generate(committee)
         else:
-            self._show_key(committee, share)
+            self._publish_key(committee, share)
             await trio.sleep(POLL_S)
 
     async def _generate(self, committee: Committee) -> None:
@@ -189,30 +193,35 @@ class EpochManager:
         bonded = self.registry.bonded_peers()
         self.parts.p2p.allow(frozenset(member.peer_id for member in committee.members), bonded)
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(self._pump)
-            made = await make_key(
-                self.parts.network, committee, self._keys, self.parts.p2p, nursery, self._began
+            nursery.start_soon(self._route_frames)
+            generated = await generate_key(
+                self.parts.network,
+                committee,
+                self._keys,
+                self.parts.p2p,
+                nursery,
+                self._on_ceremony_start,
             )
-            await self._keep(committee, made)
-            self._show_key(committee, made[0])
+            await self._save_share(committee, generated)
+            self._publish_key(committee, generated[0])
             hub = self.parts.watchers[self.parts.network.hub]
             while self.registry.newest() is None:
                 with trio.move_on_after(POLL_S):
                     await hub.moved.wait()
             nursery.cancel_scope.cancel()
 
-    def _began(self, ceremony: KeyCeremony) -> None:
-        self._first = ceremony
+    def _on_ceremony_start(self, ceremony: KeyCeremony) -> None:
+        self._first_ceremony = ceremony
 
-    async def _pump(self) -> None:
+    async def _route_frames(self) -> None:
         p2p = self.parts.p2p
         while True:
             item = await p2p.inbox.receive()
-            frame, first = ceremony_frame(item), self._first
+            frame, first = ceremony_frame(item), self._first_ceremony
             if frame is not None and first is not None:
-                p2p.report(item.peer, first.take(item.peer, frame))
+                p2p.report(item.peer, first.on_frame(item.peer, frame))
 
-    def _show_key(self, committee: Committee, share: KeyShare) -> None:
+    def _publish_key(self, committee: Committee, share: KeyShare) -> None:
         self.phase = "registering"
         self.generated = {
             "epoch": committee.epoch,
@@ -223,19 +232,19 @@ class EpochManager:
 
     # shares
 
-    async def _held(self, committee: Committee) -> KeyShare | None:
+    async def _load_share(self, committee: Committee) -> KeyShare | None:
         return await trio.to_thread.run_sync(
-            held_share, self._config.keys, committee, self._config.password()
+            load_share, self._config.keys, committee, self._config.password()
         )
 
-    async def _keep(self, committee: Committee, made: Made) -> None:
+    async def _save_share(self, committee: Committee, generated: GeneratedKey) -> None:
         await trio.to_thread.run_sync(
-            keep_share,
+            save_share,
             self._config.keys,
             committee.epoch,
-            made,
+            generated,
             self._config.password(),
-            self._sealing,
+            self._kdf_cost,
         )
 
     async def _share_of(self, committee: Committee, epoch: Epoch) -> KeyShare:
@@ -244,12 +253,12 @@ class EpochManager:
         Raises:
             ConfigError: the share is lost.
         """
-        share = await self._held(committee)
+        share = await self._load_share(committee)
         for _ in range(RECORD_TRIES if share is None else 0):
-            made = await recovered(committee, self._keys, self.parts.p2p)
-            if made is not None:
-                await self._keep(committee, made)
-                share = made[0]
+            generated = await recover_share(committee, self._keys, self.parts.p2p)
+            if generated is not None:
+                await self._save_share(committee, generated)
+                share = generated[0]
                 break
             await trio.sleep(POLL_S)
         if share is None or int.from_bytes(share.group.x_only, "big") != epoch.group_key:
@@ -260,11 +269,11 @@ class EpochManager:
             )
         return share
 
-    async def _earlier(self, number: int) -> tuple[tuple[Committee, KeyShare], ...]:
+    async def _previous_shares(self, number: int) -> tuple[tuple[Committee, KeyShare], ...]:
         """Return the previous committee and this keeper's share, if UTXOs may be under its key."""
         epoch = self.registry.epoch(number - 1) if self.parts.network.has_coins else None
         committee = None if epoch is None else self.registry.committee(epoch)
-        share = None if committee is None else await self._held(committee)
+        share = None if committee is None else await self._load_share(committee)
         return () if committee is None or share is None else ((committee, share),)
 
     # one epoch
@@ -280,7 +289,7 @@ class EpochManager:
             await trio.sleep(POLL_S)
         return None
 
-    async def _work_in(self, epoch: Epoch) -> None:
+    async def _run_epoch(self, epoch: Epoch) -> None:
         committee = self.registry.committee(epoch) or await self._fetch_committee(epoch)
         if committee is None:
             raise ConfigError(
@@ -297,10 +306,10 @@ class EpochManager:
         log.info("epoch", number=epoch.number, members=committee.size)
         if self._keys.address in epoch.members:
             share = await self._share_of(committee, epoch)
-            earlier = await self._earlier(epoch.number)
+            earlier = await self._previous_shares(epoch.number)
             self.phase = "member"
             self.work = MemberWork(
-                self.parts, self._config, committee, share, self.registry, self.calling, earlier
+                self.parts, self._config, committee, share, self.registry, self.keygen, earlier
             )
         else:
             self.phase = "follower"
@@ -311,9 +320,9 @@ class EpochManager:
                 epoch,
                 rules(self.parts.network),
                 self.registry,
-                self.calling,
+                self.keygen,
             )
         closed = await self.work.run()
         if not closed:
             log.warning("left_behind", epoch=epoch.number)
-            self._left = epoch.number
+            self._abandoned = epoch.number

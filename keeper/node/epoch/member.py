@@ -17,7 +17,7 @@ from keeper.node.duties.activation import Activator
 from keeper.node.duties.authorization import Authorizations
 from keeper.node.duties.awards import AwardRunner
 from keeper.node.duties.bridges import BridgeRelayers
-from keeper.node.duties.false_heads import HeadWatch
+from keeper.node.duties.false_heads import FalseHeadReporter
 from keeper.node.duties.fees import FeeDistributor
 from keeper.node.duties.order_fills import TradeFiller
 from keeper.node.duties.relayer import DecisionRelayer, HeaderLog
@@ -26,7 +26,7 @@ from keeper.node.epoch.catch_up import EpochCatchUp
 from keeper.node.epoch.next_committee import NextCommitteeKeygen
 from keeper.node.epoch.registry import Registry
 from keeper.node.epoch.session import Listeners, Session
-from keeper.node.monitoring.risk import RiskWork
+from keeper.node.monitoring.risk import RiskReporter
 from keeper.policy_runtime.auction.runner import AuctionRunner
 from keeper.policy_runtime.deleverage import deleverage_runner
 from keeper.policy_runtime.filling.wiring import filler_of, share_funds
@@ -102,7 +102,7 @@ class MemberWork:
         committee: Committee,
         share: KeyShare,
         registry: Registry,
-        calling: NextCommitteeKeygen,
+        keygen: NextCommitteeKeygen,
         earlier: Sequence[tuple[Committee, KeyShare]] = (),
     ) -> None:
         """Build the epoch's components.
@@ -113,16 +113,16 @@ class MemberWork:
             committee: the members.
             share: this member's share of the group key.
             registry: the registered committees.
-            calling: generates the next committee's key.
+            keygen: generates the next committee's key.
             earlier: previous committees whose UTXOs this keeper still signs for.
         """
-        self.parts, self._calling = parts, calling
+        self.parts, self._keygen = parts, keygen
         self.payer: Payer | None = None
         if parts.network.has_coins:
             from keeper.node.bitcoin import payer_of  # loaded only for UTXO chains
 
             self.payer = payer_of(parts, ((committee, share), *earlier))
-        self._apart = system_accounts(parts.network)
+        self._system_accounts = system_accounts(parts.network)
         self._view_status = once(self._describe, 1)
         self.session = Session(
             parts,
@@ -130,21 +130,23 @@ class MemberWork:
             share,
             rules(parts.network),
             Listeners(
-                lambda most: self.trader.bid_pool.report(most),
+                lambda limit: self.auction.bid_pool.report(limit),
                 self._on_final,
                 self._on_seal,
-                calling.named,
+                keygen.key_status,
                 {
-                    Topic.BIDS: lambda peer, frame: self.trader.take(peer, frame),
-                    Topic.MESSAGES: lambda peer, frame: self.bridge_relayers.take(peer, frame),
-                    Channel.CEREMONY: calling.take,
-                    **({} if self.payer is None else {Channel.COINS: self.payer.take}),
+                    Topic.BIDS: lambda peer, frame: self.auction.take(peer, frame),
+                    Topic.MESSAGES: lambda peer, frame: self.bridge_relayers.on_frame(peer, frame),
+                    Channel.CEREMONY: keygen.on_frame,
+                    **({} if self.payer is None else {Channel.COINS: self.payer.on_frame}),
                 },
-                lambda observations: self.heads.look(observations),
+                lambda observations: self.false_heads.on_observations(observations),
             ),
         )
         self.state = self.session.state
-        self.heads = HeadWatch(parts.network, parts.executor, parts.watchers, self.session.me)
+        self.false_heads = FalseHeadReporter(
+            parts.network, parts.executor, parts.watchers, self.session.me
+        )
         self._catch_up = EpochCatchUp(
             committee,
             parts.p2p,
@@ -153,23 +155,23 @@ class MemberWork:
             self.session.follow,
         )
         name = config.policies.get("liquidation", "liquidation")
-        self.trader = AuctionRunner(
+        self.auction = AuctionRunner(
             parts,
             self.session.setting,
             spec_of(name, config.settings_of("liquidation")),
-            self.session.application.offer,
+            self.session.application.add_body,
             self._on_awards,
             config.coins,
             Mode(config.mode_of("liquidation")),
         )
         setting = self.session.setting
-        self.filler = filler_of(parts, config, setting, self.trader, self.session.me)
-        self.own = deleverage_runner(parts, config, self.session.setting, self.trader.costs)
-        self.hedger = hedger_of(parts, config, setting, self.trader.costs)
+        self.filler = filler_of(parts, config, setting, self.auction, self.session.me)
+        self.deleverage = deleverage_runner(parts, config, self.session.setting, self.auction.costs)
+        self.hedger = hedger_of(parts, config, setting, self.auction.costs)
         self.bridge_relayers = BridgeRelayers(parts, config)
         promised = dict if self.filler is None else self.filler.promised
         traffic = self.bridge_relayers.traffic
-        self.routing = routing_of(parts, config, setting, self.trader.costs, promised, traffic)
+        self.routing = routing_of(parts, config, setting, self.auction.costs, promised, traffic)
         share_funds(self.filler, self.routing)
         authorizations = Authorizations(
             parts.network, parts.archive, StoreLog(parts.store), parts.watchers, parts.executor
@@ -191,12 +193,12 @@ class MemberWork:
             self.session.me,
             committee.size,
             parts.metrics,
-            earned=partial(EventLog(parts.store).earn, what=EarningKind.FILL_FEES),
+            earned=partial(EventLog(parts.store).record_earning, what=EarningKind.FILL_FEES),
         )
         self.activator = Activator(
             parts.network, parts.watchers, parts.executor, self.session.me, committee.size
         )
-        self.tender = VaultUpkeep(
+        self.vault_upkeep = VaultUpkeep(
             parts.network,
             parts.parameters,
             parts.watchers,
@@ -205,40 +207,40 @@ class MemberWork:
             committee.size,
         )
         self.fees = FeeDistributor(setting, parts.watchers, parts.executor, self.session.me)
-        self.runner = AwardRunner(
+        self.award_runner = AwardRunner(
             parts.network,
             authorizations,
             parts.executor,
             parts.watchers,
             parts.keys.address,
             parts.metrics,
-            self.trader.on_award_run,
+            self.auction.on_award_run,
         )
 
         group_key = int.from_bytes(share.group.x_only, "big")
-        self.shown = SnapshotRoutes(self.session.setting, parts.archive, group_key)
-        self.risk = RiskWork(parts, lambda: self.shown.newest)
+        self.snapshots = SnapshotRoutes(self.session.setting, parts.archive, group_key)
+        self.risk = RiskReporter(parts, lambda: self.snapshots.newest)
 
     async def run(self) -> bool:
         """Run until the epoch ends; return False if the network moved on without this keeper."""
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(self.trader.run)
-            if self.own is not None:
-                nursery.start_soon(self.own.run)
+            nursery.start_soon(self.auction.run)
+            if self.deleverage is not None:
+                nursery.start_soon(self.deleverage.run)
             if self.hedger is not None:
                 nursery.start_soon(self.hedger.run)
             nursery.start_soon(self.decision_relayer.run)
             nursery.start_soon(self.bridge_relayers.run)
-            nursery.start_soon(self.heads.run)
+            nursery.start_soon(self.false_heads.run)
             nursery.start_soon(self.activator.run)
             nursery.start_soon(self.trades.run)
-            nursery.start_soon(self.tender.run)
+            nursery.start_soon(self.vault_upkeep.run)
             nursery.start_soon(self.fees.run)
             if self.payer is not None:
                 nursery.start_soon(self.payer.run)
             if self.routing is not None:
                 nursery.start_soon(self.routing.run)
-            nursery.start_soon(self.runner.run)
+            nursery.start_soon(self.award_runner.run)
             nursery.start_soon(self.risk.run)
             nursery.start_soon(self._catch_up.end, nursery.cancel_scope)
             await self.session.run()
@@ -250,32 +252,32 @@ class MemberWork:
             self._failures = snapshot.failures
             for failure in snapshot.failures:
                 log.error("rule_failed", view=snapshot.header.view, why=failure)
-        self.parts.agree(snapshot)
-        self._calling.on_final(snapshot)
+        self.parts.announce_cut(snapshot)
+        self._keygen.on_final(snapshot)
         self.activator.on_final(snapshot)
-        self.tender.on_final(snapshot)
+        self.vault_upkeep.on_final(snapshot)
         self.fees.on_final(snapshot)
-        self.shown.on_final(snapshot)
+        self.snapshots.on_final(snapshot)
         self.parts.recorder.on_final(snapshot)
         self.decision_relayer.on_final(snapshot)
         if self.payer is not None:
             self.payer.on_final(snapshot)
-        self.trader.on_final(snapshot)
+        self.auction.on_final(snapshot)
         if self.routing is not None:
             self.routing.on_final(snapshot)
-        if self.own is not None:
-            self.own.on_final(snapshot)
+        if self.deleverage is not None:
+            self.deleverage.on_final(snapshot)
         if self.hedger is not None:
             self.hedger.on_final(snapshot)
 
     def _on_seal(self, view: int) -> None:
-        self.shown.on_seal(view)
+        self.snapshots.on_seal(view)
         self.parts.recorder.on_seal(view)
         self.decision_relayer.on_seal(view)
-        self.runner.poke()
+        self.award_runner.wake()
 
     def _on_awards(self, state: AwardState) -> None:
-        self.runner.on_state(state)
+        self.award_runner.on_state(state)
 
     def _unsettled(self, snapshot: Snapshot) -> int:
         """Count the unsettled venue results that reach the transfer minimum."""
@@ -283,7 +285,7 @@ class MemberWork:
         return sum(
             leg.kind is LegKind.PERP and leg.size == 0 and abs(leg.quote) >= minimum
             for account, legs in snapshot.legs.items()
-            if account not in self._apart
+            if account not in self._system_accounts
             for leg in legs
         )
 
@@ -296,7 +298,7 @@ class MemberWork:
             "unhealthy": sum(
                 not margin.healthy
                 for account, margin in snapshot.margins.items()
-                if account not in self._apart
+                if account not in self._system_accounts
             ),
             "outstanding": len(snapshot.book.outstanding),
             "rule_failures": list(snapshot.failures),
@@ -312,7 +314,7 @@ class MemberWork:
 
     def status(self) -> dict[str, Any]:
         """Return this epoch's part of the status page."""
-        session, newest = self.session, self.shown.newest
+        session, newest = self.session, self.snapshots.newest
         value: dict[str, Any] = {
             "epoch": session.committee.epoch,
             "rule_set": session.setting.rule_set,
@@ -323,7 +325,7 @@ class MemberWork:
             "final_view": session.state.view,
             "sealed_view": session.state.sealed_view,
             "evidence": session.evidence,
-            **self.trader.status(),
+            **self.auction.status(),
             "routing": None if self.routing is None else self.routing.status(),
             "hedging": None if self.hedger is None else self.hedger.status(),
         }

@@ -18,10 +18,10 @@ from keeper.node.components import NodeComponents
 from keeper.node.epoch.ceremony import (
     CeremonyFailed,
     KeyCeremony,
-    held_share,
-    keep_share,
-    make_key,
+    generate_key,
+    load_share,
     record_of,
+    save_share,
 )
 from keeper.settings.network import RULE_SETS
 from keeper.snapshot.derive import Snapshot
@@ -43,7 +43,7 @@ class NextCommitteeKeygen:
     """
 
     def __init__(
-        self, parts: NodeComponents, folder: Path, password: Callable[[], str], work: KdfCost
+        self, parts: NodeComponents, folder: Path, password: Callable[[], str], kdf_cost: KdfCost
     ) -> None:
         """Store the dependencies.
 
@@ -51,71 +51,76 @@ class NextCommitteeKeygen:
             parts: the node's components.
             folder: stores the shares.
             password: returns their password.
-            work: the key derivation cost for new key files.
+            kdf_cost: the key derivation cost for new key files.
         """
-        self._parts, self._folder, self._password, self._work = parts, folder, password, work
-        self.called: Committee | None = None
-        self._starts = False
+        self._parts, self._folder, self._password, self._kdf_cost = (
+            parts,
+            folder,
+            password,
+            kdf_cost,
+        )
+        self.selected: Committee | None = None
+        self._is_running = False
         """Whether the bonds have settled, so that the ceremony runs."""
         self._ceremony: KeyCeremony | None = None
         self._culprits: frozenset[bytes] = frozenset()
         self._key = 0
         self._changed = trio.Event()
-        parts.p2p.serve(StreamProtocol.RECOVERY, lambda _, question: record_of(folder, question))
+        parts.p2p.serve(StreamProtocol.RECOVERY, lambda _, request: record_of(folder, request))
 
     def on_final(self, snapshot: Snapshot) -> None:
         """Read the next committee from a finalized snapshot."""
-        state, called, starts = rotation_of(snapshot.book), None, False
+        state, selected, is_running = rotation_of(snapshot.book), None, False
         if state is not None and state.selected:
-            called = state.next_committee(self._parts.network)
-            starts = state.in_ceremony(snapshot.header.tick) or state.closed
-            starts = starts and state.rule_set in RULE_SETS
-        if (called, starts) != (self.called, self._starts):
-            if called != self.called:
+            selected = state.next_committee(self._parts.network)
+            is_running = state.in_ceremony(snapshot.header.tick) or state.closed
+            is_running = is_running and state.rule_set in RULE_SETS
+        if (selected, is_running) != (self.selected, self._is_running):
+            if selected != self.selected:
                 self._key, self._culprits = 0, frozenset()
-                if called is not None:  # a member may change its peer id before it is seated
-                    Journal(self._parts.store).remember(called)
-            self.called, self._starts = called, starts
+                if selected is not None:  # a member may change its peer id before it is seated
+                    Journal(self._parts.store).remember(selected)
+            self.selected, self._is_running = selected, is_running
             self._changed.set()
             self._changed = trio.Event()
 
     @property
     def peers(self) -> frozenset[bytes]:
         """The peer ids of the next committee, to connect to."""
-        members = self.called.members if self.called else ()
+        members = self.selected.members if self.selected else ()
         return frozenset(member.peer_id for member in members)
 
-    def take(self, peer: bytes, frame: bytes) -> Verdict:
+    def on_frame(self, peer: bytes, frame: bytes) -> Verdict:
         """Take a frame of the ceremony's channel."""
-        return ACCEPT if self._ceremony is None else self._ceremony.take(peer, frame)
+        return ACCEPT if self._ceremony is None else self._ceremony.on_frame(peer, frame)
 
     def missing(self) -> tuple[bytes, ...]:
         """Return the peers that the running ceremony waits for."""
         return self._ceremony.missing() if self._ceremony else ()
 
-    def named(self) -> NextKey | None:
+    def key_status(self) -> NextKey | None:
         """Return the ceremony's status for this keeper's observations."""
-        if self.called is None or not self._starts or not self._is_called(self.called):
+        if self.selected is None or not self._is_running or not self._is_selected(self.selected):
             return None
         if self._key:
-            return NextKey(self.called.config, self._key)
+            return NextKey(self.selected.config, self._key)
         missing = self._culprits | frozenset(self.missing())
-        absent = [m.address for m in self.called.members if m.peer_id in missing]
-        return NextKey(self.called.config, 0, tuple(sorted(absent)))
+        absent = [m.address for m in self.selected.members if m.peer_id in missing]
+        return NextKey(self.selected.config, 0, tuple(sorted(absent)))
 
-    def _is_called(self, committee: Committee) -> bool:
+    def _is_selected(self, committee: Committee) -> bool:
         """Return whether this keeper is selected, with this node's peer id."""
         keys = self._parts.keys
         return Member(keys.address, keys.peer_id) in committee.members
 
     def status(self) -> dict[str, object] | None:
         """Return the next committee and the ceremony's progress, or None if none is selected."""
-        if self.called is None:
+        if self.selected is None:
             return None
         return {
-            "epoch": self.called.epoch,
-            "members": [member.address for member in self.called.members],
-            "ceremony": self._starts,
+            "epoch": self.selected.epoch,
+            "members": [member.address for member in self.selected.members],
+            "ceremony": self._is_running,
             "key": f"0x{self._key:064x}" if self._key else None,
             "missing": [peer_id_text(peer) for peer in self.missing()],
         }
@@ -123,32 +128,43 @@ class NextCommitteeKeygen:
     async def run(self) -> None:
         """Take part in every ceremony for which this keeper is selected, until cancelled."""
         while True:
-            changed, called = self._changed, self.called
-            if called is None or not self._starts or not self._is_called(called):
+            changed, selected = self._changed, self.selected
+            if selected is None or not self._is_running or not self._is_selected(selected):
                 await changed.wait()
                 continue
             async with trio.open_nursery() as nursery:
-                nursery.start_soon(self._take_part, called, nursery)
+                nursery.start_soon(self._take_part, selected, nursery)
                 await changed.wait()
                 nursery.cancel_scope.cancel()
             self._ceremony = None
 
     async def _take_part(self, committee: Committee, nursery: trio.Nursery) -> None:
-        share = await trio.to_thread.run_sync(held_share, self._folder, committee, self._password())
+        share = await trio.to_thread.run_sync(load_share, self._folder, committee, self._password())
         if share is None:
             parts = self._parts
-            made = await make_key(
-                parts.network, committee, parts.keys, parts.p2p, nursery, self._began, self._failed
+            generated = await generate_key(
+                parts.network,
+                committee,
+                parts.keys,
+                parts.p2p,
+                nursery,
+                self._on_start,
+                self._on_failure,
             )
             await trio.to_thread.run_sync(
-                keep_share, self._folder, committee.epoch, made, self._password(), self._work
+                save_share,
+                self._folder,
+                committee.epoch,
+                generated,
+                self._password(),
+                self._kdf_cost,
             )
-            share = made[0]
+            share = generated[0]
         self._key = int.from_bytes(share.group.x_only, "big")
         log.info("next_key", epoch=committee.epoch, group=share.group.x_only.hex())
 
-    def _began(self, ceremony: KeyCeremony) -> None:
+    def _on_start(self, ceremony: KeyCeremony) -> None:
         self._ceremony = ceremony
 
-    def _failed(self, failure: CeremonyFailed) -> None:
+    def _on_failure(self, failure: CeremonyFailed) -> None:
         self._culprits |= frozenset(failure.culprits)

@@ -1,5 +1,8 @@
 """Sign one observation of the watched chains per tick.
 
+A tick is a fixed time step. An observation lists the final blocks, prices and bids that this member
+sees; a proposal carries a quorum of them.
+
 prices, read in the last third of the previous tick ───┐
 indexes ─▶ recent finalized blocks ────────────────────┼─▶ body ─▶ signature ─▶ gossip
 new bids, the next committee's key ────────────────────┘             └──▶ local consensus
@@ -27,7 +30,7 @@ from p2p.consensus.signing import VoteSigner, sign_observation
 from p2p.types import Committee, SignedObservation
 from p2p.wire import MAX_BODY
 
-Seen = Callable[[int], tuple[Sequence[SeenCommitment], Sequence[bytes]]]
+BidSource = Callable[[int], tuple[Sequence[SeenCommitment], Sequence[bytes]]]
 """Returns the received bid commitments and reveal hashes, each up to a given number."""
 
 
@@ -40,16 +43,16 @@ class ChainObserver:
         committee: Committee,
         signer: VoteSigner,
         watchers: Mapping[ChainId, Watcher],
-        seen: Seen,
-        named: Callable[[], NextKey | None],
+        bids: BidSource,
+        key_status: Callable[[], NextKey | None],
         emit: Callable[[SignedObservation], None],
-        newer: int = 0,
+        next_rule_set: int = 0,
         clock: Callable[[], float] = time.time,
     ) -> None:
-        """`newer` is a supported rule version that the committee does not use yet."""
+        """`next_rule_set` is a supported rule version that the committee does not use yet."""
         self._network, self._committee, self._signer = network, committee, signer
-        self._watchers, self._seen, self._named, self._emit = watchers, seen, named, emit
-        self._newer, self._clock = newer, clock
+        self._watchers, self._bids, self._key_status, self._emit = watchers, bids, key_status, emit
+        self._next_rule_set, self._clock = next_rule_set, clock
 
     async def run(self) -> None:
         """Observe at the start of every tick until cancelled."""
@@ -86,11 +89,11 @@ class ChainObserver:
             tick,
             tuple(sorted(heads, key=lambda head: (head.chain, head.number))),
             prices,
-            next_key=self._named(),
-            rule_set=self._newer,
+            next_key=self._key_status(),
+            rule_set=self._next_rule_set,
         )
         capacity = (MAX_BODY - len(observation.encode(body))) // SEEN_BYTES
-        commitments, reveals = self._seen(max(0, min(capacity, MAX_SEEN)))
+        commitments, reveals = self._bids(max(0, min(capacity, MAX_SEEN)))
         body = replace(
             body, commitments=tuple(sorted(commitments)), reveals=tuple(sorted(set(reveals)))
         )

@@ -46,25 +46,25 @@ class Registry:
             if watcher.index.newest is not None
         }
 
-    def _once(self, question: object, answer: Callable[[dict[ChainId, Table]], T]) -> T:
+    def _cached(self, key: object, compute: Callable[[dict[ChainId, Table]], T]) -> T:
         tables = self.tables()
         known = self._read
         if tables.keys() != known.keys() or not all(
             known[chain].events is table.events for chain, table in tables.items()
         ):
             self._read, self._answers = tables, {}
-        if question not in self._answers:
-            self._answers[question] = answer(tables)
-        found: T = self._answers[question]
+        if key not in self._answers:
+            self._answers[key] = compute(tables)
+        found: T = self._answers[key]
         return found
 
     def newest(self) -> Epoch | None:
         """Return the newest epoch that every chain has."""
-        return self._once("newest", lambda tables: registered(self._network, tables))
+        return self._cached("newest", lambda tables: registered(self._network, tables))
 
     def bonded_peers(self) -> frozenset[bytes]:
         """Return the peer ids of all keepers that may be seated."""
-        return self._once("bonded", lambda tables: bonded_peers(self._network, tables))
+        return self._cached("bonded", lambda tables: bonded_peers(self._network, tables))
 
     def epoch(self, number: int) -> Epoch | None:
         """Return an epoch that every chain has."""
@@ -72,7 +72,7 @@ class Registry:
 
     def committee(self, epoch: Epoch) -> Committee | None:
         """Return the committee of an epoch, or None if its members' peers are not known here."""
-        now = self._once(epoch, partial(self._of_bonds, epoch))
+        now = self._cached(epoch, partial(self._of_bonds, epoch))
         return now if now is not None else self._journal.committee(epoch.config)
 
     def _of_bonds(self, epoch: Epoch, tables: dict[ChainId, Table]) -> Committee | None:

@@ -18,18 +18,18 @@ def outdated(network: NetworkSpec, epochs: EpochManager) -> str:
     return f"the network decides by rules {rule_set}, which this release does not have: {REMEDY}"
 
 
-def ending(network: NetworkSpec, epochs: EpochManager) -> str:
+def upcoming(network: NetworkSpec, epochs: EpochManager) -> str:
     """Return a message with the date if this release lacks an announced version, or ""."""
-    newest = None if epochs.shown is None else epochs.shown.newest
+    newest = None if epochs.snapshots is None else epochs.snapshots.newest
     if newest is None or epochs.committee is None:
         return ""
-    news = governance.decode(newest.book.rules.get(governance.STATE, b""))
-    if news.rule_set in (0, *RULE_SETS) or not news.announces_next(
+    announced = governance.decode(newest.book.rules.get(governance.STATE, b""))
+    if announced.rule_set in (0, *RULE_SETS) or not announced.announces_next(
         rule_set_of(network, epochs.committee)
     ):
         return ""
-    due = datetime.fromtimestamp(news.due, UTC)
+    due = datetime.fromtimestamp(announced.due, UTC)
     return (
-        f"from {due:%Y-%m-%d %H:%M} UTC on the network decides by rules {news.rule_set}, which this"
-        f" release does not have: {REMEDY} before, or this keeper gets no seat"
+        f"from {due:%Y-%m-%d %H:%M} UTC on the network decides by rules {announced.rule_set},"
+        f" which this release does not have: {REMEDY} before, or this keeper gets no seat"
     )

@@ -24,12 +24,12 @@ from keeper.contracts.records.committee import rule_set_of
 from keeper.node.backup import RESTORED
 from keeper.node.components import NodeComponents
 from keeper.node.epoch.derivation_thread import DerivationThread
-from keeper.node.epoch.final_state import FinalState, ViewGauges, begin_of
-from keeper.node.epoch.observer import ChainObserver, Seen
+from keeper.node.epoch.final_state import FinalState, ViewGauges, epoch_start
+from keeper.node.epoch.observer import BidSource, ChainObserver
 from keeper.settings.network import RULE_SETS
 from keeper.snapshot.application import SnapshotApplication
 from keeper.snapshot.decisions import CutBlock, DecisionRule
-from keeper.snapshot.derive import Setting, Snapshot
+from keeper.snapshot.derive import EpochSetting, Snapshot
 from keeper.snapshot.rotation import is_closed
 from p2p.consensus.core import Consensus
 from p2p.consensus.effects import Effect, Equivocated, Finalized, Jumped, Noted, Refused, Timing
@@ -83,10 +83,10 @@ class IndexTables:
 
 def setting_of(
     parts: NodeComponents, committee: Committee, rules: tuple[DecisionRule, ...]
-) -> Setting:
+) -> EpochSetting:
     """Return the constants of an epoch."""
     epoch = committee.epoch
-    return Setting(
+    return EpochSetting(
         parts.network,
         parts.parameters,
         parts.network.digest(),
@@ -96,7 +96,7 @@ def setting_of(
         committee.faults,
         committee.quorum,
         rules,
-        lambda book: is_closed(epoch, book),
+        lambda state: is_closed(epoch, state),
         rule_set_of(parts.network, committee),
     )
 
@@ -106,19 +106,19 @@ class Listeners:
     """The callbacks of a session.
 
     Args:
-        seen: returns the received bids, for observations.
+        bids: returns the received bids, for observations.
         on_final: receives the snapshot of every finalized view, in order.
         on_seal: receives the view of every seal.
-        named: returns the status of the next committee's key, for observations.
-        takes: the handlers of other topics and channels.
+        key_status: returns the status of the next committee's key, for observations.
+        handlers: the handlers of other topics and channels.
         on_observations: receives the observations of every finalized view.
     """
 
-    seen: Seen
+    bids: BidSource
     on_final: Callable[[Snapshot], None]
     on_seal: Callable[[int], None]
-    named: Callable[[], NextKey | None]
-    takes: Mapping[str | Channel, Take] = field(default_factory=dict)
+    key_status: Callable[[], NextKey | None]
+    handlers: Mapping[str | Channel, Take] = field(default_factory=dict)
     on_observations: Callable[[Sequence[SignedObservation]], None] = lambda _: None
 
 
@@ -151,9 +151,9 @@ class Session:
         self.parts, self.committee, self.me = parts, committee, index
         self._on_observations = listeners.on_observations
         self.setting = setting_of(parts, committee, rules)
-        self._apart = DerivationThread()
+        self._derivation = DerivationThread()
         self.application = SnapshotApplication(
-            self.setting, IndexTables(parts.watchers), parts.archive, self._apart
+            self.setting, IndexTables(parts.watchers), parts.archive, self._derivation
         )
         self.state = FinalState(
             self.application,
@@ -176,7 +176,7 @@ class Session:
         self._journal = Journal(parts.store)
         self._journal.remember(committee)
         inner = (committee, index, signer, self.application, self._log, timing)
-        begins = self.begins = begin_of(parts.archive, committee.epoch)
+        begins = self.begins = epoch_start(parts.archive, committee.epoch)
         if parts.record is None:
             self.core = Consensus(*inner, begins)
         else:
@@ -191,19 +191,21 @@ class Session:
             self._log,
             self._on_effect,
             lambda signed: self.application.check_observation(signed) is None,
-            {**listeners.takes, Channel.SEALING: self._take_seal_frame},
+            {**listeners.handlers, Channel.SEALING: self._on_seal_frame},
         )
         self._observer = ChainObserver(
             parts.network,
             committee,
             signer,
             parts.watchers,
-            listeners.seen,
-            listeners.named,
-            self._observed,
+            listeners.bids,
+            listeners.key_status,
+            self._on_observation,
             RULE_SETS[-1] if RULE_SETS[-1] > self.setting.rule_set else 0,
         )
-        self._own, self._own_take = trio.open_memory_channel[SignedObservation](OWN_OBSERVATIONS)
+        self._own_sender, self._own_receiver = trio.open_memory_channel[SignedObservation](
+            OWN_OBSERVATIONS
+        )
         self.evidence = 0
         HistoryServer(self._log, lambda: committee.epoch).attach(parts.p2p)
         self._gauges = ViewGauges(parts.metrics)
@@ -232,7 +234,7 @@ class Session:
             locks=lock.load(committee.epoch),
         )
         return SealService(
-            signer, share.group.suite, lock, _SealTransport(self), self._sealed, self._seal_fault
+            signer, share.group.suite, lock, _SealTransport(self), self._on_sealed, self._seal_fault
         )
 
     @property
@@ -264,9 +266,9 @@ class Session:
             nursery.start_soon(self._observer.run)
             nursery.start_soon(self._publish_own)
             nursery.start_soon(self._flush_journal)
-            nursery.start_soon(self._show_heads)
+            nursery.start_soon(self._publish_heads)
             nursery.start_soon(self.state.run)
-            nursery.start_soon(self._apart.run, self._retry)
+            nursery.start_soon(self._derivation.run, self._retry)
             nursery.start_soon(self._retry_restored)
             for watcher in self.parts.watchers.values():
                 nursery.start_soon(self._retry_indexed, watcher)
@@ -318,8 +320,8 @@ class Session:
     async def _retry(self) -> None:
         """Retry the validations that lacked data. Usually there are none."""
         self.state.retry()
-        if self.application.waits:
-            self.application.waits = False
+        if self.application.retry_needed:
+            self.application.retry_needed = False
             await self.consensus.retry()
 
     async def _retry_restored(self) -> None:
@@ -344,7 +346,7 @@ class Session:
         finally:
             self._journal.flush()
 
-    async def _show_heads(self) -> None:
+    async def _publish_heads(self) -> None:
         """Publish this node's finalized block numbers in heartbeats."""
         while True:
             heads = tuple(
@@ -352,23 +354,23 @@ class Session:
                 for chain, watcher in sorted(self.parts.watchers.items())
                 if watcher.index.newest is not None
             )
-            await self.consensus.call(partial(self._show, heads))
+            await self.consensus.call(partial(self._set_heads, heads))
             await rest(HEADS_S)
 
-    def _show(self, heads: tuple[tuple[int, int], ...]) -> tuple[Effect, ...]:
+    def _set_heads(self, heads: tuple[tuple[int, int], ...]) -> tuple[Effect, ...]:
         return self.core.show(heads, time.time())
 
     # observations
 
-    def _observed(self, signed: SignedObservation) -> None:
+    def _on_observation(self, signed: SignedObservation) -> None:
         try:
-            self._own.send_nowait(signed)
+            self._own_sender.send_nowait(signed)
         except trio.WouldBlock:
             log.warning("observation_skipped", why="consensus is busy")
 
     async def _publish_own(self) -> None:
         while True:
-            await self.consensus.observe(await self._own_take.receive())
+            await self.consensus.observe(await self._own_receiver.receive())
 
     # consensus effects
 
@@ -394,15 +396,15 @@ class Session:
 
     # seals
 
-    def _take_seal_frame(self, peer: bytes, frame: bytes) -> Verdict:
+    def _on_seal_frame(self, peer: bytes, frame: bytes) -> Verdict:
         member = self.committee.index_of_peer(peer)
         if member is None:
             return verdict_of(Reason.OTHER_EPOCH)  # from an earlier or a later committee
         self._seals.offer(MemberFrame(member, frame))
         return ACCEPT
 
-    def _sealed(self, sealed: RootSigned) -> None:
-        self.state.take_seal(sealed.view, sealed.signature.evm())
+    def _on_sealed(self, sealed: RootSigned) -> None:
+        self.state.on_seal(sealed.view, sealed.signature.evm())
         self._gauges.sealed.set(self.state.sealed_view)
         frame = pack_seal(sealed.epoch, sealed.view, sealed.root, sealed.signature.bip340())
         members = frozenset(member.peer_id for member in self.committee.members)

@@ -13,7 +13,7 @@ from keeper.common.units import ChainId
 from keeper.contracts.records.committee import bonded, one_a_peer, pending
 from keeper.settings.network import SECONDS, NetworkSpec
 from keeper.snapshot.bitcoin import has_unmoved_coins
-from keeper.snapshot.derive import Setting, Snapshot
+from keeper.snapshot.derive import EpochSetting, Snapshot
 from keeper.snapshot.rotation import COIN_WAIT_S, Rotation, rotation_of
 from keeper.snapshot.seats import seat_price
 from p2p.consensus.quorum import faults, quorum
@@ -80,7 +80,7 @@ class SeatWaits:
     """Reads the waits of a committee change from a final snapshot and the chains' tables."""
 
     def __init__(
-        self, setting: Setting, snapshot: Snapshot, tables: Mapping[ChainId, Table], me: bytes
+        self, setting: EpochSetting, snapshot: Snapshot, tables: Mapping[ChainId, Table], me: bytes
     ) -> None:
         self._setting, self._tables, self._me = setting, tables, me
         self._network, self._tick = setting.network, snapshot.header.tick
@@ -112,24 +112,28 @@ class SeatWaits:
 
     def _change(self, state: Rotation, missing: Sequence[bytes], links: Links) -> Wait:
         seated = any(member.address == self._me for member in state.selected)
-        who = f"the next committee, {'with' if seated else 'without'} this keeper,"
+        subject = f"the next committee, {'with' if seated else 'without'} this keeper,"
         if not state.in_ceremony(self._tick) and not state.group_key:
-            return Wait("settling", f"{who} waits for its key ceremony", self._time(state.begins))
+            return Wait(
+                "settling", f"{subject} waits for its key ceremony", self._time(state.begins)
+            )
         if not state.group_key:
             ends = self._time(state.begins + self._rules.ceremony_ticks)
-            return _ceremony(f"{who} waits in its key ceremony for", missing, links, ends)
+            return _ceremony(f"{subject} waits in its key ceremony for", missing, links, ends)
         ready = []
         for spec in [spec for spec in self._network.chains if not spec.ledger]:
             change = pending(spec, self._tables[spec.id], state.epoch + 1)
             if change is None or change.group_key != state.group_key:
-                return Wait("proposal", f"{who} waits for its key to be final on chain {spec.id}")
+                return Wait(
+                    "proposal", f"{subject} waits for its key to be final on chain {spec.id}"
+                )
             ready.append(change.ready_at)
         if self._network.generation < SECONDS:
-            return Wait("timelock", f"{who} waits for its timelock, to block {max(ready):,}")
-        return Wait("timelock", f"{who} waits for its timelock", max(ready))
+            return Wait("timelock", f"{subject} waits for its timelock, to block {max(ready):,}")
+        return Wait("timelock", f"{subject} waits for its timelock", max(ready))
 
     def _seat(self, state: Rotation) -> Wait | None:
-        """Return why this keeper is neither a member nor called, or None if it is one of these."""
+        """Return why this keeper is neither a member nor selected, or None if it is either."""
         members = self._setting.members
         if self._me in members or any(one.address == self._me for one in state.selected):
             return None
@@ -139,13 +143,15 @@ class SeatWaits:
         barred = {address for address, until in state.excluded if until > self._tick}
         if self._me in barred:
             return None  # the bar is a wait of its own
-        sitting = [bonds[member][0] for member in members if member in bonds]
-        price = needed = seat_price(sitting, self._setting.rule_set)
-        if len(sitting) >= max(self._rules.seats, self._network.committee_size):
-            needed = max(price, min(sitting) + 1)
+        member_bonds = [bonds[member][0] for member in members if member in bonds]
+        price = needed = seat_price(member_bonds, self._setting.rule_set)
+        if len(member_bonds) >= max(self._rules.seats, self._network.committee_size):
+            needed = max(price, min(member_bonds) + 1)
         if bonds[self._me][0] < needed:
-            least, held = (Decimal(wei) / 10**18 for wei in (needed, bonds[self._me][0]))
-            return Wait("seat_price", f"a seat needs a bond of {least:f}; this keeper has {held:f}")
+            required, held = (Decimal(wei) / 10**18 for wei in (needed, bonds[self._me][0]))
+            return Wait(
+                "seat_price", f"a seat needs a bond of {required:f}; this keeper has {held:f}"
+            )
         eligible = {
             keeper: bond
             for keeper, bond in bonds.items()

@@ -1,21 +1,21 @@
 """Debounce alerts into raised and resolved events, and derive the overall status.
 
-    absent ── present for its settle time ──▶ raised ── absent for its calm time ──▶ resolved
-                                                └── returns: the calm time doubles ──┘
+    absent ── present for its settle time ──▶ raised ── absent for its clear time ─▶ resolved
+                                                └── returns: the clear time doubles ─┘
 
-A flapping alert is announced once. The status worsens immediately and improves only after `CALM_S`
-without the alert, so it does not flicker. Pure: time is an argument.
+A flapping alert is announced once. The status worsens immediately and improves only after
+`RESOLVE_AFTER_S` without the alert, so it does not flicker. Pure: time is an argument.
 """
 
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 
 from keeper.node.dashboard.formatting import count, sentence
-from keeper.node.monitoring.alerts import WORST, Alert, Remedy, Urgency
+from keeper.node.monitoring.alerts import BY_URGENCY, Alert, Remedy, Urgency
 
-CALM_S = 15.0
-GRAVE = (Urgency.ACT, Urgency.SOON)
-"""Urgencies that stay visible for `CALM_S`. Others, such as startup, clear immediately."""
+RESOLVE_AFTER_S = 15.0
+SERIOUS = (Urgency.ACT, Urgency.SOON)
+"""Urgencies that stay visible for `RESOLVE_AFTER_S`. Others, such as startup, clear immediately."""
 MAX_REMEDIES = 3
 """The maximum number of remedies shown; more would not fit on a phone."""
 
@@ -40,8 +40,8 @@ class _TrackedAlert:
     first: float
     last: float
     announced: bool = False
-    away: bool = False
-    calm_s: float = CALM_S
+    absent: bool = False
+    resolve_after_s: float = RESOLVE_AFTER_S
 
 
 class AlertTracker:
@@ -53,7 +53,7 @@ class AlertTracker:
     """
 
     def __init__(self, announced: Iterable[Alert] = (), now: float = 0.0) -> None:
-        self._held = {
+        self._tracked = {
             alert.key: _TrackedAlert(alert, now, now, announced=True) for alert in announced
         }
 
@@ -62,35 +62,36 @@ class AlertTracker:
         seen = {alert.key: alert for alert in alerts}
         changes: list[AlertRaised | AlertResolved] = []
         for key, alert in seen.items():
-            held = self._held.get(key)
-            if held is None:
-                held = self._held[key] = _TrackedAlert(alert, now, now)
-            elif held.away:
-                held.calm_s = min(held.calm_s * 2, alert.means.quiet_s)
-                if not held.announced:
-                    held.first = now
-            held.alert, held.last, held.away = alert, now, False
-            if not held.announced and now - held.first >= alert.means.settle_s:
-                held.announced = True
+            tracked = self._tracked.get(key)
+            if tracked is None:
+                tracked = self._tracked[key] = _TrackedAlert(alert, now, now)
+            elif tracked.absent:
+                tracked.resolve_after_s = min(tracked.resolve_after_s * 2, alert.definition.quiet_s)
+                if not tracked.announced:
+                    tracked.first = now
+            tracked.alert, tracked.last, tracked.absent = alert, now, False
+            if not tracked.announced and now - tracked.first >= alert.definition.settle_s:
+                tracked.announced = True
                 changes.append(AlertRaised(alert))
-        for key in self._held.keys() - seen.keys():
-            held = self._held[key]
-            held.away = True
-            if held.announced and now - held.last >= held.calm_s:
-                held.announced = False
-                changes.append(AlertResolved(held.alert))
-            elif now - held.last >= held.alert.means.quiet_s:
-                del self._held[key]  # a later occurrence counts as a new alert
+        for key in self._tracked.keys() - seen.keys():
+            tracked = self._tracked[key]
+            tracked.absent = True
+            if tracked.announced and now - tracked.last >= tracked.resolve_after_s:
+                tracked.announced = False
+                changes.append(AlertResolved(tracked.alert))
+            elif now - tracked.last >= tracked.alert.definition.quiet_s:
+                del self._tracked[key]  # a later occurrence counts as a new alert
         return tuple(changes)
 
-    def standing(self, now: float) -> list[Alert]:
+    def active(self, now: float) -> list[Alert]:
         """Return the active and just-ended alerts, most urgent first."""
         recent = [
-            alarm.alert
-            for alarm in self._held.values()
-            if not alarm.away or (alarm.alert.means.state in GRAVE and now - alarm.last < CALM_S)
+            entry.alert
+            for entry in self._tracked.values()
+            if not entry.absent
+            or (entry.alert.definition.state in SERIOUS and now - entry.last < RESOLVE_AFTER_S)
         ]
-        return sorted(recent, key=lambda one: (WORST.index(one.means.state), one.key))
+        return sorted(recent, key=lambda one: (BY_URGENCY.index(one.definition.state), one.key))
 
 
 @dataclass(frozen=True, slots=True)
@@ -103,25 +104,30 @@ class AlertVerdict:
     todo: tuple[Remedy, ...]
 
 
-def judge(standing: Sequence[Alert], fine: str, advice: Remedy | None = None) -> AlertVerdict:
+def overall_status(
+    active: Sequence[Alert], default_text: str, advice: Remedy | None = None
+) -> AlertVerdict:
     """Return the overall status.
 
     Args:
-        standing: the alerts, most urgent first.
-        fine: the sentence to show if there are none.
+        active: the alerts, most urgent first.
+        default_text: the sentence to show if there are none.
         advice: a recommendation to show in that case.
     """
-    grave = [alert for alert in standing if alert.means.state is not Urgency.INFO]
-    if not grave:
+    serious = [alert for alert in active if alert.definition.state is not Urgency.INFO]
+    if not serious:
         return AlertVerdict(
-            Urgency.FINE, "Your keeper works.", fine, (advice or Remedy("There is nothing to do."),)
+            Urgency.FINE,
+            "Your keeper works.",
+            default_text,
+            (advice or Remedy("There is nothing to do."),),
         )
-    worst = grave[0]
+    worst = serious[0]
     why = sentence(worst.why)
-    if len(grave) > 1:
-        why += f" {count(len(grave) - 1, 'more thing needs', 'more things need')} a look."
-    steps = dict.fromkeys(step for alert in grave for step in alert.todo)
+    if len(serious) > 1:
+        why += f" {count(len(serious) - 1, 'more thing needs', 'more things need')} a look."
+    steps = dict.fromkeys(step for alert in serious for step in alert.todo)
     todo = tuple(steps)[:MAX_REMEDIES] or (
         Remedy("There is nothing to do: it resolves automatically."),
     )
-    return AlertVerdict(worst.means.state, worst.means.title, why, todo)
+    return AlertVerdict(worst.definition.state, worst.definition.title, why, todo)

@@ -11,7 +11,7 @@ from enum import StrEnum
 
 
 class Urgency(StrEnum):
-    """The severity of an alert or status. `WORST` lists them from most to least urgent."""
+    """The severity of an alert or status. `BY_URGENCY` lists them from most to least urgent."""
 
     FINE = "fine"
     INFO = "info"
@@ -20,7 +20,7 @@ class Urgency(StrEnum):
     ACT = "act"
 
 
-WORST = (Urgency.ACT, Urgency.SOON, Urgency.UNKNOWN, Urgency.INFO, Urgency.FINE)
+BY_URGENCY = (Urgency.ACT, Urgency.SOON, Urgency.UNKNOWN, Urgency.INFO, Urgency.FINE)
 
 
 @dataclass(frozen=True, slots=True)
@@ -30,7 +30,7 @@ class AlertKind:
     Args:
         state: its urgency. INFO alerts appear only in the history.
         title: the headline while it is the most urgent alert.
-        over: the message when it is resolved.
+        resolved: the message when it is resolved.
         quiet_s: the longest time that a flapping alert must be absent before it is resolved.
         settle_s: how long it must last before it is announced, to ignore brief faults. It is
             shorter for conditions that have already lasted when they are first detected.
@@ -38,7 +38,7 @@ class AlertKind:
 
     state: Urgency
     title: str
-    over: str
+    resolved: str
     quiet_s: float = 600.0
     settle_s: float = 6.0
 
@@ -142,6 +142,6 @@ class Alert:
         return f"{self.kind} {self.about}".strip()
 
     @property
-    def means(self) -> AlertKind:
+    def definition(self) -> AlertKind:
         """Its entry in `KINDS`."""
         return KINDS[self.kind]

@@ -22,12 +22,12 @@ LIQUIDATOR_EVERY_S = 15.0
 """The interval of a live standalone liquidator: 5,760 of its 150,000 calls a day."""
 CLOCK_EVERY_S = 900.0
 """The interval of a standalone keeper that sends nothing, and so only checks its clock."""
-AGAIN_S = 5.0
+ALERT_POLL_S = 5.0
 """The first interval while there is an alert. It then grows, because an alert can last for days."""
 _FEES_S = 4 * 3600
 """The tip and the gas schedule are read this rarely. The base fee comes with every read."""
-ASK_S = 10.0
-FEW = 20
+TIMEOUT_S = 10.0
+MIN_TRANSACTIONS = 20
 """An account should hold gas for this many transactions."""
 GWEI = 10**9
 AHEAD_S = 5
@@ -41,12 +41,12 @@ class GasBalance:
     Args:
         address: 20 bytes.
         wei: its balance.
-        pays: the number of transactions that the balance pays for.
+        affordable: the number of transactions that the balance pays for.
     """
 
     address: bytes
     wei: int
-    pays: int
+    affordable: int
 
 
 class GasBalanceMonitor:
@@ -74,7 +74,7 @@ class GasBalanceMonitor:
         self._fees: dict[ChainId, tuple[float, Fees]] = {}
         self._chains, self._senders, self._clock = chains, senders, clock
         self._unsigned = unsigned
-        self.held: dict[ChainId, dict[str, GasBalance]] = {}
+        self.balances: dict[ChainId, dict[str, GasBalance]] = {}
         self._ahead: dict[ChainId, int] = {}
 
     async def run(self) -> None:
@@ -86,34 +86,37 @@ class GasBalanceMonitor:
     async def _watch(self, chain: Chain) -> None:
         healthy_at = trio.current_time()
         while True:
-            answered, now = await self._look(chain), trio.current_time()
-            short_of_gas = any(each.pays < FEW for each in self.held.get(chain.id, {}).values())
+            answered, now = await self._read(chain), trio.current_time()
+            short_of_gas = any(
+                each.affordable < MIN_TRANSACTIONS
+                for each in self.balances.get(chain.id, {}).values()
+            )
             if answered and not short_of_gas and self._ahead[chain.id] <= AHEAD_S:
                 await rest(self._every_s)
                 healthy_at = trio.current_time()
             else:
-                await rest(min(self._every_s, max(AGAIN_S, (now - healthy_at) / 4)))
+                await rest(min(self._every_s, max(ALERT_POLL_S, (now - healthy_at) / 4)))
 
-    async def _look(self, chain: Chain) -> bool:
+    async def _read(self, chain: Chain) -> bool:
         """Read one chain and return whether it answered. Its outage has an alert of its own."""
-        with trio.move_on_after(ASK_S), suppress(RemoteFault):
+        with trio.move_on_after(TIMEOUT_S), suppress(RemoteFault):
             reading = await read(chain, (), balances=tuple(self._senders.values()))
             self._ahead[chain.id] = int(reading.timestamp - self._clock())
             if self._senders:
-                self.held[chain.id] = await self._holds(chain, reading)
+                self.balances[chain.id] = await self._balances_of(chain, reading)
             return True
         return False
 
-    async def _holds(self, chain: Chain, reading: ReadResults) -> dict[str, GasBalance]:
+    async def _balances_of(self, chain: Chain, reading: ReadResults) -> dict[str, GasBalance]:
         read_at, fees = self._fees.get(chain.id, (-math.inf, None))
         if fees is None or trio.current_time() - read_at > _FEES_S:
             fees = await chain.fees()
             self._fees[chain.id] = trio.current_time(), fees
             self._estimates.observe(chain.id, fees.amsterdam)
         units = self._estimates.largest(chain.id)
-        one = max(1, (2 * (reading.base_fee or fees.base) + fees.tip) * units)
+        cost = max(1, (2 * (reading.base_fee or fees.base) + fees.tip) * units)
         return {
-            name: GasBalance(address, wei, wei // one)
+            name: GasBalance(address, wei, wei // cost)
             for (name, address), wei in zip(self._senders.items(), reading.balances, strict=True)
         }
 
@@ -121,18 +124,22 @@ class GasBalanceMonitor:
         """Return alerts for accounts that cannot sign or are low on gas, and for a slow clock."""
         step = Remedy("Check the signer:", "keeper doctor")
         found = [
-            Alert("signer", short(who), f"{short(who)} cannot send; {why}"[:300], (step,))
-            for who, why in self._unsigned().items()
+            Alert("signer", short(sender), f"{short(sender)} cannot send; {why}"[:300], (step,))
+            for sender, why in self._unsigned().items()
         ]
-        for chain, accounts in self.held.items():
+        for chain, accounts in self.balances.items():
             name, lowest = min(accounts.items(), key=lambda item: item[1].wei)
-            if lowest.pays >= FEW:
+            if lowest.affordable >= MIN_TRANSACTIONS:
                 continue
             where = chain_name(chain)
-            enough = count(lowest.pays, "transaction") if lowest.pays else "no transaction"
+            enough = (
+                count(lowest.affordable, "transaction") if lowest.affordable else "no transaction"
+            )
             why = f"the {name} account has {gas(lowest.wei, chain)} on {where}, enough for {enough}"
             step = Remedy(f"Send gas on {where} to", "0x" + lowest.address.hex())
-            found.append(Alert("little_gas" if lowest.pays else "gas", str(chain), why, (step,)))
+            found.append(
+                Alert("little_gas" if lowest.affordable else "gas", str(chain), why, (step,))
+            )
         ahead = max(self._ahead.values(), default=0)
         if ahead > AHEAD_S:
             step = Remedy("Enable time synchronization:", "timedatectl set-ntp true")

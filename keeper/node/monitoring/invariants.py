@@ -25,11 +25,11 @@ from keeper.snapshot.derive import Snapshot
 
 log = structlog.get_logger(__name__)
 
-Held = dict[tuple[ChainId, bytes], int]
+VaultTotals = dict[tuple[ChainId, bytes], int]
 """(chain, token) → the token contract's total balance of the chain's vaults."""
 
 
-class Reads(Protocol):
+class CallableChain(Protocol):
     """A chain that answers calls at a block."""
 
     async def call(self, to: bytes, data: bytes, at: BlockRef) -> bytes:
@@ -41,7 +41,7 @@ class Conservation:
     """Checks the clearing sum of snapshots."""
 
     def __init__(
-        self, network: NetworkSpec, chains: Mapping[ChainId, Reads], metrics: Metrics
+        self, network: NetworkSpec, chains: Mapping[ChainId, CallableChain], metrics: Metrics
     ) -> None:
         self._network, self._chains = network, chains
         self._read: dict[tuple[ChainId, bytes], tuple[BlockRef, int]] = {}
@@ -65,7 +65,7 @@ class Conservation:
         sums = await trio.to_thread.run_sync(clearing_sums, self._network, tables, rules)
         held = {
             place: min(amount, sums.held.get(place, 0))
-            for place, amount in (await self._held(snapshot, tables)).items()
+            for place, amount in (await self._vault_balances(snapshot, tables)).items()
         }
         found = violations(self._network, sums, held)
         for text in found:
@@ -74,9 +74,11 @@ class Conservation:
         self._view.set(snapshot.header.view)
         return found
 
-    async def _held(self, snapshot: Snapshot, tables: Mapping[ChainId, Table]) -> Held:
+    async def _vault_balances(
+        self, snapshot: Snapshot, tables: Mapping[ChainId, Table]
+    ) -> VaultTotals:
         """Return the vaults' balances at the cut. An unreadable token is counted and skipped."""
-        found: Held = {}
+        found: VaultTotals = {}
         for chain, ref in snapshot.cut.items():
             spec = self._network.chain(chain)
             owners = [vault.vault for vault in vaults(spec, tables[chain])]

@@ -38,12 +38,12 @@ class LoopLagMonitor(trio.abc.Instrument):
 
     def __init__(self, metrics: Metrics) -> None:
         self._began = self._batch = 0.0
-        self._worked = self._read = self._busy = 0.0
+        self._cpu_s = self._read = self._busy = 0.0
         """This thread's CPU time at the last read, the time of that read, and how long the loop has
         been busy since then, excluding the current batch of steps.
         """
-        self._worst, self._by, self._times = 0.0, "", 0
-        self._held = {WORK: 0.0, MACHINE: 0.0}
+        self._worst, self._worst_task, self._times = 0.0, "", 0
+        self._blocked_s = {WORK: 0.0, MACHINE: 0.0}
         self._reported_at = time.perf_counter()
         self.why = ""
         """The cause if the loop was blocked for too much of the last minute; otherwise empty."""
@@ -67,7 +67,7 @@ class LoopLagMonitor(trio.abc.Instrument):
         self._busy += self._began - self._batch  # the previous batch, up to its last step
         self._began = self._batch = now = time.perf_counter()
         if now >= self._read + READ_S:
-            self._worked, self._read, self._busy = time.thread_time(), now, 0.0
+            self._cpu_s, self._read, self._busy = time.thread_time(), now, 0.0
 
     def after_task_step(self, task: trio.lowlevel.Task) -> None:
         """Count the step if it was slow."""
@@ -75,39 +75,42 @@ class LoopLagMonitor(trio.abc.Instrument):
         self._began = now
         if now - began > LIMIT_S:
             # The earlier steps used at most as much CPU time as wall time.
-            worked = time.thread_time() - self._worked
+            cpu_s = time.thread_time() - self._cpu_s
             before = self._busy + began - self._batch
-            cause = WORK if 2 * (worked - before) > now - began else MACHINE
-            self._batch, self._worked, self._busy = now, self._worked + worked, 0.0
+            cause = WORK if 2 * (cpu_s - before) > now - began else MACHINE
+            self._batch, self._cpu_s, self._busy = now, self._cpu_s + cpu_s, 0.0
             self._count(now, now - began, task.name.rpartition(".")[2], cause)
 
-    def _count(self, now: float, held: float, name: str, cause: str) -> None:
-        self._steps.labels(name, cause).observe(held)
+    def _count(self, now: float, blocked_s: float, name: str, cause: str) -> None:
+        self._steps.labels(name, cause).observe(blocked_s)
         self._times += 1
-        self._held[cause] += held
-        if held > self._worst:
-            self._worst, self._by = held, f"{name} ({cause})"
+        self._blocked_s[cause] += blocked_s
+        if blocked_s > self._worst:
+            self._worst, self._worst_task = blocked_s, f"{name} ({cause})"
         if now >= self._reported_at + EVERY_S:
             self._report(now)
 
     def _report(self, now: float) -> None:
         """Log the slowest step since the last report, and evaluate the whole period."""
-        passed, cause = now - self._reported_at, max(self._held, key=self._held.__getitem__)
+        elapsed, cause = (
+            now - self._reported_at,
+            max(self._blocked_s, key=self._blocked_s.__getitem__),
+        )
         if self._times:
             worst_ms = round(self._worst * 1000)
-            log.warning("loop_held", times=self._times, worst_ms=worst_ms, task=self._by)
+            log.warning("loop_held", times=self._times, worst_ms=worst_ms, task=self._worst_task)
         why = {
             WORK: "its own work saturates one CPU core",
             MACHINE: "other programs or a slow disk delay it",
         }
-        share = sum(self._held.values()) / passed
+        share = sum(self._blocked_s.values()) / elapsed
         self.why = f"{why[cause]}: {share:.0%} of the last minute" if share > MAX_BLOCKED else ""
-        self._worst, self._by, self._times, self._reported_at = 0.0, "", 0, now
-        self._held = dict.fromkeys(self._held, 0.0)
+        self._worst, self._worst_task, self._times, self._reported_at = 0.0, "", 0, now
+        self._blocked_s = dict.fromkeys(self._blocked_s, 0.0)
 
     # dashboard source
 
-    def look(self, now: float) -> None:
+    def poll(self, now: float) -> None:
         """Evaluate the last minute even if no step was slow."""
         del now
         if time.perf_counter() >= self._reported_at + EVERY_S:
@@ -119,7 +122,7 @@ class LoopLagMonitor(trio.abc.Instrument):
         if self.why:
             yield Alert("slow", "", self.why)
 
-    def parts(self, now: float) -> Mapping[str, Mapping[str, Any]]:
+    def sections(self, now: float) -> Mapping[str, Mapping[str, Any]]:
         """Return no dashboard section."""
         del now
         return {}

@@ -9,7 +9,7 @@ from typing import Any
 from keeper.common.endpoint_url import shown
 from keeper.common.units import ChainId
 from keeper.contracts.records.bonds import BondStatus, bonds
-from keeper.margin.breaker import ABOUT, Board, scope_text
+from keeper.margin.breaker import DESCRIPTIONS, Board, scope_text
 from keeper.node.api.network_status import NetworkStatus
 from keeper.node.api.status import STALE_VIEWS_S
 from keeper.node.components import NodeComponents
@@ -17,7 +17,7 @@ from keeper.node.dashboard.formatting import chain_name, count
 from keeper.node.doctor.machine import LOW_FREE, MIN_FREE
 from keeper.node.epoch.manager import EpochManager
 from keeper.node.epoch.member import MemberWork
-from keeper.node.epoch.rule_versions import ending, outdated
+from keeper.node.epoch.rule_versions import outdated, upcoming
 from keeper.node.monitoring.alerts import Alert, Remedy
 from keeper.node.monitoring.reachability import Reach
 from keeper.snapshot.clearing import breakers
@@ -66,15 +66,15 @@ class NetworkFaults:
 
     def active_alerts(self, now: float) -> Iterator[Alert]:
         """Yield the current alerts."""
-        yield from machine(self._parts.home)
+        yield from disk_alerts(self._parts.home)
         for chain in self._parts.watchers:
             last_error = self._status.last_error(chain)
             if last_error:
-                yield unread(chain, last_error)
-        yield from unworked(self._status.venue_statuses())
+                yield chain_alert(chain, last_error)
+        yield from venue_alerts(self._status.venue_statuses())
         yield from self._bond()
         network = self._parts.network
-        lacking = outdated(network, self._epochs) or ending(network, self._epochs)
+        lacking = outdated(network, self._epochs) or upcoming(network, self._epochs)
         if lacking:
             yield Alert("outdated", "", lacking)
         yield from self._stolen()
@@ -88,25 +88,25 @@ class NetworkFaults:
         work = self._epochs.work
         if work is None:
             return
-        missed = work.trader.recent.count(False)
+        missed = work.auction.recent.count(False)
         if missed >= MISSED_BIDS:
-            why = f"{missed} of its last {len(work.trader.recent)} commitments were not certified"
+            why = f"{missed} of its last {len(work.auction.recent)} commitments were not certified"
             step = Remedy("Check the machine's load and the round trips:", "keeper peers")
             yield Alert("uncertified", "", why, (step,))
-        faults = sum(work.trader.seat.host.faults.values())
+        faults = sum(work.auction.seat.host.faults.values())
         known, last = self._faults
         self._faults = faults, now if faults > known else last  # each epoch counts from zero
         if now - self._faults[1] < FAULT_S:
             step = Remedy("Test the policy:", "keeper policy check")
             why = f"it failed {count(faults, 'time')} in this epoch"
-            why += f"; the last: {work.trader.seat.host.last_fault}"
+            why += f"; the last: {work.auction.seat.host.last_fault}"
             yield Alert("policy", "", why[:400], (step,))
 
     def _failed_rules(self) -> Iterator[Alert]:
-        shown = self._epochs.shown
-        if shown is not None and shown.newest is not None and shown.newest.failures:
+        snapshots = self._epochs.snapshots
+        if snapshots is not None and snapshots.newest is not None and snapshots.newest.failures:
             step = Remedy("Report this as a bug, with the output of:", "keeper status --json")
-            yield Alert("rule", "", "; ".join(shown.newest.failures)[:400], (step,))
+            yield Alert("rule", "", "; ".join(snapshots.newest.failures)[:400], (step,))
 
     def _seat(self) -> Iterator[Alert]:
         for wait in self._epochs.waits():
@@ -121,10 +121,10 @@ class NetworkFaults:
     def _bond(self) -> Iterator[Alert]:
         network = self._parts.network
         newest = self._parts.watchers[network.hub].index.newest
-        held = None
+        bond = None
         if newest is not None:
-            held = bonds(network.chain(network.hub), newest.table).get(self._parts.keys.address)
-        match held.status if held else None:
+            bond = bonds(network.chain(network.hub), newest.table).get(self._parts.keys.address)
+        match bond.status if bond else None:
             case BondStatus.TOMBSTONED:
                 why = "it signed two conflicting votes and is permanently banned"
                 yield Alert(
@@ -138,9 +138,9 @@ class NetworkFaults:
                 yield Alert("leaving", "", "its bond is unbonding", (step,))
             case _:
                 pass
-        if (rest := self._status.rest()) is not None:
+        if (cooldown := self._status.cooldown()) is not None:
             step = Remedy("See what it did:", "keeper bond status")
-            yield Alert("behind", "", rest.text, (step,))
+            yield Alert("behind", "", cooldown.text, (step,))
 
     def _consensus(self, now: float) -> Iterator[Alert]:
         phase, work, committee = self._epochs.phase, self._epochs.work, self._epochs.committee
@@ -152,30 +152,30 @@ class NetworkFaults:
         others = [m for m in committee.members if m.address != self._parts.keys.address]
         linked = [m for m in others if (row := peers.get(m.peer_id)) and row.reachable]
         needed = committee.quorum - 1
-        who = Remedy("See which peers are missing:", "keeper peers")
+        check_peers = Remedy("See which peers are missing:", "keeper peers")
         if isinstance(work, MemberWork) and len(linked) < needed:
             why = f"{count(len(linked), 'other keeper')} can be reached, {needed} are needed"
-            yield Alert("quorum", "", why, (who,))
+            yield Alert("quorum", "", why, (check_peers,))
             self._no_quorum_at = now
         elif now - max(self._no_quorum_at, self._since(committee.epoch, now)) < CATCH_UP_S:
             if work.state.final_at is None:
                 yield Alert("starting", "", "it waits for the first view of its committee")
         elif work.state.final_at is None or now - work.state.final_at > STALE_VIEWS_S:
             why = "no view became final here " + _ago(now, work.state.final_at)
-            yield Alert("stuck", "", why, (Remedy("Why:", "keeper explain"), who))
+            yield Alert("stuck", "", why, (Remedy("Why:", "keeper explain"), check_peers))
         elif now - (work.state.sealed_at or self._since(committee.epoch, now)) > STALE_VIEWS_S:
             why = "no view was sealed " + _ago(now, work.state.sealed_at)
-            yield Alert("unsealed", "", f"{why}, so no decision reaches the chains", (who,))
+            yield Alert("unsealed", "", f"{why}, so no decision reaches the chains", (check_peers,))
         elif work.state.sealed_at and work.state.view - work.state.sealed_view > SEAL_GAP:
             why = (
                 f"view {work.state.view:,} is final but the newest sealed view is"
                 f" {work.state.sealed_view:,}, so decisions reach the chains late"
             )
-            yield Alert("seal_gap", "", why, (who,))
+            yield Alert("seal_gap", "", why, (check_peers,))
         for member in others:
             if member not in linked:
                 name = self._member(member.address)
-                yield Alert("member", name, f"{name} cannot be reached", (who,))
+                yield Alert("member", name, f"{name} cannot be reached", (check_peers,))
 
     def _since(self, epoch: int, now: float) -> float:
         """Return the time at which this node first saw the epoch active."""
@@ -183,19 +183,19 @@ class NetworkFaults:
             self._began = (epoch, now)
         return self._began[1]
 
-    def _book(self) -> SnapshotState | None:
-        shown = self._epochs.shown
-        return None if shown is None or shown.newest is None else shown.newest.book
+    def _agreed_state(self) -> SnapshotState | None:
+        snapshots = self._epochs.snapshots
+        return None if snapshots is None or snapshots.newest is None else snapshots.newest.book
 
     def board(self) -> Board:
         """Return the tripped breakers in the consensus state."""
-        book = self._book()
-        state = None if book is None else book.rules.get("breakers")
+        agreed = self._agreed_state()
+        state = None if agreed is None else agreed.rules.get("breakers")
         return () if state is None else breakers.decode(state).board
 
     def _stolen(self) -> Iterator[Alert]:
-        book = self._book()
-        rotation = None if book is None else rotation_of(book)
+        agreed = self._agreed_state()
+        rotation = None if agreed is None else rotation_of(agreed)
         if rotation is not None and rotation.stolen:
             why = (
                 "the key sealed a decision that no keeper made. The members' votes revoke it,"
@@ -209,14 +209,16 @@ class NetworkFaults:
                 "See what it restricts, and for how long:", f"keeper breaker explain {trip.rule}"
             )
             about = f"{trip.rule.value} {scope_text(trip.scope)}"
-            yield Alert("breaker", about, f"{scope_text(trip.scope)}: {ABOUT[trip.rule]}", (step,))
+            yield Alert(
+                "breaker", about, f"{scope_text(trip.scope)}: {DESCRIPTIONS[trip.rule]}", (step,)
+            )
 
 
 def _ago(now: float, at: float | None) -> str:
     return "yet" if at is None else f"for {now - at:.0f} s"
 
 
-def machine(home: Path) -> Iterator[Alert]:
+def disk_alerts(home: Path) -> Iterator[Alert]:
     """Yield alerts about the disk of the keeper's home."""
     try:
         free = shutil.disk_usage(home).free
@@ -229,7 +231,7 @@ def machine(home: Path) -> Iterator[Alert]:
         yield Alert("disk" if free < MIN_FREE else "little_disk", "", why, (step,))
 
 
-def unworked(venue_statuses: Iterable[Mapping[str, Any]]) -> Iterator[Alert]:
+def venue_alerts(venue_statuses: Iterable[Mapping[str, Any]]) -> Iterator[Alert]:
     """Yield an alert for each venue with an error."""
     for venue_status in venue_statuses:
         if last_error := venue_status["trouble"]:
@@ -238,7 +240,7 @@ def unworked(venue_statuses: Iterable[Mapping[str, Any]]) -> Iterator[Alert]:
             yield Alert("venue", str(venue_status["venue"]), why, (step,))
 
 
-def unread(chain: ChainId, last_error: str) -> Alert:
+def chain_alert(chain: ChainId, last_error: str) -> Alert:
     """Return the alert for an unreadable chain, with API keys removed from its URLs."""
     last_error = re.sub(r"\w+://\S+", lambda found: shown(found[0]), last_error)
     step = Remedy("Check its endpoints:", "keeper doctor")

@@ -16,7 +16,7 @@ from keeper.common.errors import ConfigError
 from keeper.common.metrics import Metrics
 from keeper.node.dashboard.formatting import sentence
 from keeper.node.monitoring.alert_tracker import AlertRaised, AlertResolved
-from keeper.node.monitoring.alerts import WORST, Urgency
+from keeper.node.monitoring.alerts import BY_URGENCY, Urgency
 from keeper.settings.sections import Notify
 
 if TYPE_CHECKING:
@@ -41,10 +41,10 @@ def text_of(name: str, change: AlertRaised | AlertResolved) -> tuple[str, str]:
     """
     alert = change.alert
     if isinstance(change, AlertResolved):
-        return f"{name}: {alert.means.over}", "There is nothing to do."
+        return f"{name}: {alert.definition.resolved}", "There is nothing to do."
     steps = [f"{step.text} {step.command}".rstrip() for step in alert.todo]
     todo = "\n".join(steps) or "There is nothing to do: it resolves automatically."
-    return f"{name}: {alert.means.title.removesuffix('.')}", f"{sentence(alert.why)}\n{todo}"
+    return f"{name}: {alert.definition.title.removesuffix('.')}", f"{sentence(alert.why)}\n{todo}"
 
 
 _Message = tuple[str, str, str]
@@ -70,13 +70,13 @@ class Notifier:
 
     def notify(self, name: str, change: AlertRaised | AlertResolved) -> None:
         """Queue a message about a change that is urgent enough."""
-        state = change.alert.means.state
+        state = change.alert.definition.state
         level = "success" if isinstance(change, AlertResolved) else LEVELS.get(state, "info")
         self.announce(*text_of(name, change), state, level)
 
     def announce(self, title: str, body: str, urgency: Urgency, level: str = "") -> None:
         """Queue a message, unless it is less urgent than the receivers asked for."""
-        if WORST.index(urgency) > WORST.index(self._min_urgency):
+        if BY_URGENCY.index(urgency) > BY_URGENCY.index(self._min_urgency):
             return
         for into, _ in self._queues.values():
             try:

@@ -42,7 +42,7 @@ class Reachability:
 UNCHECKED = Reachability(Reach.UNKNOWN, "no peer has dialled back yet")
 
 
-def judge(address: str, hosts: Sequence[str], answers: Sequence[DialBack]) -> Reachability:
+def evaluate(address: str, hosts: Sequence[str], answers: Sequence[DialBack]) -> Reachability:
     """Compare the peers' answers with an announced address, which resolves to `hosts`."""
     _, port = endpoint(address)
     families = {":" in host for host in hosts} or {False, True}
@@ -73,7 +73,7 @@ async def check(network: Network, peers: Sequence[bytes], announced: Sequence[st
             asked = [await dialback.ask(network, peer, port) for peer in peers[:PEERS_ASKED]]
             answers[port] = [one for one in asked if one is not None]
         hosts = [plain_host(endpoint(place)[0]) for place in await resolved(address)]
-        results.append(judge(address, hosts, answers[port]))
+        results.append(evaluate(address, hosts, answers[port]))
     order = (Reach.REACHABLE, Reach.MOVED, Reach.UNREACHABLE, Reach.UNKNOWN)
     return min(results, key=lambda one: order.index(one.state))
 

@@ -29,22 +29,22 @@ log = structlog.get_logger(__name__)
 
 EVERY_S = 10.0
 """A report on a million accounts takes under a second, so this leaves the CPU to consensus."""
-AGED_S = 10
+AGE_TOLERANCE_S = 10
 """An otherwise unchanged snapshot is reported again once a chain's state age differs by this much.
 """
 ENGINE = "numpy"
 """Not numba, whose compilation would cost seconds and tens of megabytes at startup."""
 
 
-class RiskWork:
+class RiskReporter:
     """Reports on the latest snapshot."""
 
     def __init__(self, parts: NodeComponents, newest: Callable[[], Snapshot | None]) -> None:
         self._parts, self._newest = parts, newest
         chains = {chain: watcher.chain for chain, watcher in parts.watchers.items()}
-        self._conserved = Conservation(parts.network, chains, parts.metrics)
+        self._conservation = Conservation(parts.network, chains, parts.metrics)
         self._seen = 0
-        self._governed = b""
+        self._governance_state = b""
         self.tick: TickFile | None = None
         """The latest reported tick; `report` is its report."""
         self.report: Report | None = None
@@ -62,13 +62,13 @@ class RiskWork:
             self._seen = snapshot.header.view
             self._log_parameters(snapshot)
             await trio.to_thread.run_sync(self._report, snapshot, tables)
-            await self._conserved.check(snapshot, tables)
+            await self._conservation.check(snapshot, tables)
 
     def _log_parameters(self, snapshot: Snapshot) -> None:
         """Log the outcome of a governance proposal once."""
         state = snapshot.book.rules.get(governance.STATE, b"")
-        if state != self._governed:
-            self._governed, now = state, governance.decode(state)
+        if state != self._governance_state:
+            self._governance_state, now = state, governance.decode(state)
             digest = governance.in_force(self._parts.parameters, state).digest.hex()
             if now.why:
                 log.warning("parameters_refused", why=now.why, in_force=digest)
@@ -96,7 +96,7 @@ class RiskWork:
             export(found, self._parts.metrics)
             self.tick, self.report = tick, found
         try:
-            write_whole(self._parts.home / "tick", dump.dump(tick))
+            write_atomically(self._parts.home / "tick", dump.dump(tick))
         except OSError as error:  # `keeper risk` shows the previous tick meanwhile
             log.warning("tick_not_written", error=str(error))
 
@@ -129,7 +129,8 @@ def is_same(tick: TickFile, other: TickFile) -> bool:
     """Return whether two ticks would give the same report."""
     ages, before = tick.marks.ages, other.marks.ages
     return _report_inputs(tick) == _report_inputs(other) and all(
-        chain in before and abs(age - before[chain]) < AGED_S for chain, age in ages.items()
+        chain in before and abs(age - before[chain]) < AGE_TOLERANCE_S
+        for chain, age in ages.items()
     )
 
 
@@ -139,8 +140,8 @@ def _report_inputs(tick: TickFile) -> tuple[object, ...]:
     return tick.parameters, marks.prices, marks.funding, positions.dump(tick.book), tick.board
 
 
-def write_whole(path: Path, raw: bytes) -> None:
+def write_atomically(path: Path, raw: bytes) -> None:
     """Replace a file atomically."""
-    aside = path.with_name(f".{path.name}.new")
-    aside.write_bytes(raw)
-    aside.replace(path)
+    temporary = path.with_name(f".{path.name}.new")
+    temporary.write_bytes(raw)
+    temporary.replace(path)

@@ -15,7 +15,7 @@ from keeper.common.store import Store
 from keeper.node.dashboard.event_log import EventLog
 from keeper.node.monitoring.alert_tracker import AlertRaised, AlertTracker
 from keeper.node.monitoring.alerts import Alert, Remedy
-from keeper.node.monitoring.network_checks import machine
+from keeper.node.monitoring.network_checks import disk_alerts
 from keeper.node.monitoring.notifier import Notifier
 from keeper.settings.config import Config
 
@@ -31,10 +31,10 @@ class StorageOutage:
 
     def __init__(self, config: Config, name: str, error: StoreBlockedError) -> None:
         self._home, self._file, self._name = config.home, config.store_file, name
-        self._messenger = Notifier(config.notify, Metrics())
+        self._notifier = Notifier(config.notify, Metrics())
         steps = (Remedy(f"{error.remedy[:1].upper()}{error.remedy[1:]}."),) if error.remedy else ()
         self._alert = Alert("unwritten", "", error.what, steps)
-        self._watch = AlertTracker(self._announced_alerts(), trio.current_time())
+        self._tracker = AlertTracker(self._announced_alerts(), trio.current_time())
         self._new: list[Alert] = []
 
     def _announced_alerts(self) -> Sequence[Alert]:
@@ -47,16 +47,16 @@ class StorageOutage:
 
     async def run(self) -> None:
         """Send messages until cancelled."""
-        await self._messenger.run()
+        await self._notifier.run()
 
-    def look(self) -> None:
+    def poll(self) -> None:
         """Announce the alert once it has lasted for its settle time."""
-        full = [alert for alert in machine(self._home) if alert.kind == "disk"]
-        for change in self._watch.step(trio.current_time(), full or [self._alert]):
+        full = [alert for alert in disk_alerts(self._home) if alert.kind == "disk"]
+        for change in self._tracker.step(trio.current_time(), full or [self._alert]):
             if isinstance(change, AlertRaised):
                 self._new.append(change.alert)
-                self._messenger.notify(self._name, change)
+                self._notifier.notify(self._name, change)
 
-    def keep(self, store: Store) -> None:
+    def save_alerts(self, store: Store) -> None:
         """Store the announced alerts, so that their resolution is announced too."""
-        EventLog(store).keep_told(self._new)
+        EventLog(store).save_announced(self._new)

@@ -27,7 +27,7 @@ from keeper.policy_runtime.auction.bidder import DesiredBid
 from keeper.settings.network import SECONDS, NetworkSpec
 from keeper.snapshot.clearing import breakers
 from keeper.snapshot.competition.task import LiquidationTask
-from keeper.snapshot.derive import Setting, Snapshot, near_limit
+from keeper.snapshot.derive import EpochSetting, Snapshot, near_limit
 from keeper.venues.port import urgent_price
 from policies import api
 
@@ -154,7 +154,7 @@ class ExecutionCosts:
 
 
 def market_view(
-    setting: Setting,
+    setting: EpochSetting,
     snapshot: Snapshot,
     tasks: Collection[LiquidationTask],
     gas: tuple[api.Gas, ...],

@@ -28,7 +28,7 @@ from keeper.snapshot.competition.standing_bids import standing_tasks
 from keeper.snapshot.competition.state import AwardState, OpenAward
 from keeper.snapshot.competition.state import decode as decode_state
 from keeper.snapshot.competition.task import LiquidationTask
-from keeper.snapshot.derive import Setting, Snapshot
+from keeper.snapshot.derive import EpochSetting, Snapshot
 from keeper.transactions.request import Mode
 from keeper.transactions.request import TaskOutcome as Ended
 from p2p.consensus.signing import EcdsaSigner
@@ -53,7 +53,7 @@ class AuctionRunner:
     def __init__(
         self,
         node: NodeContext,
-        setting: Setting,
+        setting: EpochSetting,
         policy: PolicySpec,
         offer_body: Callable[[bytes], bytes],
         on_state: Callable[[AwardState], None],

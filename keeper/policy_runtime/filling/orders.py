@@ -45,8 +45,8 @@ def orders_of(
     decimals = {token.asset: token.decimals for spec in network.chains for token in spec.tokens}
 
     def worth(one: Deliverable) -> int:
-        unit: int = 10 ** decimals[one.given]
-        return -one.order.input_amount * prices.get(one.given, 0) // unit
+        unit: int = 10 ** decimals[one.input_asset]
+        return -one.order.input_amount * prices.get(one.input_asset, 0) // unit
 
     chosen = sorted(found.values(), key=lambda one: (worth(one), one.open.id))[:MAX_ORDERS]
     return tuple(
@@ -55,9 +55,9 @@ def orders_of(
             origin=order.open.origin,
             destination=order.open.destination,
             settler=order.settler,
-            given=order.given,
+            given=order.input_asset,
             given_amount=api.Wide(order.order.input_amount),
-            asked=order.asked,
+            asked=order.output_asset,
             asked_amount=api.Wide(order.order.output_amount),
             deadline_ms=order.open.fill_deadline * 1000,
             needed_ms=needed_ms(parameters, snapshot, prices, order, now_ms),
@@ -79,8 +79,13 @@ def needed_ms(
     """Return until when the account that this delivery would save stays healthy, or 0."""
     account = one.order.recipient
     margin, legs = snapshot.margins.get(account), snapshot.legs.get(account, ())
-    asset = parameters.margin.asset_of.get(one.asked)
-    if not any(one.order.vault) or margin is None or asset is None or one.asked not in prices:
+    asset = parameters.margin.asset_of.get(one.output_asset)
+    if (
+        not any(one.order.vault)
+        or margin is None
+        or asset is None
+        or one.output_asset not in prices
+    ):
         return 0
     if margin.health_ppm >= parameters.margin.near_ppm:
         return 0
@@ -93,7 +98,7 @@ def needed_ms(
         settler=one.settler,
         vault=address(one.order.vault),
         token=address(one.order.output_token),
-        amount=token_amount_for(short, prices[one.asked], asset.decimals, asset.haircut_ppm),
+        amount=token_amount_for(short, prices[one.output_asset], asset.decimals, asset.haircut_ppm),
     )
     try:
         seconds = seconds_above(parameters.margin, prices, legs, margin, PPM)

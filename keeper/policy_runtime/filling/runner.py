@@ -258,7 +258,7 @@ class Filler(PolicyLoop):
     async def _check(self, bid: DesiredBid, passed: list[DesiredBid]) -> None:
         """Add a bid to `passed` unless the token would reject the delivery."""
         one = self._open[bid.subject]
-        if self._free.get((one.open.destination, one.asked), 0) < one.order.output_amount:
+        if self._free.get((one.open.destination, one.output_asset), 0) < one.order.output_amount:
             return
         try:
             why = await refusal(self._watchers[one.open.destination].chain, self._account, one)
@@ -278,7 +278,7 @@ class Filler(PolicyLoop):
             return 0
         keeper, snapshot = self._bidder.address, self._newest
         held = rebate_funds(self._network, self._parameters_at(snapshot), snapshot, keeper)
-        return max(0, held - self._auctions.promised(keeper))
+        return max(0, held - self._auctions.rebates_promised(keeper))
 
     def _committed_orders(self) -> dict[bytes, Deliverable]:
         """Return the orders that this keeper has bid for, has won, or is delivering."""
@@ -292,13 +292,13 @@ class Filler(PolicyLoop):
         """Return the tokens that bids and deliveries may take, by chain and asset."""
         candidates: dict[Place, int] = {}
         for one in self._committed_orders().values():
-            place = one.open.destination, one.asked
+            place = one.open.destination, one.output_asset
             candidates[place] = candidates.get(place, 0) + one.order.output_amount
         return candidates
 
     def _count(self, one: Deliverable) -> None:
         if one.open.id not in self._counted:
-            place = one.open.destination, one.asked
+            place = one.open.destination, one.output_asset
             self._free[place] = self._free.get(place, 0) - one.order.output_amount
             self._counted.add(one.open.id)
 
@@ -307,7 +307,7 @@ class Filler(PolicyLoop):
         one = self._open.get(order)
         if one is None:
             return False
-        if self._free.get((one.open.destination, one.asked), 0) < one.order.output_amount:
+        if self._free.get((one.open.destination, one.output_asset), 0) < one.order.output_amount:
             log.info("order_exceeds_funds", order=order.hex(), amount=one.order.output_amount)
             return False
         self._count(one)
@@ -322,7 +322,7 @@ class Filler(PolicyLoop):
     async def _deliver(self, one: Deliverable) -> None:
         """Approve and fill. Deliveries of one token run in sequence, as their approvals must."""
         order, chain = one.open.id, one.open.destination
-        lock = self._locks.setdefault((chain, one.asked), trio.Lock())
+        lock = self._locks.setdefault((chain, one.output_asset), trio.Lock())
         deadline = self._watchers[chain].time + FILL.life_s
         approve, fill = one.calls(self._account)
         try:

@@ -9,7 +9,7 @@ from keeper.policy_runtime.filling.runner import Filler
 from keeper.policy_runtime.loop import configured_policy
 from keeper.policy_runtime.routing.runner import RoutingRunner
 from keeper.settings.config import Config
-from keeper.snapshot.derive import Setting, Snapshot
+from keeper.snapshot.derive import EpochSetting, Snapshot
 from keeper.transactions.accounts import account_of
 from keeper.transactions.request import Mode, SenderRole
 from policies import api
@@ -19,7 +19,7 @@ KIND = "filling"
 
 
 def filler_of(
-    node: NodeContext, config: Config, setting: Setting, auction: AuctionRunner, me: int | None
+    node: NodeContext, config: Config, setting: EpochSetting, auction: AuctionRunner, me: int | None
 ) -> Filler | None:
     """Add a filler to the auction and return it, or None if the operator named no policy.
 

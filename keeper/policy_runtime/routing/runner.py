@@ -39,7 +39,7 @@ from keeper.policy_runtime.routing.tracker import PollResult, ShipmentTracker
 from keeper.settings.config import Config
 from keeper.settings.network import NetworkSpec
 from keeper.settings.sections import RoutingLimits
-from keeper.snapshot.derive import Setting, Snapshot
+from keeper.snapshot.derive import EpochSetting, Snapshot
 from keeper.transactions.accounts import account_of
 from keeper.transactions.executor import Executor
 from keeper.transactions.profiles import SHIP
@@ -324,7 +324,7 @@ class RoutingRunner(PolicyLoop):
 def routing_of(
     node: NodeContext,
     config: Config,
-    setting: Setting,
+    setting: EpochSetting,
     costs: ExecutionCosts,
     promised: Callable[[], Mapping[Place, int]],
     traffic: LaneTraffic,

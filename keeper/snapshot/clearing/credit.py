@@ -64,7 +64,7 @@ class CreditRule(DecisionRule):
         decisions = _revocations(context, forged)[:capacity]
         requests = [
             request
-            for spec, records in context.seen_chains()
+            for spec, records in context.chains_at_cut()
             for request in _open_requests(context, spec, records)
         ]
         if context.rule_set >= 2:  # an account without legs would only waste a request slot
@@ -144,7 +144,7 @@ def _revocations(context: Context, forged: Forged) -> list[Decision]:
         if decision.kind == CREDIT.name
     }
     decisions, system = [], system_accounts(context.network)
-    for spec, records in context.seen_chains():
+    for spec, records in context.chains_at_cut():
         now, requests = clock.at_cut(context, spec.id), perps.credit_request_index(spec, records)
         latest = latest_expiry(context, spec.id, context.parameters.clearing.credit_blocks)
         for account, credit in perps.credit_limits(spec, records).items():

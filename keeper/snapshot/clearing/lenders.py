@@ -166,7 +166,7 @@ class Lenders:
         Such a request may be granted in this view, based on legs that do not include the loan yet.
         """
         found = set[bytes]()
-        for spec, records in self.context.seen_chains():
+        for spec, records in self.context.chains_at_cut():
             granted = perps.credit_limits(spec, records)
             for request in perps.credit_requests(spec, records):
                 known = granted.get(request.account)

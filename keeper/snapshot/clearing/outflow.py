@@ -32,7 +32,7 @@ def token_scope(token: bytes) -> bytes:
 def advance(context: Context, windows: Windows, now: int) -> dict[Place, Window]:
     """Return the windows after a view. A new token's window starts at its current balance."""
     after = dict(windows)
-    for spec, records in context.seen_chains():
+    for spec, records in context.chains_at_cut():
         held = vault.totals(spec, records)
         for token in spec.tokens:
             total, place = held.get(token.address, 0), (spec.id, token.address)

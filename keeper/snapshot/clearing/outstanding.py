@@ -116,7 +116,7 @@ Limits = Mapping[Place, int]
 def active_limits(context: Context, decisions: Iterable[Decision]) -> dict[bytes, Limits]:
     """Return account → (chain, venue) → the largest limit that is, or may still come, in force."""
     cache_key = context.tables, context.cut
-    found = dict(context.incremental.once("limits", cache_key, lambda: _limits_in_force(context)))
+    found = dict(context.incremental.cached("limits", cache_key, lambda: _limits_in_force(context)))
     for decision in decisions:
         if decision.kind == "Credit":
             account, place = field_bytes(decision, 0), (decision.chain, decision.contract)

@@ -27,7 +27,7 @@ from keeper.snapshot.clearing.outstanding import field_int
 from keeper.snapshot.clearing.pool_value import PoolHoldings, pool_holdings, pool_value
 from keeper.snapshot.decisions import MAX_NONCE, Context, Decision
 
-LIFE_S = 3_600
+LIFETIME_S = 3_600
 """Lifetime of a pool's credit. It can be long, because traders' credits expire within minutes of
 the last keeper. It costs two transactions an hour per venue.
 """
@@ -51,7 +51,7 @@ def serve_pools(
         return decisions, ledger, values
     capacity, lenders = free_slots(context, CREDIT.name, MAX_PER_VIEW), Lenders(context, balances)
     network, found = context.network, _holdings(context)
-    for spec, records in context.seen_chains():
+    for spec, records in context.chains_at_cut():
         holdings = found.get(spec.id)
         if holdings is None:
             continue
@@ -85,7 +85,7 @@ def zero_credits(context: Context) -> list[Decision]:
         return []
     decisions = [
         decision
-        for spec, records in context.seen_chains()
+        for spec, records in context.chains_at_cut()
         if spec.contract("Perps") is not None
         for decision in _renewal(context, spec, _credits(context, spec, records), 0)
     ]
@@ -94,7 +94,7 @@ def zero_credits(context: Context) -> list[Decision]:
 
 def _holdings(context: Context) -> Mapping[ChainId, PoolHoldings]:
     network, parameters, live = context.network, context.parameters, context.incremental
-    return live.once(
+    return live.cached(
         "houses", (parameters,), lambda: pool_holdings(network, parameters, live, context.engine)
     )
 
@@ -125,9 +125,9 @@ def _renewal(
     """Return a new credit if the newest one expires soon, is too large, or is much too small."""
     newest = max(granted, key=lambda one: one.nonce)
     limit = free * (PPM - RESERVE_PPM) // PPM
-    has_time_left = newest.expiry - clock.now_on(context, spec.id) > LIFE_S // 2
+    has_time_left = newest.expiry - clock.now_on(context, spec.id) > LIFETIME_S // 2
     fits = newest.limit <= free and 4 * limit <= 5 * newest.limit
-    not_forged = newest.expiry <= latest_expiry(context, spec.id, LIFE_S)
+    not_forged = newest.expiry <= latest_expiry(context, spec.id, LIFETIME_S)
     holdings = _holdings(context)[spec.id]
     must_renew = (
         context.rule_set >= 2
@@ -139,7 +139,7 @@ def _renewal(
         return []
     if len(granted) > MAX_PER_ACCOUNT or newest.nonce == MAX_NONCE:
         return []
-    expiry = clock.expiry_after(context, spec.id, LIFE_S)
+    expiry = clock.expiry_after(context, spec.id, LIFETIME_S)
     return [
         context.decide(
             CREDIT,

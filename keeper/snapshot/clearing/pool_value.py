@@ -80,7 +80,7 @@ def pool_holdings(
         for leg in live.legs.get(pool_account(network, chain), ()):
             _add_own_leg(holdings, parameters, engine, leg)
     system = system_accounts(network)
-    for account in live.holders:
+    for account in live.exposed_accounts:
         perp_legs = [leg for leg in live.legs[account] if leg.chain in found and _is_perp(leg)]
         if account in system:
             continue

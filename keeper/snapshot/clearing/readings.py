@@ -94,7 +94,7 @@ def finality_breaks(context: Context, cuts: Cuts) -> Iterable[Reading]:
 
 def pauses(context: Context) -> Iterable[Reading]:
     """Yield the governance pauses that the chains' Breaker contracts show."""
-    for spec, records in context.seen_chains():
+    for spec, records in context.chains_at_cut():
         hub, reported = spec.id == context.network.hub, 0
         for (scope,), data in rows(records, spec.contract("Breaker"), PAUSE_CHANGED, 1, 2):
             if not hub and scope != EVERYWHERE:
@@ -191,7 +191,7 @@ def readings_of(context: Context, samples: Samples) -> list[Reading]:
     live, cache_key = context.incremental, (context.parameters,)
     found += [
         ExposureReading(_exposure(context)),
-        live.once("cascade", cache_key, lambda: cascade_of(context)),
+        live.cached("cascade", cache_key, lambda: cascade_of(context)),
     ]
     return found
 
@@ -224,7 +224,7 @@ def _exposures(context: Context) -> Mapping[bytes, tuple[int, int]]:
             for account in context.exposed_margins
         }
 
-    return context.incremental.once("exposures", (), lambda: renew({}, frozenset()), renew)
+    return context.incremental.cached("exposures", (), lambda: renew({}, frozenset()), renew)
 
 
 def _insurance(context: Context) -> int:

@@ -53,7 +53,7 @@ def recovery_entries(context: Context) -> tuple[tuple[Key, int], ...]:
     return tuple(entries)
 
 
-def misplaced(
+def collateral_corrections(
     network: NetworkSpec,
     tables: Mapping[ChainId, Table],
     forgery: Forgery,

@@ -119,7 +119,7 @@ def _due(
     in_flight_count = Counter(account for _, _, account, _ in in_flight)
     stopped_chains = {
         spec.id
-        for spec, _ in context.seen_chains()
+        for spec, _ in context.chains_at_cut()
         if stopped(context, RestrictedAction.WITHDRAW, spec.id)
     }
     found = [

@@ -95,7 +95,7 @@ class TransferRule(DecisionRule):
         capacity = free_slots(context, "Transfer", MAX_PER_VIEW)
         balances = available(context, taken_tokens(context, context.outstanding))
         made, ledger, pool_values = pool_credit.serve_pools(context, ledger, balances)
-        venues = [spec for spec, _ in context.seen_chains() if spec.contract("Perps") is not None]
+        venues = [spec for spec, _ in context.chains_at_cut() if spec.contract("Perps") is not None]
         for spec in shuffled(context, venues, lambda one: one.id.to_bytes(8, "big")):
             pool_value = pool_values.get(spec.id)
             venue = VenueClearing(context, spec, ledger, balances, capacity - len(made), pool_value)

@@ -129,6 +129,6 @@ def _excused(
 
 def _proven(context: Context) -> Iterator[_Proven]:
     """Yield every false head that a chain has confirmed."""
-    for spec, records in context.seen_chains():
+    for spec, records in context.chains_at_cut():
         for (member, head), data in rows(records, spec.contract("Committee"), FALSE_HEAD, 2, 1):
             yield address(member), head, spec.id, unsigned(data, 0)

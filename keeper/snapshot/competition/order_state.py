@@ -137,7 +137,7 @@ class OrderAuctions:
             found[keeper] = found.get(keeper, 0) + lock
         return found
 
-    def promised(self, keeper: bytes) -> int:
+    def rebates_promised(self, keeper: bytes) -> int:
         """Return the rebates that a keeper may come to owe, or owes and has not sent."""
         ranks = (rank for award in self.awards for rank in award.ranks[award.turn :])
         owed = (one.result for one in self.rebates if not one.leaf)

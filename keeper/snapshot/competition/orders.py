@@ -97,7 +97,7 @@ class OrderStep:
         """The orders by id, including those that this view is the first to see closed."""
         return {
             order.id: order
-            for spec, table in self.context.seen_chains()
+            for spec, table in self.context.chains_at_cut()
             for order in orders(spec, table, closed=True)
         }
 
@@ -262,7 +262,7 @@ class OrderStep:
     def _values(self, one: Deliverable) -> tuple[int, int] | None:
         """Return the value of an order's input and output, or None without fresh prices."""
         input_side, output_side = (
-            self.context.prices.get(asset) for asset in (one.given, one.asked)
+            self.context.prices.get(asset) for asset in (one.input_asset, one.output_asset)
         )
         if input_side is None or output_side is None or input_side.stale or output_side.stale:
             return None
@@ -323,7 +323,7 @@ class OrderStep:
         if keeper not in self._funds:
             self._funds[keeper] = self.payer.funds(keeper)
         funds = self._funds[keeper]
-        bid = min(bid, funds.maximum - self.state.promised(keeper))
+        bid = min(bid, funds.maximum - self.state.rebates_promised(keeper))
         return bid if bid >= funds.minimum else 0
 
     def _has_bond_for(self, keeper: bytes, lock: int, free_bonds: FreeBonds) -> bool:

@@ -143,7 +143,7 @@ def _add_executions(
 ) -> dict[bytes, TrackRecord]:
     """Add the executions and no-shows of the chains whose `folds` setting equals `folds`."""
     rules, after = context.parameters.competition, dict(known)
-    for spec, records in context.seen_chains():
+    for spec, records in context.chains_at_cut():
         if spec.folds != folds:
             continue
         for execution in executions(spec, records):

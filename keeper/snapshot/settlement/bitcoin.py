@@ -64,10 +64,10 @@ class BitcoinRule(DecisionRule):
     def derive(self, context: Context, state: bytes) -> tuple[bytes, tuple[Decision, ...]]:
         """Return the payments in flight, and no decisions."""
         known = dict(payments_of(state))
-        for spec, table in context.seen_chains():
+        for spec, table in context.chains_at_cut():
             if spec.ledger:
                 ledger = _Ledger(context, spec, table, NETWORKS[spec.ledger])
-                known[spec.id] = ledger.next(known.get(spec.id, ()))
+                known[spec.id] = ledger.advance(known.get(spec.id, ()))
         return _CODEC.encode({chain: found for chain, found in known.items() if found}), ()
 
 
@@ -87,15 +87,15 @@ class _Ledger:
         self.key = (table.get(vault, VAULT_KEY) or b"")[:32]
         self.rate = int.from_bytes(table.get(vault, FEE_RATE) or b"", "big")
 
-    def next(self, known: tuple[BitcoinPayment, ...]) -> tuple[BitcoinPayment, ...]:
+    def advance(self, known: tuple[BitcoinPayment, ...]) -> tuple[BitcoinPayment, ...]:
         """Return the payments after this view."""
         if not self.key:
             return known
         unspent = {coin.outpoint for coins in self.coins.values() for coin in coins}
-        kept = [self._raised(payment) for payment in known if _stands(payment, unspent)]
+        kept = [self._with_fee_bump(payment) for payment in known if _is_minable(payment, unspent)]
         busy = {payment.account for payment in kept}
         served = {payment.leaf for payment in kept}
-        for payment in self._wanted(served):
+        for payment in self._new_payments(served):
             if len(kept) >= MAX_PAYMENTS:
                 break
             if payment.account not in busy and spends(self.network, payment):
@@ -103,18 +103,18 @@ class _Ledger:
                 kept.append(payment)
         return tuple(sorted(kept, key=lambda one: one.leaf))
 
-    def _raised(self, payment: BitcoinPayment) -> BitcoinPayment:
+    def _with_fee_bump(self, payment: BitcoinPayment) -> BitcoinPayment:
         """Return the payment, with a higher fee if it should have been mined by now."""
-        life = 2 * self.spec.finality_depth + _SPARE_BLOCKS
-        if self.height < payment.since + life or payment.raised >= MAX_RAISES:
+        max_blocks = 2 * self.spec.finality_depth + _SPARE_BLOCKS
+        if self.height < payment.since + max_blocks or payment.raised >= MAX_RAISES:
             return payment
         return replace(payment, raised=payment.raised + 1, since=self.height)
 
-    def _wanted(self, served: set[bytes]) -> Iterator[BitcoinPayment]:
+    def _new_payments(self, served: set[bytes]) -> Iterator[BitcoinPayment]:
         """Yield payments that have no coins yet, decisions first."""
         for decision in sorted(self.context.outstanding, key=lambda one: one.order):
             if decision.chain == self.spec.id and decision.leaf not in served:
-                yield from self._for(decision)
+                yield from self._payments_for(decision)
         now = self.context.cut[self.spec.id].timestamp
         for account, coins in sorted(self.coins.items()):
             for group in _by_key(coins):
@@ -124,7 +124,7 @@ class _Ledger:
                     if chosen:
                         yield self._payment(name_of_move(chosen), account, chosen, None, b"")
 
-    def _for(self, decision: Decision) -> Iterator[BitcoinPayment]:
+    def _payments_for(self, decision: Decision) -> Iterator[BitcoinPayment]:
         """Yield a payment for each committee's coins: the first that suffices is taken."""
         account = field_bytes(decision, 0)
         if decision.kind == "Release":
@@ -158,7 +158,7 @@ class _Ledger:
         return self.table.get(self.vault, EXIT_KEY, account) or NO_EXIT_KEY
 
 
-def _stands(payment: BitcoinPayment, unspent: set[Outpoint]) -> bool:
+def _is_minable(payment: BitcoinPayment, unspent: set[Outpoint]) -> bool:
     """Return whether a payment can still be mined, because all its coins are unspent."""
     return all(coin.outpoint in unspent for coin in payment.coins)
 

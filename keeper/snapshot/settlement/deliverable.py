@@ -28,8 +28,8 @@ class Deliverable:
 
     open: OpenOrder
     order: Order
-    given: bytes
-    asked: bytes
+    input_asset: bytes
+    output_asset: bytes
     settler: bytes
     decimals: tuple[int, int]
 

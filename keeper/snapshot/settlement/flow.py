@@ -96,7 +96,7 @@ _CODEC = Codec[FlowState](FlowState)
 
 
 @dataclass(slots=True)
-class Locked:
+class FlowRecords:
     """One flow's records: its pending legs, and the outcomes that chains have recorded."""
 
     legs: dict[int, EscrowedLeg] = field(default_factory=dict)
@@ -114,7 +114,7 @@ class Locked:
         return tuple(sorted(found - self.settled.keys()))
 
     @property
-    def agreed(self) -> tuple[FlowLeg, ...]:
+    def known_legs(self) -> tuple[FlowLeg, ...]:
         """The legs that are known."""
         return tuple(leg.leg for leg in self.legs.values())
 
@@ -123,7 +123,7 @@ class Locked:
         """Known legs that are not locked."""
         return tuple(leg for leg in self.legs.values() if leg.stage != LOCKED)
 
-    def is_known(self, network: bytes, flow: bytes) -> bool:
+    def has_all_legs(self, network: bytes, flow: bytes) -> bool:
         """Return whether these are all legs of the flow, pledged or locked."""
         if sorted(self.legs) != list(range(len(self.legs))):
             return False
@@ -136,29 +136,29 @@ class Locked:
         return sum(1 << lock.index for lock in self.unlocked if locked_payers - {lock.leg.payer})
 
 
-def pending_flows(context: Context) -> dict[bytes, Locked]:
+def pending_flows(context: Context) -> dict[bytes, FlowRecords]:
     """Return the flows that some chain of the cut waits for; what is settled there is skipped."""
-    settled = {spec.id: outcomes(spec, table) for spec, table in context.seen_chains()}
-    found: dict[bytes, Locked] = {}
-    for spec, table in context.seen_chains():
+    settled = {spec.id: outcomes(spec, table) for spec, table in context.chains_at_cut()}
+    found: dict[bytes, FlowRecords] = {}
+    for spec, table in context.chains_at_cut():
         for lock in prepared(spec, table, settled[spec.id]):
-            found.setdefault(lock.flow, Locked()).legs[lock.index] = lock
+            found.setdefault(lock.flow, FlowRecords()).legs[lock.index] = lock
     for chain, recorded in settled.items():
         for flow in recorded.keys() & found.keys():
             found[flow].settled[chain] = recorded[flow]
     return {flow: records for flow, records in found.items() if records.waiting_chains}
 
 
-def decide_outcome(context: Context, flow: bytes, records: Locked) -> FlowRow | None:
+def decide_outcome(context: Context, flow: bytes, records: FlowRecords) -> FlowRow | None:
     """Return the outcome of a flow that has none here, or None while it waits."""
     if records.settled:  # decided and forgotten before this leg came
         return FlowRow(flow, *min(records.settled.values()))
     terms, missing = records.terms, records.unlocked
-    known = records.is_known(context.network.id, flow)
+    known = records.has_all_legs(context.network.id, flow)
     if known and not missing:
         fresh = terms.epoch in (context.epoch, context.epoch - 1)
         intact = fresh and not any(leg.left for leg in records.legs.values())
-        can_commit = intact and is_tradable(context, records.agreed)
+        can_commit = intact and is_tradable(context, records.known_legs)
         return FlowRow(flow, COMMIT if can_commit else ABORT)
     chains = {leg.leg.chain for leg in missing}
     if not known:  # what is not announced may be on any chain
@@ -177,18 +177,18 @@ def _deadline_passed(context: Context, chains: Iterable[ChainId], until: int) ->
 
 
 def apply_limits(
-    context: Context, row: FlowRow, records: Locked, windows: Windows
+    context: Context, row: FlowRow, records: FlowRecords, windows: Windows
 ) -> FlowRow | None:
     """Return a flow's outcome, or None while it waits to commit.
 
     It waits while one of its chains is cursed, or while governance's limit is used up.
     """
-    chains = {leg.chain for leg in records.agreed}
+    chains = {leg.chain for leg in records.known_legs}
     cursed = any(stopped(context, RestrictedAction.SIGN, chain) for chain in chains)
     if (
         row.outcome == ABORT
         or records.settled
-        or (not cursed and reserve_capacity(context, windows, records.agreed))
+        or (not cursed and reserve_capacity(context, windows, records.known_legs))
     ):
         return row
     stalled = context.now_ms > (records.terms.lock_by + STALL_S) * 1000

@@ -12,7 +12,7 @@ from keeper.guard.protection import Protection, ProtectionState
 from keeper.guard.rescue import GuardedAccount
 from keeper.guard.status import AccountStatus
 from keeper.node.doctor.finding import Grade
-from keeper.node.doctor.guard import judge
+from keeper.node.doctor.guard import grade_account
 
 
 def test_venues_and_assets_are_read_in_any_letter_case(tmp_path):
@@ -36,7 +36,7 @@ def test_a_limit_with_a_thousands_point_is_not_read_as_five_dollars():
 def test_doctor_reports_an_account_without_a_running_keeper_as_unprotected(state):
     account = GuardedAccount(bytes(20), "base", settings_of(None, None, None))
     status = AccountStatus(account, Protection(state, "the funds suffice"))
-    stopped = judge(status, "", live=True, running=False)
-    assert stopped.grade is Grade.ODD
-    assert "is unprotected: no keeper is running" in stopped.says
-    assert f"is {state.value}" in judge(status, "", live=True, running=True).says
+    stopped = grade_account(status, "", live=True, running=False)
+    assert stopped.grade is Grade.WARNING
+    assert "is unprotected: no keeper is running" in stopped.message
+    assert f"is {state.value}" in grade_account(status, "", live=True, running=True).message

@@ -8,7 +8,7 @@ from keeper.common.units import BlockNumber, ChainId, symbol
 from keeper.margin.breaker import (
     EVERYWHERE,
     GRADES,
-    HELD,
+    WITH_HYSTERESIS,
     Board,
     BreakerLevel,
     RestrictedAction,
@@ -149,7 +149,7 @@ def test_a_breaker_releases_only_by_its_rule(
     for reading in shut:
         board = step(board, reading, now=10**9)
         assert rules <= {t.rule for t in board}
-    if rules <= HELD:
+    if rules <= WITH_HYSTERESIS:
         assert step(board, release, now=10**9 + LIMITS.hold_s - 1) == board  # hold_s has not passed
     assert step(board, release, now=10**9 + LIMITS.hold_s) == ()
 

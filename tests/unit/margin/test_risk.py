@@ -25,7 +25,7 @@ from keeper.margin.marks import Marks
 from keeper.margin.plot import dollars, svg
 from keeper.margin.readings import Paused
 from keeper.margin.report import Report, cascade_reading, export, report
-from keeper.node.monitoring.risk import AGED_S, is_same
+from keeper.node.monitoring.risk import AGE_TOLERANCE_S, is_same
 from keeper.settings.parameters import Parameters
 
 A = ChainId(31337)
@@ -56,9 +56,9 @@ def found(count: int = 200) -> Report:
 
 def test_a_report_is_recomputed_when_its_inputs_change() -> None:
     one = tick()
-    assert is_same(tick(age=5 + AGED_S - 1), one)
+    assert is_same(tick(age=5 + AGE_TOLERANCE_S - 1), one)
     dearer = replace(one, marks=Marks({ETH: 1, USDC: 10**8}, {}, PARAMETERS.margin, {A: 5}))
-    for other in (tick(age=5 + AGED_S), tick(199), dearer):
+    for other in (tick(age=5 + AGE_TOLERANCE_S), tick(199), dearer):
         assert not is_same(other, one)
 
 

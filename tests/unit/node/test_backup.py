@@ -12,7 +12,7 @@ import pytest
 from keeper.common.errors import ConfigError
 from keeper.common.store import Store
 from keeper.node import backup
-from keeper.node.backup import left_out, restore, save
+from keeper.node.backup import not_backed_up, restore, save
 from keeper.node.dashboard.event_log import DashboardEvent, EventLog
 from keeper.node.epoch.session import Session
 from keeper.node.monitoring.alerts import Urgency
@@ -50,7 +50,7 @@ def home(tmp_path: Path) -> Path:
 
 def test_a_running_keepers_backup_has_its_records_and_no_votes(home: Path, tmp_path: Path) -> None:
     store = Store(home / "keeper.db")
-    EventLog(store).tell(DashboardEvent("one", Urgency.FINE, "Your keeper liquidated 0x12…34"), 1)
+    EventLog(store).add(DashboardEvent("one", Urgency.FINE, "Your keeper liquidated 0x12…34"), 1)
     StoreLog(store).write((OpenedLog(b"\1" * 32), LoggedFinal(1, 9, b"\2" * 32)))
     SqliteSignLock(store).next_boot()
     Archive(store)
@@ -196,7 +196,7 @@ def test_a_backup_packs_known_files_only_and_names_the_others(home, tmp_path):
     with tarfile.open(tmp_path / "file") as archive:
         keys = {"keys/operator.key", "keys/epoch-1.voted", "keys/share-1.key"}
         assert set(archive.getnames()) == {"keeper.toml", *keys}
-    assert left_out(home) == [".env", "password", "password~", "records", "keys/password.txt"]
+    assert not_backed_up(home) == [".env", "password", "password~", "records", "keys/password.txt"]
 
 
 @pytest.mark.parametrize(

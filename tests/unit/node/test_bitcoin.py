@@ -52,7 +52,7 @@ async def test_a_member_pays_coins_where_there_are_some(
     group, shares = deal(3, 4)
     share = shares[group.identifiers[members.index(me)]]
     epochs = node.epochs
-    work = MemberWork(node.parts, settings, committee, share, epochs.registry, epochs.calling)
+    work = MemberWork(node.parts, settings, committee, share, epochs.registry, epochs.keygen)
     assert (work.payer is not None) is pays
     assert ("coins" in {rule.name for rule in work.session.setting.rules}) is pays
     async with trio.open_nursery() as nursery:  # ends what the node has opened

@@ -50,6 +50,6 @@ async def test_a_component_is_restarted_unless_the_disk_is_full(home, autojump_c
         closing(node.guard),
         pytest.raises((StoreBlockedError, ExceptionGroup)) as caught,
     ):
-        await node._isolated("part", component)
+        await node._run_restarting("part", component)
     assert "full" in repr(caught.value)
     assert trio.current_time() == RESTART_S

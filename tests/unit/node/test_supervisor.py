@@ -60,7 +60,7 @@ class Settings:
 async def test_a_node_waits_while_another_program_writes(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(supervisor, "LOOK_S", 0.01)
+    monkeypatch.setattr(supervisor, "POLL_S", 0.01)
     settings: Any = Settings(tmp_path, free_ports(1)[0])
     Store(settings.store_file).close()
     editor = sqlite3.connect(settings.store_file, isolation_level=None)
@@ -76,7 +76,7 @@ async def test_a_node_waits_while_another_program_writes(
                 store.hold()
 
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(supervisor.live, settings, Node, "Keeper 0")
+        nursery.start_soon(supervisor.supervise, settings, Node, "Keeper 0")
         answer = None
         while answer is None:
             answer = await client.get_json("127.0.0.1", settings.http.port, "/readyz")
@@ -128,7 +128,7 @@ def test_other_errors_of_a_node_end_it(tmp_path: Path) -> None:
 
     settings: Any = Settings(tmp_path, 0)
     with pytest.raises(ConfigError, match="a person must act"):
-        trio.run(supervisor.live, settings, Node, "Keeper 0")
+        trio.run(supervisor.supervise, settings, Node, "Keeper 0")
 
 
 def test_log_lines_without_a_reader_are_counted(tmp_path: Path) -> None:

@@ -65,16 +65,16 @@ def test_waits_is_set_while_an_input_is_missing() -> None:
     tables = world(2)
     other = application(tables, (EchoRule(),))
     for question in (candidate, replace(candidate, parent=keccak(b"unknown"))):
-        other.waits = False
+        other.retry_needed = False
         assert isinstance(other.validate(question), NotYet)
-        assert other.waits
-    other.waits = False
+        assert other.retry_needed
+    other.retry_needed = False
     assert other.propose(replace(candidate, payload=b"")) is None
-    assert other.waits
-    other.waits = False
+    assert other.retry_needed
+    other.retry_needed = False
     tables.add(3, [balance_log(ALICE, 3_000_000)])
     assert other.validate(candidate) == right
-    assert not other.waits
+    assert not other.retry_needed
 
 
 def test_the_snapshot_marks_the_accounts_of_the_cut() -> None:
@@ -221,7 +221,7 @@ def test_a_reveal_reported_by_enough_must_be_attached() -> None:
     candidate = seen(*(signed(member, reported) for member in range(3)))
     leader = application(tables, (EchoRule(),))
     assert leader.propose(candidate) is None
-    leader.offer(reveal)
+    leader.add_body(reveal)
     made = leader.propose(candidate)
     assert made is not None
     other = application(tables, (EchoRule(),))

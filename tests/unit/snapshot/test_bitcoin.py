@@ -8,7 +8,7 @@ from keeper.common.legs import Leg, LegKind
 from keeper.common.units import ChainId, symbol
 from keeper.contracts.records.bonds import BOND
 from keeper.settings.network import ChainSpec
-from keeper.snapshot.bitcoin import backed, min_payment, usual_age_s
+from keeper.snapshot.bitcoin import capped_by_bonds, min_payment, usual_age_s
 from tests.support.bitcoin_model import CHAIN, COIN, VAULT
 
 HUB = ChainId(1)
@@ -50,9 +50,9 @@ def test_coins_count_as_far_as_bonds_reach() -> None:
     leg = Leg(CHAIN, VAULT, LTC, LegKind.COLLATERAL, 3 * COIN)
     stake = 250 * 10**6 * 10  # of each: 1,000 dollars together
     for held, counted in ((10, 3 * COIN), (20, 3 * COIN // 2), (0, 3 * COIN)):
-        assert backed(context(held * COIN, stake), leg).size == counted  # type: ignore[arg-type]
+        assert capped_by_bonds(context(held * COIN, stake), leg).size == counted  # type: ignore[arg-type]
     elsewhere = Leg(HUB, BONDS, LTC, LegKind.COLLATERAL, 3 * COIN)
-    assert backed(context(20 * COIN, stake), elsewhere) == elsewhere  # type: ignore[arg-type]
+    assert capped_by_bonds(context(20 * COIN, stake), elsewhere) == elsewhere  # type: ignore[arg-type]
 
 
 def test_only_a_ledger_of_coins_has_terms_of_its_own() -> None:

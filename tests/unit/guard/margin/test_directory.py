@@ -66,7 +66,9 @@ def test_a_faulty_section_gets_one_message(world, name, section, message):
         venues_of(world, **{name: section}).exchange(name)
 
 
-@pytest.mark.parametrize(("days", "grade"), [(90, Grade.FINE), (3, Grade.ODD), (-1, Grade.BAD)])
+@pytest.mark.parametrize(
+    ("days", "grade"), [(90, Grade.OK), (3, Grade.WARNING), (-1, Grade.FAILURE)]
+)
 async def test_doctor_warns_before_an_approval_ends(autojump_clock, world, days, grade):
     account, venues = world.guard(SHORT), venues_of(world)
     await world.approve(SHORT, days=days)

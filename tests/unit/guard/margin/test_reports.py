@@ -18,7 +18,7 @@ from keeper.guard.position import Position, TokenPosition
 from keeper.guard.rescue import AUTO, GuardSettings, RescueMethod
 from keeper.node.dashboard.guard import GuardDashboard
 from keeper.node.doctor.finding import Grade
-from keeper.node.doctor.guard import judge
+from keeper.node.doctor.guard import grade_account
 from keeper.transactions.request import Mode
 from keeper.venues.margin_account import MarginAccount, MarginHolding
 from tests.support.guard_memory import AWAY, USDC, World, now
@@ -31,15 +31,19 @@ async def test_reports_name_the_venue_and_the_direction(autojump_clock):
     async with world.running() as guard:
         await trio.sleep(30)
         status = guard.statuses()[1]
-        line = judge(status, "", live=True, running=True).says
+        line = grade_account(status, "", live=True, running=True).message
         assert "at hyperliquid is protected" in line
-        assert "an adverse price move of" in GuardDashboard.stands(SimpleNamespace(_guard=guard))
+        assert "an adverse price move of" in GuardDashboard.status_sentence(
+            SimpleNamespace(_guard=guard)
+        )
 
 
 async def test_a_command_or_a_restart_uses_the_levels_of_the_running_guard(autojump_clock):
     def reports(guard):
         status = guard.statuses()[1]
-        return explanation(guard, status, running=True), judge(status, "", live=True, running=True)
+        return explanation(guard, status, running=True), grade_account(
+            status, "", live=True, running=True
+        )
 
     world = PairWorld()
     await world.open_pair(reserve=50_000)
@@ -97,8 +101,8 @@ async def test_explain_and_doctor_name_a_leg_that_cannot_follow(autojump_clock, 
     async with world.running(mode) as guard:
         await trio.sleep(10)
         short = guard.statuses()[1]
-        finding = judge(short, "", live=guard.live, running=True)
-        assert finding.grade is Grade.ODD
+        finding = grade_account(short, "", live=guard.live, running=True)
+        assert finding.grade is Grade.WARNING
         for text in (str(finding), dict(explanation(guard, short, running=True))["protection"]):
             assert "hyperliquid cannot follow its partner" in text
 

@@ -153,10 +153,12 @@ def test_a_loan_is_liquidated_where_its_health_factor_is_one():
 
 def test_a_networks_accounts_are_read_from_a_keeper(tmp_path):
     shop = page.Shop(tmp_path, traders=1)
-    route = StatusRoutes("live", shop.metrics, list, (), lambda: shop.shown).routes()["/accounts"]
+    route = StatusRoutes("live", shop.metrics, list, (), lambda: shop.snapshots).routes()[
+        "/accounts"
+    ]
     with serve(lambda path, _: (200, json.loads(route(path.partition("?")[2]).body))) as url:
         found = read_portfolio(f"0x{1_000:040x}", venues=["flowkeeper"], urls={"flowkeeper": url})
-    margin, (account,) = shop.shown.sealed.margins[page.trader(0)], found.accounts
+    margin, (account,) = shop.snapshots.sealed.margins[page.trader(0)], found.accounts
     shop.store.close()
     assert account.size_of("ETH") == 4
     assert (account.equity * 10**6, round(account.maintenance * 10**6)) == (

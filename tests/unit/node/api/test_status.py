@@ -8,10 +8,10 @@ from unittest.mock import Mock
 
 from keeper.common.metrics import Metrics
 from keeper.contracts.records.committee import committee_of
-from keeper.node.api.status import Health, StatusRoutes, judge
+from keeper.node.api.status import Health, StatusRoutes, readiness
 from keeper.node.epoch.final_state import ViewGauges
 from keeper.node.epoch.follower import FollowerWork
-from keeper.node.epoch.rule_versions import ending, outdated
+from keeper.node.epoch.rule_versions import outdated, upcoming
 from keeper.settings.network import RULE_SETS
 from keeper.snapshot import governance
 from keeper.snapshot.state import EMPTY_STATE
@@ -48,7 +48,7 @@ class Epochs:
     newest: Any = None
 
     @property
-    def shown(self) -> Any:
+    def snapshots(self) -> Any:
         return None if self.newest is None else self
 
 
@@ -59,18 +59,18 @@ def test_a_release_without_the_next_rules_says_so_before_and_after_their_date():
     book = replace(EMPTY_STATE, rules={governance.STATE: news.encode()})
     snapshot = type("Snapshot", (), {"book": book})()
     at_work: Any = Epochs("member", committee_of(SPEC, 1, members, last), snapshot)
-    assert "from 2027-01-15 08:00 UTC on" in ending(SPEC, at_work)
-    assert f"rules {next_}" in ending(SPEC, at_work)
+    assert "from 2027-01-15 08:00 UTC on" in upcoming(SPEC, at_work)
+    assert f"rules {next_}" in upcoming(SPEC, at_work)
     assert outdated(SPEC, at_work) == ""
 
     known = replace(news, rule_set=last)
     snapshot.book = replace(book, rules={governance.STATE: known.encode()})
-    assert ending(SPEC, at_work) == "", "this release has them"
+    assert upcoming(SPEC, at_work) == "", "this release has them"
 
     left: Any = Epochs("outdated", committee_of(SPEC, 2, members, next_))
     why = outdated(SPEC, left)
     assert f"rules {next_}, which this release does not have" in why
-    assert judge("outdated", {}, 0.0, None, None, 0, 0, why).reasons == (("outdated", why),)
+    assert readiness("outdated", {}, 0.0, None, None, 0, 0, why).reasons == (("outdated", why),)
 
 
 def test_a_keeper_without_a_seat_says_how_far_it_is() -> None:
@@ -79,8 +79,8 @@ def test_a_keeper_without_a_seat_says_how_far_it_is() -> None:
     gauges = ViewGauges(metrics)
     gauges.final.set(3)  # of the epoch in which it sat
     follower: Any = FollowerWork.__new__(FollowerWork)
-    follower.parts = follower._calling = follower.shown = Mock()
-    follower.trader = follower.runner = follower.routing = Mock()
+    follower.parts = follower._keygen = follower.snapshots = Mock()
+    follower.auction = follower.award_runner = follower.routing = Mock()
     follower._gauges, follower.state = ViewGauges(metrics), SimpleNamespace(sealed_view=8)
     follower._on_final(SimpleNamespace(header=SimpleNamespace(view=9)))
     follower._on_seal(8)

@@ -6,7 +6,13 @@ from typing import Any, cast
 from keeper.common.store import Store
 from keeper.guard.rescue import Rescue, RescueMethod, RescueState
 from keeper.node.dashboard.earnings import LABELS, Earnings
-from keeper.node.dashboard.event_log import BOOKED, KEPT, DashboardEvent, EarningKind, EventLog
+from keeper.node.dashboard.event_log import (
+    MAX_EARNINGS,
+    MAX_EVENTS,
+    DashboardEvent,
+    EarningKind,
+    EventLog,
+)
 from keeper.node.dashboard.guard import GuardDashboard
 from keeper.node.monitoring.alerts import Urgency
 
@@ -14,13 +20,15 @@ from keeper.node.monitoring.alerts import Urgency
 def test_totals_are_kept_forever_and_single_entries_for_a_while() -> None:
     store = Store(":memory:")
     diary = EventLog(store)
-    for number in range(BOOKED + 100):
-        diary.earn(number.to_bytes(4, "big"), "Fines" if number % 2 else "Work", 3, 7, 10)
-    diary.earn((BOOKED + 99).to_bytes(4, "big"), "Fines", 3, 7, 10)  # told again after a start
-    half = BOOKED // 2 + 50
+    for number in range(MAX_EARNINGS + 100):
+        diary.record_earning(number.to_bytes(4, "big"), "Fines" if number % 2 else "Work", 3, 7, 10)
+    diary.record_earning(
+        (MAX_EARNINGS + 99).to_bytes(4, "big"), "Fines", 3, 7, 10
+    )  # told again after a start
+    half = MAX_EARNINGS // 2 + 50
     assert sorted(diary.earned()) == [("Fines", half, 3 * half), ("Work", half, 3 * half)]
-    assert diary.gas_booked() == {7: (2 * half, 20 * half)}
-    assert store.read("SELECT count(*) FROM earned") == [(BOOKED,)]
+    assert diary.gas_recorded() == {7: (2 * half, 20 * half)}
+    assert store.read("SELECT count(*) FROM earned") == [(MAX_EARNINGS,)]
 
 
 def test_what_an_older_release_booked_still_counts() -> None:
@@ -34,10 +42,10 @@ def test_what_an_older_release_booked_still_counts() -> None:
         "INSERT INTO earned VALUES (X'01', 'Work', 5, 7, 1), (X'02', 'Work', 6, 8, 2)",
     )
     diary = EventLog(store)
-    diary.earn(b"\x02", "Work", 6, 8, 2)
-    diary.earn(b"\x03", "Work", 1, 8, 3)
+    diary.record_earning(b"\x02", "Work", 6, 8, 2)
+    diary.record_earning(b"\x03", "Work", 1, 8, 3)
     assert diary.earned() == [("Work", 3, 12)]
-    assert diary.gas_booked() == {7: (1, 1), 8: (2, 5)}
+    assert diary.gas_recorded() == {7: (1, 1), 8: (2, 5)}
 
 
 def test_sums_stored_by_label_continue_under_their_codes(monkeypatch) -> None:
@@ -55,14 +63,14 @@ def test_sums_stored_by_label_continue_under_their_codes(monkeypatch) -> None:
         "INSERT INTO earned_before VALUES ('Liquidations, after their gas', 7, 10, 900, 10)",
     )
     log = EventLog(store)
-    log.earn(b"\x01", EarningKind.LIQUIDATIONS, 50, 7, 1)  # already stored
-    log.earn(b"\x04", EarningKind.LIQUIDATIONS, 7, 7, 1)
+    log.record_earning(b"\x01", EarningKind.LIQUIDATIONS, 50, 7, 1)  # already stored
+    log.record_earning(b"\x04", EarningKind.LIQUIDATIONS, 7, 7, 1)
     assert log.earned() == [("liquidations", 12, 957), ("other_work", 1, 2), ("penalties", 1, -4)]
-    assert log.gas_booked() == {7: (13, 13)}
+    assert log.gas_recorded() == {7: (13, 13)}
 
     monkeypatch.setitem(LABELS, EarningKind.PENALTIES, "A new label")
-    ledger, balances = SimpleNamespace(fees=dict), SimpleNamespace(held={})
-    rows = Earnings(log, cast(Any, ledger), cast(Any, balances), lambda _: 0).part()["flow"]
+    ledger, balances = SimpleNamespace(fees=dict), SimpleNamespace(balances={})
+    rows = Earnings(log, cast(Any, ledger), cast(Any, balances), lambda _: 0).section()["flow"]
     assert rows[2] == {"id": "Fines", "what": "A new label", "times": 1, "uusd": -4}
     assert rows[-1]["uusd"] == 955
 
@@ -88,14 +96,14 @@ def test_old_rescues_are_not_announced_at_startup() -> None:
 
     def life() -> None:
         owner = GuardDashboard(cast(Any, guard), diary)
-        owner.look(0.0)
-        owner.look(0.0)
+        owner.poll(0.0)
+        owner.poll(0.0)
 
     life()
     first = diary.newest(9)
     assert len(first) == 2
-    for number in range(KEPT):
-        diary.tell(DashboardEvent(str(number), Urgency.INFO, "an award"), 200_000)
+    for number in range(MAX_EVENTS):
+        diary.add(DashboardEvent(str(number), Urgency.INFO, "an award"), 200_000)
     life()
     told = [row["at"] for row in diary.newest(3)]
     assert told == [300_000, 200_000, 200_000], "what was told last year is no news"

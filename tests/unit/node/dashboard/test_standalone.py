@@ -9,7 +9,7 @@ from keeper.common.store import Store
 from keeper.common.units import ChainId
 from keeper.node.dashboard.event_log import EventLog
 from keeper.node.dashboard.standalone import StandaloneDashboard
-from keeper.node.dashboard.venues import venue_says
+from keeper.node.dashboard.venues import venue_summary
 from keeper.settings.config import Config
 from keeper.settings.sections import Http, NodeSection
 from keeper.transactions.ledger import TransactionLedger
@@ -44,7 +44,7 @@ def test_what_would_have_been_earned_is_told(desk: dict[str, Any], said: str) ->
         EventLog(store), TransactionLedger(store),
     )  # fmt: skip
     assert owner.name().endswith(", live mode, liquidation in shadow mode")
-    assert owner.say() == "It follows 1 chain and works on 1 venue." + said
+    assert owner.status_sentence() == "It follows 1 chain and works on 1 venue." + said
 
 
 def test_what_liquidations_brought_is_booked_and_told() -> None:
@@ -60,9 +60,9 @@ def test_what_liquidations_brought_is_booked_and_told() -> None:
         Received(b"t", "liquidate", 8453, b"\1" * 32, *gas, 0, 0),
         Received(b"t", "swap", 8453, b"\2" * 32, *gas, 90_000_000, 85_000_000),
     ):
-        owner.hear(entry)
-        owner.hear(entry)  # as after a restart
-    money = owner.parts(0.0)["money"]
+        owner.on_record_entry(entry)
+        owner.on_record_entry(entry)  # as after a restart
+    money = owner.sections(0.0)["money"]
     assert money["say"] == "Earned $85.00 after costs since the home was created."
     (told,) = diary.newest(9)
     assert (told["text"], told["uusd"]) == ("Your keeper liquidated a borrower on Base", 85_000_000)
@@ -74,8 +74,8 @@ def test_a_venue_is_told_in_a_line() -> None:
         **DESK, "people": 1_200, "near": 14, "acts": {"succeeded": 2}, "realised_uusd": 150_000_000,
         "kept_uusd": 0, "auction": {"updates": 9, "bids": bids, "realised_uusd": 12_000_000},
     }  # fmt: skip
-    assert venue_says(desk) == (
+    assert venue_summary(desk) == (
         "1,200 borrowers known, 14 near liquidation; 2 succeeded; $150.00 earned of $154.79"
         " expected; 9 auctioned prices heard, bids: 1 won, 2 lost, $12.00 earned by them"
     )
-    assert venue_says({"venue": "there", "trouble": "no pool"}) == "not opened yet: no pool"
+    assert venue_summary({"venue": "there", "trouble": "no pool"}) == "not opened yet: no pool"

@@ -68,7 +68,7 @@ async def test_readyz_says_until_when_a_keeper_is_held_back(tmp_path: Path) -> N
     assert "behind" not in dict(shop.status.health().notes)
     state = AwardState(missed=(MissedTurns(ME, 2, int(time.time()), 100),))
     book = replace(EMPTY_STATE, rules={"award": state.encode()})
-    shop.epochs.shown = SimpleNamespace(newest=SimpleNamespace(book=book))
+    shop.epochs.snapshots = SimpleNamespace(newest=SimpleNamespace(book=book))
     network = replace(shop.parts.network, parameters=Parameters.devnet((A, B)).encode())
     shop.parts.network = network  # type: ignore[misc]
     told = json.loads(shop.status.health().response().body)

@@ -1,6 +1,6 @@
 """The dashboard names the scan's progress, what is skipped, and whether liquidating would pay."""
 
-from keeper.node.dashboard.venues import scoreboard_text, venue_says
+from keeper.node.dashboard.venues import scoreboard_text, venue_summary
 
 SUMMARY = {
     "observed_s": 3 * 86_400,
@@ -28,6 +28,6 @@ def test_progress_and_skipped_markets_are_named():
     row = dict.fromkeys(("people", "near", "predicted_uusd", "realised_uusd", "kept_uusd"), 0)
     row |= {"acts": {}, "notes": "", "trouble": "", "scan_ppm": 420_000, "unread": 7}
     row |= {"skipped": dict.fromkeys("abcd", "its oracle fails"), "skipped_count": 300}
-    text = venue_says(row)
+    text = venue_summary(row)
     assert "scan for borrowers is at 42 %; 7 positions still to be read" in text
     assert text.endswith("c (its oracle fails) and 297 more")

@@ -20,14 +20,14 @@ FIRST = NETWORK.genesis_id[::-1].hex()
 @pytest.mark.parametrize(
     ("first", "state", "grade", "said"),
     [
-        (FIRST, {"headers": 9, "blocks": 9}, Grade.FINE, "block 9"),
-        (FIRST, {"headers": 900, "blocks": 9}, Grade.BAD, "syncing 891 blocks"),
-        ("00" * 32, {"headers": 9, "blocks": 9}, Grade.BAD, "another ledger"),
-        (FIRST, SYNCED | {"pruned": False}, Grade.FINE, "block 9"),
-        (FIRST, SYNCED | {"pruned": True, "pruneheight": 0}, Grade.ODD, "prunes blocks"),
-        (FIRST, SYNCED | {"pruned": True, "pruneheight": 5}, Grade.BAD, "blocks below 5"),
-        (FIRST, {}, Grade.BAD, "does not answer as a daemon"),
-        (None, {}, Grade.BAD, "does not answer as a daemon"),
+        (FIRST, {"headers": 9, "blocks": 9}, Grade.OK, "block 9"),
+        (FIRST, {"headers": 900, "blocks": 9}, Grade.FAILURE, "syncing 891 blocks"),
+        ("00" * 32, {"headers": 9, "blocks": 9}, Grade.FAILURE, "another ledger"),
+        (FIRST, SYNCED | {"pruned": False}, Grade.OK, "block 9"),
+        (FIRST, SYNCED | {"pruned": True, "pruneheight": 0}, Grade.WARNING, "prunes blocks"),
+        (FIRST, SYNCED | {"pruned": True, "pruneheight": 5}, Grade.FAILURE, "blocks below 5"),
+        (FIRST, {}, Grade.FAILURE, "does not answer as a daemon"),
+        (None, {}, Grade.FAILURE, "does not answer as a daemon"),
     ],
 )
 async def test_a_daemon_is_checked(first: str | None, state: Any, grade: Grade, said: str) -> None:
@@ -38,17 +38,17 @@ async def test_a_daemon_is_checked(first: str | None, state: Any, grade: Grade, 
 
     (found,) = await daemons(SPEC, ["http://user:secret@127.0.0.1:9332"], ask)
     assert found.grade is grade
-    assert said in found.says
-    assert "secret" not in found.says
+    assert said in found.message
+    assert "secret" not in found.message
 
 
 @pytest.mark.parametrize(
     ("start", "pin", "grade", "said"),
     [
-        (2_016, "0x" + "AB" * 32, Grade.FINE, "block 5000"),
-        (2_016, "cd" * 32, Grade.BAD, "but the pin is cdcd"),
-        (2_016, "", Grade.BAD, "pin must be the id of start block 2016"),
-        (1_000, "ab" * 32, Grade.BAD, "not a multiple of 2016"),
+        (2_016, "0x" + "AB" * 32, Grade.OK, "block 5000"),
+        (2_016, "cd" * 32, Grade.FAILURE, "but the pin is cdcd"),
+        (2_016, "", Grade.FAILURE, "pin must be the id of start block 2016"),
+        (1_000, "ab" * 32, Grade.FAILURE, "not a multiple of 2016"),
     ],
 )
 async def test_the_start_block_and_its_pin_are_checked(start, pin, grade, said) -> None:
@@ -59,4 +59,4 @@ async def test_the_start_block_and_its_pin_are_checked(start, pin, grade, said) 
 
     (found,) = await daemons(replace(SPEC, start_block=start, pin=pin), ["http://127.0.0.1:1"], ask)
     assert found.grade is grade
-    assert said in found.says
+    assert said in found.message

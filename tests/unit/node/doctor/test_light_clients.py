@@ -20,16 +20,16 @@ def spec(epoch):
 @pytest.mark.parametrize(
     ("served", "epoch", "version", "grade", "text"),
     [
-        (spec("900"), 900, VERSION, Grade.FINE, "begins at epoch 900"),
-        (spec("900"), 901, VERSION, Grade.BAD, "gloas_epoch is 901"),
-        (spec("900"), 900, "0x06000000", Grade.BAD, "with version 0x06000000, but"),
-        (spec("900"), -1, VERSION, Grade.BAD, "gloas_epoch is not set"),
-        (spec(NEVER), -1, VERSION, Grade.FINE, "no Gloas fork"),
-        (spec(NEVER), 900, VERSION, Grade.BAD, "no Gloas fork"),
-        ({"data": {}}, -1, VERSION, Grade.FINE, "no Gloas fork"),
-        (spec("soon"), 900, VERSION, Grade.ODD, "cannot compare"),
-        ([], 900, VERSION, Grade.ODD, "cannot compare"),
-        (None, 900, VERSION, Grade.ODD, "HTTP status 404"),
+        (spec("900"), 900, VERSION, Grade.OK, "begins at epoch 900"),
+        (spec("900"), 901, VERSION, Grade.FAILURE, "gloas_epoch is 901"),
+        (spec("900"), 900, "0x06000000", Grade.FAILURE, "with version 0x06000000, but"),
+        (spec("900"), -1, VERSION, Grade.FAILURE, "gloas_epoch is not set"),
+        (spec(NEVER), -1, VERSION, Grade.OK, "no Gloas fork"),
+        (spec(NEVER), 900, VERSION, Grade.FAILURE, "no Gloas fork"),
+        ({"data": {}}, -1, VERSION, Grade.OK, "no Gloas fork"),
+        (spec("soon"), 900, VERSION, Grade.WARNING, "cannot compare"),
+        ([], 900, VERSION, Grade.WARNING, "cannot compare"),
+        (None, 900, VERSION, Grade.WARNING, "HTTP status 404"),
     ],
 )
 async def test_the_gloas_settings_are_graded(nursery, served, epoch, version, grade, text):
@@ -46,4 +46,4 @@ async def test_the_gloas_settings_are_graded(nursery, served, epoch, version, gr
         gloas_epoch=epoch,
     )
     found = await check_gloas(1, settings)
-    assert (found.grade, text in found.says) == (grade, True), found
+    assert (found.grade, text in found.message) == (grade, True), found

@@ -22,7 +22,7 @@ from keeper.margin.breaker import RestrictedAction
 from keeper.node.doctor import chains, machine
 from keeper.node.doctor import home as homes
 from keeper.node.doctor.chains import Sample
-from keeper.node.doctor.finding import Finding, Grade, fit
+from keeper.node.doctor.finding import Finding, Grade, can_start
 from keeper.settings import config, home, keys
 from keeper.settings.network import ChainSpec, NetworkSpec
 from keeper.settings.parameters import Parameters
@@ -33,7 +33,7 @@ from tests.support.shared import shared_path
 
 A = ChainId(31501)
 runner = CliRunner()
-FINE, ODD, BAD = Grade.FINE, Grade.ODD, Grade.BAD
+FINE, ODD, BAD = Grade.OK, Grade.WARNING, Grade.FAILURE
 
 
 def sample(**changes: Any) -> Sample:
@@ -98,17 +98,17 @@ def test_a_check_grades_what_it_measured(
     found = judge()
     assert check in found.check
     assert found.grade is grade
-    assert found.says
+    assert found.message
     assert bool(found.remedy) == (grade is not FINE)
-    assert fit([found]) == (grade is not BAD)
+    assert can_start([found]) == (grade is not BAD)
 
 
 def test_an_address_is_shown_without_its_secrets() -> None:
     assert chains.shown("https://user:pass@rpc.example/v3/key") == "https://rpc.example"
     assert chains.shown("/run/geth.ipc") == "/run/geth.ipc"
     (found,) = chains.endpoints(A, [sample(url="https://user:pass@rpc.example/v3/key", why="no")])
-    assert "pass" not in found.says
-    assert "key" not in found.says
+    assert "pass" not in found.message
+    assert "key" not in found.message
 
 
 def test_pending_transactions_warn_only_while_no_node_sends_them() -> None:
@@ -116,7 +116,7 @@ def test_pending_transactions_warn_only_while_no_node_sends_them() -> None:
     assert chains.nonces(A, "urgent", 5, 7, running=True) is None
     found = chains.nonces(A, "urgent", 5, 7, running=False)
     assert found is not None
-    assert (found.grade, found.says[:1]) == (ODD, "2")
+    assert (found.grade, found.message[:1]) == (ODD, "2")
 
 
 # --- a home ---------------------------------------------------------------------------------------
@@ -308,7 +308,7 @@ def test_a_pending_restart_is_reported(folder: Path) -> None:
     assert not list(cli.waiting({"health": {}}, settings)), "a node of 0.1.0 names none"
     (found,) = cli.waiting({"policies": {kind: now | {"policy": "mine"}}}, settings)
     assert (found.grade, found.remedy) == (ODD, "restart the node")
-    assert "still runs mine in" in found.says
+    assert "still runs mine in" in found.message
 
 
 # --- chains ---------------------------------------------------------------------------------------
@@ -393,7 +393,7 @@ def with_vault(spec):
 async def test_the_cost_of_a_third_of_the_seats_is_reported(folder, with_vault):
     found = await examined(folder, replace(with_vault, rule_set=2), lambda _: None)
     assert found["seats"].grade is FINE
-    assert "costs an outsider 10 in bonds" in found["seats"].says
+    assert "costs an outsider 10 in bonds" in found["seats"].message
 
 
 @pytest.mark.parametrize("version", [1, 2])
@@ -405,16 +405,18 @@ async def test_released_contracts_are_reported_with_their_defects(folder, with_v
             endpoint.codes[at] = released_code(name, version)
 
     found = await examined(folder, spec, released)
-    assert f"contract version {version} (the current one is 3)" in found[f"chain_{A}_release"].says
-    assert "must not hold real money" in found[f"chain_{A}_release"].says
-    assert ("its own committee" in found[f"chain_{A}_release"].says) == (version == 1)
+    assert (
+        f"contract version {version} (the current one is 3)" in found[f"chain_{A}_release"].message
+    )
+    assert "must not hold real money" in found[f"chain_{A}_release"].message
+    assert ("its own committee" in found[f"chain_{A}_release"].message) == (version == 1)
     assert ("keeper vault new" in found[f"chain_{A}_amsterdam"].remedy) == (version == 2)
     assert f"chain_{A}_code" not in found
 
 
 async def test_current_contracts_are_reported_with_their_version(folder, with_vault):
     found = (await examined(folder, with_vault, lambda _: None))[f"chain_{A}_release"]
-    assert (found.grade, "contract version 3 (the current one)" in found.says) == (FINE, True)
+    assert (found.grade, "contract version 3 (the current one)" in found.message) == (FINE, True)
 
 
 async def test_a_lasting_rate_limit_is_not_reported_as_missing_logs(folder, spec):
@@ -428,8 +430,8 @@ async def test_a_lasting_rate_limit_is_not_reported_as_missing_logs(folder, spec
 
     seen = await chains.examine(settings, spec, None, False, ask)
     (failed,) = [one for one in seen.found if one.grade is BAD]
-    assert "checks were skipped" in failed.says
-    assert "too many requests" in failed.says
+    assert "checks were skipped" in failed.message
+    assert "too many requests" in failed.message
 
 
 async def test_a_migrated_vault_ends_the_amsterdam_warning(folder, with_vault):
@@ -448,7 +450,7 @@ async def test_a_migrated_vault_ends_the_amsterdam_warning(folder, with_vault):
 async def test_unknown_code_is_reported(folder, with_vault):
     spec = with_vault
     found = await examined(folder, spec, lambda one: one.codes.update({spec.chains[0].vault: b"1"}))
-    assert "Vault belongs to no known release" in found[f"chain_{A}_code"].says
+    assert "Vault belongs to no known release" in found[f"chain_{A}_code"].message
 
 
 BLOCK = execution_block(32, bytes(32), 100)
@@ -456,7 +458,7 @@ BLOCK = execution_block(32, bytes(32), 100)
 
 def test_a_chain_that_is_too_slow_for_its_network_is_named_with_both_numbers() -> None:
     found = chains.finality(A, "it", 900, 60)
-    assert (found.grade, "900 s" in found.says, "60 s" in found.says) == (BAD, True, True)
+    assert (found.grade, "900 s" in found.message, "60 s" in found.message) == (BAD, True, True)
     assert chains.finality(A, "it", 900, 2_100).grade is FINE
     assert chains.finality(A, "it", 900, 0).grade is FINE, "a keeper without a network"
 
@@ -464,11 +466,11 @@ def test_a_chain_that_is_too_slow_for_its_network_is_named_with_both_numbers() -
 def test_a_fork_that_is_near_is_named() -> None:
     following = {"next": {"activationTime": 1_800_974_423}}
     (found,) = chains.forks(A, BLOCK, following, True)
-    assert (found.grade, "2027-01-26" in found.says) == (ODD, True)
+    assert (found.grade, "2027-01-26" in found.message) == (ODD, True)
     path = shared_path("cases/chains/sepolia.json")
     (found,) = chains.forks(A, json.loads(path.read_text()), following, False)
     assert found.grade is ODD
-    assert "Amsterdam" in found.says
+    assert "Amsterdam" in found.message
     assert not list(chains.forks(A, BLOCK, {"next": None}, True))
 
 

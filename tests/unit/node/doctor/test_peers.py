@@ -19,8 +19,8 @@ LOCAL = "/ip4/127.0.0.1/tcp/4001"
     ("p2p", "rpc", "grades"),
     [
         (P2p(LOCAL, (LOCAL,)), "http://127.0.0.1:1", []),
-        (P2p(LOCAL), "https://rpc.example", [Grade.BAD]),
-        (P2p(LOCAL, ("/dns/keeper.example/tcp/1",)), "http://localhost:1", [Grade.BAD]),
+        (P2p(LOCAL), "https://rpc.example", [Grade.FAILURE]),
+        (P2p(LOCAL, ("/dns/keeper.example/tcp/1",)), "http://localhost:1", [Grade.FAILURE]),
         (P2p("/ip4/0.0.0.0/tcp/4001"), "https://rpc.example", []),
     ],
 )
@@ -35,9 +35,9 @@ async def test_a_peer_dials_back_while_the_node_is_stopped():
     async with trio.open_nursery() as nursery:
         (address,) = await nursery.start(helper.run)
         known = (f"{address}/p2p/{peer_id_text(helper.me)}",)
-        for announced, grade in ((listen, Grade.FINE), (closed, Grade.ODD)):
+        for announced, grade in ((listen, Grade.OK), (closed, Grade.WARNING)):
             settings = SimpleNamespace(p2p=P2p(listen, known, (announced,)))
             (finding,) = await trio.to_thread.run_sync(list, peers.dial_back(settings, None))
             assert finding.grade is grade, finding
-        assert "cannot dial port" in finding.says
+        assert "cannot dial port" in finding.message
         nursery.cancel_scope.cancel()

@@ -16,10 +16,10 @@ from tests.support.contracts import ETHER, build_world, members
 @pytest.mark.parametrize(
     ("first", "in_force", "peer", "ether", "grade"),
     [
-        (1, 1, b"peer", 2, Grade.ODD),
-        (2, 2, b"peer", 100, Grade.FINE),
-        (1, 2, b"peer", 100, Grade.FINE),
-        (1, 2, b"changed", 2, Grade.ODD),
+        (1, 1, b"peer", 2, Grade.WARNING),
+        (2, 2, b"peer", 100, Grade.OK),
+        (1, 2, b"peer", 100, Grade.OK),
+        (1, 2, b"changed", 2, Grade.WARNING),
     ],
 )
 async def test_the_cost_follows_the_members_bonds_and_the_rule_set_in_force(
@@ -38,8 +38,8 @@ async def test_the_cost_follows_the_members_bonds_and_the_rule_set_in_force(
         return world.call(name, function, *args).values
 
     (finding,) = await seat_cost(spec, read)
-    assert (finding.grade, f"outsider {ether} in bonds" in finding.says) == (grade, True)
-    assert ("a later rule set may be in force" in finding.says) == (peer == b"changed")
+    assert (finding.grade, f"outsider {ether} in bonds" in finding.message) == (grade, True)
+    assert ("a later rule set may be in force" in finding.message) == (peer == b"changed")
 
 
 async def test_without_bonded_members_the_cost_assumes_minimum_bonds():
@@ -51,5 +51,5 @@ async def test_without_bonded_members_the_cost_assumes_minimum_bonds():
     spec = replace(NETWORK, parameters=Parameters.devnet([A, B]).encode(), rule_set=2)
     (finding,) = await seat_cost(spec, read)
     minimum = world.call("Bonds", "parameters").values[0] / ETHER
-    assert f"outsider {2 * minimum:g} in bonds" in finding.says
-    assert "no bonded members yet" in finding.says
+    assert f"outsider {2 * minimum:g} in bonds" in finding.message
+    assert "no bonded members yet" in finding.message

@@ -27,7 +27,7 @@ async def splitters(pot, seconds):
     ]
     for clock.now in range(seconds):
         for duty in duties:
-            await duty.look()
+            await duty.poll()
     sent = [call.args[0] for one in executors for call in one.submit.call_args_list]
     assert all((one.to, one.data) == (venue, encode_call("Perps", "distribute")) for one in sent)
     return len(sent)

@@ -14,7 +14,7 @@ from keeper.common.metrics import Metrics
 from keeper.common.units import BlockNumber, ChainId
 from keeper.contracts import encode_call
 from keeper.contracts.records.perps import FILLED, ORDERED
-from keeper.node.duties.order_fills import READ_AGAIN_S, TradeFiller
+from keeper.node.duties.order_fills import REREAD_S, TradeFiller
 from keeper.settings.network import ChainSpec, NetworkSpec
 from keeper.transactions.request import Intent, Status, TaskOutcome
 
@@ -150,12 +150,12 @@ async def test_an_order_restored_by_a_reorg_is_found_again(autojump_clock: objec
         await trio.sleep(10)
         venue.logs.pop()
         venue.final = 1
-        await trio.sleep(READ_AGAIN_S)
+        await trio.sleep(REREAD_S)
         venue.tell(ORDERED, who(5), 1)
 
     async with trio.open_nursery() as nursery:
         nursery.start_soon(reorganise)
-        assert who(0) in await run(venue, READ_AGAIN_S + 20)
+        assert who(0) in await run(venue, REREAD_S + 20)
 
 
 async def test_a_venue_of_the_first_release_has_no_orders(autojump_clock: object) -> None:

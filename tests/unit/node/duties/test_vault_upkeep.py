@@ -11,7 +11,7 @@ from keeper.chain.index.table import EMPTY, IndexedLog
 from keeper.common.units import ChainId
 from keeper.contracts.records.vault import BALANCE, QUEUED, SUCCESSOR, WITHDRAW_REQUESTED
 from keeper.node.duties import vault_upkeep
-from keeper.node.duties.vault_upkeep import AT_ONCE, LATER, VaultUpkeep
+from keeper.node.duties.vault_upkeep import DELAY_TURNS, MAX_CONCURRENT, VaultUpkeep
 from keeper.settings.parameters import Parameters
 from keeper.snapshot.clearing.veto import _CODEC, VetoRule
 from keeper.snapshot.decisions import AgreedPrice
@@ -71,7 +71,7 @@ class Desk:
         """Return how many calls this member has begun with by a time."""
         self.now = at
         async with trio.open_nursery() as nursery:
-            self.tender.look(nursery)
+            self.tender.poll(nursery)
             await trio.testing.wait_all_tasks_blocked()
             nursery.cancel_scope.cancel()
         return len(self.sent.calls)
@@ -101,13 +101,13 @@ async def test_pending_payments_come_first_for_a_limited_time() -> None:
     asked = log(WITHDRAW_REQUESTED, account, TOKEN, data=(USD, 7, 1))
     desk = Desk(0, [*holding(account), asked])
     assert await desk.begun(0) == 0
-    assert await desk.begun(LATER * TURN_S) == 1
+    assert await desk.begun(DELAY_TURNS * TURN_S) == 1
 
 
 async def test_concurrent_moves_are_limited(monkeypatch: pytest.MonkeyPatch) -> None:
-    people = [bytes(4) + n.to_bytes(28, "big") for n in range(AT_ONCE + 5)]
-    assert await Desk(0, holding(*people)).begun(0) == AT_ONCE
-    monkeypatch.setattr(vault_upkeep, "AT_ONCE", 10**6)
+    people = [bytes(4) + n.to_bytes(28, "big") for n in range(MAX_CONCURRENT + 5)]
+    assert await Desk(0, holding(*people)).begun(0) == MAX_CONCURRENT
+    monkeypatch.setattr(vault_upkeep, "MAX_CONCURRENT", 10**6)
     assert await Desk(0, holding(*people)).begun(0) == len(people)
 
 

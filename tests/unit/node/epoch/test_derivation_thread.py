@@ -9,7 +9,7 @@ import pytest
 import trio
 
 from keeper.common.reasons import Reason
-from keeper.node.epoch.derivation_thread import HELD, DerivationThread
+from keeper.node.epoch.derivation_thread import MAX_ENTRIES, DerivationThread
 from keeper.snapshot import application as module
 from keeper.snapshot.application import SnapshotApplication
 from keeper.snapshot.derive import MissingInputs
@@ -116,12 +116,12 @@ async def test_the_newest_request_comes_first_and_the_oldest_are_dropped() -> No
         order.append(number)
         return MissingInputs(bodies=frozenset({bytes(32)}))
 
-    for number in range(HELD + 2):
+    for number in range(MAX_ENTRIES + 2):
         assert apart.ask(bytes([number]), partial(work, number)) is None
     made, done = trio.open_memory_channel[None](0)
     async with trio.open_nursery() as nursery:
         nursery.start_soon(apart.run, lambda: made.send(None))
-        for _ in range(HELD):
+        for _ in range(MAX_ENTRIES):
             await done.receive()
         nursery.cancel_scope.cancel()
-    assert order == list(range(HELD + 1, 1, -1))
+    assert order == list(range(MAX_ENTRIES + 1, 1, -1))

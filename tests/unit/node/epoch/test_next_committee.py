@@ -29,9 +29,9 @@ def test_a_keeper_whose_bond_names_another_node_takes_no_part(tmp_path: Path, ow
     named = MINE.peer_id if own else peer_id_of(b"\3" * 32)
     others = [Member(bytes([one]) * 20, peer_id_of(bytes([one]) * 32)) for one in range(4, 7)]
     members = (Member(MINE.address, named), *others)
-    calling.called = Committee(bytes(32), 2, members, bytes(32))
-    calling._starts = True
-    assert (calling.named() is not None) is own
+    calling.selected = Committee(bytes(32), 2, members, bytes(32))
+    calling._is_running = True
+    assert (calling.key_status() is not None) is own
 
 
 def test_nominees_survive_a_restart_even_if_their_bonds_name_new_peers(

@@ -1,11 +1,11 @@
 """From what is wrong to what is said: once, at once on the page, and never in a flicker."""
 
 from keeper.node.monitoring.alert_tracker import (
-    CALM_S,
+    RESOLVE_AFTER_S,
     AlertRaised,
     AlertResolved,
     AlertTracker,
-    judge,
+    overall_status,
 )
 from keeper.node.monitoring.alerts import KINDS, Alert, Remedy, Urgency
 
@@ -26,7 +26,7 @@ def test_a_fault_and_its_end_are_each_reported_once() -> None:
 
 def test_a_fault_is_reported_well_within_half_a_minute() -> None:
     assert all(kind.settle_s + 2 * 3 < 30 for name, kind in KINDS.items() if name != "rescuing")
-    assert CALM_S + 2 * 3 < 30
+    assert RESOLVE_AFTER_S + 2 * 3 < 30
 
 
 def test_a_brief_fault_is_not_reported() -> None:
@@ -48,14 +48,14 @@ def test_after_a_restart_only_the_end_of_a_fault_is_reported() -> None:
 def test_the_verdict_worsens_at_once_and_improves_later() -> None:
     watch = AlertTracker()
     watch.step(0, [CHAIN, GAS])
-    worst = judge(watch.standing(0), "fine")
+    worst = overall_status(watch.active(0), "fine")
     assert (worst.state, worst.title) == (Urgency.ACT, "A chain cannot be read.")
     assert worst.why == "Chain 1: no answer. 1 more thing needs a look."
     assert worst.todo == (Remedy("Look:", "keeper doctor"),)
     watch.step(3, [])
-    assert watch.standing(3)
-    watch.step(CALM_S + 1, [])
-    assert judge(watch.standing(CALM_S + 1), "All is well.").why == "All is well."
+    assert watch.active(3)
+    watch.step(RESOLVE_AFTER_S + 1, [])
+    assert overall_status(watch.active(RESOLVE_AFTER_S + 1), "All is well.").why == "All is well."
 
 
 def test_titles_fit_a_phone() -> None:

@@ -50,6 +50,6 @@ async def test_long_steps_are_counted_by_cause_and_reported(
     assert alert.kind == "slow"
     assert "other programs" in alert.why
     clock.now += loop_lag.EVERY_S
-    loop.look(0.0)
+    loop.poll(0.0)
     assert not list(loop.active_alerts(0.0)), "a quiet minute ends it"
     assert len(logs) == 1

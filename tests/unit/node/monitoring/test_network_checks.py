@@ -31,11 +31,11 @@ def test_keepers_that_come_back_catch_up_before_anything_else_is_wrong(tmp_path:
 
 def test_a_stolen_group_key_is_reported_until_it_is_replaced(tmp_path: Path) -> None:
     shop = Shop(tmp_path)
-    newest = shop.shown.newest
+    newest = shop.snapshots.newest
     assert newest is not None
     for stolen in ((1,), ()):
         rules = {**newest.book.rules, "committee": Rotation(1, 0, stolen=stolen).encode()}
-        shop.shown.newest = replace(newest, book=replace(newest.book, rules=rules))
+        shop.snapshots.newest = replace(newest, book=replace(newest.book, rules=rules))
         assert ("stolen" in kinds(shop, 0)) is bool(stolen)
 
 
@@ -44,7 +44,7 @@ def test_a_failing_policy_is_reported_in_every_epoch(tmp_path: Path) -> None:
 
     def told(faults: int) -> bool:
         host = SimpleNamespace(faults={"exit": faults}, last_fault="exit: it ended")
-        shop.work.trader.seat.host = host  # type: ignore[attr-defined]
+        shop.work.auction.seat.host = host  # type: ignore[attr-defined]
         shop.now += FAULT_S
         shop.work.state.final_at = shop.now
         return "policy" in kinds(shop, 0)
@@ -67,7 +67,7 @@ def test_seals_that_keep_coming_but_fall_behind_raise_an_alert(tmp_path: Path) -
 
 def test_missed_bids_a_bar_and_a_changed_address_raise_alerts(tmp_path: Path) -> None:
     shop = Shop(tmp_path)
-    shop.work.trader.recent = [False, True] * 5
+    shop.work.auction.recent = [False, True] * 5
     shop.epochs.waits = lambda: [Wait("barred", "this keeper is barred", 86_400)]
     shop.status.reachability = lambda: Reachability(Reach.MOVED, "it has moved")
     found = {one.kind: one.why for one in shop.owner.active_alerts(shop.now)}

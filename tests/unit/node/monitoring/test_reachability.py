@@ -5,7 +5,7 @@ from unittest.mock import Mock
 import pytest
 
 from keeper.common.errors import LocalError
-from keeper.node.monitoring.reachability import Reach, ReachabilityMonitor, judge
+from keeper.node.monitoring.reachability import Reach, ReachabilityMonitor, evaluate
 from p2p.transport.dialback import DialBack
 from p2p.transport.multiaddrs import public_address
 
@@ -14,7 +14,7 @@ ANNOUNCED, MOVED = (f"/ip4/{host}/tcp/4001" for host in (OLD, NEW))
 
 
 def judged(*answers):
-    return judge(ANNOUNCED, [OLD], [DialBack(b"", *answer) for answer in answers])
+    return evaluate(ANNOUNCED, [OLD], [DialBack(b"", *answer) for answer in answers])
 
 
 @pytest.mark.parametrize(

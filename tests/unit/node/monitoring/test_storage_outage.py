@@ -21,11 +21,11 @@ LOCKED = StoreBlockedError("database is locked", remedy="stop the program that w
 async def told(settings: Any, store: Store) -> list[str]:
     """Return the messages of half a minute in which nothing can be written."""
     one, titles = StorageOutage(settings, "Keeper 0", LOCKED), list[str]()
-    one._messenger.notify = lambda _, change: titles.append(change.alert.means.title)  # type: ignore
+    one._notifier.notify = lambda _, change: titles.append(change.alert.definition.title)  # type: ignore
     for _ in range(15):
-        one.look()
+        one.poll()
         await trio.sleep(2)
-    one.keep(store)
+    one.save_alerts(store)
     return titles
 
 

@@ -19,7 +19,7 @@ from keeper.common.units import Instant
 from p2p.frost import messages, signer
 from p2p.frost.aggregate import verify_share
 from p2p.frost.messages import Nonces, Share, SignRequest
-from p2p.frost.nonces import CommitmentBook, NoncePool, PublishedNonce
+from p2p.frost.nonces import CommitmentStore, NoncePool, PublishedNonce
 from p2p.frost.round1 import sorted_commitments
 from p2p.frost.round2 import SignatureShare, SigningPackage, SigningSession
 from p2p.frost.signer import SealSigner, Setup, SigningTiming, seal_digest
@@ -122,7 +122,7 @@ def nonces_of(member: SealSigner) -> Nonces:
 
 def request_for(root: bytes, nonces: Nonces, attempt: int, skip: int = 0) -> SignRequest:
     """Ask with the `skip`-th promised pair, and two other signers' points."""
-    book = CommitmentBook()
+    book = CommitmentStore()
     book.add(Identifier(ME + 1), nonces.batch(Identifier(ME + 1)))
     for i in (1, 2):
         pool = NoncePool(SHARES[Identifier(i)], 1, seeded(("peer", i)))

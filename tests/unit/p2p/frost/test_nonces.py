@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 
 from p2p.frost.messages import SigningMessage, WantNonces
-from p2p.frost.nonces import MAX_AHEAD, CommitmentBook, NonceBatch, NonceHandle, NoncePool
+from p2p.frost.nonces import MAX_AHEAD, CommitmentStore, NonceBatch, NonceHandle, NoncePool
 from p2p.frost.suite import Identifier
 from tests.support.frost import deal, seeded
 from tests.support.frost_net import Net
@@ -26,7 +26,7 @@ def test_a_pair_is_taken_once_and_only_by_its_coordinator() -> None:
     assert taken is not None
     assert taken.commitments == batch.commitments[0]
     assert held.take(TWO, handle) is None
-    assert (held.ahead(TWO), held.ahead(THREE)) == (1, 0)
+    assert (held.available(TWO), held.available(THREE)) == (1, 0)
     held.wipe()
     assert held.take(TWO, NonceHandle(1, batch.first + 1)) is None
 
@@ -36,7 +36,7 @@ def test_pairs_are_all_different_and_the_oldest_go_first() -> None:
     first = held.publish(TWO, MAX_AHEAD)
     second = held.publish(TWO, 4)
     assert second.first == MAX_AHEAD
-    assert held.ahead(TWO) == MAX_AHEAD
+    assert held.available(TWO) == MAX_AHEAD
     assert held.take(TWO, NonceHandle(1, first.first)) is None
     points = [c.hiding for c in (*first.commitments, *second.commitments)]
     points += [c.binding for c in (*first.commitments, *second.commitments)]
@@ -44,11 +44,11 @@ def test_pairs_are_all_different_and_the_oldest_go_first() -> None:
 
 
 def test_commitments_of_an_earlier_run_are_dropped() -> None:
-    book, old, new = CommitmentBook(), pool(1), pool(2)
+    book, old, new = CommitmentStore(), pool(1), pool(2)
     assert book.add(ONE, old.publish(TWO, 3))
-    assert book.ahead(ONE) == 3
+    assert book.available(ONE) == 3
     assert book.add(ONE, new.publish(TWO, 2))
-    assert book.ahead(ONE) == 2
+    assert book.available(ONE) == 2
     assert not book.add(ONE, old.publish(TWO, 1))
     entry = book.take(ONE)
     assert entry is not None
@@ -56,16 +56,16 @@ def test_commitments_of_an_earlier_run_are_dropped() -> None:
 
 
 def test_a_nonce_counter_is_accepted_only_once() -> None:
-    book, held = CommitmentBook(), pool()
+    book, held = CommitmentStore(), pool()
     batch = held.publish(TWO, 3)
     assert book.add(ONE, batch)
     assert not book.add(ONE, batch)
     assert not book.add(ONE, NonceBatch(1, 2, batch.commitments))
-    assert book.ahead(ONE) == 3
+    assert book.available(ONE) == 3
     assert [entry.handle.counter for entry in iter(lambda: book.take(ONE), None)] == [0, 1, 2]
     assert book.add(ONE, held.publish(TWO, MAX_AHEAD))
     assert book.add(ONE, held.publish(TWO, 1))
-    assert book.ahead(ONE) == MAX_AHEAD
+    assert book.available(ONE) == MAX_AHEAD
     book.drop(ONE)
     assert book.take(ONE) is None
     assert book.take(THREE) is None

@@ -4,7 +4,7 @@ import pytest
 
 from keeper.contracts.records.ledger import decode
 from keeper.snapshot.clearing.lenders import BAD_DEBT_WAIT_S
-from keeper.snapshot.clearing.pool_credit import LIFE_S
+from keeper.snapshot.clearing.pool_credit import LIFETIME_S
 from tests.support.clearing_model import (
     ETH,
     HOUSE,
@@ -220,7 +220,7 @@ def test_lenders_bear_an_uninsured_loss_before_winning_traders() -> None:
     world.close(ALICE)
     world.close(bob)
     live(world, 8)
-    elapse(world, LIFE_S)
+    elapse(world, LIFETIME_S)
     live(world, 30)
     assert own(world, ALICE) == 0
     assert own(world, bob) == 5_000 * USD

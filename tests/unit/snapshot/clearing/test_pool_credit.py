@@ -7,7 +7,7 @@ import pytest
 
 from keeper.common.units import PPM
 from keeper.snapshot.clearing import pool_credit
-from keeper.snapshot.clearing.pool_credit import LIFE_S, RESERVE_PPM
+from keeper.snapshot.clearing.pool_credit import LIFETIME_S, RESERVE_PPM
 from keeper.snapshot.clearing.pool_value import PoolHoldings
 from tests.support.clearing_model import (
     ETH,
@@ -109,11 +109,11 @@ def test_a_pool_credit_is_renewed_at_half_time() -> None:
     world.deposit(HOUSE, B, 1_000 * USD)
     lend(world)
     for chain in (A, B):
-        world.chains[chain].elapse(LIFE_S // 2)
+        world.chains[chain].elapse(LIFETIME_S // 2)
     assert lend(world) == 1
     _, number, expiry = world.chains[B].credits[HOUSE]
     assert number == 2
-    assert expiry >= world.chains[B].now + LIFE_S - 10
+    assert expiry >= world.chains[B].now + LIFETIME_S - 10
 
 
 def test_generation_1_venues_get_no_pool_credit() -> None:

@@ -6,7 +6,7 @@ import pytest
 
 from keeper.common.hashing import keccak
 from keeper.common.legs import LegKind
-from keeper.snapshot.clearing.recovery import misplaced
+from keeper.snapshot.clearing.recovery import collateral_corrections
 from keeper.snapshot.forgery import RECOVERY_S, Forgery, SealEffect
 from tests.support.clearing_model import (
     ETH,
@@ -89,6 +89,6 @@ def test_margin_counts_moved_tokens_for_their_owner_until_the_ledger_has_them(so
     world = World()
     world.deposit(THIEF, A, 7)
     effect = SealEffect(A, address(A, "Vault"), LEAF, THIEF, 1, source, world.token(A), 7)
-    found = misplaced(NETWORK, {A: world.chains[A].table}, Forgery((effect,)), {})
+    found = collateral_corrections(NETWORK, {A: world.chains[A].table}, Forgery((effect,)), {})
     assert {who: leg.size for who, (leg,) in found.items()} == changes
     assert all((leg.kind, leg.market) == (LegKind.COLLATERAL, USDC) for (leg,) in found.values())

@@ -10,7 +10,7 @@ import trio.testing
 from keeper.chain.index.observation import ObservationBody, SeenHead, encode
 from keeper.common.hashing import keccak
 from keeper.margin.breaker import BreakerLevel, RestrictedAction
-from keeper.node.duties.false_heads import HeadWatch
+from keeper.node.duties.false_heads import FalseHeadReporter
 from keeper.snapshot.competition.false_heads import FalseHead, find_false_heads
 from keeper.transactions.request import Status
 from p2p.consensus.signing import EcdsaSigner, sign_observation
@@ -113,11 +113,11 @@ async def reported(*observations: SignedObservation) -> list[Any]:
     )
     watchers: Any = {chain: SimpleNamespace(index=index, time=20) for chain in (A, B)}
     executor: Any = Sent()
-    watch = HeadWatch(NETWORK, executor, watchers, ME)
+    watch = FalseHeadReporter(NETWORK, executor, watchers, ME)
     async with trio.open_nursery() as nursery:
         nursery.start_soon(watch.run)
         for one in observations:
-            watch.look([one])
+            watch.on_observations([one])
         await trio.testing.wait_all_tasks_blocked()
         nursery.cancel_scope.cancel()
     made: list[Any] = executor.intents
