@@ -23,6 +23,7 @@ import trio
 from keeper.chain.index.watcher import Watcher
 from keeper.common.errors import RemoteFault
 from keeper.common.metrics import Metrics
+from keeper.common.reasons import Reason
 from keeper.common.units import ChainId
 from keeper.contracts.calls import execute
 from keeper.node.duties.authorization import Authorizations, task_key
@@ -38,6 +39,10 @@ log = structlog.get_logger(__name__)
 
 POLL_S = 0.25
 """The poll interval for new heads while an award waits for its window."""
+RETRY_S = 1.0
+"""The winner's pause after a simulation that reverted. The cause may pass, like an old price or an
+endpoint in the middle of a new block, and giving up would cost the winner its bond.
+"""
 _SIGNED = (Status.SUCCEEDED, Status.REVERTED, Status.SUPERSEDED)
 """Outcomes that can still change until their block is final."""
 
@@ -113,11 +118,12 @@ class AwardRunner:
                     await self._wake.wait()
 
     def _due(self, award: OpenAward, rank: int) -> bool:
+        return self._now(award) >= window_start(award, rank) and self._view(award) is not None
+
+    def _now(self, award: OpenAward) -> int:
+        """Return the time on the clock of an award's chain, or -1 while it has no head."""
         watcher = self._watchers[award.task.target.chain]
-        head = watcher.head
-        if head is None or self._clock(head.number, watcher.time) < window_start(award, rank):
-            return False
-        return self._view(award) is not None
+        return -1 if watcher.head is None else self._clock(watcher.head.number, watcher.time)
 
     def _view(self, award: OpenAward) -> SealedView | None:
         return self._authorizations.for_leaf(award.task.target.chain, award.leaf, award.task.view)
@@ -134,6 +140,12 @@ class AwardRunner:
         self.wake()
         if outcome is None:
             return
+        if rank == 0 and (outcome.status, outcome.reason) == (Status.REFUSED, Reason.REVERTED):
+            await trio.sleep(RETRY_S)
+            if award.task.id in self._open and self._now(award) < window_end(award, rank):
+                log.debug("award_retried", detail=outcome.detail)
+                self._tried.discard(award.task.id)
+                return
         if outcome.status in _SIGNED:
             outcome = await self._executor.wait(outcome.key)
         self._ended.labels(str(rank), outcome.status.value).inc()

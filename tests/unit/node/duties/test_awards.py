@@ -3,9 +3,11 @@
 from types import SimpleNamespace
 from unittest.mock import AsyncMock, Mock
 
+import pytest
 import trio
 
 from keeper.common.metrics import Metrics
+from keeper.common.reasons import Reason
 from keeper.contracts.port import Call
 from keeper.node.duties import awards
 from keeper.snapshot.competition.state import AwardState, OpenAward
@@ -23,10 +25,30 @@ def award(number, ranks, start):
     return OpenAward(task, task.id, ranks, 1, 1, start, 10, 4, start + 14, start + 74)
 
 
-async def test_won_awards_go_first_and_no_more_than_the_sender_can_have_unmined(
-    autojump_clock, monkeypatch
-):
+@pytest.fixture(autouse=True)
+def plain_calls(monkeypatch):
     monkeypatch.setattr(awards, "execute", lambda *_: Call(CHAIN, VAULT, b""))
+
+
+def chain_at(time):
+    return SimpleNamespace(head=SimpleNamespace(number=time), time=time)
+
+
+def runner_of(submit, wait, watcher):
+    reported = AsyncMock()
+    runner = awards.AwardRunner(
+        SPEC,
+        Mock(deciding=lambda *_: Mock(votes=None), prepare=AsyncMock()),
+        SimpleNamespace(submit=submit, wait=wait),
+        {CHAIN: watcher},
+        ME,
+        Metrics(),
+        reported,
+    )
+    return runner, reported
+
+
+async def test_won_awards_go_first_and_no_more_than_the_sender_can_have_unmined(autojump_clock):
     began = {}
 
     async def submit(intent, *, settled):
@@ -39,16 +61,7 @@ async def test_won_awards_go_first_and_no_more_than_the_sender_can_have_unmined(
         await trio.sleep(9)
         return TaskOutcome(key, Status.REVERTED)  # a reorg changed the outcome
 
-    reported = AsyncMock()
-    runner = awards.AwardRunner(
-        SPEC,
-        Mock(deciding=lambda *_: Mock(votes=None), prepare=AsyncMock()),
-        SimpleNamespace(submit=submit, wait=wait),
-        {CHAIN: SimpleNamespace(head=SimpleNamespace(number=100), time=100)},
-        ME,
-        Metrics(),
-        reported,
-    )
+    runner, reported = runner_of(submit, wait, chain_at(100))
     kinds = [((OTHER, ME), 80), ((ME, OTHER), 99), ((ME, OTHER), 95)]
     count = len(kinds) * MAX_IN_FLIGHT
     runner.on_state(AwardState(awards=tuple(award(at, *kinds[at % 3]) for at in range(count))))
@@ -56,3 +69,34 @@ async def test_won_awards_go_first_and_no_more_than_the_sender_can_have_unmined(
         await runner.run()
     assert began == {number: 2 - number % 3 for number in range(count)}
     assert [call.args[2].status for call in reported.call_args_list] == [Status.REVERTED] * count
+
+
+@pytest.mark.parametrize(
+    ("ranks", "reverts", "attempts", "status"),
+    [
+        ((ME, OTHER), 2, 3, Status.SUCCEEDED),
+        ((ME, OTHER), 99, 9, Status.REFUSED),
+        ((OTHER, ME), 2, 1, Status.REFUSED),
+    ],
+)
+async def test_only_the_winner_repeats_a_reverted_simulation_and_only_in_its_window(
+    autojump_clock, ranks, reverts, attempts, status
+):
+    watcher, submitted = chain_at(100 + 10 * ranks.index(ME)), []
+
+    async def submit(intent, *, settled):
+        submitted.append(intent)
+        watcher.head.number = watcher.time = watcher.time + 1
+        if len(submitted) <= reverts:
+            return TaskOutcome(intent.key, Status.REFUSED, Reason.REVERTED)
+        return await wait(intent.key)
+
+    async def wait(key):
+        return TaskOutcome(key, Status.SUCCEEDED)
+
+    runner, reported = runner_of(submit, wait, watcher)
+    runner.on_state(AwardState(awards=(award(1, ranks, 100),)))
+    with trio.move_on_after(60):
+        await runner.run()
+    assert len(submitted) == attempts
+    assert [call.args[2].status for call in reported.call_args_list] == [status]
