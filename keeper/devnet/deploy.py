@@ -82,7 +82,7 @@ class Delays:
     hand_over_s: int = 10
 
     @classmethod
-    def lasting(cls) -> "Delays":
+    def production(cls) -> "Delays":
         """Return the delays of a network that holds real money: hours and days."""
         return cls(
             2 * HOUR_S, 72 * HOUR_S, 7 * 24 * HOUR_S, 48 * HOUR_S, 7 * 24 * HOUR_S, 14 * 24 * HOUR_S
@@ -163,7 +163,7 @@ async def deploy_chain(
     receivers: Sequence[bytes],
     delays: Delays = Delays(),
     given: ExistingContracts | None = None,
-    begun: DeploymentStart | None = None,
+    started: DeploymentStart | None = None,
     finality_depth: int = 2,
     sequencer: bytes = bytes(20),
     fill_fee: int = FILL_FEE,
@@ -183,7 +183,7 @@ async def deploy_chain(
         receivers: accounts of insurance, committee, consistency pool and protocol.
         delays: the contracts' delays.
         given: existing tokens and feeds to use instead of test contracts.
-        begun: the start of an interrupted deployment, whose transactions are not sent again.
+        started: the start of an interrupted deployment, whose transactions are not sent again.
         finality_depth: how far below the head the chain's final block usually lies.
         sequencer: a rollup's uptime feed.
         fill_fee: µUSD that an order pays its filler.
@@ -191,7 +191,7 @@ async def deploy_chain(
         min_bond: the smallest bond that the hub accepts, in wei.
     """
     next_nonce = await wallet.nonce()
-    batch = _Batch(wallet.address, next_nonce if begun is None else begun.nonce)
+    batch = _Batch(wallet.address, next_nonce if started is None else started.nonce)
     committee = batch.create("Committee", network, delays.timelock, delays.grace)
     snapshots = batch.create("Snapshots", committee)
     limits = parameters.breakers
@@ -273,7 +273,7 @@ async def deploy_chain(
         contracts=tuple(sorted(contracts.items())),
         tokens=tuple(sorted(tokens, key=lambda token: token.asset)),
         feeds=tuple(sorted(read, key=lambda feed: feed.market)),
-        start_block=min(sending.block for sending in sent) if begun is None else begun.block,
+        start_block=min(sending.block for sending in sent) if started is None else started.block,
         finality_depth=finality_depth,
         folds=True,
     )

@@ -44,9 +44,9 @@ class FlowActors:
         self.cluster = cluster
         self.parties = {party.address: party for party in parties}
 
-    def wallet(self, who: bytes, chain: ChainId) -> BatchSender:
+    def wallet(self, address: bytes, chain: ChainId) -> BatchSender:
         """Return a party's wallet on a chain."""
-        return BatchSender(self.cluster.chains[chain].rpc, chain, self.parties[who].secret)
+        return BatchSender(self.cluster.chains[chain].rpc, chain, self.parties[address].secret)
 
     def token(self, chain: ChainId) -> bytes:
         """Return the chain's only token."""
@@ -60,8 +60,8 @@ class FlowActors:
 
         async def on(chain: ChainId, wanted: Mapping[bytes, Sequence[BatchCall]]) -> None:
             raws: list[str] = []
-            for who, some in wanted.items():
-                raws += await self.wallet(who, chain).sign(some)
+            for address, some in wanted.items():
+                raws += await self.wallet(address, chain).sign(some)
             done[chain] = await broadcast(self.cluster.chains[chain].rpc, raws)
 
         async with trio.open_nursery() as nursery:
@@ -73,19 +73,19 @@ class FlowActors:
     async def fund(self, holdings: Mapping[tuple[ChainId, bytes], int]) -> None:
         """Mint tokens for parties, and let every escrow pull them."""
         wanted: dict[ChainId, dict[bytes, list[BatchCall]]] = {}
-        for (chain, who), amount in sorted(holdings.items()):
+        for (chain, address), amount in sorted(holdings.items()):
             token, escrow = self.token(chain), self.contract(chain, "Escrow")
-            wanted.setdefault(chain, {})[who] = [
-                transaction("DevToken", token, "mint", who, amount, gas=GAS),
+            wanted.setdefault(chain, {})[address] = [
+                transaction("DevToken", token, "mint", address, amount, gas=GAS),
                 transaction("DevToken", token, "approve", escrow, ENDLESS, gas=GAS),
             ]
         await self.send(wanted)
 
     async def enter(
-        self, flow: Flow, function: str, who: Iterable[bytes] | None = None
+        self, flow: Flow, function: str, address: Iterable[bytes] | None = None
     ) -> dict[ChainId, list[MinedCall]]:
         """Let payers pledge or lock their legs of a flow: all of them, or only some."""
-        payers = {leg.payer for leg in flow.legs} if who is None else set(who)
+        payers = {leg.payer for leg in flow.legs} if address is None else set(address)
         wanted: dict[ChainId, dict[bytes, list[BatchCall]]] = {}
         for index, leg in enumerate(flow.legs):
             if leg.payer in payers:
@@ -95,11 +95,11 @@ class FlowActors:
                 )
         return await self.send(wanted)
 
-    async def call(self, calls: Sequence[Call], who: bytes) -> None:
+    async def call(self, calls: Sequence[Call], address: bytes) -> None:
         """Send calls as one party, in order on each chain."""
         wanted: dict[ChainId, dict[bytes, list[BatchCall]]] = {}
         for call in calls:
-            some = wanted.setdefault(call.chain, {}).setdefault(who, [])
+            some = wanted.setdefault(call.chain, {}).setdefault(address, [])
             some.append(BatchCall(call.to, call.data, gas=GAS))
         await self.send(wanted)
 
@@ -113,9 +113,9 @@ class FlowActors:
         """Return the integer result of a view function at the head."""
         return int(await view(self.cluster.chains[chain].rpc, name, to, function, *args))
 
-    async def held(self, chain: ChainId, who: bytes) -> int:
+    async def token_balance(self, chain: ChainId, address: bytes) -> int:
         """Return a party's token balance on a chain."""
-        return await self.ask(chain, self.token(chain), "DevToken", "balanceOf", who)
+        return await self.ask(chain, self.token(chain), "DevToken", "balanceOf", address)
 
     async def stopped(self, offer: MakerOffer) -> bool:
         """Return whether a breaker stops a maker on the origin or the destination chain."""

@@ -28,7 +28,7 @@ from keeper.devnet.cluster import Cluster, KeeperProcess
 from keeper.devnet.contract_calls import creation, transaction
 from keeper.devnet.deploy import HOURLY, NewMarket, account_id, deploy_chain, install_committee
 from keeper.devnet.flaky_rpc.profile import Profile
-from keeper.devnet.flaky_rpc.socket import provided
+from keeper.devnet.flaky_rpc.socket import serve_provider
 from keeper.devnet.litecoind import (
     FIRST_PRICE,
     LTC,
@@ -120,7 +120,7 @@ async def run_cluster(
         depths = [profile.final_blocks for profile in weather] or [2] * chains
         cluster = await _deploy(folder, anvils, keepers, depths, tick_ms, daemons, hourly)
         for anvil, profile in zip(anvils.values(), weather, strict=False):
-            served = provided(profile, anvil.rpc)
+            served = serve_provider(profile, anvil.rpc)
             cluster.providers[anvil.chain] = await stack.enter_async_context(served)
         cluster.guard = guard
         cluster.policies, cluster.sections = policies or {}, sections
@@ -139,7 +139,7 @@ async def run_cluster(
             for keeper in cluster.keepers:
                 nursery.start_soon(keeper.start)
         announce("generating the group key")
-        await _found(cluster)
+        await _register_first_committee(cluster)
         announce("the committee's key is registered on every chain")
         yield cluster
 
@@ -161,7 +161,9 @@ async def _deploy(
     hourly: int,
 ) -> Cluster:
     network = keccak(b"flowkeeper devnet" + secrets.token_bytes(16))
-    parameters = _adapted(Parameters.devnet(list(anvils)), anvils[min(anvils)].spec.accounts)
+    parameters = _devnet_parameters(
+        Parameters.devnet(list(anvils)), anvils[min(anvils)].spec.accounts
+    )
     if coins:
         parameters = with_coins(parameters)
     receivers = [account_id(network, bytes(19) + bytes([at])) for at in range(4)]
@@ -188,7 +190,7 @@ async def _deploy(
     ]
     specs = await gather(deployments)
     if coins:
-        specs = [await _priced(wallets[hub], specs[0]), *specs[1:], ledger_spec()]
+        specs = [await _with_litecoin_feed(wallets[hub], specs[0]), *specs[1:], ledger_spec()]
     now_ms = int(
         int(
             (await anvils[hub].rpc.call("eth_getBlockByNumber", ["latest", False]))["timestamp"], 16
@@ -214,7 +216,7 @@ async def _deploy(
     return Cluster(folder, anvils, spec, parameters, wallets, coins=coins)
 
 
-def _adapted(parameters: Parameters, accounts: int) -> Parameters:
+def _devnet_parameters(parameters: Parameters, accounts: int) -> Parameters:
     """Return parameters with a short withdrawal stop and a liquidation limit for all traders."""
     value = max(parameters.liquidation.window_value, accounts * DEPTH_EACH)
     return replace(
@@ -224,7 +226,7 @@ def _adapted(parameters: Parameters, accounts: int) -> Parameters:
     )
 
 
-async def _priced(wallet: BatchSender, hub: ChainSpec) -> ChainSpec:
+async def _with_litecoin_feed(wallet: BatchSender, hub: ChainSpec) -> ChainSpec:
     """Return the hub with a feed for litecoin."""
     (sent,) = await wallet.send(creation("DevFeed", "LTC", FIRST_PRICE))
     assert sent.contract is not None, "a creation names its contract"
@@ -306,7 +308,7 @@ async def join(cluster: Cluster, keepers: Sequence[KeeperProcess]) -> None:
     await broadcast(hub.rpc, raws)
 
 
-async def _found(cluster: Cluster) -> None:
+async def _register_first_committee(cluster: Cluster) -> None:
     """Wait until every keeper generated the same key, and register it on every chain."""
 
     def agreed(seen: Mapping[int, dict[str, Any]]) -> bool:

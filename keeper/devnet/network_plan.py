@@ -153,7 +153,7 @@ class NetworkPlan:
     folder: Path
     min_bond: int = MIN_BOND_WEI
     payout_s: int = DAY_S
-    timelock_s: int = Delays.lasting().timelock
+    timelock_s: int = Delays.production().timelock
     native_e8: int = 0
     """The price of the hub's native token in 10**-8 dollars; 0 if the plan does not state it."""
 
@@ -277,7 +277,7 @@ def read(path: Path) -> NetworkPlan:
             path.parent,
             _amount(raw, "min_bond", 18, MIN_BOND_WEI),
             _whole(raw.get("payout_s", DAY_S), "payout_s"),
-            _whole(raw.get("timelock_s", Delays.lasting().timelock), "timelock_s"),
+            _whole(raw.get("timelock_s", Delays.production().timelock), "timelock_s"),
             _amount(raw, "native_usd", PRICE_DECIMALS, 0),
         )
         if 1000 * plan.payout_s < plan.tick_ms or not 1 <= plan.timelock_s <= 7 * DAY_S:

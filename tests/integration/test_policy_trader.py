@@ -112,7 +112,7 @@ async def test_a_trader_bids_what_a_task_is_worth_and_wins_it(
         await open_positions(spec, anvils, 3)
         urls = {chain: one.url for chain, one in anvils.items()}
         async with copies_of(spec, urls, CACHE) as copies:
-            await copies.hire(secret)
+            await copies.fund_keeper(secret)
             parameters = Parameters.decode(spec.parameters)
             rules = (TransferRule(), AwardRule())
             me = address_of(secret)

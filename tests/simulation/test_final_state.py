@@ -11,7 +11,7 @@ from trio.testing import MockClock
 
 from keeper.common.hashing import keccak
 from keeper.common.store import Store
-from keeper.node.epoch.final_state import LOST_KEPT, FinalState
+from keeper.node.epoch.final_state import MAX_PENDING, FinalState
 from keeper.snapshot.application import STATES_KEPT, MissingState, SnapshotApplication
 from keeper.snapshot.archive import Archive
 from keeper.snapshot.derive import Snapshot
@@ -119,10 +119,10 @@ def test_persisted_states_are_bounded_and_a_parent_outlives_its_failed_children(
 
 def test_finalized_blocks_without_a_state_are_bounded() -> None:
     machine = lonely()
-    for view in range(2, 2 + 2 * LOST_KEPT):
+    for view in range(2, 2 + 2 * MAX_PENDING):
         place = (1, view, digest(view), digest(view - 1), view)
-        machine.state.take(Finalized(*place, bytes(32), b"", (), cast(Any, None)))
-    assert sorted(machine.state._lost) == list(range(2 + LOST_KEPT, 2 + 2 * LOST_KEPT))
+        machine.state.on_finalized(Finalized(*place, bytes(32), b"", (), cast(Any, None)))
+    assert sorted(machine.state._pending) == list(range(2 + MAX_PENDING, 2 + 2 * MAX_PENDING))
 
 
 def crowded(snapshot: Snapshot, accounts: int) -> Snapshot:

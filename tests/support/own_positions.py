@@ -129,7 +129,7 @@ async def keeper_with(binary: Path, held: Holdings) -> AsyncIterator[OwnKeeper]:
         await _open(spec, anvils, secret, held)
         urls = {chain: anvil.url for chain, anvil in anvils.items()}
         async with copies_of(spec, urls, CACHE) as forks, trio.open_nursery() as nursery:
-            await forks.hire(secret)
+            await forks.fund_keeper(secret)
             keeper = OwnKeeper(forks, secret)
             nursery.start_soon(keeper.executor.run)
             with fail_after(90):

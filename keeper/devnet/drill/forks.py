@@ -113,11 +113,11 @@ class ChainForks:
     network: NetworkSpec
     by_chain: Mapping[ChainId, ChainFork]
 
-    async def advance(self, at_least_s: int) -> None:
+    async def advance(self, min_time_s: int) -> None:
         """Give every chain's next block one time: this one, or the latest chain's if later."""
         times = [(await copy.chain.head()).timestamp for copy in self.by_chain.values()]
         for copy in self.by_chain.values():
-            await copy.anvil.rpc.call("evm_setNextBlockTimestamp", [max(at_least_s, *times)])
+            await copy.anvil.rpc.call("evm_setNextBlockTimestamp", [max(min_time_s, *times)])
 
     async def indexed(self) -> None:
         """Wait until every chain's watcher has caught up."""
@@ -138,7 +138,7 @@ class ChainForks:
         for copy in self.by_chain.values():
             await copy.publish(prices)
 
-    async def hire(self, secret: bytes) -> None:
+    async def fund_keeper(self, secret: bytes) -> None:
         """Give a keeper gas on every chain and a bond on the hub.
 
         Automatic mining is then turned off, so that the caller decides what each block holds.

@@ -311,7 +311,7 @@ async def drill(
         rules=(TransferRule(), AwardRule()),
     )
     async with copies_of(network, endpoints, cache) as copies, trio.open_nursery() as nursery:
-        await copies.hire(secret)
+        await copies.fund_keeper(secret)
         committee = SoloCommittee(copies, setting, _begin(setting, parent))
         store, host = Store(":memory:"), PolicyHost(spec)
         chains = {chain: copy.chain for chain, copy in copies.by_chain.items()}

@@ -33,7 +33,7 @@ async def serve_socket(provider: Provider) -> AsyncIterator[str]:
         nursery.cancel_scope.cancel()
 
 
-def provided(profile: Profile, chain: Rpc) -> AbstractAsyncContextManager[str]:
+def serve_provider(profile: Profile, chain: Rpc) -> AbstractAsyncContextManager[str]:
     """Serve a chain's provider over the profile's transport, inside the context."""
     provider = Provider(profile, chain)
     return serve_socket(provider) if profile.drop_s else serve(provider)

@@ -26,7 +26,12 @@ from keeper.devnet.contract_calls import transaction
 from keeper.devnet.feeds import Feeds, publishing_prices
 from keeper.devnet.flow_actors import GAS, FlowActors, Party
 from keeper.devnet.results import ChainFacts, read_chains, read_store
-from keeper.devnet.scenarios.flows_report import FlowStory, Ordered, Played, make_report
+from keeper.devnet.scenarios.flows_report import (
+    FlowScenarioRecord,
+    Ordered,
+    ScenarioFlow,
+    make_report,
+)
 from keeper.devnet.scenarios.hedge import HedgedOwner, Reduced
 from keeper.devnet.scenarios.liquidation import MARKET, all_sealed, cut_passed, quiet, until
 from keeper.devnet.scenarios.report import AGES_S, unhealthy
@@ -99,7 +104,7 @@ class _Stage:
         self.hub, self.venue, self.third = sorted(cluster.chains)[:3]
         self.hedge = HedgedOwner(cluster, 2 + len(names), price, (self.venue, self.third))
         traders = (Party("owner", self.owner.secret), Party("twin", self.twin.secret))
-        self.floor = FlowActors(cluster, (*self.makers, self.griefer, *traders, self.hedge.party))
+        self.actors = FlowActors(cluster, (*self.makers, self.griefer, *traders, self.hedge.party))
         near, over, on, far = (maker.address for maker in self.makers)
         self.offers = (
             MakerOffer(near, self.hub, self.venue, ASSET, 300, 10_000, 20_000),
@@ -131,24 +136,24 @@ class _Stage:
         facts = await read_chains(cluster)
         stores = [await read_store(keeper) for keeper in cluster.keepers]
         held = {
-            (chain, who): await self.floor.held(chain, who)
+            (chain, address): await self.actors.token_balance(chain, address)
             for chain in cluster.chains
-            for who in self.floor.parties
+            for address in self.actors.parties
         }
-        story = FlowStory(
+        record = FlowScenarioRecord(
             tuple(committed),
             grief,
             order,
             pair,
             reduced,
             self.hedge.positions(facts),
-            {party.address: party.name for party in self.floor.parties.values()},
+            {party.address: party.name for party in self.actors.parties.values()},
             self.owner.account,
             self.twin.account,
             self.minted,
             held,
         )
-        return await make_report(self.floor, facts, stores, story)
+        return await make_report(self.actors, facts, stores, record)
 
     # before
 
@@ -167,7 +172,7 @@ class _Stage:
         }
         holdings[self.hub, self.griefer.address] = 2 * INVENTORY
         holdings[self.hub, self.owner.owner] = RESERVE
-        await self.floor.fund(holdings)
+        await self.actors.fund(holdings)
         self.minted = holdings
         await self._fund_keepers()
         await self._put_reserve()
@@ -183,7 +188,7 @@ class _Stage:
 
     async def _fund_keepers(self) -> None:
         """Fund every keeper's settlement account, so that it can fill orders."""
-        token, wallet = self.floor.token(self.venue), self.cluster.wallets[self.venue]
+        token, wallet = self.actors.token(self.venue), self.cluster.wallets[self.venue]
         self.fillers = [
             role_address(keeper.keys.operator, SenderRole.SETTLEMENT)
             for keeper in self.cluster.keepers
@@ -197,12 +202,12 @@ class _Stage:
 
     async def _put_reserve(self) -> None:
         """Put the owner's reserve into another margin account of the same owner."""
-        vault, token = self.floor.contract(self.hub, "Vault"), self.floor.token(self.hub)
+        vault, token = self.actors.contract(self.hub, "Vault"), self.actors.token(self.hub)
         sends = [
             transaction("DevToken", token, "approve", vault, RESERVE, gas=GAS),
             transaction("Vault", vault, "deposit", 1, token, RESERVE, gas=GAS),
         ]
-        await self.floor.send({self.hub: {self.owner.owner: sends}})
+        await self.actors.send({self.hub: {self.owner.owner: sends}})
 
     async def _draw_near(self) -> None:
         """Let the price fall until the account is near its limit."""
@@ -218,20 +223,20 @@ class _Stage:
 
     async def _take_reserve(self) -> None:
         """Withdraw the reserve, and wait until the certified release is paid."""
-        vault, token = self.floor.contract(self.hub, "Vault"), self.floor.token(self.hub)
+        vault, token = self.actors.contract(self.hub, "Vault"), self.actors.token(self.hub)
         owner = self.owner.owner
         request = transaction("Vault", vault, "request_withdraw", 1, token, RESERVE, owner, gas=GAS)
-        await self.floor.send({self.hub: {owner: [request]}})
+        await self.actors.send({self.hub: {owner: [request]}})
 
-        async def came() -> bool:
-            return await self.floor.held(self.hub, owner) >= RESERVE
+        async def arrived() -> bool:
+            return await self.actors.token_balance(self.hub, owner) >= RESERVE
 
-        await until("the release of the reserve", came, 90)
+        await until("the release of the reserve", arrived, 90)
         self.announce("the reserve has left its account by a certified release")
 
     # flows
 
-    async def _migrate(self, why: str, target_ppm: int, *, kill: bool = False) -> Played:
+    async def _migrate(self, why: str, target_ppm: int, *, kill: bool = False) -> ScenarioFlow:
         """Move enough collateral to reach a target health, over the best current route."""
         facts = await read_chains(self.cluster)
         margin = self._margin(facts, self.owner)
@@ -257,11 +262,11 @@ class _Stage:
         flow = await self._flow(legs, ARM_S, LOCK_S)
         chains = [hop.edge.destination.chain for hop in found.hops]
         self.announce(f"{why}: {found.delivered} to {' → '.join(map(str, (self.hub, *chains)))}")
-        await self.floor.enter(flow, "pledge")
-        await self.floor.enter(flow, "prepare")
+        await self.actors.enter(flow, "pledge")
+        await self.actors.enter(flow, "prepare")
         if kill:
             await self._kill()
-        played = Played(why, flow, COMMIT, 0, found, margin.health_ppm)
+        played = ScenarioFlow(why, flow, COMMIT, 0, found, margin.health_ppm)
         await self._finish(played, COMMIT, 60)
         return played
 
@@ -274,39 +279,39 @@ class _Stage:
         await victim.start()
         self.announce(f"keeper {victim.index} was killed while the flow waited, and starts again")
 
-    async def _reduce_pair(self) -> tuple[Played, Reduced]:
+    async def _reduce_pair(self) -> tuple[ScenarioFlow, Reduced]:
         """Reduce a long and a short at two venues by one flow."""
         facts = await read_chains(self.cluster)
         reduced, legs = self.hedge.reduction(facts, self._engine(facts))
         flow = await self._flow(legs, 0, LOCK_S)
         self.announce("a hedged pair is reduced at two venues, both sides or none")
-        await self.floor.enter(flow, "prepare")
-        played = Played(
+        await self.actors.enter(flow, "prepare")
+        played = ScenarioFlow(
             "that reduces a pair", flow, COMMIT, 0, None, reduced.plan.before.health_ppm
         )
         await self._finish(played, COMMIT, 60)
         return played, reduced
 
     async def _flow(self, legs: tuple[FlowLeg, ...], arm_s: int, lock_s: int) -> Flow:
-        committee = self.floor.contract(self.hub, "Committee")
-        epoch = await self.floor.ask(self.hub, committee, "Committee", "current")
-        now = await self.floor.now()
+        committee = self.actors.contract(self.hub, "Committee")
+        epoch = await self.actors.ask(self.hub, committee, "Committee", "current")
+        now = await self.actors.now()
         terms = FlowTerms(epoch, 0, now + arm_s if arm_s else 0, now + lock_s)
         return make_flow(self.cluster.spec.id, terms, legs, min_lock_s=lock_s - arm_s)
 
-    async def _finish(self, played: Played, outcome: int, seconds: float) -> None:
+    async def _finish(self, played: ScenarioFlow, outcome: int, seconds: float) -> None:
         """Wait for a flow's outcome on every chain, then send the resulting payments."""
         flow = played.flow
 
         async def settled() -> bool:
-            return 0 not in (await self.floor.outcomes(flow)).values()
+            return 0 not in (await self.actors.outcomes(flow)).values()
 
         await until(f"the outcome of the flow {played.why}", settled, seconds)
-        if set((await self.floor.outcomes(flow)).values()) != {outcome}:
+        if set((await self.actors.outcomes(flow)).values()) != {outcome}:
             raise LocalError(f"the flow {played.why} has another outcome")
         facts = await read_chains(self.cluster)
         tables = {chain: one.table for chain, one in facts.items()}
-        await self.floor.call(payments(self.cluster.spec, tables, flow.id), self.twin.owner)
+        await self.actors.call(payments(self.cluster.spec, tables, flow.id), self.twin.owner)
 
     async def _conditions(self, facts: Mapping[ChainId, ChainFacts]) -> dict[MakerOffer, LaneState]:
         """Read the current condition of every lane."""
@@ -320,26 +325,26 @@ class _Stage:
         seen = deliveries(flows_by_lane(self.cluster.spec, tables, logs, self.offers), times)
         return {
             offer: LaneState(
-                await self.floor.held(offer.destination, offer.maker),
+                await self.actors.token_balance(offer.destination, offer.maker),
                 promised.get((Place(offer.destination, offer.asset), offer.maker), 0),
                 limit,
                 DEPOSIT_PPM,
-                await self.floor.stopped(offer),
+                await self.actors.stopped(offer),
                 seen[offer],
             )
             for offer in self.offers
         }
 
-    async def _grief(self) -> Played:
+    async def _grief(self) -> ScenarioFlow:
         """Let a griefer pledge, make a maker lock its whole inventory, and then not lock."""
         near, griefer, spec = self.near.address, self.griefer.address, self.cluster.spec
-        rest = await self.floor.held(self.venue, near)
+        rest = await self.actors.token_balance(self.venue, near)
         amount = rest * PPM // (PPM + DEPOSIT_PPM) - 1
         deposit = amount * DEPOSIT_PPM // PPM
         legs = tuple(
             FlowLeg(
                 chain=chain,
-                escrow=self.floor.contract(chain, "Escrow"),
+                escrow=self.actors.contract(chain, "Escrow"),
                 payer=payer,
                 token=spec.chain(chain).tokens[0].address,
                 amount=amount,
@@ -352,15 +357,15 @@ class _Stage:
             )
         )
         flow = await self._flow(legs, GRIEF_ARM_S, GRIEF_LOCK_S)
-        await self.floor.enter(flow, "pledge")
-        await self.floor.enter(flow, "prepare", [near])
+        await self.actors.enter(flow, "pledge")
+        await self.actors.enter(flow, "prepare", [near])
         self.announce("a user makes the cheapest maker lock all its funds, then abandons the flow")
-        return Played("that nobody completes", flow, ABORT, 1, None, 0)
+        return ScenarioFlow("that nobody completes", flow, ABORT, 1, None, 0)
 
     async def _curse(self, maker: Party) -> None:
         """Let the third chain's breaker stop a maker."""
         scope = maker.address.ljust(32, b"\0")
-        breaker = self.floor.contract(self.third, "Breaker")
+        breaker = self.actors.contract(self.third, "Breaker")
         pause = transaction("Breaker", breaker, "pause", scope, gas=GAS)
         await self.cluster.wallets[self.third].send(pause)
         self.announce(f"the breaker of chain {self.third} stops the maker of the second route")
@@ -370,16 +375,16 @@ class _Stage:
         facts = await read_chains(self.cluster)
         seconds = self._seconds(facts, self._margin(facts, self.owner))
         spec, owner = self.cluster.spec, self.owner.owner
-        settler, token = self.floor.contract(self.hub, "Intents"), self.floor.token(self.hub)
+        settler, token = self.actors.contract(self.hub, "Intents"), self.actors.token(self.hub)
         wanted = RequiredDeposit(
             account=self.owner.account,
             chain=self.venue,
-            settler=self.floor.contract(self.venue, "Intents"),
-            vault=self.floor.contract(self.venue, "Vault"),
-            token=self.floor.token(self.venue),
+            settler=self.actors.contract(self.venue, "Intents"),
+            vault=self.actors.contract(self.venue, "Vault"),
+            token=self.actors.token(self.venue),
             amount=ASKED,
         )
-        asked = make_order(wanted, token, GIVEN, await self.floor.now(), seconds)
+        asked = make_order(wanted, token, GIVEN, await self.actors.now(), seconds)
         resolved = resolve(spec.id, self.hub, settler, user=owner, nonce=0, order=asked)
         struct = (asked.fill_deadline, asked.order_data_type, asked.order_data)
         sends = [
@@ -387,10 +392,10 @@ class _Stage:
             transaction("Intents", settler, "open", struct, gas=2 * GAS),
         ]
         self.announce(f"an order asks for {ASKED} at the venue within {seconds} s")
-        await self.floor.send({self.hub: {owner: sends}})
+        await self.actors.send({self.hub: {owner: sends}})
 
         async def paid() -> bool:
-            return await self.floor.held(self.hub, settler) == 0
+            return await self.actors.token_balance(self.hub, settler) == 0
 
         await until("a delivery by a keeper, and its payment", paid, 90)
         return Ordered(resolved.order_id, GIVEN, ASKED, frozenset(self.fillers))
@@ -402,10 +407,10 @@ class _Stage:
         for _ in range(MAX_STEPS):
             facts = await read_chains(self.cluster)
             prices = {symbol(name): price for name, price in self.feeds.prices.items()}
-            sick = unhealthy(self.cluster, facts, prices)
-            if self.owner.account in sick:
+            unhealthy_accounts = unhealthy(self.cluster, facts, prices)
+            if self.owner.account in unhealthy_accounts:
                 raise LocalError("the account that flows had saved is unhealthy")
-            if self.twin.account in sick:
+            if self.twin.account in unhealthy_accounts:
                 self.announce("the same position without flows is below maintenance")
                 return
             await self.feeds.move(MARKET, STEP_PPM)

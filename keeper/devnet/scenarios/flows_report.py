@@ -35,7 +35,7 @@ COMPENSATED = topic("Escrow", "Compensated")
 
 
 @dataclass(frozen=True, slots=True)
-class Played:
+class ScenarioFlow:
     """A flow of the scenario.
 
     Args:
@@ -71,7 +71,7 @@ class Ordered:
 
 
 @dataclass(frozen=True, slots=True)
-class FlowStory:
+class FlowScenarioRecord:
     """What was done, to be compared with what the chains show.
 
     Args:
@@ -87,10 +87,10 @@ class FlowStory:
         held: (chain, who) → what it holds at the end.
     """
 
-    committed: tuple[Played, ...]
-    grief: Played
+    committed: tuple[ScenarioFlow, ...]
+    grief: ScenarioFlow
     order: Ordered
-    pair: Played
+    pair: ScenarioFlow
     reduced: Reduced
     left: Sequence[Leg]
     names: Mapping[bytes, str]
@@ -104,14 +104,15 @@ Facts = Mapping[ChainId, ChainFacts]
 
 
 async def make_report(
-    actors: FlowActors, facts: Facts, stores: Sequence[StoreFacts], record: FlowStory
+    actors: FlowActors, facts: Facts, stores: Sequence[StoreFacts], record: FlowScenarioRecord
 ) -> dict[str, Any]:
     """Return the report; `ok` holds only if every assertion does."""
     best = max(stores, key=lambda store: len(store.views))
     flows = (*record.committed, record.grief, record.pair)
     liquidated = {log.topics[2] for chain in facts.values() for _, (log, *_) in _tasks(chain)}
     escrowed = {
-        str(chain): await actors.held(chain, actors.contract(chain, "Escrow")) for chain in facts
+        str(chain): await actors.token_balance(chain, actors.contract(chain, "Escrow"))
+        for chain in facts
     }
     report: dict[str, Any] = {
         "ok": False,
@@ -151,7 +152,7 @@ async def make_report(
     return report
 
 
-def _failed(report: Mapping[str, Any], record: FlowStory, facts: Facts) -> list[str]:
+def _failed(report: Mapping[str, Any], record: FlowScenarioRecord, facts: Facts) -> list[str]:
     """Return the assertions that do not hold."""
     routes = [route["makers"] for route in report["routes"]]
     flows = (*record.committed, record.grief, record.pair)
@@ -195,7 +196,7 @@ def _tasks(facts: ChainFacts) -> list[tuple[bytes, list[ChainLog]]]:
     return list(executions(facts).items()) if facts.spec.contract("Awards") else []
 
 
-def _route(flow_run: Played, record: FlowStory) -> dict[str, Any]:
+def _route(flow_run: ScenarioFlow, record: FlowScenarioRecord) -> dict[str, Any]:
     assert flow_run.route is not None
     hops = flow_run.route.hops
     return {
@@ -214,7 +215,7 @@ def _events(facts: ChainFacts, wanted: bytes, flow: bytes) -> list[ChainLog]:
     return [log for log in facts.events("Escrow", wanted) if log.topics[1] == flow]
 
 
-def _outcomes(facts: Facts, flow_run: Played) -> dict[str, int]:
+def _outcomes(facts: Facts, flow_run: ScenarioFlow) -> dict[str, int]:
     """Return chain → its settled outcome, or -1 if it settled more than once."""
     found = {}
     for chain, one in facts.items():
@@ -224,7 +225,7 @@ def _outcomes(facts: Facts, flow_run: Played) -> dict[str, int]:
     return found
 
 
-def _conflicts(stores: Sequence[StoreFacts], flows: Sequence[Played]) -> int:
+def _conflicts(stores: Sequence[StoreFacts], flows: Sequence[ScenarioFlow]) -> int:
     """Return how many flows have more than one outcome over all keepers' archives."""
     decided: dict[object, set[object]] = defaultdict(set)
     for store in stores:
@@ -249,7 +250,7 @@ def _paid_to(facts: Facts, account: bytes) -> int:
     )
 
 
-def _compensated(facts: Facts, grief: Played) -> int:
+def _compensated(facts: Facts, grief: ScenarioFlow) -> int:
     return sum(
         unsigned(log.data, 2)
         for chain in facts.values()
@@ -283,7 +284,7 @@ def _signed(leg: Leg, size: int) -> int:
     return size if leg.size > 0 else -size
 
 
-def _reduced(facts: Facts, record: FlowStory) -> dict[str, Any]:
+def _reduced(facts: Facts, record: FlowScenarioRecord) -> dict[str, Any]:
     """Return what the pair's flow closed according to the escrows, and what remains open."""
     logs = [log for chain in facts.values() for log in _events(chain, PAID, record.pair.flow.id)]
     return {
@@ -294,7 +295,7 @@ def _reduced(facts: Facts, record: FlowStory) -> dict[str, Any]:
     }
 
 
-def _off_by(actors: FlowActors, record: FlowStory) -> dict[str, int]:
+def _off_by(actors: FlowActors, record: FlowScenarioRecord) -> dict[str, int]:
     """Return each balance that differs from what the flows imply, with the difference."""
     due: dict[tuple[ChainId, bytes], int] = defaultdict(int, record.minted)
     for run in record.committed:

@@ -30,7 +30,7 @@ from keeper.devnet.chains import Anvil, AnvilSpec, ensure_anvil, free_port, run_
 from keeper.devnet.cluster import KeeperProcess, keeper_command, patient
 from keeper.devnet.contract_harness import Contract, ContractHarness, mining_at_once
 from keeper.devnet.flaky_rpc.profile import Profile
-from keeper.devnet.flaky_rpc.socket import provided
+from keeper.devnet.flaky_rpc.socket import serve_provider
 from keeper.devnet.launch import PASSWORD
 from keeper.devnet.reaper import run_reaper
 from keeper.devnet.scenarios.guard_replay import steps_of
@@ -303,7 +303,7 @@ async def run(
         await _join(stages)
         urls = [anvil.url for anvil in anvils]
         for at, sky in enumerate(weather):
-            urls[at] = await stack.enter_async_context(provided(sky, anvils[at].rpc))
+            urls[at] = await stack.enter_async_context(serve_provider(sky, anvils[at].rpc))
         issuer = CctpAttester(
             anvils[0].key(ATTESTER), {stage.domain: stage.cctp for stage in stages}
         )

@@ -43,7 +43,7 @@ Announce = Callable[[str], None]
 
 
 @dataclass
-class Watch:
+class PositionSampler:
     """Samples both accounts' positions twice per second."""
 
     cluster: Cluster
@@ -52,9 +52,9 @@ class Watch:
     accounts: tuple[bytes, ...]
     stopped: bool = False
     """Whether a chain is deliberately halted, so that nobody can trade on it."""
-    looks: int = 0
+    samples: int = 0
     inside: int = 0
-    most: list[int] = field(default_factory=lambda: [0, 0])
+    largest: list[int] = field(default_factory=lambda: [0, 0])
     """Each account's largest net exposure, in dollars."""
 
     async def sizes(self, account: bytes) -> list[int]:
@@ -71,9 +71,9 @@ class Watch:
             price = self.feeds.prices[MARKET]
             nets = [sum(await self.sizes(one)) * price // 10**16 for one in self.accounts]
             if not self.stopped:
-                self.looks += 1
+                self.samples += 1
                 self.inside += abs(nets[0]) <= BAND
-            self.most = [max(old, abs(new)) for old, new in zip(self.most, nets, strict=True)]
+            self.largest = [max(old, abs(new)) for old, new in zip(self.largest, nets, strict=True)]
             await trio.sleep(0.5)
 
 
@@ -83,7 +83,7 @@ async def run(cluster: Cluster, announce: Announce) -> dict[str, Any]:
         return await _play(cluster, feeds, announce, nursery)
 
 
-def _people(cluster: Cluster) -> list[Trader]:
+def _traders(cluster: Cluster) -> list[Trader]:
     """Return the first keeper and its twin, as traders."""
     keys = cluster.keepers[0].keys
     assert keys is not None, "a keeper of the cluster has keys"
@@ -99,11 +99,11 @@ async def _play(
     cluster: Cluster, feeds: Feeds, announce: Announce, nursery: trio.Nursery
 ) -> dict[str, Any]:
     await cluster.wait("a sealed view", all_sealed, 60)
-    people, (first, second) = _people(cluster), cluster.contracts[1:3]
+    traders, (first, second) = _traders(cluster), cluster.contracts[1:3]
     unit = 10**16 // feeds.prices[MARKET]
 
     def actions(venue: ChainSpec, dollars: int, on_hub: int = 0) -> TraderActions:
-        sized = [replace(one, size=dollars * unit, on_hub=on_hub) for one in people]
+        sized = [replace(one, size=dollars * unit, on_hub=on_hub) for one in traders]
         return TraderActions(cluster, sized, venue)
 
     long, short = actions(first, BASIS, COLLATERAL), actions(second, -BASIS)
@@ -113,47 +113,47 @@ async def _play(
         await one.deposit_and_ask()
 
     async def credited() -> bool:
-        return [await one.credited() for one in (long, short)] == [len(people)] * 2
+        return [await one.credited() for one in (long, short)] == [len(traders)] * 2
 
     await until("credit at both venues", credited, 60)
     announce("both open the same basis")
     for one in (long, short):
         await _open(one, feeds)
-    watch = Watch(cluster, feeds, (first, second), tuple(one.account for one in people))
+    watch = PositionSampler(cluster, feeds, (first, second), tuple(one.account for one in traders))
     nursery.start_soon(watch.run)
     began = await _view(cluster)
     for step in range(STEPS):
         announce(f"the owners add {STEP:,} dollars to their longs ({step + 1} of {STEPS})")
         if step == STEPS // 3:
             nursery.start_soon(_disturb, cluster, second.id, watch, announce)
-        await _ask_again(cluster, people[1], (first, second))
+        await _ask_again(cluster, traders[1], (first, second))
         await _open(actions(first, STEP), feeds)
         await feeds.move(MARKET, 1_000 if step % 2 else -1_000)
         await trio.sleep(3)
-    held = [await watch.sizes(one.account) for one in people]
+    held = [await watch.sizes(one.account) for one in traders]
     announce("prices fall by 30 %")
     for _ in range(FALLS):
         await feeds.move(MARKET, FALL_PPM)
 
     async def liquidated() -> bool:
-        return (await watch.sizes(people[1].account))[0] < held[1][0]
+        return (await watch.sizes(traders[1].account))[0] < held[1][0]
 
     await until("the twin's liquidation", liquidated, 90)
-    return await _report(cluster, watch, people, held[0], began)
+    return await _report(cluster, watch, traders, held[0], began)
 
 
 async def _report(
-    cluster: Cluster, watch: Watch, people: list[Trader], held: list[int], began: int
+    cluster: Cluster, watch: PositionSampler, traders: list[Trader], held: list[int], began: int
 ) -> dict[str, Any]:
-    after = await watch.sizes(people[0].account)
+    after = await watch.sizes(traders[0].account)
     status = await cluster.keepers[0].status() or {}
     trades = (status.get("hedging") or {}).get("trades", [])
-    inside = watch.inside * PPM // max(1, watch.looks)
+    inside = watch.inside * PPM // max(1, watch.samples)
     checks = {
         "the keeper's net was outside its band": inside >= MIN_INSIDE_PPM,
         "the keeper was liquidated": min(map(abs, after)) * 2 > min(map(abs, held)),
         "the keeper did not trade": any(one["state"] == "filled" for one in trades),
-        "the twin did not drift": watch.most[1] > BAND,
+        "the twin did not drift": watch.largest[1] > BAND,
     }
     failed = [what for what, holds in checks.items() if not holds]
     return {
@@ -161,7 +161,7 @@ async def _report(
         "failed": failed,
         "views": await _view(cluster) - began,
         "inside_ppm": inside,
-        "most_open_usd": dict(zip(("keeper", "twin"), watch.most, strict=True)),
+        "most_open_usd": dict(zip(("keeper", "twin"), watch.largest, strict=True)),
         "trades": [one["why"] for one in trades],
         "liquidated": ["twin"],
     }
@@ -194,7 +194,9 @@ async def _ask_again(cluster: Cluster, twin: Trader, venues: tuple[ChainSpec, ..
         await wallet.send(transaction("Perps", perps, "request_credit", 0, CREDIT))
 
 
-async def _disturb(cluster: Cluster, chain: ChainId, watch: Watch, announce: Announce) -> None:
+async def _disturb(
+    cluster: Cluster, chain: ChainId, watch: PositionSampler, announce: Announce
+) -> None:
     """Slow a chain down, then halt it for a while."""
     rpc = cluster.chains[chain].rpc
     for seconds, block_s, what in ((SLOW_S, 6, "slow"), (STILL_S, 0, "still")):

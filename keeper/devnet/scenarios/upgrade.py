@@ -75,25 +75,28 @@ async def _play(
     price = feeds.prices[MARKET]
     traders = make_traders(cluster, options.seed, options.traders, price)
     saver = make_trader(cluster, len(traders), SAVINGS, 0, price)
-    actions, everybody = TraderActions(cluster, traders), TraderActions(cluster, [*traders, saver])
-    await liquidation.take_positions(cluster, actions, everybody, options, announce)
+    actions, all_traders = (
+        TraderActions(cluster, traders),
+        TraderActions(cluster, [*traders, saver]),
+    )
+    await liquidation.take_positions(cluster, actions, all_traders, options, announce)
     announce("a large withdrawal is queued, and one that would leave too little margin is refused")
-    await everybody.ask_back([saver], ASKED_PPM)
-    await everybody.ask_back(traders[:1], PPM)
-    await until("a queued withdrawal", partial(_waits, cluster), 60)
+    await all_traders.ask_back([saver], ASKED_PPM)
+    await all_traders.ask_back(traders[:1], PPM)
+    await until("a queued withdrawal", partial(_has_queued_decision, cluster), 60)
     await liquidation.quiet(cluster, "everything cleared", 60)
     # A payout changes balances, so the trading fees are paid out before the comparison starts.
     await until("the payout of the members' fees", partial(_fees_paid, cluster), 90)
     await liquidation.quiet(cluster, "the payout in a final view", 60)
 
     old = {spec.id: spec.vault for spec in cluster.contracts}
-    before = await _owned(cluster, [old], everybody.traders)
+    before = await _owned(cluster, [old], all_traders.traders)
     first = await _view(cluster)
     new = await _hand_over(cluster, announce)
     await until("the keepers' move of the balances", partial(_only_dust, cluster), 90)
     await _move_dust(cluster, announce)
     await until("empty old vaults", partial(_empty, cluster, old), 20)
-    after = await _owned(cluster, [old, new], everybody.traders)
+    after = await _owned(cluster, [old, new], all_traders.traders)
     last = await _view(cluster)
     announce("the old vaults are empty; the market falls")
     chains = [spec.with_vault(new.get(spec.id, b"")) for spec in cluster.spec.chains]
@@ -137,7 +140,7 @@ async def _view(cluster: Cluster) -> int:
     return min(int(value["final_view"]) for value in seen.values())
 
 
-async def _waits(cluster: Cluster) -> bool:
+async def _has_queued_decision(cluster: Cluster) -> bool:
     """Return whether a big decision waits in the hub's vault."""
     facts = (await read_chains(cluster))[cluster.spec.hub]
     return bool(queued_leaves(facts.table, facts.spec.vault))
@@ -163,17 +166,17 @@ async def _hand_over(cluster: Cluster, announce: Announce) -> dict[ChainId, byte
     key = cluster.folder / "deployer.key"
     key.write_text(cluster.hub.key(DEPLOYER).hex() + "\n")
     key.chmod(0o600)
-    there = ("--chain", str(hub.id))
-    answer = await _keeper(voters[0], "vault", "new", *there, "--key", str(key))
+    chain_option = ("--chain", str(hub.id))
+    answer = await _keeper(voters[0], "vault", "new", *chain_option, "--key", str(key))
     made = {hub.id: bytes.fromhex(answer["vault"][2:])}
     held = (await _held(cluster, {hub.id: hub.vault}))[hub.id]
     async with trio.open_nursery() as nursery:
         for voter in voters:
-            nursery.start_soon(_keeper, voter, "vault", "hand-over", answer["vault"], *there)
+            nursery.start_soon(_keeper, voter, "vault", "hand-over", answer["vault"], *chain_option)
         for spec in cluster.contracts:
             if spec.id != hub.id:
-                made[spec.id] = await _elsewhere(cluster, spec, voters)
-    await until("balances that move", partial(_less, cluster, hub, held), 60)
+                made[spec.id] = await _migrate_other_chain(cluster, spec, voters)
+    await until("balances that move", partial(_balance_fell, cluster, hub, held), 60)
     still = cluster.chains[cluster.contracts[-1].id]
     announce(f"balances of the hub move, and chain {still.chain} stands still")
     await still.rpc.call("evm_setIntervalMining", [0])
@@ -182,7 +185,9 @@ async def _hand_over(cluster: Cluster, announce: Announce) -> dict[ChainId, byte
     return made
 
 
-async def _elsewhere(cluster: Cluster, spec: ChainSpec, voters: Sequence[KeeperProcess]) -> bytes:
+async def _migrate_other_chain(
+    cluster: Cluster, spec: ChainSpec, voters: Sequence[KeeperProcess]
+) -> bytes:
     """Do on another chain what `keeper vault` does, and return the new vault."""
     rpc, token, delays = cluster.chains[spec.id].rpc, spec.tokens[0].address, Delays()
     breaker, times = spec.contract("Breaker") or b"", (delays.big, delays.exit, delays.hand_over_s)
@@ -237,16 +242,16 @@ async def _move_dust(cluster: Cluster, announce: Announce) -> None:
         ]
         if calls:
             announce(f"the deployer moves {len(calls)} balance(s) below one cent on chain {chain}")
-            there = cluster.chains[chain]
-            wallet = BatchSender(there.rpc, chain, there.key(DEPLOYER))
-            await broadcast(there.rpc, await wallet.sign(calls))
+            chain_option = cluster.chains[chain]
+            wallet = BatchSender(chain_option.rpc, chain, chain_option.key(DEPLOYER))
+            await broadcast(chain_option.rpc, await wallet.sign(calls))
 
 
 async def _empty(cluster: Cluster, vaults: Mapping[ChainId, bytes]) -> bool:
     return not any((await _held(cluster, vaults)).values())
 
 
-async def _less(cluster: Cluster, chain: ChainSpec, before: int) -> bool:
+async def _balance_fell(cluster: Cluster, chain: ChainSpec, before: int) -> bool:
     return (await _held(cluster, {chain.id: chain.vault}))[chain.id] < before
 
 
@@ -260,8 +265,8 @@ async def _owned(
         for chain, amount in (await _held(cluster, vaults)).items():
             held[chain, vaults[chain]] = amount
         chains = [chain.with_vault(vaults.get(chain.id, b"")) for chain in cluster.spec.chains]
-        there = replace(cluster, spec=replace(cluster.spec, chains=tuple(chains)))
-        for chain, facts in (await read_chains(there)).items():
+        chain_option = replace(cluster, spec=replace(cluster.spec, chains=tuple(chains)))
+        for chain, facts in (await read_chains(chain_option)).items():
             for account, token, amount in balances(facts.spec, facts.table):
                 of[chain, account, token] = of.get((chain, account, token), 0) + amount
             for account, token, amount in queued_leaves(facts.table, facts.spec.vault).values():

@@ -91,7 +91,7 @@ class NetworkDashboard:
             event_log,
             self._native_price,
             self.member,
-            self._income.decided,
+            self._income.on_transfer,
         )
         parts.recorder.on_entry = self._events.on_record_entry
 
@@ -103,7 +103,7 @@ class NetworkDashboard:
         """Sample the accounts, the new decisions and the current view."""
         self.accounts.poll(now)
         self._events.poll()
-        self._income.look(now)
+        self._income.poll(now)
         if self._epochs.work is not None:
             self._view_samples.append((now, self._epochs.work.state.view))
 

@@ -37,12 +37,12 @@ class NetworkIncome:
         """Payouts to this keeper that are decided; each leaves when it arrives or expires."""
         self._rpc_booked_at: float | None = None
 
-    def decided(self, transfer: Decision) -> None:
+    def on_transfer(self, transfer: Decision) -> None:
         """Follow a decided transfer if it pays this keeper from a pool."""
         if transfer.fields[0] in self._pools and transfer.fields[1] == self._account:
             self._pending[transfer.leaf] = transfer
 
-    def look(self, now: float) -> None:
+    def poll(self, now: float) -> None:
         """Book the payouts that have arrived, and once an hour the RPC calls."""
         self._book_payouts()
         if self._rpc_booked_at is None:

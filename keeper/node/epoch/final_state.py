@@ -47,7 +47,7 @@ PARTS_S = 8.0
 """The timeout for all parts from one peer."""
 MAX_FETCHES = 4
 """Missing states requested per round, newest first. One is enough to continue."""
-LOST_KEPT = 256
+MAX_PENDING = 256
 """Finalized blocks kept while their state is missing: minutes' worth. Peers supply only recent
 states, and after a start the log replays up to 20,000 blocks of 50 kB.
 """
@@ -102,7 +102,7 @@ class FinalState:
         """
         self.application, self._archive, self._network = application, archive, network
         self._sources, self._on_final, self._on_seal = sources, on_final, on_seal
-        self._lost: dict[int, Finalized] = {}
+        self._pending: dict[int, Finalized] = {}
         self._early_seals: dict[int, SealNumbers] = {}
         self.missing: dict[int, str] = {}
         """Views whose state no queried peer supplied, with a description of their responses."""
@@ -142,7 +142,7 @@ class FinalState:
             self.application.restore(self.application.setting.config, snapshot)
             self.view = snapshot.header.view
 
-    def take(self, block: Finalized) -> None:
+    def on_finalized(self, block: Finalized) -> None:
         """Take the next final block."""
         if self.last is not None:
             return
@@ -154,18 +154,18 @@ class FinalState:
             )
             snapshot = self.application.states.get(block.digest)
         if snapshot is None:
-            self._lost[block.view] = block
-            if len(self._lost) > LOST_KEPT:
-                del self._lost[min(self._lost)]
+            self._pending[block.view] = block
+            if len(self._pending) > MAX_PENDING:
+                del self._pending[min(self._pending)]
         else:
             self._finish(block.digest, snapshot)
 
     def retry(self) -> None:
         """Retry the blocks with a missing state, after a chain block was indexed."""
-        for view in sorted(self._lost):
-            block = self._lost.get(view)
+        for view in sorted(self._pending):
+            block = self._pending.get(view)
             if block is not None:
-                self.take(block)
+                self.on_finalized(block)
 
     def on_seal(self, view: int, numbers: SealNumbers) -> None:
         """Take a verified seal of a view that this node has finalized or soon will."""
@@ -184,8 +184,8 @@ class FinalState:
 
     def _finish(self, digest: bytes, snapshot: Snapshot) -> None:
         view = snapshot.header.view
-        for older in [pending_view for pending_view in self._lost if pending_view <= view]:
-            del self._lost[older]
+        for older in [pending_view for pending_view in self._pending if pending_view <= view]:
+            del self._pending[older]
         self.application.drop_missing_up_to(view)
         if view <= self.view:
             return
@@ -276,7 +276,7 @@ class FinalState:
 
     def _restore(self, digest: bytes, snapshot: Snapshot) -> None:
         view = snapshot.header.view
-        final = self._lost.get(view)
+        final = self._pending.get(view)
         if final is not None and final.digest == digest:
             self.application.restore(digest, snapshot)
             self._finish(digest, snapshot)

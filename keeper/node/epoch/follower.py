@@ -126,7 +126,7 @@ class FollowerWork:
             self.committee,
             self.parts.p2p,
             self._log,
-            self.state.take,
+            self.state.on_finalized,
             self._on_seal_frame,
             self._on_consensus_frame,
         )

@@ -378,7 +378,7 @@ class Session:
         match effect:
             case Finalized(view=view, root=root):
                 self._seals.offer(FinalView(view, root))
-                self.state.take(effect)
+                self.state.on_finalized(effect)
                 self._gauges.final.set(self.state.view)
                 self._on_observations(effect.observations)
             case Jumped(_, view, _):

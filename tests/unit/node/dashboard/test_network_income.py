@@ -30,24 +30,24 @@ def test_a_payout_is_booked_when_it_arrives_and_not_when_it_expires(tmp_path):
     world.deposit(system_account(NETWORK, SystemAccount.COMMITTEE), A, 40 * USD)
     ticks = world.parameters.competition.reward_ticks
     for decision in world.view(skip=ticks).decisions:
-        income.decided(decision)
-    income.look(0)
+        income.on_transfer(decision)
+    income.poll(0)
     world.chains[A].elapse(2 * world.parameters.clearing.transfer_blocks)
     again = world.view(skip=ticks).decisions
-    income.look(0)
+    income.poll(0)
     assert log.earned() == []
     for decision in again:
-        income.decided(decision)
+        income.on_transfer(decision)
         world.bring(decision)
     world.view()
-    income.look(0)
+    income.poll(0)
     assert log.earned() == [("member_rewards", 1, 10 * USD)]
 
 
 def test_rpc_calls_are_booked_every_hour(tmp_path):
     income, log = keeper(tmp_path, World(), price=10)
     for now in (0, 3_599, 3_600):
-        income.look(now)
+        income.poll(now)
     assert log.earned() == [("rpc_calls", 1, -20_000)]
     assert "48,000 RPC calls a day, about $14.40 a month" in income.rpc_text()
 
@@ -56,7 +56,7 @@ def test_the_page_subtracts_gas_and_rpc_calls_from_the_income(tmp_path):
     income, log = keeper(tmp_path, World(), price=10)
     log.earn(b"payout", EarningKind.MEMBER_REWARDS, 10 * USD)
     for now in (0, 3_600):
-        income.look(now)
+        income.poll(now)
     ledger = SimpleNamespace(fees=lambda: {A: (4, 1_000_000)})  # gwei, worth $3
     page = Earnings(log, ledger, SimpleNamespace(held={}), lambda _: 3_000 * 10**8).part()
     assert {row["what"]: row["uusd"] for row in page["flow"]} == {
