@@ -10,7 +10,7 @@ Inbound frames pass the same gate as on the real host: admission, size, rate and
 import inspect
 import random
 from collections.abc import Callable, Iterable
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from heapq import heappop, heappush
 from typing import Any
 
@@ -56,10 +56,6 @@ class SimulatedWire:
     def partition(self, *sides: Iterable[bytes]) -> None:
         """Partition the network so that only peers on one side communicate. No sides heals it."""
         self._sides = tuple(frozenset(side) for side in sides)
-
-    def set_faults(self, **changes: Any) -> None:
-        """Change some of the link faults from now on."""
-        self.faults = replace(self.faults, **changes)
 
     def is_reachable(self, source: bytes, target: bytes) -> bool:
         """Return whether messages can pass now."""

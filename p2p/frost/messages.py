@@ -1,6 +1,6 @@
 """The messages of threshold signing and their strict, canonical msgpack encoding.
 
-    frame = [version, tag, field, …]    tags start at 32, above those of consensus messages
+    frame = [version, tag, field, …]    tags are 32 to 47, above those of consensus messages
 
     signer → coordinator   Nonces           points published ahead
     coordinator → signer   SignRequest      "sign the root of your final block of this view"
@@ -29,8 +29,6 @@ from p2p.frost.round1 import SigningCommitments
 from p2p.frost.suite import Identifier, Suite
 
 VERSION: Final = 1
-FIRST_TAG: Final = 32
-LAST_TAG: Final = 47
 MAX_FRAME: Final = 16 * 1024
 """A request to 128 signers takes under 12 KiB."""
 
@@ -236,11 +234,6 @@ _CODECS: tuple[_Codec, ...] = (
 )
 _BY_TYPE = {kind: (tag, pack) for tag, kind, pack, _ in _CODECS}
 _BY_TAG = {tag: unpack for tag, _, _, unpack in _CODECS}
-
-
-def is_signing_frame(raw: bytes) -> bool:
-    """Return whether a frame is one of these, by its tag alone."""
-    return len(raw) > 2 and FIRST_TAG <= raw[2] <= LAST_TAG
 
 
 def encode(suite: Suite, message: SigningMessage) -> bytes:

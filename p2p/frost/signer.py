@@ -212,10 +212,6 @@ class SealSigner:
         """All member indices."""
         return range(self._group.max_signers)
 
-    def seal_of(self, view: int) -> Seal | None:
-        """Return the seal of a recent view."""
-        return self._seals.get(view)
-
     # ---- inputs
 
     def start(self, now: Instant) -> tuple[Effect, ...]:

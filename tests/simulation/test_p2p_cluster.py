@@ -1,6 +1,7 @@
 """The consensus service, history sync and followers on the simulated network, on virtual time."""
 
 from collections.abc import Callable
+from dataclasses import replace
 from typing import Any
 
 import pytest
@@ -113,7 +114,7 @@ def run(play: Callable[[Cluster], Any], weather: LinkFaults | None = None, seed:
 def test_blocks_are_finalized_despite_loss_duplication_and_reordering(seed: int) -> None:
     async def play(cluster: Cluster) -> None:
         await trio.sleep(15)
-        cluster.world.set_faults(loss=0.0, duplicate=0.0, reorder=0.0)
+        cluster.world.faults = replace(cluster.world.faults, loss=0.0, duplicate=0.0, reorder=0.0)
         await trio.sleep(10)
         assert cluster.check_one_chain() >= 10
         assert all(max(cluster.finals[i]) >= 10 for i in range(SIZE))

@@ -174,9 +174,9 @@ class Net:
             self.final(view, view.to_bytes(32, "big"))
             self.run(self.now + view_s)
             for one in self.signers.values():
-                if not any(one.seal_of(recent) for recent in (view, view - 1)):
+                if not any(recent in one._seals for recent in (view, view - 1)):
                     behind_at = self.now
-                if not all(one.seal_of(old) for old in range(max(1, view - signer.WINDOW), view)):
+                if not all(old in one._seals for old in range(max(1, view - signer.WINDOW), view)):
                     incomplete_at = self.now
         return Recovery(behind_at - ends, incomplete_at - ends, len(self.sent) - sent)
 
@@ -186,7 +186,6 @@ class Net:
         """Hand a message over, through its bytes if asked to."""
         if self.through_bytes:
             raw = messages.encode(self.group.suite, message)
-            assert messages.is_signing_frame(raw)
             message = messages.decode(self.group.suite, raw)
         return self.signers[receiver].receive(sender, message, Instant(self.now))
 
