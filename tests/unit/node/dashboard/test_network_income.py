@@ -54,11 +54,11 @@ def test_rpc_calls_are_booked_every_hour(tmp_path):
 
 def test_the_page_subtracts_gas_and_rpc_calls_from_the_income(tmp_path):
     income, log = keeper(tmp_path, World(), price=10)
-    log.earn(b"payout", EarningKind.MEMBER_REWARDS, 10 * USD)
+    log.record_earning(b"payout", EarningKind.MEMBER_REWARDS, 10 * USD)
     for now in (0, 3_600):
         income.poll(now)
     ledger = SimpleNamespace(fees=lambda: {A: (4, 1_000_000)})  # gwei, worth $3
-    page = Earnings(log, ledger, SimpleNamespace(held={}), lambda _: 3_000 * 10**8).part()
+    page = Earnings(log, ledger, SimpleNamespace(balances={}), lambda _: 3_000 * 10**8).section()
     assert {row["what"]: row["uusd"] for row in page["flow"]} == {
         "Member rewards": 10 * USD,
         "RPC calls, at the configured price": -20_000,
