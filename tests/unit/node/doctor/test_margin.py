@@ -338,6 +338,8 @@ class Endpoint:
             encode_call("Bonds", "stake", mine.address)[:4]: word(10**19, 0, 0, 0, 1),
             encode_call("Bonds", "parameters")[:4]: word(10**18, 1, 1, 1, 1),
             encode_call("Committee", "current"): word(1),
+            encode_call("Committee", "config", 1)[:4]: word(0),
+            encode_call("Bonds", "peer", mine.address)[:4]: word(32, 0),
             encode_call("Committee", "members", 1)[:4]: word(32, 4, 1, 2, 3, 4),
             encode_call("Breaker", "level", bytes(32), 0)[:4]: word(0),
             encode_call("Breaker", "paused", bytes(32))[:4]: word(0),
