@@ -19,6 +19,7 @@ turns grow with the backlog.
 
 import math
 import time
+from collections import deque
 from collections.abc import Callable
 from dataclasses import dataclass
 
@@ -28,6 +29,7 @@ import trio
 from keeper.common.errors import RemoteFault
 from keeper.common.hashing import keccak
 from keeper.common.metrics import Metrics
+from keeper.common.reasons import Reason
 from keeper.common.round_robin import RoundRobin, turn_of
 from keeper.common.store import Store
 from keeper.common.units import ChainId
@@ -42,7 +44,7 @@ from keeper.snapshot.seals import SealedView
 from keeper.transactions.executor import Executor
 from keeper.transactions.lifecycle import MAX_IN_FLIGHT
 from keeper.transactions.profiles import SETTLE
-from keeper.transactions.request import Intent, TaskOutcome
+from keeper.transactions.request import Intent, Status, TaskOutcome
 
 log = structlog.get_logger(__name__)
 
@@ -54,6 +56,11 @@ MAX_PAUSE_S = 300.0
 """A member pauses for half of a decision's age between attempts, up to this long. A decision that
 another member relayed stays outstanding until it is final, and every attempt costs RPC calls.
 """
+FAILED = (Status.REFUSED, Status.REVERTED, Status.DROPPED)
+ALREADY_RELAYED = ": decision used"
+"""Ends the revert reason of a decision that another member relayed and that awaits finality."""
+CAUSES_KEPT = 256
+"""Logged causes that are remembered, more than the contracts have revert reasons for decisions."""
 RELAYED_KINDS = frozenset(
     {
         *("Credit", "Release", "Transfer", "Penalty", "Attestation", "BreakerChange"),
@@ -69,6 +76,8 @@ class _Item:
     decision: Decision
     since: float
     busy: bool = False
+    refusal: str = ""
+    """The cause of the last attempt's failure."""
 
 
 class HeaderLog:
@@ -119,6 +128,7 @@ class DecisionRelayer:
         self._wake = trio.Event()
         self._header_view = 0
         """The latest sealed view whose header this member should post."""
+        self._logged: deque[tuple[ChainId, str, str]] = deque(maxlen=CAUSES_KEPT)
         self._headers = headers
         ages = headers.ages() if headers else {}
         self._posted = {chain: clock() - age for chain, age in ages.items()}
@@ -201,10 +211,29 @@ class DecisionRelayer:
                 outcome = await self._executor.wait(intent.key)
             self._relayed.labels(item.decision.kind, outcome.status.value).inc()
             log.debug("brought", kind=item.decision.kind, status=outcome.status.value)
+            self._log_refusal(item, outcome)
         except RemoteFault as fault:
             log.warning("bring_failed", kind=item.decision.kind, error=str(fault))
         finally:
             item.busy = False
+
+    def _log_refusal(self, item: _Item, outcome: TaskOutcome) -> None:
+        """Log a cause for which a decision failed twice in a row, once per chain and kind."""
+        decision, before = item.decision, item.refusal
+        failed = outcome.status in FAILED and outcome.reason is not Reason.MODE_OFF
+        item.refusal = (outcome.detail or outcome.reason or outcome.status) if failed else ""
+        if not failed or item.refusal != before or item.refusal.endswith(ALREADY_RELAYED):
+            return
+        cause = (decision.chain, decision.kind, item.refusal)
+        if cause not in self._logged:
+            self._logged.append(cause)
+            log.warning(
+                "decision_refused",
+                chain=decision.chain,
+                kind=decision.kind,
+                leaf=decision.leaf.hex(),
+                cause=str(item.refusal),
+            )
 
     async def _submit(self, decision: Decision, view: SealedView) -> tuple[Intent, TaskOutcome]:
         intent = self._intent_for(decision, view)

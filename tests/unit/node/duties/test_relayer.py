@@ -8,6 +8,7 @@ from unittest.mock import Mock
 
 import pytest
 import trio
+from structlog.testing import capture_logs
 
 from keeper.common.hashing import keccak
 from keeper.common.metrics import Metrics
@@ -262,3 +263,22 @@ async def test_a_decision_that_awaits_slow_finality_is_simulated_only_a_few_time
         await relayer.run()
     assert attempts[1] - attempts[0] <= 17
     assert 8 <= len(attempts) <= 13
+
+
+async def test_a_repeated_refusal_is_logged_once_per_cause(autojump_clock):
+    archive, (snapshot,) = world(1, 3)
+    archive.add_seal(1, (1, 2, 3), 0)
+    attempts = Counter()
+    causes = ["only once", *["vault: paused"] * 3, *["vault: decision used"] * 2]
+
+    async def submit(intent, *, settled=True):
+        cause = dict(enumerate(causes)).get(attempts[intent.key], "vault: token refused")
+        attempts[intent.key] += 1
+        return TaskOutcome(intent.key, Status.REFUSED, detail=cause)
+
+    relayer = member_of_four(archive, 0, submit)
+    relayer.on_final(snapshot)
+    with capture_logs() as logs, trio.move_on_after(3_600):
+        await relayer.run()
+    logged = [(row["kind"], row["cause"]) for row in logs if row["event"] == "decision_refused"]
+    assert logged == [("Attestation", "vault: paused"), ("Attestation", "vault: token refused")]
