@@ -4,7 +4,7 @@
     certificates, others' messages ─┬─ to a distant member ─────▶ sent at once
                                     └─ to a near one ─ `HOLD_S` ─▶ sent if it may lack them
 
-A rebroadcast ("echo") can overtake a slow link, and reaches members that a Byzantine sender
+A rebroadcast can overtake a slow link, and reaches members that a Byzantine sender
 skipped. On fast links every member has already received the original, so two thirds of a view's
 messages would be redundant.
 
@@ -23,9 +23,9 @@ from p2p.types import Certificate, Committee, Kind, Message, Proposal, Vote
 from p2p.wire import digest_of
 
 HOLD_S = 0.1
-"""Shorter than the smallest consensus delay bound, so a member that needs an echo votes in time."""
+"""Shorter than the smallest consensus delay bound, so a member that needs it votes in time."""
 NEAR_S = 0.01
-"""Round trip below which a member is near. Only more distant members gain time from an echo."""
+"""Round trip below which a member is near. Only more distant members gain time from a copy."""
 FACTS_HELD = 64
 """Number of (kind, view, block) entries remembered: about ten views."""
 
@@ -34,13 +34,13 @@ Fact = tuple[Kind | None, int, bytes]
 
 
 class Rebroadcaster:
-    """Delays echoes and drops those that the recipient turns out to have. It does no I/O.
+    """Delays rebroadcasts and drops those that the recipient already has. It does no I/O.
 
     `now` can come from any monotonic clock.
     """
 
     def __init__(self, committee: Committee, me: int, is_near: Callable[[int], bool]) -> None:
-        """Start with no knowledge. `is_near(member)` is called for every echo."""
+        """Start with no knowledge. `is_near(member)` is called for every rebroadcast."""
         self._committee, self._me, self._is_near = committee, me, is_near
         self._enough = committee.quorum + committee.faults
         self._voted: OrderedDict[Fact, set[int]] = OrderedDict()
@@ -49,7 +49,7 @@ class Rebroadcaster:
 
     @property
     def deadline(self) -> float:
-        """Return the time at which the next held echo is due."""
+        """Return the time at which the next delayed rebroadcast is due."""
         return self._held[0][0] if self._held else math.inf
 
     def on_message(self, member: int, message: Message) -> None:
@@ -90,7 +90,7 @@ class Rebroadcaster:
         )
 
     def delay(self, effects: Sequence[Effect], now: float) -> Sequence[Effect]:
-        """Hold back the echoes for near members, and return the effects to perform now."""
+        """Delay the rebroadcasts to near members, and return the effects to perform now."""
         at_once: list[Effect] = []
         for effect in effects:
             fact = (
@@ -128,7 +128,7 @@ class Rebroadcaster:
                 return None
 
     def due(self, now: float) -> Sequence[Effect]:
-        """Return the echoes whose delay has passed."""
+        """Return the rebroadcasts whose delay has passed."""
         ready = [send for at, send, _ in self._held if at <= now]
         self._held = [held for held in self._held if held[0] > now]
         return ready

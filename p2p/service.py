@@ -2,7 +2,7 @@
 
     inbox ─► decode ─► core.receive ─┐
     timer ───────────► core.tick ────┼─► effects, in order: persist, send, notify
-    own observation ─► core.observe ─┘                               └─ echoes may be delayed
+    own observation ─► core.observe ─┘                               └─ rebroadcasts may be delayed
 
 The first byte of a consensus frame selects a channel, so sealing shares the links with voting. This
 module only does I/O; the core validates the messages.

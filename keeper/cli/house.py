@@ -73,7 +73,7 @@ def show(name: Name = "", home: Home = Path(), index: Index = 0, as_json: JsonFl
             if book.has_unpriced
             else pool_value(book, ledger, pool_account(state.spec, spec.id))
         )
-        shares, records = ledger.houses.get(spec.id, PoolShares()), state.tables[spec.id]
+        shares, records = ledger.pool_shares.get(spec.id, PoolShares()), state.tables[spec.id]
         lent = perps.credit_limit(spec, records, pool_account(state.spec, spec.id))
         rows.append(
             {

@@ -405,7 +405,7 @@ def test_a_liquidity_provider_lends_leaves_and_sees_its_shares(home: Home) -> No
     ]
     lent = PoolShares(own=300, lenders={account_id(net.worlds[0].actor("alice")): Lender(100, 40)})
     rules = dict(net.snapshot.book.rules) | {
-        "transfer": LossLedger(houses={ChainId(FIRST): lent}).encode()
+        "transfer": LossLedger(pool_shares={ChainId(FIRST): lent}).encode()
     }
     net.snapshot = replace(net.snapshot, book=replace(net.snapshot.book, rules=rules))
     home.archive.add(net.snapshot.header.hash(), net.snapshot, 0)

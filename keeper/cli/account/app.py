@@ -90,7 +90,7 @@ def _orders(state: CertifiedState, account: bytes) -> list[dict[str, int]]:
 
 def _lent(state: CertifiedState, account: bytes) -> list[dict[str, int]]:
     """Return an account's share of each liquidity pool and the part being withdrawn, in ppm."""
-    pools = decode(state.book.rules.get(LEDGER_STATE, b"")).houses
+    pools = decode(state.book.rules.get(LEDGER_STATE, b"")).pool_shares
     return [
         {
             "chain": chain,

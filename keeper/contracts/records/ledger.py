@@ -49,7 +49,7 @@ class LossLedger:
         queued: large transfers that a vault has queued but not executed; they count as settled.
         nonce: numbers transfers, so that no two leaves are equal.
         window: the netting window that was cleared last.
-        houses: venue's chain → the shares of its pool, once it has had a request.
+        pool_shares: venue's chain → the shares of its pool, once it has had a request.
         credits_queued: whether a queued transfer counts in its receiver's equity (rule set 2). The
             ledger records this so that every reader of a stored state computes the same legs.
     """
@@ -59,7 +59,7 @@ class LossLedger:
     queued: tuple[PendingTransfer, ...] = ()
     nonce: int = 0
     window: int = 0
-    houses: Later[Mapping[ChainId, PoolShares]] = field(default_factory=dict)
+    pool_shares: Later[Mapping[ChainId, PoolShares]] = field(default_factory=dict)
     credits_queued: Later[bool] = False
 
     def in_transit(self) -> dict[Key, int]:

@@ -89,16 +89,16 @@ def load(name: str) -> Profile:
     return Profile(**row)
 
 
-def load_profiles(weather: str, chains: int, times: float) -> list[Profile]:
+def load_profiles(profile_name: str, chains: int, times: float) -> list[Profile]:
     """Return the profile of each chain, the hub first.
 
     Raises:
         ConfigError: the provider profile is unknown.
     """
-    names = WEATHERS.get(weather)
+    names = WEATHERS.get(profile_name)
     if names is None:
         raise ConfigError(
-            f"there is no provider profile {weather!r}",
+            f"there is no provider profile {profile_name!r}",
             where="--weather",
             remedy=", ".join(WEATHERS),
         )

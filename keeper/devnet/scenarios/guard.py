@@ -268,7 +268,7 @@ async def run(
     folder: Path,
     cache: Path,
     announce: Announce,
-    weather: Sequence[Profile] = (),
+    providers: Sequence[Profile] = (),
     script: Script | None = None,
     keep: Callable[[dict[str, Any]], Awaitable[None]] | None = None,
 ) -> dict[str, Any]:
@@ -278,7 +278,7 @@ async def run(
         folder: where the keeper's home goes.
         cache: where programs and contracts are kept.
         announce: receives progress messages.
-        weather: a simulated RPC provider's profile for each chain; none by default.
+        providers: a simulated RPC provider's profile for each chain; none by default.
         script: what is played; the built-in fall by default.
         keep: gets the report while the chains and the keeper still run.
     """
@@ -291,7 +291,7 @@ async def run(
             await stack.enter_async_context(
                 run_anvil(binary, AnvilSpec(ChainId(FIRST + at), block_time_s=block_s), guard)
             )
-            for at, block_s in enumerate([sky.mined_s for sky in weather] or (1, 1))
+            for at, block_s in enumerate([sky.mined_s for sky in providers] or (1, 1))
         ]
         announce(
             "deploying Aave v3 and Uniswap v3 on both (compiled the first time: half a minute)"
@@ -302,7 +302,7 @@ async def run(
         ]
         await _join(stages)
         urls = [anvil.url for anvil in anvils]
-        for at, sky in enumerate(weather):
+        for at, sky in enumerate(providers):
             urls[at] = await stack.enter_async_context(serve_provider(sky, anvils[at].rpc))
         issuer = CctpAttester(
             anvils[0].key(ATTESTER), {stage.domain: stage.cctp for stage in stages}

@@ -63,7 +63,7 @@ def _plain(item: object) -> object:
 
 
 def routing_rows(routing: Mapping[str, Any]) -> Iterator[Row]:
-    """Yield a summary of the routing policy's transfers, and each one in transit or in trouble."""
+    """Yield a summary of the routing policy's transfers, and each one in transit or failing."""
     text = f"From account {routing['account']} over {count(routing['lanes'], 'lane')}"
     refused = f", {routing['refused']} refused" if routing["refused"] else ""
     yield "routing", f"{text}{refused}; see `keeper route shipments`."

@@ -161,10 +161,10 @@ def _revocations(context: Context, forged: Forged) -> list[Decision]:
 
 
 def latest_expiry(context: Context, chain: ChainId, lifetime: int) -> int:
-    """Return an expiry that no honest credit with this life exceeds; a later one is forged.
+    """Return an expiry that no honest credit of this lifetime exceeds.
 
-    This finds credits that were forged before rule set 2 began. Twice the life leaves room for
-    governance to shorten it.
+    This finds credits that were forged before rule set 2 began. The lifetime is doubled, because
+    governance may shorten it.
     """
     if context.rule_set < 2 or context.network.generation != SECONDS:
         return MAX_NONCE

@@ -71,7 +71,7 @@ class Lenders:
             value: the pool's value before these requests.
             needed: the part of it that cannot be withdrawn.
         """
-        before = ledger.houses.get(spec.id, PoolShares())
+        before = ledger.pool_shares.get(spec.id, PoolShares())
         has_bad_debt = 0 <= value.high < BAD_DEBT_DIVISOR * (value.high - value.low)
         shares = replace(
             before,
@@ -197,6 +197,6 @@ def _apply_request(
 
 def _with_shares(ledger: LossLedger, spec: ChainSpec, shares: PoolShares) -> LossLedger:
     """Return the ledger with the shares of one venue's pool replaced."""
-    if shares == ledger.houses.get(spec.id, PoolShares()):
+    if shares == ledger.pool_shares.get(spec.id, PoolShares()):
         return ledger
-    return replace(ledger, houses={**ledger.houses, spec.id: shares})
+    return replace(ledger, pool_shares={**ledger.pool_shares, spec.id: shares})

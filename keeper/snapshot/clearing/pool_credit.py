@@ -72,7 +72,7 @@ def serve_pools(
             ledger, value = lenders.serve(spec, records, ledger, value, needed)
             values[spec.id] = value.low + stale_holdings
         if len(decisions) < capacity:
-            queued = ledger.houses.get(spec.id, PoolShares()).withdrawal_queue(value.low)
+            queued = ledger.pool_shares.get(spec.id, PoolShares()).withdrawal_queue(value.low)
             decisions += _renewal(
                 context, spec, granted, max(0, value.low - sum(queued.values()) - stale_positions)
             )

@@ -43,7 +43,7 @@ def with_position(world: World, size: int) -> None:
 
 
 def lenders(world: World) -> set[bytes]:
-    return set(decode(world.snapshot.book.rules["transfer"]).houses[B].lenders)
+    return set(decode(world.snapshot.book.rules["transfer"]).pool_shares[B].lenders)
 
 
 def own(world: World, account: bytes) -> int:
@@ -121,7 +121,7 @@ def test_the_same_funds_cannot_be_lent_to_two_pools() -> None:
     for chain in (A, B):
         world.wish(LENA, lend=1_000 * USD, chain=chain)
     live(world)
-    assert len(decode(world.snapshot.book.rules["transfer"]).houses[A].lenders) == 1
+    assert len(decode(world.snapshot.book.rules["transfer"]).pool_shares[A].lenders) == 1
     assert lenders(world) == set()
     assert own(world, INSURANCE) == 5_000 * USD
 
