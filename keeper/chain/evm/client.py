@@ -1,6 +1,6 @@
 """An EVM chain over several JSON-RPC endpoints, none of which has to be trusted alone.
 
-    heads          a quorum agrees on one block hash; `follower.py` turns them into events
+    heads          a quorum agrees on one block hash (`heads.py`); `follower.py` emits events
     headers        verified by hashing their fields
     state          read at that hash (EIP-1898), with a proof or from a quorum
     transactions   sent to every endpoint or relay (`broadcast.py`)
@@ -18,13 +18,14 @@ import trio
 from keeper.chain.endpoints import HEAVY_S, Endpoints, TooFewAnswers
 from keeper.chain.evm import codec, fees, mpt
 from keeper.chain.evm.broadcast import Broadcaster
-from keeper.chain.evm.decoding import absent, decoded, estimated, raised
+from keeper.chain.evm.decoding import decoded, estimated, raised
 from keeper.chain.evm.headers import HeaderCache
+from keeper.chain.evm.heads import QuorumHeads
 from keeper.chain.evm.latest import LatestBlock
 from keeper.chain.evm.logs import Logs
 from keeper.chain.evm.multicall import Multicaller
 from keeper.chain.evm.preflight import preflight_at_latest
-from keeper.chain.evm.sender_recovery import signer_key
+from keeper.chain.evm.transactions import TransactionReader
 from keeper.chain.finality import Anchored, DepthFinality, FinalityRule, Tag
 from keeper.chain.follower import ChainFollower
 from keeper.chain.http import HttpRpc
@@ -44,14 +45,13 @@ from keeper.chain.preflight import Preflight, preflight_at_head
 from keeper.chain.provider_limits import EndpointRefusal
 from keeper.chain.rate_limit import Priority, current_priority, priority
 from keeper.chain.reads import ReadResults
-from keeper.chain.rpc import Request, Rpc, RpcError
+from keeper.chain.rpc import Rpc, RpcError
 from keeper.chain.socket_rpc import SocketRpc, is_mux
 from keeper.chain.tracker import WINDOW
 from keeper.common.errors import RemoteFault
 from keeper.common.reasons import Reason
 from keeper.common.units import BlockNumber, ChainId, Wei
 
-_TAGS = {Level.UNSAFE: "latest", Level.SAFE: "safe", Level.FINAL: "finalized"}
 _TRIES, _RETRY_S = 5, 1.0
 """Retries of one range of history, with growing pauses."""
 _CALL_GAS = 8_000_000
@@ -63,11 +63,7 @@ _REVERTS = 3
 it installs the new state, and a valid task would be dropped."""
 
 
-def _tagged(tag: str) -> Request:
-    return "eth_getBlockByNumber", [tag, False]
-
-
-class _Asked:
+class _UncachedHeaders:
     """The follower's header source, which bypasses the follower's own cached head."""
 
     def __init__(self, chain: "EvmChain") -> None:
@@ -116,8 +112,6 @@ class EvmChain:
         send: Sequence[str | Rpc] = (),
         failover: bool = False,
     ) -> None:
-        self._finals: dict[Rpc, object] = {}
-        """Endpoint → the final block that came with its head, until it is used."""
         self.id = chain
         self.endpoints = Endpoints(
             _connected(endpoints), quorum=quorum, attempt_s=attempt_s, failover=failover
@@ -128,15 +122,19 @@ class EvmChain:
         relays = Endpoints(_connected(send), quorum=1, attempt_s=attempt_s) if send else None
         self._broadcast = Broadcaster(self.endpoints, relays)
         self._headers = HeaderCache(chain, self.endpoints)
+        self._heads = QuorumHeads(self.endpoints, self._headers, self.latest)
         self._logs = Logs(chain, self.endpoints, self._headers, prove_logs)
         self.finality: FinalityRule = finality or Tag()
         self._follower = ChainFollower(
             chain,
-            _Asked(self),
+            _UncachedHeaders(self),
             self.finality,
             window=window,
             poll_s=poll_s,
             stall_s=stall_s,
+        )
+        self._transactions = TransactionReader(
+            chain, self.endpoints, lambda number: self._follower.tracker.final_at(number)
         )
 
     @property
@@ -200,34 +198,7 @@ class EvmChain:
     async def _agreed_head(self, level: Level = Level.UNSAFE) -> Header:
         if level is Level.FINAL and not isinstance(self.finality, Tag):
             return await self._ruled_final()
-        tag = _TAGS[level]
-
-        async def newest(rpc: Rpc) -> Header:
-            found = self._finals.pop(rpc, None) if level is Level.FINAL else None
-            if level is Level.UNSAFE and self._follower.asks_final:
-                found, final = await rpc.batch([_tagged(tag), _tagged(_TAGS[Level.FINAL])])
-                if raised(found) is not None and not isinstance(final, RpcError):
-                    self._finals[rpc] = final
-            elif found is None:
-                found = await rpc.call(*_tagged(tag))
-            if found is None:
-                raise RemoteFault(rpc.name, Reason.MISSING_BLOCK, f"it knows no {tag} block")
-            return self._headers.read(rpc, found)
-
-        answers = await self.endpoints.poll(newest, enough=self.endpoints.quorum)
-        quorum = self.endpoints.quorum
-        if len(answers) < quorum:
-            why = f"{len(answers)} of {quorum} answer: {self.endpoints.last_errors}"
-            raise RemoteFault("endpoints", Reason.NO_QUORUM, why)
-        heads = sorted((header for _, header in answers), key=lambda h: -h.ref.number)
-        if self.endpoints.failover and len(heads) > 1:
-            heads = self.latest.without_stale(answers, heads)
-            quorum = min(quorum, len(heads))
-        common = heads[quorum - 1]
-        if sum(header.ref.hash == common.ref.hash for header in heads) >= quorum:
-            return common
-        number = common.ref.number
-        return await self.endpoints.agree(lambda rpc: self._numbered(rpc, number))
+        return await self._heads.agree(level, lambda: self._follower.asks_final)
 
     async def _ruled_final(self) -> Header:
         """Return the final block under a depth or light client rule."""
@@ -242,12 +213,6 @@ class EvmChain:
                 return found
             case Tag():
                 raise AssertionError("a tag is asked of the endpoints")
-
-    async def _numbered(self, rpc: Rpc, number: int) -> Header:
-        found = await rpc.call("eth_getBlockByNumber", [hex(number), False])
-        if found is None:
-            raise absent(rpc, number)
-        return self._headers.read(rpc, found)
 
     async def by_number(self, numbers: Sequence[int]) -> list[Header]:
         """Return the headers at these heights, as a quorum has them."""
@@ -312,7 +277,7 @@ class EvmChain:
     # reads at a block ------------------------------------------------------------------------
 
     async def _check_canonical(self, at: BlockRef) -> None:
-        found = await self.endpoints.agree(lambda rpc: self._numbered(rpc, at.number))
+        found = await self._heads.at_height(at.number)
         if found.ref.hash != at.hash:
             raise RemoteFault("endpoints", Reason.MISSING_BLOCK, str(at))
 
@@ -464,54 +429,15 @@ class EvmChain:
 
     async def receipts(self, transactions: Sequence[bytes]) -> tuple[Receipt | None, ...]:
         """Return the receipt of each as a quorum has them, or None."""
-        if not transactions:
-            return ()
-        requests = [
-            ("eth_getTransactionReceipt", [codec.to_hex(transaction)])
-            for transaction in transactions
-        ]
-
-        async def fetch(rpc: Rpc) -> tuple[Receipt | None, ...]:
-            found = [raised(answer) for answer in await rpc.batch(requests)]
-            return tuple(
-                [self._receipt(rpc, *pair) for pair in zip(transactions, found, strict=True)]
-            )
-
-        return await self.endpoints.agree(fetch)
+        return await self._transactions.receipts(transactions)
 
     async def receipt(self, transaction: bytes) -> Receipt | None:
         """Return one receipt."""
         return (await self.receipts([transaction]))[0]
 
-    def _receipt(self, rpc: Rpc, transaction: bytes, found: Any) -> Receipt | None:
-        if found is None or (isinstance(found, dict) and found.get("blockHash") is None):
-            return None
-        receipt = decoded(rpc, lambda: codec.receipt(self.id, found))
-        if receipt.transaction != transaction:
-            raise RemoteFault(rpc.name, Reason.ENDPOINT_LIED, "another transaction's receipt")
-        final = self._follower.tracker.final_at(receipt.block.number)
-        if final is not None and final.ref != receipt.block:
-            raise RemoteFault(rpc.name, Reason.ENDPOINT_LIED, f"{receipt.block} is not final")
-        return receipt
-
     async def signers(self, transactions: Sequence[bytes]) -> tuple[bytes | None, ...]:
         """Return the public key that signed each, from any endpoint. The caller must verify it."""
-        if not transactions:
-            return ()
-        requests = [
-            ("eth_getTransactionByHash", [codec.to_hex(transaction)])
-            for transaction in transactions
-        ]
-
-        async def fetch(rpc: Rpc) -> tuple[bytes | None, ...]:
-            found = [raised(answer) for answer in await rpc.batch(requests)]
-            return decoded(
-                rpc, lambda: tuple([None if row is None else signer_key(row) for row in found])
-            )
-
-        answers = await self.endpoints.hear(fetch)  # not all have what is new, or old
-        columns = zip(*[keys for _, keys in answers], strict=True)
-        return tuple([next((key for key in column if key), None) for column in columns])
+        return await self._transactions.signers(transactions)
 
     async def aclose(self) -> None:
         """Close all connections."""

@@ -1,0 +1,73 @@
+"""Look up transactions by hash: their receipts, and the public keys that signed them."""
+
+from collections.abc import Callable, Sequence
+from typing import Any
+
+from keeper.chain.endpoints import Endpoints
+from keeper.chain.evm import codec
+from keeper.chain.evm.decoding import decoded, raised
+from keeper.chain.evm.sender_recovery import signer_key
+from keeper.chain.port import (
+    Header,
+    Receipt,
+)
+from keeper.chain.rpc import Rpc
+from keeper.common.errors import RemoteFault
+from keeper.common.reasons import Reason
+from keeper.common.units import ChainId
+
+
+class TransactionReader:
+    """Reads one chain. `final_at` returns the known final header at a height, or None."""
+
+    def __init__(
+        self, chain: ChainId, endpoints: Endpoints, final_at: Callable[[int], Header | None]
+    ) -> None:
+        self._chain, self._endpoints, self._final_at = chain, endpoints, final_at
+
+    async def receipts(self, transactions: Sequence[bytes]) -> tuple[Receipt | None, ...]:
+        """Return the receipt of each as a quorum has them, or None."""
+        if not transactions:
+            return ()
+        requests = [
+            ("eth_getTransactionReceipt", [codec.to_hex(transaction)])
+            for transaction in transactions
+        ]
+
+        async def fetch(rpc: Rpc) -> tuple[Receipt | None, ...]:
+            found = [raised(answer) for answer in await rpc.batch(requests)]
+            return tuple(
+                [self._receipt(rpc, *pair) for pair in zip(transactions, found, strict=True)]
+            )
+
+        return await self._endpoints.agree(fetch)
+
+    def _receipt(self, rpc: Rpc, transaction: bytes, found: Any) -> Receipt | None:
+        if found is None or (isinstance(found, dict) and found.get("blockHash") is None):
+            return None
+        receipt = decoded(rpc, lambda: codec.receipt(self._chain, found))
+        if receipt.transaction != transaction:
+            raise RemoteFault(rpc.name, Reason.ENDPOINT_LIED, "another transaction's receipt")
+        final = self._final_at(receipt.block.number)
+        if final is not None and final.ref != receipt.block:
+            raise RemoteFault(rpc.name, Reason.ENDPOINT_LIED, f"{receipt.block} is not final")
+        return receipt
+
+    async def signers(self, transactions: Sequence[bytes]) -> tuple[bytes | None, ...]:
+        """Return the public key that signed each, from any endpoint. The caller must verify it."""
+        if not transactions:
+            return ()
+        requests = [
+            ("eth_getTransactionByHash", [codec.to_hex(transaction)])
+            for transaction in transactions
+        ]
+
+        async def fetch(rpc: Rpc) -> tuple[bytes | None, ...]:
+            found = [raised(answer) for answer in await rpc.batch(requests)]
+            return decoded(
+                rpc, lambda: tuple([None if row is None else signer_key(row) for row in found])
+            )
+
+        answers = await self._endpoints.hear(fetch)  # an endpoint may lack new or old transactions
+        columns = zip(*[keys for _, keys in answers], strict=True)
+        return tuple([next((key for key in column if key), None) for column in columns])
