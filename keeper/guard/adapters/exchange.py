@@ -11,12 +11,10 @@ from pathlib import Path
 from typing import Any
 
 from keeper.common.errors import RemoteFault
-from keeper.guard.formatting import NO_DEBT
 from keeper.guard.margin import venue as base
 from keeper.guard.margin.settings import TradingSection, section_of
 from keeper.guard.margin.state import MarginState
 from keeper.guard.margin.venue import (
-    ADD_MARGIN,
     ActionResponse,
     KeyCheck,
     SignedAction,
@@ -24,7 +22,6 @@ from keeper.guard.margin.venue import (
 )
 from keeper.guard.port import (
     AccountReading,
-    FundingSource,
     Phase,
     RescueProgress,
     Reserve,
@@ -150,10 +147,9 @@ class ExchangeVenue(base.MarginVenue):
             held, problem = self._wallet.get(currency, 0), self._wallet_error
         reserve = f"{self.name}:{operation}:{currency}"
         reserves[reserve] = Reserve(f"{where} at {self.name}", held)
-        source = FundingSource(
-            RescueMethod.REPAY, f"{operation} {currency}", where, NO_DEBT, ACTION_S, reserve,
-            unusable=blocked or problem, wording=ADD_MARGIN,
-        )  # fmt: skip
+        source = base.margin_source(
+            f"{operation} {currency}", where, ACTION_S, reserve, blocked or problem
+        )
         not_usdc = "" if currency == "USDC" else "only USDC is withdrawn"
         withdrawals = base.withdrawals_of(
             self.name, self.section.move_profit, state, key_problem or not_usdc
@@ -179,15 +175,15 @@ class ExchangeVenue(base.MarginVenue):
             calls = [["add_margin", state.account.holdings[0].symbol, amount]]
         else:
             holding, client_id = state.position(rest), draft.id[:16].hex()
-            market, buy = self._client.api.markets[holding.symbol], holding.size < 0
+            market = self._client.api.markets[holding.symbol]
             multiple = underlying_of(market["base"])[1]
             unit = decimal_of(market["contractSize"] or 1) * multiple
-            size = base.order_size(holding, draft.amount, MIN_ORDER) / unit
-            limit = self.section.limit(holding.price * multiple, buy=buy)
+            order = base.reduce_order(self.section, holding, draft.amount, MIN_ORDER, multiple)
+            size, limit = order.size / unit, order.limit
             options = {"reduceOnly": True, "timeInForce": "IOC", "clientOrderId": client_id}
             if self.section.kind == "okx":
                 options["marginMode"] = "isolated" if state.account.isolated else "cross"
-            side = "buy" if buy else "sell"
+            side = "buy" if order.buy else "sell"
             calls = [
                 ["create_order", holding.symbol, "limit", side, float(size), float(limit), options]
             ]

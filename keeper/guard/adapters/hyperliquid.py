@@ -309,15 +309,12 @@ class HyperliquidVenue(base.MarginVenue):
                 f"free margin of {_user(account)[:8]}…", MarginState(pool).spare()
             )
             sources.append(
-                FundingSource(
-                    RescueMethod.REPAY,
+                base.margin_source(
                     ISOLATED,
                     "the account's free margin",
-                    NO_DEBT,
                     ACTION_S,
                     reserve,
-                    unusable=margin.unsupported or blocked,
-                    wording=ADD_MARGIN,
+                    margin.unsupported or blocked,
                 )
             )
         key = self._profit_key
@@ -380,13 +377,11 @@ class HyperliquidVenue(base.MarginVenue):
         if draft.source == ISOLATED:
             action = signing.add_isolated_margin(market.asset, draft.amount)
         else:
-            multiple, buy = underlying_of(holding.symbol)[1], holding.size < 0
-            limit = market.limit_price(
-                self.section.limit(holding.price * multiple, buy=buy), buy=buy
-            )
-            size = base.order_size(holding, draft.amount, MIN_ORDER * Decimal("1.2")) / multiple
+            multiple, minimum = underlying_of(holding.symbol)[1], MIN_ORDER * Decimal("1.2")
+            order = base.reduce_order(self.section, holding, draft.amount, minimum, multiple)
+            size, limit = order.size / multiple, market.limit_price(order.limit, buy=order.buy)
             action = signing.reduce_order(
-                market.asset, size, limit, "0x" + draft.id[:16].hex(), buy=buy
+                market.asset, size, limit, "0x" + draft.id[:16].hex(), buy=order.buy
             )
             facts["price"] = str(holding.price * multiple)
         expires_ms, agent = self._users.now_ms() + EXPIRY_S * 1000, await self.agent(stored[1])

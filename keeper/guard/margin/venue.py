@@ -18,7 +18,8 @@ from typing import Any
 
 from keeper.common.errors import RemoteFault
 from keeper.common.units import PPM
-from keeper.guard.margin.settings import MoveProfit
+from keeper.guard.formatting import NO_DEBT
+from keeper.guard.margin.settings import MoveProfit, TradingSection
 from keeper.guard.margin.state import MarginState
 from keeper.guard.margin.store import MarginStore
 from keeper.guard.margin.trigger import Swing
@@ -229,12 +230,38 @@ def account_name(account: GuardedAccount) -> str:
     return account.venue.partition("/")[2] or "cross"
 
 
-def order_size(holding: MarginHolding, amount: int, minimum: Decimal) -> Decimal:
-    """Convert µUSD to whole lots: at least the minimum order, and at most the position."""
+def margin_source(
+    source_id: str, name: str, seconds: int, reserve: str, unusable: str
+) -> FundingSource:
+    """Return a funding source that adds margin from a reserve at the venue itself."""
+    return FundingSource(
+        RescueMethod.REPAY, source_id, name, NO_DEBT, seconds, reserve,
+        unusable=unusable, wording=ADD_MARGIN,
+    )  # fmt: skip
+
+
+@dataclass(frozen=True, slots=True)
+class ReduceOrder:
+    """A reduce-only order: its side, size in the underlying, and worst price per venue unit."""
+
+    buy: bool
+    size: Decimal
+    limit: Decimal
+
+
+def reduce_order(
+    section: TradingSection, holding: MarginHolding, amount: int, minimum: Decimal, multiple: int
+) -> ReduceOrder:
+    """Return the order that closes `amount` µUSD of a position, in whole lots.
+
+    Its value is at least `minimum` dollars, and it never exceeds the position. The venue quotes
+    prices for `multiple` units of the underlying.
+    """
     lot = holding.lot or abs(holding.size)
     lots = (Decimal(amount) / PPM / holding.price / lot).to_integral_value()
     fewest = (minimum / holding.price / lot).to_integral_value(ROUND_CEILING)
-    return min(max(lots, fewest, Decimal(1)) * lot, abs(holding.size))
+    size, buy = min(max(lots, fewest, Decimal(1)) * lot, abs(holding.size)), holding.size < 0
+    return ReduceOrder(buy, size, section.limit(holding.price * multiple, buy=buy))
 
 
 def withdrawals_of(
