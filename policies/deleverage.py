@@ -101,7 +101,7 @@ class Deleverage:
         equity, requirement = account.equity, account.requirement
         for leg in sorted(legs, key=lambda one: (-_notional(books, one), one.market, one.venue)):
             notional = _notional(books, leg)
-            value = sizing.least_close(
+            value = sizing.min_close(
                 equity,
                 requirement,
                 notional,

@@ -93,7 +93,7 @@ class HedgeOption(msgspec.Struct, frozen=True):
 
     venue: Venue
     closes: bool
-    most: int
+    max_value: int
     """µUSD."""
     cost_ppm: int
 
@@ -209,7 +209,7 @@ class Hedging:
         steps: list[PlanStep] = []
         words: list[str] = []
         for choice in choices[:MAX_TRADES]:
-            worth = min(need, choice.most)
+            worth = min(need, choice.max_value)
             step = _step(len(steps), choice, held, worth, side)
             if step is not None:
                 need -= worth
@@ -243,7 +243,7 @@ class Hedging:
                 faults.append(f"chain {venue.chain}: {choice}")
             else:
                 found.append(choice)
-        found.sort(key=lambda one: (one.cost_ppm, one.closes, -min(one.most, need)))
+        found.sort(key=lambda one: (one.cost_ppm, one.closes, -min(one.max_value, need)))
         return found, faults or ["none is known"]
 
     def _choice(

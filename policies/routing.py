@@ -72,7 +72,7 @@ class RoutingConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     ] = 500_000
 
 
-class Seen(msgspec.Struct, frozen=True, array_like=True):
+class ObservedBalance(msgspec.Struct, frozen=True, array_like=True):
     """One place in the previous view: its funds and its outflow forecast."""
 
     chain: int
@@ -94,11 +94,11 @@ class ProposedMove(msgspec.Struct, frozen=True, array_like=True):
     amount: Wide
 
 
-class Memory(msgspec.Struct, frozen=True, array_like=True):
+class RoutingMemory(msgspec.Struct, frozen=True, array_like=True):
     """The state that is carried from view to view."""
 
     now_ms: int
-    seen: tuple[Seen, ...]
+    seen: tuple[ObservedBalance, ...]
     sent: tuple[ProposedMove, ...]
 
 
@@ -115,7 +115,7 @@ class Routing:
     def decide(self, view: MarketView, state: bytes) -> tuple[Sequence[Decision], bytes]:
         """Return one move per place that runs short, and the outflow seen so far."""
         holdings = {(row.chain, row.asset): row for row in view.inventory}
-        demand, used = self._demand(view, holdings, _remembered(state))
+        demand, used = self._demand(view, holdings, _decode_state(state))
         rules = {key: self._levels(key, demand[key], key in used, view) for key in holdings}
         left = {key: spare(_stock(row), rules[key]) for key, row in holdings.items()}
         decisions: list[Decision] = []
@@ -194,7 +194,7 @@ class Routing:
         return Act(mark, 0, Wide(amount), self.config.deadline_ms, why, 0, (step,))
 
     def _demand(
-        self, view: MarketView, holdings: dict[Key, Holding], memory: Memory | None
+        self, view: MarketView, holdings: dict[Key, Holding], memory: RoutingMemory | None
     ) -> tuple[dict[Key, Demand], dict[Key, int]]:
         """Return the outflow forecast of every place, and when those in use were last used."""
         demand = {key: Demand() for key in holdings}
@@ -224,7 +224,7 @@ def _lasts_ms(row: Holding, demand: Demand) -> int:
     return max(0, int(row.available) - int(row.reserved)) * 1_000_000 // rate
 
 
-def _own_moves(memory: Memory, holdings: dict[Key, Holding]) -> dict[Key, int]:
+def _own_moves(memory: RoutingMemory, holdings: dict[Key, Holding]) -> dict[Key, int]:
     """Estimate the keeper's own outflows from the proposed moves that now appear in flight."""
     coming = {(seen.chain, seen.asset): int(seen.in_flight) for seen in memory.seen}
     moved: dict[Key, int] = {}
@@ -237,12 +237,12 @@ def _own_moves(memory: Memory, holdings: dict[Key, Holding]) -> dict[Key, int]:
     return moved
 
 
-def _remembered(state: bytes) -> Memory | None:
+def _decode_state(state: bytes) -> RoutingMemory | None:
     """Decode the state. An unreadable state, such as an older version's, is ignored."""
     if not state:
         return None
     try:
-        memory: Memory = decoder(Memory)(state)
+        memory: RoutingMemory = decoder(RoutingMemory)(state)
     except (msgspec.MsgspecError, ValueError):
         return None
     return memory
@@ -256,12 +256,12 @@ def _pack(
     decisions: Sequence[Decision],
 ) -> bytes:
     seen = tuple(
-        Seen(
+        ObservedBalance(
             *key,
             holdings[key].available,
             holdings[key].in_flight,
-            _kept(known.mean),
-            _kept(known.deviation),
+            _clamp(known.mean),
+            _clamp(known.deviation),
             used.get(key),
         )
         for key, known in sorted(demand.items())
@@ -273,10 +273,10 @@ def _pack(
             numbers, blobs = dict(step.numbers), dict(step.blobs)
             target = int(numbers["destination"])
             sent.append(ProposedMove(step.chain, target, blobs["asset"], numbers["amount"]))
-    return encoder().encode(Memory(view.now_ms, seen, tuple(sent)))
+    return encoder().encode(RoutingMemory(view.now_ms, seen, tuple(sent)))
 
 
-def _kept(rate: int) -> Wide:
+def _clamp(rate: int) -> Wide:
     """Clamp a rate to what the state can hold. Larger values are not realistic amounts."""
     return Wide(max(min(rate, _MAX_WIDE), -_MAX_WIDE))
 

@@ -17,7 +17,7 @@ from keeper.common.abi import answers, calldata
 from keeper.common.errors import RemoteFault
 from keeper.common.reasons import Reason
 from keeper.common.units import ChainId
-from keeper.route.congestion import LaneHistory, live
+from keeper.route.congestion import LaneHistory, with_observations
 from keeper.route.graph import Lane
 from keeper.route.ticks import MAX_CROSSINGS, MAX_TICK, MIN_TICK, TickBook
 
@@ -152,7 +152,7 @@ async def read_lanes(
             raise RemoteFault(where, Reason.ENDPOINT_DOWN, f"{bridge.name} cannot be asked")
         lane = build_lane(bridge, crossing, terms)
         known = (history or {}).get((lane.bridge, crossing), LaneHistory())
-        found.append((live(lane, known), terms))
+        found.append((with_observations(lane, known), terms))
     return tuple(found)
 
 

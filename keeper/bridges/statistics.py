@@ -15,7 +15,7 @@ from dataclasses import dataclass, field, replace
 from keeper.bridges.port import Bridge, Crossing, LaneTerms, build_lane
 from keeper.bridges.shipments import Shipment, ShipmentState
 from keeper.common.units import PPM, ceil_div
-from keeper.route.congestion import WINDOW, LaneHistory, SeenDelivery, live
+from keeper.route.congestion import WINDOW, LaneHistory, SeenDelivery, with_observations
 from keeper.route.graph import Lane
 
 
@@ -63,5 +63,5 @@ def current_lane(
     bridge: Bridge, crossing: Crossing, terms: LaneTerms, history: LaneHistory
 ) -> Lane:
     """Return a lane's current state, with a fee of at least the bridge's current quote."""
-    lane = live(build_lane(bridge, crossing, terms), replace(history, queue=0))
+    lane = with_observations(build_lane(bridge, crossing, terms), replace(history, queue=0))
     return replace(lane, fee_ppm=max(lane.fee_ppm, terms.fee_ppm), queue=history.queue)

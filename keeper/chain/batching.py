@@ -43,7 +43,7 @@ class AdaptiveBatcher:
     """An endpoint whose batch size and rate limit are learned from its errors."""
 
     def __init__(self, rpc: Rpc) -> None:
-        self.inner, self.name, self.most = rpc, rpc.name, MAX_BATCH
+        self.inner, self.name, self.max_batch = rpc, rpc.name, MAX_BATCH
         self.limiter = RateLimiter()
         self.calls: Counter[str] = Counter()
         """Calls sent, by method."""
@@ -71,7 +71,7 @@ class AdaptiveBatcher:
         async def send(_: Sequence[Request]) -> list[Any]:
             return [await self.inner.call(method, params)]
 
-        return (await self._paced([(method, params)], send))[0]
+        return (await self._send_rate_limited([(method, params)], send))[0]
 
     async def batch(self, requests: Sequence[Request]) -> list[Any]:
         """Return results in order, using as many batches as necessary.
@@ -79,12 +79,12 @@ class AdaptiveBatcher:
         Raises:
             RemoteFault: the endpoint does not answer, or refuses even a single call.
         """
-        if self.most < MAX_BATCH and trio.current_time() >= self._learned + _LEARNED_S:
-            self._learn(2 * self.most)
-        known = size = self.most
+        if self.max_batch < MAX_BATCH and trio.current_time() >= self._learned + _LEARNED_S:
+            self._learn(2 * self.max_batch)
+        known = size = self.max_batch
         while True:
             jobs = [
-                partial(self._paced, requests[at : at + size], self.inner.batch)
+                partial(self._send_rate_limited, requests[at : at + size], self.inner.batch)
                 for at in range(0, len(requests), size)
             ]
             try:
@@ -95,12 +95,12 @@ class AdaptiveBatcher:
                 if size == 1 or len(requests) == 1 or error.refusal in RESTS:
                     raise
                 size = max(1, min(size, len(requests)) // 2)
-                self._learn(min(size, self.most))
+                self._learn(min(size, self.max_batch))
 
     def _learn(self, most: int) -> None:
-        self.most, self._learned = min(most, MAX_BATCH), trio.current_time()
+        self.max_batch, self._learned = min(most, MAX_BATCH), trio.current_time()
 
-    async def _paced(
+    async def _send_rate_limited(
         self,
         requests: Sequence[Request],
         send: Callable[[Sequence[Request]], Awaitable[list[Any]]],
@@ -110,7 +110,7 @@ class AdaptiveBatcher:
         waiting, failures = list(range(len(requests))), 0
         while waiting:
             size = len(waiting)
-            if current_priority() > Priority.GUARD:  # one second's worth leaves room for others
+            if current_priority() > Priority.GUARD:  # one second's worth leaves capacity for others
                 size = int(min(size, self.limiter.rate))
             sent, waiting = waiting[:size], waiting[size:]
             try:

@@ -41,11 +41,11 @@ _OPEN_S = 5.0
 _HEDGE_FACTOR = 3.0
 _HEDGE_FLOOR_S = 0.05
 """A request is hedged after three times the usual latency, and never sooner than this."""
-_REST_S = {EndpointRefusal.RATE: 1.0, EndpointRefusal.QUOTA: 600.0, EndpointRefusal.KEY: 600.0}
+_BACKOFF_S = {EndpointRefusal.RATE: 1.0, EndpointRefusal.QUOTA: 600.0, EndpointRefusal.KEY: 600.0}
 """The first cooldown when there is no Retry-After. It doubles each time, up to the longest."""
 HEAVY_S = 15.0
 """Timeout for wide log queries, receipts and proofs. Providers themselves give up after 10 s."""
-_LONGEST_REST_S = 3600.0
+_MAX_BACKOFF_S = 3600.0
 """An endpoint is used again within an hour after its plan was topped up."""
 _PROBE_S = 30.0
 """With failover, a failing endpoint is probed this often, so that its recovery is noticed."""
@@ -63,32 +63,32 @@ class TooFewAnswers(RemoteFault):
 
 @dataclass(slots=True)
 class EndpointHealth:
-    """Measurements of one endpoint. Its cooldown ends at `rest_until`."""
+    """Measurements of one endpoint. Its cooldown ends at `backoff_until`."""
 
     rpc: AdaptiveBatcher
     latency_s: float = 0.05
     failures: int = 0
     open_until: float = 0.0
-    asked: int = 0
+    requests: int = 0
     failed: int = 0
     lies: int = 0
     last_error: str = ""
-    rest_until: float = 0.0
-    rest_why: str = ""
+    backoff_until: float = 0.0
+    backoff_reason: str = ""
     rest_for: EndpointRefusal | None = None
-    rests: int = 0
+    backoffs: int = 0
     answered_at: float = -math.inf
 
     @property
     def rests_s(self) -> float:
         """Return the remaining cooldown, or 0."""
-        return max(0.0, self.rest_until - trio.current_time())
+        return max(0.0, self.backoff_until - trio.current_time())
 
     @property
     def problem(self) -> str:
         """Return why the endpoint is unusable now, or an empty string."""
         if self.rests_s:
-            return self.rest_why
+            return self.backoff_reason
         return self.last_error if self.failures else ""
 
 
@@ -137,7 +137,7 @@ class Endpoints:
     @property
     def batch_size(self) -> int:
         """Return how many calls every endpoint takes at once, as far as that is known."""
-        return min(endpoint.rpc.most for endpoint in self.health)
+        return min(endpoint.rpc.max_batch for endpoint in self.health)
 
     async def run(self) -> None:
         """Keep the endpoints' connections alive until cancelled."""
@@ -176,17 +176,17 @@ class Endpoints:
         """Ask one endpoint, and update its health."""
         urgent = each.rest_for is EndpointRefusal.RATE and current_priority() is Priority.EXECUTOR
         if each.rests_s and not urgent:
-            detail = f"rests for {each.rests_s:.0f} s: {each.rest_why}"
+            detail = f"rests for {each.rests_s:.0f} s: {each.backoff_reason}"
             raise RemoteFault(each.rpc.name, Reason.ENDPOINT_DOWN, detail)
         started = trio.current_time()
-        each.asked += 1
+        each.requests += 1
         token = request_timeout_s.set(attempt_s or self._attempt_s)
         try:
             answer = await action(each.rpc)
         except RpcError as error:
             each.failures = 0
             if error.refusal in RESTS:
-                self._rest(each, error)
+                self._back_off(each, error)
             raise
         except RemoteFault as error:
             if error.reason is not Reason.MISSING_BLOCK:
@@ -194,7 +194,7 @@ class Endpoints:
             raise
         finally:
             request_timeout_s.reset(token)
-        each.failures = each.rests = 0
+        each.failures = each.backoffs = 0
         each.answered_at = trio.current_time()
         each.latency_s += _ALPHA * (trio.current_time() - started - each.latency_s)
         return answer
@@ -209,22 +209,26 @@ class Endpoints:
         if each.failures >= _OPEN_AFTER:
             each.open_until = trio.current_time() + _OPEN_S
 
-    def _rest(self, each: EndpointHealth, error: RpcError) -> None:
+    def _back_off(self, each: EndpointHealth, error: RpcError) -> None:
         """Start a cooldown: the Retry-After, or an exponential backoff."""
         if error.refusal is None or each.rests_s:
             return
-        pause = _REST_S[error.refusal] * 2**each.rests if error.rest_s is None else error.rest_s
-        each.rests, each.rest_why = min(each.rests + 1, 12), error.detail
+        pause = (
+            _BACKOFF_S[error.refusal] * 2**each.backoffs if error.rest_s is None else error.rest_s
+        )
+        each.backoffs, each.backoff_reason = min(each.backoffs + 1, 12), error.detail
         each.rest_for = error.refusal
-        each.rest_until = trio.current_time() + min(pause, _LONGEST_REST_S)
+        each.backoff_until = trio.current_time() + min(pause, _MAX_BACKOFF_S)
 
-    def lied(self, each: EndpointHealth, why: str) -> None:
+    def mark_dishonest(self, each: EndpointHealth, why: str) -> None:
         """Count an endpoint whose answer was disproven or outvoted, and ask it last."""
         each.lies += 1
         each.last_error = why
         each.open_until = trio.current_time() + _OPEN_S
 
-    async def ask(self, action: Callable[[Rpc], Awaitable[T]], attempt_s: float | None = None) -> T:
+    async def first_answer(
+        self, action: Callable[[Rpc], Awaitable[T]], attempt_s: float | None = None
+    ) -> T:
         """Return the first good answer; the next endpoint joins when one fails or is late.
 
         Safe where the answer proves itself (a header by its hash, a state proof) or is a hint.
@@ -336,7 +340,7 @@ class Endpoints:
             raise RemoteFault("endpoints", Reason.NO_QUORUM, detail)
         for key, voters in votes.items():
             for each in voters if key != won[0] else ():
-                self.lied(each, f"outvoted: said {_short(key)}")
+                self.mark_dishonest(each, f"outvoted: said {_short(key)}")
         if won[0] in errors:
             raise errors[won[0]]
         return values[won[0]]
@@ -399,7 +403,7 @@ class Endpoints:
                 self.failed(each, "answers later than the others")
         return answers
 
-    async def hear(
+    async def all_answers(
         self, action: Callable[[Rpc], Awaitable[T]], enough: int | None = None
     ) -> list[tuple[EndpointHealth, T]]:
         """Return the result of `poll`, which must not be empty.
@@ -439,11 +443,11 @@ class Endpoints:
 
     async def call(self, method: str, params: Sequence[Any] = ()) -> Any:
         """Return the first good raw result: for hints, tools and plug-ins."""
-        return await self.ask(lambda rpc: rpc.call(method, params))
+        return await self.first_answer(lambda rpc: rpc.call(method, params))
 
     async def batch(self, requests: Sequence[Request]) -> list[Any]:
         """Return the first good batch."""
-        return await self.ask(lambda rpc: rpc.batch(requests))
+        return await self.first_answer(lambda rpc: rpc.batch(requests))
 
 
 def _short(key: Any) -> str:

@@ -22,7 +22,7 @@ import trio
 
 from keeper.chain.finality import Anchored, DepthFinality, FinalityRule, Tag
 from keeper.chain.port import BlockRef, Emit, Header, Level, Stalled, Unfinal
-from keeper.chain.tracker import WINDOW, Event, Tracker, Wants
+from keeper.chain.tracker import WINDOW, Event, NeedsParent, Tracker
 from keeper.common.errors import RemoteFault
 from keeper.common.units import ChainId
 
@@ -255,7 +255,7 @@ class ChainFollower:
     async def _offer(self, header: Header) -> tuple[Event, ...] | None:
         """Give the tracker a header and its missing ancestors; None if the branch vanished."""
         answer = self.tracker.offer(header)
-        while isinstance(answer, Wants):
+        while isinstance(answer, NeedsParent):
             parent = await self._source.block(answer.hash)
             if parent is None:
                 return None

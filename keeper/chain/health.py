@@ -32,7 +32,7 @@ class ChainHealth:
     """
 
     def __init__(self, chain: Chain, heard: Callable[[ChainEvent], None]) -> None:
-        self.chain, self._heard = chain, heard
+        self.chain, self._last_event_at = chain, heard
         self.head: BlockRef | None = None
         """The newest block, as long as it is part of the chain."""
         self.time = 0
@@ -44,12 +44,12 @@ class ChainHealth:
     async def run(self) -> None:
         """Follow the chain until cancelled."""
         while True:
-            await self.chain.run(self._take)
+            await self.chain.run(self._on_event)
             self.stopped = "the chain went back beyond what it had made final"
             log.error("deep_reorg", chain=self.chain.id)
             await trio.sleep(RETRY_S)
 
-    async def _take(self, event: ChainEvent) -> None:
+    async def _on_event(self, event: ChainEvent) -> None:
         match event:
             case FinalizedBlock(ref):
                 self.final, self.unfinal = ref, ""
@@ -66,4 +66,4 @@ class ChainHealth:
                 self.head = None
             case Advance(header):
                 self.head, self.time, self.stopped = header.ref, header.timestamp, ""
-        self._heard(event)
+        self._last_event_at(event)

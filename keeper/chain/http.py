@@ -31,7 +31,7 @@ Seal = Callable[[bytes], tuple[str, str]]
 """Returns the HTTP header that authenticates a request body."""
 
 
-class _Stale(Exception):
+class _StaleConnection(Exception):
     """The connection closed before the first byte of the response."""
 
 
@@ -76,7 +76,7 @@ class HttpRpc:
         """Return the result of one call."""
         body = rpc.encode(rpc.frame(next(self._ids), method, params))
         answer = await self._exchange(body, again=rpc.retryable(method))
-        return rpc.result(self.name, self._decoded(answer), self._about(answer))
+        return rpc.result(self.name, self._decoded(answer), self._context(answer))
 
     async def batch(self, requests: Sequence[Request]) -> list[Any]:
         """Return results in order; a failed one is its RpcError."""
@@ -88,17 +88,21 @@ class HttpRpc:
         again = all(rpc.retryable(method) for method, _ in requests)
         answer = await self._exchange(rpc.encode(frames), again)
         found = self._decoded(answer)
-        return rpc.outcomes(self.name, found, 0, len(requests), self._about(answer))
+        return rpc.outcomes(self.name, found, 0, len(requests), self._context(answer))
 
-    def _about(self, answer: _HttpResponse) -> rpc.About:
-        return rpc.About(answer.status, answer.rest_s, self._at.hide)
+    def _context(self, answer: _HttpResponse) -> rpc.ResponseContext:
+        return rpc.ResponseContext(answer.status, answer.rest_s, self._at.hide)
 
     def _decoded(self, answer: _HttpResponse) -> Any:
         """Return the JSON of a response. A body that is not JSON is classified by its status."""
         if answer.status == 200 or answer.body.startswith((b"{", b"[")):
             return rpc.decode(self.name, answer.body)
-        said = rpc.refused(self.name, answer.status, "HTTP status", None, self._about(answer))
-        raise said if said.refusal else rpc.down(self.name, f"HTTP status {answer.status}")
+        rpc_error = rpc.refused(
+            self.name, answer.status, "HTTP status", None, self._context(answer)
+        )
+        raise (
+            rpc_error if rpc_error.refusal else rpc.down(self.name, f"HTTP status {answer.status}")
+        )
 
     async def aclose(self) -> None:
         """Close idle connections."""
@@ -116,7 +120,7 @@ class HttpRpc:
             if self._free:
                 try:
                     return await self._use(self._free.pop(), body, kept=True)
-                except _Stale as error:
+                except _StaleConnection as error:
                     if not again:
                         raise rpc.down(self.name, "connection closed") from error
             return await self._use(await self._connect(), body, kept=False)
@@ -130,9 +134,9 @@ class HttpRpc:
         stream, http = connection
         reusable = False
         try:
-            answer = await self._talk(stream, http, body)
+            answer = await self._round_trip(stream, http, body)
             reusable = http.our_state is h11.DONE and http.their_state is h11.DONE
-        except _Stale as error:
+        except _StaleConnection as error:
             if kept:
                 raise
             raise rpc.down(self.name, "connection closed") from error
@@ -146,7 +150,7 @@ class HttpRpc:
                 await trio.aclose_forcefully(stream)
         return answer
 
-    async def _talk(
+    async def _round_trip(
         self, stream: trio.abc.Stream, http: h11.Connection, body: bytes
     ) -> _HttpResponse:
         headers = [*self._headers, ("Content-Length", str(len(body)))]
@@ -158,9 +162,9 @@ class HttpRpc:
             await stream.send_all(b"".join([piece for piece in out if piece]))
             received = await stream.receive_some(65536)
         except trio.BrokenResourceError as error:
-            raise _Stale from error
+            raise _StaleConnection from error
         if not received:
-            raise _Stale
+            raise _StaleConnection
         http.receive_data(received)
         status, rest, size, pieces = 0, None, 0, []
         while True:

@@ -129,7 +129,7 @@ def decode(endpoint: str, raw: bytes | str) -> Any:
 
 
 @dataclass(frozen=True, slots=True)
-class About:
+class ResponseContext:
     """Transport metadata of a response.
 
     Args:
@@ -143,16 +143,18 @@ class About:
     hide: Callable[[str], str] = str
 
 
-PLAIN = About()
+PLAIN = ResponseContext()
 
 
-def refused(endpoint: str, code: int, text: str, data: Any, about: About) -> RpcError:
+def refused(endpoint: str, code: int, text: str, data: Any, context: ResponseContext) -> RpcError:
     """Return an endpoint's error with its text redacted and safe to display."""
-    said = printable(about.hide(text)[:500])  # hide first: a cut-off key would not be recognised
-    return RpcError(endpoint, code, said, data, status=about.status, rest_s=about.rest_s)
+    rpc_error = printable(
+        context.hide(text)[:500]
+    )  # hide first: a cut-off key would not be recognised
+    return RpcError(endpoint, code, rpc_error, data, status=context.status, rest_s=context.rest_s)
 
 
-def outcome(endpoint: str, answer: Any, about: About = PLAIN) -> Any:
+def outcome(endpoint: str, answer: Any, context: ResponseContext = PLAIN) -> Any:
     """Return the result of a response, or its RpcError as a value.
 
     Raises:
@@ -161,38 +163,38 @@ def outcome(endpoint: str, answer: Any, about: About = PLAIN) -> Any:
     if not isinstance(answer, dict):
         raise malformed(endpoint, "the answer is no object")
     error = answer.get("error")
-    if about.status != 200 and not isinstance(error, dict):  # a gateway, not a node, answers
+    if context.status != 200 and not isinstance(error, dict):  # a gateway, not a node, answers
         text = str(error or answer.get("message") or "HTTP status")
-        said = refused(endpoint, about.status, text, None, about)
-        if about.status >= 500 and said.refusal is None:
-            raise down(endpoint, f"HTTP status {about.status}: {said.message}")
-        return said
+        rpc_error = refused(endpoint, context.status, text, None, context)
+        if context.status >= 500 and rpc_error.refusal is None:
+            raise down(endpoint, f"HTTP status {context.status}: {rpc_error.message}")
+        return rpc_error
     if error is not None:
         if not isinstance(error, dict):
             raise malformed(endpoint, "the error is no object")
         code, message = error.get("code"), error.get("message")
         code = code if isinstance(code, int) else 0
-        return refused(endpoint, code, str(message), error.get("data"), about)
+        return refused(endpoint, code, str(message), error.get("data"), context)
     if "result" not in answer:
         raise malformed(endpoint, "neither result nor error")
     return answer["result"]
 
 
-def result(endpoint: str, answer: Any, about: About = PLAIN) -> Any:
+def result(endpoint: str, answer: Any, context: ResponseContext = PLAIN) -> Any:
     """Return the result of a response.
 
     Raises:
         RpcError: the endpoint reports an error.
         RemoteFault: it is not a JSON-RPC response.
     """
-    found = outcome(endpoint, answer, about)
+    found = outcome(endpoint, answer, context)
     if isinstance(found, RpcError):
         raise found
     return found
 
 
 def outcomes(
-    endpoint: str, answers: Any, first: int, count: int, about: About = PLAIN
+    endpoint: str, answers: Any, first: int, count: int, context: ResponseContext = PLAIN
 ) -> list[Any]:
     """Return a batch's outcomes in order of their ids `first`..`first + count − 1`.
 
@@ -200,15 +202,15 @@ def outcomes(
         RemoteFault: answers are missing, doubled or malformed.
     """
     if isinstance(answers, dict):
-        result(endpoint, answers, about)
+        result(endpoint, answers, context)
     if not isinstance(answers, list) or len(answers) != count:
         raise malformed(endpoint, "the batch's answers do not match its requests")
     found: dict[int, Any] = {}
     for answer in answers:
-        value = outcome(endpoint, answer, about)
+        value = outcome(endpoint, answer, context)
         number = answer.get("id")
         if not isinstance(number, int) or number in found:
-            raise malformed(endpoint, f"unexpected answer id {about.hide(repr(number)):.80}")
+            raise malformed(endpoint, f"unexpected answer id {context.hide(repr(number)):.80}")
         found[number] = value
     try:
         return [found[first + index] for index in range(count)]

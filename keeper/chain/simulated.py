@@ -31,7 +31,7 @@ from keeper.chain.simulated_node import (
     SimulatedBlock,
     SimulatedNode,
 )
-from keeper.chain.tracker import WINDOW, Event, Tracker, Wants
+from keeper.chain.tracker import WINDOW, Event, NeedsParent, Tracker
 from keeper.common.errors import RemoteFault
 from keeper.common.hashing import keccak
 from keeper.common.reasons import Reason
@@ -104,7 +104,7 @@ class SimulatedChain(SimulatedNode):
             path = [block.header for block in self._blocks[at.ref.number + 1 :]]
         for header in path or [self._blocks[-1].header]:
             answer = self.tracker.offer(header)
-            while isinstance(answer, Wants):
+            while isinstance(answer, NeedsParent):
                 answer = self.tracker.offer(self._all[answer.hash].header)
             events += answer
             if self.tracker.head is None:

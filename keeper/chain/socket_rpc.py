@@ -295,7 +295,7 @@ class SocketRpc:
         """Return the result of one call."""
         number = next(self._ids)
         body = rpc.encode(rpc.frame(number, method, params))
-        about = rpc.About(hide=self._hide)
+        about = rpc.ResponseContext(hide=self._hide)
         return rpc.result(self.name, await self._exchange(number, body), about)
 
     async def batch(self, requests: Sequence[Request]) -> list[Any]:
@@ -309,7 +309,7 @@ class SocketRpc:
             answers = await self._exchange(numbers[0], rpc.encode(frames))
         finally:
             self._batches.discard(numbers[0])
-        about = rpc.About(hide=self._hide)
+        about = rpc.ResponseContext(hide=self._hide)
         return rpc.outcomes(self.name, answers, numbers[0], len(requests), about)
 
     async def follow_heads(self, poke: Poke) -> None:
@@ -342,7 +342,7 @@ def _number(message: dict[str, Any]) -> int:
     return found if isinstance(found, int) else -1
 
 
-def is_mux(url: str) -> bool:
+def is_socket_url(url: str) -> bool:
     """Return whether the URL is a websocket or IPC endpoint."""
     return _scheme(endpoint_url.cleaned(url)) in ("ws", "wss", "ipc", "")
 

@@ -21,7 +21,7 @@ block may lie thousands of blocks lower, because a rollup finalizes with its par
 
 
 @dataclass(frozen=True, slots=True)
-class Wants:
+class NeedsParent:
     """The tracker needs the header with this hash before it can go on."""
 
     hash: bytes
@@ -70,7 +70,7 @@ class Tracker:
     def _offset(self) -> int:
         return self._chain[0].ref.number if self._chain else 0
 
-    def offer(self, header: Header) -> Wants | tuple[Event, ...]:
+    def offer(self, header: Header) -> NeedsParent | tuple[Event, ...]:
         """Process a new head, or an ancestor that was requested.
 
         Returns:
@@ -95,7 +95,7 @@ class Tracker:
             return self._apply(self._index[header.parent] - self._offset + 1)
         if header.ref.number <= self._offset or len(self._branch) > self._size * 4:
             return self._lost()
-        return Wants(header.parent)
+        return NeedsParent(header.parent)
 
     def jump(self, header: Header) -> tuple[Event, ...]:
         """Replace the window with one header, without linking it to the previous head."""

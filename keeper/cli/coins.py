@@ -19,7 +19,7 @@ from coincurve import PrivateKey
 
 from keeper.chain.bitcoin.daemons import amount_of
 from keeper.chain.bitcoin.encoding import locking_script
-from keeper.chain.bitcoin.exit import ExitPath, leave, read_line
+from keeper.chain.bitcoin.exit import ExitPath, exit_transaction, parse_descriptor
 from keeper.chain.bitcoin.hub_events import EXIT_KEY_TOKEN
 from keeper.chain.bitcoin.networks import NETWORKS, BitcoinNetwork
 from keeper.chain.bitcoin.transactions import Outpoint
@@ -149,7 +149,7 @@ def exit_(
 ) -> None:
     """Withdraw deposits that have not moved for 90 days, without the keepers."""
     try:
-        way = read_line(line)
+        way = parse_descriptor(line)
         secret = read_secret(key_file)
         rules = next(
             network for network in NETWORKS.values() if to.lower().startswith(network.prefix + "1")
@@ -180,7 +180,7 @@ async def _exit(
                 remedy="the committee may have moved the coins: try the next line that you saved",
             )
         try:
-            made = leave(way, coins, secret, to, rate)
+            made = exit_transaction(way, coins, secret, to, rate)
         except ValueError as error:
             raise ConfigError(str(error), where="the exit transaction") from error
         if not dry:

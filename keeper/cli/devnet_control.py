@@ -22,7 +22,7 @@ from keeper.cli.common.output import (
     print_value,
 )
 from keeper.cli.status import fetch
-from keeper.common.amounts import units_of, without_dollar_sign
+from keeper.common.amounts import parse_units, without_dollar_sign
 from keeper.common.durations import parse_duration
 from keeper.common.errors import ConfigError, LocalError
 from keeper.common.units import PPM
@@ -129,7 +129,7 @@ async def _shock(running: control.Control, market: str, change_ppm: int) -> tupl
 
 def _whole_tokens(text: str) -> int:
     try:
-        amount = units_of(without_dollar_sign(str(text)).removeprefix("+"), 0, "--amount")
+        amount = parse_units(without_dollar_sign(str(text)).removeprefix("+"), 0, "--amount")
     except ConfigError:
         amount = 0
     if not 1 <= amount <= 10**12:

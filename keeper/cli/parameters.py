@@ -16,7 +16,7 @@ from keeper.settings import config
 from keeper.settings.network import RULE_SETS, NetworkSpec
 from keeper.settings.parameters import Parameters
 from keeper.settings.parameters.change_limits import refused_change, wait_s
-from keeper.settings.parameters.json_format import differences, parse, plain
+from keeper.settings.parameters.json_format import differences, parse, to_json
 from keeper.snapshot import governance
 from keeper.transactions.batch_sender import BatchCall
 
@@ -64,7 +64,7 @@ def show(
                 "refused": known.why or None,
                 "proposed": open_,
                 "rules": {"number": known.rule_set, "from": known.due} if known.rule_set else None,
-                "set": plain(state.parameters),
+                "set": to_json(state.parameters),
             }
         )
         return

@@ -13,7 +13,7 @@ def without_dollar_sign(text: str, asset: str = "USDC") -> str:
     return text.strip().removeprefix("$") if asset in DOLLAR_TOKENS else text
 
 
-def units_of(text: str, decimals: int, where: str) -> int:
+def parse_units(text: str, decimals: int, where: str) -> int:
     """Return a positive decimal amount in a token's smallest unit, without rounding.
 
     Raises:

@@ -91,7 +91,7 @@ def verify_proof(root: bytes, leaf: bytes, proof: Sequence[bytes]) -> bool:
     return node == root
 
 
-def joint_proof(leaves: Sequence[bytes], indices: Collection[int]) -> tuple[bytes, ...]:
+def multiproof(leaves: Sequence[bytes], indices: Collection[int]) -> tuple[bytes, ...]:
     """Return a multiproof: the nodes needed to verify several leaves, without duplicates."""
     nodes, needed = _tree(leaves), []
     known = {len(nodes) - 1 - index for index in indices}
@@ -105,7 +105,7 @@ def joint_proof(leaves: Sequence[bytes], indices: Collection[int]) -> tuple[byte
     return tuple(needed)
 
 
-def joint_root(count: int, leaves: Mapping[int, bytes], proof: Sequence[bytes]) -> bytes:
+def multiproof_root(count: int, leaves: Mapping[int, bytes], proof: Sequence[bytes]) -> bytes:
     """Compute the root of `count` leaves from some of them, by index, and their multiproof.
 
     Raises:

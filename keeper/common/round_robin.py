@@ -39,7 +39,7 @@ class RoundRobin(Generic[Name]):
     def __init__(
         self, size: int, turn_s: float = TURN_S, doublings: int = 0, batch: int = 0
     ) -> None:
-        self._round, self._patience, self._doublings = size * turn_s, turn_s, doublings
+        self._round, self._turn_s, self._doublings = size * turn_s, turn_s, doublings
         self._capacity = size * batch
         self._ready: dict[Name, tuple[float, float]] = {}
         """Per item, the time at which it became ready and the length of its turns."""
@@ -52,7 +52,7 @@ class RoundRobin(Generic[Name]):
         """Record the items that are ready now, and drop all others."""
         names = list(ready)
         batches = len(names) // self._capacity if self._capacity else 0
-        self.turn_length = self._patience * (1 + batches)
+        self.turn_length = self._turn_s * (1 + batches)
         self._ready = {name: self._ready.get(name, (now, self.turn_length)) for name in names}
         self._tries = {name: tried for name, tried in self._tries.items() if name in self._ready}
 

@@ -31,7 +31,9 @@ def section_of(row: Mapping[str, Any], kind: type[S]) -> S:
     try:
         return convert(row, kind)
     except msgspec.ValidationError as error:
-        text = re.sub(r"^unknown section \[(.*)\]$", r"unknown key '\1'", plain(str(error)))
+        text = re.sub(
+            r"^unknown section \[(.*)\]$", r"unknown key '\1'", readable_error(str(error))
+        )
         raise ValueError(text) from error
 
 
@@ -63,7 +65,7 @@ def _subsection_of(kind: Any) -> Any:
     return entry if is_section or get_origin(entry) is dict else None
 
 
-def plain(text: str) -> str:
+def readable_error(text: str) -> str:
     """Rewrite a msgspec error in terms of the file: section, key and expected value."""
     message, _, place = text.partition(" - at ")
     in_key = place.startswith("`key`")

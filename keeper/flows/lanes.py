@@ -24,7 +24,7 @@ from keeper.common.units import PPM, ChainId, symbol
 from keeper.contracts.port import Tables
 from keeper.contracts.records.escrow import PLEDGED, outcome, prepared
 from keeper.flows.terms import MAX_LEGS
-from keeper.route.congestion import LaneHistory, SeenDelivery, live
+from keeper.route.congestion import LaneHistory, SeenDelivery, with_observations
 from keeper.route.graph import Graph, Lane, Place
 from keeper.settings.network import NetworkSpec
 from keeper.settings.parameters import BridgeClass
@@ -127,7 +127,7 @@ def build_lane(network: NetworkSpec, offer: MakerOffer, state: LaneState) -> Lan
         security=BridgeClass.BONDED,
         verifier=network.id,
     )
-    observed = live(lane, LaneHistory(state.deliveries, cursed=state.stopped))
+    observed = with_observations(lane, LaneHistory(state.deliveries, cursed=state.stopped))
     # The maker's asking fee applies even if earlier deliveries were cheaper.
     return replace(observed, fee_ppm=max(observed.fee_ppm, offer.fee_ppm))
 

@@ -111,7 +111,7 @@ def route_legs(
             raise ValueError("a flow cannot swap: leave pools out of the route")
         maker, start, end = hop.edge.way.bridge, hop.edge.origin, hop.edge.destination
         receivers.setdefault(start, []).append((word(maker), ZERO_ADDRESS, hop.amount))
-        payers.setdefault(end, []).append((maker, hop.least_out))
+        payers.setdefault(end, []).append((maker, hop.min_out))
     target = route.request.destination
     vault = network.chain(target.chain).contract("Vault")
     if vault is None:

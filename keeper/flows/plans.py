@@ -25,7 +25,14 @@ from keeper.flows.migration import route_legs
 from keeper.flows.terms import MAX_LEGS
 from keeper.route.files import place_text
 from keeper.route.graph import Graph, Place
-from keeper.route.plans import ClaimedPlan, amount, only, plain_plan, quote_of, read_plan
+from keeper.route.plans import (
+    ClaimedPlan,
+    bounded_integer,
+    exact_fields,
+    plan_to_json,
+    quote_of,
+    read_plan,
+)
 from keeper.route.quote import check_quote, name_of, usable
 from keeper.settings.network import NetworkSpec
 
@@ -61,7 +68,7 @@ def planned_to_json(planned: PlannedFlow) -> dict[str, Any]:
         "payer": "0x" + planned.owner.hex(),
         "account": "0x" + planned.account.hex(),
         "deposit_ppm": planned.deposit_ppm,
-        "plan": plain_plan(planned.plan),
+        "plan": plan_to_json(planned.plan),
     }
 
 
@@ -72,7 +79,7 @@ def read_planned(value: object, where: str) -> PlannedFlow:
         ConfigError: it is invalid or has an unknown field.
     """
     try:
-        row = only(value, "payer account deposit_ppm plan")
+        row = exact_fields(value, "payer account deposit_ppm plan")
         plan = read_plan(row["plan"], where)
         if plan.request.exposure or plan.request.exclude:
             raise ValueError("a plan of a flow limits no verifier and leaves out no lane")
@@ -82,7 +89,7 @@ def read_planned(value: object, where: str) -> PlannedFlow:
             plan,
             read_address(row["payer"]),
             read_bytes(row["account"], 32),
-            amount(row["deposit_ppm"], 0, PPM + 1),
+            bounded_integer(row["deposit_ppm"], 0, PPM + 1),
         )
     except (AttributeError, TypeError, ValueError) as error:
         raise ConfigError(

@@ -1,8 +1,8 @@
 """Replay prices against model loans, with the guard's own planner deciding. Pure.
 
-Each loan owes USDC against one coin, and has its own local funds, its own funds behind a bridge and
-perhaps an unwind order. An action takes effect after the reaction time and two blocks, a transfer
-takes the time that was drawn for it, and an unwind costs 0.35 %.
+Each loan owes USDC against one token, and has its own local funds, its own funds behind a bridge
+and perhaps an unwind order. An action takes effect after the reaction time and two blocks, a
+transfer takes the time that was drawn for it, and an unwind costs 0.35 %.
 
 A loan is *savable* if it would survive with all its spendable funds repaid at the first price. That
 depends on no trigger and no latency, and no rule that only repays can save any other loan.
@@ -34,32 +34,32 @@ NEVER = 1 << 62
 
 
 @dataclass(frozen=True, slots=True)
-class Case:
-    """One loan and its means; values are µUSD.
+class ModelLoan:
+    """One loan and its funding sources; values are µUSD.
 
     Args:
         health_ppm: at the first price.
-        here, elsewhere: funds on the loan's chain, and behind the bridge.
+        local_funds, remote_funds: funds on the loan's chain, and behind the bridge.
         latency: the seconds that its transfers take, in turn.
-        order: whether its collateral may be sold.
+        has_unwind_order: whether its collateral may be sold.
         debt: what it owes.
     """
 
     health_ppm: int
-    here: int
-    elsewhere: int
+    local_funds: int
+    remote_funds: int
     latency: tuple[int, ...]
-    order: bool
+    has_unwind_order: bool
     debt: int = 50_000 * USD
 
 
-def draw(rng: random.Random, lowest: float, highest: float) -> Case:
+def random_loan(rng: random.Random, lowest: float, highest: float) -> ModelLoan:
     """Return a loan with a health factor in a range. Two in a hundred transfers take 15 minutes."""
     times = [LATE_S if rng.random() < 0.02 else rng.randint(5, BRIDGE_S) for _ in range(64)]
     here = rng.choice((0, 0, 2_000, 20_000)) * USD
     elsewhere = rng.choice((5_000, 20_000, 60_000)) * USD
     health = int(rng.uniform(lowest, highest) * PPM)
-    return Case(health, here, elsewhere, tuple(times), rng.random() < 0.7)
+    return ModelLoan(health, here, elsewhere, tuple(times), rng.random() < 0.7)
 
 
 @dataclass(slots=True)
@@ -106,30 +106,36 @@ def highest_trigger(settings: GuardSettings, block_s: int, rule: TriggerRule = V
 
 
 class _Loan:
-    """A guarded loan. It needs a `step` only below the price `wake` or from the time `next_s`."""
+    """A guarded loan. It needs a `step` only below `wake_price` or from the time `next_s`."""
 
     def __init__(
-        self, case: Case, price: int, settings: GuardSettings, block_s: int, rule: TriggerRule
+        self, case: ModelLoan, price: int, settings: GuardSettings, block_s: int, rule: TriggerRule
     ) -> None:
         self._case, self._settings, self._rule, self._effect_s = case, settings, rule, 2 * block_s
-        self._debt, self._here, self._far = case.debt, case.here, case.elsewhere
-        self._coins = ceil_div(case.debt * case.health_ppm * 10**20, THRESHOLD_PPM * price)
+        self._debt, self._local_funds, self._remote_funds = (
+            case.debt,
+            case.local_funds,
+            case.remote_funds,
+        )
+        self._collateral = ceil_div(case.debt * case.health_ppm * 10**20, THRESHOLD_PPM * price)
         self._trigger = highest_trigger(settings, block_s, rule)
         self._rescues: list[Rescue] = []
         self._due_s: dict[bytes, int] = {}
         self.moved = _totals()
         self.lost = self.waited_late = False
         self.worst = NO_DEBT
-        self.wake, self.next_s = self._price_at(self._trigger), NEVER
+        self.wake_price, self.next_s = self._price_at(self._trigger), NEVER
 
     def health(self, price: int) -> int:
         """Return its health factor at a price in 10**-8 USD."""
         if self._debt <= 0:
             return NO_DEBT
-        return self._coins * price // 10**20 * THRESHOLD_PPM // self._debt
+        return self._collateral * price // 10**20 * THRESHOLD_PPM // self._debt
 
     def _price_at(self, health_ppm: int) -> int:
-        return ceil_div((health_ppm + 1) * self._debt * 10**20, self._coins * THRESHOLD_PPM) + 1
+        return (
+            ceil_div((health_ppm + 1) * self._debt * 10**20, self._collateral * THRESHOLD_PPM) + 1
+        )
 
     def step(self, now: int, price: int) -> None:
         """Apply the rescues that are due, and let the planner decide."""
@@ -137,7 +143,7 @@ class _Loan:
         health = self.health(price)
         self.worst = min(self.worst, health)
         if not PPM <= health < NO_DEBT:
-            self.lost, self.wake, self.next_s = health < PPM, 0, NEVER
+            self.lost, self.wake_price, self.next_s = health < PPM, 0, NEVER
             self.waited_late = any(
                 self._due_s.get(one.id, 0) - one.began_s >= LATE_S for one in self._rescues
             )
@@ -149,17 +155,17 @@ class _Loan:
         }
         position = Position(
             b"", ChainId(0), health, (TokenPosition(USDC, "USDC", 6, self._debt, 10**8),),
-            (TokenPosition(WETH, "WETH", 18, self._coins, price, THRESHOLD_PPM),),
+            (TokenPosition(WETH, "WETH", 18, self._collateral, price, THRESHOLD_PPM),),
             fixed_rule=self._rule,
         )  # fmt: skip
         blocked = route_record(self._rescues, progress, now).blocked.get("far", "")
         usage = usage_of(self._rescues, progress, now)
         account = PlannedAccount(self._settings, position, self._sources(position, blocked), usage)
-        (decision,) = plan([account], {"here": self._here, "far": self._far})
+        (decision,) = plan([account], {"here": self._local_funds, "far": self._remote_funds})
         for action in decision.actions:
             self._start(action, health, now)
         # The decision stays the same at higher prices, until money moves or the limit renews.
-        self.wake = min(price, self._price_at(self._trigger))
+        self.wake_price = min(price, self._price_at(self._trigger))
         renewal = min((one.began_s for one in self._rescues), default=NEVER) + DAY_S
         self.next_s = min(self._due_s.values(), default=renewal)
 
@@ -171,7 +177,7 @@ class _Loan:
                 RescueMethod.BRING, "far", "", debt, BRIDGE_S + seconds, "far", USD, 1_000, blocked
             ),
         ]
-        if self._case.order:
+        if self._case.has_unwind_order:
             sellable = min(debt, position.collaterals[0].value * PPM // (PPM + UNWIND_PPM + 500))
             sources.append(
                 FundingSource(
@@ -185,9 +191,9 @@ class _Loan:
         source, amount = action.source, action.amount
         totals, due = self.moved[source.method], now + REACTION_S + self._effect_s
         if source.method is RescueMethod.REPAY:
-            self._here -= amount
+            self._local_funds -= amount
         elif source.method is RescueMethod.BRING:
-            self._far -= amount
+            self._remote_funds -= amount
             due += self._case.latency[totals.count % len(self._case.latency)]
         totals.count, totals.amount = totals.count + 1, totals.amount + amount
         totals.cost += source.cost(amount)
@@ -207,12 +213,12 @@ class _Loan:
                 del self._due_s[rescue.id]
                 repaid = min(rescue.amount, self._debt)
                 if rescue.method is RescueMethod.BRING:
-                    self._here += rescue.amount
+                    self._local_funds += rescue.amount
                 else:
                     self._debt -= repaid
                 if rescue.method is RescueMethod.UNWIND:
                     sold = ppm_ceil(repaid, PPM + UNWIND_PPM)
-                    self._coins -= min(self._coins, ceil_div(sold * 10**20, price))
+                    self._collateral -= min(self._collateral, ceil_div(sold * 10**20, price))
                 rescue = rescue.ended(RescueState.DONE, now, "")
             if rescue.id in self._due_s or now - rescue.began_s < DAY_S:
                 kept.append(rescue)
@@ -220,7 +226,7 @@ class _Loan:
 
 
 def replay(
-    cases: Sequence[Case],
+    cases: Sequence[ModelLoan],
     settings: GuardSettings,
     prices: Iterable[tuple[int, int]],
     block_s: int = BLOCK_S,
@@ -249,13 +255,13 @@ def replay(
         if price >= wake and now < next_s:
             continue
         for loan in loans:
-            if price < loan.wake or now >= loan.next_s:
+            if price < loan.wake_price or now >= loan.next_s:
                 loan.step(now, price)
-        wake, next_s = max(loan.wake for loan in loans), min(loan.next_s for loan in loans)
+        wake, next_s = max(loan.wake_price for loan in loans), min(loan.next_s for loan in loans)
     outcomes = BacktestOutcomes(len(cases))
     for case, loan in zip(cases, loans, strict=True):
         unguarded = case.health_ppm * lowest // first[1]
-        spendable = min(case.here + case.elsewhere, settings.daily_limit)
+        spendable = min(case.local_funds + case.remote_funds, settings.daily_limit)
         savable = unguarded * case.debt >= PPM * (case.debt - spendable)
         outcomes.unguarded_lost += unguarded < PPM
         outcomes.lost += loan.lost

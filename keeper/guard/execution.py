@@ -5,6 +5,9 @@
 
 Progress is derived again at every reading, so a reorg needs no special handling. The executor
 sends each key at most once, so after a crash the same rescue is simply executed again.
+
+A rescue is one action of the guard: a repayment, a bridge transfer, or an unwind (a sale of the
+loan's own collateral).
 """
 
 from collections.abc import Callable, Sequence
@@ -45,13 +48,13 @@ MINED = (TaskState.MINED, TaskState.FINAL)
 
 
 @dataclass(slots=True)
-class _Flight:
+class _TransferState:
     """What this process knows about a transfer.
 
     Args:
-        watched: this process sent it, so the time of its arrival is a measurement.
+        sent_here: this process sent it, so the time of its arrival is a measurement.
         transfer, block_hash: what left the origin, and in which block.
-        asked: the transfer that the current reading asks about; `execute` may replace `transfer`
+        queried: the transfer that the current reading asks about; `execute` may replace `transfer`
             while that reading waits for its answer.
         stage, since: its stage at the last reading, and the block at which that was first seen.
         checked: the last reading could have shown an arrival.
@@ -59,10 +62,10 @@ class _Flight:
         delay: why it has not arrived.
     """
 
-    watched: bool = False
+    sent_here: bool = False
     transfer: Transfer | None = None
     block_hash: bytes = b""
-    asked: Transfer | None = None
+    queried: Transfer | None = None
     stage: Stage | None = None
     since: int = 0
     checked: bool = False
@@ -84,7 +87,7 @@ class RescueTracker:
     ) -> None:
         self._executor, self._balances, self._routes = executor, balances, routes
         self._clock, self._fetch = clock, fetch
-        self._flights: dict[bytes, _Flight] = {}
+        self._flights: dict[bytes, _TransferState] = {}
         self._refusals: dict[bytes, str] = {}
         self._final: dict[ChainId, tuple[int, float]] = {}
 
@@ -92,7 +95,7 @@ class RescueTracker:
         """Return the ledger's entry for the transaction that moves the money."""
         if rescue.departure:  # it is final, and the ledger may have dropped the entry
             return None
-        return await self._executor.look(rescue.key(len(rescue.sends) - 1))
+        return await self._executor.find_task(rescue.key(len(rescue.sends) - 1))
 
     async def execute(self, rescue: Rescue) -> None:
         """Send a rescue; for a transfer, go on until the guard closes it and cancels this task.
@@ -104,7 +107,7 @@ class RescueTracker:
         flight = self._flight(rescue) if rescue.crossing is not None else None
         if is_new and self._executor.mode is Mode.LIVE:
             if flight is not None:
-                flight.watched = self._clock() - rescue.began_s < SLOW_POLL_S
+                flight.sent_here = self._clock() - rescue.began_s < SLOW_POLL_S
             await self._send(rescue)
         while flight is not None:
             try:
@@ -127,15 +130,15 @@ class RescueTracker:
         if refused:
             self._refusals[rescue.id] = refused[0].detail or "the simulation failed"
 
-    def _flight(self, rescue: Rescue) -> _Flight:
-        return self._flights.setdefault(rescue.id, _Flight(attempt=len(rescue.sends)))
+    def _flight(self, rescue: Rescue) -> _TransferState:
+        return self._flights.setdefault(rescue.id, _TransferState(attempt=len(rescue.sends)))
 
     def _bridge(self, rescue: Rescue) -> Bridge | None:
         assert rescue.crossing is not None
         route = self._routes.by_id.get(route_id(rescue.bridge, rescue.crossing))
         return None if route is None else route.bridge
 
-    async def _advance(self, rescue: Rescue, flight: _Flight) -> None:
+    async def _advance(self, rescue: Rescue, flight: _TransferState) -> None:
         """Take the next step of a transfer: find it, fetch its attestation, or deliver it."""
         assert rescue.crossing is not None
         bridge = self._bridge(rescue)
@@ -153,12 +156,12 @@ class RescueTracker:
             if proven is None:
                 return
             flight.transfer = proven
-            if not flight.watched:
+            if not flight.sent_here:
                 return  # after a restart, a reading first shows whether it was delivered already
         if self._executor.mode is Mode.LIVE:
             await self._deliver(rescue, bridge, flight)
 
-    async def _find_transfer(self, rescue: Rescue, bridge: Bridge, flight: _Flight) -> None:
+    async def _find_transfer(self, rescue: Rescue, bridge: Bridge, flight: _TransferState) -> None:
         """Read the transfer from its receipt, and again if a reorg moved the transaction."""
         assert rescue.crossing is not None
         task = await self.task(rescue)
@@ -169,14 +172,16 @@ class RescueTracker:
         transaction = rescue.departure if task is None else task.outcome.transaction
         origin = self._balances.chains[rescue.crossing.origin]
         receipt = await origin.receipt(transaction) if transaction else None
-        found = bridge.sent(rescue.crossing, receipt.logs) if receipt else ()
-        if receipt is not None and found:
-            flight.transfer, flight.block_hash, flight.delay = found[0], receipt.block.hash, ""
+        progress = bridge.sent(rescue.crossing, receipt.logs) if receipt else ()
+        if receipt is not None and progress:
+            flight.transfer, flight.block_hash, flight.delay = progress[0], receipt.block.hash, ""
 
-    async def _deliver(self, rescue: Rescue, bridge: AttestedBridge, flight: _Flight) -> None:
+    async def _deliver(
+        self, rescue: Rescue, bridge: AttestedBridge, flight: _TransferState
+    ) -> None:
         """Submit the attested transfer on its destination, unless that was done already."""
         assert flight.transfer is not None
-        while (known := await self._executor.look(rescue.key(flight.attempt))) is not None:
+        while (known := await self._executor.find_task(rescue.key(flight.attempt))) is not None:
             if not had_no_effect(known):
                 return
             flight.attempt += 1
@@ -215,7 +220,7 @@ class RescueTracker:
         bridge = self._bridge(rescue) if flight is not None else None
         if flight is None or flight.transfer is None or bridge is None:
             return []
-        flight.asked = flight.transfer
+        flight.queried = flight.transfer
         return [read.call for read in bridge.arrival_reads(flight.transfer)]
 
     def progress(
@@ -232,22 +237,22 @@ class RescueTracker:
         chain = rescue.sends[-1].chain
         origin = funds if rescue.crossing is None else self._balances.funds.get(chain, ChainFunds())
         if rescue.departure:
-            found = self._transfer_progress(rescue, funds, arrival, debited=True)
+            progress = self._transfer_progress(rescue, funds, arrival, debited=True)
         elif task is None:
             refusal = self._refusals.get(rescue.id)
             if refusal is None and origin.timestamp > rescue.deadline + LIFETIME_S:
                 refusal = "it was not sent before its deadline"
-            found = RescueProgress(
+            progress = RescueProgress(
                 rescue, Phase.FAILED if refusal else Phase.SENDING, detail=refusal or ""
             )
         elif had_no_effect(task):
             cause = task.outcome.detail or f"the transaction was {task.outcome.status.value}"
-            found = RescueProgress(
+            progress = RescueProgress(
                 rescue, Phase.REVERTED if task.open else Phase.FAILED, detail=cause
             )
         elif task.state not in MINED:
             cause = "its transaction is not signed yet" if task.nonce is None else ""
-            found = RescueProgress(
+            progress = RescueProgress(
                 rescue, Phase.SENDING, detail=cause or "its transaction is not mined yet"
             )
         elif rescue.crossing is not None:
@@ -256,16 +261,16 @@ class RescueTracker:
                 self._balances.hurry()
             elif task.state is TaskState.FINAL:
                 rescue = rescue.changed(departure=task.outcome.transaction)
-            found = self._transfer_progress(rescue, funds, arrival, debited=debited)
+            progress = self._transfer_progress(rescue, funds, arrival, debited=debited)
         elif task.outcome.block > funds.number:
-            found = RescueProgress(rescue, Phase.SENDING)
+            progress = RescueProgress(rescue, Phase.SENDING)
         else:
             phase = Phase.DONE if task.state is TaskState.FINAL else Phase.APPLIED
-            found = RescueProgress(rescue, phase, True, "0x" + task.outcome.transaction.hex())
-        if found.phase in (Phase.DONE, Phase.FAILED):
+            progress = RescueProgress(rescue, phase, True, "0x" + task.outcome.transaction.hex())
+        if progress.phase in (Phase.DONE, Phase.FAILED):
             self._flights.pop(rescue.id, None)
             self._refusals.pop(rescue.id, None)
-        return found
+        return progress
 
     def _transfer_progress(
         self, rescue: Rescue, funds: ChainFunds, arrival: Sequence[bytes], *, debited: bool
@@ -275,7 +280,7 @@ class RescueTracker:
         if (
             bridge is None
             or flight.transfer is None
-            or flight.transfer != flight.asked
+            or flight.transfer != flight.queried
             or not arrival
         ):
             flight.checked = False
@@ -289,7 +294,7 @@ class RescueTracker:
             expected = flight.checked and not rescue.repays_on_arrival
             rescue = rescue.changed(
                 delivered=True,
-                arrived_s=int(self._clock()) if flight.watched else 0,
+                arrived_s=int(self._clock()) if flight.sent_here else 0,
                 missing=expected and held < flight.transfer.amount,
             )
         flight.checked = True

@@ -2,6 +2,9 @@
 
 The funds are those of the settlement account, so no liquidation spends what is meant for a rescue.
 A source that cannot be used is listed with its reason.
+
+A rescue is one action of the guard. A reserve is a balance that several accounts may draw on. An
+unwind repays a loan by selling its own collateral, under an order that the owner signed.
 """
 
 from collections.abc import Mapping
@@ -67,11 +70,11 @@ class SourceFinder:
         self._offers: dict[tuple[bytes, str], list[_Offer]] = {}
         self.reserves: dict[str, Reserve] = {}
 
-    def of(self, account: GuardedAccount, position: Position) -> list[FundingSource]:
+    def sources_for(self, account: GuardedAccount, position: Position) -> list[FundingSource]:
         """Return the keeper's funds that could repay a position's debts."""
         found, origins = [], set()
         for debt in position.debts:
-            key = debt.token, debt.shut
+            key = debt.token, debt.blocked_reason
             if key not in self._offers:
                 self._offers[key] = [self._local(debt), *self._transfers(debt)]
             for offer in self._offers[key]:
@@ -104,7 +107,7 @@ class SourceFinder:
             UNLIMITED, self._seconds,
             self._reserve(chain, debt.token, self._funds.tokens.get(debt.token, 0), debt),
             self._balances.gas_cost(chain, self._repay_gas),
-            unusable=_closed(debt) or self._gas_missing(self._repay_gas),
+            unusable=_blocked_text(debt) or self._gas_missing(self._repay_gas),
         )  # fmt: skip
         return _Offer(source)
 
@@ -126,13 +129,13 @@ class SourceFinder:
 
     def _transfer(self, route: BridgeRoute, debt: TokenPosition) -> FundingSource:
         balances, crossing, quote = self._balances, route.crossing, route.quote
-        token, there = route.bridge.tokens(crossing)[0], balances.funds[crossing.origin]
+        token, origin_funds = route.bridge.tokens(crossing)[0], balances.funds[crossing.origin]
         source = FundingSource(RescueMethod.BRING, route.id, route.name, 0, 0)
-        if token in there.tokens:
-            reserve = self._reserve(crossing.origin, token, there.tokens[token], debt)
+        if token in origin_funds.tokens:
+            reserve = self._reserve(crossing.origin, token, origin_funds.tokens[token], debt)
             source = replace(source, reserve=reserve)
-        if there.error:
-            reason = f"{chain_name(crossing.origin)} cannot be read: {there.error}"
+        if origin_funds.error:
+            reason = f"{chain_name(crossing.origin)} cannot be read: {origin_funds.error}"
             return replace(source, unusable=reason)
         if quote is None or quote.reason:
             return replace(source, unusable=quote.reason if quote else "it was not checked yet")
@@ -149,7 +152,7 @@ class SourceFinder:
             seconds=quote.seconds + (0 if repays else self._seconds),
             fixed_cost=fixed,
             cost_ppm=terms.fee_ppm + failure_ppm(build_lane(route.bridge, crossing, terms)),
-            unusable=_closed(debt) or ("" if repays else self._gas_missing(self._repay_gas)),
+            unusable=_blocked_text(debt) or ("" if repays else self._gas_missing(self._repay_gas)),
             minimum=debt.value_of(quote.min_amount),
             repays_on_arrival=repays,
         )
@@ -161,7 +164,7 @@ class SourceFinder:
             return replace(source, unusable=quote.reason if quote else "it was not checked yet")
         order = quote.signed.order
         debt = quote.debt_of(position)
-        sold = find(position.collaterals, order.collateral)
+        sold = find_token(position.collaterals, order.collateral)
         if debt is None or sold is None:
             return replace(source, unusable="the position lacks the order's debt or collateral")
         return replace(
@@ -170,8 +173,8 @@ class SourceFinder:
             capacity=quote.value(position),
             fixed_cost=self._balances.gas_cost(self._chain, quote.gas or self._unwind_gas),
             cost_ppm=quote.cost_ppm,
-            unusable=_closed(debt)
-            or _closed(sold)
+            unusable=_blocked_text(debt)
+            or _blocked_text(sold)
             or self._gas_missing(min(quote.gas or self._unwind_gas, self._unwind_gas)),
             threshold_ppm=sold.threshold_ppm,
             below_ppm=order.below_ppm,
@@ -181,13 +184,13 @@ class SourceFinder:
         )
 
 
-def find(parts: tuple[TokenPosition, ...], token: bytes) -> TokenPosition | None:
+def find_token(parts: tuple[TokenPosition, ...], token: bytes) -> TokenPosition | None:
     """Return the part of a position that is in a token."""
     return next((part for part in parts if part.token == token), None)
 
 
-def _closed(part: TokenPosition) -> str:
-    return part.shut and f"{part.symbol} {part.shut} at the venue"
+def _blocked_text(part: TokenPosition) -> str:
+    return part.blocked_reason and f"{part.symbol} {part.blocked_reason} at the venue"
 
 
 def units_to_repay(debt: TokenPosition, amount: int) -> int:
@@ -224,7 +227,7 @@ def transfer(
     """
     quote, crossing = route.quote, route.crossing
     assert quote is not None
-    debt = find(position.debts, quote.token_out)
+    debt = find_token(position.debts, quote.token_out)
     if quote.reason or debt is None:
         raise ValueError(quote.reason or "the account no longer owes the token")
     terms, wanted = quote.terms, debt.units(draft.amount)

@@ -2,6 +2,9 @@
 
 Everything that left the keeper counts against the daily limit until it is known to be back or
 unspent. A rescue whose progress is unknown counts as pending.
+
+A rescue is one action of the guard: a repayment, a bridge transfer, or an unwind (a sale of the
+position's own collateral).
 """
 
 from collections.abc import Iterable, Mapping, Sequence

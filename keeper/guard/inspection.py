@@ -42,7 +42,7 @@ class ReadOnlyExecutor(Executor):
         super().__init__(ledger, chains, Mode.SHADOW, {})
         self._ledger = ledger
 
-    async def look(self, key: bytes) -> LedgerTask | None:
+    async def find_task(self, key: bytes) -> LedgerTask | None:
         """Return a task as the ledger has it, or as mined if its chain has a receipt."""
         task = self._ledger.task(key)
         if task is None or task.state not in (TaskState.SIGNED, TaskState.SENT):

@@ -1,4 +1,7 @@
-"""The running guard's rescues: held in memory, and written through to `guard.db`."""
+"""The running guard's rescues: held in memory, and written through to `guard.db`.
+
+A rescue is one action of the guard, such as a repayment or a bridge transfer.
+"""
 
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
@@ -13,7 +16,7 @@ from keeper.guard.store import GuardStore
 
 log = structlog.get_logger(__name__)
 
-KEPT = 1_000
+MAX_CLOSED = 1_000
 """Closed rescues that are kept, in addition to all that still count against a daily limit."""
 Blocking = Callable[[Callable[[], None]], Awaitable[None]]
 """Runs a function that waits for the disk."""
@@ -61,13 +64,13 @@ class RescueJournal:
                 del self.rescues[rescue_id]
 
     def _expired(self, now_s: int) -> list[bytes]:
-        """Return the oldest closed rescues beyond `KEPT` that no daily limit depends on."""
-        if len(self.rescues) <= KEPT:
+        """Return the oldest closed rescues beyond `MAX_CLOSED` that no daily limit depends on."""
+        if len(self.rescues) <= MAX_CLOSED:
             return []
         closed = [one for one in self.rescues.values() if one.state is not RescueState.OPEN]
         return [
             rescue.id
-            for rescue in closed[:-KEPT]
+            for rescue in closed[:-MAX_CLOSED]
             if now_s - rescue.began_s >= DAY_S
             or (rescue.state is not RescueState.DONE and not rescue.returned)
         ]

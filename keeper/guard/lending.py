@@ -2,6 +2,9 @@
 
 One RPC call reads every position, the guard's balances and allowances, and the arrival of every
 transfer, all at the same block.
+
+A rescue is a repayment, a bridge transfer, or an unwind (a sale of the loan's own collateral). A
+draft is a rescue that the planner has decided and that has no transactions yet.
 """
 
 from collections import defaultdict, deque
@@ -77,7 +80,7 @@ class LendingChain:
         self._final_floor = 0
         self._positions: dict[bytes, tuple[LendingMarket, Position]] = {}
         self._allowances: dict[tuple[bytes, bytes], int] = {}
-        self._promised: list[Rescue] = []
+        self._undebited: list[Rescue] = []
         self._reverted: set[bytes] = set()
         self._suspects: deque[tuple[bytes, LendingMarket, Position, int]] = deque(
             maxlen=MAX_SUSPECTS
@@ -142,7 +145,7 @@ class LendingChain:
         for account in accounts:
             if account.key in self._positions:
                 market, position = self._positions[account.key]
-                sources = finder.of(account, position)
+                sources = finder.sources_for(account, position)
                 signed = orders.get(account.key)
                 if signed is not None and (position.debts or signed.order.max_sold):
                     quote = services.order_quotes.get(account.key, signed, market, position)
@@ -251,7 +254,7 @@ class LendingChain:
             progress = found[rescue.id] = tracker.progress(rescue, task, self._funds, arrival)
             if progress.phase is Phase.DONE and rescue.crossing is None and task is not None:
                 self._final_floor = max(self._final_floor, task.outcome.block)
-        self._promised = [
+        self._undebited = [
             one.rescue
             for one in found.values()
             if not one.debited and one.phase is not Phase.FAILED
@@ -285,8 +288,8 @@ class LendingChain:
                 [market.contract], BlockNumber(first), head, [market.liquidation_topic]
             )
             by_owner = {market.liquidated(log): log.transaction for log in logs}
-            for key, there, before, _ in suspects:
-                if there is market and before.owner in by_owner:
+            for key, suspect_market, before, _ in suspects:
+                if suspect_market is market and before.owner in by_owner:
                     name = "0x" + by_owner[before.owner].hex()
                     detail = f"its debt was {dollars(before.debt)} before transaction {name}"
                     self._liquidations.append(LiquidationEvent(key, name, detail))
@@ -344,7 +347,7 @@ class LendingChain:
             rescue = rescue.changed(
                 deadline=self._services.tracker.deadline(chain), fee_cap=fee_cap
             )
-            self._promised.append(rescue)
+            self._undebited.append(rescue)
             prepared.append(rescue)
         return prepared
 
@@ -357,15 +360,15 @@ class LendingChain:
             if draft.method is RescueMethod.BRING:
                 route = routes.by_id[draft.source]
                 token = route.bridge.tokens(route.crossing)[1]
-                debt = funding.find(self._positions[draft.account][1].debts, token)
+                debt = funding.find_token(self._positions[draft.account][1].debts, token)
                 units = debt.units(draft.amount) if debt else 0
                 largest[draft.source] = max(largest.get(draft.source, 0), units)
         if not largest:
             return free
-        asked = [(routes.by_id[source], units) for source, units in largest.items()]
+        requests = [(routes.by_id[source], units) for source, units in largest.items()]
         with trio.move_on_after(PREPARE_S) as timeout:
-            await routes.check(asked)
-        for route, _ in asked:
+            await routes.check(requests)
+        for route, _ in requests:
             assert route.quote is not None
             if timeout.cancelled_caught:
                 route.quote = route.quote.unusable(f"its check took over {PREPARE_S:.0f} s")
@@ -380,7 +383,7 @@ class LendingChain:
         units = min(funding.units_to_repay(debt, draft.amount), free[reserve])
         if units <= 0:
             raise ValueError(f"no {debt.symbol} is left")
-        others = [other for other in self._promised if other.reserve == reserve]
+        others = [other for other in self._undebited if other.reserve == reserve]
         left = self._allowances[debt.token, market.contract]
         if not self.conditional and self._is_retry(draft, others) and debt.value_of(left) >= USD:
             # The retry takes only the allowance that the reverted repayment left. If a reorg lets
@@ -435,9 +438,9 @@ class LendingChain:
         """Simulate an action at the latest block, with its health factor bound lifted."""
         if draft.method is RescueMethod.UNWIND:
             return ""  # the order's quote has simulated the sale
-        promised = list(self._promised)
+        promised = list(self._undebited)
         (rescue,) = await self.prepare([draft.changed(below_ppm=NO_DEBT)])
-        self._promised = promised
+        self._undebited = promised
         if isinstance(rescue, str):
             return rescue
         balances = self._services.balances

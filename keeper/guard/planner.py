@@ -5,6 +5,9 @@
 3. If a reserve does not cover its claims, the lowest health factors are raised to a common level.
    The share of an account that is still above its trigger is held back for it.
 4. An account that remains below the unwind level sells collateral, if its owner ordered that.
+
+A trigger is the health factor below which the guard acts, and a target is the one that it restores.
+A reserve is a balance of the keeper that several accounts may draw on.
 """
 
 from collections import defaultdict
@@ -224,9 +227,9 @@ def _level(claims: Sequence[tuple[_Draft, FundingSource, int]], available: int) 
     """Divide a reserve so that the lowest health factors rise to one common level."""
 
     def amounts(level_ppm: int) -> list[int]:
-        return [min(most, _missing(draft, source, level_ppm)) for draft, source, most in claims]
+        return [min(limit, _missing(draft, source, level_ppm)) for draft, source, limit in claims]
 
-    wanted = [most for _, _, most in claims]
+    wanted = [limit for _, _, limit in claims]
     if sum(wanted) <= available:
         return wanted
     if len(claims) == 1:

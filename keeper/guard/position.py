@@ -33,7 +33,7 @@ class TokenPosition:
         amount: in the token's smallest unit.
         price: of a whole token in 10**-8 USD, by the venue's oracle.
         threshold_ppm: the liquidation threshold of a collateral; 0 for a debt.
-        shut: why the venue does not accept the token now, or an empty string.
+        blocked_reason: why the venue does not accept the token now, or an empty string.
     """
 
     token: bytes
@@ -42,7 +42,7 @@ class TokenPosition:
     amount: int
     price: int
     threshold_ppm: int = 0
-    shut: str = ""
+    blocked_reason: str = ""
 
     @property
     def value(self) -> int:
@@ -69,7 +69,7 @@ class Position:
         health_ppm: the health factor that the market reports.
         debts, collaterals: largest first.
         penalty_ppm: the liquidation penalty, as a fraction of the repaid debt.
-        first_out: symbols of collateral with a loan-to-value of zero. While such collateral is
+        withdraw_first: symbols of collateral with a loan-to-value of zero. While such collateral is
             enabled and there is debt, Aave releases no other collateral. Anyone can donate it.
         protocol: the market's name, for people.
         fixed_rule: replaces the trigger levels that the collateral would get.
@@ -81,7 +81,7 @@ class Position:
     debts: tuple[TokenPosition, ...]
     collaterals: tuple[TokenPosition, ...]
     penalty_ppm: int = 50_000
-    first_out: tuple[str, ...] = ()
+    withdraw_first: tuple[str, ...] = ()
     protocol: str = ""
     fixed_rule: TriggerRule | None = None
     debt: int = field(init=False)
@@ -105,15 +105,16 @@ class Position:
 
     def held_back(self, symbol: str) -> str:
         """Return why the venue releases no part of a collateral, or an empty string."""
-        return "" if symbol in self.first_out else self.advice
+        return "" if symbol in self.withdraw_first else self.advice
 
     @property
     def advice(self) -> str:
         """What the owner should change at the venue, or an empty string."""
-        if not self.first_out or len(self.first_out) == len(self.collaterals):
+        if not self.withdraw_first or len(self.withdraw_first) == len(self.collaterals):
             return ""
         return (
-            f"{' and '.join(self.first_out)} is enabled as collateral with a loan-to-value of zero."
+            f"{' and '.join(self.withdraw_first)} is enabled as collateral with a loan-to-value of"
+            " zero."
             " Disable it: until then, the venue releases no other collateral while there is debt"
         )
 

@@ -164,7 +164,7 @@ class OrderQuotes:
         order = self._orders.get(key)
         if order is None or order.signed != signed:
             order = self._orders[key] = _Order(signed, market, position)
-        if position.first_out != order.position.first_out:
+        if position.withdraw_first != order.position.withdraw_first:
             order.quote = None
         order.position = position
         return order.quote
@@ -187,7 +187,9 @@ class OrderQuotes:
                 market.chain, order.signed, position, market.dex, self._sender, market.routes
             )
             # A reading during the request may have found collateral that changes the sale.
-            order.quote = quote if order.position.first_out == position.first_out else None
+            order.quote = (
+                quote if order.position.withdraw_first == position.withdraw_first else None
+            )
             order.checked_at, order.quoted_debt = self._clock(), position.debt
             order.quoted_health, order.quoted_collateral = position.health_ppm, _held(position)
 

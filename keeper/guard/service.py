@@ -56,7 +56,7 @@ KEPT_LIQUIDATIONS = 1_000
 
 
 @dataclass(slots=True)
-class _Watch:
+class _VenueLoop:
     """One venue, its accounts, and its last reading.
 
     `lock` is held from the start of a reading until the guard has acted on it, because a venue
@@ -72,7 +72,7 @@ class _Watch:
 
 
 @dataclass(slots=True)
-class _Known:
+class _AccountRecord:
     """One account's last reading and plan. `recorded` are the methods logged for this danger."""
 
     account: GuardedAccount
@@ -113,8 +113,8 @@ class Guard:
         self.hedging = HedgeMonitor(MarginStore(store.database), blocking)
         self.progress: dict[bytes, RescueProgress] = {}
         self.liquidations: deque[LiquidationEvent] = deque(maxlen=KEPT_LIQUIDATIONS)
-        self._known: dict[bytes, _Known] = {}
-        self._watches: dict[GuardedVenue, _Watch] = {}
+        self._known: dict[bytes, _AccountRecord] = {}
+        self._watches: dict[GuardedVenue, _VenueLoop] = {}
         self._executing: dict[bytes, trio.CancelScope] = {}
         self._version: tuple[int, int] | None = None
         self.owners: frozenset[bytes] = frozenset()
@@ -146,7 +146,7 @@ class Guard:
         for watch in self._watches.values():
             watch.accounts = []
         for account in accounts:
-            known = self._known[account.key] = previous.pop(account.key, _Known(account))
+            known = self._known[account.key] = previous.pop(account.key, _AccountRecord(account))
             known.account = account
             try:
                 self._watch_of(self.venues.for_account(account)).accounts.append(account)
@@ -158,8 +158,8 @@ class Guard:
             if (venue := self.venues.for_rescue(rescue)) is not None:
                 self._watch_of(venue)
 
-    def _watch_of(self, venue: GuardedVenue) -> _Watch:
-        return self._watches.setdefault(venue, _Watch(venue))
+    def _watch_of(self, venue: GuardedVenue) -> _VenueLoop:
+        return self._watches.setdefault(venue, _VenueLoop(venue))
 
     async def run(self) -> None:
         """Guard until cancelled."""
@@ -174,7 +174,7 @@ class Guard:
                             nursery.start_soon(self._keep_watching, watch, nursery)
                     await trio.sleep(RELOAD_S)
 
-    async def _keep_watching(self, watch: _Watch, nursery: trio.Nursery) -> None:
+    async def _keep_watching(self, watch: _VenueLoop, nursery: trio.Nursery) -> None:
         while True:
             started = trio.current_time()
             try:
@@ -185,7 +185,7 @@ class Guard:
                 pause = RETRY_S
             await trio.sleep_until(started + pause)
 
-    def _fail(self, watch: _Watch, error: Exception) -> None:
+    def _fail(self, watch: _VenueLoop, error: Exception) -> None:
         expected = isinstance(error, RemoteFault | ValueError)
         text = str(error) if expected else f"internal error: {error!r}"
         if isinstance(error, trio.TooSlowError):
@@ -197,7 +197,7 @@ class Guard:
             known.error, known.fault = text, error if isinstance(error, RemoteFault) else None
         self._metrics.update([self._status(known) for known in affected])
 
-    async def _round(self, watch: _Watch, nursery: trio.Nursery) -> float:
+    async def _round(self, watch: _VenueLoop, nursery: trio.Nursery) -> float:
         """Read one venue and act on it; return the time until its next reading."""
         rescues = self._open_at(watch)
         if not watch.accounts and not rescues:
@@ -224,10 +224,10 @@ class Guard:
         busy = self.live and any(map(_needs_every_block, statuses))
         return reading.pause_s or (min(reading.interval_s, IDLE_S) if busy else IDLE_S)
 
-    def _open_at(self, watch: _Watch) -> list[Rescue]:
+    def _open_at(self, watch: _VenueLoop) -> list[Rescue]:
         return [one for one in self.journal.open() if self.venues.for_rescue(one) is watch.venue]
 
-    async def _read(self, watch: _Watch, rescues: Sequence[Rescue]) -> VenueReading:
+    async def _read(self, watch: _VenueLoop, rescues: Sequence[Rescue]) -> VenueReading:
         with trio.fail_after(READ_TIMEOUT_S):
             reading = await watch.venue.read(watch.accounts, rescues, urgent=watch.urgent)
         watch.reading = reading
@@ -285,7 +285,7 @@ class Guard:
             for key, reserve in found.items()
         }
 
-    def _plan(self, watch: _Watch | None) -> None:
+    def _plan(self, watch: _VenueLoop | None) -> None:
         """Plan for every account that was read, since the venues share reserves."""
         now_s = int(self._clock())
         by_account: dict[bytes, list[Rescue]] = defaultdict(list)
@@ -319,7 +319,7 @@ class Guard:
         for key, decision in decisions.items():
             self._known[key].planned, self._known[key].decision = inputs[key], decision
 
-    def _acting(self, watch: _Watch) -> list[_Known]:
+    def _acting(self, watch: _VenueLoop) -> list[_AccountRecord]:
         """Return the accounts of the venue's last reading for which the plan has actions."""
         assert watch.reading is not None
         found = []
@@ -333,7 +333,7 @@ class Guard:
                 known.recorded.clear()
         return found
 
-    async def _finds_reorg(self, watch: _Watch, acting: Sequence[_Known]) -> bool:
+    async def _finds_reorg(self, watch: _VenueLoop, acting: Sequence[_AccountRecord]) -> bool:
         """Before an account is rescued again, verify the outcomes of its earlier rescues.
 
         After a reorg, a transaction is mined again and can succeed, even if it reverted before.
@@ -355,7 +355,12 @@ class Guard:
         return bool(undone)
 
     async def _start(
-        self, watch: _Watch, acting: Sequence[_Known], nursery: trio.Nursery, *, transfers: bool
+        self,
+        watch: _VenueLoop,
+        acting: Sequence[_AccountRecord],
+        nursery: trio.Nursery,
+        *,
+        transfers: bool,
     ) -> None:
         """Prepare rescues, store them, and then send them; the lowest health factor goes first."""
         now_s, drafts = int(self._clock()), []
@@ -389,7 +394,7 @@ class Guard:
             elif rescue.state is RescueState.FAILED:
                 self._closed(rescue)
 
-    def _execute(self, watch: _Watch, rescue: Rescue, nursery: trio.Nursery) -> None:
+    def _execute(self, watch: _VenueLoop, rescue: Rescue, nursery: trio.Nursery) -> None:
         """Start the task that drives an open rescue, unless it has one."""
         if rescue.id in self._executing:
             return
@@ -440,7 +445,7 @@ class Guard:
         """Return the current status of every account."""
         return [self._status(known) for known in self._known.values()]
 
-    def _status(self, known: _Known) -> AccountStatus:
+    def _status(self, known: _AccountRecord) -> AccountStatus:
         if known.planned is None or known.decision is None:
             reason = known.error or "the account has not been read yet"
             return AccountStatus(

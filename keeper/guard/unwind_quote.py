@@ -238,8 +238,8 @@ async def _quote(
     if order.executor not in (bytes(20), sender):
         return replace(quote, reason=f"only 0x{order.executor.hex()} may use the order")
     for part in (debt, sold):
-        if part.shut:
-            return replace(quote, reason=f"{part.symbol} {part.shut} at the venue")
+        if part.blocked_reason:
+            return replace(quote, reason=f"{part.symbol} {part.blocked_reason} at the venue")
     head = await chain.head()
     at = head.ref
     reads = [

@@ -82,13 +82,13 @@ class Signing:
             if permit:
                 raise ValueError("a contract wallet cannot sign a permit; it sends an approval")
             return SignedOrder(order, signature, self.helper, self.a_token)
-        signature = _checked("order", self.order_data(order), signature, order.owner)
+        signature = _verified_signature("order", self.order_data(order), signature, order.owner)
         if permit or not self.allowance:
-            permit = _checked("permit", self.permit_data(order), permit, order.owner)
+            permit = _verified_signature("permit", self.permit_data(order), permit, order.owner)
         return SignedOrder(order, signature, self.helper, self.a_token, permit)
 
 
-def _checked(name: str, typed: dict[str, Any], signature: bytes, owner: bytes) -> bytes:
+def _verified_signature(name: str, typed: dict[str, Any], signature: bytes, owner: bytes) -> bytes:
     signature = normalized(signature)
     if len(signature) != 65 or signature[64] not in (27, 28):
         raise ValueError(f"there is no signature of the {name}: 65 bytes in hex")

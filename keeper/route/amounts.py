@@ -11,7 +11,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 
 from keeper.common.units import PPM
-from keeper.route.graph import Edge, Lane, Place, free, gives
+from keeper.route.graph import Edge, Lane, Place, max_input, output_for
 
 DUST_RATIO = 10**6
 """An intermediate place may keep 1/DUST_RATIO of its inflow, or the output of one input unit."""
@@ -25,7 +25,7 @@ class Hop:
 
     edge: Edge
     amount: int
-    least_out: int
+    min_out: int
     done_ms: int
 
 
@@ -68,7 +68,7 @@ def stranded(hops: Sequence[Hop], destination: Place) -> dict[Place, int]:
     used: dict[Place, int] = {}
     for hop in hops:
         at, origin = hop.edge.destination, hop.edge.origin
-        came[at] = came.get(at, 0) + hop.least_out
+        came[at] = came.get(at, 0) + hop.min_out
         used[origin] = used.get(origin, 0) + hop.amount
     rest = {at: total - used.get(at, 0) for at, total in came.items() if at != destination}
     return {
@@ -84,7 +84,7 @@ def _into(hops: Sequence[Hop], place: Place) -> list[Hop]:
 
 def _unit(hop: Hop) -> int:
     """Return the output of the last input unit. A smaller leftover cannot be avoided."""
-    return hop.least_out - gives(hop.edge, hop.amount - 1)
+    return hop.min_out - output_for(hop.edge, hop.amount - 1)
 
 
 def _cut(hops: Sequence[Hop], destination: Place) -> dict[Edge, int]:
@@ -92,17 +92,17 @@ def _cut(hops: Sequence[Hop], destination: Place) -> dict[Edge, int]:
     caps: dict[Edge, int] = {}
     for at, left in stranded(hops, destination).items():
         for hop in sorted(_into(hops, at), key=_marginal_rate):
-            part = min(left, hop.least_out)
+            part = min(left, hop.min_out)
             left -= part
             if part:
-                caps[hop.edge] = _min_input(hop.edge, hop.least_out - part, hop.amount)
+                caps[hop.edge] = _min_input(hop.edge, hop.min_out - part, hop.amount)
     return caps
 
 
 def _marginal_rate(hop: Hop) -> tuple[int, int, tuple[object, ...]]:
     """Return a sort key that puts the edge with the lowest marginal output first."""
     way = hop.edge.way
-    rate = hop.least_out * PPM // hop.amount
+    rate = hop.min_out * PPM // hop.amount
     if isinstance(way, Lane):  # the fixed fee does not affect the margin
         rate = PPM - way.fee_ppm - (hop.amount * PPM // way.curvature if way.curvature else 0)
     return rate, -hop.edge.latency_ms, hop.edge.key()
@@ -113,7 +113,7 @@ def _min_input(edge: Edge, wanted: int, cap: int) -> int:
     low, high = 0, cap
     while low < high:
         middle = (low + high) // 2
-        if gives(edge, middle) >= wanted:
+        if output_for(edge, middle) >= wanted:
             high = middle
         else:
             low = middle + 1
@@ -141,9 +141,9 @@ def _filled(
         rest, total = have.get(place, 0), sum(share for share, _ in out)
         for share, edge in out:
             part = rest if share >= total else min(rest, int(rest * (share / total)))
-            part = min(part, free(edge, groups), caps.get(edge, part))
+            part = min(part, max_input(edge, groups), caps.get(edge, part))
             total -= share
-            min_out = gives(edge, part)
+            min_out = output_for(edge, part)
             if min_out <= 0:
                 continue
             if isinstance(edge.way, Lane) and edge.way.verifier in groups:

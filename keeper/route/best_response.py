@@ -17,7 +17,14 @@ from dataclasses import dataclass
 import numpy as np
 from numpy.typing import NDArray
 
-from keeper.route.pools import BridgePool, Concentrated, Pool, Product, Total, Weighted
+from keeper.route.pools import (
+    BridgePool,
+    Concentrated,
+    ConstantProduct,
+    ConstantSum,
+    Pool,
+    Weighted,
+)
 
 Floats = NDArray[np.float64]
 Places = NDArray[np.int64]
@@ -211,19 +218,19 @@ def banks_of(pools: Iterable[Pool]) -> tuple[Bank, ...]:
     curves: list[tuple[float, ...]] = []
     pairs: list[tuple[int, Weighted]] = []
     means: dict[int, list[tuple[int, Weighted]]] = {}
-    totals: list[tuple[int, Total]] = []
+    totals: list[tuple[int, ConstantSum]] = []
     lanes: list[tuple[int, BridgePool]] = []
     for place, pool in enumerate(pools):
         _check(place, pool)
         match pool:
-            case Product():
+            case ConstantProduct():
                 curves.append((*pool.tokens, place, *pool.reserves, pool.gamma, 0.0, math.inf))
             case Concentrated():
                 curves += _ranges(place, pool)
             case Weighted():
                 many = len(pool.tokens)
                 (pairs if many == 2 else means.setdefault(many, [])).append((place, pool))
-            case Total():
+            case ConstantSum():
                 totals.append((place, pool))
             case BridgePool():
                 lanes.append((place, pool))

@@ -119,7 +119,7 @@ def market_of(problem: Problem) -> PoolMarket:
     )
 
 
-def judge(
+def evaluate(
     market: PoolMarket, prices: Floats, loads: Floats, flows: tuple[Floats, ...], solver: str
 ) -> Solution:
     """Evaluate trades: compute their value, bound and overspending."""
@@ -213,7 +213,7 @@ def solve_dual(market: PoolMarket, start: Floats | None = None) -> Solution:
         full = point * units
         prices, theta = np.maximum(full[:tokens], market.worth), full[tokens:]
         flows = market.respond(prices, theta)
-        found = judge(market, prices, theta, flows, "dual")
+        found = evaluate(market, prices, theta, flows, "dual")
         if best is None or abs(found.gap) < abs(best.gap):
             best = found
         if abs(found.gap) <= GAP / 10 or result.nit == 0:

@@ -51,7 +51,7 @@ def waiting_ms(seen: LaneHistory) -> int:
     return ceil_div(seen.queue * 1000, max(seen.cleared_per_s, 1))
 
 
-def live(lane: Lane, seen: LaneHistory) -> Lane:
+def with_observations(lane: Lane, seen: LaneHistory) -> Lane:
     """Return the lane with its observed figures, and the queue's waiting time added."""
     wait = waiting_ms(seen)
     fee, p50, p95 = lane.fee_ppm, lane.p50_ms, lane.p95_ms

@@ -29,7 +29,7 @@ from keeper.route.best_response import (
     Places,
     WeightedPools,
 )
-from keeper.route.cfmm import PoolMarket, Solution, judge
+from keeper.route.cfmm import PoolMarket, Solution, evaluate
 
 REGULARISATIONS = (1e-10, 1e-12, 1e-8)
 """Tried in order. Clarabel's default of 1e-8 stalls on near-zero prices; smaller values rarely do.
@@ -106,7 +106,7 @@ def solve_conic(market: PoolMarket, regularisation: float = REGULARISATIONS[0]) 
     loads = multipliers / np.maximum(market.limits, 1e-300)
     flows = tuple(_flows(block, point) for block in blocks)
     positive = np.maximum(prices, prices.max(initial=1.0) * 1e-30)
-    return judge(market, _tightened(market, positive, loads), loads, flows, "conic")
+    return evaluate(market, _tightened(market, positive, loads), loads, flows, "conic")
 
 
 def _tightened(market: PoolMarket, prices: Floats, loads: Floats) -> Floats:

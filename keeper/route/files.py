@@ -59,7 +59,7 @@ def graph_of(text: str, where: str) -> Graph:
         ) from error
 
 
-def plain_lane(lane: Lane) -> dict[str, Any]:
+def lane_to_json(lane: Lane) -> dict[str, Any]:
     """Return a lane as `graph_of` reads it."""
     return {
         "bridge": "0x" + lane.bridge.hex(),
@@ -79,7 +79,7 @@ def plain_lane(lane: Lane) -> dict[str, Any]:
     }
 
 
-def plain_swap(swap: SwapPool | TickSwap) -> dict[str, Any]:
+def swap_to_json(swap: SwapPool | TickSwap) -> dict[str, Any]:
     """Return a pool as `graph_of` reads it."""
     first, second = (symbol_text(asset) for asset in swap.assets)
     row: dict[str, Any] = {
@@ -103,7 +103,7 @@ def plain_swap(swap: SwapPool | TickSwap) -> dict[str, Any]:
     }
 
 
-def place_of(text: str) -> Place:
+def parse_place(text: str) -> Place:
     """Return the place written as chain:SYMBOL.
 
     Raises:
@@ -117,7 +117,7 @@ def place_of(text: str) -> Place:
 
 
 def place_text(place: Place) -> str:
-    """Return a place as `place_of` reads it."""
+    """Return a place as `parse_place` reads it."""
     return f"{place.chain}:{symbol_text(place.asset)}"
 
 

@@ -1,4 +1,6 @@
-"""The routing graph. Nodes are places (chain, asset); edges are pools and bridge lanes.
+"""The routing graph. Nodes are places (chain, asset); edges are swap pools and bridge lanes.
+
+A lane is one bridge for one asset in one direction. A "way" is a pool or a lane.
 
     (1, USDC) ──pool──▶ (1, WETH)
         │ lane                 │ lane          a lane has a fee, latency quantiles, queue, cap,
@@ -158,20 +160,20 @@ def fault_of(way: Way) -> str:
     if isinstance(way, Lane):
         if way.fee_fixed < 0 or way.curvature < 0:
             return "its fixed fee or curvature is negative"
-        return "no room left" if way.available <= way.fee_fixed else ""
+        return "no capacity left" if way.available <= way.fee_fixed else ""
     if isinstance(way, TickSwap):
         return "" if way.book.ranges() else "empty"
     return "" if min(*way.reserves, *way.weights) > 0 else "empty"
 
 
-def free(edge: Edge, groups: Mapping[bytes, int]) -> int:
+def max_input(edge: Edge, groups: Mapping[bytes, int]) -> int:
     """Return an edge's maximum input, given the verifiers' remaining limits."""
     if not isinstance(edge.way, Lane):
         return (1 << 255) - 1
     return min(edge.way.available, groups.get(edge.way.verifier, 1 << 255))
 
 
-def gives(edge: Edge, amount: int) -> int:
+def output_for(edge: Edge, amount: int) -> int:
     """Return an edge's output for an input, rounded down and never above the contract's."""
     if amount <= 0:
         return 0
@@ -183,7 +185,7 @@ def gives(edge: Edge, amount: int) -> int:
         return max(out, 0)
     slot = 0 if edge.origin.asset == way.assets[0] else 1
     if isinstance(way, TickSwap):
-        return sell(way.book, amount, down=slot == 0).brought
+        return sell(way.book, amount, down=slot == 0).amount_out
     into, out_of = way.reserves[slot], way.reserves[1 - slot]
     kept = amount * (PPM - way.fee_ppm)
     if way.weights[0] == way.weights[1]:
@@ -217,6 +219,6 @@ def shape_of(way: Way, index: dict[Place, int], group: int, limit: int) -> shape
     reserves = (float(way.reserves[0]), float(way.reserves[1]))
     gamma = (PPM - way.fee_ppm) / PPM
     if way.weights[0] == way.weights[1]:
-        return shapes.Product((first, second), reserves, gamma)
+        return shapes.ConstantProduct((first, second), reserves, gamma)
     weights = (float(way.weights[0]), float(way.weights[1]))
     return shapes.Weighted((first, second), reserves, weights, gamma)

@@ -111,7 +111,9 @@ class MoveStore:
         )
 
 
-def whole(paths: Sequence[Path], amounts: Sequence[float], task: Rebalancing) -> MoveStore:
+def round_to_integers(
+    paths: Sequence[Path], amounts: Sequence[float], task: Rebalancing
+) -> MoveStore:
     """Round to integer amounts that respect every limit and meet the needs as far as possible.
 
     Args:
@@ -133,7 +135,7 @@ def whole(paths: Sequence[Path], amounts: Sequence[float], task: Rebalancing) ->
     return store
 
 
-def tighter(asked: Rebalancing, store: MoveStore, task: Rebalancing) -> Rebalancing | None:
+def tightened_task(asked: Rebalancing, store: MoveStore, task: Rebalancing) -> Rebalancing | None:
     """Return a stricter task if the integer amounts miss a need or the CVaR limit, else None."""
     lacking = [max(store.short(chain, amount), 0) for chain, amount in task.need]
     over = 0

@@ -9,7 +9,7 @@ between pools, its flow consists mostly of cycles, and removing them may leave n
 
 from dataclasses import dataclass
 
-from keeper.route.graph import Edge, Graph, Lane, Place, edges_of, free, gives
+from keeper.route.graph import Edge, Graph, Lane, Place, edges_of, max_input, output_for
 
 MAX_HOPS = 6
 """Two lanes with a swap before, between and after, and one to spare."""
@@ -25,11 +25,11 @@ class _Label:
     def along(self, edge: Edge) -> "_Label":
         """Return the label at the end of one more edge."""
         groups = dict(self.groups)
-        part = min(self.amount, free(edge, groups))
+        part = min(self.amount, max_input(edge, groups))
         if isinstance(edge.way, Lane) and edge.way.verifier in groups:
             groups[edge.way.verifier] -= part
         done = self.done_ms + edge.latency_ms
-        return _Label(gives(edge, part), done, (*self.path, edge), tuple(groups.items()))
+        return _Label(output_for(edge, part), done, (*self.path, edge), tuple(groups.items()))
 
 
 def best_path(

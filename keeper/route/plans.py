@@ -16,7 +16,7 @@ from keeper.common.errors import ConfigError
 from keeper.common.hex_input import read_bytes
 from keeper.route.amounts import Hop
 from keeper.route.bound import BoundProof
-from keeper.route.files import place_of, place_text
+from keeper.route.files import parse_place, place_text
 from keeper.route.graph import Edge, Graph, Lane, Place, edges_of
 from keeper.route.quote import Quote, RouteRequest, limits_of, priced, usable
 
@@ -65,7 +65,7 @@ def plan_of(graph: Graph, found: Quote) -> ClaimedPlan:
     verifiers = (verifier for verifier, _ in limits_of(request))
     return ClaimedPlan(
         request,
-        tuple(PlannedWay(_ends(hop.edge), hop.amount, hop.least_out) for hop in found.hops),
+        tuple(PlannedWay(_ends(hop.edge), hop.amount, hop.min_out) for hop in found.hops),
         found.sent,
         found.delivered,
         tuple(zip(priced(fit, request), certificate.prices, strict=True)),
@@ -106,7 +106,7 @@ def _ends(edge: Edge) -> Ends:
 # JSON format
 
 
-def plain_plan(plan: ClaimedPlan) -> dict[str, Any]:
+def plan_to_json(plan: ClaimedPlan) -> dict[str, Any]:
     """Return what `read_plan` reads. Prices and loads are text: they do not fit a JSON number."""
     request = plan.request
     return {
@@ -146,20 +146,20 @@ def read_plan(value: object, where: str) -> ClaimedPlan:
         ConfigError: the object is malformed or has an unknown field.
     """
     try:
-        row = only(value, "request hops sent delivered certificate")
+        row = exact_fields(value, "request hops sent delivered certificate")
         request = _request(row["request"])
-        certificate = only(row["certificate"], "prices loads bound")
+        certificate = exact_fields(row["certificate"], "prices loads bound")
         loads = _named(certificate["loads"], _verifier, _fraction)
         if [name for name, _ in loads] != [name for name, _ in limits_of(request)]:
             raise ValueError("loads of other verifiers than are limited")
         return ClaimedPlan(
             request,
             tuple(map(_step, _rows(row["hops"]))),
-            amount(row["sent"], 0),
-            amount(row["delivered"], 0),
-            _named(certificate["prices"], place_of, _fraction),
+            bounded_integer(row["sent"], 0),
+            bounded_integer(row["delivered"], 0),
+            _named(certificate["prices"], parse_place, _fraction),
             loads,
-            amount(certificate["bound"]),
+            bounded_integer(certificate["bound"]),
         )
     except (AttributeError, TypeError, ValueError, ConfigError) as error:
         raise ConfigError(
@@ -169,7 +169,7 @@ def read_plan(value: object, where: str) -> ClaimedPlan:
         ) from error
 
 
-def only(value: object, names: str) -> Mapping[str, Any]:
+def exact_fields(value: object, names: str) -> Mapping[str, Any]:
     """Return an object of exactly these fields.
 
     Raises:
@@ -180,7 +180,7 @@ def only(value: object, names: str) -> Mapping[str, Any]:
     return value
 
 
-def amount(value: object, least: int = 1, most: int = _WORD_LIMIT) -> int:
+def bounded_integer(value: object, least: int = 1, most: int = _WORD_LIMIT) -> int:
     """Return an integer from `least` to below `most`.
 
     Raises:
@@ -192,24 +192,24 @@ def amount(value: object, least: int = 1, most: int = _WORD_LIMIT) -> int:
 
 
 def _request(value: object) -> RouteRequest:
-    row = only(value, "from to amount deadline_ms limits exclude")
-    origin, destination = place_of(row["from"]), place_of(row["to"])
+    row = exact_fields(value, "from to amount deadline_ms limits exclude")
+    origin, destination = parse_place(row["from"]), parse_place(row["to"])
     if origin == destination:
         raise ValueError("it moves nothing")
     return RouteRequest(
         origin,
         destination,
-        amount(row["amount"]),
-        amount(row["deadline_ms"], 0),
-        _named(row["limits"], _verifier, lambda limit: amount(limit, 0)),
+        bounded_integer(row["amount"]),
+        bounded_integer(row["deadline_ms"], 0),
+        _named(row["limits"], _verifier, lambda limit: bounded_integer(limit, 0)),
         frozenset(read_bytes(bridge, 20) for bridge in _rows(row["exclude"])),
     )
 
 
 def _step(value: object) -> PlannedWay:
-    row = only(value, "venue from to amount least_out")
-    ends = read_bytes(row["venue"], 20), place_of(row["from"]), place_of(row["to"])
-    return PlannedWay(ends, amount(row["amount"]), amount(row["least_out"]))
+    row = exact_fields(value, "venue from to amount least_out")
+    ends = read_bytes(row["venue"], 20), parse_place(row["from"]), parse_place(row["to"])
+    return PlannedWay(ends, bounded_integer(row["amount"]), bounded_integer(row["least_out"]))
 
 
 def _rows(value: object) -> list[Any]:

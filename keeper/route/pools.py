@@ -19,7 +19,7 @@ from dataclasses import dataclass
 
 
 @dataclass(frozen=True, slots=True)
-class Product:
+class ConstantProduct:
     """A constant-product pool; `gamma` is one minus its fee."""
 
     tokens: tuple[int, int]
@@ -57,7 +57,7 @@ class Concentrated:
 
 
 @dataclass(frozen=True, slots=True)
-class Total:
+class ConstantSum:
     """A constant-sum pool of two tokens: one for one until it is empty."""
 
     tokens: tuple[int, int]
@@ -91,7 +91,7 @@ class BridgePool:
         return not math.isfinite(self.curvature)
 
 
-Pool = Product | Weighted | Concentrated | Total | BridgePool
+Pool = ConstantProduct | Weighted | Concentrated | ConstantSum | BridgePool
 
 
 @dataclass(frozen=True, slots=True)

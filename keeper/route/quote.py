@@ -22,8 +22,8 @@ from keeper.route.graph import (
     Way,
     edges_of,
     fault_of,
-    free,
-    gives,
+    max_input,
+    output_for,
     shape_of,
 )
 from keeper.route.path import best_path
@@ -161,7 +161,7 @@ def quote(graph: Graph, request: RouteRequest) -> Quote:
         nothing = BoundProof(prices, (0,) * len(whole.limits), 0, 1)
         return Quote(request, (), 0, 0, nothing, "none", why)
     solution = solve(whole)
-    best = _timely(fit, request, solution)
+    best = _within_deadline(fit, request, solution)
     for _ in range(_TRIES):  # a lane whose fixed fee costs more than it saves is left out
         small = _smallest(best)
         if small is None:
@@ -169,7 +169,7 @@ def quote(graph: Graph, request: RouteRequest) -> Quote:
         fewer = _without(fit, small)
         if not (fewer.swaps or fewer.lanes):
             break
-        other = _timely(fewer, request, solve(problem_of(fewer, request)))
+        other = _within_deadline(fewer, request, solve(problem_of(fewer, request)))
         if other.delivered <= best.delivered:
             break
         fit, best = fewer, other
@@ -181,7 +181,7 @@ def quote(graph: Graph, request: RouteRequest) -> Quote:
     return Quote(request, best.hops, best.sent, best.delivered, certificate, solution.solver, why)
 
 
-def _timely(graph: Graph, request: RouteRequest, solution: Solution) -> SizedRoute:
+def _within_deadline(graph: Graph, request: RouteRequest, solution: Solution) -> SizedRoute:
     """Size a solution. While a path misses the deadline, drop its slowest edge and solve again."""
     for _ in range(_TRIES):
         found = _whole(_acyclic(_shares(graph, request, solution), request), request)
@@ -263,7 +263,7 @@ def _cheapest_first(
     for edges in groups.values():
         rest = sum(sharp.pop(edge, 0.0) for edge in edges)
         for edge in sorted(edges, key=_fee_order):
-            part = min(rest, float(free(edge, {})))
+            part = min(rest, float(max_input(edge, {})))
             rest -= part
             if part > 0:
                 sharp[edge] = part
@@ -372,16 +372,16 @@ def check_quote(graph: Graph, request: RouteRequest, answer: Quote, allowed_ppb:
         if edge.way in used:
             return f"{name_of(edge.way)} is used twice"
         used.add(edge.way)
-        if not 0 < hop.amount <= min(free(edge, groups), have.get(edge.origin, 0)):
+        if not 0 < hop.amount <= min(max_input(edge, groups), have.get(edge.origin, 0)):
             return f"{name_of(edge.way)} is sent more than is there, or than it takes"
-        if not 0 < hop.least_out <= gives(edge, hop.amount):
-            return f"{name_of(edge.way)} does not give {hop.least_out}"
+        if not 0 < hop.min_out <= output_for(edge, hop.amount):
+            return f"{name_of(edge.way)} does not give {hop.min_out}"
         if hop.done_ms < ready.get(edge.origin, 0) + edge.latency_ms:
             return f"{name_of(edge.way)} is slower than claimed"
         if isinstance(edge.way, Lane) and edge.way.verifier in groups:
             groups[edge.way.verifier] -= hop.amount
         have[edge.origin] -= hop.amount
-        have[edge.destination] = have.get(edge.destination, 0) + hop.least_out
+        have[edge.destination] = have.get(edge.destination, 0) + hop.min_out
         ready[edge.destination] = max(ready.get(edge.destination, 0), hop.done_ms)
     if 0 < request.deadline_ms < answer.latency_ms:
         return "the plan is past its deadline"

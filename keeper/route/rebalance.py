@@ -27,8 +27,8 @@ from keeper.route.moves import (
     cost_of,
     exposure_of,
     fee_ppm,
-    tighter,
-    whole,
+    round_to_integers,
+    tightened_task,
 )
 from keeper.route.risk import failure_ppm
 
@@ -126,8 +126,8 @@ def rebalance(lanes: Sequence[Lane], task: Rebalancing, nodes: int = NODES) -> R
     for _ in range(_TRIES):
         if not found.amounts:
             return Rebalance((), 0, 0, found.status)
-        store = whole(offered, found.amounts, task)
-        more = tighter(asked, store, task)
+        store = round_to_integers(offered, found.amounts, task)
+        more = tightened_task(asked, store, task)
         if more is None:
             moves = store.moves()
             spent = cost_of(moves, task)

@@ -8,8 +8,8 @@ Every solution includes prices whose dual value bounds all other solutions (`kee
 """
 
 from keeper.route.best_response import Floats
-from keeper.route.cfmm import GAP, PoolMarket, Solution, judge, market_of, solve_dual
-from keeper.route.pools import BridgePool, Problem, Total
+from keeper.route.cfmm import GAP, PoolMarket, Solution, evaluate, market_of, solve_dual
+from keeper.route.pools import BridgePool, ConstantSum, Problem
 
 _BRIDGE_SHARE = 4
 """If over one in this many pools is a lane, near-linear lanes make the dual router the slower one.
@@ -21,7 +21,7 @@ _SMALL = 500
 def is_kinked(problem: Problem) -> bool:
     """Return whether some best response jumps, so that the dual has no gradient there."""
     return any(
-        isinstance(pool, Total) or (isinstance(pool, BridgePool) and pool.linear)
+        isinstance(pool, ConstantSum) or (isinstance(pool, BridgePool) and pool.linear)
         for pool in problem.pools
     )
 
@@ -65,4 +65,4 @@ def solve(problem: Problem) -> Solution:
 def _joined(market: PoolMarket, answers: list[Solution], flows: tuple[Floats, ...]) -> Solution:
     """Return trades under the tightest bound of some answers."""
     tight = min(answers, key=lambda answer: answer.bound)
-    return judge(market, tight.prices, tight.loads, flows, "conic")
+    return evaluate(market, tight.prices, tight.loads, flows, "conic")

@@ -174,10 +174,10 @@ class TickBook:
 
 @dataclass(frozen=True, slots=True)
 class Sale:
-    """The result of an exact-input swap. `paid` is below the input if the known ticks run out."""
+    """The result of an exact-input swap. Some input stays unspent if the known ticks run out."""
 
-    paid: int
-    brought: int
+    amount_in: int
+    amount_out: int
     sqrt_price: int
     crossed: int
 

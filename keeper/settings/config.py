@@ -21,7 +21,7 @@ import msgspec
 from keeper.common.errors import ConfigError
 from keeper.common.files import read_password, read_text, toml_of
 from keeper.common.sections import convert
-from keeper.common.sections import plain as plain
+from keeper.common.sections import readable_error as readable_error
 from keeper.common.units import ChainId, symbol
 from keeper.settings.sections import (
     KINDS,
@@ -272,7 +272,7 @@ def load(home: Path) -> Config:
         return read(home, raw)
     except msgspec.ValidationError as error:
         raise ConfigError(
-            plain(str(error)),
+            readable_error(str(error)),
             where=str(path),
             remedy="docs/reference/configuration.md lists every section and key",
         ) from error

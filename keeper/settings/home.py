@@ -154,7 +154,7 @@ def _settings(
         config.read(home, tomllib.loads(text))
     except (msgspec.ValidationError, ValueError) as error:
         raise ConfigError(
-            config.plain(str(error)),
+            config.readable_error(str(error)),
             where="the command line",
             remedy="`keeper init --help` describes each option",
         ) from error
@@ -214,7 +214,9 @@ def enrol(
         config.read(home, tomllib.loads(text))
     except (msgspec.ValidationError, ValueError) as error:
         raise ConfigError(
-            config.plain(str(error)), where=str(path), remedy="correct the file or the option"
+            config.readable_error(str(error)),
+            where=str(path),
+            remedy="correct the file or the option",
         ) from error
     write_settings(path, text)
     temporary = home / "network.json.new"

@@ -18,7 +18,7 @@ from keeper.common.hex_input import read_bytes
 from keeper.common.sections import Section as Section
 
 MODES = ("off", "shadow", "dry", "live")
-LANES = ("urgent", "settlement", "housekeeping")
+SENDER_ROLES = ("urgent", "settlement", "housekeeping")
 KINDS = ("liquidation", "deleverage", "filling", "routing", "hedging")
 """Kinds of policies that a node runs; the others can be written, checked and backtested only."""
 
@@ -264,9 +264,9 @@ class SignerSection(Section, frozen=True):
     ] = msgspec.field(default_factory=dict)
 
     def __post_init__(self) -> None:
-        unknown = set(self.accounts) - set(LANES)
+        unknown = set(self.accounts) - set(SENDER_ROLES)
         if unknown:
-            raise ValueError(f"{min(unknown)!r} is not one of {', '.join(LANES)}")
+            raise ValueError(f"{min(unknown)!r} is not one of {', '.join(SENDER_ROLES)}")
         if (self.accounts or self.url) and not is_url(self.url):
             raise ValueError(
                 f"{shown(self.url)!r} is not a signer URL: write http:// or https:// and a host"

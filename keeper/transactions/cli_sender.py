@@ -34,7 +34,7 @@ from keeper.transactions.signer import Sender, UnsignedTransaction, call_of, non
 WAIT_S = 90.0
 """Seven blocks of the slowest chain."""
 POLL_S = 1.0
-TOLD_S = 3600
+REPORT_S = 3600
 """For this long after a transaction was mined, repeating its command only reports it."""
 _TAKEN_S = 20.0
 """A nonce that is used for this long without our receipt was taken by another transaction."""
@@ -95,13 +95,13 @@ class CliSender:
         chain: the chain, whose endpoints must be running.
         signer: the key.
         notes: the pending transactions of earlier runs.
-        say: called with progress messages for the user.
+        report: called with progress messages for the user.
     """
 
     chain: EvmChain
     signer: Sender
     notes: Notes
-    say: Callable[[str], None]
+    report: Callable[[str], None]
 
     async def resumes(self, sends: Sequence[BatchCall]) -> bool:
         """Return whether these calls resume an earlier run, and delete expired notes.
@@ -122,7 +122,7 @@ class CliSender:
             counts = (await self._try(sends[-1], head)).ok
         else:
             block = await self.chain.block(mined[-1].block.hash)
-            counts = block is None or head.timestamp < block.timestamp + TOLD_S
+            counts = block is None or head.timestamp < block.timestamp + REPORT_S
         if not counts:
             for name in names:
                 self.notes.drop(name)
@@ -152,15 +152,15 @@ class CliSender:
 
     async def _send_noted(self, raw: bytes, name: str) -> None:
         if await self.chain.receipt(keccak(raw)) is not None:
-            self.say(f"already mined, so not sent again: 0x{keccak(raw).hex()}")
+            self.report(f"already mined, so not sent again: 0x{keccak(raw).hex()}")
             return
         try:
             await self._submit(raw, name)
         except RemoteFault as fault:
             if fault.reason is Reason.TX_REFUSED:
-                self.say("the earlier transaction is refused; repeat for another one")
+                self.report("the earlier transaction is refused; repeat for another one")
             raise
-        self.say(f"already pending: 0x{keccak(raw).hex()}")
+        self.report(f"already pending: 0x{keccak(raw).hex()}")
 
     async def _send_new(self, send: BatchCall, name: str, earlier: Sequence[bytes]) -> bytes:
         """Estimate, sign and send a call. If it depends on the earlier ones, wait for them."""
@@ -174,7 +174,7 @@ class CliSender:
         if not ran.ok:
             raise LocalError(f"it would revert: {ran.reason}")
         gas = fees.gas_limit(ran.gas, max(send.least, ppm_ceil(ran.gas, _EAGER.gas_ppm)))
-        offer = fees.first(_EAGER, fees.cautious(await self.chain.fees(), head.base_fee))
+        offer = fees.first_offer(_EAGER, fees.cautious_fees(await self.chain.fees(), head.base_fee))
         tries = 0
         while True:
             nonce = await self.chain.pending_nonce(self.signer.address)
@@ -198,7 +198,7 @@ class CliSender:
                     raise
                 await trio.sleep(POLL_S)
             else:
-                self.say(f"sent: 0x{transaction.hex()}")
+                self.report(f"sent: 0x{transaction.hex()}")
                 return raw
 
     async def _submit(self, raw: bytes, name: str) -> None:

@@ -22,11 +22,11 @@ from keeper.common.units import PPM, PRICE_DECIMALS, ChainId, Wei
 from keeper.transactions.fees import Schedule, dependent_gas
 from keeper.transactions.group_commit import GroupCommit
 from keeper.transactions.ledger import LedgerTask, Planned, TransactionLedger
-from keeper.transactions.modes import Account, KeySource, equip
+from keeper.transactions.modes import Account, KeySource, capabilities_for
 from keeper.transactions.preparation import Prepared
 from keeper.transactions.request import Intent, Mode, SenderRole, Status, TaskOutcome
 from keeper.transactions.signer import Sender
-from keeper.transactions.worker import Hints, SenderTally, SenderWorker
+from keeper.transactions.worker import Hints, SenderMetrics, SenderWorker
 
 log = structlog.get_logger(__name__)
 
@@ -67,14 +67,14 @@ class Executor:
         self.mode, self._chains, self._native_price = mode, chains, native_price
         self._urgent = schedules.get(SenderRole.URGENT, SCHEDULES[SenderRole.URGENT])
         self.gas = ledger.gas
-        self._equipment = equip(mode, keys)
+        self._capabilities = capabilities_for(mode, keys)
         self._journal = GroupCommit(ledger, clock)
-        tally = SenderTally(metrics or Metrics())
+        tally = SenderMetrics(metrics or Metrics())
         self._workers = {
             (chain, role): SenderWorker(
                 chains[chain], role, signer, schedules[role], ledger, self._journal, tally, poll_s
             )
-            for (chain, role), signer in self._equipment.signers.items()
+            for (chain, role), signer in self._capabilities.signers.items()
         }
 
     def up_to(self, mode: Mode) -> Self:
@@ -83,7 +83,7 @@ class Executor:
         if order.index(mode) >= order.index(self.mode):
             return self
         lower = copy(self)
-        lower.mode, lower._equipment, lower._workers = mode, equip(mode, {}), {}
+        lower.mode, lower._capabilities, lower._workers = mode, capabilities_for(mode, {}), {}
         return lower
 
     def address(self, chain: ChainId, role: SenderRole) -> bytes | None:
@@ -167,9 +167,9 @@ class Executor:
         settled: bool,
         on_simulated: Callable[[Simulation, Fees], None] | None,
     ) -> list[TaskOutcome]:
-        if not self._equipment.accepts:
+        if not self._capabilities.accepts:
             return [TaskOutcome(each.key, Status.REFUSED, Reason.MODE_OFF) for each in intents]
-        if not self._equipment.rehearses:
+        if not self._capabilities.rehearses:
             return [self._not_sent(each, Status.RECORDED) for each in intents]
         first, prepared = intents[0], None
         worker = self._workers.get((first.chain, first.role))
@@ -187,7 +187,7 @@ class Executor:
                     TaskOutcome(each.key, Status.REFUSED, Reason.REVERTED, detail=ran.reason)
                     for each in intents
                 ]
-        if not self._equipment.sends:
+        if not self._capabilities.sends:
             return [self._not_sent(each, Status.REHEARSED) for each in intents]
         if worker is None:
             raise ConfigError(f"no account for role {first.role.value} on chain {first.chain}")
@@ -229,9 +229,9 @@ class Executor:
         )
         return TaskOutcome(intent.key, status, Reason.MODE_OFF)
 
-    async def look(self, key: bytes) -> LedgerTask | None:
+    async def find_task(self, key: bytes) -> LedgerTask | None:
         """Return a task as the ledger has it, in whatever mode, or None if it was never planned."""
-        return await self._journal.look(key)
+        return await self._journal.find_task(key)
 
     async def wait(self, key: bytes, *, settled: bool = True) -> TaskOutcome:
         """Return the outcome of a task once it is closed, or mined if that is enough."""
@@ -254,6 +254,6 @@ class Executor:
             intent.data,
             self.address(intent.chain, intent.role) or intent.sender,
             intent.value,
-            b"" if self._equipment.sends else intent.code,
+            b"" if self._capabilities.sends else intent.code,
         )
         return await self._chains[intent.chain].simulate(call, certified)

@@ -1,7 +1,7 @@
 """Compute EIP-1559 fee offers for new and replacement transactions.
 
     first     max fee = base · headroom + tip        tip = market · sender's factor, at least 1 wei
-    bump      both fields ≥ old · 113 %, and ≥ the current `first` offer
+    bump      both fields ≥ old · 113 %, and ≥ the current `first_offer` offer
     cap       gas · max fee ≤ the task's fee cap, at every attempt
 
 Nodes replace a pending transaction only if both fields rise by 10 %. A rise of 13 % allows for
@@ -72,12 +72,12 @@ def dependent_gas(schedule: Schedule, sequence_gas: int) -> int:
     return ppm_ceil(sequence_gas, schedule.gas_ppm)
 
 
-def cautious(hint: Fees, head_base: Wei) -> Fees:
+def cautious_fees(hint: Fees, head_base: Wei) -> Fees:
     """Return the endpoints' fee suggestion, with a base fee of at least the agreed head's."""
     return replace(hint, base=max(hint.base, head_base))
 
 
-def first(schedule: Schedule, market: Fees) -> FeeOffer:
+def first_offer(schedule: Schedule, market: Fees) -> FeeOffer:
     """Return the opening offer."""
     share = schedule.tip_ppm if schedule.races or market.congested else min(schedule.tip_ppm, PPM)
     tip = max(ppm_ceil(market.tip, share), schedule.tip_floor)
@@ -86,20 +86,20 @@ def first(schedule: Schedule, market: Fees) -> FeeOffer:
 
 def bump(schedule: Schedule, market: Fees, last: FeeOffer) -> FeeOffer:
     """Return an offer that nodes accept in place of the last one."""
-    fresh = first(schedule, market)
+    fresh = first_offer(schedule, market)
     tip = max(fresh.tip, ppm_ceil(last.tip, schedule.bump_ppm))
     return FeeOffer(
         Wei(tip), Wei(max(fresh.max_fee, ppm_ceil(last.max_fee, schedule.bump_ppm), tip))
     )
 
 
-def least_bump(schedule: Schedule, last: FeeOffer) -> FeeOffer:
+def min_bump(schedule: Schedule, last: FeeOffer) -> FeeOffer:
     """Return the smallest offer that nodes accept in place of the last one."""
     tip, fee = (ppm_ceil(wei, schedule.bump_ppm) for wei in (last.tip, last.max_fee))
     return FeeOffer(Wei(tip), Wei(max(tip, fee)))
 
 
-def within(offer: FeeOffer, gas: int, cap: int, market: Fees) -> FeeOffer | None:
+def within_cap(offer: FeeOffer, gas: int, cap: int, market: Fees) -> FeeOffer | None:
     """Return the offer lowered to the cap, or None if the cap is too low to be mined now.
 
     A transaction below the base fee would block its nonce and all later ones. A rollup's data fee

@@ -103,7 +103,7 @@ class GroupCommit:
         """Return a task as it is on disk."""
         return await trio.to_thread.run_sync(self._ledger.task, key)
 
-    async def look(self, key: bytes) -> LedgerTask | None:
+    async def find_task(self, key: bytes) -> LedgerTask | None:
         """Return a task as it is on disk, and postpone its pruning."""
         task = await self.task(key)
         if (

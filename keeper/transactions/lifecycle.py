@@ -16,7 +16,7 @@ from dataclasses import dataclass
 
 from keeper.chain.port import Fees, Receipt
 from keeper.common.reasons import Reason
-from keeper.transactions.fees import FeeOffer, Schedule, bump, first, least_bump, within
+from keeper.transactions.fees import FeeOffer, Schedule, bump, first_offer, min_bump, within_cap
 from keeper.transactions.ledger import Attempt, LedgerTask, NonceReleased, StateChange
 from keeper.transactions.request import TaskState, passed
 
@@ -25,7 +25,7 @@ MAX_IN_FLIGHT = 16
 
 
 @dataclass(frozen=True, slots=True)
-class Facts:
+class ChainObservation:
     """What the chain shows about one task now.
 
     Args:
@@ -64,7 +64,7 @@ class NoAction:
 
 
 @dataclass(frozen=True, slots=True)
-class WriteDown:
+class RecordChange:
     """Write this into the ledger."""
 
     change: StateChange | NonceReleased
@@ -92,88 +92,92 @@ class Cancel:
     offer: FeeOffer
 
 
-Action = NoAction | WriteDown | Resend | Replace | Cancel
+Action = NoAction | RecordChange | Resend | Replace | Cancel
 
 
-def decide(task: LedgerTask, facts: Facts, schedule: Schedule) -> Action:
+def decide(task: LedgerTask, observed: ChainObservation, schedule: Schedule) -> Action:
     """Return what to do about a signed task."""
-    if facts.receipt is not None:
-        return _mined(task, facts.receipt, facts)
+    if observed.receipt is not None:
+        return _mined(task, observed.receipt, observed)
     if task.state is TaskState.MINED:
-        return WriteDown(
+        return RecordChange(
             StateChange(task.intent.key, TaskState.SENT, detail="its block was retracted")
         )
     assert task.nonce is not None, "a signed task has a nonce"
-    if facts.nonce_final > task.nonce:
-        return WriteDown(StateChange(task.intent.key, TaskState.SUPERSEDED, Reason.NONCE_TAKEN))
-    if facts.nonce > task.nonce:
+    if observed.nonce_final > task.nonce:
+        return RecordChange(StateChange(task.intent.key, TaskState.SUPERSEDED, Reason.NONCE_TAKEN))
+    if observed.nonce > task.nonce:
         return NoAction()
     if task.released:
-        return _released(task, task.nonce, facts, schedule)
-    if facts.would_revert:
-        return WriteDown(NonceReleased(task.intent.key, facts.would_revert))
-    return _pending(task, facts, schedule)
+        return _released(task, task.nonce, observed, schedule)
+    if observed.would_revert:
+        return RecordChange(NonceReleased(task.intent.key, observed.would_revert))
+    return _pending(task, observed, schedule)
 
 
-def _released(task: LedgerTask, nonce: int, facts: Facts, schedule: Schedule) -> Action:
+def _released(
+    task: LedgerTask, nonce: int, observed: ChainObservation, schedule: Schedule
+) -> Action:
     """Cancel only if no task has taken the nonce, and it blocks later ones or has expired."""
-    blocks_others = any(other > nonce for other in facts.held)
-    expired = passed(task.intent.deadline, facts.head, facts.time)
-    if nonce not in facts.held and (blocks_others or expired):
-        return Cancel(bump(schedule, facts.market, task.attempts[-1].offer))
+    blocks_others = any(other > nonce for other in observed.held)
+    expired = passed(task.intent.deadline, observed.head, observed.time)
+    if nonce not in observed.held and (blocks_others or expired):
+        return Cancel(bump(schedule, observed.market, task.attempts[-1].offer))
     return NoAction()
 
 
-def _mined(task: LedgerTask, receipt: Receipt, facts: Facts) -> Action:
-    final = receipt.block.number <= facts.final
+def _mined(task: LedgerTask, receipt: Receipt, observed: ChainObservation) -> Action:
+    final = receipt.block.number <= observed.final
     key = task.intent.key
     cancels = any(
         attempt.cancels for attempt in task.attempts if attempt.hash == receipt.transaction
     )
     reason = None if receipt.succeeded else Reason.REVERTED
-    end, said = TaskState.FINAL, ""
+    end, detail = TaskState.FINAL, ""
     if cancels:
-        reason, end, said = Reason.PAST_DEADLINE, TaskState.SUPERSEDED, "cancelled"
+        reason, end, detail = Reason.PAST_DEADLINE, TaskState.SUPERSEDED, "cancelled"
     if task.state is not TaskState.MINED or task.outcome.block_hash != receipt.block.hash:
-        return WriteDown(StateChange(key, TaskState.MINED, reason, said, receipt))
-    return WriteDown(StateChange(key, end, reason, said, receipt)) if final else NoAction()
+        return RecordChange(StateChange(key, TaskState.MINED, reason, detail, receipt))
+    return RecordChange(StateChange(key, end, reason, detail, receipt)) if final else NoAction()
 
 
-def _pending(task: LedgerTask, facts: Facts, schedule: Schedule) -> Action:
+def _pending(task: LedgerTask, observed: ChainObservation, schedule: Schedule) -> Action:
     last = task.attempts[-1]
-    age = facts.head - last.block
-    line = facts.nonce == task.nonce
-    if passed(task.intent.deadline, facts.head, facts.time) and not last.cancels:
-        return Cancel(bump(schedule, facts.market, last.offer))
-    if not (facts.known or facts.accepted) and last.offer.max_fee >= facts.market.base:
+    age = observed.head - last.block
+    line = observed.nonce == task.nonce
+    if passed(task.intent.deadline, observed.head, observed.time) and not last.cancels:
+        return Cancel(bump(schedule, observed.market, last.offer))
+    if not (observed.known or observed.accepted) and last.offer.max_fee >= observed.market.base:
         return Resend(last)
-    replace_after = max(schedule.replace_after, schedule.replace_after * 1000 // facts.block_ms)
-    if age >= replace_after and (line or last.offer.max_fee < facts.market.base):
+    replace_after = max(schedule.replace_after, schedule.replace_after * 1000 // observed.block_ms)
+    if age >= replace_after and (line or last.offer.max_fee < observed.market.base):
         higher = _outbid_cancel if last.cancels else _outbid
-        action = higher(task, facts, schedule)
+        action = higher(task, observed, schedule)
         if action is not None:
             return action
-    return Resend(last) if not facts.known else NoAction()
+    return Resend(last) if not observed.known else NoAction()
 
 
-def _outbid(task: LedgerTask, facts: Facts, schedule: Schedule) -> Replace | None:
+def _outbid(task: LedgerTask, observed: ChainObservation, schedule: Schedule) -> Replace | None:
     """Return a higher offer for the action, if its cap allows one that nodes accept."""
     last = task.attempts[-1]
-    offer = bump(schedule, facts.market, last.offer)
-    affordable = within(offer, last.gas, task.intent.fee_cap, facts.market)
-    least = least_bump(schedule, last.offer)
+    offer = bump(schedule, observed.market, last.offer)
+    affordable = within_cap(offer, last.gas, task.intent.fee_cap, observed.market)
+    least = min_bump(schedule, last.offer)
     if affordable is None or affordable.max_fee < least.max_fee:
         return None
     return Replace(affordable, last.gas)
 
 
-def _outbid_cancel(task: LedgerTask, facts: Facts, schedule: Schedule) -> Cancel | None:
+def _outbid_cancel(
+    task: LedgerTask, observed: ChainObservation, schedule: Schedule
+) -> Cancel | None:
     """Return a higher offer for the cancellation, up to the cap or to the market price.
 
     A nonce that is never freed blocks its sender, and an expired action must not be mined later.
     The limit keeps repeated fee bumps from growing without bound.
     """
-    offer = bump(schedule, facts.market, task.attempts[-1].offer)
-    market = first(schedule, facts.market).max_fee
+    offer = bump(schedule, observed.market, task.attempts[-1].offer)
+    market = first_offer(schedule, observed.market).max_fee
     ceiling = max(task.intent.fee_cap // task.attempts[-1].gas, market)
     return Cancel(offer) if offer.max_fee <= ceiling else None

@@ -6,7 +6,8 @@
     dry             ✓             ✓              –
     live            ✓             ✓              ✓
 
-`equip` is the only function that interprets a mode, and the only one that creates a signer.
+`capabilities_for` is the only function that interprets a mode, and the only one that creates a
+signer.
 """
 
 from collections.abc import Callable, Mapping
@@ -23,7 +24,7 @@ KeySource = Callable[[], bytes | Sender]
 
 
 @dataclass(frozen=True, slots=True)
-class Equipment:
+class Capabilities:
     """The capabilities of a mode. Without signers nothing can be sent."""
 
     accepts: bool = False
@@ -36,7 +37,7 @@ class Equipment:
         return bool(self.signers)
 
 
-def equip(mode: Mode, keys: Mapping[Account, KeySource]) -> Equipment:
+def capabilities_for(mode: Mode, keys: Mapping[Account, KeySource]) -> Capabilities:
     """Return the capabilities of a mode; signers exist in live mode only.
 
     Raises:
@@ -44,15 +45,15 @@ def equip(mode: Mode, keys: Mapping[Account, KeySource]) -> Equipment:
     """
     match mode:
         case Mode.OFF:
-            return Equipment()
+            return Capabilities()
         case Mode.SHADOW:
-            return Equipment(accepts=True)
+            return Capabilities(accepts=True)
         case Mode.DRY:
-            return Equipment(accepts=True, rehearses=True)
+            return Capabilities(accepts=True, rehearses=True)
         case Mode.LIVE:
             signers = {account: sender_of(source()) for account, source in keys.items()}
             _check_owners(signers)
-            return Equipment(accepts=True, rehearses=True, signers=signers)
+            return Capabilities(accepts=True, rehearses=True, signers=signers)
 
 
 def _check_owners(signers: Mapping[Account, Sender]) -> None:

@@ -10,7 +10,7 @@ from keeper.chain.preflight import RelayingChain
 from keeper.common.units import Wei
 from keeper.transactions import fees
 from keeper.transactions.ledger import LedgerTask
-from keeper.transactions.lifecycle import Facts
+from keeper.transactions.lifecycle import ChainObservation
 
 _LAG_S = 3
 """How far a node behind an endpoint's load balancer may lag behind the others."""
@@ -20,7 +20,7 @@ _FINAL_AGAIN_S = 30.0
 
 
 class SenderObserver:
-    """Gathers the `Facts` on which `lifecycle.decide` acts."""
+    """Gathers the `ChainObservation` on which `lifecycle.decide` acts."""
 
     def __init__(self, chain: Chain, address: bytes) -> None:
         self._chain, self._address = chain, address
@@ -43,9 +43,9 @@ class SenderObserver:
         )
         return head, final
 
-    async def facts(
+    async def observe(
         self, tasks: Sequence[LedgerTask], head: Header, final: Header, accepted: Collection[bytes]
-    ) -> list[Facts]:
+    ) -> list[ChainObservation]:
         """Return the facts of each signed task.
 
         Args:
@@ -69,11 +69,11 @@ class SenderObserver:
         if pending:
             newest = [task.attempts[-1].hash for task in pending]
             known = {one for one, has in zip(newest, await chain.known(newest), strict=True) if has}
-            market = fees.cautious(await chain.fees(), head.base_fee)
+            market = fees.cautious_fees(await chain.fees(), head.base_fee)
         failing = await self._failing(pending, nonce, head)
         held = {task.nonce or 0 for task in tasks if not task.released}
         return [
-            Facts(
+            ChainObservation(
                 head.ref.number,
                 head.timestamp,
                 final.ref.number,

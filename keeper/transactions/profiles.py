@@ -16,7 +16,7 @@ UNPRICED_WEI = 10**18 // 3_000
 """The wei per dollar that is assumed when no feed has the native token's price."""
 
 
-class Sending(Protocol):
+class CallToSend(Protocol):
     """A call, or a step of a transfer."""
 
     @property
@@ -54,7 +54,7 @@ class TransactionProfile:
     def intent(
         self,
         key: bytes,
-        call: Sending,
+        call: CallToSend,
         deadline: int,
         why: str,
         *,

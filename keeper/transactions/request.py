@@ -34,7 +34,7 @@ class SenderRole(StrEnum):
 
 
 class Mode(StrEnum):
-    """The execution mode; `modes.equip` defines the capabilities of each."""
+    """The execution mode; `modes.capabilities_for` defines the capabilities of each."""
 
     OFF = "off"
     SHADOW = "shadow"

@@ -68,7 +68,7 @@ class Signer(Sender):
 
     def sign(self, envelope: UnsignedTransaction) -> tuple[bytes, bytes]:
         """Return (transaction hash, raw transaction)."""
-        return joined(envelope, ecdsa.sign(self._key, keccak(preimage(envelope))))
+        return with_signature(envelope, ecdsa.sign(self._key, keccak(preimage(envelope))))
 
     def sign_text(self, text: str) -> bytes:
         """Return the EIP-191 signature of a text, which is never valid for a transaction."""
@@ -91,7 +91,7 @@ def preimage(envelope: UnsignedTransaction) -> bytes:
     return TYPE + rlp.encode(_fields(envelope))
 
 
-def joined(envelope: UnsignedTransaction, seal: bytes) -> tuple[bytes, bytes]:
+def with_signature(envelope: UnsignedTransaction, seal: bytes) -> tuple[bytes, bytes]:
     """Return (hash, bytes) of a transaction with its signature r ‖ s ‖ v."""
     halves = (int.from_bytes(half, "big") for half in (seal[:32], seal[32:64]))
     signature = (rlp.integer(number) for number in (seal[64] - 27, *halves))

@@ -20,14 +20,20 @@ from keeper.common.hashing import keccak
 from keeper.common.hex_input import read_bytes
 from keeper.common.reasons import Reason
 from keeper.common.text import printable
-from keeper.transactions.signer import Sender, UnsignedTransaction, joined, preimage, text_preimage
+from keeper.transactions.signer import (
+    Sender,
+    UnsignedTransaction,
+    preimage,
+    text_preimage,
+    with_signature,
+)
 from keeper.web.client import request
 
 KEYS = "/api/v1/eth1/publicKeys"
 SIGN = "/api/v1/eth1/sign/"
-ANSWER_S = 5.0
+TIMEOUT_S = 5.0
 """The request timeout. A KMS signs in about 0.1 s, and a waiting sender misses blocks."""
-LOOK_S = 12.0
+POLL_S = 12.0
 """The health check interval while idle, so that an alert is raised within half a minute."""
 TEXT = "Flowkeeper asks whether this key signs."
 _SHOWN = 3
@@ -67,10 +73,10 @@ class RemoteSigner(Sender):
     async def run(self) -> None:
         """Check periodically that the service has the key, until cancelled."""
         while True:
-            await self.look()
-            await trio.sleep(LOOK_S)
+            await self.poll()
+            await trio.sleep(POLL_S)
 
-    async def look(self) -> None:
+    async def poll(self) -> None:
         """Check that the service has the key and, after a failure, that it can sign."""
         with suppress(NotSigned):  # which is noted
             if self.last_error:
@@ -92,14 +98,14 @@ class RemoteSigner(Sender):
         Raises:
             NotSigned: the service does not sign.
         """
-        return joined(envelope, await self._seal(preimage(envelope)))
+        return with_signature(envelope, await self._seal(preimage(envelope)))
 
     async def _seal(self, message: bytes) -> bytes:
         """Return r ‖ s ‖ v over the hash of a message."""
         with self._noted():
             key = self._key or await self._find()
             asked = {"data": "0x" + message.hex()}
-            status, answer = await self._ask("POST", SIGN + key, asked)
+            status, answer = await self._request("POST", SIGN + key, asked)
             if status == 404:  # it was there a moment ago
                 self._key = ""
                 raise self._fault(f"it has no key of {self._who} any more", _LOAD)
@@ -117,7 +123,7 @@ class RemoteSigner(Sender):
     async def _find(self) -> str:
         """Return the service's identifier for the key."""
         with self._noted():
-            status, answer = await self._ask("GET", KEYS)
+            status, answer = await self._request("GET", KEYS)
             if status in (401, 403):
                 raise self._refusal(status, answer)
             names = _names(answer) if status == 200 else None
@@ -132,10 +138,10 @@ class RemoteSigner(Sender):
         self._key = names[self.address]
         return self._key
 
-    async def _ask(self, method: str, path: str, body: object = None) -> tuple[int, bytes]:
+    async def _request(self, method: str, path: str, body: object = None) -> tuple[int, bytes]:
         """Return the status and body of the response."""
         try:
-            response = await request(method, self._at, path=path, json=body, timeout_s=ANSWER_S)
+            response = await request(method, self._at, path=path, json=body, timeout_s=TIMEOUT_S)
         except RemoteFault as fault:
             if fault.detail.startswith("no answer in"):
                 remedy = "look at its load, and at the KMS or vault behind it"
@@ -161,13 +167,15 @@ class RemoteSigner(Sender):
         return NotSigned(self._at.name, why, remedy)
 
     def _refusal(self, status: int, answer: bytes) -> NotSigned:
-        said = printable(
+        message = printable(
             self._at.hide(answer.decode("utf-8", "replace").strip())[:_MAX_ERROR_CHARS]
         )
         remedy = "its own log says why"
         if status in (401, 403):
             remedy = "give what it asks for in url: https://HOST#Authorization=Bearer KEY"
-        return self._fault(f"it refuses with status {status}{': ' if said else ''}{said}", remedy)
+        return self._fault(
+            f"it refuses with status {status}{': ' if message else ''}{message}", remedy
+        )
 
 
 def _names(answer: bytes) -> dict[bytes, str] | None:

@@ -52,7 +52,7 @@ _MAX_POLL_S, _MAX_SETTLING_POLL_S = 2.0, 60.0
 while all of them only wait for a slow chain's finality."""
 
 
-class SenderTally:
+class SenderMetrics:
     """The metrics of all senders."""
 
     def __init__(self, metrics: Metrics) -> None:
@@ -97,7 +97,7 @@ class SenderWorker:
         schedule: Schedule,
         ledger: TransactionLedger,
         journal: GroupCommit,
-        tally: SenderTally,
+        tally: SenderMetrics,
         poll_s: float,
     ) -> None:
         self.chain, self.role, self.signer, self.schedule = chain, role, signer, schedule
@@ -188,7 +188,7 @@ class SenderWorker:
             if now == self._seen:
                 self._interrupted = False
                 return
-            facts = await self._observer.facts(signed, head, final, self._accepted)
+            facts = await self._observer.observe(signed, head, final, self._accepted)
         self._interrupted = self._reading.cancelled_caught
         if self._interrupted:
             return
@@ -202,7 +202,7 @@ class SenderWorker:
     # signed tasks ----------------------------------------------------------------------------
 
     async def _advance(
-        self, tasks: Sequence[LedgerTask], facts: Sequence[lifecycle.Facts], head: Header
+        self, tasks: Sequence[LedgerTask], facts: Sequence[lifecycle.ChainObservation], head: Header
     ) -> None:
         pairs = list(zip(tasks, facts, strict=True))
         pending = {
@@ -222,14 +222,14 @@ class SenderWorker:
             actions.append((task, action))
         # One commit for all: a commit for each would take longer than a block in a backlog.
         await self._move(
-            *(one.change for _, one in actions if isinstance(one, lifecycle.WriteDown))
+            *(one.change for _, one in actions if isinstance(one, lifecycle.RecordChange))
         )
         for task, action in actions:
             await self._act(task, action, head)
 
     async def _act(self, task: LedgerTask, action: lifecycle.Action, head: Header) -> None:
         match action:
-            case lifecycle.NoAction() | lifecycle.WriteDown():
+            case lifecycle.NoAction() | lifecycle.RecordChange():
                 pass
             case lifecycle.Resend(attempt):
                 await self._send(task, attempt, fresh=task.state is TaskState.SIGNED)
@@ -340,7 +340,7 @@ class SenderWorker:
         self, tasks: Sequence[LedgerTask], state: Preflight, prepared: Mapping[bytes, Prepared]
     ) -> None:
         """Give nonces to the planned tasks that can be sent now, in order, and send them."""
-        head, market = state.head, fees.cautious(state.fees, state.head.base_fee)
+        head, market = state.head, fees.cautious_fees(state.fees, state.head.base_fee)
         released = {task.nonce or 0: task.attempts[-1].offer for task in tasks if task.released}
         first = max(state.nonce, self.ledger.next_nonce(self.chain.id, self.signer.address))
         held = {task.nonce for task in tasks if not task.released}
@@ -437,8 +437,10 @@ def _offer(
     if not gas:
         return None
     higher = replaced and fees.bump(schedule, market, replaced)
-    outbidding = higher and fees.within(higher, gas, intent.fee_cap, market)
-    return outbidding or fees.within(fees.first(schedule, market), gas, intent.fee_cap, market)
+    outbidding = higher and fees.within_cap(higher, gas, intent.fee_cap, market)
+    return outbidding or fees.within_cap(
+        fees.first_offer(schedule, market), gas, intent.fee_cap, market
+    )
 
 
 def _refusal(

@@ -237,7 +237,7 @@ async def together(jobs: Sequence[Callable[[], Awaitable[None]]]) -> None:
 
 def urgent_price(market: Fees) -> int:
     """Return the wei per gas that an urgent transaction pays."""
-    return market.base + fees.first(SCHEDULES[SenderRole.URGENT], market).tip
+    return market.base + fees.first_offer(SCHEDULES[SenderRole.URGENT], market).tip
 
 
 async def gas_of(chain: Chain, coin_price: int) -> api.Gas:

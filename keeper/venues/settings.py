@@ -12,7 +12,7 @@ import msgspec
 
 from keeper.chain.port import Chain
 from keeper.common.errors import ConfigError
-from keeper.common.sections import Section, about, plain
+from keeper.common.sections import Section, about, readable_error
 from keeper.common.units import ChainId
 from keeper.venues.kinds import Kind, kind_of
 from keeper.venues.port import Venue
@@ -75,7 +75,7 @@ def venues_of(sections: Mapping[str, Mapping[str, Any]], where: str) -> tuple[Ve
 
 def _describe(error: Exception) -> str:
     if isinstance(error, msgspec.ValidationError):
-        return plain(str(error))
+        return readable_error(str(error))
     return f"{error.args[0]} is missing" if isinstance(error, KeyError) else str(error)
 
 

@@ -29,7 +29,7 @@ from policies import api
 from policies.records.format import decisions_bytes
 from policies.sandbox.diagnosis import missing_number
 from policies.sandbox.discovery import body_of, source_of
-from policies.sandbox.process import LAST_WORDS_S, Child, PolicyFault, PolicySpec
+from policies.sandbox.process import EXIT_OUTPUT_S, Child, PolicyFault, PolicySpec
 
 TIMEOUT_S = 5.0
 """A view that takes longer ends the check: no budget is that long."""
@@ -106,7 +106,7 @@ async def _serve(
                 for view in views:
                     before = trio.current_time()
                     with trio.fail_after(TIMEOUT_S):
-                        answer = await child.ask(encode(api.Request(view, state)), view.view)
+                        answer = await child.decide(encode(api.Request(view, state)), view.view)
                     times.append(int((trio.current_time() - before) * 1e6))
                     state = answer.state
                     answers.append(answer)
@@ -116,8 +116,8 @@ async def _serve(
                 fault = PolicyFault("slow", f"no answer to view {late} in {TIMEOUT_S:g} s")
             except PolicyFault as found:
                 fault = found
-            await child.let_go()
-            nursery.cancel_scope.deadline = trio.current_time() + LAST_WORDS_S
+            await child.close_input()
+            nursery.cancel_scope.deadline = trio.current_time() + EXIT_OUTPUT_S
     finally:
         await child.close()
     if fault is not None:
@@ -188,7 +188,7 @@ def shuffled(view: api.MarketView) -> api.MarketView:
     )
 
 
-def _essence(decision: api.Decision, shift_ms: int) -> tuple[object, ...]:
+def _comparable(decision: api.Decision, shift_ms: int) -> tuple[object, ...]:
     """Return a decision without its reason, and with its time shifted back."""
     match decision:
         case api.Act():
@@ -201,8 +201,8 @@ def _essence(decision: api.Decision, shift_ms: int) -> tuple[object, ...]:
 
 def _differs(one: _Run, other: _Run, shift_ms: int) -> int | None:
     for index, (left, right) in enumerate(zip(one.answers, other.answers, strict=True)):
-        here = sorted((_essence(decision, 0) for decision in left.decisions), key=repr)
-        there = sorted((_essence(decision, shift_ms) for decision in right.decisions), key=repr)
+        here = sorted((_comparable(decision, 0) for decision in left.decisions), key=repr)
+        there = sorted((_comparable(decision, shift_ms) for decision in right.decisions), key=repr)
         if here != there:
             return index
     return None
@@ -367,7 +367,10 @@ async def check_policy(
     async def hidden() -> str:
         first = reference[0].answers[:half]
         rest = await _serve(
-            replace(spec, hash_seed=1), views[half:], first[-1].state if first else b"", _nothing
+            replace(spec, hash_seed=1),
+            views[half:],
+            first[-1].state if first else b"",
+            _ignore_progress,
         )
         return _at(views, first_difference(reference[0].answers, first + rest.answers))
 
@@ -389,7 +392,7 @@ async def check_policy(
     async def quick() -> str:
         ready = reference[0].ready
         budget_ms = spec.budget_ms or (ready.budget_ms if ready else 50)
-        p99 = quantile(_least(times), P99)
+        p99 = quantile(_min_times(times), P99)
         return f"p99 {p99} µs of a budget of {budget_ms} ms" if p99 > budget_ms * 1000 else ""
 
     await checker.judge("contract", runs, f"answered {len(views)} views")
@@ -410,14 +413,14 @@ async def check_policy(
         spec.name,
         len(views),
         tuple(checker.findings),
-        quantile(_least(times), P50),
-        quantile(_least(times), P99),
+        quantile(_min_times(times), P50),
+        quantile(_min_times(times), P99),
         boot_ms,
         reference[0].prints if reference else "",
     )
 
 
-def _nothing() -> None:
+def _ignore_progress() -> None:
     """Ignore progress."""
 
 
@@ -425,6 +428,6 @@ def _at(views: Sequence[api.MarketView], index: int | None) -> str:
     return "" if index is None else f"decisions differ from view {views[index].view} on"
 
 
-def _least(runs: Sequence[Sequence[int]]) -> list[int]:
+def _min_times(runs: Sequence[Sequence[int]]) -> list[int]:
     """Return each view's minimum time over identical runs, which excludes the machine's load."""
     return [min(times) for times in zip(*runs, strict=True)]

@@ -28,7 +28,7 @@ def crash(count: int = VIEWS, accounts: int = ACCOUNTS) -> list[MarketView]:
     views = []
     for step in range(count):
         prices = ((ETH, (2_000 - 12 * step) * PRICE_UNIT), (USDC, PRICE_UNIT))
-        view = stocked(simulator.tick(simulator.now_ms + 1_000, prices), step)
+        view = with_inventory(simulator.tick(simulator.now_ms + 1_000, prices), step)
         views.append(_with_devnet(view) if step % 4 == 3 else view)
     return views
 
@@ -48,7 +48,7 @@ def _with_devnet(view: MarketView) -> MarketView:
     )
 
 
-def stocked(view: MarketView, step: int) -> MarketView:
+def with_inventory(view: MarketView, step: int) -> MarketView:
     """Return the view with own funds that drain, lanes that refill them, and an order or two."""
     lanes = ((b"\x0a" * 20, 400, 0, 900_000, 1), (b"\x0b" * 20, 900, USD, 90_000, 0))
     return msgspec.structs.replace(

@@ -80,11 +80,11 @@ _BIDDING = '''    def __init__(self, config: {title}Config) -> None:
     def decide(self, view: MarketView, state: bytes) -> tuple[Sequence[Decision], bytes]:
         """Return one decision per open task."""
         decisions, state = self._inner.decide(view, state)
-        return [self._choosy(one) for one in decisions], state
+        return [self._skip_small(one) for one in decisions], state
 
-    def _choosy(self, decision: Decision) -> Decision:
-        """Leave closes that bring little: gas may rise before they are sent."""
-        if isinstance(decision, Act) and decision.profit < LEAST:
+    def _skip_small(self, decision: Decision) -> Decision:
+        """Skip liquidations with a small profit: gas may rise before they are sent."""
+        if isinstance(decision, Act) and decision.profit < MIN_PROFIT:
             return Skip(decision.task, f"a profit of {{decision.profit}} is too little")
         return decision
 '''
@@ -198,8 +198,8 @@ def _words(kind: Kind) -> dict[str, str]:
         return {
             "imports": "Act, Decision, Kind, Manifest, MarketView, Skip",
             "more": "from policies.liquidation import Liquidation, LiquidationConfig\n\n"
-            "LEAST = 2_000_000\n"
-            '"""µUSD that a close must bring."""\n',
+            "MIN_PROFIT = 2_000_000\n"
+            '"""The µUSD that a liquidation must earn."""\n',
             "base": "msgspec.Struct",
             "also": "",
             "field": "share_ppm",

@@ -42,7 +42,7 @@ class Columns:
     """
 
     def __init__(self, legs: Sequence[int]) -> None:
-        """Make room for accounts of so many legs each."""
+        """Allocate the columns for accounts with these numbers of legs."""
         self._counts = np.array(legs, dtype=np.int64)
         self._starts = np.concatenate(([0], np.cumsum(self._counts)[:-1])).astype(np.int64)
         self._table = np.zeros((2 * LIMBS + 5, int(self._counts.sum())), dtype=np.int64)

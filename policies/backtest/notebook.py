@@ -21,7 +21,7 @@ import trio
 from policies.api import Kind
 from policies.backtest import recorded, report
 from policies.backtest.assumptions import assumptions_of
-from policies.backtest.parallel import Run, play, play_on
+from policies.backtest.parallel import Run, run_local, run_on_cluster
 from policies.backtest.rivals import read_rivals
 from policies.backtest.runner import count_ticks
 from policies.backtest.score import Score
@@ -178,7 +178,7 @@ def run(
             return Results(name, None, tuple((score,) for score in found))
         abouts = [describe(spec.target) for spec in specs]
         kind = kind_of([about["kind"] for about in abouts])
-        need_use(accounts, kind)
+        check_accounts_apply(accounts, kind)
         specs = [
             with_accounts(spec, about, record) for spec, about in zip(specs, abouts, strict=True)
         ]
@@ -191,14 +191,14 @@ def run(
         notes, assumed = notes_in(record), assumptions_of(record, seeded_settings[0])
         scores: dict[int, Score] = {}
         if on:
-            play_on(on, runs, record, ticks, scores.__setitem__)
+            run_on_cluster(on, runs, record, ticks, scores.__setitem__)
         else:
 
             def on_progress(place: int, done: int) -> None:
                 progress(specs[place // seeds].name, done, ticks)
 
             work = partial(
-                play,
+                run_local,
                 runs,
                 record,
                 ticks,
@@ -234,7 +234,7 @@ def kind_of(kinds: Sequence[str]) -> Kind:
     return Kind(next(iter(needed), Kind.LIQUIDATION))
 
 
-def need_use(accounts: int | Path | str, kind: Kind) -> None:
+def check_accounts_apply(accounts: int | Path | str, kind: Kind) -> None:
     """Refuse `accounts` for a kind of policy that uses none.
 
     Raises:
@@ -255,14 +255,16 @@ def with_accounts(spec: PolicySpec, about: Mapping[str, Any], record: Path) -> P
     return replace(spec, config={"accounts": own, **spec.config})
 
 
-def _rerun(specs: Sequence[PolicySpec], record: Path, desk: str, progress: Progress) -> list[Score]:
-    views, entries = recorded.length_of(record, desk)
+def _rerun(
+    specs: Sequence[PolicySpec], record: Path, venue: str, progress: Progress
+) -> list[Score]:
+    views, entries = recorded.length_of(record, venue)
 
     def on_progress(name: str, done: int) -> None:
         progress(name, done, views)
 
     return [
-        in_trio(partial(recorded.rerun_policy, spec, record, views, desk, on_progress, entries))
+        in_trio(partial(recorded.rerun_policy, spec, record, views, venue, on_progress, entries))
         for spec in specs
     ]
 

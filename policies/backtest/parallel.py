@@ -45,7 +45,7 @@ def cores() -> int:
     return os.cpu_count() or 1
 
 
-async def play(
+async def run_local(
     runs: Sequence[Run],
     record: Path,
     ticks: int,
@@ -108,7 +108,7 @@ def _report_progress(progress: Progress, place: int, _name: str, done: int) -> N
     progress(place, done)
 
 
-def play_on(
+def run_on_cluster(
     address: str,
     runs: Sequence[Run],
     record: Path,
@@ -135,7 +135,7 @@ def play_on(
     try:
         raw = ray.put(record.read_bytes())
         files = {run.policy.target: ray.put(_source_of(run.policy.target)) for run in runs}
-        task = ray.remote(num_cpus=1)(_play_there)
+        task = ray.remote(num_cpus=1)(_run_remote)
         waiting = list(enumerate(runs))[::-1]
         ahead = 2 * max(1, int(ray.cluster_resources().get("CPU", 1)))
         under_way: dict[Any, int] = {}
@@ -169,7 +169,7 @@ def _source_of(target: str) -> Mapping[str, bytes]:
     return files
 
 
-def _play_there(raw: bytes, files: Mapping[str, bytes], plain: bytes, ticks: int) -> bytes:
+def _run_remote(raw: bytes, files: Mapping[str, bytes], plain: bytes, ticks: int) -> bytes:
     """Run one trial on whichever machine this is; return its score as bytes."""
     run = msgspec.msgpack.decode(plain, type=Run)
     with TemporaryDirectory(prefix="flowkeeper-") as folder:

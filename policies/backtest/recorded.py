@@ -23,7 +23,7 @@ from policies import api
 from policies.api import DEBT, Account, Act, MarketView, Price, Task
 from policies.backtest.runner import TIMEOUT_S
 from policies.backtest.score import MAX_POINTS, AwardResult, Score
-from policies.backtest.trial import kind_of, possible
+from policies.backtest.trial import executable_acts, kind_of
 from policies.lib import sizing
 from policies.lib.view_index import ViewIndex
 from policies.records.format import (
@@ -55,7 +55,7 @@ def is_recorded(path: Path | str) -> bool:
     return first is not None and not isinstance(first, StartingBook)
 
 
-def need_decisions(path: Path | str, *, awaited: bool = False) -> None:
+def require_decisions(path: Path | str, *, awaited: bool = False) -> None:
     """Refuse a record without a node's decisions, unless they are `awaited` while it is written.
 
     Raises:
@@ -67,16 +67,16 @@ def need_decisions(path: Path | str, *, awaited: bool = False) -> None:
         raise RecordError(f"{path}: the node saw no task, so it decided nothing")
 
 
-def entries_of(path: Path | str, desk: str, most: int | None = None) -> Iterator[Entry]:
+def entries_of(path: Path | str, venue: str, limit: int | None = None) -> Iterator[Entry]:
     """Yield a venue's views, and all bids and awards, among the first entries."""
-    for entry in islice(entries_in(path), most):
+    for entry in islice(entries_in(path), limit):
         if isinstance(entry, (RecordedBid, Awarded)) or (
-            isinstance(entry, Viewed) and entry.desk == desk
+            isinstance(entry, Viewed) and entry.desk == venue
         ):
             yield entry
 
 
-def length_of(path: Path | str, desk: str) -> tuple[int, int]:
+def length_of(path: Path | str, venue: str) -> tuple[int, int]:
     """Verify a record, and return its number of views of a venue and its number of entries.
 
     Raises:
@@ -86,7 +86,7 @@ def length_of(path: Path | str, desk: str) -> tuple[int, int]:
     for entry in entries_in(path):
         entries += 1
         if isinstance(entry, Viewed):
-            views += entry.desk == desk
+            views += entry.desk == venue
             others.add(entry.desk)
     if not others:
         raise RecordError(
@@ -94,21 +94,21 @@ def length_of(path: Path | str, desk: str) -> tuple[int, int]:
         )
     if not views:
         known = ", ".join(sorted(repr(other) for other in others))
-        raise RecordError(f"{path}: has no views of venue {desk!r}; it has {known}")
+        raise RecordError(f"{path}: has no views of venue {venue!r}; it has {known}")
     return views, entries
 
 
-def best_of(view: MarketView, account: Account | None, task: Task) -> int:
+def max_profit_of(view: MarketView, account: Account | None, task: Task) -> int:
     """Return the most one execution of a task could bring, before any price, µUSD."""
-    books = ViewIndex(view)
-    price, gas = books.prices.get(task.market), books.gas_cost(task.chain, task.gas_units)
+    auctions = ViewIndex(view)
+    price, gas = auctions.prices.get(task.market), auctions.gas_cost(task.chain, task.gas_units)
     if price is None or gas is None or not task.terms:
         return 0
     size = int(task.max_size)
     if account is not None:
         held = [
             abs(leg.size)
-            for leg in books.legs_at(account, task)
+            for leg in auctions.legs_at(account, task)
             if leg.market == task.market and leg.kind >= DEBT
         ]
         size = min(size, max(held, default=0) * task.close_ppm // PPM)
@@ -117,7 +117,7 @@ def best_of(view: MarketView, account: Account | None, task: Task) -> int:
 
 
 @dataclass(slots=True)
-class Ledger:
+class RecordedAuctions:
     """The accounting of one policy over a record.
 
     Invariants: a task is won or lost once; nothing is booked for a task that was never shown.
@@ -133,7 +133,7 @@ class Ledger:
     earned: dict[bytes, int] = field(default_factory=dict)
     prices: dict[bytes, Price] = field(default_factory=dict)
 
-    def see(self, view: MarketView, decisions: tuple[api.Decision, ...]) -> None:
+    def on_view(self, view: MarketView, decisions: tuple[api.Decision, ...]) -> None:
         """Record a view and the policy's decisions on it."""
         score, accounts = self.score, {account.account: account for account in view.accounts}
         score.ticks += 1
@@ -143,9 +143,9 @@ class Ledger:
             if task.task not in self.shown:
                 score.tasks += 1
             self.shown[task.task] = task
-            most = best_of(view, accounts.get(task.account), task) - task.reserve
-            self.best[task.task] = max(self.best.get(task.task, 0), most)
-        acts, refused = possible(view, decisions, external=not self.competes)
+            limit = max_profit_of(view, accounts.get(task.account), task) - task.reserve
+            self.best[task.task] = max(self.best.get(task.task, 0), limit)
+        acts, refused = executable_acts(view, decisions, external=not self.competes)
         score.refused += refused
         self.acts |= acts
         if not self.competes:
@@ -162,7 +162,7 @@ class Ledger:
     now: tuple[int, int] = (0, 0)
     """Time and first price of the last view."""
 
-    def hear(self, bid: RecordedBid) -> None:
+    def on_bid(self, bid: RecordedBid) -> None:
         """Record a revealed bid. The recording keeper's own bid does not count as a rival's."""
         if bid.bidder and bid.bidder.hex() != self.me:
             self.bids[bid.task] = max(bid.price, self.bids.get(bid.task, 0))
@@ -218,7 +218,7 @@ async def rerun_policy(
     spec: PolicySpec,
     path: Path | str,
     views: int,
-    desk: str = "",
+    venue: str = "",
     progress: Progress = lambda _name, _done: None,
     entries: int | None = None,
 ) -> Score:
@@ -228,7 +228,7 @@ async def rerun_policy(
         spec: the policy.
         path: the record.
         views: how many views it has, to space the curves.
-        desk: the venue whose views are meant; empty: the network's own tasks.
+        venue: the venue whose views are meant; empty: the network's own tasks.
         progress: receives (policy, views done).
         entries: how many to read, so that all policies see the same part of a growing record.
 
@@ -237,39 +237,39 @@ async def rerun_policy(
         RecordError: the record is damaged.
     """
     score = Score(spec.name)
-    books = Ledger(score, str(head_of(files_in(path)[0]).get("keeper", "")), not desk)
+    auctions = RecordedAuctions(score, str(head_of(files_in(path)[0]).get("keeper", "")), not venue)
     encode, state, digest = api.encoder().encode, b"", hashlib.blake2b(digest_size=16)
     times: list[int] = []
     asked, every = 0, max(1, views // MAX_POINTS)
     child = await Child.open(spec, spec.mem_mb or 512, TIMEOUT_S, quiet=True)
     try:
-        for entry in entries_of(path, desk, entries):
+        for entry in entries_of(path, venue, entries):
             match entry:
                 case Viewed(view=view):
                     asked, before = view.view, trio.current_time()
                     with trio.fail_after(TIMEOUT_S):
-                        answer = await child.ask(encode(api.Request(view, state)), view.view)
+                        answer = await child.decide(encode(api.Request(view, state)), view.view)
                     times.append(int((trio.current_time() - before) * 1e6))
                     if why := missing_size(view.view, answer.decisions):
                         raise PolicyFault("schema", why)
                     state = answer.state
                     digest.update(decisions_bytes(answer.decisions))
-                    books.see(view, answer.decisions)
+                    auctions.on_view(view, answer.decisions)
                     if score.ticks % every == 1 or every == 1:
-                        books.sample()
+                        auctions.sample()
                         progress(spec.name, score.ticks)
                 case RecordedBid():
-                    books.hear(entry)
+                    auctions.on_bid(entry)
                 case Awarded(desk=""):
-                    books.award(entry)
+                    auctions.award(entry)
                 case _:
                     continue
     except trio.TooSlowError:
         raise PolicyFault("slow", f"no answer to view {asked} in {TIMEOUT_S:g} s") from None
     finally:
         await child.close()
-    books.sample()
-    score.regret, score.decisions_hash = books.regret(), digest.hexdigest()
+    auctions.sample()
+    score.regret, score.decisions_hash = auctions.regret(), digest.hexdigest()
     score.conclude()
     score.decide_p50_us, score.decide_p99_us = quantile(times, P50), quantile(times, P99)
     return score

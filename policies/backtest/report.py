@@ -217,7 +217,7 @@ text{font-size:11px;fill:#555}figure{margin:1.5rem 0}
 text{fill:#aaa}}"""
 
 
-def how(score: Score, settings: Settings | None) -> str:
+def benchmark_text(score: Score, settings: Settings | None) -> str:
     """Return in a sentence what the policies were measured against."""
     if settings is None:
         return f"{score.ticks:,} views of a node, against the bids it heard"
@@ -272,7 +272,7 @@ def page(
     return (
         '<!doctype html><html lang="en"><head><meta charset="utf-8">'
         f"<title>Backtest of {escape(record)}</title><style>{_STYLE}</style></head><body>"
-        f"<h1>Backtest</h1><p>{escape(record)}: {escape(how(firsts[0], settings))}."
+        f"<h1>Backtest</h1><p>{escape(record)}: {escape(benchmark_text(firsts[0], settings))}."
         f" Money in USD, times in UTC.</p><table><tr><th></th>{head}</tr>{body}</table>"
         f"<ul>{''.join(f'<li>{escape(remark)}</li>' for remark in remarks)}</ul>{plots}"
         f"<p>Decisions, hashed: {hashes}</p></body></html>\n"

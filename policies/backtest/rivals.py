@@ -72,17 +72,17 @@ def read_rivals(text: str) -> tuple[Rival, ...]:
     return found
 
 
-def plain(rivals: Sequence[Rival]) -> list[dict[str, object]]:
+def to_json(rivals: Sequence[Rival]) -> list[dict[str, object]]:
     """Return rivals as `read_rivals` reads them from a file."""
     return [msgspec.structs.asdict(rival) for rival in rivals]
 
 
-def written(rivals: Sequence[Rival]) -> str:
+def to_text(rivals: Sequence[Rival]) -> str:
     """Return the text of such a file."""
     return msgspec.json.format(msgspec.json.encode(rivals)).decode() + "\n"
 
 
-class Field:
+class RivalBidders:
     """The rivals of one run."""
 
     def __init__(self, rivals: Sequence[Rival], seed: int) -> None:

@@ -17,7 +17,7 @@ from policies.backtest.score import MAX_POINTS, Score
 from policies.backtest.trial import Settings, load
 from policies.backtest.worker import TrialFinished, TrialJob, TrialProgress
 from policies.records.format import RecordError
-from policies.sandbox.process import LAST_WORDS_S, Child, PolicyFault, PolicySpec, search_path
+from policies.sandbox.process import EXIT_OUTPUT_S, Child, PolicyFault, PolicySpec, search_path
 
 TIMEOUT_S = 5.0
 TRIAL_BOOT_S = 600.0
@@ -59,8 +59,8 @@ async def run_policy(
             nursery.start_soon(child.drain)
             job = job_of(spec, path, settings, ticks, closes=closes, decisions=decisions)
             found = await _played(child, job, lambda done: progress(spec.name, done))
-            await child.let_go()
-            nursery.cancel_scope.deadline = trio.current_time() + LAST_WORDS_S
+            await child.close_input()
+            nursery.cancel_scope.deadline = trio.current_time() + EXIT_OUTPUT_S
     finally:
         await child.close()
     if isinstance(found, Exception):
@@ -142,10 +142,10 @@ async def _followed(
         match frame:
             case TrialProgress():
                 rows.closes.extend(frame.closes)
-                rows.said.extend(frame.said)
+                rows.decisions.extend(frame.decisions)
                 progress(frame.ticks)
             case TrialFinished():
-                frame.score.closes, frame.score.said = rows.closes, rows.said
+                frame.score.closes, frame.score.said = rows.closes, rows.decisions
                 return frame.score
             case api.Fault(cause="record"):
                 return RecordError(frame.detail)

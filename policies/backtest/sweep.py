@@ -21,8 +21,8 @@ from typing import Any
 import msgspec
 
 from policies.backtest.assumptions import assumptions_of
-from policies.backtest.notebook import in_trio, kind_of, need_use, with_accounts
-from policies.backtest.parallel import Run, play, play_on
+from policies.backtest.notebook import check_accounts_apply, in_trio, kind_of, with_accounts
+from policies.backtest.parallel import Run, run_local, run_on_cluster
 from policies.backtest.recorded import is_recorded
 from policies.backtest.rivals import read_rivals
 from policies.backtest.runner import count_ticks
@@ -222,7 +222,7 @@ def sweep(
     configs = combinations(found, draw, run_settings.seed)
     if len(configs) * seeds * stretches > MAX_RUNS:
         raise ValueError(f"more than {MAX_RUNS:,} runs; take fewer settings, seeds or stretches")
-    need_use(accounts, run_settings.kind)
+    check_accounts_apply(accounts, run_settings.kind)
     path_seed = run_settings.seed if random_path else None
     with as_record(source, how, opening, data, accounts, path_seed) as record:
         if is_recorded(record):
@@ -238,7 +238,7 @@ def sweep(
                 here = msgspec.structs.replace(here, first=stretch * length, ticks=length)
             row = {"run": len(plans), **config, "stretch": stretch, "seed": here.seed}
             plans.append((row, Run(replace(spec, config={**spec.config, **config}), here)))
-        kept = _Kept(path, _digest(record, spec.target, plans))
+        kept = _SavedRows(path, _digest(record, spec.target, plans))
         rest = [at for at in range(len(plans)) if at not in kept.rows]
 
         def note(place: int, score: Score) -> None:
@@ -249,9 +249,9 @@ def sweep(
         progress(len(kept.rows), len(plans))
         runs = [plans[at][1] for at in rest]
         if on:
-            play_on(on, runs, record, length, note)
+            run_on_cluster(on, runs, record, length, note)
         elif runs:
-            in_trio(partial(play, runs, record, length, note, at_once=at_once, closes=False))
+            in_trio(partial(run_local, runs, record, length, note, at_once=at_once, closes=False))
     rows = tuple(kept.rows[at] for at in range(len(plans)))
     if path is not None:
         export.save(export.columns_of(rows), path)
@@ -276,7 +276,7 @@ def _digest(record: Path, target: str, plans: Sequence[tuple[Row, Run]]) -> str:
     return digest.hexdigest()
 
 
-class _Kept:
+class _SavedRows:
     """The finished rows, saved beside the output file until the sweep is complete."""
 
     def __init__(self, out: Path | None, digest: str) -> None:

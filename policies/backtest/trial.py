@@ -19,7 +19,7 @@ from keeper.common.units import PPM, symbol_text
 from policies import api
 from policies.api import Act, MarketView, Price, Task, Wide
 from policies.backtest.costs import ChainCosts, costs_of
-from policies.backtest.rivals import Field, Rival
+from policies.backtest.rivals import Rival, RivalBidders
 from policies.backtest.score import AwardResult, MarketScore, Score
 from policies.backtest.simulators.market import MarketSimulator, Settled
 from policies.data.initial_state import USDC, name_of, open_book, reopened
@@ -144,7 +144,7 @@ class Trial:
         self.score = Score(name, capital=_worth_of(start))
         self.settings = settings
         usual = (Rival("rival", settings.rival_ppm),) if settings.rival_ppm else ()
-        self._field = Field(settings.rivals or usual, settings.seed)
+        self._field = RivalBidders(settings.rivals or usual, settings.seed)
         self._rng = random.Random(settings.seed)
         self._pending: dict[bytes, _Pending] = {}
         self._most: dict[bytes, int] = {}
@@ -280,7 +280,7 @@ class Trial:
 
     def award(self, view: MarketView, decisions: tuple[api.Decision, ...]) -> None:
         """Let the policy and its rivals bid; the best bid is executed later, at second price."""
-        acts, refused = possible(view, decisions)
+        acts, refused = executable_acts(view, decisions)
         self.score.refused += refused
         due = self.score.ticks + self.settings.delay
         for task in view.tasks:
@@ -329,7 +329,7 @@ class Trial:
         return score
 
 
-def possible(
+def executable_acts(
     view: MarketView, decisions: tuple[api.Decision, ...], *, external: bool = False
 ) -> tuple[dict[bytes, Act], int]:
     """Return the acts that a node would try, and how many it would refuse.

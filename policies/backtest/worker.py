@@ -66,7 +66,7 @@ class TrialProgress(msgspec.Struct, frozen=True, tag="rows"):
 
     ticks: int
     closes: list[AwardResult]
-    said: list[ReportedDecision]
+    decisions: list[ReportedDecision]
 
 
 class TrialFinished(msgspec.Struct, frozen=True, tag="done"):
@@ -130,7 +130,7 @@ class _Sized(msgspec.Struct, frozen=True, tag="answer"):
     decisions: tuple[msgspec.Raw, ...]
 
 
-class _Player:
+class _PolicyCaller:
     """Calls a policy in this process, and validates its answers as a node does."""
 
     def __init__(self, policy: api.Policy, wire: worker.TripWire) -> None:
@@ -138,7 +138,7 @@ class _Player:
         self._encode, self._decode = api.encoder().encode, api.decoder(api.Answer)
         self._sized = api.decoder(_Sized)
 
-    def ask(self, view: MarketView) -> tuple[api.Decision, ...] | api.Fault:
+    def decide(self, view: MarketView) -> tuple[api.Decision, ...] | api.Fault:
         """Return the decisions on a view, or the policy's fault."""
         try:
             decisions, self._state = worker.decide(self._policy, view, self._state)
@@ -226,22 +226,22 @@ def _run(job: TrialJob, current: memoryview) -> None:
     gc.collect()
     gc.freeze()
     try:
-        pipe.send(_play(pipe, simulator, market, _Player(policy, wire), job, current))
+        pipe.send(_run_ticks(pipe, simulator, market, _PolicyCaller(policy, wire), job, current))
     except RecordError as error:
         pipe.send(api.Fault("record", str(error)))
 
 
-def _play(
+def _run_ticks(
     pipe: worker.Pipe,
     simulator: Simulator,
     market: Iterator[RecordedMarket],
-    player: _Player,
+    player: _PolicyCaller,
     job: TrialJob,
     current: memoryview,
 ) -> TrialFinished | api.Fault:
     """Go through the ticks, sending rows on the way; return how it ended."""
     every = max(1, job.ticks // MAX_POINTS)
-    closes, said = simulator.score.closes, simulator.score.said
+    closes, reported = simulator.score.closes, simulator.score.said
     clock, count = time.perf_counter_ns, 0
     digest, times_us = hashlib.blake2b(digest_size=16), Counter[int]()
     for tick in market:
@@ -250,7 +250,7 @@ def _play(
         current[0] = view.view
         signal.setitimer(signal.ITIMER_REAL, job.alarm_s)
         before = clock()
-        answer = player.ask(view)
+        answer = player.decide(view)
         times_us[(clock() - before) // 1_000] += 1
         if isinstance(answer, api.Fault):
             signal.setitimer(signal.ITIMER_REAL, 0)
@@ -258,24 +258,24 @@ def _play(
         digest.update(decisions_bytes(answer))
         simulator.award(view, answer)
         if job.decisions:
-            said.extend(_reported_decision(view, one) for one in answer)
+            reported.extend(_reported_decision(view, one) for one in answer)
         sampled = count % every == 1 or every == 1
         if sampled:
             simulator.sample()
         if not job.closes:
             closes.clear()
-        elif sampled or len(closes) + len(said) > BATCH:
+        elif sampled or len(closes) + len(reported) > BATCH:
             signal.setitimer(signal.ITIMER_REAL, 0)  # the alarm must not cut a frame short
-            pipe.send(TrialProgress(count, closes, said))
+            pipe.send(TrialProgress(count, closes, reported))
             closes.clear()
-            said.clear()
+            reported.clear()
     signal.setitimer(signal.ITIMER_REAL, 0)
     simulator.sample()
     score = simulator.finish()
     if job.closes:
-        pipe.send(TrialProgress(count, closes, said))
+        pipe.send(TrialProgress(count, closes, reported))
     closes.clear()
-    said.clear()
+    reported.clear()
     score.decisions_hash = digest.hexdigest()
     score.decide_p50_us, score.decide_p99_us = quantile(times_us, P50), quantile(times_us, P99)
     return TrialFinished(score)

@@ -18,7 +18,13 @@ from keeper.common.units import symbol_text
 from policies.api import DEBT, PERP, Account, Leg, MarketView, legs_of, pack_legs
 from policies.backtest.columns import MAX_LEG_UUSD
 from policies.backtest.simulators.market import MarketSimulator
-from policies.data.holdings import COIN_DECIMALS, AccountHolding, decimals_of, market_of, written
+from policies.data.holdings import (
+    COIN_DECIMALS,
+    AccountHolding,
+    decimals_of,
+    market_of,
+    read_holdings,
+)
 from policies.data.initial_state import (
     CHAIN,
     PERPS,
@@ -36,7 +42,7 @@ MAX_ACCOUNTS = 200_000
 
 
 @dataclass(frozen=True, slots=True)
-class Own:
+class HoldingsFile:
     """The holdings in a file, with the file's name."""
 
     name: str
@@ -46,7 +52,7 @@ class Own:
         return len({holding.account for holding in self.held})
 
 
-def read_accounts(path: Path, decimal: str = "") -> Own:
+def read_accounts(path: Path, decimal: str = "") -> HoldingsFile:
     """Return the accounts of a file, whose fractions are written with a `decimal` point or comma.
 
     Raises:
@@ -60,11 +66,11 @@ def read_accounts(path: Path, decimal: str = "") -> Own:
         else:
             with path.open("rb") as file:
                 magic = file.read(len(MAGIC))
-            found = _recorded(path) if magic == MAGIC else written(path, decimal)
+            found = _recorded(path) if magic == MAGIC else read_holdings(path, decimal)
         held = [holding for holding in found if holding.size]
         if not held:
             raise ValueError("holds no account")
-        own = Own(path.name, held)
+        own = HoldingsFile(path.name, held)
         if len(own) > MAX_ACCOUNTS:
             raise ValueError(f"more than {MAX_ACCOUNTS:,} accounts; take a part of them")
     except ValueError as error:
@@ -73,7 +79,7 @@ def read_accounts(path: Path, decimal: str = "") -> Own:
 
 
 def book_with(
-    own: Own, prices: Mapping[bytes, int], at_ms: int, seed: int
+    own: HoldingsFile, prices: Mapping[bytes, int], at_ms: int, seed: int
 ) -> tuple[MarketView, list[str]]:
     """Return the accounts at the first prices of a backtest, and the omitted entries.
 

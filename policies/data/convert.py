@@ -17,10 +17,10 @@ from typing import Any
 import numpy as np
 
 from keeper.common.units import symbol, symbol_text
-from policies.data.accounts import MAX_ACCOUNTS, Own, book_with
+from policies.data.accounts import MAX_ACCOUNTS, HoldingsFile, book_with
 from policies.data.initial_state import ETH, PRICE_UNIT, USDC, open_book
 from policies.data.paths import random_path, straight_path
-from policies.data.series import Bar, Reading, Rows, Series, read, usual_step
+from policies.data.series import Candle, Reading, Rows, Series, read, usual_step
 from policies.records.format import (
     MAX_BODY,
     NOTES,
@@ -48,7 +48,7 @@ def _lengths(rows: Rows) -> Rows:
 
 
 def path_of(
-    bars: Sequence[Bar] | Series, step_ms: int, seed: int | None = None
+    bars: Sequence[Candle] | Series, step_ms: int, seed: int | None = None
 ) -> Iterator[tuple[int, int]]:
     """Yield (time, price) every `step_ms` along the candles.
 
@@ -106,7 +106,7 @@ def _span(series: Series) -> tuple[int, int]:
     return int(series.rows[0, 0]), int(series.rows[-1, 0] + _lengths(series.rows)[-1])
 
 
-def joined(series: Sequence[Series]) -> list[Series]:
+def merge_by_market(series: Sequence[Series]) -> list[Series]:
     """Return one series per market, files of the same market one after the other.
 
     Raises:
@@ -157,13 +157,13 @@ def notes_of(series: Sequence[Series]) -> list[str]:
 def write(
     series: Sequence[Series],
     out: Path,
-    accounts: int | Own,
+    accounts: int | HoldingsFile,
     seed: int,
     step_ms: int,
     name: str,
     path_seed: int | None = None,
 ) -> int:
-    """Write the record of series, as `joined` gives them, and return how many ticks it has.
+    """Write the record of series, merged by market, and return its number of ticks.
 
     Raises:
         ValueError: it would be too long, `out` is something else than a record, or none of the
@@ -193,7 +193,7 @@ def write(
 def write_ticks(
     market: Iterator[RecordedMarket],
     out: Path,
-    accounts: int | Own,
+    accounts: int | HoldingsFile,
     head: Mapping[str, Any],
     notes: Sequence[str] = (),
 ) -> int:
@@ -208,7 +208,7 @@ def write_ticks(
     if first is None:
         raise ValueError("there is no time at which all markets have prices")
     prices = {market: price for market, price in first.prices if market != USDC}
-    if isinstance(accounts, Own):
+    if isinstance(accounts, HoldingsFile):
         book, more = book_with(accounts, prices, first.at_ms, head["seed"])
         head, notes = {**head, OWN: accounts.name}, [*notes, *more]
     else:
@@ -239,5 +239,5 @@ def convert(
     Raises:
         ValueError: the file has too few rows, or is no series.
     """
-    found = joined(read(series, how or Reading()))
+    found = merge_by_market(read(series, how or Reading()))
     return write(found, out, accounts, seed, step_ms, series.name)

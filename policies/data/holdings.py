@@ -151,7 +151,7 @@ def decimals_of(market: bytes) -> int:
     return DOLLAR_DECIMALS if market == USDC else COIN_DECIMALS
 
 
-def written(path: Path, decimal: str = "") -> Iterator[AccountHolding]:
+def read_holdings(path: Path, decimal: str = "") -> Iterator[AccountHolding]:
     """Yield the holdings that the rows of a table or a JSON file name.
 
     Raises:

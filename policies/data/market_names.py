@@ -83,7 +83,7 @@ def market_in(text: str, wished: str) -> str:
     return market_named(wished) if f"{base}-USD" == market_named(wished) else text
 
 
-def market_told(name: str, titles: Sequence[str] = ()) -> str:
+def guess_market(name: str, titles: Sequence[str] = ()) -> str:
     """Return the market in a file's titles or name, otherwise the default.
 
     Raises:

@@ -121,7 +121,7 @@ def day_first(cells: Iterable[tuple[int, str]]) -> bool:
     )
 
 
-def moment(text: str, days_first: bool) -> int:
+def parse_time(text: str, days_first: bool) -> int:
     """Return a time in milliseconds since 1970.
 
     Raises:
@@ -142,7 +142,7 @@ def moment(text: str, days_first: bool) -> int:
 
 def _is_moment(text: str) -> bool:
     try:
-        moment(text, days_first=False)
+        parse_time(text, days_first=False)
     except ValueError:
         return False
     return True

@@ -26,8 +26,8 @@ import numpy as np
 
 from policies.data import table_reader
 from policies.data.initial_state import PRICE_UNIT
-from policies.data.market_names import is_market, market_in, market_named, market_told
-from policies.data.parsing import MARKS, day_first, decimal_mark, moment, number
+from policies.data.market_names import guess_market, is_market, market_in, market_named
+from policies.data.parsing import MARKS, day_first, decimal_mark, number, parse_time
 
 MAX_PRICE = 900_000
 """Price limit in USD. Above it, a position's value overflows the columns of a backtest."""
@@ -90,7 +90,7 @@ _MARKETS = ["symbol", "market", "pair", "ticker", "instrument", "coin", "product
 
 
 @dataclass(frozen=True, slots=True)
-class Bar:
+class Candle:
     """One period of a series; prices in 10**-8 USD."""
 
     at_ms: int
@@ -116,8 +116,8 @@ class Series:
     notes: tuple[str, ...] = ()
     straight: bool = False
 
-    def __iter__(self) -> Iterator[Bar]:
-        return (Bar(*row) for row in self.rows.tolist())
+    def __iter__(self) -> Iterator[Candle]:
+        return (Candle(*row) for row in self.rows.tolist())
 
     def __len__(self) -> int:
         return len(self.rows)
@@ -154,7 +154,7 @@ def _is_bare(cells: Sequence[str]) -> bool:
     if len(cells) < 5:
         return False
     try:
-        moment(cells[0], days_first=False)
+        parse_time(cells[0], days_first=False)
         return all(number(cell, ".") > 0 for cell in cells[1:5])
     except ValueError:
         return False
@@ -297,7 +297,7 @@ def _read(path: Path, how: Reading) -> tuple[Series, ...]:
     notes = [f"{sums} row of sums left out"] if sums else []
     notes += [f"{skipped} rows without a price or time left out"] if skipped else []
     return _of_market(
-        partial(market_told, path.name, table.titles),
+        partial(guess_market, path.name, table.titles),
         how,
         bars.found,
         notes,
@@ -312,7 +312,7 @@ def _time(row: Sequence[str], layout: _Layout, days: bool) -> int:
     if layout.clock is not None and layout.clock < len(row):
         text = f"{text} {row[layout.clock]}"
     try:
-        return moment(text, days)
+        return parse_time(text, days)
     except ValueError as error:
         raise ValueError(f"its time {error}") from None
 

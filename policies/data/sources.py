@@ -15,8 +15,8 @@ from tempfile import TemporaryDirectory
 from keeper.common.units import symbol_text
 from policies.backtest.recorded import is_recorded
 from policies.backtest.trial import load
-from policies.data.accounts import Own, read_accounts
-from policies.data.convert import joined, write, write_ticks
+from policies.data.accounts import HoldingsFile, read_accounts
+from policies.data.convert import merge_by_market, write, write_ticks
 from policies.data.datasets import DAYS, series_of
 from policies.data.holdings import market_of
 from policies.data.initial_state import USDC
@@ -89,7 +89,7 @@ def as_record(
             opening = opening or Opening(day.accounts, day.seed, day.step_s)
             series = [series_of(str(source), data)]
         elif path.exists():
-            series = joined(read(path, how or Reading()))
+            series = merge_by_market(read(path, how or Reading()))
         else:
             names = ", ".join(DAYS)
             raise ValueError(f"there is no file {source}, and no scenario of that name ({names})")
@@ -106,7 +106,7 @@ def as_record(
         yield out
 
 
-def own_or_count(accounts: int | Path | str, decimal: str = "") -> int | Own:
+def own_or_count(accounts: int | Path | str, decimal: str = "") -> int | HoldingsFile:
     """Return how many accounts are meant, or those of the file that is named.
 
     Its fractions are written with a `decimal` point or comma.
@@ -129,7 +129,7 @@ def notes_in(record: Path) -> tuple[str, ...]:
     return tuple(map(str, found)) if isinstance(found, list) else ()
 
 
-def _open_again(record: Path, out: Path, accounts: int | Own) -> None:
+def _open_again(record: Path, out: Path, accounts: int | HoldingsFile) -> None:
     """Write the ticks of a record again, with other accounts at its first prices."""
     if record.is_dir() or is_recorded(record):
         raise ValueError(f"{record}: a node recorded its accounts itself; others need prices")

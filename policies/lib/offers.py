@@ -42,14 +42,14 @@ class OfferLimits(msgspec.Struct, frozen=True):
         max_impact_ppm: largest price impact of one sale.
         value: µUSD that may still be closed in this market, or None for no cap.
         funds: of the debt asset, or None where nothing is repaid.
-        most: close the maximum that the venue allows, even beyond the target.
+        close_most: close the maximum that the venue allows, even beyond the target.
     """
 
     target_ppm: int
     max_impact_ppm: int
     value: int | None = None
     funds: int | None = None
-    most: bool = False
+    close_most: bool = False
 
 
 class CloseOffer(msgspec.Struct, frozen=True):
@@ -105,7 +105,7 @@ def _perp(
     sized = term.threshold_ppm >= PPM
     if not sized and account.equity >= account.requirement:
         return "the account is healthy"
-    value = sizing.least_close(
+    value = sizing.min_close(
         account.equity,
         account.requirement,
         sizing.value_ceil(held, price.price, price.decimals),
@@ -121,7 +121,7 @@ def _perp(
         )
         allowed = min(allowed, headroom)
     wanted = sizing.size_for(value, price.price, price.decimals)
-    size = min(held, held if limits.most or sized else wanted, allowed)
+    size = min(held, held if limits.close_most or sized else wanted, allowed)
     size = sizing.whole_if_dust(size, held, task.min_left, allowed)
     if size <= 0:
         return "the caps leave nothing to close"
@@ -190,9 +190,7 @@ def _seizures(
     """Return offers against one collateral: at the target size, and at each depth point."""
     debt, weighted, owed, allowed = sums
     paid, sold = books.prices[task.market], books.prices[leg.market]
-    value = sizing.least_repay(
-        debt, weighted, term.threshold_ppm, term.bonus_ppm, limits.target_ppm
-    )
+    value = sizing.min_repay(debt, weighted, term.threshold_ppm, term.bonus_ppm, limits.target_ppm)
 
     def cover(seized: int) -> int:
         """Return the debt to repay for a part of the collateral."""
@@ -207,7 +205,7 @@ def _seizures(
     partial = whole
     if task.min_left or term.min_left:
         partial = min(owed - task.min_left, cover(max(0, leg.size - term.min_left)))
-    wanted = owed if limits.most else sizing.size_for(value, paid.price, paid.decimals)
+    wanted = owed if limits.close_most else sizing.size_for(value, paid.price, paid.decimals)
     size = sizing.without_dust(min(wanted, allowed, whole), whole, partial, allowed)
     curves: list[Depth] | list[None] = books.sales(task, leg.market) or [None]
     offers = []

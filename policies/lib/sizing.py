@@ -42,7 +42,7 @@ def size_for(value: int, price: int, decimals: int) -> int:
     return ceil_div(value * _unit(decimals), price)
 
 
-def least_repay(debt: int, weighted: int, threshold_ppm: int, bonus_ppm: int, target: int) -> int:
+def min_repay(debt: int, weighted: int, threshold_ppm: int, bonus_ppm: int, target: int) -> int:
     """Return the least µUSD to repay so that health reaches `target` ppm, at most the debt.
 
     Args:
@@ -59,7 +59,7 @@ def least_repay(debt: int, weighted: int, threshold_ppm: int, bonus_ppm: int, ta
     return min(debt, max(0, ceil_div(missing, target * PPM - factor)))
 
 
-def least_close(
+def min_close(
     equity: int, requirement: int, notional: int, margin_ppm: int, bonus_ppm: int, target: int
 ) -> int:
     """Return the least µUSD of a perp's notional to close for equity ≥ target · requirement.

@@ -1,7 +1,7 @@
 """Read decisions back from a record, and ask a policy again.
 
-`story_of` collects everything that a record holds about one task. `replay` checks whether a policy
-decides as it did then. `compare` sets a policy that sends nothing beside the actual winners.
+`history_of` collects everything that a record holds about one task. `replay` checks whether a
+policy decides as it did then. `compare` sets a policy that sends nothing beside the actual winners.
 """
 
 import hashlib
@@ -16,7 +16,7 @@ import trio
 from keeper.common.text import printable
 from policies import api
 from policies.api import Act, Decision, MarketView
-from policies.backtest.recorded import need_decisions
+from policies.backtest.recorded import require_decisions
 from policies.records.format import (
     Awarded,
     Decided,
@@ -36,7 +36,7 @@ TIMEOUT_S = 5.0
 
 
 @dataclass(frozen=True, slots=True)
-class Story:
+class TaskHistory:
     """Everything that a record holds about one task."""
 
     task: bytes
@@ -63,7 +63,7 @@ def tasks_like(path: Path, prefix: bytes | str) -> list[bytes]:
 
 
 @dataclass(frozen=True, slots=True)
-class Listed:
+class TaskSummary:
     """One task of a record, in a line."""
 
     task: bytes
@@ -78,25 +78,25 @@ class Listed:
     highest_bid: int | None = None
 
 
-def tasks_of(path: Path) -> list[Listed]:
+def tasks_of(path: Path) -> list[TaskSummary]:
     """Return every task a record has a decision on, in the order they came up.
 
     Raises:
         RecordError: the record is damaged, or holds no decisions.
     """
-    need_decisions(path)
-    found: dict[bytes, Listed] = {}
+    require_decisions(path)
+    found: dict[bytes, TaskSummary] = {}
     for entry in entries_in(path):
         if isinstance(entry, Decided):
             for decision in entry.decisions:
-                row = found.get(decision.task) or Listed(
+                row = found.get(decision.task) or TaskSummary(
                     decision.task, entry.desk, entry.view, 0, "", 0, None, None
                 )
                 bid = decision.price if isinstance(decision, Act) else row.bid
                 if isinstance(decision, Act):
                     row = replace(row, highest_bid=max(bid, row.highest_bid or 0))
                 found[decision.task] = replace(
-                    row, decisions=row.decisions + 1, last=sentence(decision), bid=bid
+                    row, decisions=row.decisions + 1, last=describe_decision(decision), bid=bid
                 )
         elif isinstance(entry, Awarded) and entry.task in found:
             found[entry.task] = replace(found[entry.task], price=entry.price)
@@ -105,7 +105,7 @@ def tasks_of(path: Path) -> list[Listed]:
     return list(found.values())
 
 
-def story_of(path: Path, task: bytes) -> Story:
+def history_of(path: Path, task: bytes) -> TaskHistory:
     """Return what a record holds about a task.
 
     Raises:
@@ -135,7 +135,7 @@ def story_of(path: Path, task: bytes) -> Story:
             case _:
                 continue
     views = tuple((one.view, hashes.get((one.desk, one.view), b"")) for one, _ in decisions)
-    return Story(
+    return TaskHistory(
         task,
         tuple(decisions),
         views,
@@ -180,7 +180,7 @@ class Replay:
     reworded: int = 0
 
 
-def sentence(decision: Decision | None) -> str:
+def describe_decision(decision: Decision | None) -> str:
     """Return a decision in words, followed by its reason."""
     if decision is None:
         return "nothing"
@@ -206,7 +206,7 @@ def _changes(view: int, then: tuple[Decision, ...], now: tuple[Decision, ...]) -
         if old and new and _without_reasons([old]) == _without_reasons([new]):
             continue
         changed = True
-        words = sentence(old), sentence(new)
+        words = describe_decision(old), describe_decision(new)
         if words[0] == words[1]:
             names = [
                 name
@@ -219,22 +219,24 @@ def _changes(view: int, then: tuple[Decision, ...], now: tuple[Decision, ...]) -
         yield Change(view, b"", "the same decisions", "in another order")
 
 
-def decider_of(path: Path, desk: str = "") -> str:
+def decider_of(path: Path, venue: str = "") -> str:
     """Return the name of the policy that decided first in a record.
 
     Raises:
         RecordError: the record is damaged, or holds no decisions of a node.
     """
-    need_decisions(path)
+    require_decisions(path)
     names = (
         entry.policy
         for entry in entries_in(path)
-        if isinstance(entry, Decided) and entry.desk == desk
+        if isinstance(entry, Decided) and entry.desk == venue
     )
     return next(names, "liquidation")
 
 
-async def replay(spec: PolicySpec, path: Path, desk: str = "", task: bytes | None = None) -> Replay:
+async def replay(
+    spec: PolicySpec, path: Path, venue: str = "", task: bytes | None = None
+) -> Replay:
     """Return whether a policy decides on a record's views as it did.
 
     Views that the fallback answered are skipped, because the policy never saw them. Changes are
@@ -244,20 +246,20 @@ async def replay(spec: PolicySpec, path: Path, desk: str = "", task: bytes | Non
         PolicyFault: it broke its contract.
         RecordError: the record is damaged.
     """
-    need_decisions(path)
+    require_decisions(path)
     different: list[int] = []
     changes: list[Change] = []
     digest, count, reworded = hashlib.blake2b(digest_size=16), 0, 0
-    async with _Asker(spec) as asker:
+    async with _PolicyReplayer(spec) as asker:
         view: MarketView | None = None
         for entry in entries_in(path):
-            if isinstance(entry, Viewed) and entry.desk == desk:
+            if isinstance(entry, Viewed) and entry.desk == venue:
                 view = entry.view
                 asker.carry(entry.state)
-            elif isinstance(entry, Decided) and entry.desk == desk and view is not None:
+            elif isinstance(entry, Decided) and entry.desk == venue and view is not None:
                 if entry.view != view.view or entry.source == "fallback":
                     continue
-                decisions = await asker.ask(view)
+                decisions = await asker.decide(view)
                 digest.update(decisions_bytes(decisions))
                 count += 1
                 if _without_reasons(decisions) == _without_reasons(entry.decisions):
@@ -293,11 +295,11 @@ async def compare(spec: PolicySpec, entries: Iterator[Entry]) -> Shadow:
     """
     best: dict[bytes, Act] = {}
     views = awarded = win = lose = unseen = profit = 0
-    async with _Asker(spec) as asker:
+    async with _PolicyReplayer(spec) as asker:
         for entry in entries:
             if isinstance(entry, Viewed) and not entry.desk:
                 views += 1
-                for decision in await asker.ask(entry.view):
+                for decision in await asker.decide(entry.view):
                     if isinstance(decision, Act):
                         best[decision.task] = decision
             elif isinstance(entry, Awarded) and not entry.desk:
@@ -313,7 +315,7 @@ async def compare(spec: PolicySpec, entries: Iterator[Entry]) -> Shadow:
     return Shadow(views, len(best), awarded, win, lose, unseen, profit)
 
 
-class _Asker:
+class _PolicyReplayer:
     """A child that is asked one view after the other, with its state carried along."""
 
     def __init__(self, spec: PolicySpec) -> None:
@@ -321,7 +323,7 @@ class _Asker:
         self._encode = api.encoder().encode
         self._child: Child | None = None
 
-    async def __aenter__(self) -> "_Asker":
+    async def __aenter__(self) -> "_PolicyReplayer":
         self._child = await Child.open(self._spec, self._spec.mem_mb or 512, TIMEOUT_S, quiet=True)
         return self
 
@@ -333,12 +335,12 @@ class _Asker:
         """Use the recorded state for the next view, if there is one."""
         self._state = self._state if state is None else state
 
-    async def ask(self, view: MarketView) -> tuple[Decision, ...]:
+    async def decide(self, view: MarketView) -> tuple[Decision, ...]:
         """Return the decisions on a view."""
         assert self._child is not None
         try:
             with trio.fail_after(TIMEOUT_S):
-                answer = await self._child.ask(
+                answer = await self._child.decide(
                     self._encode(api.Request(view, self._state)), view.view
                 )
         except trio.TooSlowError:

@@ -111,7 +111,7 @@ class PolicyHost:
 
     async def kill(self, why: str) -> None:
         """Kill the child at the operator's request, and count it as a fault."""
-        await self._blame(PolicyFault("killed", why))
+        await self._record_fault(PolicyFault("killed", why))
 
     @property
     def budget_s(self) -> float:
@@ -137,7 +137,7 @@ class PolicyHost:
                 try:
                     await self._start()
                 except PolicyFault as fault:
-                    await self._blame(fault)
+                    await self._record_fault(fault)
                 self._up.set()
                 task_status.started()
                 await trio.sleep_forever()
@@ -162,7 +162,7 @@ class PolicyHost:
         async with self._busy:
             started = trio.current_time()
             try:
-                answer = await self._ask(view)
+                answer = await self._call_child(view)
             except PolicyFault as fault:
                 result = self._fall_back(view, started, str(fault))
             else:
@@ -174,7 +174,7 @@ class PolicyHost:
             self.last = result
             return result
 
-    async def _ask(self, view: api.MarketView) -> api.Answer:
+    async def _call_child(self, view: api.MarketView) -> api.Answer:
         if len(view.accounts) > api.MAX_ACCOUNTS:
             raise PolicyFault("oversize", f"a view of {len(view.accounts)} accounts")
         now = trio.current_time()
@@ -189,9 +189,9 @@ class PolicyHost:
             if self._child is None:
                 await self._start()
             assert self._child is not None
-            return await self._child.ask(body, view.view, self.budget_s)
+            return await self._child.decide(body, view.view, self.budget_s)
         except PolicyFault as fault:
-            await self._blame(fault)
+            await self._record_fault(fault)
             raise
 
     async def _start(self) -> None:
@@ -204,7 +204,7 @@ class PolicyHost:
         alarm_s = 2 * (spec.budget_ms or 1000) / 1000 + 1
         return await Child.open(spec, spec.mem_mb or 512, alarm_s)
 
-    async def _blame(self, fault: PolicyFault) -> None:
+    async def _record_fault(self, fault: PolicyFault) -> None:
         child, self._child = self._child, None
         if child is not None:
             await child.close()
@@ -239,9 +239,9 @@ class PolicyHost:
             try:
                 for view, state in tuple(self._recent):
                     body = self._encode(api.Request(view, state))
-                    new = await child.ask(body, view.view, self.budget_s)
+                    new = await child.decide(body, view.view, self.budget_s)
                     if self._child is not None:
-                        old = await self._child.ask(body, view.view, self.budget_s)
+                        old = await self._child.decide(body, view.view, self.budget_s)
                         differ += new.decisions != old.decisions
             except PolicyFault as fault:
                 await child.close()

@@ -57,7 +57,7 @@ MAX_DETAIL = 1_000
 """Length limit of a fault's detail. A well-behaved child sends half of that."""
 PATIENT = 20
 """The number of budgets that a child may take, including time spent waiting for a CPU."""
-LAST_WORDS_S = 1.0
+EXIT_OUTPUT_S = 1.0
 """How long to wait for a child's last prints after its input was closed."""
 QUIET_NUMPY = {"OPENBLAS_NUM_THREADS": "1"}
 """Numpy's threads would each reserve address space and sum in a nondeterministic order."""
@@ -227,12 +227,12 @@ class Child:
         lines = self.prints.decode(errors="replace").expandtabs().split("\n")
         return "\n".join(map(printable, lines))
 
-    async def let_go(self) -> None:
+    async def close_input(self) -> None:
         """Close the child's input, so that it exits and `drain` ends after its last print."""
         if self.process.stdin is not None:
             await self.process.stdin.aclose()
 
-    async def ask(self, body: bytes, view: int, budget_s: float = math.inf) -> api.Answer:
+    async def decide(self, body: bytes, view: int, budget_s: float = math.inf) -> api.Answer:
         """Send a request and return its answer.
 
         Raises:

@@ -122,6 +122,6 @@ def pace(ok: list[bool]) -> None:
         )
     market = Fees(Wei(5_000_000), Wei(1_000_000))  # Base in August 2026
     for lane in SenderRole:
-        offer = fees.first(SCHEDULES[lane], market)
+        offer = fees.first_offer(SCHEDULES[lane], market)
         ratio = (market.base + offer.tip) / (market.base + market.tip)
         ok.append(at_most(f"{lane.value}: paid / least that was mined", ratio, "×", 1.25))

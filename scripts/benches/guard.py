@@ -14,7 +14,7 @@ from pathlib import Path
 from keeper.cli.guard.backtest import MARGIN_PPM, SPREAD
 from keeper.cli.guard.options import settings_of
 from keeper.common.units import PPM
-from keeper.guard.backtest import BLOCK_S, FIXED_RULE, draw, highest_trigger, replay
+from keeper.guard.backtest import BLOCK_S, FIXED_RULE, highest_trigger, random_loan, replay
 from policies.data.sources import Opening, as_record, prices_in
 from scripts.benches._figure import at_least, at_most, figure
 from tests.support.guard_simulation import FORMER_FAULTS, first_detection, play
@@ -45,7 +45,7 @@ def crash_days() -> list[bool]:
             prices = list(prices_in(record))
         for suffix, lowest in openings.items():
             rng = random.Random(1)
-            cases = [draw(rng, lowest, lowest + SPREAD) for _ in range(LOANS)]
+            cases = [random_loan(rng, lowest, lowest + SPREAD) for _ in range(LOANS)]
             guarded = replay(cases, settings, prices)
             fixed = replay(cases, baseline, prices, rule=FIXED_RULE)
             totals[f"unguarded_lost{suffix}"] += guarded.unguarded_lost

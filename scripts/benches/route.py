@@ -20,9 +20,9 @@ from keeper.route.conic import solve_conic
 from keeper.route.graph import Lane
 from keeper.route.pools import (
     Concentrated,
+    ConstantProduct,
     Pool,
     Problem,
-    Product,
     Range,
     Weighted,
     arbitrage,
@@ -58,7 +58,7 @@ def network(pools: int, tokens: int, weighted: bool, seed: int = 1) -> Problem:
         if weighted and place % 2:
             made.append(Weighted((first, second), reserves, (0.8, 0.2), gamma))
         else:
-            made.append(Product((first, second), reserves, gamma))
+            made.append(ConstantProduct((first, second), reserves, gamma))
     return arbitrage(tuple(map(float, rng.uniform(0.1, 1.0, tokens))), tuple(made))
 
 

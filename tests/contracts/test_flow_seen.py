@@ -29,7 +29,7 @@ from keeper.flows.lane_statistics import MAX_FLOWS, LaneFlow, deliveries, flows_
 from keeper.flows.lanes import LaneState, MakerOffer, build_lane
 from keeper.flows.payments import payments
 from keeper.route.congestion import MIN_DELIVERIES, WINDOW, SeenDelivery
-from keeper.route.graph import edges_of, gives
+from keeper.route.graph import edges_of, output_for
 from keeper.settings.network import ChainSpec, NetworkSpec, Token
 from keeper.snapshot.decisions import CutBlock
 from tests.support.contracts import E8, ETH_USD, NETWORK, USD, World, give_credit
@@ -153,7 +153,7 @@ def test_the_observed_fee_never_exceeds_the_fee_taken(sent: int, fee_ppm: int, f
     maker = b"\x03" * 20
     offer = MakerOffer(maker, HERE, THERE, USDC, fee_ppm, 1, 1, fee_fixed=fixed)
     one = build_lane(spec, offer, LaneState(10**20, 0, 10**20))
-    paid = gives(edges_of(one)[0], sent)
+    paid = output_for(edges_of(one)[0], sent)
     assume(paid)
     ends = ((HERE, b"\x04" * 20, maker, sent), (THERE, maker, b"\x04" * 20, paid))
     legs = [
@@ -168,7 +168,7 @@ def test_the_observed_fee_never_exceeds_the_fee_taken(sent: int, fee_ppm: int, f
         logs[leg.chain] = [Stamped(row.address, row.topics, row.data, 7) for row in rows]
     ((found,),) = flows_by_lane(spec, tables, logs, [offer]).values()
     assert found.fee_ppm <= fee_ppm
-    assert gives(edges_of(replace(one, fee_ppm=found.fee_ppm))[0], sent) == paid
+    assert output_for(edges_of(replace(one, fee_ppm=found.fee_ppm))[0], sent) == paid
 
 
 def test_a_flow_that_reduces_positions_is_not_a_delivery(net: LoggedNet) -> None:

@@ -43,7 +43,7 @@ async def running(binary, monkeypatch):
 
 
 async def until(executor, intent, state):
-    while (task := await executor.look(intent.key)) is None or task.state is not state:  # noqa: ASYNC110
+    while (task := await executor.find_task(intent.key)) is None or task.state is not state:  # noqa: ASYNC110
         await trio.sleep(0.01)
     return task
 

@@ -78,7 +78,7 @@ async def test_a_child_that_does_not_read_has_no_more_time_than_any_other(
     child = Child(process)
     started = trio.current_time()
     with pytest.raises(PolicyFault, match="slow"):
-        await child.ask(bytes(4 << 20), 1, 0.05)
+        await child.decide(bytes(4 << 20), 1, 0.05)
     took = trio.current_time() - started
     await child.close()
     assert took < 0.1

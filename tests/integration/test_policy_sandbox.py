@@ -93,7 +93,7 @@ async def first_answer(spec):
     child = await Child.open(spec, 1_024, 60, quiet=True)
     try:
         view = market_view(7)
-        return await child.ask(api.encoder().encode(api.Request(view, b"")), view.view)
+        return await child.decide(api.encoder().encode(api.Request(view, b"")), view.view)
     finally:
         await child.close()
 

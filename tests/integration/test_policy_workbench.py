@@ -65,7 +65,7 @@ def test_a_sweep_has_the_same_bytes_however_it_was_made(
 
     whole = swept("whole.csv", 2)
     calls = 0
-    add = sweep._Kept.add
+    add = sweep._SavedRows.add
 
     def interrupted(self: Any, at: int, row: dict[str, Any]) -> None:
         nonlocal calls
@@ -74,7 +74,7 @@ def test_a_sweep_has_the_same_bytes_however_it_was_made(
             raise KeyboardInterrupt
         add(self, at, row)
 
-    monkeypatch.setattr(sweep._Kept, "add", interrupted)
+    monkeypatch.setattr(sweep._SavedRows, "add", interrupted)
     with pytest.raises(BaseException):  # noqa: B017  alone, or in the group of its nursery
         swept("again.csv", 1)
     assert (tmp_path / "again.csv.part").exists()

@@ -20,7 +20,7 @@ from keeper.chain.finality import DepthFinality
 from keeper.cli.main import app
 from keeper.common.errors import ConfigError, RemoteFault
 from keeper.common.units import ChainId, symbol
-from keeper.route.files import graph_of, plain_lane
+from keeper.route.files import graph_of, lane_to_json
 from keeper.route.ticks import TickBook, sell, sqrt_ratio, tick_at
 from keeper.settings import template
 from keeper.settings.network import ChainSpec, NetworkSpec, Token
@@ -78,7 +78,7 @@ class Dex:
             for down in (True, False):
                 mine = sell(book, amount, down)
                 theirs = await self.quoted(book.fee_ppm, amount, down)
-                assert (mine.brought, mine.sqrt_price) == theirs, (amount, down)
+                assert (mine.amount_out, mine.sqrt_price) == theirs, (amount, down)
                 crossed = max(crossed, mine.crossed)
         return crossed
 
@@ -142,7 +142,7 @@ async def test_a_swap_pays_what_was_computed_and_leaves_the_state_computed(
             before = await got.call("balanceOf", dex.harness.me)
             order = (sold.address, got.address, 3000, dex.harness.me, LATER, amount, 0, 0)
             await dex.uniswap.router.tx("exactInputSingle", order)
-            assert await got.call("balanceOf", dex.harness.me) - before == computed.brought
+            assert await got.call("balanceOf", dex.harness.me) - before == computed.amount_out
             assert (await pool.call("slot0"))[0] == computed.sqrt_price
 
         # a price on a tick belongs to the range below it after a fall, and above it after a rise
@@ -164,10 +164,10 @@ async def test_a_small_window_promises_less_and_a_wrong_state_other_amounts(
         whole, small = await dex.read(pool, window=60_000), await dex.read(pool, window=2_600)
         amount = 10**25
         mine, short = sell(whole, amount, True), sell(small, amount, True)
-        assert short.paid < mine.paid <= amount
-        assert 0 < short.brought < mine.brought == (await dex.quoted(500, amount, True))[0]
+        assert short.amount_in < mine.amount_in <= amount
+        assert 0 < short.amount_out < mine.amount_out == (await dex.quoted(500, amount, True))[0]
         thin = replace(whole, fee_ppm=501)
-        assert sell(thin, 10**20, True).brought != (await dex.quoted(500, 10**20, True))[0]
+        assert sell(thin, 10**20, True).amount_out != (await dex.quoted(500, 10**20, True))[0]
         with pytest.raises(RemoteFault, match="no Uniswap v3 pool"):
             await read_ticks(dex.chain, dex.tokens[0].raw, (await dex.chain.head()).ref)
         with pytest.raises(RemoteFault, match="more than 1"):
@@ -188,7 +188,7 @@ async def test_pools_are_read_into_a_graph_and_quoted_to_the_wei(
         (tmp_path / "keeper.toml").write_text(text)
         names = zip((symbol("AAA"), symbol("BBB")), dex.tokens, strict=True)
         tokens = tuple(Token(name, token.raw, 18) for name, token in names)
-        graph, lane = tmp_path / "graph.json", {"lanes": [plain_lane(lane_of(1))]}
+        graph, lane = tmp_path / "graph.json", {"lanes": [lane_to_json(lane_of(1))]}
 
         async def run(*words: str) -> Result:
             call = partial(CliRunner().invoke, app, ["route", *words])

@@ -4,7 +4,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from keeper.chain.port import Advance, BlockRef, DeepReorg, FinalizedBlock, Header, Retract
-from keeper.chain.tracker import Event, Tracker, Wants
+from keeper.chain.tracker import Event, NeedsParent, Tracker
 from keeper.common.hashing import keccak
 from keeper.common.units import BlockNumber, ChainId, Timestamp, Wei
 
@@ -38,7 +38,7 @@ class World:
 
 def drive(tracker: Tracker, world: World, head: Header) -> tuple[Event, ...]:
     answer = tracker.offer(head)
-    while isinstance(answer, Wants):
+    while isinstance(answer, NeedsParent):
         answer = tracker.offer(world.all[answer.hash])
     return answer
 

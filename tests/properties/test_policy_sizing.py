@@ -41,7 +41,7 @@ def repay_to_target(
 
 @given(MONEY, MONEY, st.integers(1, 990_000), RATE, st.integers(PPM, 2 * PPM))
 def test_repayments_agree(debt: int, collateral: int, lt: int, bonus: int, target: int) -> None:
-    ours = sizing.least_repay(debt, collateral * lt, lt, bonus, target)
+    ours = sizing.min_repay(debt, collateral * lt, lt, bonus, target)
     theirs = repay_to_target(debt, collateral, lt, bonus, target)
     if theirs is None or target * PPM <= lt * (PPM + bonus):
         assert ours == debt
@@ -53,7 +53,7 @@ def test_repayments_agree(debt: int, collateral: int, lt: int, bonus: int, targe
 def test_closes_agree(
     equity: int, requirement: int, notional: int, margin: int, bonus: int, target: int
 ) -> None:
-    ours = sizing.least_close(equity, requirement, notional, margin, bonus, target)
+    ours = sizing.min_close(equity, requirement, notional, margin, bonus, target)
     theirs = close_to_target(equity, requirement, margin, bonus, target)
     assert ours == (notional if theirs is None else min(notional, theirs))
 

@@ -6,8 +6,8 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from keeper.common.units import ChainId
-from keeper.route.congestion import LaneHistory, SeenDelivery, live
-from keeper.route.graph import Graph, Lane, edges_of, gives
+from keeper.route.congestion import LaneHistory, SeenDelivery, with_observations
+from keeper.route.graph import Graph, Lane, edges_of, output_for
 from keeper.route.netting import WantedMove, net
 from keeper.route.quote import RouteRequest, check_quote, quote
 from keeper.route.rebalance import Rebalancing, exposure_of, rebalance
@@ -57,7 +57,7 @@ def test_a_quote_respects_caps_limits_and_deadline(
         assert isinstance(way, Lane)
         assert not way.cursed
         assert hop.amount <= way.available
-        assert hop.least_out <= gives(hop.edge, hop.amount)
+        assert hop.min_out <= output_for(hop.edge, hop.amount)
         exposure += hop.amount if way.verifier == b"\x01" * 32 else 0
     assert exposure <= limit
     assert found.sent <= AMOUNT
@@ -125,7 +125,7 @@ def test_a_tampered_quote_is_refused() -> None:
     forged = [
         replace(found, delivered=found.delivered + 1),
         replace(found, hops=found.hops[1:]),
-        replace(found, hops=(replace(hop, least_out=hop.least_out + 1), *found.hops[1:])),
+        replace(found, hops=(replace(hop, min_out=hop.min_out + 1), *found.hops[1:])),
         replace(found, hops=(replace(hop, amount=request.amount + 1), *found.hops[1:])),
         replace(found, hops=(replace(hop, done_ms=0), *found.hops[1:])),
         replace(
@@ -133,7 +133,7 @@ def test_a_tampered_quote_is_refused() -> None:
             certificate=replace(found.certificate, bound=found.certificate.value * 999 // 1000),
         ),
         replace(found, hops=(hop, hop, *found.hops[1:])),
-        replace(found, hops=(replace(hop, least_out=-1), *found.hops[1:])),
+        replace(found, hops=(replace(hop, min_out=-1), *found.hops[1:])),
         replace(found, sent=found.sent - 1),
         replace(found, request=replace(request, deadline_ms=1)),
         replace(found, request=replace(request, exclude=frozenset({b"\x09" * 20}))),
@@ -212,10 +212,10 @@ def test_congestion_and_a_halt_update_the_lane() -> None:
     late = LaneHistory(
         tuple(SeenDelivery(700, 90_000) for _ in range(20)), queue=10**9, cleared_per_s=10**8
     )
-    now = live(one, late)
+    now = with_observations(one, late)
     assert (now.fee_ppm, now.p95_ms, now.available) == (700, 100_000, one.capacity - 10**9)
-    assert live(one, LaneHistory(cursed=True)).cursed
-    assert edges_of(live(one, LaneHistory()))[0].way == one
+    assert with_observations(one, LaneHistory(cursed=True)).cursed
+    assert edges_of(with_observations(one, LaneHistory()))[0].way == one
 
 
 def test_lanes_of_one_verifier_fail_together() -> None:

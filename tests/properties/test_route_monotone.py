@@ -7,7 +7,7 @@ from hypothesis import strategies as st
 
 from keeper.common.units import ChainId
 from keeper.route.amounts import DUST_RATIO, amounts, stranded
-from keeper.route.graph import Graph, Lane, Place, SwapPool, edges_of, gives
+from keeper.route.graph import Graph, Lane, Place, SwapPool, edges_of, output_for
 from keeper.route.quote import Quote, RouteRequest, check_quote, quote
 from keeper.route.rebalance import Rebalancing, rebalance
 from tests.support.route_markets import AWAY, END, HOME, START, USDC, WETH, lane
@@ -76,7 +76,7 @@ def test_a_plan_reaches_its_bound_and_strands_no_funds(
     for hop in found.hops:
         origin, end = hop.edge.origin, hop.edge.destination
         net_inflow[origin] = net_inflow.get(origin, 0) - hop.amount
-        net_inflow[end] = net_inflow.get(end, 0) + hop.least_out
+        net_inflow[end] = net_inflow.get(end, 0) + hop.min_out
     rest = {place: left for place, left in net_inflow.items() if place not in (START, END)}
     assert all(0 <= left <= amount // DUST_RATIO for left in rest.values())
     assert check_quote(graph, request, found, 10**9) is None
@@ -113,9 +113,9 @@ def test_no_more_is_sent_than_the_next_hop_can_carry() -> None:
         carried = {hop.edge.way: hop.amount for hop in found.hops}
         assert carried[narrow] == narrow.capacity
         assert (carried[cheap], carried[direct]) == (cheap.capacity, direct.capacity)
-        rest = narrow.capacity - gives(edges_of(cheap)[0], cheap.capacity)
+        rest = narrow.capacity - output_for(edges_of(cheap)[0], cheap.capacity)
         (edge,) = edges_of(costly)
-        assert gives(edge, carried[costly]) == rest > gives(edge, carried[costly] - 1)
+        assert output_for(edge, carried[costly]) == rest > output_for(edge, carried[costly] - 1)
         assert found.sent == sum(carried[one] for one in (cheap, costly, direct))
         assert found.certificate.gap_ppb < 1000
 
@@ -130,7 +130,7 @@ def test_the_check_rejects_a_plan_that_strands_funds() -> None:
     assert check_quote(graph, request, found, 1000) is None
     _, costly, _, _ = funnel()
     hops = tuple(
-        replace(hop, amount=costly.capacity, least_out=gives(hop.edge, costly.capacity))
+        replace(hop, amount=costly.capacity, min_out=output_for(hop.edge, costly.capacity))
         if hop.edge.way == costly
         else hop
         for hop in found.hops
@@ -152,10 +152,10 @@ def test_the_output_of_one_input_unit_may_be_left_over() -> None:
     found = quote(graph, request)
     bought, carried = found.hops
     assert (carried.amount, found.delivered) == (narrow.capacity, narrow.capacity)
-    assert gives(bought.edge, bought.amount - 1) < narrow.capacity < bought.least_out
+    assert output_for(bought.edge, bought.amount - 1) < narrow.capacity < bought.min_out
     assert check_quote(graph, request, found, 10**9) is None
     two = bought.amount + 2
-    hops = (replace(bought, amount=two, least_out=gives(bought.edge, two)), carried)
+    hops = (replace(bought, amount=two, min_out=output_for(bought.edge, two)), carried)
     fault = check_quote(graph, request, replace(found, hops=hops, sent=two), 10**9)
     assert fault is not None
     assert fault.startswith("the plan leaves")

@@ -287,9 +287,11 @@ async def test_a_deposit_counts_only_when_the_margin_account_shows_it(
     if dex is not None:
         world.exchange.deposit(SHORT, 999, dex)
     outcomes = HyperliquidOutcomes(world.wire.client(), None, now)
-    progress = await outcomes.of_deposit(RescueProgress(rescue, Phase.APPLIED, True))
+    progress = await outcomes.deposit_progress(RescueProgress(rescue, Phase.APPLIED, True))
     assert (progress.phase, progress.rescue.missing) == (phase, phase is Phase.FAILED)
-    other = await outcomes.of_deposit(RescueProgress(rescue.changed(id=b"2"), Phase.APPLIED, True))
+    other = await outcomes.deposit_progress(
+        RescueProgress(rescue.changed(id=b"2"), Phase.APPLIED, True)
+    )
     assert other.phase is Phase.IN_TRANSIT
 
 

@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 
 from keeper.settings.parameters import Parameters
-from keeper.settings.parameters.json_format import parse, plain
+from keeper.settings.parameters.json_format import parse, to_json
 from keeper.snapshot import governance
 from keeper.snapshot.state import decode_state
 from tests.support.clearing_model import GENESIS_MS, USD, A, B, World, trader
@@ -182,7 +182,7 @@ def test_an_optional_parameter_is_set_only_under_rule_set_2(rule_set, dollars, w
 
 
 def test_a_parameter_file_without_optional_parameters_opens_unchanged() -> None:
-    written = plain(BASE)
+    written = to_json(BASE)
     for chain in written["margin"]["chains"]:
         del chain["transfer_minimum"]
     assert parse(written).encode() == BASE.encode()

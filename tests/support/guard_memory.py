@@ -307,7 +307,7 @@ class MemoryExecutor:
         self.planned_at: dict[bytes, float] = {}
         self._changed = trio.Event()
 
-    async def look(self, key: bytes) -> LedgerTask | None:
+    async def find_task(self, key: bytes) -> LedgerTask | None:
         return self.tasks.get(key)
 
     async def submit(self, intent: Intent, *, settled: bool) -> TaskOutcome:

@@ -5,11 +5,11 @@ import random
 from collections.abc import Iterable
 
 from keeper.guard import backtest
-from keeper.guard.backtest import BacktestOutcomes, Case
+from keeper.guard.backtest import BacktestOutcomes, ModelLoan
 from keeper.guard.rescue import GuardSettings
 
 SPAN_S = 2 * 3600
-Path = tuple[list[int], Case]
+Path = tuple[list[int], ModelLoan]
 """A price each second, in 10**-8 USD, and the position that meets them."""
 
 
@@ -26,7 +26,7 @@ def draw(chance: random.Random, fall: tuple[float, float] = (0.25, 0.5)) -> Path
             step -= chance.expovariate(1 / 0.015)
         price *= math.exp(step)
         prices.append(int(price * 10**8))
-    return prices, backtest.draw(chance, 1.3, 1.55)
+    return prices, backtest.random_loan(chance, 1.3, 1.55)
 
 
 def play(path: Path, wish: GuardSettings) -> BacktestOutcomes:

@@ -61,7 +61,7 @@ _GRAPH = {"swaps": [_POOL | {"reserves": [9, 9]}, _POOL | _TICKS | {"ticks": [[-
 _OURS, _VALUE = (FlowkeeperError,), (ValueError,)
 READERS = {
     "prices": Reader(
-        lambda path: convert.notes_of(convert.joined(series.read(path))),
+        lambda path: convert.notes_of(convert.merge_by_market(series.read(path))),
         _VALUE,
         (
             b"date,time,open,high,low,close\n1/13/2024,9:30 PM,2,3,1,2\n1/14/2024,9:31,2,3,1,2\n",

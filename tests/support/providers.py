@@ -30,11 +30,11 @@ class InProcess:
         answer, about = await self._exchange(frames)
         return rpc.outcomes(self.name, answer, 0, len(requests), about)
 
-    async def _exchange(self, body: Any) -> tuple[Any, rpc.About]:
+    async def _exchange(self, body: Any) -> tuple[Any, rpc.ResponseContext]:
         status, answer = await self.provider.answer(body)
         if answer is None:
             raise rpc.down(self.name, f"HTTP status {status}")
-        return answer, rpc.About(status)
+        return answer, rpc.ResponseContext(status)
 
 
 class ClockedNode:

@@ -6,10 +6,10 @@ from keeper.common.units import ChainId, symbol
 from keeper.route.graph import Graph, Lane, Place, SwapPool, TickSwap
 from keeper.route.pools import (
     BridgePool,
+    ConstantProduct,
+    ConstantSum,
     Pool,
     Problem,
-    Product,
-    Total,
     Weighted,
     arbitrage,
     liquidation,
@@ -26,7 +26,7 @@ def two_pools() -> Problem:
     """CFMMRouter.jl, README: two pools of different prices, no fee."""
     return arbitrage(
         (1.0, 1.0),
-        (Product((0, 1), (1e6, 1e6), 1.0), Product((0, 1), (1e3, 2e3), 1.0)),
+        (ConstantProduct((0, 1), (1e6, 1e6), 1.0), ConstantProduct((0, 1), (1e3, 2e3), 1.0)),
     )
 
 
@@ -37,9 +37,9 @@ def three_pools() -> Problem:
 
 
 _TRIANGLE: tuple[Pool, ...] = (
-    Product((0, 1), (1e3, 1e4), 0.997),
-    Product((1, 2), (1e3, 1e2), 0.997),
-    Product((0, 2), (1e3, 2e4), 0.997),
+    ConstantProduct((0, 1), (1e3, 1e4), 0.997),
+    ConstantProduct((1, 2), (1e3, 1e2), 0.997),
+    ConstantProduct((0, 2), (1e3, 2e4), 0.997),
 )
 
 
@@ -59,10 +59,10 @@ def five_markets() -> Problem:
         (1.5, 10.0, 2.0, 3.0),
         (
             Weighted((0, 1, 2, 3), (4.0,) * 4, (4.0, 3.0, 2.0, 1.0), 0.998),
-            Product((0, 1), (10.0, 1.0), 0.997),
-            Product((1, 2), (1.0, 5.0), 0.997),
-            Product((2, 3), (40.0, 50.0), 0.997),
-            Total((2, 3), (10.0, 10.0), 0.999),
+            ConstantProduct((0, 1), (10.0, 1.0), 0.997),
+            ConstantProduct((1, 2), (1.0, 5.0), 0.997),
+            ConstantProduct((2, 3), (40.0, 50.0), 0.997),
+            ConstantSum((2, 3), (10.0, 10.0), 0.999),
         ),
     )
 
@@ -74,10 +74,10 @@ def five_assets() -> Problem:
         (2.0, 1.0, 3.0, 5.0, 10.0),
         (
             Weighted((0, 1, 2, 3, 4), (4.0,) * 5, (5.0, 4.0, 3.0, 2.0, 1.0), 0.998),
-            Product((0, 1), (10.0, 1.0), 0.997),
-            Product((2, 3), (1.0, 5.0), 0.997),
-            Product((3, 4), (40.0, 50.0), 0.997),
-            Total((3, 4), (10.0, 10.0), 0.999),
+            ConstantProduct((0, 1), (10.0, 1.0), 0.997),
+            ConstantProduct((2, 3), (1.0, 5.0), 0.997),
+            ConstantProduct((3, 4), (40.0, 50.0), 0.997),
+            ConstantSum((3, 4), (10.0, 10.0), 0.999),
         ),
     )
 
@@ -89,10 +89,10 @@ def two_assets(tendered: float) -> Problem:
         (tendered, 0.0, 0.0),
         (
             Weighted((0, 1, 2), (3.0, 0.2, 1.0), (3.0, 2.0, 1.0), 0.98),
-            Product((0, 1), (10.0, 1.0), 0.99),
-            Product((1, 2), (1.0, 10.0), 0.96),
-            Product((0, 2), (20.0, 50.0), 0.97),
-            Total((0, 2), (10.0, 10.0), 0.99),
+            ConstantProduct((0, 1), (10.0, 1.0), 0.99),
+            ConstantProduct((1, 2), (1.0, 10.0), 0.96),
+            ConstantProduct((0, 2), (20.0, 50.0), 0.97),
+            ConstantSum((0, 2), (10.0, 10.0), 0.99),
         ),
     )
 
@@ -110,7 +110,7 @@ def network(pools: int, tokens: int, seed: int, kinds: int = 2) -> Problem:
         if place % kinds:
             made.append(Weighted((first, second), (one, two), (0.8, 0.2), 0.997))
         else:
-            made.append(Product((first, second), (one, two), 0.997))
+            made.append(ConstantProduct((first, second), (one, two), 0.997))
     return arbitrage(tuple(map(float, chance.uniform(0.5, 1.5, tokens))), tuple(made))
 
 
@@ -128,7 +128,7 @@ def bridged(seed: int) -> Problem:
         if place % 2:
             made.append(Weighted((first, second), (4 * one, two), (0.8, 0.2), 0.997))
         else:
-            made.append(Product((first, second), (one, two), 0.997))
+            made.append(ConstantProduct((first, second), (one, two), 0.997))
     for _ in range(int(chance.integers(4, 16))):
         origin, other = map(int, chance.choice(chains, 2, replace=False))
         kind = int(chance.integers(kinds))
@@ -142,7 +142,7 @@ def bridged(seed: int) -> Problem:
             )
         )
     made.append(BridgePool((0, kinds), 0.99, 100.0, 4000.0, 0))
-    made.append(Product((kinds, tokens - 1), (150.0, 150.0), 0.997))
+    made.append(ConstantProduct((kinds, tokens - 1), (150.0, 150.0), 0.997))
     worth, held = [0.0] * tokens, [0.0] * tokens
     worth[tokens - 1], held[0] = 1.0, 20.0
     return Problem(tuple(worth), tuple(held), tuple(made), (15.0, 12.0))

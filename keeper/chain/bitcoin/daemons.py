@@ -175,7 +175,7 @@ class Daemons:
             except ValueError as error:
                 raise RemoteFault(rpc.name, Reason.BAD_PROOF, str(error)) from error
 
-        return await self.endpoints.ask(fetch)
+        return await self.endpoints.first_answer(fetch)
 
     async def is_waiting(self, txid: bytes) -> bool:
         """Return whether a transaction is in a daemon's mempool.
@@ -193,7 +193,7 @@ class Daemons:
                 return False
             return True
 
-        return await self.endpoints.ask(look)
+        return await self.endpoints.first_answer(look)
 
     async def is_spent(self, coin: Outpoint) -> bool:
         """Return whether a mined transaction has spent an output that is known to have existed.
@@ -205,7 +205,7 @@ class Daemons:
         async def look(rpc: Rpc) -> bool:
             return await rpc.call("gettxout", [coin.txid[::-1].hex(), coin.index, False]) is None
 
-        return await self.endpoints.ask(look)
+        return await self.endpoints.first_answer(look)
 
     async def send(self, raw: bytes) -> None:
         """Broadcast a transaction to every daemon.
@@ -276,6 +276,6 @@ async def trusted_headers(
         return found
 
     try:
-        return height - 1, await endpoints.ask(fetch)
+        return height - 1, await endpoints.first_answer(fetch)
     finally:
         await endpoints.aclose()

@@ -78,18 +78,18 @@ def pay_to_key_hash(key_hash: bytes) -> bytes:
     return b"\x00\x14" + key_hash
 
 
-def remark(data: bytes) -> bytes:
+def op_return_script(data: bytes) -> bytes:
     """Return the script of an OP_RETURN output with at most 80 bytes of data."""
     push = bytes([len(data)]) if len(data) < 76 else bytes([76, len(data)])
     return bytes([OP_RETURN]) + push + data
 
 
-def remarked(locking: bytes) -> bytes | None:
+def op_return_data(locking: bytes) -> bytes | None:
     """Return the data of an OP_RETURN output, or None for any other script."""
     if len(locking) < 2 or locking[0] != OP_RETURN:
         return None
     data = locking[3:] if locking[1] == 76 else locking[2:]
-    return data if remark(data) == locking else None
+    return data if op_return_script(data) == locking else None
 
 
 # ---- addresses

@@ -47,7 +47,7 @@ class ExitPath:
         return pay_to_taproot(self.output[1:])
 
 
-def read_line(text: str) -> ExitPath:
+def parse_descriptor(text: str) -> ExitPath:
     """Parse the output descriptor of a deposit address.
 
     Raises:
@@ -62,7 +62,7 @@ def read_line(text: str) -> ExitPath:
     return ExitPath(inner, owner, output.raw)
 
 
-def leave(
+def exit_transaction(
     way: ExitPath, coins: Sequence[tuple[Outpoint, int]], secret: bytes, to: bytes, rate: int
 ) -> Transaction:
     """Return the signed exit transaction.

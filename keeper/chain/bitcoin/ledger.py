@@ -23,7 +23,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 from typing import Final
 
-from keeper.chain.bitcoin.encoding import remarked
+from keeper.chain.bitcoin.encoding import op_return_data
 from keeper.chain.bitcoin.networks import BitcoinNetwork
 from keeper.chain.bitcoin.transactions import REPLACEABLE, Outpoint, Transaction
 from keeper.chain.bitcoin.vault import NO_EXIT_KEY, is_key, vault_address
@@ -145,7 +145,7 @@ class Remark:
     def of(cls, transaction: Transaction) -> "Remark | None":
         """Return the remark of a transaction, if it has one."""
         for output in transaction.outputs:
-            data = remarked(output.locking) or b""
+            data = op_return_data(output.locking) or b""
             if len(data) == 72:
                 return cls(data[:32], data[32:64], int.from_bytes(data[64:], "big"))
         return None

@@ -38,7 +38,7 @@ class BitcoinNetwork:
         replaces: nodes accept replace-by-fee. Otherwise only a child transaction raises the fee.
         stress_rate: the fee rate per virtual byte that an account must be able to pay.
         retargets: whether the difficulty changes at all.
-        least_step: the minimum that a confirmation adds to the credited amount.
+        min_step: the minimum that a confirmation adds to the credited amount.
         least: the smallest deposit that counts, and the smallest payment worth its fee.
         segwit_height: the first block whose witnesses are committed to (BIP141).
         mweb: blocks may end with the transaction of Litecoin's extension block.
@@ -59,7 +59,7 @@ class BitcoinNetwork:
     replaces: bool
     stress_rate: int
     retargets: bool = True
-    least_step: int = 0
+    min_step: int = 0
     least: int = 100_000
     segwit_height: int = 0
     mweb: bool = False
@@ -79,7 +79,7 @@ class BitcoinNetwork:
 
         It is half the subsidy, which a miner who reorganises the block would give up.
         """
-        return max(self.subsidy(height) // 2, self.least_step)
+        return max(self.subsidy(height) // 2, self.min_step)
 
 
 def _genesis(root: str, time: int, bits: int, nonce: int) -> bytes:
@@ -135,7 +135,7 @@ def _regtest(main: BitcoinNetwork, prefix: str, root: str, nonce: int) -> Bitcoi
         genesis=_genesis(root, 1296688602, 0x207FFFFF, nonce),
         work_limit=(1 << 255) - 1,
         halving=150,
-        least_step=25 * 10**8,
+        min_step=25 * 10**8,
         retargets=False,
         segwit_height=1,
     )

@@ -12,7 +12,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Final
 
-from keeper.chain.bitcoin.encoding import remark
+from keeper.chain.bitcoin.encoding import op_return_script
 from keeper.chain.bitcoin.ledger import INPUT_VSIZE, MIN_RATE, RULES_2, Coin, Remark
 from keeper.chain.bitcoin.networks import BitcoinNetwork, sha256d
 from keeper.chain.bitcoin.transactions import BitcoinOutput, Input, Outpoint, Transaction
@@ -142,7 +142,7 @@ def _payment(network: BitcoinNetwork, payment: BitcoinPayment, rate: int) -> Spe
     )
     inputs = tuple(Input(coin.outpoint) for coin in payment.coins)
     paid = [] if payment.payout is None else [payment.payout]
-    data_outputs = [BitcoinOutput(0, remark(payment.remark))] if payment.remark else []
+    data_outputs = [BitcoinOutput(0, op_return_script(payment.remark))] if payment.remark else []
     back = vault_address(network, payment.committee, payment.account, payment.owner).locking
     left = sum(coin.value for coin in payment.coins) - sum(output.value for output in paid)
     change = left - _fee(_size(inputs, [*paid, BitcoinOutput(0, back), *data_outputs]), rate)

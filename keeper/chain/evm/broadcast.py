@@ -39,7 +39,7 @@ class Broadcaster:
 
     def __init__(self, endpoints: Endpoints, relays: Endpoints | None) -> None:
         self._endpoints, self._relays = endpoints, relays
-        self._handed: dict[bytes, float] = {}
+        self._relayed: dict[bytes, float] = {}
         """Transaction → when a relay accepted it."""
 
     @property
@@ -64,7 +64,7 @@ class Broadcaster:
         for answer in answers:
             if not isinstance(answer, RemoteFault):
                 if targets is self._relays:
-                    self._hand(transaction)
+                    self._record_relayed(transaction)
                 return transaction
             text = answer.detail.lower()
             if any(known in text for known in _KNOWN):
@@ -77,11 +77,11 @@ class Broadcaster:
             raise RemoteFault("endpoints", Reason.ENDPOINT_DOWN, f"broadcast: {answers}")
         raise RemoteFault("endpoints", Reason.TX_REFUSED, refusals[0])
 
-    def _hand(self, transaction: bytes) -> None:
+    def _record_relayed(self, transaction: bytes) -> None:
         """Record a transaction that a relay accepted; endpoints cannot see it until it is mined."""
         now = trio.current_time()
-        self._handed = {one: at for one, at in self._handed.items() if now - at < RELAYED_S}
-        self._handed[transaction] = now
+        self._relayed = {one: at for one, at in self._relayed.items() if now - at < RELAYED_S}
+        self._relayed[transaction] = now
 
     async def known(self, transactions: Sequence[bytes]) -> tuple[bool, ...]:
         """Return for each whether some endpoint has it, mined or not."""
@@ -91,7 +91,7 @@ class Broadcaster:
             ("eth_getTransactionByHash", [codec.to_hex(transaction)])
             for transaction in transactions
         ]
-        answers = await self._endpoints.hear(
+        answers = await self._endpoints.all_answers(
             lambda rpc: rpc.batch(requests), self._endpoints.quorum
         )
         rows = [row for _, row in answers]
@@ -99,7 +99,7 @@ class Broadcaster:
         return tuple(
             [
                 any(_exists(each) for each in column)
-                or now - self._handed.get(transaction, -math.inf) < RELAYED_S
+                or now - self._relayed.get(transaction, -math.inf) < RELAYED_S
                 for transaction, column in zip(transactions, zip(*rows, strict=True), strict=True)
             ]
         )

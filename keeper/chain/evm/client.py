@@ -18,7 +18,7 @@ import trio
 from keeper.chain.endpoints import HEAVY_S, Endpoints, TooFewAnswers
 from keeper.chain.evm import codec, fees, mpt
 from keeper.chain.evm.broadcast import Broadcaster
-from keeper.chain.evm.decoding import decoded, estimated, raised
+from keeper.chain.evm.decoding import decoded, estimated, result_or_raise
 from keeper.chain.evm.headers import HeaderCache
 from keeper.chain.evm.heads import QuorumHeads
 from keeper.chain.evm.latest import LatestBlock
@@ -46,7 +46,7 @@ from keeper.chain.provider_limits import EndpointRefusal
 from keeper.chain.rate_limit import Priority, current_priority, priority
 from keeper.chain.reads import ReadResults
 from keeper.chain.rpc import Rpc, RpcError
-from keeper.chain.socket_rpc import SocketRpc, is_mux
+from keeper.chain.socket_rpc import SocketRpc, is_socket_url
 from keeper.chain.tracker import WINDOW
 from keeper.common.errors import RemoteFault
 from keeper.common.reasons import Reason
@@ -58,7 +58,7 @@ _CALL_GAS = 8_000_000
 """Gas limit of each aggregated call of `calls`, which is also used for swap quotes."""
 _AGGREGATE_S = 5.0
 """Timeout of an aggregated read; geth ends an `eth_call` after the same time."""
-_REVERTS = 3
+_EMPTY_REVERT_TRIES = 3
 """A revert without data is simulated this often. A mining node occasionally returns one while
 it installs the new state, and a valid task would be dropped."""
 
@@ -73,7 +73,7 @@ class _UncachedHeaders:
 
 def connect(url: str) -> Rpc:
     """Return the transport for an address: http(s), ws(s), or a socket path."""
-    return SocketRpc(url) if is_mux(url) else HttpRpc(url)
+    return SocketRpc(url) if is_socket_url(url) else HttpRpc(url)
 
 
 def _connected(endpoints: Sequence[str | Rpc]) -> list[Rpc]:
@@ -192,15 +192,15 @@ class EvmChain:
             return self._follower.known(level) or await self._agreed_head(level)
         with self.latest.watching():
             header = self._follower.known(level) or await self._agreed_head(level)
-        self.latest.saw(header.ref.number, header.timestamp)
+        self.latest.observe(header.ref.number, header.timestamp)
         return header
 
     async def _agreed_head(self, level: Level = Level.UNSAFE) -> Header:
         if level is Level.FINAL and not isinstance(self.finality, Tag):
-            return await self._ruled_final()
+            return await self._final_by_rule()
         return await self._heads.agree(level, lambda: self._follower.asks_final)
 
-    async def _ruled_final(self) -> Header:
+    async def _final_by_rule(self) -> Header:
         """Return the final block under a depth or light client rule."""
         match self.finality:
             case DepthFinality(blocks):
@@ -232,21 +232,21 @@ class EvmChain:
         self, addresses: Sequence[bytes], at: BlockRef, topics: Sequence[bytes] = ()
     ) -> tuple[Log, ...]:
         """Return the logs of one block: proven, or as a quorum has them."""
-        with _missing(at):
+        with _as_missing_block(at):
             return await self._logs.of_block(addresses, at, topics)
 
     async def stretch(
         self, addresses: Sequence[bytes], headers: Sequence[Header]
     ) -> tuple[Log, ...]:
         """Return the logs of linked blocks: proven, or as a quorum has them."""
-        with _missing(headers[-1].ref):
+        with _as_missing_block(headers[-1].ref):
             return await self._logs.of_stretch(addresses, headers)
 
     async def span(
         self, addresses: Sequence[bytes], first: int, last: BlockRef, topics: Sequence[bytes] = ()
     ) -> tuple[int, tuple[Log, ...]]:
         """Return the logs from `first` on as far as one answer goes, and that block."""
-        with _missing(last), priority(current_priority(Priority.HISTORY)):
+        with _as_missing_block(last), priority(current_priority(Priority.HISTORY)):
             return await self._logs.span(addresses, first, last, topics)
 
     async def history(
@@ -281,7 +281,7 @@ class EvmChain:
         if found.ref.hash != at.hash:
             raise RemoteFault("endpoints", Reason.MISSING_BLOCK, str(at))
 
-    async def _at(
+    async def _read_at(
         self,
         at: BlockRef,
         action: Callable[[Rpc], Any],
@@ -300,7 +300,7 @@ class EvmChain:
         """Run each call alone on the state of a block, aggregated into few billed calls."""
         if not calls:
             return ()
-        answer: tuple[Simulation, ...] = await self._at(
+        answer: tuple[Simulation, ...] = await self._read_at(
             at,
             lambda rpc: self._multicaller.calls(rpc, calls, at, _CALL_GAS),
             timeout_s=self._aggregate_s if len(calls) > 1 else None,
@@ -317,7 +317,7 @@ class EvmChain:
 
         if at is None:
             return await self.latest.read(fetch, self._aggregate_s)
-        answer: ReadResults = await self._at(at, fetch, timeout_s=self._aggregate_s)
+        answer: ReadResults = await self._read_at(at, fetch, timeout_s=self._aggregate_s)
         return answer
 
     async def call(self, to: bytes, data: bytes, at: BlockRef) -> bytes:
@@ -330,21 +330,25 @@ class EvmChain:
     async def simulate(self, call: Call, at: BlockRef | None = None) -> Simulation:
         """Run a would-be transaction and estimate its gas."""
         ref = (await self.head()).ref if at is None else at
-        params = codec.execution(call, codec.pin(ref))
+        params = codec.execution(call, codec.block_parameter(ref))
 
         async def fetch(rpc: Rpc) -> Simulation:
             both = await rpc.batch([("eth_call", params), ("eth_estimateGas", params)])
             return estimated(rpc, *both)
 
-        answer: Simulation = await self._at(ref, fetch, _dearer)
-        for _ in range(_REVERTS - 1):
+        answer: Simulation = await self._read_at(ref, fetch, _with_more_gas)
+        for _ in range(_EMPTY_REVERT_TRIES - 1):
             if not answer.ok and not answer.output:
-                answer = await self._at(ref, fetch, _dearer)
+                answer = await self._read_at(ref, fetch, _with_more_gas)
         return answer
 
     async def proof(self, address: bytes, slots: Sequence[int], at: Header) -> AccountProof:
         """Return an account with slots, proven against the header's state root."""
-        params = [codec.to_hex(address), [f"0x{slot:064x}" for slot in slots], codec.pin(at.ref)]
+        params = [
+            codec.to_hex(address),
+            [f"0x{slot:064x}" for slot in slots],
+            codec.block_parameter(at.ref),
+        ]
 
         async def fetch(rpc: Rpc) -> AccountProof:
             found = await rpc.call("eth_getProof", params)
@@ -355,36 +359,38 @@ class EvmChain:
             except ValueError as error:
                 raise RemoteFault(rpc.name, Reason.MALFORMED, str(error)) from error
 
-        return await self.endpoints.ask(fetch, HEAVY_S)
+        return await self.endpoints.first_answer(fetch, HEAVY_S)
 
     async def nonce(self, account: bytes, at: BlockRef | None = None) -> int:
         """Return how many transactions of the account are mined."""
         ref = (await self.head()).ref if at is None else at
-        params = [codec.to_hex(account), codec.pin(ref)]
+        params = [codec.to_hex(account), codec.block_parameter(ref)]
 
         async def fetch(rpc: Rpc) -> int:
             found = await rpc.call("eth_getTransactionCount", params)
             return decoded(rpc, lambda: codec.count(found))
 
-        answer: int = await self._at(ref, fetch)
+        answer: int = await self._read_at(ref, fetch)
         return answer
 
     async def balances(self, accounts: Sequence[bytes]) -> tuple[Wei, ...]:
         """Return each account's native token balance at the head."""
         ref = (await self.head()).ref
-        requests = [("eth_getBalance", [codec.to_hex(one), codec.pin(ref)]) for one in accounts]
+        requests = [
+            ("eth_getBalance", [codec.to_hex(one), codec.block_parameter(ref)]) for one in accounts
+        ]
 
         async def fetch(rpc: Rpc) -> tuple[Wei, ...]:
-            found = [raised(one) for one in await rpc.batch(requests)]
+            found = [result_or_raise(one) for one in await rpc.batch(requests)]
             return decoded(rpc, lambda: tuple([Wei(codec.quantity(one)) for one in found]))
 
-        answer: tuple[Wei, ...] = await self._at(ref, fetch)
+        answer: tuple[Wei, ...] = await self._read_at(ref, fetch)
         return answer
 
     async def pending_nonce(self, account: bytes) -> int:
         """Return the highest next nonce of all endpoints, including pending transactions."""
         params = [codec.to_hex(account), "pending"]
-        answers = await self.endpoints.hear(
+        answers = await self.endpoints.all_answers(
             lambda rpc: rpc.call("eth_getTransactionCount", params), self.endpoints.quorum
         )
         return max(decoded(each.rpc, lambda n=n: codec.count(n)) for each, n in answers)  # type: ignore[misc]
@@ -420,7 +426,7 @@ class EvmChain:
                 self.endpoints, self._headers, sender, transactions, views
             )
             tries += 1
-            if tries == _REVERTS or Simulation(False, b"") not in state.simulations:
+            if tries == _EMPTY_REVERT_TRIES or Simulation(False, b"") not in state.simulations:
                 return state
 
     async def known(self, transactions: Sequence[bytes]) -> tuple[bool, ...]:
@@ -445,13 +451,13 @@ class EvmChain:
         await self._broadcast.aclose()
 
 
-def _dearer(one: Simulation, other: Simulation) -> Simulation:
+def _with_more_gas(one: Simulation, other: Simulation) -> Simulation:
     """Return the one with more gas: unused gas is free, but running out of gas is paid for."""
     return max(one, other, key=lambda each: each.gas)
 
 
 @contextmanager
-def _missing(at: BlockRef) -> Iterator[None]:
+def _as_missing_block(at: BlockRef) -> Iterator[None]:
     """Raise MISSING_BLOCK if too few endpoints have a block."""
     try:
         yield

@@ -99,7 +99,7 @@ def header_rlp(block: dict[str, Any]) -> bytes:
     return rlp.encode(fields + [_field(block, name, length) for name, length in forks])
 
 
-def named(block: Any) -> bytes:
+def claimed_hash(block: Any) -> bytes:
     """Return the unverified hash field of a JSON-RPC block, or empty bytes."""
     try:
         return data(block["hash"], 32)
@@ -224,7 +224,7 @@ def account_proof(at: Header, address: bytes, slots: Sequence[int], found: Any) 
     return AccountProof(at.ref, address, nonce, Wei(balance), code, storage, tuple(values))
 
 
-def pin(at: BlockRef) -> dict[str, Any]:
+def block_parameter(at: BlockRef) -> dict[str, Any]:
     """Return the EIP-1898 parameter: this block or an error."""
     return {"blockHash": to_hex(at.hash), "requireCanonical": True}
 
@@ -242,7 +242,7 @@ def message(call: Call) -> dict[str, str]:
 
 
 def execution(call: Call, block: str | dict[str, Any]) -> list[Any]:
-    """Return the parameters of `eth_call` and `eth_estimateGas` at a tag, a number or a `pin`.
+    """Return the parameters of `eth_call` and `eth_estimateGas` at a tag, a number or a block hash.
 
     Code that is not deployed goes into a state override set, the third of them:
     geth.ethereum.org/docs/interacting-with-geth/rpc/objects. Some clients take it for calls only.

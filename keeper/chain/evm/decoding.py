@@ -12,7 +12,7 @@ from keeper.common.reasons import Reason
 T = TypeVar("T")
 
 
-def raised(found: Any) -> Any:
+def result_or_raise(found: Any) -> Any:
     """Return one result of a batch, or raise its error."""
     if isinstance(found, RpcError):
         raise found
@@ -47,6 +47,6 @@ def estimated(rpc: Rpc, output: Any, gas: Any) -> Simulation:
     return Simulation(True, ran.output, decoded(rpc, lambda: codec.count(gas)))
 
 
-def absent(rpc: Rpc, at: object) -> RpcError:
+def missing_block(rpc: Rpc, at: object) -> RpcError:
     """Return the error for a missing block, which counts neither as a vote nor as a fault."""
     return RpcError(rpc.name, 0, f"block not found: {at}")

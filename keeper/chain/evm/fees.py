@@ -10,7 +10,7 @@ import trio
 
 from keeper.chain.endpoints import Endpoints
 from keeper.chain.evm import codec
-from keeper.chain.evm.decoding import decoded, raised
+from keeper.chain.evm.decoding import decoded, result_or_raise
 from keeper.chain.port import Fees
 from keeper.chain.rpc import Request, Rpc
 from keeper.common.abi import calldata
@@ -48,7 +48,7 @@ class FeeReader:
             results = await rpc.batch(requests)
             return decode(rpc, results[: len(REQUESTS)]), results[len(REQUESTS) :]
 
-        answers = [answer for _, answer in await endpoints.hear(fetch, endpoints.quorum)]
+        answers = [answer for _, answer in await endpoints.all_answers(fetch, endpoints.quorum)]
         blocks = [block for _, rest in answers for block in rest if isinstance(block, dict)]
         if blocks:
             self._amsterdam = median_low(map(codec.is_amsterdam, blocks))
@@ -60,8 +60,8 @@ def median(answers: Sequence[Fees]) -> Fees:
     """Return the lower median of each fee.
 
     One of two or three endpoints can then not block a sender with a price above every cap. It
-    cannot make the offer too low either, because `keeper.transactions.fees.cautious` applies the
-    head's own base fee.
+    cannot make the offer too low either, because `keeper.transactions.fees.cautious_fees` applies
+    the head's own base fee.
     """
     middle = (len(answers) - 1) // 2
     return Fees(
@@ -79,7 +79,7 @@ def decode(rpc: Rpc, results: Sequence[Any]) -> Fees:
     The data fee oracle exists only on OP stack chains.
     """
     history, suggested, data = results
-    raised(history)
+    result_or_raise(history)
 
     def read() -> Fees:
         try:

@@ -11,7 +11,7 @@ from collections.abc import Sequence
 
 from keeper.chain.endpoints import HEAVY_S, Endpoints
 from keeper.chain.evm import codec
-from keeper.chain.evm.decoding import absent, decoded, raised
+from keeper.chain.evm.decoding import decoded, missing_block, result_or_raise
 from keeper.chain.port import BlockRef, Header
 from keeper.chain.provider_limits import EndpointRefusal
 from keeper.chain.rpc import Rpc, RpcError
@@ -19,9 +19,9 @@ from keeper.common.errors import RemoteFault
 from keeper.common.reasons import Reason
 from keeper.common.units import ChainId
 
-KEPT = 8192
+CACHE_SIZE = 8192
 """Headers cached (6 MB): the half hour until finality on a rollup with four blocks a second."""
-KEPT_S = 3600
+CACHE_S = 3600
 """The maximum age of a cached header. A slower chain is final by then, and needs less memory."""
 _BATCH, _FEW = 100, 10
 """Headers per batch. More than a few can be slow, because each block lists its transactions."""
@@ -44,13 +44,13 @@ class HeaderCache:
 
         A cached header is not verified again, since heads are polled more often than they change.
         """
-        known = self._known.get(codec.named(block))
+        known = self._known.get(codec.claimed_hash(block))
         if known is not None:
             return known
         header = decoded(rpc, lambda: codec.header(self._chain, block))
         self._known[header.ref.hash] = header
         oldest = next(iter(self._known.values()))
-        while len(self._known) > KEPT or oldest.timestamp < header.timestamp - KEPT_S:
+        while len(self._known) > CACHE_SIZE or oldest.timestamp < header.timestamp - CACHE_S:
             self._known.popitem(last=False)
             oldest = next(iter(self._known.values()))
         return header
@@ -64,14 +64,14 @@ class HeaderCache:
         async def fetch(rpc: Rpc) -> Header:
             found = await rpc.call("eth_getBlockByHash", [codec.to_hex(block_hash), False])
             if found is None:
-                raise absent(rpc, codec.to_hex(block_hash))
+                raise missing_block(rpc, codec.to_hex(block_hash))
             header = self.read(rpc, found)
             if header.ref.hash != block_hash:
                 raise RemoteFault(rpc.name, Reason.ENDPOINT_LIED, "another block's header")
             return header
 
         try:
-            return await self._endpoints.ask(fetch)
+            return await self._endpoints.first_answer(fetch)
         except RpcError as fault:
             if fault.refusal is EndpointRefusal.NO_BLOCK:
                 return None
@@ -88,8 +88,8 @@ class HeaderCache:
     async def _by_number(self, rpc: Rpc, numbers: Sequence[int]) -> tuple[Header, ...]:
         found = await rpc.batch([("eth_getBlockByNumber", [hex(n), False]) for n in numbers])
         if None in found:
-            raise absent(rpc, numbers[found.index(None)])
-        return tuple([self.read(rpc, raised(block)) for block in found])
+            raise missing_block(rpc, numbers[found.index(None)])
+        return tuple([self.read(rpc, result_or_raise(block)) for block in found])
 
     async def ancestors(self, last: BlockRef, first: int) -> tuple[Header, ...]:
         """Return the headers from a height up to a block, each the parent of the next."""
@@ -123,7 +123,7 @@ class HeaderCache:
                 wanted = header.parent
             return headers
 
-        return await self._endpoints.ask(fetch, HEAVY_S if len(numbers) > _FEW else None)
+        return await self._endpoints.first_answer(fetch, HEAVY_S if len(numbers) > _FEW else None)
 
 
 def _misnumbered(chain: ChainId, header: Header, number: int) -> RemoteFault:

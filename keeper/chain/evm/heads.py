@@ -3,7 +3,7 @@
 from collections.abc import Callable
 
 from keeper.chain.endpoints import Endpoints
-from keeper.chain.evm.decoding import absent, raised
+from keeper.chain.evm.decoding import missing_block, result_or_raise
 from keeper.chain.evm.headers import HeaderCache
 from keeper.chain.evm.latest import LatestBlock
 from keeper.chain.port import (
@@ -44,7 +44,7 @@ class QuorumHeads:
             found = self._finals.pop(rpc, None) if level is Level.FINAL else None
             if level is Level.UNSAFE and with_final():
                 found, final = await rpc.batch([_tagged(tag), _tagged(_TAGS[Level.FINAL])])
-                if raised(found) is not None and not isinstance(final, RpcError):
+                if result_or_raise(found) is not None and not isinstance(final, RpcError):
                     self._finals[rpc] = final
             elif found is None:
                 found = await rpc.call(*_tagged(tag))
@@ -73,5 +73,5 @@ class QuorumHeads:
     async def _numbered(self, rpc: Rpc, number: int) -> Header:
         found = await rpc.call("eth_getBlockByNumber", [hex(number), False])
         if found is None:
-            raise absent(rpc, number)
+            raise missing_block(rpc, number)
         return self._headers.read(rpc, found)

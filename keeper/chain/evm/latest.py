@@ -32,7 +32,7 @@ class LatestBlock:
         self.error, self.failing_since = "", math.inf
         """Why the last request for the newest block failed, and since when they have failed."""
 
-    def saw(self, number: int, timestamp: int) -> None:
+    def observe(self, number: int, timestamp: int) -> None:
         """Record a block that an endpoint reported as its newest."""
         self.seen_at, self.error, self.failing_since = trio.current_time(), "", math.inf
         if number != self.number:
@@ -53,7 +53,7 @@ class LatestBlock:
     ) -> ReadResults:
         """Return a reading from the best endpoint, or from all if that one stopped advancing."""
         with self.watching():
-            reading = await self._endpoints.ask(fetch, timeout_s)
+            reading = await self._endpoints.first_answer(fetch, timeout_s)
         now = trio.current_time()
         stuck = reading.number == self.number and now - self.advanced_at > STALE_S
         fell_back = reading.timestamp < self.timestamp - STALE_S
@@ -64,7 +64,7 @@ class LatestBlock:
             reading = max([reading, *(each for _, each in answers)], key=lambda each: each.number)
             for endpoint, each in answers:
                 self._is_stale(endpoint, each.timestamp, reading.timestamp)
-        self.saw(reading.number, reading.timestamp)
+        self.observe(reading.number, reading.timestamp)
         return reading
 
     def without_stale(

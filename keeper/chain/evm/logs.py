@@ -11,7 +11,7 @@ from collections.abc import Sequence
 
 from keeper.chain.endpoints import HEAVY_S, Endpoints, TooFewAnswers
 from keeper.chain.evm import codec, mpt, receipts
-from keeper.chain.evm.decoding import absent, decoded, raised
+from keeper.chain.evm.decoding import decoded, missing_block, result_or_raise
 from keeper.chain.evm.headers import HeaderCache
 from keeper.chain.port import BlockRef, Header, Log
 from keeper.chain.provider_limits import PASSING, SMALLER, EndpointRefusal
@@ -132,15 +132,15 @@ class Logs:
         async def fetch(rpc: Rpc) -> tuple[Log, ...]:
             *blocks, found = await rpc.batch([*check, query])
             for block in blocks:
-                if raised(block) is None or self._headers.read(rpc, block).ref != at:
-                    raise absent(rpc, at)
-            raised(found)
+                if result_or_raise(block) is None or self._headers.read(rpc, block).ref != at:
+                    raise missing_block(rpc, at)
+            result_or_raise(found)
             logs = decoded(rpc, lambda: codec.logs(self._chain, found))
             if any(not first <= log.block.number <= end for log in logs):
                 raise RemoteFault(rpc.name, Reason.ENDPOINT_LIED, "logs of other blocks")
             if at is not None and any(log.block != at for log in logs if log.block.number == end):
                 raise RemoteFault(rpc.name, Reason.ENDPOINT_LIED, "logs of another block")
-            return _wanted(rpc, logs, addresses, topics)
+            return _checked_against_filter(rpc, logs, addresses, topics)
 
         return await self._endpoints.agree(fetch, attempt_s=HEAVY_S)
 
@@ -176,22 +176,22 @@ class Logs:
         async def fetch(rpc: Rpc) -> list[Log]:
             found = await rpc.batch(requests)
             if None in found:
-                raise absent(rpc, headers[found.index(None)].ref)
+                raise missing_block(rpc, headers[found.index(None)].ref)
             try:
                 return [
                     log
                     for header, entries in zip(headers, found, strict=True)
-                    for log in receipts.proven_logs(header, raised(entries))
+                    for log in receipts.proven_logs(header, result_or_raise(entries))
                 ]
             except mpt.BadProof as error:
                 raise RemoteFault(rpc.name, Reason.BAD_PROOF, str(error)) from error
             except ValueError as error:
                 raise RemoteFault(rpc.name, Reason.MALFORMED, str(error)) from error
 
-        return await self._endpoints.ask(fetch, HEAVY_S)
+        return await self._endpoints.first_answer(fetch, HEAVY_S)
 
 
-def _wanted(
+def _checked_against_filter(
     rpc: Rpc, logs: tuple[Log, ...], addresses: Sequence[bytes], topics: Sequence[bytes]
 ) -> tuple[Log, ...]:
     """Return the logs after checking that all of them match the filter."""

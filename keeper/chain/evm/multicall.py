@@ -20,7 +20,7 @@ import trio
 
 from keeper.chain.evm import aggregator, codec
 from keeper.chain.evm.aggregator import AggregationMode, CallStatus, Target
-from keeper.chain.evm.decoding import absent, decoded, raised, simulation
+from keeper.chain.evm.decoding import decoded, missing_block, result_or_raise, simulation
 from keeper.chain.port import BlockRef, Call, Simulation
 from keeper.chain.provider_limits import EndpointRefusal
 from keeper.chain.reads import ReadResults
@@ -201,7 +201,7 @@ class Multicaller:
 def _job(
     rpc: Rpc, calls: Sequence[Call], at: BlockRef | None, mode: AggregationMode, gas: int
 ) -> _Job:
-    tag = "latest" if at is None else codec.pin(at)
+    tag = "latest" if at is None else codec.block_parameter(at)
     return _Job(rpc, [(call.to, call.data) for call in calls], mode, gas, tag, {})
 
 
@@ -219,7 +219,7 @@ def _deployless_call(job: _Job, targets: Sequence[Target]) -> Request:
 async def _send(rpc: Rpc, requests: Sequence[Request]) -> list[Any]:
     """Return the results. An error that is not a known limit means that the method failed."""
     try:
-        return [raised(answer) for answer in await rpc.batch(requests)]
+        return [result_or_raise(answer) for answer in await rpc.batch(requests)]
     except RpcError as error:
         if error.refusal in (None, EndpointRefusal.METHOD):
             raise _Unsupported(error.detail) from error
@@ -249,7 +249,7 @@ async def _multicall3(job: _Job, waiting: list[int]) -> None:
     for chunk, answer in zip(chunks, await job.rpc.batch(requests), strict=True):
         if isinstance(answer, RpcError) and answer.reason is Reason.REVERTED:
             continue  # out of gas as a whole
-        (rows,) = answers(["(bool,bytes)[]"], codec.data(raised(answer)))
+        (rows,) = answers(["(bool,bytes)[]"], codec.data(result_or_raise(answer)))
         arbitrum, *block = (data for _, data in rows[: len(prefix)])
         number, timestamp, base_fee = (int.from_bytes(data) for data in block)
         if job.accepts(_own_number(number, arbitrum), timestamp, base_fee):
@@ -277,7 +277,9 @@ async def _individually(job: _Job, calls: Sequence[Call], indexes: Sequence[int]
 
 
 def _balance(rpc: Rpc, answer: Any) -> Simulation:
-    return Simulation(True, decoded(rpc, lambda: codec.quantity(raised(answer))).to_bytes(32))
+    return Simulation(
+        True, decoded(rpc, lambda: codec.quantity(result_or_raise(answer))).to_bytes(32)
+    )
 
 
 async def _read_block(job: _Job) -> None:
@@ -286,7 +288,7 @@ async def _read_block(job: _Job) -> None:
     else:
         block = await job.rpc.call("eth_getBlockByNumber", [job.tag, False])
     if not isinstance(block, dict):
-        raise absent(job.rpc, job.tag)
+        raise missing_block(job.rpc, job.tag)
     fields = block.get("number"), block.get("timestamp"), block.get("baseFeePerGas") or "0x0"
     decoded(job.rpc, lambda: job.accepts(*[codec.quantity(field) for field in fields]))
 

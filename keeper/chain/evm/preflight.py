@@ -10,7 +10,7 @@ from typing import Any
 
 from keeper.chain.endpoints import Endpoints
 from keeper.chain.evm import codec, fees
-from keeper.chain.evm.decoding import absent, decoded, estimated, raised, simulation
+from keeper.chain.evm.decoding import decoded, estimated, missing_block, result_or_raise, simulation
 from keeper.chain.evm.headers import HeaderCache
 from keeper.chain.port import Call, Simulation
 from keeper.chain.preflight import Preflight
@@ -40,9 +40,9 @@ async def preflight_at_latest(
 
     async def fetch(rpc: Rpc) -> Preflight:
         block, mined, pending, *rest = await rpc.batch(requests)
-        if raised(block) is None:
-            raise absent(rpc, "latest")
-        nonce = decoded(rpc, lambda: codec.count(raised(mined)))
+        if result_or_raise(block) is None:
+            raise missing_block(rpc, "latest")
+        nonce = decoded(rpc, lambda: codec.count(result_or_raise(mined)))
         waiting = decoded(rpc, lambda: codec.count(pending)) if isinstance(pending, str) else nonce
         market, rest = fees.decode(rpc, rest[: len(fees.REQUESTS)]), rest[len(fees.REQUESTS) :]
         shown, rest = (
@@ -52,7 +52,7 @@ async def preflight_at_latest(
         ran = tuple(_estimated(rpc, *pair) for pair in zip(rest[::2], rest[1::2], strict=True))
         return Preflight(headers.read(rpc, block), market, nonce, waiting, ran, shown)
 
-    found = [each for _, each in await endpoints.hear(fetch, endpoints.quorum)]
+    found = [each for _, each in await endpoints.all_answers(fetch, endpoints.quorum)]
     best = max(found, key=lambda each: each.head.ref.number)
     # A nonce that is too high would block the account for good, so a quorum must have reached it.
     nonces = sorted((each.nonce for each in found), reverse=True)

@@ -5,7 +5,7 @@ from typing import Any
 
 from keeper.chain.endpoints import Endpoints
 from keeper.chain.evm import codec
-from keeper.chain.evm.decoding import decoded, raised
+from keeper.chain.evm.decoding import decoded, result_or_raise
 from keeper.chain.evm.sender_recovery import signer_key
 from keeper.chain.port import (
     Header,
@@ -35,7 +35,7 @@ class TransactionReader:
         ]
 
         async def fetch(rpc: Rpc) -> tuple[Receipt | None, ...]:
-            found = [raised(answer) for answer in await rpc.batch(requests)]
+            found = [result_or_raise(answer) for answer in await rpc.batch(requests)]
             return tuple(
                 [self._receipt(rpc, *pair) for pair in zip(transactions, found, strict=True)]
             )
@@ -63,11 +63,13 @@ class TransactionReader:
         ]
 
         async def fetch(rpc: Rpc) -> tuple[bytes | None, ...]:
-            found = [raised(answer) for answer in await rpc.batch(requests)]
+            found = [result_or_raise(answer) for answer in await rpc.batch(requests)]
             return decoded(
                 rpc, lambda: tuple([None if row is None else signer_key(row) for row in found])
             )
 
-        answers = await self._endpoints.hear(fetch)  # an endpoint may lack new or old transactions
+        answers = await self._endpoints.all_answers(
+            fetch
+        )  # an endpoint may lack new or old transactions
         columns = zip(*[keys for _, keys in answers], strict=True)
         return tuple([next((key for key in column if key), None) for column in columns])

@@ -13,12 +13,12 @@ from dataclasses import replace
 from keeper.chain.port import BlockRef, Log
 from keeper.contracts.records.vault import SUCCEEDED
 
-Past = Callable[[bytes, BlockRef], Awaitable[Sequence[Log]]]
+PastLogs = Callable[[bytes, BlockRef], Awaitable[Sequence[Log]]]
 """Returns all logs of a contract, up to and including a block."""
 
 
 async def take_up(
-    until: int, logs: Sequence[Log], known: tuple[bytes, ...], past: Past
+    until: int, logs: Sequence[Log], known: tuple[bytes, ...], past: PastLogs
 ) -> tuple[int, Sequence[Log], tuple[bytes, ...]]:
     """Merge the logs of new successors. Return (last block, logs, contracts to read from then on).
 

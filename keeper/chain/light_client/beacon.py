@@ -23,7 +23,7 @@ from keeper.chain.light_client.spec import (
     BeaconSpec,
     ForbiddenUpdate,
     UpdateVerdict,
-    need,
+    require,
     supermajority,
 )
 from keeper.chain.light_client.ssz import SyncCommittee, Update
@@ -81,7 +81,7 @@ class LightClient:
             now: the current slot, by this node's clock.
         """
         try:
-            need(self.equivocation is None, Reason.EQUIVOCATION, "the committee signed twice")
+            require(self.equivocation is None, Reason.EQUIVOCATION, "the committee signed twice")
             self._need_trust(now)
             self._validate(update, now)
         except ForbiddenUpdate as refusal:
@@ -110,7 +110,7 @@ class LightClient:
 
     def _need_trust(self, now: int) -> None:
         age = now - self.finalized.beacon.slot
-        need(
+        require(
             age <= self.spec.max_age(now),
             Reason.TRUST_EXPIRED,
             f"the finalized header is {age} slots old: configure a recent trusted_root",
@@ -124,22 +124,22 @@ class LightClient:
         """
         spec, attested = self.spec, update.attested.beacon.slot
         participants = update.aggregate.participants
-        need(
+        require(
             len(update.aggregate.bits) == update.next_committee.size == spec.committee_size,
             Reason.MALFORMED,
             f"the committee does not have {spec.committee_size} members",
         )
-        need(participants >= MIN_PARTICIPANTS, Reason.LOW_PARTICIPATION, "no member signed")
+        require(participants >= MIN_PARTICIPANTS, Reason.LOW_PARTICIPATION, "no member signed")
         spec.validate_header(update.attested, "attested header")
-        need(now >= update.signature_slot, Reason.TOO_FAR_AHEAD, f"slot {update.signature_slot}")
-        need(
+        require(now >= update.signature_slot, Reason.TOO_FAR_AHEAD, f"slot {update.signature_slot}")
+        require(
             update.signature_slot > attested >= update.finalized.beacon.slot,
             Reason.MALFORMED,
             "slots are out of order",
         )
         signed_in, known = spec.period(update.signature_slot), self.next is not None
-        need(signed_in >= self.period, Reason.STALE, f"signed in period {signed_in}")
-        need(
+        require(signed_in >= self.period, Reason.STALE, f"signed in period {signed_in}")
+        require(
             signed_in <= self.period + known,
             Reason.TOO_FAR_AHEAD,
             f"signed in period {signed_in}, the committee of {self.period + known} is the newest",
@@ -147,7 +147,7 @@ class LightClient:
         proves_committee = (
             not known and update.has_committee and spec.period(attested) == self.period
         )
-        need(
+        require(
             attested > self.finalized.beacon.slot or proves_committee,
             Reason.STALE,
             f"slot {attested} is not after the finalized slot {self.finalized.beacon.slot}",
@@ -159,32 +159,32 @@ class LightClient:
     def _validate_finality(self, update: Update) -> None:
         finalized, attested = update.finalized, update.attested.beacon
         if not update.has_finality:
-            need(finalized.is_empty, Reason.BAD_PROOF, "finalized header without a branch")
+            require(finalized.is_empty, Reason.BAD_PROOF, "finalized header without a branch")
             return
         leaf = bytes(32)
         if finalized.beacon.slot == 0:
-            need(finalized.is_empty, Reason.BAD_PROOF, "finalized header of genesis")
+            require(finalized.is_empty, Reason.BAD_PROOF, "finalized header of genesis")
         else:
             self.spec.validate_header(finalized, "finalized header")
             leaf = finalized.beacon.root()
         index = self.spec.indices(attested.slot).finalized_root
         valid = is_valid_branch(leaf, update.finality_branch, index, attested.state_root)
-        need(valid, Reason.BAD_PROOF, "invalid finality branch")
+        require(valid, Reason.BAD_PROOF, "invalid finality branch")
 
     def _validate_committee(self, update: Update) -> None:
         committee, beacon = update.next_committee, update.attested.beacon
         if not update.has_committee:
-            need(committee.is_empty, Reason.BAD_PROOF, "next committee without a branch")
+            require(committee.is_empty, Reason.BAD_PROOF, "next committee without a branch")
             return
         if self.next is not None and self.spec.period(beacon.slot) == self.period:
-            need(
+            require(
                 committee.raw == self.next.raw,
                 Reason.WRONG_COMMITTEE,
                 f"another committee for period {self.period + 1}",
             )
         index = self.spec.indices(beacon.slot).next_committee
         valid = is_valid_branch(committee.root, update.next_branch, index, beacon.state_root)
-        need(valid, Reason.BAD_PROOF, "invalid branch of the next committee")
+        require(valid, Reason.BAD_PROOF, "invalid branch of the next committee")
 
     def _validate_signature(self, update: Update, committee: SyncCommittee | None) -> None:
         assert committee is not None
@@ -195,7 +195,7 @@ class LightClient:
             good = self._decoded(committee).verify(aggregate.bits, message, aggregate.signature)
         except BadKey as error:
             raise ForbiddenUpdate(Reason.WRONG_COMMITTEE, str(error)) from error
-        need(
+        require(
             good,
             Reason.BAD_SIGNATURE,
             f"not signed by these {aggregate.participants} members of the committee of period "

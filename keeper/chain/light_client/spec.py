@@ -84,7 +84,7 @@ class BeaconSpec:
         """
         slot, body, execution = header.beacon.slot, header.beacon.body_root, header.execution
         if isinstance(execution, bytes):
-            need(
+            require(
                 self.gloas_epoch is not None,
                 Reason.MALFORMED,
                 "the beacon node serves Gloas data: add the fork to `forks` and set `gloas_epoch`",
@@ -94,7 +94,7 @@ class BeaconSpec:
             valid = not self.is_gloas(slot) and is_valid_branch(
                 execution.root, header.branch, EXECUTION_HEADER_GINDEX, body
             )
-        need(valid, Reason.BAD_PROOF, f"invalid execution branch in the {name} of slot {slot}")
+        require(valid, Reason.BAD_PROOF, f"invalid execution branch in the {name} of slot {slot}")
 
     def fork_version(self, epoch: int) -> bytes:
         """Return the version in force; before the first known fork, the first one."""
@@ -133,7 +133,7 @@ class ForbiddenUpdate(ValueError):
         self.reason, self.detail = reason, detail
 
 
-def need(condition: bool, reason: Reason, detail: str) -> None:
+def require(condition: bool, reason: Reason, detail: str) -> None:
     """Raise `ForbiddenUpdate` unless the condition holds."""
     if not condition:
         raise ForbiddenUpdate(reason, detail)

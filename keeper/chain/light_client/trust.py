@@ -14,7 +14,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 
 from keeper.chain.light_client.merkle import is_valid_branch, sha256
-from keeper.chain.light_client.spec import BeaconSpec, ForbiddenUpdate, need
+from keeper.chain.light_client.spec import BeaconSpec, ForbiddenUpdate, require
 from keeper.chain.light_client.ssz import (
     PUBKEY_SIZE,
     BadEncoding,
@@ -60,15 +60,17 @@ def from_bootstrap(spec: BeaconSpec, trusted_root: bytes, bootstrap: Bootstrap) 
         ForbiddenUpdate: the bootstrap does not belong to that block.
     """
     header, committee = bootstrap.header, bootstrap.committee
-    need(
+    require(
         header.beacon.root() == trusted_root,
         Reason.UNTRUSTED_ROOT,
         f"block {header.beacon.root().hex()}, trusted is {trusted_root.hex()}",
     )
-    need(committee.size == spec.committee_size, Reason.WRONG_COMMITTEE, f"{committee.size} members")
+    require(
+        committee.size == spec.committee_size, Reason.WRONG_COMMITTEE, f"{committee.size} members"
+    )
     spec.validate_header(header, "bootstrap")
     index = spec.indices(header.beacon.slot).current_committee
-    need(
+    require(
         is_valid_branch(committee.root, bootstrap.branch, index, header.beacon.state_root),
         Reason.WRONG_COMMITTEE,
         "the bootstrap's committee is not the one in that block's state",

@@ -28,7 +28,7 @@ from keeper.bridges.services import fetch_json, fetch_proof
 from keeper.bridges.settings import bridges_of_home
 from keeper.chain.evm.client import EvmChain
 from keeper.chain.evm.connect import over_all
-from keeper.cli.common.amounts import chain_of, units_of
+from keeper.cli.common.amounts import chain_of, parse_units
 from keeper.cli.common.onchain import notes_of, send
 from keeper.cli.common.output import Home, JsonFlag, console, print_value
 from keeper.common.errors import ConfigError, LocalError
@@ -139,7 +139,7 @@ def _route(settings: config.Config, name: str, ends: tuple[ChainId, ...]) -> Rou
 def _units(quote: RouteQuote, amount: str) -> int:
     _require_usable(quote)
     if amount:
-        return units_of(amount, quote.decimals, "--amount")
+        return parse_units(amount, quote.decimals, "--amount")
     default: int = 10**15 if quote.decimals == 18 else 10**quote.decimals
     return max(default, 2 * quote.min_amount)
 

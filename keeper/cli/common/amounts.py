@@ -3,11 +3,11 @@
 from collections.abc import Collection
 
 from keeper.bridges import known
-from keeper.common.amounts import units_of
+from keeper.common.amounts import parse_units
 from keeper.common.errors import ConfigError
 from keeper.common.units import ChainId
 
-__all__ = ["chain_id", "chain_of", "units_of"]
+__all__ = ["chain_id", "chain_of", "parse_units"]
 
 
 def chain_id(text: str) -> ChainId | None:

@@ -37,7 +37,7 @@ from keeper.flows.plans import PlannedFlow, overdraft_faults, planned_to_json
 from keeper.flows.terms import leg_to_json
 from keeper.margin.breaker import BreakerLevel, RestrictedAction
 from keeper.margin.engine import AccountMargin
-from keeper.route.files import place_of
+from keeper.route.files import parse_place
 from keeper.route.graph import Place
 from keeper.route.plans import plan_of
 from keeper.route.quote import Quote, RouteRequest, name_of
@@ -78,7 +78,7 @@ def plan(
         into = read_bytes(account, 32)
     except ValueError as error:
         raise ConfigError(f"cannot plan: {error}", where="--payer, --account") from error
-    places = (place_of(origin), place_of(target))
+    places = (parse_place(origin), parse_place(target))
     wanted, seconds = _wanted(state, into, places[1], amount, health_ppm)
     known = read_offers(read_json(offers), str(offers))
     graph = build_graph(state.spec, conditions(state, settings, known, places[1], deposit_ppm))
@@ -253,7 +253,7 @@ def _show(found: Quote, seconds: int, legs: list[dict[str, Any]], as_json: bool)
     rows = [(name, value[name]) for name in ("sent", "delivered", "bound", "latency_ms")]
     print_rows("Route", [*rows, ("account holds for", f"{seconds} s" if seconds else "long")])
     hops = [
-        (name_of(hop.edge.way), hop.edge.origin.chain, hop.amount, hop.least_out)
+        (name_of(hop.edge.way), hop.edge.origin.chain, hop.amount, hop.min_out)
         for hop in found.hops
     ]
     print_table(("through", "from chain", "amount", "arrives"), hops, "Hops")

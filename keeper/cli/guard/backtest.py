@@ -34,9 +34,9 @@ from keeper.guard.backtest import (
     FIXED_RULE,
     THRESHOLD_PPM,
     BacktestOutcomes,
-    Case,
-    draw,
+    ModelLoan,
     highest_trigger,
+    random_loan,
     replay,
 )
 from keeper.guard.formatting import dollars, ratio
@@ -133,7 +133,7 @@ def backtest(
             remedy="choose a lower floor, or a health factor above it",
         )
     how, rng = reading(market, decimal, dates, skip_bad), random.Random(seed)
-    cases = [draw(rng, lowest / PPM, lowest / PPM + SPREAD) for _ in range(positions)]
+    cases = [random_loan(rng, lowest / PPM, lowest / PPM + SPREAD) for _ in range(positions)]
     opening = Opening(1, step_s=block_time)
     with plain_errors(), as_record(scenario or record, how, opening, data, accounts or 0) as found:
         if accounts:
@@ -175,7 +175,7 @@ def _rows(outcomes: BacktestOutcomes) -> list[tuple[str, object]]:
     ]
 
 
-def loans_of(start: MarketView, market: str, rng: random.Random) -> list[Case]:
+def loans_of(start: MarketView, market: str, rng: random.Random) -> list[ModelLoan]:
     """Return the USDC loans against one asset, with random funds in proportion to their debt.
 
     Raises:
@@ -193,10 +193,14 @@ def loans_of(start: MarketView, market: str, rng: random.Random) -> list[Case]:
                 price = prices[leg.market]
                 worth += sizing.value_floor(leg.size, price.price, price.decimals)
         if debt and worth:
-            case = draw(rng, 1, 2)
-            here, elsewhere = (part * debt // case.debt for part in (case.here, case.elsewhere))
+            case = random_loan(rng, 1, 2)
+            here, elsewhere = (
+                part * debt // case.debt for part in (case.local_funds, case.remote_funds)
+            )
             health = worth * THRESHOLD_PPM // debt
-            found.append(Case(health, here, elsewhere, case.latency, case.order, debt))
+            found.append(
+                ModelLoan(health, here, elsewhere, case.latency, case.has_unwind_order, debt)
+            )
     if not found:
         raise ValueError("no account owes dollars against that asset, so there is nothing to guard")
     return found

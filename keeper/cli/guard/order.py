@@ -15,7 +15,7 @@ from keeper.bridges.quotes import amount_text
 from keeper.chain.evm.client import EvmChain
 from keeper.chain.evm.connect import over
 from keeper.chain.port import Call
-from keeper.cli.common.amounts import units_of
+from keeper.cli.common.amounts import parse_units
 from keeper.cli.common.onchain import send
 from keeper.cli.common.output import Home, console, print_json, print_rows
 from keeper.cli.common.wallet import sign_order_in_browser
@@ -191,7 +191,7 @@ def _with_limits(
 ) -> UnwindOrder:
     """Return the order with a maximum amount, and a nonce above that of every earlier order."""
     if max_amount:
-        limit = units_of(max_amount, facts.debt.decimals, "--max-amount")
+        limit = parse_units(max_amount, facts.debt.decimals, "--max-amount")
     else:
         limit = drafted.get("max_amount") or _with_interest(facts.debt.amount)
     nonce = drafted.get("nonce") or 1 + max(
@@ -201,7 +201,7 @@ def _with_limits(
 
 
 def _with_interest(units: int) -> int:
-    """Return an amount with 1 % of room for interest, rounded up to two digits."""
+    """Return an amount with a 1 % margin for interest, rounded up to two digits."""
     grown = units * 101 // 100
     step: int = 10 ** max(len(str(grown)) - 2, 0)
     return ceil_div(grown, step) * step

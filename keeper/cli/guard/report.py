@@ -57,7 +57,7 @@ def explanation(guard: Guard, status: AccountStatus, *, running: bool) -> Rows:
         rows[3:5] = [("positions", holdings("perp")), ("distance", f"{now} to liquidation; {plan}")]
         swing = f"for a recent price swing of {state.swing:.1%}; a wider swing raises them"
         rows.append(("levels", swing))
-    rows += [("pair", one.text or one.pair.name) for one in guard.hedging.of(account.key)]
+    rows += [("pair", one.text or one.pair.name) for one in guard.hedging.pairs_of(account.key)]
     move = "move" if isinstance(state, MarginState) else "fall"
     for fall in FALLS_PPM:
         then, choice = guard.after_fall(account.key, fall)

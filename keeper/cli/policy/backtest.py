@@ -174,7 +174,7 @@ def backtest(
         print_json(found.as_json())
         return
     firsts = [score[0] for score in found.scores]
-    title = f"{found.source}: {report.how(firsts[0], found.settings)}; money in USD"
+    title = f"{found.source}: {report.benchmark_text(firsts[0], found.settings)}; money in USD"
     print_table(
         ("", *(first.policy for first in firsts)), report.rows(found.scores, found.settings), title
     )
@@ -331,12 +331,12 @@ def rivals_of(
     """Fit rivals to the bids that a node received: their share, delay and frequency."""
     with plain_errors():
         protect_inputs((out,), (record,))
-        found = rivals.fit(record, recorded.best_of)
-        text = rivals.written(found)
+        found = rivals.fit(record, recorded.max_profit_of)
+        text = rivals.to_text(found)
         if out is not None:
             out.write_text(text, encoding="utf-8")
     if as_json:
-        print_json(rivals.plain(found))
+        print_json(rivals.to_json(found))
         return
     print_table(
         ("rival", "bids", "spread", "max delay", "misses"),

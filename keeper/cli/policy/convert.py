@@ -54,7 +54,7 @@ def convert(
     with plain_errors():
         files = (series, *(also or ()))
         protect_inputs((out,), (*files, own))
-        found = converter.joined([series for file in files for series in read(file, how)])
+        found = converter.merge_by_market([series for file in files for series in read(file, how)])
         opened = own_or_count(own or accounts, how.decimal)
         if not opened:
             raise ValueError("a backtest needs an account at least")

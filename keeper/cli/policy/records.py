@@ -35,7 +35,7 @@ from keeper.settings.config import load as load_config
 from keeper.settings.network import load as load_network
 from policies.api import Decision
 from policies.backtest import report
-from policies.backtest.recorded import need_decisions
+from policies.backtest.recorded import require_decisions
 from policies.data.sources import as_record
 from policies.records import replay
 from policies.records.format import Decided, Entry, RecordReader, files_in
@@ -166,7 +166,7 @@ def shadow(
     """Decide on a node's live snapshots without bond or key, and compare with the winners."""
     with plain_errors():
         spec = discovery.spec_of(policy, read_config(config))
-        need_decisions(record, awaited=seconds > 0)
+        require_decisions(record, awaited=seconds > 0)
         found = trio.run(replay.compare, spec, follow(record, seconds))
     if as_json:
         print_json(asdict(found))
@@ -246,7 +246,7 @@ def explain(
 ) -> None:
     """Show the decisions on a task, their views, and the result."""
     with plain_errors():
-        need_decisions(record)
+        require_decisions(record)
         found = replay.tasks_like(record, task)
         if len(found) != 1:
             raise ConfigError(
@@ -256,7 +256,7 @@ def explain(
                 if found
                 else "`keeper policy tasks` lists all",
             )
-        history = replay.story_of(record, found[0])
+        history = replay.history_of(record, found[0])
         again = None
         if policy is not None:
             spec = discovery.spec_of(policy, read_config(config))
@@ -271,7 +271,7 @@ def explain(
         console().print(_replay_text(policy, history, again))
 
 
-def _replay_text(policy: str | None, history: replay.Story, again: replay.Replay) -> str:
+def _replay_text(policy: str | None, history: replay.TaskHistory, again: replay.Replay) -> str:
     if all(entry.source == "fallback" for entry, _ in history.decisions):
         return f"{policy} was not asked again: only the safe built-in had decided on it."
     if not again.changes:
@@ -279,7 +279,7 @@ def _replay_text(policy: str | None, history: replay.Story, again: replay.Replay
     return f"Asked again, {policy} says at view {again.changes[0].view}: {again.changes[0].now}"
 
 
-def _plain(history: replay.Story, again: replay.Replay | None) -> dict[str, Any]:
+def _plain(history: replay.TaskHistory, again: replay.Replay | None) -> dict[str, Any]:
     return {
         "task": history.task,
         "decisions": [_line(entry, decision) for entry, decision in history.decisions],
@@ -314,14 +314,14 @@ def _line(entry: Decided, decision: Decision) -> dict[str, Any]:
     }
 
 
-def _history_lines(history: replay.Story) -> Iterator[str]:
+def _history_lines(history: replay.TaskHistory) -> Iterator[str]:
     """Yield the history of a task in sentences. Consecutive equal decisions appear once."""
     yield f"Task {history.task.hex()}"
     for summary, group in groupby(history.decisions, key=lambda one: (one[0].source, one[1])):
         entries = [entry for entry, _ in group]
         first, last = entries[0].view, entries[-1].view
         when = f"View {first}" if first == last else f"Views {first} to {last}"
-        yield f"{when}: {summary[0]} {replay.sentence(summary[1])}"
+        yield f"{when}: {summary[0]} {replay.describe_decision(summary[1])}"
         if entries[0].fault:
             yield f"  because the policy had failed: {entries[0].fault}"
     for bidder, price in dict.fromkeys((bid.bidder, bid.price) for bid in history.bids):

@@ -9,9 +9,9 @@ from keeper.cli.common.output import JsonFlag, console, print_json, print_rows, 
 from keeper.cli.route import check, lanes, pools, rebalance, shipments
 from keeper.common.errors import ConfigError
 from keeper.common.hex_input import read_bytes
-from keeper.route.files import place_of, place_text, read_graph
+from keeper.route.files import parse_place, place_text, read_graph
 from keeper.route.graph import Graph, Place
-from keeper.route.plans import plain_plan, plan_of
+from keeper.route.plans import plan_of, plan_to_json
 from keeper.route.quote import Quote, RouteRequest, check_quote, name_of, quote
 
 app = typer.Typer(no_args_is_help=True)
@@ -47,7 +47,7 @@ def _ask(
     path: Path, origin: str, target: str, amount: int, deadline: int, limits: list[str] | None
 ) -> tuple[Graph, Quote]:
     graph = read_graph(path)
-    start, end = place_of(origin), place_of(target)
+    start, end = parse_place(origin), parse_place(target)
     if start == end:
         raise ConfigError(f"{origin} is both ends of the route")
     return graph, quote(graph, RouteRequest(start, end, amount, deadline * 1000, _limits(limits)))
@@ -74,7 +74,7 @@ def quote_(
             place_text(hop.edge.origin),
             hop.amount,
             place_text(hop.edge.destination),
-            hop.least_out,
+            hop.min_out,
             f"{hop.done_ms / 1000:g} s",
         )
         for hop in found.hops
@@ -110,7 +110,7 @@ def explain(
 def _plain(graph: Graph, found: Quote) -> dict[str, Any]:
     """Return the plan for `keeper route check`, with additional details for the reader."""
     return {
-        "plan": plain_plan(plan_of(graph, found)),
+        "plan": plan_to_json(plan_of(graph, found)),
         "gap_ppb": found.certificate.gap_ppb,
         "latency_ms": found.latency_ms,
         "router": found.solver,
@@ -129,7 +129,7 @@ def drawn(found: Quote) -> list[str]:
             last = at == len(hops) - 1
             lines.append(
                 f"{indent}{'└' if last else '├'}─ {hop.amount} ─▶ {name_of(hop.edge.way)}"
-                f" ─▶ {place_text(hop.edge.destination)}  {hop.least_out}"
+                f" ─▶ {place_text(hop.edge.destination)}  {hop.min_out}"
                 f"  by {hop.done_ms / 1000:g} s"
             )
             first = next(one for one in found.hops if one.edge.destination == hop.edge.destination)

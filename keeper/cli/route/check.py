@@ -9,7 +9,7 @@ from keeper.cli.common.output import JsonFlag, print_json, print_rows
 from keeper.common.errors import ConfigError
 from keeper.common.files import read_json
 from keeper.route.files import read_graph
-from keeper.route.plans import plain_plan, quote_of, read_plan
+from keeper.route.plans import plan_to_json, quote_of, read_plan
 from keeper.route.quote import check_quote
 
 
@@ -34,7 +34,7 @@ def check(
         raise ConfigError(
             found, where=str(plan), remedy="check that the graph has the plan's lanes and pools"
         )
-    certificate, asked = found.certificate, plain_plan(claimed)["request"]
+    certificate, asked = found.certificate, plan_to_json(claimed)["request"]
     fault = check_quote(own_graph, found.request, found, most_gap)
     if as_json:
         print_json({"check": fault or "ok", "gap_ppb": certificate.gap_ppb, "request": asked})

@@ -11,7 +11,7 @@ from keeper.chain.evm.connect import over_all
 from keeper.cli.common.output import Home, JsonFlag, print_json, print_table
 from keeper.common.errors import ConfigError
 from keeper.common.units import ChainId, symbol_text
-from keeper.route.files import plain_lane
+from keeper.route.files import lane_to_json
 from keeper.route.graph import Lane
 from keeper.settings import config, network
 
@@ -42,7 +42,7 @@ def lanes(
         )
     found = trio.run(_read, settings, bridges, joined)
     if as_json:
-        print_json({"lanes": [plain_lane(lane) for lane, _ in found]})
+        print_json({"lanes": [lane_to_json(lane) for lane, _ in found]})
         return
     names = [bridge.name for bridge in bridges for _ in bridge.crossings()]
     rows = [(name, *_row(lane, terms)) for name, (lane, terms) in zip(names, found, strict=True)]
@@ -68,10 +68,10 @@ async def _read(
 
 
 def _row(lane: Lane, terms: LaneTerms) -> tuple[str | int, ...]:
-    room = "no limit" if lane.available >= UNBOUNDED else lane.available
+    capacity = "no limit" if lane.available >= UNBOUNDED else lane.available
     fee = f"{lane.fee_ppm} ppm + {lane.fee_fixed}"
     state = f"cursed: {terms.fault}" if terms.fault else "sound"
     return (
-        symbol_text(lane.asset), lane.origin, lane.destination, fee, terms.value, room,
+        symbol_text(lane.asset), lane.origin, lane.destination, fee, terms.value, capacity,
         f"{lane.p95_ms / 1000:g} s", state,
     )  # fmt: skip

@@ -16,7 +16,7 @@ from keeper.common.errors import ConfigError, RemoteFault
 from keeper.common.hex_input import read_address
 from keeper.common.reasons import Reason
 from keeper.common.units import ChainId, symbol_text
-from keeper.route.files import plain_lane, plain_swap, read_graph
+from keeper.route.files import lane_to_json, read_graph, swap_to_json
 from keeper.route.graph import Graph, TickSwap
 from keeper.settings import config, network
 from keeper.settings.network import ChainSpec, NetworkSpec
@@ -45,8 +45,8 @@ def pools(
     if as_json:
         here = {(swap.chain, swap.venue) for swap in found}
         kept = [swap for swap in known.swaps if (swap.chain, swap.venue) not in here]
-        swaps = [plain_swap(swap) for swap in (*kept, *found)]
-        print_json({"swaps": swaps, "lanes": [plain_lane(lane) for lane in known.lanes]})
+        swaps = [swap_to_json(swap) for swap in (*kept, *found)]
+        print_json({"swaps": swaps, "lanes": [lane_to_json(lane) for lane in known.lanes]})
         return
     rows = [
         (

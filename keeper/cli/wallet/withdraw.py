@@ -14,7 +14,7 @@ from keeper.bridges.quotes import amount_text
 from keeper.chain.evm.client import EvmChain
 from keeper.chain.evm.connect import over
 from keeper.chain.port import Call
-from keeper.cli.common.amounts import chain_of, units_of
+from keeper.cli.common.amounts import chain_of, parse_units
 from keeper.cli.common.onchain import send
 from keeper.cli.common.output import Home, JsonFlag, address_of, console, print_json, print_table
 from keeper.cli.wallet.holdings import (
@@ -145,7 +145,7 @@ def plan(
             remedy="select it with --token, --chain and --account",
         )
     (one,) = found
-    units = units_of(amount, one.token.decimals, "--amount")
+    units = parse_units(amount, one.token.decimals, "--amount")
     if units > one.units:
         raise ConfigError(
             f"the balance is only {amount_text(one.units, one.token.decimals)} {one.token.symbol}",
@@ -217,9 +217,10 @@ async def _call(port: EvmChain, one: WalletTransfer, recipient: bytes) -> tuple[
     result = await port.simulate(trial, head.ref)
     if not result.ok or (result.output and not any(result.output) and one.token is not NATIVE):
         raise LocalError(f"the transfer would fail: {result.reason or 'the token returned false'}")
-    schedule, market = fees.Schedule(), fees.cautious(await port.fees(), head.base_fee)
+    schedule, market = fees.Schedule(), fees.cautious_fees(await port.fees(), head.base_fee)
     fee = (
-        ppm_ceil(result.gas, schedule.gas_ppm) * fees.first(schedule, market).max_fee + market.data
+        ppm_ceil(result.gas, schedule.gas_ppm) * fees.first_offer(schedule, market).max_fee
+        + market.data
     )
     (balance,) = await port.balances([sender])
     if one.token is NATIVE and one.everything:

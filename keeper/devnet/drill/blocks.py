@@ -34,7 +34,7 @@ async def execute_in_order(
         outcomes[intent.key] = await executor.submit(intent, settled=False)
 
     async def is_waiting(intent: Intent) -> bool:
-        task = await executor.look(intent.key)
+        task = await executor.find_task(intent.key)
         return intent.key not in outcomes and (task is None or task.state is not TaskState.SENT)
 
     for first in range(0, len(intents), MAX_IN_FLIGHT):

@@ -8,7 +8,7 @@ from collections.abc import Iterable
 from pathlib import Path
 
 from keeper.common.errors import ConfigError
-from policies.data.series import Bar, Reading, read
+from policies.data.series import Candle, Reading, read
 
 STEP_PERCENT, REBOUND_PERCENT = 1, 3
 MAX_REBOUNDS = 8
@@ -17,7 +17,7 @@ MIN_FALL_PERCENT, MAX_FALL_PERCENT = 17, 50
 """A smaller fall cannot liquidate a loan that opens above the trigger; a larger one is a wick."""
 
 
-def compressed(bars: Iterable[Bar], start: int) -> list[int]:
+def compressed(bars: Iterable[Candle], start: int) -> list[int]:
     """Return the steps, scaled so that the first candle opens at `start`."""
     steps: list[int] = []
     first = rebounds = close = 0

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any
 
 from eth_utils.address import to_checksum_address
 
-from keeper.common.amounts import units_of, without_dollar_sign
+from keeper.common.amounts import parse_units, without_dollar_sign
 from keeper.common.durations import parse_duration
 from keeper.common.errors import ConfigError
 from keeper.common.files import any_figure, json_of, read_text
@@ -351,12 +351,12 @@ def _usd(amount: Amount) -> str:
 
 def _token_units(amount: Amount, token: Token) -> int:
     text = without_dollar_sign(_text(amount), symbol_text(token.asset))
-    return units_of(text, token.decimals, "AMOUNT")
+    return parse_units(text, token.decimals, "AMOUNT")
 
 
 def _units(amount: Amount, decimals: int, where: str, *, zero: bool = False) -> int:
     text = _text(amount).strip()
-    return 0 if zero and text and not text.strip("0.") else units_of(text, decimals, where)
+    return 0 if zero and text and not text.strip("0.") else parse_units(text, decimals, where)
 
 
 def _seconds(duration: Duration) -> int:

@@ -4,7 +4,7 @@ from dataclasses import dataclass, field
 
 from eth_utils.address import to_checksum_address
 
-from keeper.common.amounts import DOLLAR_TOKENS, dollars, figure, units_of, without_dollar_sign
+from keeper.common.amounts import DOLLAR_TOKENS, dollars, figure, parse_units, without_dollar_sign
 from keeper.common.errors import ConfigError, UnreachableError
 from keeper.common.units import PPM, ceil_div, ppm_ceil, symbol, symbol_text
 from keeper.contracts.order import Order
@@ -109,7 +109,7 @@ class Planner:
         if not fee:
             return base_amount + usual
         fee = without_dollar_sign(fee, symbol_text(input_token.asset)) or fee
-        offered = 0 if fee.strip("0. ") == "" else units_of(fee, input_token.decimals, "--fee")
+        offered = 0 if fee.strip("0. ") == "" else parse_units(fee, input_token.decimals, "--fee")
         if note := _low_fee_note(offered, usual, input_token):
             self.notes.append(note)
         return base_amount + offered
@@ -162,7 +162,7 @@ class Planner:
         connection = self.connection
         output_token = connection.token(destination, name)
         name = symbol_text(output_token.asset)
-        units = units_of(without_dollar_sign(amount, name), output_token.decimals, "AMOUNT")
+        units = parse_units(without_dollar_sign(amount, name), output_token.decimals, "AMOUNT")
         sources = [
             (self._value(connection.token_balance(chain.id, token), token), chain.id)
             for chain in connection.chains
@@ -192,7 +192,7 @@ class Planner:
         connection = self.connection
         output_token = connection.token(destination, name)
         name = symbol_text(output_token.asset)
-        units = units_of(without_dollar_sign(amount, name), output_token.decimals, "AMOUNT")
+        units = parse_units(without_dollar_sign(amount, name), output_token.decimals, "AMOUNT")
         holdings = [
             (chain, token, vault.largest_balance(connection, chain, token)[0])
             for chain in connection.chains
@@ -242,7 +242,7 @@ class Planner:
         markets = self._markets(name)
         decimals, name = markets[0].decimals, markets[0].name
         digits = size.strip().removeprefix("-")
-        target = 0 if digits and not digits.strip("0.") else units_of(digits, decimals, "SIZE")
+        target = 0 if digits and not digits.strip("0.") else parse_units(digits, decimals, "SIZE")
         target = -target if size.strip().startswith("-") else target
         state = account.read_account(self.connection).state
         if any(venue.pending_orders for venue in state.venues):

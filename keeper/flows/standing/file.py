@@ -1,12 +1,12 @@
 """The file that a reader verifies: a statement, the candidate accounts, and a ring signature.
 
-    seal ◀─ header ◀─ watch root ◀─ joint proof ◀─ candidates' margins, each meeting the claim
+    seal ◀─ header ◀─ watch root ◀─ multiproof  ◀─ candidates' margins, each meeting the claim
                                                    └ keys ◀─ ring signature ─ statement
 
 Verification is offline and needs only the file and the committee's group key.
 
 The seal is the committee's threshold signature of a header. The watch root in that header is the
-Merkle root of all accounts' margins, and a joint proof is a Merkle multiproof.
+Merkle root of all accounts' margins.
 """
 
 import base64
@@ -17,7 +17,7 @@ from typing import Any
 
 from keeper.common.ecdsa import public_key_of
 from keeper.common.files import json_of
-from keeper.common.merkle import joint_proof, joint_root
+from keeper.common.merkle import multiproof, multiproof_root
 from keeper.flows.standing import ring
 from keeper.flows.standing.margin_table import (
     MIN_OWNERS,
@@ -61,7 +61,7 @@ class AccountStatement:
         sealed: a fact under the same header, with its proofs up to the seal.
         accounts: how many margins the view sealed.
         candidates: by place.
-        nodes: the joint proof of their margins.
+        nodes: the multiproof of their margins.
     """
 
     statement: Statement
@@ -110,7 +110,7 @@ def prove(
         table.sealed,
         len(table.leaves),
         chosen,
-        joint_proof(table.leaves, places),
+        multiproof(table.leaves, places),
         ring.prove(statement.digest(), signature, keys, random_below),
     )
 
@@ -139,7 +139,7 @@ def _fault(file: AccountStatement, group_key: int) -> str | None:
         {candidate.row.account for candidate in ring_members}
     ) != len(ring_members):
         return "a candidate is listed twice"
-    if joint_root(file.accounts, leaves, file.nodes) != watch_root(sealed):
+    if multiproof_root(file.accounts, leaves, file.nodes) != watch_root(sealed):
         return "a candidate's margin is not what the committee sealed"
     for candidate in ring_members:
         if not claim.holds(candidate.row.equity, candidate.row.health_ppm):

@@ -35,10 +35,10 @@ VARIABLE_RATE = 2
 class _Holdings:
     """One account's debts as (asset, amount), and its collateral with threshold and bonus too."""
 
-    places: int = 0
+    reserve_ids: int = 0
     debts: tuple[tuple[bytes, int], ...] = ()
     collaterals: tuple[tuple[bytes, int, int, int], ...] = ()
-    first_out: tuple[str, ...] = ()
+    withdraw_first: tuple[str, ...] = ()
     error: str = ""
 
 
@@ -49,7 +49,7 @@ class AaveMarket:
         chain: where it is.
         deployment: its contracts.
         tokens: (32-byte symbol, address) of the reserves that the operator named.
-        coin: the symbol of the reserve that prices the chain's native token.
+        native_asset: the symbol of the reserve that prices the chain's native token.
         dex: where its collateral can be sold.
         routes: the table of optional sale routes.
     """
@@ -61,14 +61,14 @@ class AaveMarket:
         chain: Chain,
         deployment: aave_v3.AaveDeployment,
         tokens: Sequence[tuple[bytes, bytes]],
-        coin: bytes,
+        native_asset: bytes,
         dex: Dex | None = None,
         routes: Mapping[str, Any] | None = None,
     ) -> None:
         self.chain, self.contract, self.dex, self.native_price = chain, deployment.pool, dex, 0
         self.routes = routes or {}
-        self._all = self._used = deployment
-        self._tokens, self._coin = tokens, coin
+        self._all_reserves = self._used_reserves = deployment
+        self._tokens, self._native_asset = tokens, native_asset
         self._loaded_s: int | None = None
         self._holdings: dict[bytes, _Holdings] = {}
         self._account_reads: dict[bytes, Call] = {}
@@ -85,78 +85,98 @@ class AaveMarket:
         due = [o for o in owners if expired or o not in self._holdings or o in self._outdated]
         if not due and not expired:
             return False
-        pool = await read_reserves(self.chain, self._all, self._tokens) if expired else self._all
+        pool = (
+            await read_reserves(self.chain, self._all_reserves, self._tokens)
+            if expired
+            else self._all_reserves
+        )
         loaded = await self._load(pool, due)
         if expired:
-            self._all, self._loaded_s = pool, now_s
+            self._all_reserves, self._loaded_s = pool, now_s
             self._holdings, self._account_reads, self._mismatches = {}, {}, {}
         self._holdings.update(zip(due, loaded, strict=True))
         self._outdated.difference_update(due)
-        places = sum(1 << one.reserve_id for one in self._all.reserves if one.asset == self._coin)
+        reserve_ids = sum(
+            1 << one.reserve_id
+            for one in self._all_reserves.reserves
+            if one.asset == self._native_asset
+        )
         for holdings in self._holdings.values():
-            places |= holdings.places
-        self._used = self._all.with_reserves(places)
+            reserve_ids |= holdings.reserve_ids
+        self._used_reserves = self._all_reserves.with_reserves(reserve_ids)
         for owner in due:
-            self._account_reads[owner] = aave_v3.account_data_read(self._all, owner)
+            self._account_reads[owner] = aave_v3.account_data_read(self._all_reserves, owner)
         return True
 
     async def _load(self, pool: aave_v3.AaveDeployment, owners: Sequence[bytes]) -> list[_Holdings]:
         """Read which reserves and which eMode each owner uses, and then the amounts."""
         reads = [call for owner in owners for call in aave_v3.configuration_reads(pool, owner)]
         first = await read_outputs(self.chain, reads)
-        places = [aave_v3.configuration_of(output).reserve_ids for output in first[::2]]
+        reserve_ids = [aave_v3.configuration_of(output).reserve_ids for output in first[::2]]
         modes = [aave_v3.emode_of(output) for output in first[1::2]]
-        used = [pool.with_reserves(bits) for bits in places]
-        numbers, reads = sorted(set(modes) - {0}), []
-        for number in numbers:
-            reads += [*aave_v3.category_reads(pool, number), aave_v3.zero_ltv_read(pool, number)]
-        for owner, within in zip(owners, used, strict=True):
-            reads += aave_v3.account_reads(within, owner)
+        used = [pool.with_reserves(bits) for bits in reserve_ids]
+        emodes, reads = sorted(set(modes) - {0}), []
+        for emode in emodes:
+            reads += [*aave_v3.category_reads(pool, emode), aave_v3.zero_ltv_read(pool, emode)]
+        for owner, used_reserves in zip(owners, used, strict=True):
+            reads += aave_v3.account_reads(used_reserves, owner)
         outputs = iter(await read_outputs(self.chain, reads))
         categories: dict[int, tuple[aave_v3.EModeCategory | None, int]] = {0: (None, 0)}
-        for number in numbers:
+        for emode in emodes:
             rows = list(islice(outputs, 3))
-            categories[number] = (
-                aave_v3.category_of(pool, number, rows),
+            categories[emode] = (
+                aave_v3.category_of(pool, emode, rows),
                 aave_v3.first_word(rows[2]),
             )
         return [
             _holdings_of(
-                within, bits, list(islice(outputs, len(within.reserves))), *categories[mode]
+                used_reserves,
+                bits,
+                list(islice(outputs, len(used_reserves.reserves))),
+                *categories[mode],
             )
-            for within, bits, mode in zip(used, places, modes, strict=True)
+            for used_reserves, bits, mode in zip(used, reserve_ids, modes, strict=True)
         ]
 
     def reads(self, owners: Sequence[bytes]) -> list[Call]:
         """Return the prices and states of the reserves in use, and each owner's totals."""
-        shared = *aave_v3.price_reads(self._used), *aave_v3.state_reads(self._used)
+        shared = (
+            *aave_v3.price_reads(self._used_reserves),
+            *aave_v3.state_reads(self._used_reserves),
+        )
         return [*shared, *(self._account_reads[owner] for owner in owners)]
 
     def positions(
         self, owners: Sequence[bytes], outputs: Sequence[bytes], block_time_s: int
     ) -> list[Position | str]:
         """Value the cached holdings at the prices of this reading."""
-        count = len(self._used.reserves)
+        count = len(self._used_reserves.reserves)
         shared = count * (1 + aave_v3.STATE_READS)
-        prices = aave_v3.prices_of(self._used, outputs[:count])
-        state = aave_v3.state_of(self._used, outputs[count:shared], block_time_s)
-        self.native_price = prices.get(self._coin, 0)
+        prices = aave_v3.prices_of(self._used_reserves, outputs[:count])
+        state = aave_v3.state_of(self._used_reserves, outputs[count:shared], block_time_s)
+        self.native_price = prices.get(self._native_asset, 0)
         reserves = {one.asset: (one, symbol_text(one.asset)) for one in state.reserves}
 
         def part(asset: bytes, amount: int, threshold_ppm: int = 0) -> TokenPosition:
             reserve, name = reserves[asset]
-            shut = (
+            blocked_reason = (
                 "" if reserve.blocked_reason == aave_v3.GRACE else reserve.blocked_reason
             )  # repaying stays possible
             return TokenPosition(
-                reserve.token, name, reserve.decimals, amount, prices[asset], threshold_ppm, shut
+                reserve.token,
+                name,
+                reserve.decimals,
+                amount,
+                prices[asset],
+                threshold_ppm,
+                blocked_reason,
             )
 
         found: list[Position | str] = []
         for owner, output in zip(owners, outputs[shared:], strict=True):
             holdings = self._holdings[owner]
             if len(output) < 6 * 32 or holdings.error:
-                self._note(owner, matches=not holdings.error)
+                self._record_match(owner, matches=not holdings.error)
                 found.append(holdings.error or "the pool's getUserAccountData failed for it")
                 continue
             debts = sorted((part(*row) for row in holdings.debts), key=lambda one: -one.value)
@@ -165,11 +185,13 @@ class AaveMarket:
             position = Position(
                 owner, self.chain.id, min(aave_v3.first_word(output[160:]) // 10**12, NO_DEBT),
                 tuple(debts), tuple(one for one, _ in held), held[0][1] if held else 0,
-                holdings.first_out, "Aave v3",
+                holdings.withdraw_first, "Aave v3",
             )  # fmt: skip
             collateral = sum(one.value for one in position.collaterals)
-            matches = _close(collateral, output) and _close(position.debt, output[32:])
-            self._note(owner, matches=matches)
+            matches = _matches_total(collateral, output) and _matches_total(
+                position.debt, output[32:]
+            )
+            self._record_match(owner, matches=matches)
             # Donated dust does not change the totals, but it decides how an unwind must be done.
             is_low = position.health_ppm < position.rule.unwind_below_ppm
             if is_low and block_time_s - self._checked_s.get(owner, 0) >= LOW_CACHE_S:
@@ -178,7 +200,7 @@ class AaveMarket:
             found.append(position)
         return found
 
-    def _note(self, owner: bytes, *, matches: bool) -> None:
+    def _record_match(self, owner: bytes, *, matches: bool) -> None:
         if matches:
             self._mismatches.pop(owner, None)
         elif (count := self._mismatches.get(owner, 0)) < MAX_RELOADS:
@@ -202,7 +224,7 @@ class AaveMarket:
         return log.topics[3][12:] if len(log.topics) == 4 else b""
 
 
-def _close(value: int, word: bytes) -> bool:
+def _matches_total(value: int, word: bytes) -> bool:
     """Return whether µUSD agree with a total of the pool, which is in 10**-8 USD."""
     total = aave_v3.first_word(word) // 100
     return abs(value - total) <= total // TOLERANCE + USD // 100
@@ -210,26 +232,28 @@ def _close(value: int, word: bytes) -> bool:
 
 def _holdings_of(
     used: aave_v3.AaveDeployment,
-    places: int,
+    reserve_ids: int,
     outputs: Sequence[bytes],
     category: aave_v3.EModeCategory | None,
-    idle: int,
+    zero_ltv_bitmap: int,
 ) -> _Holdings:
     try:
         legs = aave_v3.legs_of(used, outputs)
     except ValueError:
         return _Holdings(error=f"0x{used.data.hex()} does not answer as Aave's data provider")
     terms = aave_v3.terms_of(used, legs, category)
-    pledged = [leg for leg in legs if leg.kind is LegKind.COLLATERAL]
+    collaterals = [leg for leg in legs if leg.kind is LegKind.COLLATERAL]
     return _Holdings(
-        places,
+        reserve_ids,
         tuple((leg.market, leg.size) for leg in legs if leg.kind is LegKind.DEBT),
         tuple(
-            (leg.market, leg.size, *terms[leg.market]) for leg in pledged if terms[leg.market][0]
+            (leg.market, leg.size, *terms[leg.market])
+            for leg in collaterals
+            if terms[leg.market][0]
         ),
         tuple(
             symbol_text(leg.market)
-            for leg in pledged
-            if not aave_v3.backs_new_debt(used.reserve(leg.market), category, idle)
+            for leg in collaterals
+            if not aave_v3.backs_new_debt(used.reserve(leg.market), category, zero_ltv_bitmap)
         ),
     )

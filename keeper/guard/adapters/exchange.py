@@ -75,13 +75,18 @@ class ExchangeVenue(base.MarginVenue):
 
     async def check_keys(self, accounts: Sequence[GuardedAccount]) -> list[KeyCheck]:
         """Refuse a key that can withdraw, unless `move_profit` asks for one."""
-        can, wanted = await self._client.can_withdraw(), self.section.move_profit is not None
-        self._key = KeyCheck(f"the API key {'can' if can else 'cannot'} withdraw")
-        if can != wanted:
+        can_withdraw, wanted = (
+            await self._client.can_withdraw(),
+            self.section.move_profit is not None,
+        )
+        self._key = KeyCheck(f"the API key {'can' if can_withdraw else 'cannot'} withdraw")
+        if can_withdraw != wanted:
             remedy = (
-                "remove that permission" if can else "grant that permission, or remove move_profit"
+                "remove that permission"
+                if can_withdraw
+                else "grant that permission, or remove move_profit"
             )
-            self._key = KeyCheck(self._key.text, remedy, can)
+            self._key = KeyCheck(self._key.text, remedy, can_withdraw)
         self._checked_at = self.clock()
         return [self._key]
 
@@ -89,7 +94,7 @@ class ExchangeVenue(base.MarginVenue):
         """Return the names of the key's accounts with positions."""
         return [one.name for one in await self._client.accounts() if one.holdings]
 
-    async def _read_slow_facts(self) -> None:
+    async def _refresh_key_and_wallet(self) -> None:
         try:
             if self.clock() - self._checked_at >= (WALLET_S if self._key.fatal else PERMISSIONS_S):
                 await self.check_keys(())
@@ -114,7 +119,7 @@ class ExchangeVenue(base.MarginVenue):
         self, accounts: Sequence[GuardedAccount], *, urgent: bool
     ) -> VenueReading:
         """Read the positions, and now and then the funding wallet and the key's permissions."""
-        await self._read_slow_facts()
+        await self._refresh_key_and_wallet()
         by_name = {one.name: one for one in await self._client.accounts()}
         reserves: dict[str, Reserve] = {}
         found = {
@@ -137,18 +142,18 @@ class ExchangeVenue(base.MarginVenue):
             pool = by_name.get(
                 f"{currency}:cross", by_name["cross"] if currency == "USDT" else None
             )
-            operation, where = "margin", f"the free {currency} margin"
+            operation, source_name = "margin", f"the free {currency} margin"
             held = MarginState(pool).spare() if pool else 0
             problem = (
                 "" if self._kind.adds_isolated_margin else "ccxt cannot add isolated margin here"
             )
         else:
-            operation, where = "transfer", f"{currency} in the {self._kind.funding} wallet"
+            operation, source_name = "transfer", f"{currency} in the {self._kind.funding} wallet"
             held, problem = self._wallet.get(currency, 0), self._wallet_error
         reserve = f"{self.name}:{operation}:{currency}"
-        reserves[reserve] = Reserve(f"{where} at {self.name}", held)
+        reserves[reserve] = Reserve(f"{source_name} at {self.name}", held)
         source = base.margin_source(
-            f"{operation} {currency}", where, ACTION_S, reserve, blocked or problem
+            f"{operation} {currency}", source_name, ACTION_S, reserve, blocked or problem
         )
         not_usdc = "" if currency == "USDC" else "only USDC is withdrawn"
         withdrawals = base.withdrawals_of(
@@ -160,7 +165,7 @@ class ExchangeVenue(base.MarginVenue):
         """Return a draft with its calls of ccxt."""
         state, (operation, _, rest) = self.state_of(draft.account), draft.source.partition(" ")
         amount, kind = f"{Decimal(draft.amount // 10_000).scaleb(-2):f}", self._kind
-        facts: dict[str, Any] = {}
+        action: dict[str, Any] = {}
         if draft.outgoing:
             assert self.section.move_profit is not None
             to = self.section.move_profit.destinations[rest.split()[-1]]
@@ -187,13 +192,13 @@ class ExchangeVenue(base.MarginVenue):
             calls = [
                 ["create_order", holding.symbol, "limit", side, float(size), float(limit), options]
             ]
-            facts = {
+            action = {
                 "symbol": holding.symbol,
                 "client_id": client_id,
                 "value": str(unit * holding.price),
             }
         paid_from = f"{self.name}:{operation}:{rest}" if draft.method is RescueMethod.REPAY else ""
-        return base.with_action(draft, facts | {"calls": calls}, paid_from=paid_from)
+        return base.with_action(draft, action | {"calls": calls}, paid_from=paid_from)
 
     async def send(self, action: SignedAction) -> str:
         """Make an action's calls in order."""
@@ -222,7 +227,7 @@ class ExchangeVenue(base.MarginVenue):
         except ExchangeRefusal:
             return None
 
-    async def look_up(self, rescue: Rescue, answer: ActionResponse | None) -> RescueProgress:
+    async def look_up(self, rescue: Rescue, response: ActionResponse | None) -> RescueProgress:
         """Return an order's fill, or what is known about a transfer."""
         action, now = base.action_of(rescue), self.clock()
         if "client_id" in action:
@@ -235,7 +240,7 @@ class ExchangeVenue(base.MarginVenue):
                 return RescueProgress(
                     done, Phase.DONE, True, f"order {order['id']} filled {filled}"
                 )
-        elif answer is not None or rescue.delivered:
+        elif response is not None or rescue.delivered:
             if rescue.outgoing:
                 return base.withdrawn(rescue.changed(delivered=True), now, "accepted")
             return RescueProgress(rescue, Phase.DONE, True, "accepted")

@@ -8,6 +8,9 @@
 | withdrawal of profit               | the account's key    | the account's ledger        |
 
 The venue accepts each nonce of a signer once, so an action can safely be sent again.
+
+A dex is one of Hyperliquid's perpetual exchanges. An agent wallet is an API key that may trade for
+an account but cannot withdraw.
 """
 
 from collections import defaultdict
@@ -352,23 +355,25 @@ class HyperliquidVenue(base.MarginVenue):
         user, (operation, _, rest) = _user(account), draft.source.partition(" ")
         standard = self._users.users[user].state.mode in STANDARD
         dex = dex_of(state.account.name) if standard else SPOT
-        facts: dict[str, Any] = {
+        details: dict[str, Any] = {
             "user": user,
             "since_ms": self._users.time_ms,
             "standard": standard,
         }
         if operation == "deposit":
             rescue = self._deposits.prepare(draft, account.owner, state.at_stake)
-            return base.with_action(rescue, facts, repays_on_arrival=not state.account.isolated)
+            return base.with_action(rescue, details, repays_on_arrival=not state.account.isolated)
         if operation == "send":
             request = self._keeper_key().sign(
                 await self._transfer(draft.amount, rest, user, dex), [user]
             )
             return base.with_action(
-                draft, facts | {"request": request}, paid_from=self._reserve(rest)
+                draft, details | {"request": request}, paid_from=self._reserve(rest)
             )
         if draft.outgoing:
-            return base.with_action(draft, facts | {"request": await self._withdrawal(draft, dex)})
+            return base.with_action(
+                draft, details | {"request": await self._withdrawal(draft, dex)}
+            )
         if (stored := self.context.store.agents(self.name).get(user)) is None:
             raise ValueError("the guard has no agent wallet for the account")
         holding = state.account.holdings[0] if draft.source == ISOLATED else state.position(rest)
@@ -383,13 +388,13 @@ class HyperliquidVenue(base.MarginVenue):
             action = signing.reduce_order(
                 market.asset, size, limit, "0x" + draft.id[:16].hex(), buy=order.buy
             )
-            facts["price"] = str(holding.price * multiple)
+            details["price"] = str(holding.price * multiple)
         expires_ms, agent = self._users.now_ms() + EXPIRY_S * 1000, await self.agent(stored[1])
         request = agent.sign(
             action, self._next_nonce(), expires_ms, None if stored[0] == user else user
         )
         return base.with_action(
-            draft, facts | {"request": request}, deadline=int(self.clock()) + EXPIRY_S
+            draft, details | {"request": request}, deadline=int(self.clock()) + EXPIRY_S
         )
 
     async def _withdrawal(self, draft: Rescue, dex: str) -> SignedAction:
@@ -423,11 +428,11 @@ class HyperliquidVenue(base.MarginVenue):
             self._users.forget("extraAgents", stored[0])
         return refusal
 
-    async def look_up(self, rescue: Rescue, answer: ActionResponse | None) -> RescueProgress:
+    async def look_up(self, rescue: Rescue, response: ActionResponse | None) -> RescueProgress:
         """Find the outcome in the order's status or in the ledger."""
         if rescue.sends:
-            return await self._outcomes.of_deposit(await self._deposits.burn_progress(rescue))
-        return await self._outcomes.of_request(rescue, answer)
+            return await self._outcomes.deposit_progress(await self._deposits.burn_progress(rescue))
+        return await self._outcomes.request_progress(rescue, response)
 
 
 def _user(account: GuardedAccount) -> str:

@@ -2,6 +2,8 @@
 
 Money counts as arrived only when the recipient's ledger shows it. Money that left and does not show
 is marked as missing, so it still counts against the daily limit.
+
+A rescue is one action of the guard, such as a deposit or an order.
 """
 
 from collections import deque
@@ -39,7 +41,7 @@ class HyperliquidOutcomes:
         self, client: HyperliquidClient, users: HyperliquidUsers, clock: Callable[[], float]
     ) -> None:
         self._client, self._users, self._clock = client, users, clock
-        self._looked_at: dict[bytes, float] = {}
+        self._ledger_read_at: dict[bytes, float] = {}
         self._claimed: deque[tuple[str, bytes]] = deque(maxlen=256)
         """Ledger entries and the deposits that they were taken for. Few are open at a time."""
         self._settled = False
@@ -52,39 +54,41 @@ class HyperliquidOutcomes:
     async def _ledger(self, rescue: Rescue) -> list[Any] | None:
         """Return the account's entries since a rescue began; None if it is too soon to ask."""
         now, action = self._clock(), action_of(rescue)
-        age = now - self._looked_at.get(rescue.id, float("-inf"))
+        age = now - self._ledger_read_at.get(rescue.id, float("-inf"))
         late = now - rescue.began_s > SLOW_AFTER_S
         if age < (SLOW_LEDGER_S if late else 0 if self._client.has_headroom(_LEDGER) else LEDGER_S):
             return None
-        self._looked_at = {
-            key: at for key, at in self._looked_at.items() if now - at < SLOW_LEDGER_S
+        self._ledger_read_at = {
+            key: at for key, at in self._ledger_read_at.items() if now - at < SLOW_LEDGER_S
         }
-        self._looked_at[rescue.id] = now
+        self._ledger_read_at[rescue.id] = now
         entries = await self._client.info(
             _LEDGER, user=action["user"], startTime=action["since_ms"]
         )
         with parsing():
             return [(str(entry["hash"]), dict(entry["delta"])) for entry in entries]
 
-    async def of_request(self, rescue: Rescue, answer: ActionResponse | None) -> RescueProgress:
+    async def request_progress(
+        self, rescue: Rescue, response: ActionResponse | None
+    ) -> RescueProgress:
         """Return the progress of a signed request."""
         request = action_of(rescue)["request"]
         kind = request["action"]["type"]
         if kind in ("sendAsset", "withdraw3"):
-            return await self._of_transfer(
-                rescue, request["nonce"], answer, leaves=kind == "withdraw3"
+            return await self._transfer_progress(
+                rescue, request["nonce"], response, leaves=kind == "withdraw3"
             )
         expired = self._users.time_ms > request["expiresAfter"] + INDEX_S * 1000
-        if kind == "order" and (found := await self._of_order(rescue)) is not None:
+        if kind == "order" and (found := await self._order_progress(rescue)) is not None:
             return found
-        if answer is not None and not answer.refusal and (kind != "order" or expired):
+        if response is not None and not response.refusal and (kind != "order" or expired):
             return RescueProgress(rescue, Phase.DONE, True, "accepted")
         if expired:
             detail = "it expired without a confirmation; the next reading decides what is needed"
             return RescueProgress(rescue, Phase.FAILED, detail=detail)
         return RescueProgress(rescue, Phase.SENDING, detail="the venue has not confirmed it yet")
 
-    async def _of_order(self, rescue: Rescue) -> RescueProgress | None:
+    async def _order_progress(self, rescue: Rescue) -> RescueProgress | None:
         action = action_of(rescue)
         (order,) = action["request"]["action"]["orders"]
         found = await self._client.info("orderStatus", user=action["user"], oid=order["c"])
@@ -105,8 +109,8 @@ class HyperliquidOutcomes:
             detail,
         )
 
-    async def _of_transfer(
-        self, rescue: Rescue, nonce: int, answer: ActionResponse | None, *, leaves: bool
+    async def _transfer_progress(
+        self, rescue: Rescue, nonce: int, response: ActionResponse | None, *, leaves: bool
     ) -> RescueProgress:
         if rescue.delivered:
             return withdrawn(rescue, self._clock(), rescue.result)
@@ -117,14 +121,14 @@ class HyperliquidOutcomes:
                 if leaves:
                     return withdrawn(rescue.changed(delivered=True, result=name), asked_at, name)
                 return RescueProgress(rescue, Phase.DONE, True, name)
-        if entries is None or answer is None or asked_at - answer.at < MISSING_S:
+        if entries is None or response is None or asked_at - response.at < MISSING_S:
             return RescueProgress(rescue, Phase.SENDING, detail="the account does not show it yet")
         # A refused repetition proves only that the nonce is used, so the money may have left.
         self._settled = True
-        detail = answer.refusal or "the venue accepted it, but the account does not show it"
+        detail = response.refusal or "the venue accepted it, but the account does not show it"
         return RescueProgress(rescue.changed(missing=True), Phase.FAILED, True, detail)
 
-    async def of_deposit(self, burn: RescueProgress) -> RescueProgress:
+    async def deposit_progress(self, burn: RescueProgress) -> RescueProgress:
         """Return the progress of a deposit from that of its burn."""
         rescue = burn.rescue
         if burn.phase in (Phase.FAILED, Phase.REVERTED):

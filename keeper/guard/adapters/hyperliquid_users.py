@@ -69,7 +69,7 @@ class HyperliquidUsers:
     ) -> Any:
         """Return an answer that rarely changes. It is renewed when the rate limit has headroom."""
         if (kind, user) not in self._cache:
-            stored = self._store.answer(f"{self._scope} {kind} {user}")
+            stored = self._store.cached_response(f"{self._scope} {kind} {user}")
             if stored is not None and 0 <= self._clock() - stored[0] < max_age_s:
                 self._cache[kind, user] = stored
         at, answer = self._cache.get((kind, user), (None, None))
@@ -82,13 +82,13 @@ class HyperliquidUsers:
                     raise
             else:
                 self._cache[kind, user] = self._clock(), answer
-                self._store.keep_answer(f"{self._scope} {kind} {user}", self._clock(), answer)
+                self._store.cache_response(f"{self._scope} {kind} {user}", self._clock(), answer)
         return answer
 
     def forget(self, kind: str, user: str) -> None:
         """Let the next reading of any process ask again."""
         self._cache.pop((kind, user), None)
-        self._store.keep_answer(f"{self._scope} {kind} {user}", 0, None)
+        self._store.cache_response(f"{self._scope} {kind} {user}", 0, None)
 
     async def load_markets(self) -> None:
         """Bring `markets` up to date."""

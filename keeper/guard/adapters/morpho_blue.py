@@ -95,8 +95,8 @@ class MorphoMarket:
     ) -> list[Position | str]:
         """Compute each position as the contract would, with the interest up to this block."""
         market, names = self._market, self._names
-        totals, price, rate, loan_usd, coin_usd = outputs[:_SHARED_READS]
-        self.native_price = int.from_bytes(coin_usd[:32], "big")
+        totals, price, rate, loan_usd, native_usd = outputs[:_SHARED_READS]
+        self.native_price = int.from_bytes(native_usd[:32], "big")
         self._unlisted = not any(loan_usd)
         usd = int.from_bytes(loan_usd[:32], "big") or self._swap_price
         if not any(price):

@@ -37,14 +37,17 @@ class HedgeMonitor:
         self,
         accounts: Mapping[bytes, PlannedAccount],
         reserves: Mapping[str, int],
-        facts: HedgeFacts,
+        hedge_inputs: HedgeFacts,
     ) -> tuple[dict[bytes, PlannedAccount], dict[bytes, AccountPlan]]:
         """Return the planner's inputs and the decisions for all accounts."""
         since = {
             one.pair.id: one.open_since_s for one in self.statuses if one.open_since_s is not None
         }
         inputs, decisions, self.statuses = plan_hedged(
-            accounts, reserves, list(self._pairs.values()), replace(facts, open_since_s=since)
+            accounts,
+            reserves,
+            list(self._pairs.values()),
+            replace(hedge_inputs, open_since_s=since),
         )
         self._by_account = {}
         for status in self.statuses:
@@ -65,13 +68,13 @@ class HedgeMonitor:
             log.warning("guard_not_stored", error=str(error))
             self._unsaved = batch | self._unsaved
 
-    def of(self, key: bytes) -> list[PairStatus]:
+    def pairs_of(self, key: bytes) -> list[PairStatus]:
         """Return the pairs that an account is a leg of."""
         return self._by_account.get(key, [])
 
     def amend(self, key: bytes, protection: Protection, now_s: int, *, live: bool) -> Protection:
         """Return an account's protection with the open deltas and weaknesses of its pairs."""
-        for status in self.of(key):
+        for status in self.pairs_of(key):
             state = protection.state
             if status.open_since_s is not None:
                 late = now_s - status.open_since_s > MATCH_S or not live

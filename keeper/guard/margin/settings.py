@@ -7,7 +7,7 @@ from typing import Annotated, Any, TypeVar
 import msgspec
 
 from keeper.common.hex_input import read_address
-from keeper.settings.config import plain
+from keeper.settings.config import readable_error
 
 T = TypeVar("T")
 
@@ -56,5 +56,5 @@ def section_of(kind: type[T], name: str, row: Mapping[str, Any]) -> T:
     try:
         return msgspec.convert(row, kind, str_keys=True)
     except msgspec.ValidationError as error:
-        text = plain(str(error)).replace("unknown section", "unknown key")
+        text = readable_error(str(error)).replace("unknown section", "unknown key")
         raise ValueError(f"[exchanges.{name}]: {text}") from error

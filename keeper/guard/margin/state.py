@@ -1,7 +1,10 @@
 """A margin account as an `AccountState`. Pure.
 
 The guard gets the health factor 1 / (1 − distance to liquidation). At 10 times leverage that is
-1.09. Equity divided by maintenance margin would be 5, which suggests room for a fall of 80 %.
+1.09. Equity divided by maintenance margin would be 5, which suggests that it survives a fall of 80
+%.
+
+The swing is a measure of recent volatility; see `trigger.py`.
 """
 
 from dataclasses import dataclass, replace

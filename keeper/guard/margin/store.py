@@ -68,12 +68,12 @@ class MarginStore:
                 (salt, venue, master),
             )
 
-    def answer(self, key: str) -> tuple[float, Any] | None:
+    def cached_response(self, key: str) -> tuple[float, Any] | None:
         """Return a venue's cached answer with its unix time."""
         rows = self._store.read("SELECT at, body FROM guard_answer WHERE key = ?", (key,))
         return (rows[0][0], msgspec.json.decode(rows[0][1])) if rows else None
 
-    def keep_answer(self, key: str, at: float, answer: Any) -> None:
+    def cache_response(self, key: str, at: float, answer: Any) -> None:
         """Cache an answer for other processes. They can ask again, so a failure is ignored."""
         row = key, at, msgspec.json.encode(answer)
         with suppress(StoreBlockedError), self._store.cached() as rows:

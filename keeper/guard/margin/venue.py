@@ -6,6 +6,9 @@ An action is signed once. After a crash or a lost answer, the same bytes are sen
 rejects duplicates, and nothing is sent if it does not. The guard decides anew only after the
 outcome is known or the action has expired. Outcomes are looked up before the accounts are read, so
 a reading always includes the effect of the rescues that it reports as done.
+
+A rescue is one action of the guard, such as a deposit or an order. A draft is a rescue that is not
+signed yet.
 """
 
 import json
@@ -125,7 +128,7 @@ class MarginVenue(ABC):
         """
         return f"{self.name} is read only"
 
-    async def look_up(self, rescue: Rescue, answer: ActionResponse | None) -> RescueProgress:
+    async def look_up(self, rescue: Rescue, response: ActionResponse | None) -> RescueProgress:
         """Return the progress of a rescue that was not refused at once."""
         return RescueProgress(rescue, Phase.FAILED, detail=f"{self.name} is read only")
 
@@ -149,11 +152,11 @@ class MarginVenue(ABC):
         return replace(reading, progress=progress)
 
     async def _progress(self, rescue: Rescue) -> RescueProgress:
-        answer = self._answers.get(rescue.id)
-        if answer is not None and answer.refusal and answer.certain:
-            return RescueProgress(rescue, Phase.FAILED, detail=answer.refusal)
+        response = self._answers.get(rescue.id)
+        if response is not None and response.refusal and response.certain:
+            return RescueProgress(rescue, Phase.FAILED, detail=response.refusal)
         try:
-            return await self.look_up(rescue, answer)
+            return await self.look_up(rescue, response)
         except RemoteFault as fault:
             return RescueProgress(rescue, Phase.SENDING, detail=str(fault))
 
@@ -170,11 +173,11 @@ class MarginVenue(ABC):
         """Take a price. Peaks are stored, so that commands and restarts use the same levels."""
         key, store = f"swing {self.name} {underlying}", self.context.store
         if underlying not in self._swings:
-            self._swings[underlying] = Swing(store.answer(key) or (0.0, 0.0))
+            self._swings[underlying] = Swing(store.cached_response(key) or (0.0, 0.0))
         swing = self._swings[underlying]
         before, value = swing.peak, swing.add(float(int(self.clock())), price)
         if swing.peak != before:
-            store.keep_answer(key, *swing.peak)
+            store.cache_response(key, *swing.peak)
         return value
 
     def state_of(self, key: bytes) -> MarginState:

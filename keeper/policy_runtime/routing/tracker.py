@@ -232,7 +232,7 @@ class ShipmentTracker:
 
     async def _mined(self, one: Shipment) -> _Mined:
         """Get the executor's task and, until the transfer is known, the origin's receipt."""
-        task = await self._executor.look(one.main_key)
+        task = await self._executor.find_task(one.main_key)
         if one.transfer is not None or task is None or not task.attempts:
             return _Mined(task, None)
         hashes = [attempt.hash for attempt in task.attempts if not attempt.cancels]

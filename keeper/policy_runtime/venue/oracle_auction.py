@@ -32,7 +32,7 @@ from keeper.policy_runtime.venue.limits import check_acts, max_profit
 from keeper.transactions import fees
 from keeper.transactions.bundles import BLOCKS, BidStore, BundleBid, bundle, relay_of
 from keeper.transactions.executor import SCHEDULES, Executor
-from keeper.transactions.modes import Account, KeySource, equip
+from keeper.transactions.modes import Account, KeySource, capabilities_for
 from keeper.transactions.profit import profit
 from keeper.transactions.request import SenderRole
 from keeper.transactions.signer import Signer, UnsignedTransaction
@@ -85,7 +85,7 @@ def bidder_of(executor: Executor, account: Account, key: KeySource) -> Signer | 
     Raises:
         ConfigError: the executor also sends from it.
     """
-    signer = equip(executor.mode, {account: key}).signers.get(account)
+    signer = capabilities_for(executor.mode, {account: key}).signers.get(account)
     if signer is None:
         return None
     assert isinstance(signer, Signer), "the bidding account also signs relay requests"
@@ -229,8 +229,8 @@ class OracleAuctionBidder:
         assert self._relay is not None, "a bidder with a key has a relay"
         chain = self._venue.chain
         head = await chain.head()
-        market = fees.cautious(await chain.fees(), head.base_fee)
-        offer = fees.first(SCHEDULES[SenderRole.URGENT], market)
+        market = fees.cautious_fees(await chain.fees(), head.base_fee)
+        offer = fees.first_offer(SCHEDULES[SenderRole.URGENT], market)
         nonce = await chain.nonce(signer.address, head.ref)
         (balance,) = await chain.balances([signer.address])
         gas = bid_gas_limit(usual_gas, profit_wei, balance - tip, offer.max_fee, head.gas_limit)

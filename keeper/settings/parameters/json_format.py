@@ -15,17 +15,19 @@ from keeper.common.units import symbol, symbol_text
 from keeper.settings.parameters.parameter_set import Parameters, is_optional
 
 
-def plain(value: Any) -> Any:
+def to_json(value: Any) -> Any:
     """Return a value as dictionaries, lists, numbers and text."""
     if dataclasses.is_dataclass(value):
-        return {f.name: plain(getattr(value, f.name)) for f in dataclasses.fields(value) if f.init}
+        return {
+            f.name: to_json(getattr(value, f.name)) for f in dataclasses.fields(value) if f.init
+        }
     if isinstance(value, tuple):
-        return [plain(item) for item in value]
+        return [to_json(item) for item in value]
     return _text(value) if isinstance(value, bytes) else int(value)
 
 
 def parse(value: Any) -> Parameters:
-    """Return the set that `plain` wrote.
+    """Return the set that `to_json` wrote.
 
     Raises:
         ValueError: a field is missing, unknown, of the wrong type, or invalid.
@@ -49,11 +51,11 @@ def differences(old: Any, new: Any, name: str = "") -> Iterator[tuple[str, Any, 
             else:
                 yield from differences(before, after, f"{name}[{at}]")
     elif old != new:
-        yield name, plain(old), plain(new)
+        yield name, to_json(old), to_json(new)
 
 
 def _shown(row: Any) -> Any:
-    return None if row is None else plain(row)
+    return None if row is None else to_json(row)
 
 
 def _text(raw: bytes) -> str:

@@ -286,7 +286,7 @@ class MarketSimulator:
 
     def _target_size(self, leg: Leg, margin: Margin, task: Task) -> int:
         price, decimals = self.prices[leg.market], self.decimals[leg.market]
-        value = sizing.least_close(
+        value = sizing.min_close(
             margin.equity,
             margin.requirement,
             sizing.value_ceil(abs(leg.size), price, decimals),

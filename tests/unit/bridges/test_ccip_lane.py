@@ -194,7 +194,7 @@ def test_a_pool_that_would_not_pay_out_is_at_fault_unless_nothing_is_left_to_pay
     replies[-1], replies[-2] = bytes(32), b""
     terms = LANE.quoted(BACK, replies)
     assert (terms.capacity, terms.fault) == (0, "")
-    assert fault_of(build_lane(LANE, BACK, terms)) == "no room left"
+    assert fault_of(build_lane(LANE, BACK, terms)) == "no capacity left"
 
 
 LANE_TRANSFER = LANE.read(raw_of())

@@ -61,7 +61,7 @@ async def test_a_late_answer_is_hedged(autojump_clock: trio.testing.MockClock) -
     stuck, spare = Fake("stuck", 1, delay=1.5), Fake("spare", 2)
     endpoints = Endpoints([stuck, spare])
     started = trio.current_time()
-    assert await endpoints.ask(value) == 2
+    assert await endpoints.first_answer(value) == 2
     assert trio.current_time() - started < 0.3
     assert stuck.asked == 1
 
@@ -72,7 +72,7 @@ async def test_a_dead_one_is_asked_last_until_it_recovers(
     dead, alive = Fake("dead", down("dead", "refused"), delay=0), Fake("alive")
     endpoints = Endpoints([dead, alive], quorum=1)
     for _ in range(6):
-        assert await endpoints.ask(value) == 1
+        assert await endpoints.first_answer(value) == 1
     assert dead.asked <= 3
     assert endpoints.ranked()[0].rpc.name == "alive"
     await trio.sleep(6)
@@ -85,14 +85,14 @@ async def test_a_dead_one_is_asked_last_until_it_recovers(
 async def test_all_down_says_so(autojump_clock: trio.testing.MockClock) -> None:
     endpoints = Endpoints([Fake("a", delay=9), Fake("b", down("b", "refused"))], attempt_s=1)
     with pytest.raises(RemoteFault) as caught:
-        await endpoints.ask(value)
+        await endpoints.first_answer(value)
     assert caught.value.reason is Reason.ENDPOINT_DOWN
     with pytest.raises(RemoteFault) as caught:
         await endpoints.agree(value)
     assert caught.value.reason is Reason.NO_QUORUM
     assert await endpoints.poll(value) == []
     with pytest.raises(RemoteFault, match=r"no endpoint answers: .*refused") as caught:
-        await endpoints.hear(value)
+        await endpoints.all_answers(value)
     assert caught.value.reason is Reason.ENDPOINT_DOWN
     found = await endpoints.broadcast("eth_sendRawTransaction", ["0x"])
     assert all(isinstance(each, RemoteFault) for each in found)
@@ -100,7 +100,7 @@ async def test_all_down_says_so(autojump_clock: trio.testing.MockClock) -> None:
 
 async def test_a_revert_is_an_answer(autojump_clock: trio.testing.MockClock) -> None:
     endpoints = Endpoints([Fake("a", reverted("a")), Fake("b", reverted("b"), delay=0.3)])
-    for ask in (endpoints.ask, endpoints.agree):
+    for ask in (endpoints.first_answer, endpoints.agree):
         with pytest.raises(RemoteFault) as caught:
             await ask(value)
         assert caught.value.reason is Reason.REVERTED
@@ -147,7 +147,7 @@ async def test_a_limited_endpoint_rests_and_has_no_vote(
         assert "rests for" in str(caught.value) or "too many requests" in str(caught.value)
     assert [each.lies for each in endpoints.health] == [0, 0, 0]
     assert [one.asked for one in free] == [1, 1]
-    assert await endpoints.ask(value) == 7
+    assert await endpoints.first_answer(value) == 7
     await trio.sleep(31)
     free[0].value = 7
     assert await endpoints.agree(value) == 7
@@ -163,7 +163,7 @@ async def test_without_a_word_it_rests_ever_longer(autojump_clock: trio.testing.
     assert fake.asked <= 10, "in five minutes"
     fake.value = 3
     await trio.sleep(600)
-    assert await endpoints.ask(value) == 3
+    assert await endpoints.first_answer(value) == 3
 
 
 async def test_batches_fit_the_endpoint() -> None:

@@ -17,7 +17,7 @@ from keeper.chain.evm.mpt import EMPTY_ROOT
 from keeper.chain.finality import Anchored, DepthFinality, Tag
 from keeper.chain.port import Call, ChainEvent, Fees, Level
 from keeper.chain.rpc import Request, RpcError, down
-from keeper.chain.tracker import Tracker, Wants
+from keeper.chain.tracker import NeedsParent, Tracker
 from keeper.common.errors import RemoteFault
 from keeper.common.hashing import keccak
 from keeper.common.reasons import Reason
@@ -165,7 +165,7 @@ def test_a_block_counts_on_from_its_parent() -> None:
         assert tracker.head == genesis
     child = codec.header(CHAIN, numbered(6, genesis.ref.hash))
     grandchild = codec.header(CHAIN, numbered(9, child.ref.hash))
-    assert tracker.offer(grandchild) == Wants(child.ref.hash)
+    assert tracker.offer(grandchild) == NeedsParent(child.ref.hash)
     with pytest.raises(RemoteFault):
         tracker.offer(child)
     assert tracker.offer(child)
@@ -199,7 +199,7 @@ async def test_one_endpoint_does_not_make_the_price(
     assert await chain.fees() == Fees(Wei(30), Wei(2))
     two = chain_of(honest[0], Scripted("liar", told(*lie)))
     assert await two.fees() == min(Fees(Wei(30), Wei(2)), Fees(*map(Wei, lie)), key=_base)
-    assert fees.cautious(await two.fees(), Wei(29)).base >= 29, "the agreed head is no hint"
+    assert fees.cautious_fees(await two.fees(), Wei(29)).base >= 29, "the agreed head is no hint"
 
 
 def _base(market: Fees) -> int:

@@ -156,7 +156,7 @@ ODD = (b"soon", b"9" * 400, b"Fri, 31 Dec 2100 23:59:59 +" + b"9" * 30)
 
 
 def test_no_key_is_shown_in_part() -> None:
-    about = frames.About(hide=lambda text: text.replace("SECRETKEY", "…"))
+    about = frames.ResponseContext(hide=lambda text: text.replace("SECRETKEY", "…"))
     said = frames.refused("x", 1, "." * 495 + "SECRETKEY", None, about)
     assert "SECR" not in str(said)
 

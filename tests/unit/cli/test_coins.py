@@ -7,7 +7,7 @@ from types import SimpleNamespace
 import pytest
 
 from keeper.chain.bitcoin.encoding import address, locking_script, pay_to_taproot
-from keeper.chain.bitcoin.exit import read_line
+from keeper.chain.bitcoin.exit import parse_descriptor
 from keeper.chain.bitcoin.networks import NETWORKS
 from keeper.cli import coins
 from keeper.common.errors import ConfigError
@@ -91,7 +91,7 @@ def test_an_address_is_shown_once_the_ledger_knows_the_owner() -> None:
     state = SimpleNamespace(tables={CHAIN_OF_WORLD: world.table})
     found = deposit_address(state, spec, ACCOUNTS[0])  # type: ignore[arg-type]
     assert locking_script(world.network, found.address) == world.home(0).locking
-    assert read_line(found.recovery_descriptor).locking == world.home(0).locking
+    assert parse_descriptor(found.recovery_descriptor).locking == world.home(0).locking
     world.key(KEYS[1])
     later = deposit_address(
         SimpleNamespace(tables={CHAIN_OF_WORLD: world.table}), spec, ACCOUNTS[0]

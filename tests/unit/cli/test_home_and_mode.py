@@ -7,7 +7,7 @@ import trio
 from typer.testing import CliRunner
 
 from keeper.cli.common import reload as command_side
-from keeper.cli.common.amounts import units_of
+from keeper.cli.common.amounts import parse_units
 from keeper.cli.main import app
 from keeper.common.errors import ConfigError
 from keeper.node import reload
@@ -77,7 +77,7 @@ async def test_a_running_keeper_takes_the_new_mode(home, monkeypatch):
 
 def test_amounts_are_read_exactly_or_refused():
     texts = ("1", "1,250.50", ".000001", " 2_000 ", "1.50000000")
-    assert [units_of(text, 6, "") for text in texts] == [
+    assert [parse_units(text, 6, "") for text in texts] == [
         10**6,
         1_250_500_000,
         1,
@@ -86,4 +86,4 @@ def test_amounts_are_read_exactly_or_refused():
     ]
     for text in ("", "0", "-1", "1,5", "0,500", "1e3", "0.0000001", "nan", "9" * 99):
         with pytest.raises(ConfigError, match="not an amount"):
-            units_of(text, 6, "")
+            parse_units(text, 6, "")

@@ -11,7 +11,7 @@ from keeper.cli.route.app import app
 from keeper.common.errors import ConfigError
 from keeper.common.units import symbol
 from policies.api import Act, BridgeQuote, Holding, MarketView, Skip, Wide, decoder, encoder
-from policies.routing import Memory, Routing, RoutingConfig
+from policies.routing import Routing, RoutingConfig, RoutingMemory
 
 USDC = symbol("USDC")
 LANE = {
@@ -138,7 +138,7 @@ def holdings(now: int, home: int, away: int, coming: int = 0) -> MarketView:
 
 
 def means(state: bytes) -> dict[int, int]:
-    return {row.chain: int(row.mean) for row in decoder(Memory)(state).seen}
+    return {row.chain: int(row.mean) for row in decoder(RoutingMemory)(state).seen}
 
 
 def test_its_own_moves_do_not_count_as_demand() -> None:

@@ -50,5 +50,5 @@ def test_an_error_that_repeats_the_request_is_masked_and_escaped():
     at = parse("https://user:pass%2Fword@rpc.example/?key=ab%2Bcd")
     token = base64.b64encode(b"user:pass/word").decode()
     text = f"\x1b[2J\nBasic {token} pass/word pass%2Fword ab+cd ab%2Bcd"
-    error = rpc.refused(at.name, 1, text, None, rpc.About(hide=at.hide))
+    error = rpc.refused(at.name, 1, text, None, rpc.ResponseContext(hide=at.hide))
     assert error.message == "\\x1b[2J\\nBasic … … … … …"

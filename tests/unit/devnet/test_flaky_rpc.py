@@ -95,5 +95,5 @@ async def test_a_chain_is_followed_through_a_bad_provider(over: Any) -> None:
             headers = await persisting(lambda: chain.ancestors(final.ref, 100))
             assert len(headers) == final.ref.number - 99
             assert provider.refused["batch"] > 0
-            assert chain.endpoints.health[0].rpc.most <= 20
+            assert chain.endpoints.health[0].rpc.max_batch <= 20
         nursery.cancel_scope.cancel()

@@ -6,12 +6,12 @@ import pytest
 
 from keeper.common.errors import ConfigError
 from keeper.devnet.scenarios.guard_replay import compressed, steps_of
-from policies.data.series import Bar
+from policies.data.series import Candle
 
 
 def test_new_lows_come_in_small_steps_and_calm_candles_in_none():
-    calm = [Bar(0, 1_000, 999, 1_001, 1_000)] * 500
-    bars = [*calm, Bar(0, 1_000, 900, 1_000, 960), Bar(0, 960, 800, 960, 850)]
+    calm = [Candle(0, 1_000, 999, 1_001, 1_000)] * 500
+    bars = [*calm, Candle(0, 1_000, 900, 1_000, 960), Candle(0, 960, 800, 960, 850)]
     steps = compressed(bars, 2_000)
     assert (min(steps), steps[-1]) == (1_600, 1_700)
     assert 1_920 in steps, "the rebound"

@@ -10,7 +10,7 @@ from keeper.cli.guard.app import app
 from keeper.cli.main import app as every
 from keeper.common.errors import LocalError
 from keeper.common.units import PPM, symbol
-from keeper.guard.backtest import Case, replay
+from keeper.guard.backtest import ModelLoan, replay
 from keeper.guard.formatting import USD
 from keeper.guard.rescue import GuardSettings, RescueMethod
 from keeper.guard.trigger import VOLATILE
@@ -19,7 +19,7 @@ from policies.data.sources import prices_in
 from policies.records.format import RecordWriter, Viewed
 
 WISH = GuardSettings(PPM, 1_500_000, 10_000 * USD)
-CASE = Case(1_050_000, 20_000 * USD, 0, (5,), order=False)
+CASE = ModelLoan(1_050_000, 20_000 * USD, 0, (5,), has_unwind_order=False)
 HOUR_S = 3_600
 
 
@@ -41,7 +41,7 @@ def test_on_the_sample_the_guard_saves_what_can_be_saved() -> None:
 
 def test_savable_depends_on_funds_and_not_on_the_trigger_or_the_bridge() -> None:
     prices = [(2 * at, (2_000 - 2 * at) * 10**8) for at in range(251)]  # −25 % in 500 s
-    late = Case(1_200_000, 0, 5_001 * USD, (900,), order=False)
+    late = ModelLoan(1_200_000, 0, 5_001 * USD, (900,), has_unwind_order=False)
     for floor in (PPM, 1_190_000):
         ended = replay([late], GuardSettings(floor, 1_500_000, 10_000 * USD), prices)
         assert (ended.savable, ended.lost_though_savable, ended.lost_after_late_transfer) == (
@@ -49,19 +49,21 @@ def test_savable_depends_on_funds_and_not_on_the_trigger_or_the_bridge() -> None
             1,
             1,
         )
-    assert not replay([Case(1_200_000, 0, 4_999 * USD, (5,), order=False)], WISH, prices).savable
+    assert not replay(
+        [ModelLoan(1_200_000, 0, 4_999 * USD, (5,), has_unwind_order=False)], WISH, prices
+    ).savable
 
 
 def test_slower_blocks_lose_a_loan_that_fast_blocks_save() -> None:
     prices = [(at, (2_000 - 12 * at) * 10**8) for at in range(35)]
-    case = Case(1_130_000, 20_000 * USD, 0, (5,), order=False)
+    case = ModelLoan(1_130_000, 20_000 * USD, 0, (5,), has_unwind_order=False)
     assert [replay([case], WISH, prices, block_s).lost for block_s in (2, 12)] == [0, 1]
 
 
 @pytest.mark.parametrize(("here", "lost"), [(0, 1), (20_000 * USD, 0)])
 def test_a_guard_without_funds_saves_nobody(here: int, lost: int) -> None:
     prices = [(10 * at, (2_000 - at) * 10**8) for at in range(300)]
-    ended = replay([Case(1_050_000, here, 0, (5,), order=False)], WISH, prices)
+    ended = replay([ModelLoan(1_050_000, here, 0, (5,), has_unwind_order=False)], WISH, prices)
     assert (ended.unguarded_lost, ended.lost, ended.savable) == (1, lost, 1 - lost)
 
 
@@ -135,7 +137,10 @@ def test_what_a_message_asks_for_can_be_said(words: list[str], tmp_path: Path) -
 
 
 def test_an_unwind_assumes_a_threshold_of_83_percent_and_a_cost_of_35_basis_points():
-    case, target = Case(1_090_000, 0, 0, (5,), order=True), VOLATILE.unwind_to_ppm / PPM
+    case, target = (
+        ModelLoan(1_090_000, 0, 0, (5,), has_unwind_order=True),
+        VOLATILE.unwind_to_ppm / PPM,
+    )
     outcomes = replay([case], WISH, [(at, 2_000 * 10**8) for at in range(20)])
     health = 1.089999  # the collateral is valued rounding down
     expected = case.debt * (target - health) / (target - 0.83 * 1.0035)
@@ -144,6 +149,8 @@ def test_an_unwind_assumes_a_threshold_of_83_percent_and_a_cost_of_35_basis_poin
 
 def test_the_worst_health_factor_is_that_of_the_loans_that_survive() -> None:
     prices = [(10 * at, (2_000 - at) * 10**8) for at in range(201)]
-    lost, safe = (Case(health, 0, 0, (5,), order=False) for health in (1_050_000, 2_000_000))
+    lost, safe = (
+        ModelLoan(health, 0, 0, (5,), has_unwind_order=False) for health in (1_050_000, 2_000_000)
+    )
     ended = replay([lost, safe], WISH, prices)
     assert (ended.lost, ended.worst_ppm) == (1, 1_800_000)

@@ -8,7 +8,7 @@ from keeper.bridges.port import BridgeCall
 from keeper.chain.gas_estimates import CallKind
 from keeper.guard.adapters.hyperliquid_deposits import HookDeposits
 from keeper.guard.balances import Balances, ChainFunds
-from keeper.guard.execution import LIFETIME_S, RescueTracker, _Flight
+from keeper.guard.execution import LIFETIME_S, RescueTracker, _TransferState
 from keeper.guard.port import Phase
 from keeper.guard.rescue import Rescue, RescueMethod
 from keeper.transactions.ledger import LedgerTask
@@ -27,7 +27,7 @@ class Executor:
     def __init__(self, mode=Mode.LIVE):
         self.mode, self.submitted, self.tasks = mode, [], {}
 
-    async def look(self, key):
+    async def find_task(self, key):
         return self.tasks.get(key)
 
     async def submit(self, intent, *, settled):
@@ -108,7 +108,9 @@ async def test_a_delivery_is_sent_again_only_if_the_last_one_had_no_effect(state
     executor = Executor()
     executor.tasks[REPAY.key(1)] = LedgerTask(None, state, b"s", 0, (), TaskOutcome(b"", status))
     bridge = SimpleNamespace(delivery_call=lambda _: REPAY.sends[0], renewal_url=lambda *_: "")
-    await tracker_of(executor)._deliver(REPAY, bridge, _Flight(transfer="attested", attempt=1))
+    await tracker_of(executor)._deliver(
+        REPAY, bridge, _TransferState(transfer="attested", attempt=1)
+    )
     assert [intent.key for intent in executor.submitted] == [REPAY.key(at) for at in indexes]
     assert all(intent.kind is CallKind.BRIDGE_DELIVERY for intent in executor.submitted)
 
@@ -140,7 +142,7 @@ def test_a_transfer_stays_in_transit_without_a_reading_of_it(configured, transfe
     tracker = tracker_of(Executor())
     bridge = SimpleNamespace(stage=lambda *_: pytest.fail("there is no reading to interpret"))
     tracker._bridge = lambda _: bridge if configured else None
-    tracker._flights[REPAY.id] = _Flight(transfer=transfer, asked=asked)
+    tracker._flights[REPAY.id] = _TransferState(transfer=transfer, queried=asked)
     rescue = REPAY.changed(crossing=SimpleNamespace())
     progress = tracker._transfer_progress(rescue, ChainFunds(), arrival, debited=True)
     assert (progress.phase, progress.debited) == (Phase.IN_TRANSIT, True)

@@ -32,7 +32,7 @@ def balances():
 def transfers(balances, account=ACCOUNT, debt=DEBT):
     routes = RouteQuotes([MemoryBridge()], balances, float, None)
     finder = SourceFinder(HOME, balances.funds[HOME], balances, routes, 4)
-    sources = finder.of(account, Position(account.owner, HOME, 1_200_000, (debt,), ()))
+    sources = finder.sources_for(account, Position(account.owner, HOME, 1_200_000, (debt,), ()))
     return [one for one in sources if one.method is RescueMethod.BRING]
 
 
@@ -92,6 +92,6 @@ async def test_a_repayment_is_priced_by_the_chains_gas_schedule(balances, amster
     balances.funds[HOME] = funds
     await balances.refresh(HOME)
     finder = SourceFinder(HOME, funds, balances, RouteQuotes([], balances, float, None), 4)
-    (source,) = finder.of(ACCOUNT, Position(ACCOUNT.owner, HOME, 1_200_000, (DEBT,), ()))
+    (source,) = finder.sources_for(ACCOUNT, Position(ACCOUNT.owner, HOME, 1_200_000, (DEBT,), ()))
     assert source.fixed_cost == 3 * gas, "a gwei costs 3 µUSD"
     assert ("lacks gas" in source.unusable) == amsterdam

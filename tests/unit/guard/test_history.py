@@ -68,7 +68,7 @@ def test_the_pause_after_failures_doubles_and_is_bounded():
 
 
 async def test_pruning_keeps_every_rescue_that_counts_against_a_limit(monkeypatch):
-    monkeypatch.setattr(journal, "KEPT", 1)
+    monkeypatch.setattr(journal, "MAX_CLOSED", 1)
     store = GuardStore(Store(":memory:"))
     ages = {b"old": 2 * DAY_S, b"today": 60, b"newest": 1}
     made = [rescue(REPAY, Phase.DONE, age, name)[0] for name, age in ages.items()]

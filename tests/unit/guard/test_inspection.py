@@ -56,5 +56,5 @@ async def test_an_origin_that_hangs_delays_a_command_by_five_seconds(autojump_cl
         SimpleNamespace(task=lambda key: task, gas=None),
         SimpleNamespace(receipts=receipts),
     )
-    assert await ReadOnlyExecutor(ledger, {AWAY: chain}).look(b"key") is task
+    assert await ReadOnlyExecutor(ledger, {AWAY: chain}).find_task(b"key") is task
     assert trio.current_time() == 5

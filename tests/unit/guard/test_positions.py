@@ -86,8 +86,8 @@ async def test_a_debt_that_the_pool_takes_nothing_of(bits: int, grace_s: int, sh
     found = await read_position(market, OWNER)
     assert found.health_ppm == 1_100_000
     (debt,), (held,) = found.debts, found.collaterals
-    assert (debt.symbol, debt.amount, debt.shut) == ("USDC", 3 * 10**6, shut)
-    assert (held.symbol, held.threshold_ppm, held.shut) == ("WETH", 830_000, "")
+    assert (debt.symbol, debt.amount, debt.blocked_reason) == ("USDC", 3 * 10**6, shut)
+    assert (held.symbol, held.threshold_ppm, held.blocked_reason) == ("WETH", 830_000, "")
 
 
 async def test_holdings_are_cached_until_the_pool_reports_other_totals() -> None:

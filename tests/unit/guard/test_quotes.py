@@ -44,7 +44,7 @@ async def test_an_order_is_quoted_again_when_it_matters(reason, health, seconds,
 async def test_a_quote_is_dropped_if_the_collateral_changed_during_the_request():
     market, dusted = (
         SimpleNamespace(chain=1, dex=None, routes={}),
-        replace(loan(1_400_000), first_out=("D",)),
+        replace(loan(1_400_000), withdraw_first=("D",)),
     )
 
     async def quote(*_):

@@ -7,7 +7,7 @@ import pytest
 import trio
 
 from keeper.common.units import ChainId
-from keeper.transactions.modes import equip
+from keeper.transactions.modes import capabilities_for
 from keeper.transactions.request import Mode, SenderRole, Status, TaskOutcome
 from policies.api import Act, Holding, MarketView, Skip, Task, Term, Wide
 from policies.authoring.sample_views import crash
@@ -91,7 +91,7 @@ def test_no_signer_is_made_outside_live_mode(mode: Mode) -> None:
     def key() -> bytes:
         raise AssertionError("a key was asked for")
 
-    assert not equip(mode, {(ChainId(1), SenderRole.URGENT): key}).sends
+    assert not capabilities_for(mode, {(ChainId(1), SenderRole.URGENT): key}).sends
 
 
 async def test_a_transient_error_does_not_use_up_a_cooldown() -> None:

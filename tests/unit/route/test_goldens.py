@@ -8,9 +8,9 @@ import pytest
 
 from keeper.route.blend import blend
 from keeper.route.bound import certify, check_bound
-from keeper.route.cfmm import GAP, PoolMarket, Solution, judge, market_of, solve_dual
+from keeper.route.cfmm import GAP, PoolMarket, Solution, evaluate, market_of, solve_dual
 from keeper.route.conic import REGULARISATIONS, solve_conic
-from keeper.route.pools import Concentrated, Problem, Product, Range, arbitrage
+from keeper.route.pools import Concentrated, ConstantProduct, Problem, Range, arbitrage
 from keeper.route.solve import solve
 from tests.support import route_markets
 
@@ -63,14 +63,14 @@ def test_a_mixture_of_trades_is_better_than_each() -> None:
     mixed = blend(market, [one.flows for one in (*rough, solve_dual(market))])
     assert mixed is not None
     tight = min(rough, key=lambda one: one.bound)
-    found = judge(market, tight.prices, tight.loads, mixed, "conic")
+    found = evaluate(market, tight.prices, tight.loads, mixed, "conic")
     assert found.shortfall <= 1e-9
     assert found.value > max(one.value for one in rough)
     nothing = tuple(np.zeros(bank.tokens.shape) for bank in market.banks)
     assert blend(market, [nothing]) is not None
     alone = blend(market, [nothing, mixed])
     assert alone is not None
-    again = judge(market, tight.prices, tight.loads, alone, "conic")
+    again = evaluate(market, tight.prices, tight.loads, alone, "conic")
     assert again.value == pytest.approx(found.value, rel=1e-9)
 
 
@@ -108,7 +108,7 @@ def test_tick_ranges_meet_the_target_price() -> None:
 
 def test_one_range_without_ends_is_a_product() -> None:
     wide = Concentrated((0, 1), 4.0, (Range(1e-12, 1e12, 1000.0),), 0.997)
-    same = Product((0, 1), (500.0, 2000.0), 0.997)
+    same = ConstantProduct((0, 1), (500.0, 2000.0), 0.997)
     prices = (3.0, 1.0)
     one, two = (market_of(arbitrage(prices, (pool,))) for pool in (wide, same))
     first, second = (
@@ -121,9 +121,9 @@ def test_one_range_without_ends_is_a_product() -> None:
 def test_a_true_bound_passes_and_wrong_ones_do_not() -> None:
     raw = route_markets.one_swap()
     pools = tuple(
-        Product(pool.tokens, (pool.reserves[0] * 1e6, pool.reserves[1] * 1e6), pool.gamma)
+        ConstantProduct(pool.tokens, (pool.reserves[0] * 1e6, pool.reserves[1] * 1e6), pool.gamma)
         for pool in raw.pools
-        if isinstance(pool, Product)
+        if isinstance(pool, ConstantProduct)
     )
     problem = replace(raw, pools=pools, held=tuple(amount * 1e6 for amount in raw.held))
     found = solve(problem)
@@ -147,6 +147,6 @@ def test_a_true_bound_passes_and_wrong_ones_do_not() -> None:
 
 def test_impossible_pools_are_refused() -> None:
     with pytest.raises(ValueError, match="cannot exist"):
-        market_of(arbitrage((1.0, 1.0), (Product((0, 1), (0.0, 1.0), 0.997),)))
+        market_of(arbitrage((1.0, 1.0), (ConstantProduct((0, 1), (0.0, 1.0), 0.997),)))
     with pytest.raises(ValueError, match="cannot exist"):
-        market_of(arbitrage((1.0, 1.0), (Product((0, 0), (1.0, 1.0), 0.997),)))
+        market_of(arbitrage((1.0, 1.0), (ConstantProduct((0, 0), (1.0, 1.0), 0.997),)))

@@ -12,9 +12,9 @@ from typer.testing import CliRunner, Result
 from keeper.cli.route.app import app
 from keeper.common.errors import ConfigError
 from keeper.common.units import ChainId
-from keeper.route.files import plain_lane, plain_swap
+from keeper.route.files import lane_to_json, swap_to_json
 from keeper.route.graph import Graph
-from keeper.route.plans import plain_plan, plan_of, quote_of, read_plan
+from keeper.route.plans import plan_of, plan_to_json, quote_of, read_plan
 from keeper.route.quote import Quote, RouteRequest, quote
 from tests.support.route_markets import END, START, small_graph
 
@@ -29,7 +29,7 @@ def asked() -> Quote:
 
 
 def planned() -> Plan:
-    return plain_plan(plan_of(small_graph(), asked()))
+    return plan_to_json(plan_of(small_graph(), asked()))
 
 
 def test_a_plan_round_trips_through_json() -> None:
@@ -46,7 +46,7 @@ def test_the_graphs_of_author_and_reader_may_have_different_places(tmp_path: Pat
     graph = small_graph()
     away = replace(graph.lanes[1], bridge=b"\x77" * 20, destination=ChainId(0))
     wide = replace(graph, lanes=(*graph.lanes, away))
-    plan = plain_plan(plan_of(wide, quote(wide, asked().request)))
+    plan = plan_to_json(plan_of(wide, quote(wide, asked().request)))
     assert plan["certificate"]["prices"].keys() - planned()["certificate"]["prices"] == {"0:USDC"}
     assert check(tmp_path, plan, graph).exit_code == 0
     short = check(tmp_path, planned(), wide)
@@ -57,8 +57,8 @@ def test_the_graphs_of_author_and_reader_may_have_different_places(tmp_path: Pat
 def write(folder: Path, plan: Plan, graph: Graph) -> tuple[str, str]:
     (folder / "plan.json").write_text(json.dumps({"plan": plan}))
     rows = {
-        "swaps": [plain_swap(swap) for swap in graph.swaps],
-        "lanes": [plain_lane(lane) for lane in graph.lanes],
+        "swaps": [swap_to_json(swap) for swap in graph.swaps],
+        "lanes": [lane_to_json(lane) for lane in graph.lanes],
     }
     (folder / "graph.json").write_text(json.dumps(rows))
     return str(folder / "plan.json"), str(folder / "graph.json")
@@ -84,7 +84,7 @@ def test_the_exclusions_of_a_request_are_shown(tmp_path: Path) -> None:
     """The bound holds only for the request: a plan that excludes a lane is optimal without it."""
     graph = small_graph()
     without = quote(graph, replace(asked().request, exclude=frozenset({graph.lanes[1].bridge})))
-    plan = plain_plan(plan_of(graph, without))
+    plan = plan_to_json(plan_of(graph, without))
     output = " ".join(check(tmp_path, plan, graph).output.split())
     for expected in ("ok", "not over 0x0202", "600000 ms", "5 behind 0x0707"):
         assert expected in output
@@ -191,7 +191,7 @@ MANY = {f"{chain}:USDC": "1" for chain in range(5_000)}
     ids=range(32),
 )
 def test_a_malformed_plan_raises_config_error(change: Callable[[Plan], Any]) -> None:
-    assert plain_plan(read_plan(planned(), "plan")) == planned()  # the control
+    assert plan_to_json(read_plan(planned(), "plan")) == planned()  # the control
     with pytest.raises(ConfigError, match="cannot read the plan"):
         read_plan(changed(planned(), change), "plan")
 

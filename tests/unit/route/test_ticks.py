@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 from keeper.common.errors import ConfigError
 from keeper.common.units import PPM
 from keeper.route.files import graph_of
-from keeper.route.graph import Graph, Place, edges_of, gives
+from keeper.route.graph import Graph, Place, edges_of, output_for
 from keeper.route.quote import RouteRequest, check_quote, quote
 from keeper.route.ticks import (
     MAX_SQRT,
@@ -51,11 +51,11 @@ def test_a_larger_swap_returns_more_at_a_worse_price(
 ) -> None:
     book = tick_book(seed)
     one, two = sell(book, amount, down), sell(book, amount + more, down)
-    assert 0 <= one.brought <= two.brought
-    assert one.paid <= amount
-    if one.paid == amount and two.paid == amount + more:
+    assert 0 <= one.amount_out <= two.amount_out
+    assert one.amount_in <= amount
+    if one.amount_in == amount and two.amount_in == amount + more:
         # the last unit never sells better than the mean, but for the few units of rounding
-        assert (two.brought - one.brought - 3) * amount <= (one.brought + 3) * more
+        assert (two.amount_out - one.amount_out - 3) * amount <= (one.amount_out + 3) * more
 
 
 @settings(max_examples=25, deadline=None)
@@ -64,9 +64,9 @@ def test_a_quote_over_tick_pools_is_exact_and_bounded(seed: int, other: int, amo
     graph = Graph((tick_swap(1, seed), tick_swap(2, other)))
     found = quote(graph, RouteRequest(START, BACK, amount))
     assert check_quote(graph, found.request, found, 10**9) is None
-    assert found.delivered == sum(gives(hop.edge, hop.amount) for hop in found.hops)
+    assert found.delivered == sum(output_for(hop.edge, hop.amount) for hop in found.hops)
     assert found.delivered <= found.certificate.bound
-    alone = max(gives(edges_of(swap)[0], amount) for swap in graph.swaps)
+    alone = max(output_for(edges_of(swap)[0], amount) for swap in graph.swaps)
     assert found.delivered * 1001 >= alone * 1000  # and not worse than either pool
 
 

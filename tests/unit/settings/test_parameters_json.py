@@ -15,7 +15,7 @@ from keeper.common.errors import ConfigError
 from keeper.common.units import ChainId
 from keeper.contracts import encode_call
 from keeper.settings.parameters import Parameters, VenueParameters
-from keeper.settings.parameters.json_format import differences, parse, plain
+from keeper.settings.parameters.json_format import differences, parse, to_json
 from keeper.transactions.batch_sender import BatchCall
 from tests.support.clearing_model import GENESIS_MS, NETWORK, A, B, World, address
 
@@ -25,7 +25,7 @@ runner = CliRunner()
 
 def edited(**fields: Any) -> dict[str, Any]:
     """Return the set as JSON with some fields of the margin section changed."""
-    value = deepcopy(plain(BASE))
+    value = deepcopy(to_json(BASE))
     value["margin"] |= fields
     return json.loads(json.dumps(value))
 
@@ -33,8 +33,8 @@ def edited(**fields: Any) -> dict[str, Any]:
 def test_a_set_round_trips_through_json() -> None:
     venue = VenueParameters(ChainId(A), bytes(range(20)), 1)
     for one in (BASE, replace(BASE, margin=replace(BASE.margin, venues=(venue,)))):
-        assert parse(json.loads(json.dumps(plain(one)))) == one
-    assert plain(BASE)["margin"]["markets"][0]["symbol"] == "ETH-USD"
+        assert parse(json.loads(json.dumps(to_json(one)))) == one
+    assert to_json(BASE)["margin"]["markets"][0]["symbol"] == "ETH-USD"
 
 
 WRONG: list[tuple[Any, str]] = [
@@ -47,9 +47,9 @@ WRONG: list[tuple[Any, str]] = [
     (edited(markets={}), "margin.markets is not a list"),
     (edited(more=1), "margin: more is missing or unknown"),
     (edited(underlyings=[]), "impossible"),
-    (edited(assets=[plain(BASE.margin.assets[0]) | {"symbol": 7}]), "symbol is not a string"),
-    (edited(assets=[plain(BASE.margin.assets[0]) | {"symbol": "0xzz"}]), "assets"),
-    (edited(assets=[plain(BASE.margin.assets[0]) | {"symbol": "é"}]), "assets"),
+    (edited(assets=[to_json(BASE.margin.assets[0]) | {"symbol": 7}]), "symbol is not a string"),
+    (edited(assets=[to_json(BASE.margin.assets[0]) | {"symbol": "0xzz"}]), "assets"),
+    (edited(assets=[to_json(BASE.margin.assets[0]) | {"symbol": "é"}]), "assets"),
 ]
 
 
@@ -64,7 +64,7 @@ def test_differences_name_the_field() -> None:
     new = replace(BASE, margin=replace(margin, leg_cost=7, assets=margin.assets[:-1]))
     assert list(differences(BASE, BASE)) == []
     assert list(differences(BASE, new)) == [
-        ("margin.assets[2]", plain(margin.assets[2]), None),
+        ("margin.assets[2]", to_json(margin.assets[2]), None),
         ("margin.leg_cost", margin.leg_cost, 7),
     ]
 

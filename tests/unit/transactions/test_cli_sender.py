@@ -14,7 +14,7 @@ from keeper.common.hashing import keccak
 from keeper.common.reasons import Reason
 from keeper.common.units import BlockNumber, ChainId, Timestamp, Wei
 from keeper.transactions.batch_sender import BatchCall
-from keeper.transactions.cli_sender import TOLD_S, CliSender, Notes
+from keeper.transactions.cli_sender import REPORT_S, CliSender, Notes
 from keeper.transactions.signer import Signer, call_of, nonce_of
 
 CHAIN = ChainId(7)
@@ -136,7 +136,7 @@ async def test_a_transaction_that_is_not_mined_yet_is_waited_for(
     assert len(ledger.pool) == 2, "the same again is another one, once the first has ended"
 
 
-@pytest.mark.parametrize(("later_s", "sent"), [(60, 2), (TOLD_S - 1, 2), (TOLD_S, 4)])
+@pytest.mark.parametrize(("later_s", "sent"), [(60, 2), (REPORT_S - 1, 2), (REPORT_S, 4)])
 async def test_a_verb_that_was_stopped_is_told_for_an_hour_and_then_sent_anew(
     owner: CliSender,
     ledger: Ledger,

@@ -57,8 +57,8 @@ def task(state: TaskState = TaskState.SENT, attempts: tuple[Attempt, ...] = (FIR
     return LedgerTask(INTENT, state, SENDER, 5, attempts, outcome)
 
 
-def facts(**changes: object) -> lifecycle.Facts:
-    base = lifecycle.Facts(12, 0, 9, 5, 0, None, True, MARKET, 12_000)
+def facts(**changes: object) -> lifecycle.ChainObservation:
+    base = lifecycle.ChainObservation(12, 0, 9, 5, 0, None, True, MARKET, 12_000)
     return replace(base, **changes)  # type: ignore[arg-type]  # fields by name
 
 
@@ -68,12 +68,14 @@ def facts(**changes: object) -> lifecycle.Facts:
 def test_a_cheap_chain_is_paid_its_own_price() -> None:
     """Base in August 2026: 0.005 gwei and a tip of 0.001; the first release paid 1 gwei more."""
     market = Fees(Wei(5_000_000), Wei(1_000_000))
-    assert fees.first(RULES, market) == FeeOffer(Wei(1_000_000), Wei(11_000_000))
-    assert fees.first(RULES, Fees(Wei(7), Wei(0))).tip == 1, "what offers none is kept by nobody"
+    assert fees.first_offer(RULES, market) == FeeOffer(Wei(1_000_000), Wei(11_000_000))
+    assert fees.first_offer(RULES, Fees(Wei(7), Wei(0))).tip == 1, (
+        "what offers none is kept by nobody"
+    )
     rollup = replace(market, data=Wei(10**12))
     cap = 100_000 * 11_000_000
-    assert fees.within(fees.first(RULES, market), 100_000, cap, market)
-    assert fees.within(fees.first(RULES, rollup), 100_000, cap, rollup) is None
+    assert fees.within_cap(fees.first_offer(RULES, market), 100_000, cap, market)
+    assert fees.within_cap(fees.first_offer(RULES, rollup), 100_000, cap, rollup) is None
 
 
 wei = st.integers(1, 10**13)
@@ -84,7 +86,7 @@ def test_a_bump_is_always_accepted_by_a_node(base: int, tip: int, old_tip: int, 
     last = FeeOffer(Wei(old_tip), Wei(old_tip + extra))
     for offer in (
         fees.bump(RULES, Fees(Wei(base), Wei(tip)), last),
-        fees.least_bump(RULES, last),
+        fees.min_bump(RULES, last),
     ):
         assert offer.tip * 1000 >= last.tip * 1130
         assert offer.max_fee * 1000 >= last.max_fee * 1130
@@ -94,7 +96,7 @@ def test_a_bump_is_always_accepted_by_a_node(base: int, tip: int, old_tip: int, 
 @given(wei, st.integers(21_000, 10**7), st.integers(0, 10**19))
 def test_an_offer_never_costs_more_than_its_cap(base: int, gas: int, cap: int) -> None:
     market = Fees(Wei(base), Wei(GWEI))
-    offer = fees.within(fees.first(RULES, market), gas, cap, market)
+    offer = fees.within_cap(fees.first_offer(RULES, market), gas, cap, market)
     if offer is not None:
         assert gas * offer.max_fee <= cap
         assert offer.max_fee >= base + offer.tip, "it can be mined now"
@@ -201,7 +203,7 @@ def test_looking_at_a_task_is_asking_for_it() -> None:
             journal = GroupCommit(ledger, lambda later=later: NOW + later)  # type: ignore[misc]
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(journal.run)
-                assert await journal.look(key) is not None
+                assert await journal.find_task(key) is not None
                 nursery.cancel_scope.cancel()
             stories.append(len(ledger.history(key)))
         assert stories == [4, 5, 5]
@@ -237,25 +239,25 @@ def decided(of: LedgerTask, **changes: object) -> lifecycle.Action:
 
 
 def test_receipts_move_a_task_forward() -> None:
-    assert decided(task(), receipt=receipt()) == lifecycle.WriteDown(
+    assert decided(task(), receipt=receipt()) == lifecycle.RecordChange(
         StateChange(INTENT.key, TaskState.MINED, receipt=receipt())
     )
     assert decided(task(TaskState.MINED), receipt=receipt()) == lifecycle.NoAction()
-    assert decided(task(TaskState.MINED), receipt=receipt(), final=12) == lifecycle.WriteDown(
+    assert decided(task(TaskState.MINED), receipt=receipt(), final=12) == lifecycle.RecordChange(
         StateChange(INTENT.key, TaskState.FINAL, receipt=receipt())
     )
     bad = receipt(ok=False)
-    assert decided(task(), receipt=bad) == lifecycle.WriteDown(
+    assert decided(task(), receipt=bad) == lifecycle.RecordChange(
         StateChange(INTENT.key, TaskState.MINED, Reason.REVERTED, receipt=bad)
     )
     moved = receipt(fork=1)
-    assert decided(task(TaskState.MINED), receipt=moved, final=12) == lifecycle.WriteDown(
+    assert decided(task(TaskState.MINED), receipt=moved, final=12) == lifecycle.RecordChange(
         StateChange(INTENT.key, TaskState.MINED, receipt=moved)
     ), "another block is recorded before it may be final"
 
 
 def test_a_vanished_receipt_is_a_reorg() -> None:
-    assert decided(task(TaskState.MINED)) == lifecycle.WriteDown(
+    assert decided(task(TaskState.MINED)) == lifecycle.RecordChange(
         StateChange(INTENT.key, TaskState.SENT, detail="its block was retracted")
     )
 
@@ -266,7 +268,7 @@ def test_unknown_is_not_failed() -> None:
     assert decided(task()) == lifecycle.NoAction()
     assert decided(task(), nonce=6) == lifecycle.NoAction(), "mined by whom is not known yet"
     assert decided(task(), nonce=6, nonce_final=5) == lifecycle.NoAction()
-    assert decided(task(), nonce=6, nonce_final=6) == lifecycle.WriteDown(
+    assert decided(task(), nonce=6, nonce_final=6) == lifecycle.RecordChange(
         StateChange(INTENT.key, TaskState.SUPERSEDED, Reason.NONCE_TAKEN)
     )
 
@@ -308,16 +310,16 @@ def test_past_the_deadline_only_the_nonce_matters() -> None:
         "the market is paid"
     )
     done = receipt(cancel, 101)
-    assert decided(cancelled, receipt=done) == lifecycle.WriteDown(
+    assert decided(cancelled, receipt=done) == lifecycle.RecordChange(
         StateChange(INTENT.key, TaskState.MINED, Reason.PAST_DEADLINE, "cancelled", done)
     )
     mined = task(TaskState.MINED, (FIRST, cancel))
     assert decided(mined, receipt=done) == lifecycle.NoAction()
-    assert decided(mined, receipt=done, final=101) == lifecycle.WriteDown(
+    assert decided(mined, receipt=done, final=101) == lifecycle.RecordChange(
         StateChange(INTENT.key, TaskState.SUPERSEDED, Reason.PAST_DEADLINE, "cancelled", done)
     )
     late = decided(cancelled, receipt=receipt(FIRST, 101))
-    assert late == lifecycle.WriteDown(
+    assert late == lifecycle.RecordChange(
         StateChange(INTENT.key, TaskState.MINED, receipt=receipt(FIRST, 101))
     )
 
@@ -428,7 +430,7 @@ def never() -> bytes:
 
 @pytest.mark.parametrize("mode", [Mode.OFF, Mode.SHADOW, Mode.DRY])
 def test_only_live_reads_keys(mode: Mode) -> None:
-    equipment = modes.equip(mode, {(CHAIN, SenderRole.URGENT): never})
+    equipment = modes.capabilities_for(mode, {(CHAIN, SenderRole.URGENT): never})
     assert not equipment.sends
     assert equipment.accepts == (mode is not Mode.OFF)
     assert equipment.rehearses == (mode is Mode.DRY)
@@ -436,13 +438,15 @@ def test_only_live_reads_keys(mode: Mode) -> None:
 
 def test_live_needs_a_key_per_lane() -> None:
     keys = {(CHAIN, role): (lambda n=n: bytes([n]) * 32) for n, role in enumerate(SenderRole, 1)}
-    assert modes.equip(Mode.LIVE, keys).sends
+    assert modes.capabilities_for(Mode.LIVE, keys).sends
     with pytest.raises(ConfigError, match="share an account"):
-        modes.equip(Mode.LIVE, {(CHAIN, role): (lambda: b"\1" * 32) for role in SenderRole})
+        modes.capabilities_for(
+            Mode.LIVE, {(CHAIN, role): (lambda: b"\1" * 32) for role in SenderRole}
+        )
     twice = {(ChainId(n), SenderRole.URGENT): (lambda: b"\1" * 32) for n in (1, 2)}
-    assert modes.equip(Mode.LIVE, twice).sends, "the same account on two chains is fine"
+    assert modes.capabilities_for(Mode.LIVE, twice).sends, "the same account on two chains is fine"
     with pytest.raises(ConfigError, match="needs a key"):
-        modes.equip(Mode.LIVE, {})
+        modes.capabilities_for(Mode.LIVE, {})
     assert "01" * 32 not in repr(Signer(b"\1" * 32))
 
 

@@ -18,7 +18,9 @@ FIRST = Attempt(b"first", b"raw", FeeOffer(GWEI, 3 * GWEI), 50_000, SENT_AT)
 TASK = LedgerTask(
     INTENT, TaskState.SENT, KEEPER, NONCE, (FIRST,), TaskOutcome(b"", Status.RECORDED)
 )
-FACTS = lifecycle.Facts(SENT_AT, START_S, 0, NONCE, 0, None, True, Fees(GWEI, GWEI), 12_000)
+FACTS = lifecycle.ChainObservation(
+    SENT_AT, START_S, 0, NONCE, 0, None, True, Fees(GWEI, GWEI), 12_000
+)
 
 
 def decision(task=TASK, **changes):
@@ -65,7 +67,7 @@ class Mempool(StubChain):
 async def test_only_the_newest_attempt_counts_as_known_to_the_chain(held, known):
     chain = Mempool(held)
     task = replace(TASK, attempts=(FIRST, replace(FIRST, hash=b"second")))
-    (facts,) = await SenderObserver(chain, KEEPER).facts([task], chain.header, chain.header, ())
+    (facts,) = await SenderObserver(chain, KEEPER).observe([task], chain.header, chain.header, ())
     assert facts.known is known
 
 
@@ -105,5 +107,5 @@ async def test_only_the_next_transaction_at_a_relay_is_simulated_again(changes, 
     chain = Relay()
     chain.number = SENT_AT + blocks
     task = replace(TASK, **changes)
-    (facts,) = await SenderObserver(chain, KEEPER).facts([task], chain.header, chain.header, ())
+    (facts,) = await SenderObserver(chain, KEEPER).observe([task], chain.header, chain.header, ())
     assert facts.would_revert == reason

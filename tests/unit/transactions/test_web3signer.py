@@ -74,7 +74,7 @@ async def test_every_refusal_says_what_to_do(
     assert (
         "no web3signer in mode eth1" in (await refused(RemoteSigner(service.url + "/x", ME))).detail
     )
-    monkeypatch.setattr(web3signer, "ANSWER_S", 0.2)
+    monkeypatch.setattr(web3signer, "TIMEOUT_S", 0.2)
     service.slow_s = 1.0
     assert "no answer in 0.2 s" in (await refused(signer)).detail
 
@@ -90,12 +90,12 @@ async def test_a_service_that_is_gone_is_told_and_forgiven(service: Web3Signer) 
 async def test_a_look_finds_trouble_and_its_end(service: Web3Signer) -> None:
     signer = RemoteSigner(service.url, ME)
     service.load(OTHER)
-    await signer.look()
+    await signer.poll()
     assert "it has no key" in signer.last_error
     service.load(SECRET)
-    await signer.look()
+    await signer.poll()
     assert (signer.last_error, len(service.asked)) == ("", 1), (
         "it is over once something was signed"
     )
-    await signer.look()
+    await signer.poll()
     assert len(service.asked) == 1, "a KMS wants money for each signature"

@@ -79,7 +79,7 @@ async def test_an_aave_venue_sells_along_the_pool_that_the_operator_chose(chain)
     sales = (await aave.open_aave(spec, chain, KEEPER))._sales
     path = uniswap_v3.path_of((WETH_TOKEN, USDC_TOKEN), (3_000,))
     assert sales.path((symbol("WETH"), symbol("USDC"))) == path
-    assert (sales.hubs, sales.dex.newer) == ((WETH_TOKEN, USDC_TOKEN), True)
+    assert (sales.hubs, sales.dex.is_router02) == ((WETH_TOKEN, USDC_TOKEN), True)
     assert (await aave.open_aave(aave_spec(sales=[]), chain, KEEPER))._sales is None
     with pytest.raises(ValueError, match="coin 'DAI' is no reserve"):
         await aave.open_aave(aave_spec(coin="DAI"), chain, KEEPER)
@@ -102,7 +102,7 @@ def test_an_empty_allowlist_or_a_wrong_id_is_refused(markets):
 
 async def test_a_morpho_venue_opens_only_if_its_contracts_answer(chain):
     venue = await morpho.open_morpho(morpho_spec(**hexed(dollar=USDC_TOKEN)), chain, KEEPER)
-    assert (venue._sales.hubs, venue._sales.dex.newer) == ((WETH_TOKEN, USDC_TOKEN), True)
+    assert (venue._sales.hubs, venue._sales.dex.is_router02) == ((WETH_TOKEN, USDC_TOKEN), True)
     with pytest.raises(ValueError, match="does not answer as Morpho Blue"):
         await morpho.open_morpho(morpho_spec(**hexed(blue=BOB)), chain, KEEPER)
     chain.tokens[WETH_TOKEN].price = 0

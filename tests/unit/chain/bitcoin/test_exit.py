@@ -3,7 +3,7 @@
 import pytest
 from coincurve import PrivateKey, PublicKeyXOnly
 
-from keeper.chain.bitcoin.exit import MAX_COINS, leave, read_line
+from keeper.chain.bitcoin.exit import MAX_COINS, exit_transaction, parse_descriptor
 from keeper.chain.bitcoin.networks import NETWORKS
 from keeper.chain.bitcoin.transactions import BitcoinOutput, Outpoint
 from keeper.chain.bitcoin.vault import leaf_hash, vault_address
@@ -27,7 +27,7 @@ TO = b"\x00\x14" + b"\x99" * 20
     ids=["clean", "with a line end", "quoted", "with a checksum", "broken, in capitals"],
 )
 def test_a_descriptor_is_parsed_in_any_common_form(saved: str) -> None:
-    found = read_line(saved)
+    found = parse_descriptor(saved)
     assert (found.locking, found.owner) == (HOME.locking, OWNER)
 
 
@@ -37,12 +37,12 @@ def test_a_descriptor_is_parsed_in_any_common_form(saved: str) -> None:
 )
 def test_another_descriptor_is_refused(text: str) -> None:
     with pytest.raises(ValueError, match="not the descriptor of a deposit address"):
-        read_line(text)
+        parse_descriptor(text)
 
 
 def test_the_exit_is_signed_by_the_owner_on_the_script_path() -> None:
     coins = [(Outpoint(bytes([at]) * 32, at), COIN) for at in range(3)]
-    made = leave(read_line(HOME.descriptor), coins, SECRET, TO, 10)
+    made = exit_transaction(parse_descriptor(HOME.descriptor), coins, SECRET, TO, 10)
     (paid,) = made.outputs
     assert 3 * COIN - paid.value == 10 * made.vsize
     spent = [BitcoinOutput(COIN, HOME.locking)] * 3
@@ -53,10 +53,10 @@ def test_the_exit_is_signed_by_the_owner_on_the_script_path() -> None:
 
 
 def test_a_wrong_key_or_unusable_inputs_are_rejected() -> None:
-    way, coin = read_line(HOME.descriptor), (Outpoint(bytes(32), 0), COIN)
+    way, coin = parse_descriptor(HOME.descriptor), (Outpoint(bytes(32), 0), COIN)
     with pytest.raises(ValueError, match="not the owner's key"):
-        leave(way, [coin], b"\x08" * 32, TO, 10)
+        exit_transaction(way, [coin], b"\x08" * 32, TO, 10)
     with pytest.raises(ValueError, match="the fee would be"):
-        leave(way, [(coin[0], 2_000)], SECRET, TO, 10)
+        exit_transaction(way, [(coin[0], 2_000)], SECRET, TO, 10)
     with pytest.raises(ValueError, match="one transaction takes out"):
-        leave(way, [coin] * (MAX_COINS + 1), SECRET, TO, 10)
+        exit_transaction(way, [coin] * (MAX_COINS + 1), SECRET, TO, 10)

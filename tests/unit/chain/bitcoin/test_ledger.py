@@ -2,7 +2,7 @@
 
 import pytest
 
-from keeper.chain.bitcoin.encoding import remark
+from keeper.chain.bitcoin.encoding import op_return_script
 from keeper.chain.bitcoin.ledger import HELD, INPUT_VSIZE, SPEND_VSIZE, NewKey, Remark
 from keeper.chain.bitcoin.transactions import REPLACEABLE, BitcoinOutput, Input, Transaction
 from keeper.chain.bitcoin.vault import EXIT_AFTER
@@ -83,7 +83,7 @@ def test_a_unilateral_exit_cannot_mark_a_decision_as_used(sequence: int, ours: b
     world = CoinWorld()
     world.block(world.pay((0, COIN)))
     (coin,) = world.coins(0)
-    data_output = BitcoinOutput(0, remark(Remark(LEAF, ACCOUNTS[1]).encode()))
+    data_output = BitcoinOutput(0, op_return_script(Remark(LEAF, ACCOUNTS[1]).encode()))
     to = BitcoinOutput(COIN - 1_000, world.home(1).locking)
     world.block(Transaction((Input(coin.outpoint, sequence),), (to, data_output)))
     assert (world.table.get(VAULT, LEAF_USED, LEAF) is not None) is ours

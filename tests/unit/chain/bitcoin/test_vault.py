@@ -6,7 +6,13 @@ from embit import script as embit_script
 from embit.descriptor import Descriptor
 from embit.transaction import Transaction as EmbitTransaction
 
-from keeper.chain.bitcoin.encoding import Reader, address, locking_script, remark, remarked
+from keeper.chain.bitcoin.encoding import (
+    Reader,
+    address,
+    locking_script,
+    op_return_data,
+    op_return_script,
+)
 from keeper.chain.bitcoin.networks import NETWORKS
 from keeper.chain.bitcoin.transactions import (
     BitcoinOutput,
@@ -68,9 +74,9 @@ def test_addresses_are_parsed_and_invalid_ones_rejected() -> None:
         with pytest.raises(ValueError, match=why):
             locking_script(BITCOIN, bad)
     with pytest.raises(ValueError, match="no address"):
-        address(BITCOIN, remark(b"hello"))
-    assert remarked(remark(bytes(72))) == bytes(72)
-    assert remarked(key_hash) is None
+        address(BITCOIN, op_return_script(b"hello"))
+    assert op_return_data(op_return_script(bytes(72))) == bytes(72)
+    assert op_return_data(key_hash) is None
 
 
 def test_signatures_verify_only_for_their_own_address_at_every_parity() -> None:
@@ -102,7 +108,8 @@ def test_transactions_and_sighashes_match_embit() -> None:
     spent = [BitcoinOutput(70_000, own.locking), BitcoinOutput(5_000, own.locking)]
     inputs = tuple(Input(Outpoint(bytes([at]) * 32, at), EXIT_AFTER) for at in (1, 2))
     made = Transaction(
-        inputs, (BitcoinOutput(60_000, b"\x00\x14" + bytes(20)), BitcoinOutput(0, remark(b"x")))
+        inputs,
+        (BitcoinOutput(60_000, b"\x00\x14" + bytes(20)), BitcoinOutput(0, op_return_script(b"x"))),
     )
     theirs = EmbitTransaction.parse(made.encode())
     assert theirs.txid() == made.txid[::-1]

@@ -13,7 +13,7 @@ from eth_account.messages import encode_typed_data
 from py_ecc.secp256k1 import secp256k1 as curve
 
 from keeper.common.hashing import keccak
-from keeper.common.merkle import joint_proof, joint_root, merkle_root
+from keeper.common.merkle import merkle_root, multiproof, multiproof_root
 from keeper.flows.standing.file import (
     AccountStatement,
     fault,
@@ -215,13 +215,13 @@ def test_a_joint_proof_leads_to_the_root(count: int) -> None:
     draw = random.Random(count)
     for _ in range(20):
         chosen = draw.sample(range(count), draw.randrange(1, count + 1))
-        proof = joint_proof(leaves, chosen)
+        proof = multiproof(leaves, chosen)
         given = {index: leaves[index] for index in chosen}
-        assert joint_root(count, given, proof) == merkle_root(leaves)
+        assert multiproof_root(count, given, proof) == merkle_root(leaves)
         given[chosen[0]] = keccak(b"another")
-        assert joint_root(count, given, proof) != merkle_root(leaves)
+        assert multiproof_root(count, given, proof) != merkle_root(leaves)
     with pytest.raises(ValueError, match="outside"):
-        joint_root(count, {count: leaves[0]}, ())
+        multiproof_root(count, {count: leaves[0]}, ())
 
 
 def test_the_holder_and_the_challenge_are_signed() -> None:

@@ -72,7 +72,7 @@ async def test_without_headroom_a_ledger_is_read_every_ten_seconds(
     rescue = with_action(draft, {"user": USER, "since_ms": 0, "request": request})
     for expected in (asked, asked + (3 if headroom else 1)):
         for _ in range(3):
-            await outcomes.of_request(rescue, None)
+            await outcomes.request_progress(rescue, None)
             await trio.sleep(4)
         assert len(requests) == expected
 

@@ -172,7 +172,7 @@ TRANSFER = {"type": "send", "destination": USER.upper(), "token": "USDC", "amoun
     ],
 )
 async def test_a_deposit_has_arrived_when_the_ledger_shows_its_amount_as_margin(delta, phase):
-    found = await outcomes_of(ledger(**delta)).of_deposit(BURNED)
+    found = await outcomes_of(ledger(**delta)).deposit_progress(BURNED)
     assert (found.phase, found.debited) == (phase, True)
     expected = {
         Phase.DONE: SENT.changed(delivered=True, arrived_s=50),
@@ -184,14 +184,14 @@ async def test_a_deposit_has_arrived_when_the_ledger_shows_its_amount_as_margin(
 
 async def test_one_ledger_entry_proves_only_one_of_two_equal_deposits():
     outcomes, twin = outcomes_of(ledger(**TRANSFER)), replace(BURNED, rescue=SENT.changed(id=b"2"))
-    phases = [(await outcomes.of_deposit(burn)).phase for burn in (BURNED, twin, BURNED)]
+    phases = [(await outcomes.deposit_progress(burn)).phase for burn in (BURNED, twin, BURNED)]
     assert phases == [Phase.DONE, Phase.IN_TRANSIT, Phase.DONE]
 
 
 @pytest.mark.parametrize("phase", [Phase.SENDING, Phase.FAILED, Phase.REVERTED])
 async def test_a_deposit_is_not_done_before_its_burn_was_debited(phase):
     burn = RescueProgress(SENT, phase)
-    assert await outcomes_of(ledger(**TRANSFER)).of_deposit(burn) == burn
+    assert await outcomes_of(ledger(**TRANSFER)).deposit_progress(burn) == burn
 
 
 def requested(**action):
@@ -212,7 +212,9 @@ def requested(**action):
 async def test_an_order_counts_with_what_was_filled(status, left, venue_ms, phase, dollars):
     order = {"status": status, "order": {"oid": 1, "origSz": "0.5", "sz": left}}
     outcomes = outcomes_of({"status": "order", "order": order}, venue_ms=venue_ms)
-    found = await outcomes.of_request(requested(type="order", orders=[{"c": 1, "s": 0.5}]), None)
+    found = await outcomes.request_progress(
+        requested(type="order", orders=[{"c": 1, "s": 0.5}]), None
+    )
     assert (found.phase, found.rescue.amount) == (phase, dollars * USD)
 
 
@@ -229,7 +231,9 @@ async def test_an_accepted_transfer_that_the_ledger_lacks_stays_counted_as_missi
     kind, nonce, answered_at, phase
 ):
     outcomes = outcomes_of(ledger(nonce=nonce))
-    found = await outcomes.of_request(requested(type=kind), ActionResponse("", True, answered_at))
+    found = await outcomes.request_progress(
+        requested(type=kind), ActionResponse("", True, answered_at)
+    )
     assert (found.phase, found.rescue.missing) == (phase, phase is Phase.FAILED)
     assert found.debited is outcomes.take_settled() is (phase is not Phase.SENDING)
     assert not outcomes.take_settled()

@@ -25,7 +25,7 @@ def test_an_open_delta_is_overdue_after_30_seconds_or_outside_live_mode(
     open_s, live, matching, state
 ):
     status = PairStatus(PAIR, 77, 1_000, "open delta", matching=matching)
-    hedging = SimpleNamespace(of=lambda key: [status])
+    hedging = SimpleNamespace(pairs_of=lambda key: [status])
     before = Protection(ProtectionState.PROTECTED, "funded")
     after = HedgeMonitor.amend(hedging, b"l", before, 1_000 + open_s, live=live)
     assert (after.state, after.reason, after.open_delta) == (state, "open delta; funded", 77)

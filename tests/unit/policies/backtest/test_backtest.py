@@ -21,9 +21,9 @@ from policies.api import (
     legs_of,
     pack_legs,
 )
-from policies.backtest.recorded import best_of
+from policies.backtest.recorded import max_profit_of
 from policies.backtest.report import as_json, hints, money, page, plot, rows
-from policies.backtest.rivals import Field, Rival, fit, read_rivals, written
+from policies.backtest.rivals import Rival, RivalBidders, fit, read_rivals, to_text
 from policies.backtest.runner import MAX_POINTS, Score, Settings, load
 from policies.backtest.score import CURVES
 from policies.backtest.simulators.deleverage import DeleverageSimulator
@@ -198,7 +198,7 @@ def test_rivals_are_the_same_for_everybody_and_differ_by_seed() -> None:
     rivals = (Rival("slow", 500_000, 100_000, 5), Rival("blind", 900_000, missed_ppm=1_000_000))
 
     def bids(seed: int) -> list[tuple[int, str] | None]:
-        field = Field(rivals, seed)
+        field = RivalBidders(rivals, seed)
         return [field.bid(task, 1_000_000, tick) for tick in range(8)]
 
     assert bids(1) == bids(1)
@@ -217,15 +217,15 @@ def test_rivals_are_fitted_to_the_bids_of_a_record(tmp_path: Path) -> None:
             view = market_view(number, accounts=1)
             record.append(Viewed(view))
             (task,) = view.tasks
-            worth = best_of(view, view.accounts[0], task)
+            worth = max_profit_of(view, view.accounts[0], task)
             record.append(
                 RecordedBid(number, task.task, worth * (60 + number % 2 * 10) // 100, b"r" * 20)
             )
-    (rival,) = fit(tmp_path / "it", best_of)
+    (rival,) = fit(tmp_path / "it", max_profit_of)
     assert 640_000 < rival.share_ppm < 660_000
     assert 50_000 < rival.spread_ppm < 90_000
     assert rival.missed_ppm == 0
-    (tmp_path / "rivals.json").write_text(written([rival]))
+    (tmp_path / "rivals.json").write_text(to_text([rival]))
     assert read_rivals(str(tmp_path / "rivals.json")) == (rival,)
     with pytest.raises(ValueError, match="holds no rivals"):
         read_rivals(str(tmp_path / "it"))

@@ -12,7 +12,7 @@ from policies.backtest.simulators.market import MarketSimulator
 from policies.data.convert import path_of
 from policies.data.initial_state import ETH, PRICE_UNIT, USDC, book_of
 from policies.data.paths import random_path
-from policies.data.series import Bar
+from policies.data.series import Candle
 from policies.lib.sizing import impact_ppm
 from policies.lib.view_index import is_lending
 
@@ -89,7 +89,7 @@ def test_a_random_path_starts_at_the_open_and_reaches_both_extremes(ticks):
 
 
 def test_the_first_tick_reveals_the_low_only_on_the_fixed_path():
-    bars = [Bar(minute * 60_000, *CANDLE) for minute in range(200)]
+    bars = [Candle(minute * 60_000, *CANDLE) for minute in range(200)]
 
     def lows_guessed(seed):
         prices = [price for _, price in path_of(bars, 10_000, seed)]

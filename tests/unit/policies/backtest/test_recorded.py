@@ -11,7 +11,7 @@ from keeper.cli.policy import records
 from keeper.cli.policy.app import app
 from policies.api import DEBT, Act, MarketView, legs_of
 from policies.authoring.sample_views import crash
-from policies.backtest.recorded import Ledger, is_recorded, length_of, rerun_policy
+from policies.backtest.recorded import RecordedAuctions, is_recorded, length_of, rerun_policy
 from policies.backtest.score import Score
 from policies.backtest.simulators.market import MarketSimulator
 from policies.backtest.sweep import sweep
@@ -32,7 +32,7 @@ from policies.records.format import (
     state_hash,
     view_hash,
 )
-from policies.records.replay import compare, replay, story_of
+from policies.records.replay import compare, history_of, replay
 from policies.sandbox.process import PolicySpec
 from tests.support.policy_plugins import bids
 from tests.support.policy_views import market_view, plugin
@@ -110,9 +110,9 @@ async def test_on_a_venue_the_first_act_counts_and_costs_no_price(tmp_path: Path
 
 @pytest.mark.parametrize(("competes", "refused"), [(True, 0), (False, 1)], ids=["network", "venue"])
 def test_only_an_external_venue_needs_the_steps_of_an_act(competes: bool, refused: int) -> None:
-    view, ledger = market_view(1, accounts=1), Ledger(Score("it"), "", competes)
+    view, ledger = market_view(1, accounts=1), RecordedAuctions(Score("it"), "", competes)
     (act,) = ours(view)
-    ledger.see(view, (msgspec.structs.replace(act, steps=()),))
+    ledger.on_view(view, (msgspec.structs.replace(act, steps=()),))
     assert (ledger.score.refused, len(ledger.acts)) == (refused, 1 - refused)
 
 
@@ -129,7 +129,7 @@ async def test_a_shadow_looks_at_the_networks_tasks_and_not_at_other_venues(tmp_
     )
     found = await compare(SPEC, iter(RecordReader(path)))
     assert (found.views, found.bids, found.awarded, found.would_win) == (1, 1, 1, 1)
-    story = story_of(path, act.task)
+    story = history_of(path, act.task)
     assert story.awards[0].price == act.price - 1
 
 
@@ -141,7 +141,7 @@ def test_a_story_names_the_view_of_its_own_desk(tmp_path: Path) -> None:
         record.append(Viewed(view))
         record.append(Viewed(other, "aave"))
         record.append(Decided(1, "x", "x", (act,), b""))
-    assert story_of(path, act.task).views == ((1, view_hash(view)),)
+    assert history_of(path, act.task).views == ((1, view_hash(view)),)
 
 
 def test_a_converted_record_is_none_of_a_node(tmp_path: Path) -> None:

@@ -12,7 +12,7 @@ import pytest
 from keeper.common.errors import ConfigError
 from keeper.devnet.feeds import read_series
 from policies.data import convert, table_reader
-from policies.data.convert import joined, notes_of, path_of, ticks_of, write
+from policies.data.convert import merge_by_market, notes_of, path_of, ticks_of, write
 from policies.data.initial_state import ETH, PRICE_UNIT, USDC
 from policies.data.series import Reading, Series, read
 from policies.records.format import RecordedMarket, RecordReader, StartingBook
@@ -243,7 +243,7 @@ def test_what_was_asked_by_name_is_answered(tmp_path: Path) -> None:
 def test_several_markets_of_one_file_or_many_tick_together(tmp_path: Path) -> None:
     lines = [f"{1_700_000_000 + 60 * n},{40_000 + n},{2_000 + n}" for n in range(4)]
     (tmp_path / "it").write_text("time,BTC/USDT,ETH-USD\n" + "\n".join(lines))
-    found = joined(read(tmp_path / "it"))
+    found = merge_by_market(read(tmp_path / "it"))
     assert [one.market for one in found] == ["BTC-USD", "ETH-USD"]
     ticks = list(ticks_of(found, 30_000))
     assert len(ticks) == 8
@@ -260,7 +260,7 @@ def test_several_markets_of_one_file_or_many_tick_together(tmp_path: Path) -> No
 
 def test_a_gap_is_cut_and_said(tmp_path: Path) -> None:
     (tmp_path / "it").write_text(CLEAN + "-,1700864000,1,1,1,1\n-,1700864060,1,1,1,1\n" * 1)
-    found = joined(read(tmp_path / "it"))
+    found = merge_by_market(read(tmp_path / "it"))
     assert len(list(path_of(found[0], 10_000))) == 5 * 6
     assert "1 gaps cut out, the longest from 2023-11-14 22:15" in notes_of(found)[0]
 
@@ -272,10 +272,10 @@ def test_a_gap_of_one_market_is_one_of_all(tmp_path: Path) -> None:
         return tmp_path / name
 
     eth, btc = priced("eth", [*range(60)]), priced("btc", [*range(10), *range(50, 60)])
-    both = joined([only(eth), only(btc)])
+    both = merge_by_market([only(eth), only(btc)])
     ticks = [(one.at_ms - 1_700_000_000_000) // 60_000 for one in ticks_of(both, 60_000)]
     assert ticks == [*range(10), *range(50, 60)]
-    never = joined([only(btc), only(priced("eth", [*range(20, 40)]))])
+    never = merge_by_market([only(btc), only(priced("eth", [*range(20, 40)]))])
     with pytest.raises(ValueError, match="no time at which all markets have prices"):
         write(never, tmp_path / "out", 5, 1, 60_000, "never")
 

@@ -8,7 +8,7 @@ from policies.api import Fault
 from policies.authoring.check import clocks_in
 from policies.backtest import sweep
 from policies.backtest.parallel import Run
-from policies.backtest.worker import _Player
+from policies.backtest.worker import _PolicyCaller
 from policies.sandbox.discovery import source_of
 from policies.sandbox.process import MAX_DETAIL, PolicySpec, _named
 from policies.sandbox.worker import TripWire
@@ -66,10 +66,12 @@ def test_a_sweep_begins_anew_where_the_code_has_changed(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("kind", [Bloating, Crowding, Flooding])
 def test_an_answer_too_large_for_a_node_ends_a_trial(kind: type[Honest]) -> None:
-    answer = _Player(kind(Config()), TripWire()).ask(market_view(1))
+    answer = _PolicyCaller(kind(Config()), TripWire()).decide(market_view(1))
     assert isinstance(answer, Fault)
     assert answer.cause == "oversize"
-    assert len(_Player(Honest(Config()), TripWire()).ask(market_view(1, accounts=500))) == 500
+    assert (
+        len(_PolicyCaller(Honest(Config()), TripWire()).decide(market_view(1, accounts=500))) == 500
+    )
 
 
 def test_a_child_names_no_cause_that_the_node_does_not_know() -> None:

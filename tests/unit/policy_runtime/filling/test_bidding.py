@@ -13,7 +13,7 @@ from keeper.chain.port import Simulation
 from keeper.common.metrics import Metrics
 from keeper.common.store import Store
 from keeper.policy_runtime.auction.bid_pool import COMMIT, REVEAL
-from keeper.policy_runtime.auction.bidder import UNHEARD, Bidder, DesiredBid, Reservation
+from keeper.policy_runtime.auction.bidder import ROUND_EXPIRED, Bidder, DesiredBid, Reservation
 from keeper.policy_runtime.auction.market_view import market_view
 from keeper.policy_runtime.auction.runner import AuctionRunner
 from keeper.policy_runtime.filling.runner import AUCTION_VIEWS, MAX_TRIES, Filler
@@ -234,5 +234,5 @@ async def test_the_auction_runner_publishes_the_fillers_bids(tmp_path, liquidati
     assert runner.status()["bids_uncertified"] == 1
     (entry,) = parts.recorder.put.call_args.args
     assert entry == UncertifiedBid(
-        vector.view, vector.offers[0].subject, vector.offers[0].price, UNHEARD
+        vector.view, vector.offers[0].subject, vector.offers[0].price, ROUND_EXPIRED
     )
