@@ -32,11 +32,11 @@ from p2p.types import Committee, Member, Message, Proposal, SignedObservation
 from p2p.wire import decode, encode
 from scripts.benches._figure import at_least, at_most, figure
 from scripts.benches._nodes import Job, Node, percentile_ms, run
-from tests.support.consensus_cluster import NETWORK, Cluster, Keeper, ToyApplication, Weather
-from tests.support.consensus_restarts import LINKS, Forgetting, goes_on
+from tests.support.consensus_cluster import NETWORK, Cluster, Keeper, NetworkFaults, ToyApplication
+from tests.support.consensus_restarts import LINKS, FinalOnlyKeeper, goes_on
 from tests.support.p2p_contract import id_of
 
-CALM = Weather(calm_at=0.0)
+CALM = NetworkFaults(calm_at=0.0)
 REPLAYS = 7
 """Repetitions of the same work; the fastest one had the least interference."""
 ATTEMPTS, LOOPBACK_S, WARM_UP = 2, 20.0, 4
@@ -86,7 +86,7 @@ def time_to_finality(size: int, goal_ms: float) -> None:
     for seed in range(1, seeds + 1):
         PROPOSED.clear()
         FINAL.clear()
-        cluster = Cluster(size, seed, weather=CALM, timing=timing, keeper=Timed).run(seconds)
+        cluster = Cluster(size, seed, faults=CALM, timing=timing, keeper=Timed).run(seconds)
         sent += cluster.sent
         for view, times in FINAL.items():
             each += [at - PROPOSED[view] for at in times]
@@ -103,7 +103,7 @@ def views_with_f_dead() -> None:
     """Count what is finalised in a minute of virtual time while f members are dead."""
     timing = Timing(0.0, tick_s=0.1, bound_s=0.1, grace_s=0.02, skip_s=1.0, heartbeat_s=0.5)
     dead = dict.fromkeys(range(0, 30, 3), Dead)
-    cluster = Cluster(31, 1, weather=CALM, timing=timing, liars=dead).run(60.0)
+    cluster = Cluster(31, 1, faults=CALM, timing=timing, liars=dead).run(60.0)
     finals = min(len(one.finals) for one in cluster.honest)
     at_least("agreement.finals_in_60s.n31_f_dead", finals, "views", 300)
 
@@ -124,8 +124,8 @@ def slow_links(size: int) -> None:
     """Count missed deadlines of a member in a minute on links of half a second to a second."""
     MISSED.clear()
     timing = Timing(0.0, tick_s=0.5, bound_s=0.15, grace_s=0.05, skip_s=3.0, heartbeat_s=1.0)
-    weather = Weather(calm_at=0.0, delay=(0.5, 1.0))
-    cluster = Cluster(size, 1, weather=weather, timing=timing, keeper=DeadlineCounter).run(60.0)
+    weather = NetworkFaults(calm_at=0.0, delay=(0.5, 1.0))
+    cluster = Cluster(size, 1, faults=weather, timing=timing, keeper=DeadlineCounter).run(60.0)
     finals = min(len(one.finals) for one in cluster.keepers)
     name = f"agreement.slow_links.n{size}"
     figure(f"{name}.finals", finals, "views in 60 s")
@@ -135,7 +135,7 @@ def slow_links(size: int) -> None:
 def joint_restarts(runs: int = 1000) -> None:
     """Restart four or two of four keepers together; a control keeps final states only."""
     delays = list(LINKS.values())
-    for name, keeper, seeds in (("", Keeper, runs), ("control_", Forgetting, runs // 10)):
+    for name, keeper, seeds in (("", Keeper, runs), ("control_", FinalOnlyKeeper, runs // 10)):
         halted = sum(
             not goes_on(seed, delays[seed % len(delays)], 4 - seed // len(delays) % 2 * 2, keeper)
             for seed in range(seeds)
@@ -222,7 +222,7 @@ def cpu_of_a_view(size: int = 31) -> None:
     RECEIVED.clear()
     timing = Timing(0.0, tick_s=0.5, bound_s=0.1, grace_s=0.05, skip_s=2.0, heartbeat_s=1.0)
     committee = bench_committee(size)
-    Cluster(size, 1, weather=CALM, timing=timing, keeper=Real, committee=committee).run(15.0)
+    Cluster(size, 1, faults=CALM, timing=timing, keeper=Real, committee=committee).run(15.0)
     spent, wire = min(_replay(committee, timing) for _ in range(REPLAYS))
     once = recovery_ms()
     figure("agreement.ecdsa_recovery", once * 1000, "us of CPU, same run")

@@ -13,7 +13,7 @@ import trio
 from keeper.node.dashboard.overview import POLL_S
 from scripts.benches._figure import at_most, figure
 from tests.support.browser import Browser, chromium
-from tests.support.page import Shop, served
+from tests.support.page import DashboardFixture, served
 
 ACCOUNTS, FEW = 10_000, 12
 """A page with few accounts is the baseline for the browser's and the machine's overhead."""
@@ -39,9 +39,9 @@ async def main() -> None:
         for traders in (ACCOUNTS, FEW):
             home = Path(folder) / str(traders)
             home.mkdir()
-            shops.append(Shop(home, traders))
+            shops.append(DashboardFixture(home, traders))
             shops[-1].report()
-            shops[-1].look()
+            shops[-1].poll()
         shop, small = shops
         async with served(shop.overview) as url, served(small.overview) as other:
 
@@ -53,7 +53,7 @@ async def main() -> None:
                     for _ in range(LOOKS):
                         trio.from_thread.run_sync(shop.view)
                         started = time.process_time()
-                        trio.from_thread.run_sync(shop.look)
+                        trio.from_thread.run_sync(shop.poll)
                         time.sleep(POLL_S)
                         spent += time.process_time() - started
                     return few, times, spent / (LOOKS * POLL_S)

@@ -5,7 +5,7 @@ from p2p.consensus.signing import EcdsaSigner, VoteSigner
 from p2p.consensus.voting import finality_arguments, slash_arguments
 from p2p.types import Committee, Kind, Member
 from tests.simulation.byzantine.equivocator import Equivocator
-from tests.support.consensus_cluster import Cluster, Keeper, Weather
+from tests.support.consensus_cluster import Cluster, Keeper, NetworkFaults
 from tests.support.contracts import EPOCH, ETHER, NETWORK, World
 
 SIZE, BYZANTINE = 4, 1
@@ -40,7 +40,7 @@ def test_equivocation_evidence_slashes_only_the_equivocator(world: World) -> Non
     )
     committee = Committee(NETWORK, EPOCH, members, keccak(b"parameters"))
     cluster = Cluster(
-        SIZE, 3, weather=Weather(calm_at=0.0), committee=committee, keeper=Real,
+        SIZE, 3, faults=NetworkFaults(calm_at=0.0), committee=committee, keeper=Real,
         liars={BYZANTINE: RealEquivocator}, scheme=EcdsaSigner(secret(0)),
     )  # fmt: skip
     cluster.run(2.0)
@@ -72,7 +72,7 @@ def test_a_certificate_of_a_run_proves_its_root_on_chain(world: World) -> None:
         committee, "config", keccak(b"config")
     )  # the config of the deployed committee
     cluster = Cluster(
-        SIZE, 3, weather=Weather(calm_at=0.0), committee=committee, keeper=Operator,
+        SIZE, 3, faults=NetworkFaults(calm_at=0.0), committee=committee, keeper=Operator,
         scheme=EcdsaSigner(keys[0]),
     )  # fmt: skip
     log = cluster.run(1.0).keepers[0].log

@@ -147,7 +147,7 @@ async def _failed(world: Pooled, transfer: Transfer) -> bool:
     return int.from_bytes(reply, "big") == 3
 
 
-class Purse:
+class ImmediateExecutor:
     """An executor that sends at once."""
 
     def __init__(self, world: Pooled, me: int) -> None:
@@ -185,7 +185,7 @@ async def test_nodes_deliver_a_transfer_once(anvil_binary: Path) -> None:
     async with pooled(anvil_binary) as world:
         alice = await mint(world, 100 * ONE)
         nodes: dict[int, BridgeRelayers] = {}
-        purses = [Purse(world, me) for me in range(len(KEYS))]
+        purses = [ImmediateExecutor(world, me) for me in range(len(KEYS))]
         for me, key in enumerate(KEYS):
             nodes[me] = node_of(world, key, purses[me], Gossip(me, nodes))
         transfer = await send(world, 0, 60 * ONE)

@@ -18,7 +18,7 @@ from keeper.node.api.status import Health, StatusRoutes
 from keeper.settings import config
 from keeper.web.server import Server
 from policies.records.format import RecordWriter, Sealed
-from tests.support.page import Shop
+from tests.support.page import DashboardFixture
 from tests.unit.node.test_backup import FILE
 
 
@@ -32,8 +32,8 @@ def test_common_time_formats_are_accepted() -> None:
 
 
 async def test_an_assistant_learns_why_and_gets_the_proof(tmp_path: Path) -> None:
-    shop = Shop(tmp_path)
-    shop.look()
+    shop = DashboardFixture(tmp_path)
+    shop.poll()
     shop.liquidate()
 
     at = datetime.fromtimestamp(shop.now, UTC).isoformat()
@@ -55,7 +55,7 @@ async def test_an_assistant_learns_why_and_gets_the_proof(tmp_path: Path) -> Non
                 for name, arguments in (
                     ("how_things_stand", {}),
                     ("what_happened", {}),
-                    ("account", {"identity": "0x" + shop.ill.hex()}),
+                    ("account", {"identity": "0x" + shop.liquidated.hex()}),
                     ("agreed_state", {"at": at}),
                     ("liquidations_at", {"at": at}),
                 ):

@@ -12,7 +12,7 @@ from keeper.node.dashboard.overview import POLL_S
 from keeper.node.monitoring.notifier import Notifier
 from keeper.settings.sections import Notify
 from tests.support.clearing_model import A
-from tests.support.page import Shop
+from tests.support.page import DashboardFixture
 from tests.support.receiver import Receiver
 
 pytestmark = pytest.mark.filterwarnings("ignore:'imghdr' is deprecated:DeprecationWarning")
@@ -28,20 +28,20 @@ def receiver():
 async def test_a_fault_brings_one_message_and_its_end_another(
     tmp_path: Path, receiver: Receiver
 ) -> None:
-    shop = Shop(tmp_path)
+    shop = DashboardFixture(tmp_path)
     messenger = Notifier(Notify((receiver.url,)), Metrics())
     shop.overview._notifier = messenger
 
     def looks(seconds: float) -> None:
         for _ in range(int(seconds / POLL_S)):
-            shop.look(POLL_S)
+            shop.poll(POLL_S)
 
     async def next_message() -> dict[str, str]:
         return await trio.to_thread.run_sync(receiver.got.get, True, 20)
 
     async with trio.open_nursery() as nursery:
         nursery.start_soon(messenger.run)
-        shop.look()
+        shop.poll()
         shop.active_alerts[A] = "no new block for 12 s"
         looks(15)
         first = await next_message()

@@ -22,7 +22,7 @@ from keeper.node.monitoring import prometheus as monitoring
 from keeper.web.server import Server
 from tests.support.clearing_model import A
 from tests.support.newcomer import PASSWORD, lines, newcomer
-from tests.support.page import Shop
+from tests.support.page import DashboardFixture
 from tests.support.pages import declared
 from tests.support.waiting import fail_after
 
@@ -125,12 +125,12 @@ async def test_a_running_keeper_whose_chain_is_gone_fires_its_alert(
 
 
 async def test_a_fault_fires_its_alert_and_every_panel_is_answered(tmp_path: Path) -> None:
-    shop = Shop(tmp_path)
+    shop = DashboardFixture(tmp_path)
     routes = StatusRoutes("live", shop.metrics, lambda: Health(()), ()).routes()
     server = Server("127.0.0.1", free_port(), routes)
     shop.active_alerts[A] = "no new block for 12 s"
     for _ in range(4):
-        shop.look()
+        shop.poll()
     async with trio.open_nursery() as nursery:
         await nursery.start(server.run)
         with prometheus(tmp_path, server.port) as port:

@@ -11,7 +11,7 @@ from keeper.node.dashboard.formatting import short
 from keeper.node.monitoring.alerts import Urgency
 from tests.support.browser import Browser, chromium
 from tests.support.clearing_model import A
-from tests.support.page import Shop, served
+from tests.support.page import DashboardFixture, served
 from tests.unit.node.dashboard.test_status_text import DESK
 
 READY = "return !document.querySelector('#rest').hidden"
@@ -20,24 +20,24 @@ HEDGED = {"coin": "ETH", "says": "ETH is 8,000.00 USD long of at most 18,000.00:
 
 
 @pytest.fixture
-def shop(tmp_path: Path) -> Shop:
+def shop(tmp_path: Path) -> DashboardFixture:
     """Return a keeper that has liquidated somebody and whose neighbour is slow."""
-    shop = Shop(tmp_path)
+    shop = DashboardFixture(tmp_path)
     shop.status.venue_statuses = lambda: [DESK]
     shop.work.hedger = SimpleNamespace(status=lambda: {"coins": [HEDGED]})
     shop.report()
-    shop.look()
+    shop.poll()
     first, slow, *rest = shop.peers
     shop.peers = [first, replace(slow, lateness_s=1.9), *rest]
     shop.liquidate()
     shop.report()
-    shop.look()
+    shop.poll()
     return shop
 
 
-def questions(browser: Browser, shop: Shop) -> dict[str, bool]:
+def questions(browser: Browser, shop: DashboardFixture) -> dict[str, bool]:
     """Return each question a newcomer has, and whether the page answers it."""
-    whom = short(shop.ill)
+    whom = short(shop.liquidated)
     browser.click("#history summary")
     browser.click(".position button")
     history, money = browser.text("#history"), browser.text("#money")
@@ -64,7 +64,7 @@ def questions(browser: Browser, shop: Shop) -> dict[str, bool]:
     }  # fmt: skip
 
 
-def visit(browser: Browser, url: str, shop: Shop) -> None:
+def visit(browser: Browser, url: str, shop: DashboardFixture) -> None:
     for width in WIDTHS:
         for dark in (False, True):
             browser.look(width, dark=dark)
@@ -85,7 +85,7 @@ def visit(browser: Browser, url: str, shop: Shop) -> None:
     assert refused == "TypeError", "the browser must refuse markup made of data"
 
 
-async def test_a_newcomer_finds_every_answer(shop: Shop, tmp_path: Path) -> None:
+async def test_a_newcomer_finds_every_answer(shop: DashboardFixture, tmp_path: Path) -> None:
     def ask(url: str) -> None:
         with chromium(tmp_path) as browser:
             visit(browser, url, shop)
@@ -102,7 +102,7 @@ async def test_a_newcomer_finds_every_answer(shop: Shop, tmp_path: Path) -> None
         shop.active_alerts[A] = (
             "no new block for 12 s; at https://me:word@rpc.example/v2/SECRET?key=1"
         )
-        shop.look()
+        shop.poll()
 
     async with served(shop.overview) as url:
         await trio.to_thread.run_sync(ask, url)

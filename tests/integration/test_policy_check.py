@@ -68,7 +68,7 @@ BUILT_INS = [one.target for one in installed() if one.target.startswith("policie
 
 
 @pytest.mark.parametrize("target", BUILT_INS)
-async def test_every_built_in_passes_where_there_is_something_for_it_to_do(target: str) -> None:
+async def test_every_built_in_policy_passes_on_views_that_need_action(target: str) -> None:
     report = await check_policy(
         PolicySpec("x", target, budget_ms=5_000), crash(16, 20), describe(target)["schema"]
     )

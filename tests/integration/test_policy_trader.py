@@ -39,7 +39,7 @@ __all__ = ["anvil_binary"]
 
 
 @dataclass
-class Road:
+class FakeNetwork:
     """What a keeper says to the others, and what it writes down."""
 
     frames: list[bytes] = field(default_factory=list)
@@ -61,7 +61,7 @@ class Road:
 
 
 def parts_of(
-    copies: ChainForks, secret: bytes, road: Road, home: Path, mode: Mode
+    copies: ChainForks, secret: bytes, road: FakeNetwork, home: Path, mode: Mode
 ) -> NodeComponents:
     network = copies.network
     found = SimpleNamespace(
@@ -103,7 +103,7 @@ async def ill(council: SoloCommittee) -> AwardState:
 
 
 @pytest.mark.parametrize("mode", [Mode.LIVE, Mode.DRY])
-async def test_a_trader_bids_what_a_task_is_worth_and_wins_it(
+async def test_a_trader_bids_the_value_of_a_task_and_wins_it(
     anvil_binary: Path, tmp_path: Path, mode: Mode
 ) -> None:
     async with chain_of(anvil_binary, HUB) as hub, chain_of(anvil_binary, VENUE) as venue:
@@ -119,7 +119,7 @@ async def test_a_trader_bids_what_a_task_is_worth_and_wins_it(
             setting = EpochSetting(
                 spec, parameters, b"d" * 32, 1, b"c" * 32, (me,), faults=0, quorum=1, rules=rules
             )
-            council, road = SoloCommittee(copies, setting, genesis(setting)), Road()
+            council, road = SoloCommittee(copies, setting, genesis(setting)), FakeNetwork()
             states: list[AwardState] = []
             trader = AuctionRunner(
                 parts_of(copies, secret, road, tmp_path, Mode.LIVE),
@@ -150,7 +150,7 @@ async def test_a_trader_bids_what_a_task_is_worth_and_wins_it(
         assert {one.gas_units for one in shown.tasks} == {170_000}
 
 
-async def wins(council: SoloCommittee, trader: AuctionRunner, road: Road, me: bytes) -> None:
+async def wins(council: SoloCommittee, trader: AuctionRunner, road: FakeNetwork, me: bytes) -> None:
     """Follow one round to its award."""
     assert road.frames == [], "an earlier life may have bid in the round that was open at the start"
     state = await council.view()

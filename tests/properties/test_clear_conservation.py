@@ -142,7 +142,7 @@ class Run:
         amount = (
             held * self.random.choice([20, 50, 100]) // 100 if self.random.random() < 0.6 else 0
         )
-        self.world.wish(LENDER, amount, 0 if amount else 10**6, place)
+        self.world.request_pool(LENDER, amount, 0 if amount else 10**6, place)
         self.counts["wished"] += 1
 
     def close(self, who: bytes, place: ChainId) -> None:

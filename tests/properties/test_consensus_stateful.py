@@ -9,7 +9,7 @@ from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, 
 from p2p.consensus.signing import vote_hash
 from p2p.types import NO_DIGEST, Kind, Message, Proposal, Vote
 from p2p.wire import decode, digest_of, encode
-from tests.support.consensus_cluster import Cluster, Keeper, Weather
+from tests.support.consensus_cluster import Cluster, Keeper, NetworkFaults
 
 SIZE, LIAR = 4, 3
 _MAX_IN_FLIGHT = 400
@@ -21,7 +21,7 @@ class ManualNetwork(Cluster):
 
     def __init__(self) -> None:
         self.flying: list[tuple[int, int, Message]] = []
-        super().__init__(SIZE, 0, weather=Weather(calm_at=0.0), liars={LIAR: Keeper})
+        super().__init__(SIZE, 0, faults=NetworkFaults(calm_at=0.0), liars={LIAR: Keeper})
 
     def carry(self, source: int, member: int, message: Message) -> None:
         self.flying.append((source, member, message))

@@ -68,7 +68,7 @@ def begun(seed: int) -> tuple[World, int]:
     world.deposit(TRADER, A, 20_000 * USD)
     for who in (INFORMED, UNINFORMED):
         world.deposit(who, A, 2 * LENT)
-        world.wish(who, lend=LENT)
+        world.request_pool(who, lend=LENT)
     live(world, LATE + 20)
     world.request_credit(TRADER, 4_000 * USD)
     live(world, LATE + 20)
@@ -85,13 +85,13 @@ def gained(seed: int) -> int:
     """Return the informed provider's advantage over the other provider, in µUSD."""
     world, won = begun(seed)
     if won < 0:  # withdraw before the loss is final
-        world.wish(INFORMED, part=ALL)
+        world.request_pool(INFORMED, part=ALL)
         live(world, 2 * LATE + 40)
     else:  # deposit more before the gain is final
-        world.wish(INFORMED, lend=LENT)
+        world.request_pool(INFORMED, lend=LENT)
         live(world, 2 * LATE + 40)
-        world.wish(INFORMED, part=ALL)
-    world.wish(UNINFORMED, part=ALL)
+        world.request_pool(INFORMED, part=ALL)
+    world.request_pool(UNINFORMED, part=ALL)
     live(world, 4 * LATE + 40)
     assert sum(own(world, who) for who in (INFORMED, UNINFORMED, TRADER, HOUSE)) == sum(
         world.moved.values()

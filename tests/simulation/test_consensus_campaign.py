@@ -14,15 +14,15 @@ from tests.simulation.byzantine.late import Late
 from tests.simulation.byzantine.replayer import Replayer
 from tests.simulation.byzantine.silent import Silent
 from tests.simulation.byzantine.twins import Twins
-from tests.support.consensus_cluster import Cluster, Keeper, Weather
+from tests.support.consensus_cluster import Cluster, Keeper, NetworkFaults
 
 SEEDS = 100
 BEHAVIOURS: tuple[type[Keeper], ...] = (Equivocator, Twins, Silent, Late, Forger, Replayer)
 
 
-def storm(seed: int) -> Weather:
+def storm(seed: int) -> NetworkFaults:
     """Return 25 % loss plus, depending on the seed, crashes, a partition or lagging chains."""
-    return Weather(
+    return NetworkFaults(
         loss=0.25,
         crash=0.02 if seed % 2 else 0.0,
         partition=seed % 3 == 0,
@@ -32,7 +32,7 @@ def storm(seed: int) -> Weather:
 
 def run(behaviour: type[Keeper], size: int, seed: int) -> tuple[Cluster, bool]:
     liars = random.Random(seed).sample(range(size), (size - 1) // 3)
-    cluster = Cluster(size, seed, liars=dict.fromkeys(liars, behaviour), weather=storm(seed))
+    cluster = Cluster(size, seed, liars=dict.fromkeys(liars, behaviour), faults=storm(seed))
     return cluster, cluster.settle(blocks=4, until=30.0)
 
 
@@ -60,7 +60,7 @@ def test_honest_keepers_agree_make_progress_and_are_never_framed(
 
 def test_same_seed_same_trace() -> None:
     def trace(seed: int) -> list[tuple[float, int, int | None, str]]:
-        cluster = Cluster(7, seed, liars={2: Equivocator, 5: Replayer}, weather=storm(seed))
+        cluster = Cluster(7, seed, liars={2: Equivocator, 5: Replayer}, faults=storm(seed))
         cluster.trace = []
         cluster.run(4.0)
         return cluster.trace

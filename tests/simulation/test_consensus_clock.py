@@ -8,7 +8,7 @@ from keeper.common.hashing import keccak
 from p2p.consensus.effects import Effect
 from p2p.consensus.signing import sign_observation
 from p2p.types import Message
-from tests.support.consensus_cluster import Cluster, Keeper, Weather
+from tests.support.consensus_cluster import Cluster, Keeper, NetworkFaults
 
 SET_AT = 5.0
 
@@ -58,7 +58,7 @@ def test_a_clock_jump_affects_only_its_keeper(step: float) -> None:
             cluster.at(0.02, one.look)
         return one
 
-    cluster = Cluster(4, 5, weather=Weather(calm_at=0.0), keeper=keeper)
+    cluster = Cluster(4, 5, faults=NetworkFaults(calm_at=0.0), keeper=keeper)
     cluster.run(SET_AT)
     before = [len(one.finals) for one in cluster.keepers]
     cluster.run(15.0)

@@ -19,11 +19,11 @@ from tests.support.consensus_cluster import (
     CheapSigner,
     Cluster,
     Keeper,
-    Weather,
+    NetworkFaults,
     make_committee,
 )
 
-SPLIT = Weather(calm_at=1.5, loss=0.0, jitter_s=0.0, partition=True)
+SPLIT = NetworkFaults(calm_at=1.5, loss=0.0, jitter_s=0.0, partition=True)
 
 
 def outcome(cluster: Cluster, until: float = 3.0) -> tuple[bool, set[int]]:
@@ -40,12 +40,12 @@ def outcome(cluster: Cluster, until: float = 3.0) -> tuple[bool, set[int]]:
     [(4, Twins, SPLIT, 25), (7, Twins, SPLIT, 20), (10, Twins, SPLIT, 10)],
 )
 def test_f_plus_1_twins_break_safety_and_are_identified(
-    size: int, sin: type[Keeper], weather: Weather, runs: int
+    size: int, sin: type[Keeper], weather: NetworkFaults, runs: int
 ) -> None:
     broken = 0
     for seed in range(runs):
         liars = random.Random(seed).sample(range(size), (size - 1) // 3 + 1)
-        cluster = Cluster(size, seed, liars=dict.fromkeys(liars, sin), weather=weather)
+        cluster = Cluster(size, seed, liars=dict.fromkeys(liars, sin), faults=weather)
         safe, guilty = outcome(cluster)
         assert guilty <= set(liars), f"seed {seed}"
         if not safe:
@@ -56,10 +56,10 @@ def test_f_plus_1_twins_break_safety_and_are_identified(
 
 def test_f_plus_1_equivocators_break_safety() -> None:
     broken = 0
-    weather = Weather(calm_at=4.0, loss=0.1, jitter_s=0.0, partition=True)
+    weather = NetworkFaults(calm_at=4.0, loss=0.1, jitter_s=0.0, partition=True)
     for seed in range(60):
         liars = random.Random(seed).sample(range(4), 2)
-        cluster = Cluster(4, seed, liars=dict.fromkeys(liars, Equivocator), weather=weather)
+        cluster = Cluster(4, seed, liars=dict.fromkeys(liars, Equivocator), faults=weather)
         safe, guilty = outcome(cluster, 4.0)
         assert guilty <= set(liars), f"seed {seed}"
         if not safe:
@@ -87,7 +87,7 @@ def test_2f_plus_1_is_no_quorum_at_n_5(loose: bool) -> None:
     broken = 0
     for seed in range(25):
         liar = seed % 5
-        cluster = Cluster(5, seed, liars={liar: Twins}, weather=SPLIT, committee=committee)
+        cluster = Cluster(5, seed, liars={liar: Twins}, faults=SPLIT, committee=committee)
         safe, guilty = outcome(cluster)
         assert guilty <= {liar}
         broken += not safe
@@ -121,8 +121,8 @@ def test_restarting_with_an_undetected_log_loss_causes_equivocation(
 ) -> None:
     named = 0
     for seed in range(30):
-        weather = Weather(calm_at=4.0, loss=0.25, crash=0.05)
-        cluster = Cluster(4, seed, liars={seed % 4: Equivocator}, weather=weather, keeper=keeper)
+        weather = NetworkFaults(calm_at=4.0, loss=0.25, crash=0.05)
+        cluster = Cluster(4, seed, liars={seed % 4: Equivocator}, faults=weather, keeper=keeper)
         _, guilty = outcome(cluster, 4.0)
         named += bool(guilty - set(cluster.liars))
     assert (named > 0) is framed
@@ -141,8 +141,8 @@ def test_allowing_nullify_and_finalize_in_one_view_breaks_safety(
     broken = 0
     for seed in range(50):
         liar = seed % 4
-        weather = Weather(calm_at=4.0, loss=0.3, jitter_s=0.6)
-        cluster = Cluster(4, seed, liars={liar: Equivocator}, weather=weather)
+        weather = NetworkFaults(calm_at=4.0, loss=0.3, jitter_s=0.6)
+        cluster = Cluster(4, seed, liars={liar: Equivocator}, faults=weather)
         safe, guilty = outcome(cluster, 6.0)
         if not safe:
             broken += 1
@@ -185,13 +185,13 @@ class Vanishing(Keeper):
 
 def all_crash_at_the_first_certificate(keeper: type[Keeper], seed: int) -> Cluster:
     """Crash all honest members once they have notarized the Byzantine leader's block."""
-    calm = Weather(calm_at=0.0)
+    calm = NetworkFaults(calm_at=0.0)
     probe = Consensus(
         make_committee(4), 0, CheapSigner(make_committee(4).members[0].address),
         Cluster(4, 0).keepers[0].application, MemoryLog(), Cluster(4, 0).timing,
     )  # fmt: skip
     liar = probe.leader(1)
-    cluster = Cluster(4, seed, liars={liar: Vanishing}, weather=calm, keeper=keeper)
+    cluster = Cluster(4, seed, liars={liar: Vanishing}, faults=calm, keeper=keeper)
     while not all(1 in one.core.chain.notarized for one in cluster.honest):
         cluster.step()
     for one in cluster.honest:

@@ -3,7 +3,7 @@
 import pytest
 
 from p2p.consensus.application import Candidate, NotYet, Proposed, Verdict
-from tests.support.consensus_cluster import Cluster, Keeper, ToyApplication, Weather
+from tests.support.consensus_cluster import Cluster, Keeper, NetworkFaults, ToyApplication
 
 
 class Pondering(ToyApplication):
@@ -50,8 +50,8 @@ class Slow(Keeper):
 @pytest.mark.parametrize("seed", range(12))
 def test_views_progress_with_an_asynchronous_application(seed: int) -> None:
     crash = 0.02 * (seed % 2)
-    slow = Cluster(4, seed, weather=Weather(crash=crash), keeper=Slow)
-    quick = Cluster(4, seed, weather=Weather(crash=crash))
+    slow = Cluster(4, seed, faults=NetworkFaults(crash=crash), keeper=Slow)
+    quick = Cluster(4, seed, faults=NetworkFaults(crash=crash))
     for cluster in (slow, quick):
         cluster.run(12.0)
         assert not cluster.violations

@@ -10,9 +10,9 @@ from keeper.common.hashing import keccak
 from p2p.consensus.signing import sign_observation
 from p2p.consensus.wal import MemoryLog, OpenedLog
 from p2p.types import Message
-from tests.support.consensus_cluster import Cluster, Keeper, Shameless, Weather
+from tests.support.consensus_cluster import Cluster, Keeper, NetworkFaults, UncheckedCore
 
-CALM = Weather(calm_at=0.0)
+CALM = NetworkFaults(calm_at=0.0)
 
 
 @dataclass
@@ -42,14 +42,14 @@ class Copied(Keeper):
 class Blind(Copied):
     """Negative control: does not recognise its own votes."""
 
-    kind = Shameless
+    kind = UncheckedCore
 
 
 @pytest.mark.parametrize("kind", [Copied, Blind])
 def test_a_copy_of_a_running_keeper_never_votes(kind: type[Copied]) -> None:
     framed = 0
     for seed in range(6):
-        cluster = Cluster(4, seed, weather=CALM, liars={}, keeper=kind)
+        cluster = Cluster(4, seed, faults=CALM, liars={}, keeper=kind)
         cluster.run(3.0)
         original = cluster.keepers[seed % 4]
         original.start_copy()
@@ -64,7 +64,7 @@ def test_a_copy_of_a_running_keeper_never_votes(kind: type[Copied]) -> None:
 
 @pytest.mark.parametrize("seed", range(4))
 def test_a_keeper_restored_from_an_old_backup_waits_before_it_votes_again(seed: int) -> None:
-    cluster = Cluster(4, seed, weather=CALM)
+    cluster = Cluster(4, seed, faults=CALM)
     cluster.run(2.0)
     keeper = cluster.keepers[seed]
     backup = deepcopy(keeper.log)
@@ -82,7 +82,7 @@ def test_a_keeper_restored_from_an_old_backup_waits_before_it_votes_again(seed: 
 def test_keys_moved_to_a_new_data_directory_do_not_vote_twice(
     seed: int, stands_still: bool
 ) -> None:
-    cluster = Cluster(4, seed, weather=CALM)
+    cluster = Cluster(4, seed, faults=CALM)
     cluster.run(2.0 + seed * 0.037)
     keeper, other = cluster.keepers[seed % 4], cluster.keepers[(seed + 1) % 4]
     if stands_still:  # with two members down there is no quorum

@@ -17,7 +17,7 @@ from p2p.consensus.record_format import entries, pack_entry
 from p2p.consensus.recorder import FlightRecorder, RecordedConsensus
 from p2p.consensus.replay import ReplayMismatch, replay
 from tests.simulation.byzantine.equivocator import Equivocator
-from tests.support.consensus_cluster import CheapSigner, Cluster, Keeper, Weather
+from tests.support.consensus_cluster import CheapSigner, Cluster, Keeper, NetworkFaults
 
 SCHEME = CheapSigner(b"")
 
@@ -46,8 +46,8 @@ class Recorded(Keeper):
 
 @pytest.fixture(scope="module")
 def flown() -> Cluster:
-    weather = Weather(calm_at=2.0, crash=0.03, lag=0.2)
-    cluster = Cluster(4, 11, weather=weather, liars={3: Equivocator}, keeper=Recorded)
+    weather = NetworkFaults(calm_at=2.0, crash=0.03, lag=0.2)
+    cluster = Cluster(4, 11, faults=weather, liars={3: Equivocator}, keeper=Recorded)
     cluster.run(5.0)
     keeper = cluster.keepers[0]
     keeper.core.show(((1, 100),), cluster.now)

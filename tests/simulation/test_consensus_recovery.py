@@ -7,13 +7,13 @@ from p2p.consensus.history import answer_sync, finalized_since
 from p2p.consensus.wal import MemoryLog, OpenedLog
 from p2p.types import Certificate, Heartbeat, Kind, Need, Proposal, Vote
 from tests.simulation.byzantine.silent import Silent
-from tests.support.consensus_cluster import Cluster, Keeper, Weather
+from tests.support.consensus_cluster import Cluster, Keeper, NetworkFaults
 
-CALM = Weather(calm_at=0.0)
+CALM = NetworkFaults(calm_at=0.0)
 
 
 def agreed(size: int = 4, until: float = 4.0, **more: object) -> Cluster:
-    return Cluster(size, 1, weather=CALM, **more).run(until)  # type: ignore[arg-type]  # test options
+    return Cluster(size, 1, faults=CALM, **more).run(until)  # type: ignore[arg-type]  # test options
 
 
 def test_every_tick_gives_a_final_block_when_nothing_goes_wrong() -> None:
@@ -27,14 +27,14 @@ def test_every_tick_gives_a_final_block_when_nothing_goes_wrong() -> None:
 
 
 def test_finalized_blocks_carry_a_certificate_of_their_view_or_a_descendant() -> None:
-    cluster = Cluster(4, 3, weather=Weather()).run(6.0)
+    cluster = Cluster(4, 3, faults=NetworkFaults()).run(6.0)
     for final in cluster.keepers[0].finals.values():
         assert final.certificate.kind is Kind.FINALIZE
         assert final.certificate.view >= final.view
 
 
 def test_a_keeper_that_was_down_catches_up_by_sync() -> None:
-    cluster = Cluster(4, 5, weather=CALM)
+    cluster = Cluster(4, 5, faults=CALM)
     cluster.run(0.5)
     late = cluster.keepers[2]
     late.crash()
@@ -57,7 +57,7 @@ def test_the_log_replays_finalized_blocks_to_the_application() -> None:
 
 @pytest.mark.parametrize("at", [0.3, 0.75, 1.02, 1.07, 1.13])
 def test_power_loss_of_the_whole_committee(at: float) -> None:
-    cluster = Cluster(4, 2, weather=CALM).run(at)
+    cluster = Cluster(4, 2, faults=CALM).run(at)
     for keeper in cluster.keepers:
         keeper.crash()
     for keeper in cluster.keepers:
@@ -68,7 +68,7 @@ def test_power_loss_of_the_whole_committee(at: float) -> None:
 
 
 def test_a_keeper_that_lost_its_log_waits_before_it_votes_again() -> None:
-    cluster = Cluster(4, 7, weather=CALM).run(2.1)
+    cluster = Cluster(4, 7, faults=CALM).run(2.1)
     keeper = cluster.keepers[3]
     keeper.crash()
     keeper.log = MemoryLog()
@@ -97,7 +97,7 @@ def test_an_unproven_view_in_a_heartbeat_does_not_prolong_the_wait() -> None:
                 )  # fmt: skip
             super().send(to, message)  # type: ignore[arg-type]  # only heartbeats are changed
 
-    cluster = Cluster(4, 7, weather=CALM, liars={0: Boaster}).run(2.1)
+    cluster = Cluster(4, 7, faults=CALM, liars={0: Boaster}).run(2.1)
     keeper = cluster.keepers[3]
     keeper.crash()
     keeper.log = MemoryLog()
@@ -159,12 +159,12 @@ def test_votes_and_bodies_are_durable_before_they_are_sent() -> None:
                         pass
             super().perform([e for e in effects if not isinstance(e, Persist)])  # type: ignore[attr-defined]  # as above
 
-    cluster = Cluster(4, 1, weather=Weather(calm_at=1.0), keeper=Watched).run(3.0)
+    cluster = Cluster(4, 1, faults=NetworkFaults(calm_at=1.0), keeper=Watched).run(3.0)
     assert len(cluster.keepers[0].finals) > 5
 
 
 def test_a_dead_leader_is_skipped_without_waiting_for_it() -> None:
-    cluster = Cluster(7, 1, weather=CALM, liars={2: Silent, 5: Silent}).run(10.0)
+    cluster = Cluster(7, 1, faults=CALM, liars={2: Silent, 5: Silent}).run(10.0)
     keeper = cluster.keepers[0]
     assert len(keeper.finals) >= 40
     late = [f.tick for f in keeper.finals.values() if f.tick > 15]
@@ -172,7 +172,7 @@ def test_a_dead_leader_is_skipped_without_waiting_for_it() -> None:
 
 
 def test_a_keeper_whose_chain_lags_waits_and_then_votes() -> None:
-    cluster = Cluster(4, 9, weather=CALM).run(0.5)
+    cluster = Cluster(4, 9, faults=CALM).run(0.5)
     slow = cluster.keepers[1]
     for at in range(30):
         cluster.run(0.55 + 0.2 * at)  # between the final block of a tick and the next tick
@@ -192,7 +192,7 @@ def test_a_keeper_whose_chain_lags_waits_and_then_votes() -> None:
 
 
 def test_a_keeper_behind_all_retained_history_jumps_ahead() -> None:
-    cluster = Cluster(4, 5, weather=CALM).run(0.5)
+    cluster = Cluster(4, 5, faults=CALM).run(0.5)
     late = cluster.keepers[2]
     late.crash()
     cluster.run(10.0)

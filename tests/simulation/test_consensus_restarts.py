@@ -5,8 +5,8 @@ from collections.abc import Sequence
 import pytest
 
 from p2p.consensus.effects import Effect, Noted
-from tests.support.consensus_cluster import Cluster, Keeper, Weather
-from tests.support.consensus_restarts import LINKS, TIMING, Forgetting, goes_on
+from tests.support.consensus_cluster import Cluster, Keeper, NetworkFaults
+from tests.support.consensus_restarts import LINKS, TIMING, FinalOnlyKeeper, goes_on
 
 
 @pytest.mark.parametrize("count", [4, 2])
@@ -18,15 +18,15 @@ def test_a_committee_resumes_after_a_simultaneous_restart(links: str, count: int
 
 def test_control_a_committee_that_persists_only_finalized_states_halts() -> None:
     halted = [
-        seed for seed in range(6) if not goes_on(seed, LINKS["100-500"], 4, keeper=Forgetting)
+        seed for seed in range(6) if not goes_on(seed, LINKS["100-500"], 4, keeper=FinalOnlyKeeper)
     ]
     assert halted
 
 
 @pytest.mark.parametrize("seed", range(3))
 def test_consensus_survives_stalls_link_outages_and_lagging_endpoints(seed: int) -> None:
-    weather = Weather(calm_at=12.0, loss=0.05, jitter_s=0.1, stall=0.05, outage=0.2, lag=0.2)
-    cluster = Cluster(4, seed, weather=weather)
+    weather = NetworkFaults(calm_at=12.0, loss=0.05, jitter_s=0.1, stall=0.05, outage=0.2, lag=0.2)
+    cluster = Cluster(4, seed, faults=weather)
     assert cluster.settle(5, 40.0), f"seed {seed}"
     assert cluster.is_safe()
     assert cluster.auditor.guilty == set()
@@ -43,8 +43,8 @@ class Counting(Keeper):
 
 
 def test_timeouts_adapt_to_a_slow_network_and_stay_adapted() -> None:
-    weather = Weather(calm_at=0.0, delay=(0.5, 1.0))
-    cluster = Cluster(4, 1, weather=weather, timing=TIMING, keeper=Counting)
+    weather = NetworkFaults(calm_at=0.0, delay=(0.5, 1.0))
+    cluster = Cluster(4, 1, faults=weather, timing=TIMING, keeper=Counting)
     cluster.run(20.0)
     learned = [one.missed for one in cluster.keepers]
     assert min(learned) > 0, "the first deadline is half a second"

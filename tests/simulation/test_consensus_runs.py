@@ -12,8 +12,8 @@ from pathlib import Path
 import pytest
 
 from tests.simulation.byzantine.equivocator import Equivocator
-from tests.support.consensus_cluster import Cluster, Weather
-from tests.support.consensus_script import LINKS, Story, told
+from tests.support.consensus_cluster import Cluster, NetworkFaults
+from tests.support.consensus_script import LINKS, Transcript, told
 
 RUNS = Path(__file__).parents[1] / "runs"
 
@@ -26,10 +26,10 @@ def quiet() -> str:
 def silent_leader() -> str:
     """A member dies. The others wait for its first view, then not any more."""
 
-    def script(cluster: Cluster, story: Story) -> None:
+    def script(cluster: Cluster, story: Transcript) -> None:
         cluster.run(0.9)
         victim = cluster.keepers[cluster.keepers[0].core.leader(3)]
-        story.say(cluster, f"member {victim.index} dies")
+        story.add_line(cluster, f"member {victim.index} dies")
         victim.crash()
         cluster.run(5.4)
 
@@ -39,12 +39,12 @@ def silent_leader() -> str:
 def late_keeper() -> str:
     """A member was away, asks for what it missed, and takes part again."""
 
-    def script(cluster: Cluster, story: Story) -> None:
+    def script(cluster: Cluster, story: Transcript) -> None:
         cluster.run(0.9)
-        story.say(cluster, "member 3 loses power")
+        story.add_line(cluster, "member 3 loses power")
         cluster.keepers[3].crash()
         cluster.run(3.9)
-        story.say(cluster, "member 3 is back")
+        story.add_line(cluster, "member 3 is back")
         cluster.keepers[3].restart()
         cluster.run(6.9)
 
@@ -54,13 +54,13 @@ def late_keeper() -> str:
 def all_stop() -> str:
     """Power fails for everybody at once; the committee goes on from what it wrote down."""
 
-    def script(cluster: Cluster, story: Story) -> None:
+    def script(cluster: Cluster, story: Transcript) -> None:
         cluster.run(1.12)
-        story.say(cluster, "power fails for all")
+        story.add_line(cluster, "power fails for all")
         for keeper in cluster.keepers:
             keeper.crash()
         cluster.run(3.0)
-        story.say(cluster, "power is back for all")
+        story.add_line(cluster, "power is back for all")
         for keeper in cluster.keepers:
             keeper.restart()
         cluster.run(6.4)
@@ -75,33 +75,33 @@ def equivocating_leader() -> str:
 
 def slow_link() -> str:
     """For a while links lose a third of everything; votes are said again until a view ends."""
-    weather = Weather(calm_at=3.0, loss=0.35, jitter_s=0.05, delay=LINKS.delay)
+    weather = NetworkFaults(calm_at=3.0, loss=0.35, jitter_s=0.05, delay=LINKS.delay)
     return told(6, lambda cluster, _: cluster.run(3.9), weather)
 
 
 def partition() -> str:
     """Two and two cannot hear each other: no quorum, no block; then they agree again."""
 
-    def script(cluster: Cluster, story: Story) -> None:
+    def script(cluster: Cluster, story: Transcript) -> None:
         cluster.sides = [0, 0, 1, 1]
-        story.say(cluster, "members 0 and 1 no longer hear members 2 and 3")
+        story.add_line(cluster, "members 0 and 1 no longer hear members 2 and 3")
         cluster.run(2.0)
-        story.say(cluster, "all hear each other again")
+        story.add_line(cluster, "all hear each other again")
         cluster.run(4.4)
 
-    weather = Weather(calm_at=2.0, loss=0.0, jitter_s=0.0, partition=True, delay=LINKS.delay)
+    weather = NetworkFaults(calm_at=2.0, loss=0.0, jitter_s=0.0, partition=True, delay=LINKS.delay)
     return told(7, script, weather)
 
 
 def lagging_endpoint() -> str:
     """One member's chains answer late: it cannot judge blocks, and follows the others."""
 
-    def script(cluster: Cluster, story: Story) -> None:
+    def script(cluster: Cluster, story: Transcript) -> None:
         cluster.run(0.4)
-        story.say(cluster, "the endpoint of member 1 falls behind")
+        story.add_line(cluster, "the endpoint of member 1 falls behind")
         cluster.keepers[1].application.lagging = True
         cluster.run(1.9)
-        story.say(cluster, "it has caught up")
+        story.add_line(cluster, "it has caught up")
         cluster.keepers[1].application.lagging = False
         cluster.run(2.9)
 
@@ -111,12 +111,12 @@ def lagging_endpoint() -> str:
 def old_backup() -> str:
     """A member comes back with an old database: it watches until nothing it forgot matters."""
 
-    def script(cluster: Cluster, story: Story) -> None:
+    def script(cluster: Cluster, story: Transcript) -> None:
         cluster.run(0.9)
         keeper = cluster.keepers[2]
         backup = deepcopy(keeper.log)
         cluster.run(2.15)
-        story.say(cluster, "member 2 stops, and starts from an old backup")
+        story.add_line(cluster, "member 2 stops, and starts from an old backup")
         keeper.crash()
         keeper.log = backup
         keeper.restart()
@@ -128,9 +128,9 @@ def old_backup() -> str:
 def standing_still() -> str:
     """The process of one member stands still for two seconds, then works off what piled up."""
 
-    def script(cluster: Cluster, story: Story) -> None:
+    def script(cluster: Cluster, story: Transcript) -> None:
         cluster.run(0.9)
-        story.say(cluster, "member 0 stands still for two seconds")
+        story.add_line(cluster, "member 0 stands still for two seconds")
         cluster.keepers[0].still_until = 2.9
         cluster.run(4.4)
 

@@ -95,7 +95,7 @@ def test_a_block_can_extend_an_unfinalized_parent_after_a_restart() -> None:
     assert machine.application.missing == {}
 
 
-def test_control_without_persisted_states_nobody_can_propose() -> None:
+def test_control_without_persisted_states_no_member_can_propose() -> None:
     machine, later = lonely(), blocks(1, 2, 3)
     machine.agree(views=4, final=2)
     for kept, _ in machine.archive.pending_states():

@@ -108,7 +108,7 @@ def test_the_slowest_bridge_transfers_get_a_full_haircut() -> None:
     assert 0 < latency_haircut(MARGIN.latency, ETH, times[len(times) // 2]) < PPM
 
 
-class Desk:
+class ZeroSumMarket:
     """A zero-sum market: every account settles in whole µUSD and the venue takes the other side."""
 
     def __init__(self, seed: int, positions: int, sides: tuple[int, ...]) -> None:
@@ -134,37 +134,37 @@ class Desk:
 
 @pytest.mark.parametrize(("seed", "sides"), [(1, (1, -1)), (2, (1, -1, -1)), (3, (1, 1, -1))])
 def test_funds_are_conserved_in_a_thirty_percent_crash(seed: int, sides: tuple[int, ...]) -> None:
-    desk, bonus = Desk(seed, 13_000, sides), 5_000
-    crashed = desk.price * 70 // 100
+    market, bonus = ZeroSumMarket(seed, 13_000, sides), 5_000
+    crashed = market.price * 70 // 100
     bad_debt = 0
-    insolvent = [a for a in sorted(desk.size) if desk.cash[a] + desk.pnl(a, crashed) <= 0]
+    insolvent = [a for a in sorted(market.size) if market.cash[a] + market.pnl(a, crashed) <= 0]
     assert len(insolvent) > 1_000
     for account in insolvent:  # close fully: realise PnL, pay the keeper, record any bad debt
-        desk.move(account, desk.pnl(account, crashed))
-        left = desk.cash[account]
-        fee = max(0, min(left, abs(desk.size[account]) * crashed // 10**10 * bonus // PPM))
-        desk.cash[account] -= fee
-        desk.cash[b"keeper"] += fee
+        market.move(account, market.pnl(account, crashed))
+        left = market.cash[account]
+        fee = max(0, min(left, abs(market.size[account]) * crashed // 10**10 * bonus // PPM))
+        market.cash[account] -= fee
+        market.cash[b"keeper"] += fee
         bad_debt += max(0, -left)
         if left < 0:
-            desk.cash[account] = 0
-        del desk.size[account]
-    assert sum(desk.cash.values()) == desk.deposits + bad_debt  # the difference is the bad debt
+            market.cash[account] = 0
+        del market.size[account]
+    assert sum(market.cash.values()) == market.deposits + bad_debt  # the difference is the bad debt
 
-    profits = {a: desk.pnl(a, crashed) for a in desk.size}
-    insured = min(bad_debt, desk.cash[b"insurance"])
+    profits = {a: market.pnl(a, crashed) for a in market.size}
+    insured = min(bad_debt, market.cash[b"insurance"])
     shares = pro_rata(bad_debt - insured, profits)
-    desk.cash[b"insurance"] -= insured
+    market.cash[b"insurance"] -= insured
     for account, share in shares.items():
-        desk.move(account, profits[account])
-        desk.cash[account] -= share
-        del desk.size[account]
+        market.move(account, profits[account])
+        market.cash[account] -= share
+        del market.size[account]
     uncovered = bad_debt - insured - sum(shares.values())
     assert bad_debt > 2_000_000 * PPM
     assert (uncovered > 0) == (sides == (1, 1, -1))  # too few winners to cover the losses
-    desk.cash[b"venue"] -= uncovered  # the venue's own account absorbs the rest
-    assert sum(desk.cash.values()) == desk.deposits
-    for account in sorted(desk.size):
-        desk.move(account, desk.pnl(account, crashed))
-    assert sum(desk.cash.values()) == desk.deposits
-    assert min(balance for a, balance in desk.cash.items() if a != b"venue") >= 0
+    market.cash[b"venue"] -= uncovered  # the venue's own account absorbs the rest
+    assert sum(market.cash.values()) == market.deposits
+    for account in sorted(market.size):
+        market.move(account, market.pnl(account, crashed))
+    assert sum(market.cash.values()) == market.deposits
+    assert min(balance for a, balance in market.cash.items() if a != b"venue") >= 0

@@ -137,7 +137,7 @@ def test_a_partition_heals_into_one_chain() -> None:
     run(play)
 
 
-def test_nobody_honest_is_blamed() -> None:
+def test_no_honest_member_is_blamed() -> None:
     async def play(cluster: Cluster) -> None:
         await trio.sleep(20)
         for network in cluster.networks.values():

@@ -468,7 +468,7 @@ async def test_other_modes_send_nothing(tmp_path: Path, mode: Mode) -> None:
     assert world.held(HOME, ME) == 1_000 * USD
 
 
-class Away:
+class UnreachableChain:
     """A chain whose endpoints are all down."""
 
     id = AWAY
@@ -488,7 +488,7 @@ async def test_an_unreachable_chain_stops_transfers_and_keeps_shipments_open(
     async with life(world, tmp_path, clock, chains=ports) as node:
         for _ in range(6):
             await node.round(clock)
-        ports[AWAY] = Away()
+        ports[AWAY] = UnreachableChain()
         node.router._chains = node.router.tracker._chains = ports
         await node.round(clock)
         seen = node.policy.views[-1]

@@ -54,7 +54,7 @@ from tests.support.contracts import (
     account_id,
     address_of,
 )
-from tests.support.solo_committee import Council
+from tests.support.solo_committee import SoloCommittee
 
 LOOK_S = HOUR // 4
 LEAVE_S = 4 * HOUR
@@ -110,7 +110,7 @@ class Campaign:
         ]
         self.coins = Coins(self) if "coins" in self.attacks else None
         self.network, self.parameters = self._network(rule_set)
-        self.council = Council()
+        self.council = SoloCommittee()
         self.chains[0].index(self.council.bond(self.chains[0].world))
         self.setting = self._setting()
         self.snapshot: Snapshot = genesis(self.setting)

@@ -18,7 +18,7 @@ from keeper.settings.network import ChainSpec, Feed, Token
 from keeper.snapshot.decisions import CutBlock
 from keeper.transactions.batch_sender import created
 from tests.support.contracts import BREAKER_STEPS, E8, ETH_USD, NETWORK, USD, ZERO, account_id
-from tests.support.solo_committee import Council
+from tests.support.solo_committee import SoloCommittee
 from tests.support.swift import Swift
 
 START, HOUR = 1_700_000_000, 3_600
@@ -61,7 +61,7 @@ def deploy(chain: int, commit: str, markets: tuple[bytes, ...]) -> tuple[Swift, 
     for _ in range(chain):  # addresses differ between chains
         world.deploy("DevToken", "Padding", "PAD", 6, alias="Padding")
     world.deploy("Committee", NETWORK, 2 * HOUR, 168 * HOUR)
-    Council().found(world)
+    SoloCommittee().found(world)
     snapshots = world.deploy("Snapshots", world.at["Committee"])
     deployer = world.actor("deployer")
     world.deploy("Breaker", snapshots, deployer, 60, *BREAKER_STEPS)

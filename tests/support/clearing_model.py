@@ -395,7 +395,9 @@ class World:
             nonce,
         )
 
-    def wish(self, account: bytes, lend: int = 0, part: int = 0, chain: ChainId = B) -> None:
+    def request_pool(
+        self, account: bytes, lend: int = 0, part: int = 0, chain: ChainId = B
+    ) -> None:
         """Request a deposit into a chain's liquidity pool, or the redemption of some shares."""
         model = self.chains[chain]
         model.nonce += 1

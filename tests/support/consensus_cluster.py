@@ -5,7 +5,7 @@ signer and the message, and verifies with one comparison). A Byzantine keeper is
 method overridden; see tests/simulation/byzantine. The same seed gives the same trace.
 
 Failures are realistic. A restart loses an application's memory and resets its chain index
-(`ToyApplication.restart`). `Weather` adds links that drop everything for a while, processes that
+(`ToyApplication.restart`). `NetworkFaults` adds links that drop everything for a while, processes that
 pause and then work through their backlog, and lagging endpoints.
 """
 
@@ -192,7 +192,7 @@ class Auditor:
 
 
 @dataclass(frozen=True)
-class Weather:
+class NetworkFaults:
     """The network and machine faults until `calm_at`; afterwards only delays remain."""
 
     calm_at: float = 2.5
@@ -210,7 +210,7 @@ class Weather:
     """Share of ticks after which a link loses everything for up to a second."""
 
 
-class Shameless(Consensus):
+class UncheckedCore(Consensus):
     """A Byzantine core that keeps running when it sees its own votes that its log lacks."""
 
     def _check_own_vote(self, vote: Vote) -> None:
@@ -338,7 +338,7 @@ class Cluster:
         seed: int,
         *,
         liars: Mapping[int, Callable[["Cluster", int], Keeper]] | None = None,
-        weather: Weather | None = None,
+        faults: NetworkFaults | None = None,
         timing: Timing | None = None,
         keeper: Callable[["Cluster", int], Keeper] = Keeper,
         committee: Committee | None = None,
@@ -346,7 +346,7 @@ class Cluster:
     ) -> None:
         self.random = random.Random(seed)
         self.committee = committee or make_committee(size)
-        self.weather = weather or Weather()
+        self.faults = faults or NetworkFaults()
         self.timing = timing or Timing(
             genesis=0.0, tick_s=0.2, bound_s=0.1, grace_s=0.02, skip_s=1.5, heartbeat_s=0.5
         )
@@ -365,8 +365,8 @@ class Cluster:
         for one in self.keepers:
             self.at(self.random.uniform(0, 0.01), one.start)
         self.at(0.0, lambda: self._tick(1))
-        if self.weather.crash:
-            self.at(self.weather.calm_at, self._revive)
+        if self.faults.crash:
+            self.at(self.faults.calm_at, self._revive)
 
     @property
     def honest(self) -> list[Keeper]:
@@ -377,7 +377,7 @@ class Cluster:
         heapq.heappush(self._events, (when, self._count, what))
 
     def is_calm(self) -> bool:
-        return self.now >= self.weather.calm_at
+        return self.now >= self.faults.calm_at
 
     def transmit(self, source: Keeper, to: int | None, message: Message) -> None:
         self.auditor.hear(message)
@@ -389,16 +389,16 @@ class Cluster:
 
     def carry(self, source: int, member: int, message: Message) -> None:
         self.sent += 1
-        delay = self.random.uniform(*self.weather.delay)
+        delay = self.random.uniform(*self.faults.delay)
         if self._silent_until.get((source, member), 0.0) > self.now:
             return
         if not self.is_calm():
-            if self.random.random() < self.weather.loss:
+            if self.random.random() < self.faults.loss:
                 return
-            if self.weather.partition and not self._connected(source, member):
+            if self.faults.partition and not self._connected(source, member):
                 return
-            if self.weather.jitter_s:
-                delay += self.random.expovariate(1 / self.weather.jitter_s)
+            if self.faults.jitter_s:
+                delay += self.random.expovariate(1 / self.faults.jitter_s)
         self.at(self.now + delay, lambda: self.keepers[member].deliver(source, message))
 
     def _connected(self, source: int, member: int) -> bool:
@@ -407,9 +407,9 @@ class Cluster:
 
     def crashes_now(self, keeper: Keeper) -> bool:
         """Return whether a machine stops between writing its log and sending."""
-        if not self.weather.crash or self.is_calm() or keeper.index in self.liars:
+        if not self.faults.crash or self.is_calm() or keeper.index in self.liars:
             return False
-        if self.random.random() >= self.weather.crash:
+        if self.random.random() >= self.faults.crash:
             return False
         self.at(self.now + self.random.uniform(0.05, 0.8), lambda: self._restart(keeper))
         return True
@@ -447,8 +447,8 @@ class Cluster:
         if self.frozen:
             return
         for keeper in self.keepers:
-            if self.weather.lag:
-                lags = not self.is_calm() and self.random.random() < self.weather.lag
+            if self.faults.lag:
+                lags = not self.is_calm() and self.random.random() < self.faults.lag
                 keeper.application.lagging = lags
             self._disturb(keeper)
             if keeper.up and keeper.still_until <= self.now:
@@ -459,12 +459,12 @@ class Cluster:
         self.at(self.timing.start_of(tick + 1), lambda: self._tick(tick + 1))
 
     def _disturb(self, keeper: Keeper) -> None:
-        weather = self.weather
+        faults = self.faults
         if self.is_calm():
             return
-        if weather.stall and self.random.random() < weather.stall:
-            keeper.still_until = self.now + self.random.uniform(0.1, weather.stall_s)
-        if weather.outage and self.random.random() < weather.outage:
+        if faults.stall and self.random.random() < faults.stall:
+            keeper.still_until = self.now + self.random.uniform(0.1, faults.stall_s)
+        if faults.outage and self.random.random() < faults.outage:
             other = self.random.randrange(self.committee.size)
             self._silent_until[keeper.index, other] = self.now + self.random.uniform(0.1, 1.0)
 

@@ -4,7 +4,7 @@ agreed for a while ─▶ `count` members stop at the same moment ─▶ all are
 """
 
 from p2p.consensus.effects import Timing
-from tests.support.consensus_cluster import Cluster, Keeper, ToyApplication, Weather
+from tests.support.consensus_cluster import Cluster, Keeper, NetworkFaults, ToyApplication
 
 LINKS = {
     "1-5": (0.001, 0.005),
@@ -17,7 +17,7 @@ TIMING = Timing(0.0, tick_s=0.5, bound_s=0.15, grace_s=0.05, skip_s=3.0, heartbe
 AWAY_S, TIMEOUT_S = 3.0, 60.0
 
 
-class Forgetful(ToyApplication):
+class StatelessApplication(ToyApplication):
     """Control: keeps no state on disk, as a release before."""
 
     def restart(self, final: bytes | None, tick: int) -> None:
@@ -26,12 +26,12 @@ class Forgetful(ToyApplication):
         super().restart(final, tick)
 
 
-class Forgetting(Keeper):
+class FinalOnlyKeeper(Keeper):
     """Control: a keeper that has final states only, and asks others for nothing else."""
 
     def make_application(self, genesis: bytes) -> ToyApplication:
         """Return the forgetful one."""
-        return Forgetful(genesis)
+        return StatelessApplication(genesis)
 
     def fetch(self) -> None:
         """Ask for final states only."""
@@ -43,8 +43,8 @@ def goes_on(
     seed: int, delay: tuple[float, float], count: int, keeper: type[Keeper] = Keeper
 ) -> bool:
     """Return whether the whole committee finalises new views after `count` members restarted."""
-    weather = Weather(calm_at=0.0, delay=delay)
-    cluster = Cluster(4, seed, weather=weather, timing=TIMING, keeper=keeper)
+    weather = NetworkFaults(calm_at=0.0, delay=delay)
+    cluster = Cluster(4, seed, faults=weather, timing=TIMING, keeper=keeper)
     stops_at = 8 + (seed * 0.377) % 10
     cluster.run(stops_at)
     restarted = cluster.keepers[:count]

@@ -4,10 +4,10 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 
 from p2p.consensus.effects import Effect, Finalized, Noted, Timing
-from tests.support.consensus_cluster import Cluster, Keeper, Weather
+from tests.support.consensus_cluster import Cluster, Keeper, NetworkFaults
 
 TIMING = Timing(0.0, tick_s=0.5, bound_s=0.1, grace_s=0.05, skip_s=1.5, heartbeat_s=0.5)
-LINKS = Weather(calm_at=0.0, delay=(0.02, 0.08))
+LINKS = NetworkFaults(calm_at=0.0, delay=(0.02, 0.08))
 _SENTENCES = {
     "proposal": "the block reached {who}",
     "notarized": "{who} saw that a quorum voted N for the block",
@@ -52,7 +52,7 @@ def _members(members: Sequence[int]) -> str:
     return f"members {', '.join(listed[:-1])} and {listed[-1]}"
 
 
-class Story:
+class Transcript:
     """Observes a cluster and prints each event once, with all affected members."""
 
     def __init__(self) -> None:
@@ -82,7 +82,7 @@ class Story:
         if keeper.index not in line.members:
             line.members.append(keeper.index)
 
-    def say(self, cluster: Cluster, what: str) -> None:
+    def add_line(self, cluster: Cluster, what: str) -> None:
         """Print an event of the environment."""
         self._said.append((cluster.now, what))
 
@@ -109,12 +109,12 @@ class Story:
 
 def told(
     seed: int,
-    script: Callable[[Cluster, Story], None],
-    weather: Weather = LINKS,
+    script: Callable[[Cluster, Transcript], None],
+    weather: NetworkFaults = LINKS,
     **more: object,
 ) -> str:
     """Return the story of a committee of four that lives through a script."""
-    story = Story()
+    story = Transcript()
 
     class Telling(Keeper):
         """A keeper whose effects are traced."""
@@ -125,6 +125,6 @@ def told(
                 story.note(self, effect)
             super().perform(effects)
 
-    cluster = Cluster(4, seed, weather=weather, timing=TIMING, keeper=Telling, **more)  # type: ignore[arg-type]  # options of the test
+    cluster = Cluster(4, seed, faults=weather, timing=TIMING, keeper=TracedKeeper, **more)  # type: ignore[arg-type]  # options of the test
     script(cluster, story)
     return story.text()

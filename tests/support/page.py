@@ -65,15 +65,15 @@ class Watched:
     """A stand-in for a node's state of one chain."""
 
     def __init__(self, at: ChainId, active_alerts: dict[ChainId, str]) -> None:
-        self._at, self._troubles = at, active_alerts
+        self._at, self._errors = at, active_alerts
         self.chain, self.index = SimpleNamespace(calls_a_day=0, progress=""), None
 
     @property
     def last_error(self) -> str:
-        return self._troubles.get(self._at, "")
+        return self._errors.get(self._at, "")
 
 
-class Shop:
+class DashboardFixture:
     """One keeper of four, with its dashboard."""
 
     def __init__(self, home: Path, traders: int = 12) -> None:
@@ -81,10 +81,10 @@ class Shop:
             rules=(BreakerRule(), TransferRule(), ReleaseRule(), CreditRule(), AwardRule())
         )
         self.store = Store(home / "keeper.db")
-        self.archive, self.diary = Archive(self.store), EventLog(self.store)
+        self.archive, self.event_log = Archive(self.store), EventLog(self.store)
         self.snapshots = SnapshotRoutes(self.world.setting, self.archive, 1)
         self.now, self.metrics = NOW, Metrics()
-        self.ill = b""
+        self.liquidated = b""
         """The account that this keeper liquidated."""
         self.active_alerts: dict[ChainId, str] = {}
         members = tuple(Member(who, b"peer" + who) for who in KEEPERS)
@@ -146,18 +146,20 @@ class Shop:
             http=Http(1),
             chains=dict.fromkeys((A, B), ChainSection(("http://127.0.0.1:1",))),
         )
-        self.owner = NetworkDashboard(self.parts, self.epochs, self.status, config, self.diary)
+        self.dashboard = NetworkDashboard(
+            self.parts, self.epochs, self.status, config, self.event_log
+        )
         self.overview = Overview(
-            self.owner.name,
+            self.dashboard.name,
             ME,
-            self.diary,
-            (self.owner,),
-            (self.owner.accounts,),
-            self.owner.status_sentence,
+            self.event_log,
+            (self.dashboard,),
+            (self.dashboard.accounts,),
+            self.dashboard.status_sentence,
             metrics=self.metrics,
         )
         for chain in (A, B):
-            self.owner._gas_balances.balances[chain] = {"urgent": GasBalance(ME, 10**18, 900)}
+            self.dashboard._gas_balances.balances[chain] = {"urgent": GasBalance(ME, 10**18, 900)}
         for who in KEEPERS:
             self.world.bond(who)
         self._open(traders)
@@ -195,7 +197,7 @@ class Shop:
             view=header.view, sealed_view=header.view, final_at=self.now, sealed_at=self.now
         )
 
-    def look(self, seconds: float = 3.0) -> None:
+    def poll(self, seconds: float = 3.0) -> None:
         """Let time pass, and the owner's node look."""
         self.now += seconds
         self.work.state.final_at = self.work.state.sealed_at = self.now
@@ -213,7 +215,7 @@ class Shop:
         world = self.world
         world.prices[ETH] = 1_820 * 10**8
         self.view()
-        self.look()
+        self.poll()
         who = min(world.snapshot.margins, key=lambda one: world.snapshot.margins[one].health_ppm)
         subject = Target(B, who, address(B, "Perps"), ETH).subject
         vectors = [world.commit(one, {subject: 9 * USD - at}) for at, one in enumerate(KEEPERS)]
@@ -221,15 +223,15 @@ class Shop:
         for vector in vectors:
             world.reveal(vector)
         self.view()
-        self.look()
+        self.poll()
         earned = 31_250_000
         self.parts.recorder.on_entry(
             Received(subject, "execute", B, b"\xab" * 32, 1, 210_000, 10**9, 30_000_000, earned)
         )
         world.close(who, bonus=earned)
         self.view()
-        self.look()
-        self.ill = who
+        self.poll()
+        self.liquidated = who
 
 
 @asynccontextmanager

@@ -36,7 +36,7 @@ def x_of(key: PrivateKey) -> int:
 
 
 @dataclass
-class Council:
+class SoloCommittee:
     """See the module."""
 
     epoch: int = 1

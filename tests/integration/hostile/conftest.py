@@ -4,11 +4,11 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.support.p2p_testbed import Arena
+from tests.support.p2p_testbed import Testbed
 
 
 @pytest.fixture(scope="package")
-def arena() -> Iterator[Arena]:
-    arena = Arena()
+def arena() -> Iterator[Testbed]:
+    arena = Testbed()
     yield arena
     arena.stop()

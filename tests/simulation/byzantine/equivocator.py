@@ -6,14 +6,14 @@ from p2p.consensus.application import candidate_of
 from p2p.consensus.signing import vote_hash
 from p2p.types import NO_DIGEST, Kind, Message, Proposal, Vote
 from p2p.wire import digest_of
-from tests.support.consensus_cluster import Keeper, Shameless, root_of
+from tests.support.consensus_cluster import Keeper, UncheckedCore, root_of
 
 
 @dataclass
 class Equivocator(Keeper):
     """Follows certificates to track the current view, and signs every block it sees."""
 
-    kind = Shameless
+    kind = UncheckedCore
     sprayed: set[tuple[Kind, int, bytes]] = field(default_factory=set)
 
     def deliver(self, sender: int, message: Message) -> None:

@@ -6,14 +6,14 @@ from functools import partial
 from keeper.common.hashing import keccak
 from p2p.consensus.signing import sign_observation
 from p2p.types import Message
-from tests.support.consensus_cluster import Keeper, Shameless
+from tests.support.consensus_cluster import Keeper, UncheckedCore
 
 
 @dataclass
 class Half(Keeper):
     """One twin. Until the network stabilises, it reaches only one side of the partition."""
 
-    kind = Shameless
+    kind = UncheckedCore
     side: int = 0
 
     def send(self, to: int | None, message: Message) -> None:
@@ -25,7 +25,7 @@ class Half(Keeper):
                 continue
             if isinstance(peer, Twins):
                 half = peer.half(self.side)
-                delay = cluster.random.uniform(*cluster.weather.delay)
+                delay = cluster.random.uniform(*cluster.faults.delay)
                 cluster.at(cluster.now + delay, partial(half.hear, self.index, message))
             else:
                 cluster.carry(self.index, member, message)

@@ -106,7 +106,7 @@ def test_auction_list_and_show(home: Path) -> None:
 
 
 @pytest.mark.parametrize("true", [True, False])
-def test_challenge_says_whether_the_chain_contradicts(
+def test_challenge_reports_whether_the_chain_contradicts_the_header(
     home: Path, monkeypatch: pytest.MonkeyPatch, true: bool
 ) -> None:
     archive = Archive(Store(home / "keeper.db"))

@@ -231,7 +231,7 @@ def port() -> Iterator[int]:
     server.server_close()
 
 
-def test_a_keeper_without_such_a_page_says_so(port: int) -> None:
+def test_a_missing_http_route_is_reported(port: int) -> None:
     with pytest.raises(UnreachableError, match="there are: /livez /readyz"):
         fetch("127.0.0.1", port, "/margins")
 

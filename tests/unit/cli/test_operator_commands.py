@@ -144,7 +144,7 @@ def test_a_terminal_user_is_asked_for_the_password_once(
     config._prompt_password.cache_clear()
 
 
-def test_peers_can_be_told_apart_in_a_narrow_terminal(
+def test_peer_ids_stay_distinct_in_a_narrow_terminal(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     (tmp_path / "keeper.toml").write_text(FILE)

@@ -152,7 +152,7 @@ def test_a_loan_is_liquidated_where_its_health_factor_is_one():
 
 
 def test_a_networks_accounts_are_read_from_a_keeper(tmp_path):
-    shop = page.Shop(tmp_path, traders=1)
+    shop = page.DashboardFixture(tmp_path, traders=1)
     route = StatusRoutes("live", shop.metrics, list, (), lambda: shop.snapshots).routes()[
         "/accounts"
     ]

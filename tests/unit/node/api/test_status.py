@@ -52,7 +52,7 @@ class Epochs:
         return None if self.newest is None else self
 
 
-def test_a_release_without_the_next_rules_says_so_before_and_after_their_date():
+def test_a_missing_rule_set_is_reported_before_and_after_its_date():
     members = (Member(b"a" * 20, b"peer"),)
     last, next_ = RULE_SETS[-1], RULE_SETS[-1] + 1
     news = governance.GovernanceState(settled=b"s", rule_set=next_, due=1_800_000_000)
@@ -73,7 +73,7 @@ def test_a_release_without_the_next_rules_says_so_before_and_after_their_date():
     assert readiness("outdated", {}, 0.0, None, None, 0, 0, why).reasons == (("outdated", why),)
 
 
-def test_a_keeper_without_a_seat_says_how_far_it_is() -> None:
+def test_a_follower_exports_its_final_and_sealed_views() -> None:
     """One that lost its seat stood still in Prometheus for as long as it followed."""
     metrics = Metrics()
     gauges = ViewGauges(metrics)

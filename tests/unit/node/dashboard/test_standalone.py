@@ -35,7 +35,7 @@ DESK = {"venue": "here", "trouble": "", "notes": "", "predicted_uusd": 154_790_0
         ),
     ],
 )
-def test_what_would_have_been_earned_is_told(desk: dict[str, Any], said: str) -> None:
+def test_unsent_liquidations_report_their_predicted_profit(desk: dict[str, Any], said: str) -> None:
     store = Store(":memory:")
     modes = {"liquidation": "shadow"}
     config = Config(home=Path(), node=NodeSection("live"), http=Http(1), chains={}, modes=modes)
@@ -47,7 +47,7 @@ def test_what_would_have_been_earned_is_told(desk: dict[str, Any], said: str) ->
     assert owner.status_sentence() == "It follows 1 chain and works on 1 venue." + said
 
 
-def test_what_liquidations_brought_is_booked_and_told() -> None:
+def test_liquidation_earnings_are_recorded_and_shown() -> None:
     store = Store(":memory:")
     config = Config(home=Path(), node=NodeSection("live"), http=Http(1), chains={})
     diary = EventLog(store)
@@ -68,7 +68,7 @@ def test_what_liquidations_brought_is_booked_and_told() -> None:
     assert (told["text"], told["uusd"]) == ("Your keeper liquidated a borrower on Base", 85_000_000)
 
 
-def test_a_venue_is_told_in_a_line() -> None:
+def test_a_venue_is_summarized_in_one_line() -> None:
     bids = {"sent": 3, "won": 1, "lost": 2}
     desk = {
         **DESK, "people": 1_200, "near": 14, "acts": {"succeeded": 2}, "realised_uusd": 150_000_000,

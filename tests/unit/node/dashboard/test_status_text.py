@@ -16,7 +16,7 @@ from keeper.settings.parameters import Parameters
 from keeper.snapshot.competition.state import AwardState, MissedTurns
 from keeper.snapshot.state import EMPTY_STATE
 from tests.support.clearing_model import A, B
-from tests.support.page import ME, Shop
+from tests.support.page import ME, DashboardFixture
 from tests.unit.cli.test_operator_commands import FILE
 
 DESK = {
@@ -62,8 +62,8 @@ def test_a_status_has_no_raw_amounts_and_no_nested_names(
     assert "evidence" not in dict(rows(value))
 
 
-async def test_readyz_says_until_when_a_keeper_is_held_back(tmp_path: Path) -> None:
-    shop = Shop(tmp_path)
+async def test_readyz_reports_the_end_of_a_cooldown(tmp_path: Path) -> None:
+    shop = DashboardFixture(tmp_path)
     shop.work.session = SimpleNamespace(committee=shop.committee, last_error="")
     assert "behind" not in dict(shop.status.health().notes)
     state = AwardState(missed=(MissedTurns(ME, 2, int(time.time()), 100),))

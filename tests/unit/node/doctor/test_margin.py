@@ -166,7 +166,7 @@ def checked(folder: Path, *options: str) -> tuple[int, dict[str, dict[str, str]]
     return done.exit_code, rows
 
 
-def test_a_sound_home_passes(folder: Path) -> None:
+def test_a_valid_home_passes(folder: Path) -> None:
     code, rows = checked(folder, "--offline")
     assert code == 0
     assert {row["check"] for row in rows.values() if row["grade"] == "bad"} == set()
@@ -256,7 +256,7 @@ def test_a_fault_of_a_home_is_found(
     assert rows[check]["grade"] == "bad"
 
 
-def test_settings_that_everybody_may_read_are_found(folder: Path) -> None:
+def test_settings_readable_by_others_are_reported(folder: Path) -> None:
     for mode, grade in ((0o644, "odd"), (0o640, "fine"), (0o600, "fine")):
         (folder / "keeper.toml").chmod(mode)
         code, rows = checked(folder, "--offline")
@@ -378,7 +378,7 @@ async def examined(
     return worst
 
 
-async def test_a_sound_chain_passes(folder: Path, spec: NetworkSpec) -> None:
+async def test_a_healthy_chain_passes(folder: Path, spec: NetworkSpec) -> None:
     found = await examined(folder, spec, lambda _: None)
     grades = {check.removeprefix(f"chain_{A}"): one.grade for check, one in found.items()}
     fine = dict.fromkeys(("", "_contracts", "_release", "_breaker", "_gas", "_final", "bond"), FINE)
@@ -502,7 +502,9 @@ async def test_a_chains_fault_is_found_and_hostile_answers_are_survived(
     assert found[check].grade is grade
 
 
-async def test_a_contract_that_answers_garbage_is_no_crash(folder: Path, spec: NetworkSpec) -> None:
+async def test_a_malformed_contract_response_does_not_crash(
+    folder: Path, spec: NetworkSpec
+) -> None:
     def garbage(one: Endpoint) -> None:
         one.calls = dict.fromkeys(one.calls, "0x1234")
 

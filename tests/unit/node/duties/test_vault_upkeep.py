@@ -45,7 +45,7 @@ class Sent:
         return SimpleNamespace(status=SimpleNamespace(value="done"), detail="")
 
 
-class Desk:
+class UpkeepFixture:
     """A mover with a chain that says what a test wants."""
 
     def __init__(
@@ -79,36 +79,36 @@ class Desk:
 
 @pytest.mark.parametrize("me", range(4))
 async def test_members_try_in_turn(me: int) -> None:
-    desk = Desk(me, holding(bytes(31) + b"\1"))
-    assert await desk.begun(0) == (me == 0)
-    assert await desk.begun(me * TURN_S) == 1
-    (intent,) = desk.sent.calls
+    fixture = UpkeepFixture(me, holding(bytes(31) + b"\1"))
+    assert await fixture.begun(0) == (me == 0)
+    assert await fixture.begun(me * TURN_S) == 1
+    (intent,) = fixture.sent.calls
     assert (intent.to, intent.chain) == (VAULT, A)
 
 
 async def test_nothing_moves_before_the_delay_is_over() -> None:
-    desk = Desk(0, holding(bytes(31) + b"\1"), now=READY - 1)
-    assert await desk.begun(10**6) == 0
+    fixture = UpkeepFixture(0, holding(bytes(31) + b"\1"), now=READY - 1)
+    assert await fixture.begun(10**6) == 0
 
 
 async def test_a_balance_below_the_transfer_minimum_stays() -> None:
-    desk = Desk(0, holding(bytes(31) + b"\1", amount=9_999))
-    assert await desk.begun(10**6) == 0
+    fixture = UpkeepFixture(0, holding(bytes(31) + b"\1", amount=9_999))
+    assert await fixture.begun(10**6) == 0
 
 
 async def test_pending_payments_come_first_for_a_limited_time() -> None:
     account = bytes(31) + b"\1"
     asked = log(WITHDRAW_REQUESTED, account, TOKEN, data=(USD, 7, 1))
-    desk = Desk(0, [*holding(account), asked])
-    assert await desk.begun(0) == 0
-    assert await desk.begun(DELAY_TURNS * TURN_S) == 1
+    fixture = UpkeepFixture(0, [*holding(account), asked])
+    assert await fixture.begun(0) == 0
+    assert await fixture.begun(DELAY_TURNS * TURN_S) == 1
 
 
 async def test_concurrent_moves_are_limited(monkeypatch: pytest.MonkeyPatch) -> None:
     people = [bytes(4) + n.to_bytes(28, "big") for n in range(MAX_CONCURRENT + 5)]
-    assert await Desk(0, holding(*people)).begun(0) == MAX_CONCURRENT
+    assert await UpkeepFixture(0, holding(*people)).begun(0) == MAX_CONCURRENT
     monkeypatch.setattr(vault_upkeep, "MAX_CONCURRENT", 10**6)
-    assert await Desk(0, holding(*people)).begun(0) == len(people)
+    assert await UpkeepFixture(0, holding(*people)).begun(0) == len(people)
 
 
 @pytest.mark.parametrize(
@@ -118,5 +118,5 @@ async def test_queued_decisions_are_finished_after_their_delay(
     made: bytes, now: int, calls: int
 ) -> None:
     queued = log(QUEUED, LEAF, bytes(31) + b"\1", data=(int.from_bytes(TOKEN, "big"), 7, 50))
-    desk = Desk(int.from_bytes(LEAF[:4], "big") % 4, [queued], now, made)
-    assert await desk.begun(0) == calls
+    fixture = UpkeepFixture(int.from_bytes(LEAF[:4], "big") % 4, [queued], now, made)
+    assert await fixture.begun(0) == calls

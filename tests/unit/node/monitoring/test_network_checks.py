@@ -9,17 +9,17 @@ from keeper.node.epoch.waits import Wait
 from keeper.node.monitoring.network_checks import CATCH_UP_S, FAULT_S, SEAL_GAP
 from keeper.node.monitoring.reachability import Reach, Reachability
 from keeper.snapshot.rotation import Rotation
-from tests.support.page import Shop
+from tests.support.page import DashboardFixture
 
 
-def kinds(shop: Shop, seconds: float) -> set[str]:
+def kinds(shop: DashboardFixture, seconds: float) -> set[str]:
     """Return what is wrong after some seconds in which no view became final."""
     shop.now += seconds
-    return {one.kind for one in shop.owner.active_alerts(shop.now)} - {"member"}
+    return {one.kind for one in shop.dashboard.active_alerts(shop.now)} - {"member"}
 
 
 def test_keepers_that_come_back_catch_up_before_anything_else_is_wrong(tmp_path: Path) -> None:
-    shop = Shop(tmp_path)
+    shop = DashboardFixture(tmp_path)
     assert kinds(shop, 0) == set()
     here = shop.peers
     shop.peers = [replace(one, connected=False) for one in here]
@@ -30,7 +30,7 @@ def test_keepers_that_come_back_catch_up_before_anything_else_is_wrong(tmp_path:
 
 
 def test_a_stolen_group_key_is_reported_until_it_is_replaced(tmp_path: Path) -> None:
-    shop = Shop(tmp_path)
+    shop = DashboardFixture(tmp_path)
     newest = shop.snapshots.newest
     assert newest is not None
     for stolen in ((1,), ()):
@@ -40,7 +40,7 @@ def test_a_stolen_group_key_is_reported_until_it_is_replaced(tmp_path: Path) -> 
 
 
 def test_a_failing_policy_is_reported_in_every_epoch(tmp_path: Path) -> None:
-    shop = Shop(tmp_path)
+    shop = DashboardFixture(tmp_path)
 
     def told(faults: int) -> bool:
         host = SimpleNamespace(faults={"exit": faults}, last_fault="exit: it ended")
@@ -54,7 +54,7 @@ def test_a_failing_policy_is_reported_in_every_epoch(tmp_path: Path) -> None:
 
 
 def test_seals_that_keep_coming_but_fall_behind_raise_an_alert(tmp_path: Path) -> None:
-    shop = Shop(tmp_path)
+    shop = DashboardFixture(tmp_path)
     assert kinds(shop, 0) == set()
     shop.now += CATCH_UP_S
     state = shop.work.state
@@ -66,10 +66,10 @@ def test_seals_that_keep_coming_but_fall_behind_raise_an_alert(tmp_path: Path) -
 
 
 def test_missed_bids_a_bar_and_a_changed_address_raise_alerts(tmp_path: Path) -> None:
-    shop = Shop(tmp_path)
+    shop = DashboardFixture(tmp_path)
     shop.work.auction.recent = [False, True] * 5
     shop.epochs.waits = lambda: [Wait("barred", "this keeper is barred", 86_400)]
     shop.status.reachability = lambda: Reachability(Reach.MOVED, "it has moved")
-    found = {one.kind: one.why for one in shop.owner.active_alerts(shop.now)}
+    found = {one.kind: one.why for one in shop.dashboard.active_alerts(shop.now)}
     assert found.keys() == {"uncertified", "barred", "address"}
     assert found["barred"].endswith("until 1970-01-02 00:00:00 UTC")

@@ -36,7 +36,7 @@ from p2p.types import (
     Vote,
 )
 from p2p.wire import MAX_BODY, MAX_FRAME, VIEW_BITS, decode, digest_of, encode
-from tests.support.consensus_cluster import CheapSigner, Cluster, Weather, make_committee
+from tests.support.consensus_cluster import CheapSigner, Cluster, NetworkFaults, make_committee
 
 CONFIG = keccak(b"config")
 SIG = bytes(64)
@@ -171,7 +171,7 @@ def test_evidence_per_member_is_bounded(log: Callable[[], VoteLog]) -> None:
 
 
 def test_the_final_chain_is_served_from_the_log(log: Callable[[], VoteLog]) -> None:
-    cluster = Cluster(4, 3, weather=Weather(calm_at=1.0)).run(5.0)
+    cluster = Cluster(4, 3, faults=NetworkFaults(calm_at=1.0)).run(5.0)
     keeper = cluster.keepers[0]
     source = keeper.log
     for final in source.finals(1, 0, 1000):

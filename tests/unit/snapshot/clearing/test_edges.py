@@ -100,11 +100,11 @@ def test_a_profit_is_paid_in_other_tokens_without_a_haircut():
 def test_a_pools_credit_stays_covered_until_it_expires_or_is_replaced():
     world = World()
     world.deposit(LENA, A, 4_000 * USD)
-    world.wish(LENA, lend=4_000 * USD)
+    world.request_pool(LENA, lend=4_000 * USD)
     run(world, 14)
     limit = world.chains[B].credits[HOUSE][0]
     assert limit > 3_000 * USD
-    world.wish(LENA, part=10**6)
+    world.request_pool(LENA, part=10**6)
     run(world, 20, ["Transfer"])  # the smaller credit is never delivered
     assert wealth(world, HOUSE) >= limit
 
@@ -113,7 +113,7 @@ def test_an_account_with_a_position_lends_only_its_free_collateral():
     world = World()
     opened(world, ALICE, 1_000, 1)
     for dollars in (950, 700):
-        world.wish(ALICE, lend=dollars * USD)
+        world.request_pool(ALICE, lend=dollars * USD)
         run(world, 14)
     assert wealth(world, ALICE) == 300 * USD
 
@@ -178,7 +178,7 @@ def test_collateral_that_secures_an_unused_credit_cannot_be_lent():
     world.deposit(ALICE, A, 1_000 * USD)
     world.request_credit(ALICE, 400 * USD)
     run(world, 2)
-    world.wish(ALICE, lend=900 * USD)
+    world.request_pool(ALICE, lend=900 * USD)
     run(world, 14)
     assert wealth(world, ALICE) == 1_000 * USD
 
@@ -189,7 +189,7 @@ def test_an_account_cannot_lend_what_it_still_owes_for_a_closed_position():
     world.chains[B].log("Perps", "Funding(bytes32,int256)", [ETH], ["int256"], 0)
     world.chains[B].add_realised(ALICE, -300 * USD)
     world.chains[B].add_realised(HOUSE, 300 * USD)
-    world.wish(ALICE, lend=900 * USD)
+    world.request_pool(ALICE, lend=900 * USD)
     for chain in world.chains.values():
         chain.elapse(10)  # the loss and the request are first seen in one netting window
     run(world, 14)

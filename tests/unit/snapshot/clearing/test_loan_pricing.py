@@ -21,7 +21,7 @@ def test_shares_are_priced_when_the_lenders_knowledge_is_final(rule_set, dollars
     world.request_credit(ALICE, 10_500 * USD)
     run(world, 12)
     world.increase(ALICE, 100 * UNIT)
-    world.wish(LENA, lend=100_000 * USD)
+    world.request_pool(LENA, lend=100_000 * USD)
     world.chains[B].elapse(2)
     world.chains[A].elapse(780)  # the venue's chain lags by its finality
     world.close(ALICE)  # in a block that is not final
@@ -40,8 +40,8 @@ def test_a_request_to_leave_waits_behind_the_loan_that_it_follows():
     world = World()
     world.deposit(LENA, A, 1_000 * USD)
     world.chains[B].log("Perps", "Funding(bytes32,int256)", [ETH], ["int256"], 0)
-    world.wish(LENA, lend=1_000 * USD)
-    world.wish(LENA, part=10**6)
+    world.request_pool(LENA, lend=1_000 * USD)
+    world.request_pool(LENA, part=10**6)
     run(world, 4)
     assert shares_of(world).joining(LENA) == 1_000 * USD
     run(world, 40)
@@ -54,6 +54,6 @@ def test_a_dust_account_cannot_lend(cents, joining):
     world = World()
     for chain in (A, B):
         world.deposit(LENA, chain, cents * USD // 100)
-    world.wish(LENA, lend=USD)
+    world.request_pool(LENA, lend=USD)
     run(world, 4)
     assert shares_of(world).joining(LENA) == joining

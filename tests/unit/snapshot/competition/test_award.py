@@ -353,7 +353,7 @@ def test_shill_second_bid_pays_if_it_wins() -> None:
     assert fields(penalty)[2] >= 10 * USD * unit
 
 
-def test_healed_account_is_voided_and_nobody_pays() -> None:
+def test_a_recovered_account_voids_its_award_without_a_penalty() -> None:
     world = liquidatable_world()
     award = auction(world, {K[0]: 10 * USD})
     assert award is not None
@@ -370,7 +370,7 @@ def test_healed_account_is_voided_and_nobody_pays() -> None:
     assert world.competition.missed == ()
 
 
-def test_heal_then_sicken_is_a_new_task_and_no_punishment() -> None:
+def test_recovering_and_falling_again_is_a_new_task_without_a_penalty() -> None:
     world = liquidatable_world()
     award = auction(world, {K[0]: 10 * USD})
     assert award is not None
@@ -388,7 +388,7 @@ def test_heal_then_sicken_is_a_new_task_and_no_punishment() -> None:
     assert task.id != fields(award)[0]
 
 
-def test_lapsed_award_of_a_sick_account_is_punished_once_and_made_again() -> None:
+def test_an_expired_award_is_penalized_once_and_auctioned_again() -> None:
     world = liquidatable_world()
     award = auction(world, {K[0]: 10 * USD})
     assert award is not None

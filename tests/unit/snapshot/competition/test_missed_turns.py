@@ -107,7 +107,7 @@ def test_a_keeper_that_missed_a_turn_ranks_last_until_its_cooldown_ends() -> Non
     assert fields(award)[6] == (K[0], K[1])
 
 
-def test_an_award_carried_out_in_its_turn_takes_an_incident_back() -> None:
+def test_an_award_executed_in_its_window_cancels_an_incident() -> None:
     world = liquidatable_world()
     lapse(world, {K[0]: 10 * USD})
     award = auction(world, {K[0]: 10 * USD})
