@@ -10,7 +10,7 @@ from p2p.frost.aggregate import Signature, aggregate
 from p2p.frost.round1 import generate_nonces, sorted_commitments
 from p2p.frost.round2 import SigningPackage, SigningSession, sign
 from p2p.frost.signer import seal_digest
-from tests.support.contracts import NETWORK, World, members, voted
+from tests.support.contracts import NETWORK, ContractEnv, members, voted
 from tests.support.frost import deal, seeded
 
 SIZES = ((3, 4), (5, 7), (11, 16), (21, 31))
@@ -20,7 +20,7 @@ Figures = dict[str, tuple[int, int | None]]
 """Name → (gas, the most it should be)."""
 
 
-def _signed(world: World, t: int, n: int, view: int) -> tuple[int, bytes, tuple[int, int, int]]:
+def _signed(env: ContractEnv, t: int, n: int, view: int) -> tuple[int, bytes, tuple[int, int, int]]:
     group, shares = deal(t, n, seed=("gas", t))
     digest = seal_digest(NETWORK, 1, view, ROOT)
     chosen = group.identifiers[:t]
@@ -37,16 +37,16 @@ def gas_figures(sizes: tuple[tuple[int, int], ...] = SIZES) -> Figures:
     """Return every figure; names sort by what is measured, then by committee."""
     figures: Figures = {}
     for t, n in sizes:
-        world = World(exact=True)
-        world.deploy("Committee", NETWORK, 10, 100)
-        px, digest, evm = _signed(world, t, n, 5)
-        world.call("Committee", "genesis", 1, px, CONFIG, members(n), sender="deployer")
+        env = ContractEnv(exact=True)
+        env.deploy("Committee", NETWORK, 10, 100)
+        px, digest, evm = _signed(env, t, n, 5)
+        env.call("Committee", "genesis", 1, px, CONFIG, members(n), sender="deployer")
         name = f"{t}/{n}"
-        only = world.call("Committee", "verify_bip340", px, digest, *evm)
-        registry = world.call("Committee", "verify_seal", 1, 5, ROOT, *evm)
-        taken = world.call("Committee", "take", (1, 5, ROOT, *evm))
+        only = env.call("Committee", "verify_bip340", px, digest, *evm)
+        registry = env.call("Committee", "verify_seal", 1, 5, ROOT, *evm)
+        taken = env.call("Committee", "take", (1, 5, ROOT, *evm))
         fields, sigs = voted(ROOT, signers=range(t))
-        votes = world.call("Committee", "verify_votes", *fields, sigs)
+        votes = env.call("Committee", "verify_votes", *fields, sigs)
         assert only.value
         assert registry.value
         assert votes.value

@@ -103,7 +103,7 @@ def views_with_f_dead() -> None:
     """Count what is finalised in a minute of virtual time while f members are dead."""
     timing = Timing(0.0, tick_s=0.1, bound_s=0.1, grace_s=0.02, skip_s=1.0, heartbeat_s=0.5)
     dead = dict.fromkeys(range(0, 30, 3), Dead)
-    cluster = Cluster(31, 1, faults=CALM, timing=timing, liars=dead).run(60.0)
+    cluster = Cluster(31, 1, faults=CALM, timing=timing, byzantine_members=dead).run(60.0)
     finals = min(len(one.finals) for one in cluster.honest)
     at_least("agreement.finals_in_60s.n31_f_dead", finals, "views", 300)
 

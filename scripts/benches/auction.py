@@ -43,8 +43,8 @@ from tests.support.clearing_model import (
     USD,
     A,
     B,
+    ClearingEnv,
     Refused,
-    World,
     fields,
     trader,
 )
@@ -65,45 +65,45 @@ def percentile(values: list[int], share: float) -> int:
     return ordered[min(len(ordered) - 1, int(share * len(ordered)))]
 
 
-def falling_world() -> World:
-    """Return a world whose accounts become liquidatable one after the other as ETH falls."""
-    world = World(members=KEEPERS)
+def falling_env() -> ClearingEnv:
+    """Return an environment whose accounts become liquidatable one after the other as ETH falls."""
+    env = ClearingEnv(members=KEEPERS)
     for number in range(ACCOUNTS):
         account = trader(number)
-        world.deposit(account, A, (200 + 8 * number) * USD)
-        world.request_credit(account, 101 * USD)
-    for decision in world.view().decisions:
-        world.bring(decision)
+        env.deposit(account, A, (200 + 8 * number) * USD)
+        env.request_credit(account, 101 * USD)
+    for decision in env.view().decisions:
+        env.bring(decision)
     for number in range(ACCOUNTS):
-        world.increase(trader(number), UNIT)
-    world.view()
-    world.prices[ETH] = 1_921 * E8
-    return world
+        env.increase(trader(number), UNIT)
+    env.view()
+    env.prices[ETH] = 1_921 * E8
+    return env
 
 
 def simulated() -> None:
     """Run rounds in which every message arrives in time."""
-    world = falling_world()
+    env = falling_env()
     keepers = [bytes([50 + i]) * 20 for i in range(KEEPERS)]
     for keeper in keepers:
-        world.bond(keeper)
+        env.bond(keeper)
     spans: list[int] = []
     began: dict[bytes, int] = {}
     cpu: list[float] = []
     for _ in range(80):
-        world.prices[ETH] -= 4 * E8
-        state = world.competition
+        env.prices[ETH] -= 4 * E8
+        state = env.competition
         vectors = []
         if state.collecting and state.tasks:
             bids = {task.target.subject: task.reserve for task in state.tasks}
             for task in state.tasks:
-                began.setdefault(task.id, world.snapshot.header.tick)
-            vectors = [world.commit(keeper, bids, salt=i) for i, keeper in enumerate(keepers)]
+                began.setdefault(task.id, env.snapshot.header.tick)
+            vectors = [env.commit(keeper, bids, salt=i) for i, keeper in enumerate(keepers)]
         at = time.process_time()
-        snapshot = world.view()
+        snapshot = env.view()
         cpu.append((time.process_time() - at) * 1000)
         for vector in vectors:
-            world.reveal(vector)
+            env.reveal(vector)
         spans += [
             snapshot.header.tick - began[decision.key]
             for decision in snapshot.decisions
@@ -118,11 +118,11 @@ class Loopback:
     """Seven members in one process over real libp2p, and the model chains they all watch."""
 
     def __init__(self) -> None:
-        self.world = falling_world()
+        self.env = falling_env()
         self.signers = [EcdsaSigner(keccak(b"auction %d" % i)) for i in range(KEEPERS)]
         for signer in self.signers:
-            self.world.bond(signer.address)
-        for chain in self.world.chains.values():
+            self.env.bond(signer.address)
+        for chain in self.env.chains.values():
             chain.mine()
         self.began: dict[bytes, tuple[int, int]] = {}
         self.spans: list[int] = []
@@ -142,17 +142,17 @@ class Loopback:
             view, tick = self.began[decision.key]
             self.spans.append(snapshot.header.tick - tick)
             self.views.append(snapshot.header.view - view)
-            self.world.sealed.append(decision)
+            self.env.sealed.append(decision)
 
     def execute(self) -> None:
         """Let every winner execute in its window: the only one that sends a transaction."""
-        for decision in self.world.sealed:
-            if decision.kind != "Award" or decision.leaf in self.world.chains[B].used:
+        for decision in self.env.sealed:
+            if decision.kind != "Award" or decision.leaf in self.env.chains[B].used:
                 continue
-            if self.world.chains[B].number >= fields(decision)[7]:
+            if self.env.chains[B].number >= fields(decision)[7]:
                 self.transactions += 1
                 try:
-                    self.world.execute(decision, fields(decision)[6][0])
+                    self.env.execute(decision, fields(decision)[6][0])
                 except Refused:
                     continue
                 self.executed += 1
@@ -167,12 +167,12 @@ async def member(
     timing: Timing,
 ) -> None:
     """Run one keeper: agreement, hearing, bidder."""
-    signer, world = bench.signers[index], bench.world
+    signer, env = bench.signers[index], bench.env
     members = tuple(one.address for one in committee.members)
-    setting = replace(world.setting, config=committee.config, members=members)
-    application = SnapshotApplication(setting, world)
+    setting = replace(env.setting, config=committee.config, members=members)
+    application = SnapshotApplication(setting, env)
     bid_pool = BidPool(NETWORK_ID, 1, committee.config, lambda keeper: int(keeper in members))
-    bidder = Bidder(NETWORK_ID, 1, committee.config, signer.address, world.parameters)
+    bidder = Bidder(NETWORK_ID, 1, committee.config, signer.address, env.parameters)
     log = StoreLog(Store(folder / f"{index}.db"))
     log.write((OpenedLog(committee.config),))
     core = Consensus(committee, index, signer, application, log, timing)
@@ -229,9 +229,7 @@ async def member(
         while True:
             await trio.sleep(max(0.0, timing.start_of(tick) - time.time()))
             commitments, reveals = bid_pool.report()
-            body = replace(
-                world.observed(tick)[index].body, commitments=commitments, reveals=reveals
-            )
+            body = replace(env.observed(tick)[index].body, commitments=commitments, reveals=reveals)
             raw = observation.encode(body)
             await service.observe(sign_observation(committee, signer, tick, body.roots(), raw))
             tick += 1
@@ -260,13 +258,13 @@ async def loopback(seconds: float) -> None:
     members = tuple(Member(signer.address, peer) for signer, peer in rows)
     committee = Committee(NETWORK_ID, 1, members, keccak(b"parameters"))
 
-    async def world_moves(timing: Timing) -> None:
+    async def env_moves(timing: Timing) -> None:
         await trio.sleep(max(0.0, timing.start_of(4) - time.time()))
         while True:
             await trio.sleep(TICK_S)
-            bench.world.prices[ETH] -= 4 * E8
+            bench.env.prices[ETH] -= 4 * E8
             bench.execute()
-            for chain in bench.world.chains.values():
+            for chain in bench.env.chains.values():
                 chain.mine()
 
     with tempfile.TemporaryDirectory() as folder, trio.CancelScope() as scope:
@@ -281,7 +279,7 @@ async def loopback(seconds: float) -> None:
             scope.deadline = trio.current_time() + seconds + 5.0
             for index, network in enumerate(networks):
                 nursery.start_soon(member, index, bench, network, committee, Path(folder), timing)
-            nursery.start_soon(world_moves, timing)
+            nursery.start_soon(env_moves, timing)
     figure("auction.loopback_libp2p.n7.awards", len(bench.spans), f"awards in {seconds:g} s")
     figure("auction.loopback_libp2p.n7.finals", bench.finals, f"views in {seconds:g} s")
     if bench.spans:

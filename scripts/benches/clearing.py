@@ -27,9 +27,9 @@ def main(views: int = VIEWS) -> None:
         except AssertionError as fault:
             broken += 1
             sys.stderr.write(f"seed {seed - 1}: {fault}\n")
-        tables = {chain: model.table for chain, model in table.world.chains.items()}
-        rules = table.world.snapshot.book.rules
-        broken += bool(imbalances(NETWORK, tables, rules, table.world.moved))
+        tables = {chain: model.table for chain, model in table.env.chains.items()}
+        rules = table.env.snapshot.book.rules
+        broken += bool(imbalances(NETWORK, tables, rules, table.env.moved))
         total += table.counts
     at_least("clearing.views", total["views"], "views", views)
     at_least("clearing.insured", total["insured"], "payments", views // 1_000)

@@ -28,7 +28,7 @@ from keeper.flows.terms import make_flow
 from keeper.snapshot.settlement.flow import COMMIT
 from scripts.benches._figure import at_least, at_most, figure
 from tests.support.contracts import E8, EPOCH, ETH_USD, NETWORK, USD, give_credit
-from tests.support.flow_net import FIRST, LAG, Net, rolled_back, small_world
+from tests.support.flow_net import FIRST, LAG, Net, rolled_back, small_env
 
 CHAINS = 3
 FLOWS = 12
@@ -36,20 +36,20 @@ FLOWS = 12
 
 def gas_of(count: int, net: Net, deposit: int) -> tuple[dict[str, list[int]], int]:
     """Play a flow of some legs over three chains; return gas by step, and views to decide."""
-    now = net.worlds[0].now
+    now = net.envs[0].now
     terms = FlowTerms(EPOCH, 0, (now + 200) * bool(deposit), now + 600)
     legs = [
         FlowLeg(
-            chain=ChainId(world.chain),
-            escrow=world.at["Escrow"],
-            payer=world.actor("alice"),
-            token=world.at["DevToken"],
+            chain=ChainId(env.chain),
+            escrow=env.at["Escrow"],
+            payer=env.actor("alice"),
+            token=env.at["DevToken"],
             amount=index + 1,
-            receiver=word(world.actor("bob")),
+            receiver=word(env.actor("bob")),
             deposit=deposit,
         )
         for index in range(count)
-        for world in (net.worlds[index % CHAINS],)
+        for env in (net.envs[index % CHAINS],)
     ]
     made = Flow.of(NETWORK, terms, legs)
     spent: dict[str, list[int]] = {}
@@ -76,17 +76,17 @@ def gas_of(count: int, net: Net, deposit: int) -> tuple[dict[str, list[int]], in
 def gas_of_reductions(net: Net) -> tuple[int, int]:
     """Reduce a pair of positions by one flow; return the dearest lock and the dearest reduction."""
     size, legs = 10 * E8, []
-    for world in net.worlds[:2]:
-        give_credit(world, "alice", 100_000 * USD)
+    for env in net.envs[:2]:
+        give_credit(env, "alice", 100_000 * USD)
     for at, held in enumerate((size, -size)):
         net.trade(at, "alice", held)
-        at_chain = net.worlds[at].at
-        place = (ChainId(net.worlds[at].chain), at_chain["Escrow"], net.worlds[at].actor("alice"))
+        at_chain = net.envs[at].at
+        place = (ChainId(net.envs[at].chain), at_chain["Escrow"], net.envs[at].actor("alice"))
         leg = FlowLeg(
             *place, ZERO_ADDRESS, size // 2, bytes(32), vault=at_chain["Perps"], market=ETH_USD
         )
         legs.append(leg)
-    made = Flow.of(NETWORK, FlowTerms(EPOCH, 0, 0, net.worlds[0].now + 600), legs)
+    made = Flow.of(NETWORK, FlowTerms(EPOCH, 0, 0, net.envs[0].now + 600), legs)
     locks = [
         net.send(at, "Escrow", "prepare", *made.entry(at), sender="alice").gas for at in range(2)
     ]
@@ -102,11 +102,11 @@ def gas_of_reductions(net: Net) -> tuple[int, int]:
 
 def contracts() -> bool:
     """Print gas and views on the committed bytecode; return whether every goal is met."""
-    worlds = [small_world(FIRST + at) for at in range(CHAINS)]
+    envs = [small_env(FIRST + at) for at in range(CHAINS)]
     good, dearest = [], {}
     for count in (2, 4, 8, 16):
-        with rolled_back(worlds):
-            spent, views = gas_of(count, Net(worlds), deposit=0)
+        with rolled_back(envs):
+            spent, views = gas_of(count, Net(envs), deposit=0)
         dearest[count] = max(spent["prepare"])
         good.append(figure(f"prepare, one of {count} legs", dearest[count], "gas"))
         good.append(figure(f"pay, one of {count} legs", max(spent["pay"]), "gas"))
@@ -115,12 +115,12 @@ def contracts() -> bool:
     good.append(at_most("prepare, gas per leg at 16 legs over 2", ratio, "ratio", 1.05))
     # a sibling is a word of calldata, and is hashed: one more for twice as many legs
     good.append(at_most("prepare, gas that one more leg of the flow adds", more, "gas", 200))
-    with rolled_back(worlds):
-        spent, _ = gas_of(4, Net(worlds), deposit=5)
+    with rolled_back(envs):
+        spent, _ = gas_of(4, Net(envs), deposit=5)
     for step, gas in spent.items():
         good.append(figure(f"{step}, one of 4 legs with deposits", max(gas), "gas"))
-    with rolled_back(worlds):
-        lock, pay = gas_of_reductions(Net(worlds))
+    with rolled_back(envs):
+        lock, pay = gas_of_reductions(Net(envs))
     good.append(figure("prepare, one of 2 reductions", lock, "gas"))
     good.append(figure("pay, one of 2 reductions", pay, "gas"))
     return all(good)

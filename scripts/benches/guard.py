@@ -64,7 +64,7 @@ def crash_days() -> list[bool]:
 
 def _outcome(seed: int) -> tuple[set[str], bool, bool]:
     run = play(seed)
-    return run.violations, bool(run.world.executor.tasks), run.world.unwound() > 0
+    return run.violations, bool(run.env.executor.tasks), run.env.unwound() > 0
 
 
 def simulation() -> list[bool]:

@@ -33,17 +33,17 @@ def played(seed: int) -> tuple[HedgingSimulator, list[MarketView]]:
     """Return a day as the policy plays it, and the views it saw."""
     with as_record("sample", opening=Opening(1, 1, STEP_S)) as record:
         start, ticks = opened(record, Settings())
-        world, policy, views = (
+        env, policy, views = (
             HedgingSimulator("hedging", start, seed),
             Hedging(),
             list[MarketView](),
         )
         for tick in ticks:
-            views.append(world.view(tick.at_ms, tick.prices))
+            views.append(env.view(tick.at_ms, tick.prices))
             decisions, _ = policy.decide(views[-1], b"")
-            world.award(views[-1], tuple(decisions))
-    world.finish()
-    return world, views
+            env.award(views[-1], tuple(decisions))
+    env.finish()
+    return env, views
 
 
 @dataclass(slots=True)
@@ -78,7 +78,7 @@ def cheapest(views: Sequence[MarketView]) -> float:
         now = [(at * count + place) * 4 for place in range(count)]
         for first, venue in zip(now, view.venues, strict=True):
             gas = books.gas_cost(venue.chain, GAS_UNITS)
-            assert gas is not None, "the world knows what gas costs"
+            assert gas is not None, "the environment knows what gas costs"
             stopped = books.stopped(1, venue.chain, ETH, venue.account)
             room = VENUE_CAPACITY / 1e6 / price
             cost[first] = cost[first + 1] = venue.fee_ppm / PPM * price
@@ -109,11 +109,11 @@ def main() -> None:
     """Print a line a day, and the figures of all."""
     inside, paid, best = [], 0.0, 0.0
     for seed in range(1, SEEDS + 1):
-        world, views = played(seed)
-        spent, lower = -world.score.net / 1e6, cheapest(views[::EVERY])
+        env, views = played(seed)
+        spent, lower = -env.score.net / 1e6, cheapest(views[::EVERY])
         figure(f"hedge.day{seed}.cost", spent, "USD")
         figure(f"hedge.day{seed}.cheapest", lower, "USD")
-        inside.append(world.score.inside_ppm)
+        inside.append(env.score.inside_ppm)
         paid, best = paid + spent, best + lower
     at_least("hedge.inside", sum(inside) / len(inside) / 10_000, "%", 99.0)
     at_most("hedge.cost_over_cheapest", paid / best, "x", 1.2)

@@ -15,7 +15,7 @@ from keeper.chain.light_client.bls import DecodedKeys
 from keeper.chain.light_client.ssz import decode_bootstrap, decode_finality_update, decode_update
 from keeper.chain.light_client.trust import from_bootstrap
 from scripts.benches._figure import at_most, figure
-from tests.support.light_client import World
+from tests.support.light_client import BeaconEnv
 
 SIZE = 512
 ROUNDS = 25
@@ -29,43 +29,43 @@ def _cpu_ms(run: Callable[[], object]) -> float:
 
 def updates(ok: list[bool]) -> None:
     """Bootstrap, then updates cold and warm, each from its bytes to the verdict."""
-    world = World(SIZE, slots_per_epoch=8, epochs_per_period=64)
-    world.grow(30)
-    root = world.final().root
-    bootstrap = world.beacon.bootstrap(root)
+    env = BeaconEnv(SIZE, slots_per_epoch=8, epochs_per_period=64)
+    env.grow(30)
+    root = env.final().root
+    bootstrap = env.beacon.bootstrap(root)
     assert bootstrap is not None
     raw = bootstrap.encode()
-    spec, made = world.beacon.spec, list[LightClient]()
+    spec, made = env.beacon.spec, list[LightClient]()
 
     def start() -> None:
         trusted = from_bootstrap(spec, root, decode_bootstrap(raw, SIZE))
-        made.append(LightClient(spec, trusted, world.now))
+        made.append(LightClient(spec, trusted, env.now))
 
     figure("bootstrap", _cpu_ms(start), "ms")
     (client,) = made
 
     def take(body: bytes, *, whole: bool) -> None:
         decode = decode_update if whole else decode_finality_update
-        assert client.process(decode(body, SIZE), world.now).finalized
+        assert client.process(decode(body, SIZE), env.now).finalized
 
-    world.grow(8)
-    body = world.update().encode()
+    env.grow(8)
+    body = env.update().encode()
     figure("first update, 512 keys decoded", _cpu_ms(lambda: take(body, whole=True)), "ms")
     for name, whole, participation in (
         ("update", True, 100),
         ("update, 90 % signed", True, 90),
         ("finality update", False, 100),
     ):
-        world.beacon.faults.participation = participation
+        env.beacon.faults.participation = participation
         times = []
         for _ in range(ROUNDS):
-            world.grow(8)
-            body = world.update().encode() if whole else world.update().encode_finality()
+            env.grow(8)
+            body = env.update().encode() if whole else env.update().encode_finality()
             times.append(_cpu_ms(partial(take, body, whole=whole)))
         ok.append(at_most(f"{name}, warm, 512 keys", statistics.median(times), "ms", 5))
-    figure("update size", len(world.update().encode()), "bytes")
-    figure("finality update size", len(world.update().encode_finality()), "bytes")
-    keys = world.beacon.committee(0).public.keys()
+    figure("update size", len(env.update().encode()), "bytes")
+    figure("finality update size", len(env.update().encode_finality()), "bytes")
+    keys = env.beacon.committee(0).public.keys()
     figure("decoding of 512 keys", _cpu_ms(lambda: DecodedKeys(keys)), "ms")
 
 

@@ -30,7 +30,7 @@ from keeper.guard.rescue import GuardedAccount
 from keeper.guard.store import GuardStore
 from keeper.transactions.request import Mode
 from scripts.benches._figure import at_least, at_most, figure
-from tests.support.guard_memory import SETTINGS, World
+from tests.support.guard_memory import SETTINGS, GuardEnv
 from tests.support.guard_stage import ARBITRUM, BASE, Stage, staged
 
 IDLE_S, RESCUE_S, DAY_S = 151, 40, 86_400
@@ -165,19 +165,19 @@ async def processes(folder: Path) -> list[bool]:
 
 async def cpu_per_reading(accounts: int) -> float:
     """Return the CPU seconds per reading of accounts that are all in danger and short of funds."""
-    async with World(500 * accounts, 0, [SETTINGS] * accounts, mode=Mode.SHADOW).run() as world:
-        world.price = 1_750
+    async with GuardEnv(500 * accounts, 0, [SETTINGS] * accounts, mode=Mode.SHADOW).run() as env:
+        env.price = 1_750
         await trio.sleep(20)
-        began, requests = time.process_time(), world.home.requests
+        began, requests = time.process_time(), env.home.requests
         await trio.sleep(60)
-        return (time.process_time() - began) / (world.home.requests - requests)
+        return (time.process_time() - began) / (env.home.requests - requests)
 
 
 async def simulated_day() -> tuple[int, int]:
     """Return the requests of an idle guard to its venue's chain and to its funds chain."""
-    async with World(5_000, 5_000).run() as world:
+    async with GuardEnv(5_000, 5_000).run() as env:
         await trio.sleep(DAY_S)
-        return world.home.requests, world.away.requests
+        return env.home.requests, env.away.requests
 
 
 def in_memory() -> list[bool]:

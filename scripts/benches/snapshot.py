@@ -26,7 +26,7 @@ from keeper.margin.tree import STATE_TYPE, Tree
 from keeper.node.epoch.member import rules
 from scripts.benches import _books
 from scripts.benches._figure import at_least, at_most, figure
-from tests.support.clearing_model import ETH, USD, USDC, A, B, World, address, trader
+from tests.support.clearing_model import ETH, USD, USDC, A, B, ClearingEnv, address, trader
 from tests.support.margin_books import state_leaves
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -191,15 +191,15 @@ def incremental() -> None:
     figure("snapshot.update.1_of_1M", one * 1e6, "us")
 
 
-def coin(net: World, number: int, amount: int) -> IndexedLog:
+def coin(net: ClearingEnv, number: int, amount: int) -> IndexedLog:
     """Return the log that sets an account's balance of a token."""
     topics = (BALANCE, trader(number), net.token(A).rjust(32, b"\0"))
     return IndexedLog(address(A, "Vault"), topics, encode(["uint256"], [amount]))
 
 
-def crowd(traders: int, resting: int = 0) -> World:
+def crowd(traders: int, resting: int = 0) -> ClearingEnv:
     """Return a network with positions on one chain and collateral on another, and single units."""
-    net = World(rules=rules())
+    net = ClearingEnv(rules=rules())
     positions = []
     for i in range(traders):
         size = 10**8 if i % 2 else -(10**8)
@@ -213,7 +213,7 @@ def crowd(traders: int, resting: int = 0) -> World:
     return net
 
 
-def open_requests(net: World, numbers: range) -> None:
+def open_requests(net: ClearingEnv, numbers: range) -> None:
     """Open a withdrawal request and a credit request for each of these accounts."""
     withdrawal = encode(["uint256", "address", "uint64"], [1, bytes(20), 1])
     credit, token = encode(["uint256", "uint64"], [USD, 1]), net.token(A).rjust(32, b"\0")
@@ -238,16 +238,16 @@ def dust(count: int = 20_000) -> None:
     """
     nets = crowd(60), crowd(60, count)
 
-    def price(net: World) -> None:
+    def price(net: ClearingEnv) -> None:
         net.prices[ETH] += 10**7
 
-    def stablecoin(net: World) -> None:
+    def stablecoin(net: ClearingEnv) -> None:
         net.prices[USDC] += 100
 
-    def deposit(number: int, amount: int, net: World) -> None:
+    def deposit(number: int, amount: int, net: ClearingEnv) -> None:
         net.chains[A].table = net.chains[A].table.apply([coin(net, number + net.number, amount)])
 
-    changes: dict[str, Callable[[World], None]] = {
+    changes: dict[str, Callable[[ClearingEnv], None]] = {
         "quiet": lambda net: None,
         "price": price,
         "stablecoin": stablecoin,

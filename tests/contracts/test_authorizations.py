@@ -25,7 +25,7 @@ from tests.support.contracts import (
     EPOCH,
     NETWORK,
     USD,
-    World,
+    ContractEnv,
     account_id,
     compact,
     fund,
@@ -42,14 +42,14 @@ VIEW = 5
 class Chain:
     """A chain that executes transactions immediately and indexes their logs."""
 
-    world: World
+    env: ContractEnv
     table: Any = FOLDING
     sent: list[str] = field(default_factory=list)
 
     def do(self, to: bytes, data: bytes) -> None:
-        world = self.world
-        done = world.env.execute_code(
-            to_address=hexed(to), sender=hexed(world.actor("keeper")), data=data
+        env = self.env
+        done = env.boa_env.execute_code(
+            to_address=hexed(to), sender=hexed(env.actor("keeper")), data=data
         )
         assert not done.is_error, bytes(done.output)
         self.table = self.table.apply(
@@ -67,20 +67,20 @@ class Chain:
         return SimpleNamespace(newest=SimpleNamespace(table=self.table))
 
 
-def decided(world: World, kind: LeafKind, name: str, *fields: Any) -> Decision:
-    leaf = kind.leaf(*world.place(name), *fields)
-    return Decision(kind.name, ChainId(world.chain), world.at[name], leaf, leaf, fields)
+def decided(env: ContractEnv, kind: LeafKind, name: str, *fields: Any) -> Decision:
+    leaf = kind.leaf(*env.place(name), *fields)
+    return Decision(kind.name, ChainId(env.chain), env.at[name], leaf, leaf, fields)
 
 
-async def test_votes_replace_seals_once_the_key_is_revoked(world: World) -> None:
+async def test_votes_replace_seals_once_the_key_is_revoked(env: ContractEnv) -> None:
     names = ("Committee", "Snapshots", "Vault")
-    spec = ChainSpec(ChainId(world.chain), tuple((name, world.at[name]) for name in names))
+    spec = ChainSpec(ChainId(env.chain), tuple((name, env.at[name]) for name in names))
     network = NetworkSpec(NETWORK, 0, 500, spec.id, (spec,), generation=SECONDS)
-    fund(world, "rich", 9 * USD)
-    rich, poor = (account_id(world.actor(who)) for who in ("rich", "poor"))
-    move = (rich, poor, world.at["DevToken"], 9 * USD, 1, world.now + 99)
-    revocation = decided(world, leaves.REVOCATION, "Committee", EPOCH)
-    transfer = decided(world, leaves.TRANSFER, "Vault", *move)
+    fund(env, "rich", 9 * USD)
+    rich, poor = (account_id(env.actor(who)) for who in ("rich", "poor"))
+    move = (rich, poor, env.at["DevToken"], 9 * USD, 1, env.now + 99)
+    revocation = decided(env, leaves.REVOCATION, "Committee", EPOCH)
+    transfer = decided(env, leaves.TRANSFER, "Vault", *move)
 
     before = genesis(setting())
     header = replace(before.header, epoch=EPOCH, view=VIEW)
@@ -92,14 +92,14 @@ async def test_votes_replace_seals_once_the_key_is_revoked(world: World) -> None
     block = Proposal(EPOCH, VIEW, VIEW - 1, keccak(b"parent"), 7, b"", root, (), (), 0, bytes(64))
     digest = digest_of(block)
     vote = vote_digest(EPOCH, keccak(b"config"), int(Kind.FINALIZE), VIEW, digest)
-    signed = tuple(b"".join(compact(World.key(f"operator {i}"), vote)) for i in range(3))
-    chain: Any = Chain(world)
+    signed = tuple(b"".join(compact(ContractEnv.key(f"operator {i}"), vote)) for i in range(3))
+    chain: Any = Chain(env)
     authorizations = Authorizations(network, archive, log, {spec.id: chain}, chain)
     assert authorizations.of(revocation) is None, "nobody has voted for that view yet"
     log.write((block, Certificate(EPOCH, Kind.FINALIZE, VIEW, digest, 0b111, signed)))
 
     assert authorizations.of(transfer) is None, "a seal is enough, but there is none yet"
-    archive.add_seal(VIEW, make_seal(world.group, EPOCH, VIEW, root)[3:], 1)
+    archive.add_seal(VIEW, make_seal(env.group, EPOCH, VIEW, root)[3:], 1)
     sealed = authorizations.of(transfer)
     assert sealed is not None
     assert sealed.votes is None
@@ -112,7 +112,7 @@ async def test_votes_replace_seals_once_the_key_is_revoked(world: World) -> None
         call = call_of(network, decision, view)
         chain.do(call.to, call.data)
     assert chain.sent == ["keep a root by votes"]
-    assert world.call("Vault", "balance_of", poor, world.at["DevToken"]).value == 9 * USD
+    assert env.call("Vault", "balance_of", poor, env.at["DevToken"]).value == 9 * USD
 
 
 def test_contracts_of_the_first_release_take_a_seal_for_a_change_of_committee() -> None:

@@ -46,9 +46,9 @@ from tests.support.contracts import (
     ETHER,
     NETWORK,
     USD,
+    ContractEnv,
     Receipt,
     Reverted,
-    World,
     account_id,
     build_world,
     close,
@@ -69,9 +69,9 @@ RATES = (50_000, 30_000, 500, 25_000, 10_000)
 
 @dataclass
 class Net:
-    """One in-memory chain (`world`) with the production snapshot derivation."""
+    """One in-memory chain (`env`) with the production snapshot derivation."""
 
-    world: World = field(default_factory=build_world)
+    env: ContractEnv = field(default_factory=build_world)
     table: Table = FOLDING
     number: int = 0
     tick: int = 0
@@ -81,26 +81,26 @@ class Net:
     eth: int = 2_000
 
     def __post_init__(self) -> None:
-        world = self.world
-        deployer = world.actor("deployer")
-        nonce = world.env.evm.vm.state.get_nonce(deployer)
-        world.deploy(
+        env = self.env
+        deployer = env.actor("deployer")
+        nonce = env.boa_env.evm.vm.state.get_nonce(deployer)
+        env.deploy(
             "Perps",
             *perps_args(
-                world,
+                env,
                 house=account_id(created(deployer, nonce)),
                 receivers=[account_id(bytes(19) + bytes([at])) for at in range(4)],
                 markets=[
-                    (ETH_USD, world.at["ETH feed"], 3600, 8, *RATES, 1_000 * E8, 5_000, 500_000)
+                    (ETH_USD, env.at["ETH feed"], 3600, 8, *RATES, 1_000 * E8, 5_000, 500_000)
                 ],
             ),
         )
-        self.chain = ChainId(world.chain)
+        self.chain = ChainId(env.chain)
         names = ("Committee", "Snapshots", "Bonds", "Awards", "Perps", "Vault")
         spec = ChainSpec(
             self.chain,
-            tuple(sorted((name, world.at[name]) for name in names)),
-            (Token(USDC, world.at["DevToken"], 6),),
+            tuple(sorted((name, env.at[name]) for name in names)),
+            (Token(USDC, env.at["DevToken"], 6),),
             tuple(Feed(market, bytes(20)) for market in sorted((ETH_USD, USDC))),
             finality_depth=0,
         )
@@ -119,7 +119,7 @@ class Net:
     def call(self, *args: object, sender: str = "anyone", value: int = 0) -> Receipt:
         """Call a contract and index its logs."""
         name, function, *rest = args
-        receipt = self.world.call(str(name), str(function), *rest, sender=sender, value=value)
+        receipt = self.env.call(str(name), str(function), *rest, sender=sender, value=value)
         self._index(receipt.logs)
         return receipt
 
@@ -128,11 +128,11 @@ class Net:
 
     def view(self) -> Snapshot:
         """Decide one view on the chain as it is."""
-        self.world.mine(1, self.number % 2)  # two views a second
+        self.env.mine(1, self.number % 2)  # two views a second
         self.number += 1
-        now = self.world.now
+        now = self.env.now
         self.tick = max(self.tick + 1, 2 * (now - START))
-        head = SeenHead(self.chain, self.world.block, keccak(b"h"), self.table.root, now)
+        head = SeenHead(self.chain, self.env.block, keccak(b"h"), self.table.root, now)
         prices = tuple(
             SeenPrice(market, price, now)
             for market, price in sorted(((ETH_USD, self.eth * E8), (USDC, E8)))
@@ -160,8 +160,8 @@ class Net:
 
     def send(self, call: Call, sender: str = "anyone") -> None:
         """Send calldata as an executor would, and index the logs."""
-        who = self.world.actor(sender)
-        result = self.world.env.execute_code(
+        who = self.env.actor(sender)
+        result = self.env.boa_env.execute_code(
             to_address=hexed(call.to), sender=hexed(who), data=call.data
         )
         if result.is_error:
@@ -173,24 +173,24 @@ class Net:
 
     def _index(self, logs: Iterable[tuple[bytes, tuple[bytes, ...], bytes]]) -> None:
         """Index logs as of the block that the next view sees first."""
-        self.table = self.table.apply(IndexedLog(*log, self.world.block + 1) for log in logs)
+        self.table = self.table.apply(IndexedLog(*log, self.env.block + 1) for log in logs)
 
     def bring(self, decision: Decision) -> None:
         """Submit a decision under a seal, or under votes if a seal is not accepted."""
-        sealed = self.world.seal(decision.leaf)
+        sealed = self.env.seal(decision.leaf)
         proof = sealed.proof(decision.leaf)
         if decision.kind in BY_VOTES:
-            fields, sigs = voted(sealed.seal[2], view=self.world.view)
+            fields, sigs = voted(sealed.seal[2], view=self.env.view)
             self.send(decision_call_by_votes(decision, (*fields, sigs), proof))
             return
-        if self.world.call("Committee", "group_key", EPOCH).value:
+        if self.env.call("Committee", "group_key", EPOCH).value:
             try:
                 self.send(decision_call(decision, sealed.seal, proof))
                 return
             except Reverted as refused:
                 if str(refused) != NEEDS_VOTES:
                     raise
-        self.send(decision_call(decision, keep_root(self.world, sealed).seal, proof))
+        self.send(decision_call(decision, keep_root(self.env, sealed).seal, proof))
 
     def settle(self) -> None:
         """Decide views until nothing is left to transfer."""
@@ -200,8 +200,8 @@ class Net:
                     self.bring(decision)
 
     def balance(self, account: bytes) -> int:
-        token = self.world.at["DevToken"]
-        return int(self.world.call("Vault", "balance_of", account, token).value)
+        token = self.env.at["DevToken"]
+        return int(self.env.call("Vault", "balance_of", account, token).value)
 
     @property
     def competition(self) -> AwardState:
@@ -209,9 +209,9 @@ class Net:
 
 
 def fund(net: Net, account: bytes, amount: int) -> None:
-    token = net.world.at["DevToken"]
-    net.call("DevToken", "mint", net.world.actor("bank"), amount, sender="bank")
-    net.call("DevToken", "approve", net.world.at["Vault"], amount, sender="bank")
+    token = net.env.at["DevToken"]
+    net.call("DevToken", "mint", net.env.actor("bank"), amount, sender="bank")
+    net.call("DevToken", "approve", net.env.at["Vault"], amount, sender="bank")
     net.call("Vault", "deposit_for", account, token, amount, sender="bank")
 
 
@@ -219,14 +219,14 @@ def fund(net: Net, account: bytes, amount: int) -> None:
 def opened() -> Net:
     """Return a chain on which alice holds 4 ETH long within a certified credit."""
     net = Net()
-    alice = account_id(net.world.actor("alice"))
+    alice = account_id(net.env.actor("alice"))
     fund(net, alice, 1_000 * USD)
     fund(net, pool_account(net.network, net.chain), 5_000 * USD)
     net.call("Perps", "request_credit", 0, 410 * USD, sender="alice")
     for _ in range(net.setting.parameters.clearing.netting_ticks):
         for credit in net.view().decisions:  # for alice and for the liquidity pool
             net.bring(credit)
-    trade(net.world, "alice", 4 * E8, call=net.call)
+    trade(net.env, "alice", 4 * E8, call=net.call)
     return net
 
 
@@ -238,20 +238,20 @@ def copy(net: Net) -> Net:
 
 
 def test_release_and_transfer_on_real_contracts(opened: Net) -> None:
-    with opened.world.env.anchor():
+    with opened.env.boa_env.anchor():
         net = copy(opened)
-        alice = account_id(net.world.actor("alice"))
+        alice = account_id(net.env.actor("alice"))
         net.eth = 2_100
-        set_price(net.world, "ETH", 2_100)
-        close(net.world, "alice", 4 * E8, call=net.call)
+        set_price(net.env, "ETH", 2_100)
+        close(net.env, "alice", 4 * E8, call=net.call)
         before = net.balance(alice)
         net.settle()
         won = net.balance(alice) - before
         assert 390 * USD < won < 400 * USD  # 400 less the venue's fees
         for _ in range(net.setting.parameters.clearing.credit_blocks):
-            net.world.mine()
-        token = net.world.at["DevToken"]
-        to = net.world.actor("alice")
+            net.env.mine()
+        token = net.env.at["DevToken"]
+        to = net.env.actor("alice")
         net.call("Vault", "request_withdraw", 0, token, before + won, to, sender="alice")
         spec = net.network.chain(net.chain)
         assert [r.amount for r in withdraw_requests(spec, net.table)] == [before + won]
@@ -284,25 +284,25 @@ def auction(net: Net, keepers: list[bytes]) -> Decision:
 
 def make_liquidatable(net: Net, price: int = 1_820) -> list[bytes]:
     """Bond two keepers and let the price fall until alice is liquidatable."""
-    keepers = [net.world.actor(f"keeper {i}") for i in range(2)]
+    keepers = [net.env.actor(f"keeper {i}") for i in range(2)]
     for i in range(2):
-        admin = net.world.actor("admin")
+        admin = net.env.actor("admin")
         net.call("Bonds", "join", admin, b"peer", sender=f"keeper {i}", value=100 * ETHER)
     spec = net.network.chain(net.chain)
     assert {b.free for b in bonds(spec, net.table).values()} == {100 * ETHER}
     net.eth = price
-    set_price(net.world, "ETH", price)
+    set_price(net.env, "ETH", price)
     net.view()
     return keepers
 
 
 def test_winner_executes_by_certificate_and_is_paid(opened: Net) -> None:
-    with opened.world.env.anchor():
+    with opened.env.boa_env.anchor():
         net = copy(opened)
         keepers = make_liquidatable(net)
         award = auction(net, keepers)
-        net.world.mine(net.setting.parameters.competition.start_blocks + 1)
-        sealed = net.world.seal(award.leaf)
+        net.env.mine(net.setting.parameters.competition.start_blocks + 1)
+        sealed = net.env.seal(award.leaf)
         purse, size = account_id(keepers[0]), net.competition.awards[0].task.size
         call = execute(award, sealed.seal, sealed.proof(award.leaf), size, purse)
         with pytest.raises(Reverted):
@@ -311,7 +311,7 @@ def test_winner_executes_by_certificate_and_is_paid(opened: Net) -> None:
         net.settle()
         assert net.competition.awards == ()
         assert net.balance(purse) > 0
-        assert net.snapshot.margins[account_id(net.world.actor("alice"))].healthy
+        assert net.snapshot.margins[account_id(net.env.actor("alice"))].healthy
 
 
 @pytest.mark.parametrize("venues_own", [False, True], ids=["as computed", "as in 0.1.0"])
@@ -319,38 +319,38 @@ def test_an_account_pays_the_bonus_that_was_used_to_size_its_liquidation(
     opened: Net, venues_own: bool
 ) -> None:
     """The account then ends at the target health. With the venue's fixed bonus, it ends below."""
-    with opened.world.env.anchor():
+    with opened.env.boa_env.anchor():
         net = copy(opened)
         keepers = make_liquidatable(net, 1_863)
         award = auction(net, keepers)
-        net.world.mine(net.setting.parameters.competition.start_blocks + 1)
-        rules, alice = net.setting.parameters.liquidation, account_id(net.world.actor("alice"))
+        net.env.mine(net.setting.parameters.competition.start_blocks + 1)
+        rules, alice = net.setting.parameters.liquidation, account_id(net.env.actor("alice"))
         margin, task = net.snapshot.margins[alice], net.competition.awards[0].task
         computed = bonus_ppm(margin.equity, margin.requirement, rules)
         assert award.fields[-1] == computed < rules.bonus_max_ppm
         if venues_own:
             named = (*award.fields[:-1], 10**6)
-            leaf = leaves.AWARD.leaf(*net.world.place("Awards"), *named)
+            leaf = leaves.AWARD.leaf(*net.env.place("Awards"), *named)
             award = replace(award, fields=named, leaf=leaf)
-        before = net.world.call("Perps", "realised", account_id(keepers[0])).value
-        sealed = net.world.seal(award.leaf)
+        before = net.env.call("Perps", "realised", account_id(keepers[0])).value
+        sealed = net.env.seal(award.leaf)
         purse = account_id(keepers[0])
         proof = sealed.proof(award.leaf)
         net.send(execute(award, sealed.seal, proof, task.size, purse), "keeper 0")
-        got = net.world.call("Perps", "realised", purse).value - before + award.fields[5]
+        got = net.env.call("Perps", "realised", purse).value - before + award.fields[5]
         assert abs(got - task.value * (25_000 if venues_own else computed) // 10**6) <= 1
         after = net.view().margins[alice].health_ppm
         assert (after + 100 >= rules.target_health_ppm) is not venues_own
 
 
 def test_execution_by_a_later_rank_penalises_the_absent_winner(opened: Net) -> None:
-    with opened.world.env.anchor():
+    with opened.env.boa_env.anchor():
         net = copy(opened)
         keepers = make_liquidatable(net)
         award = auction(net, keepers)
         rules = net.setting.parameters.competition
-        net.world.mine(rules.start_blocks + rules.exclusive_blocks + 1)
-        sealed = net.world.seal(award.leaf)
+        net.env.mine(rules.start_blocks + rules.exclusive_blocks + 1)
+        sealed = net.env.seal(award.leaf)
         purse, size = account_id(keepers[1]), net.competition.awards[0].task.size
         net.send(execute(award, sealed.seal, sealed.proof(award.leaf), size, purse), "keeper 1")
         net.setting = replace(net.setting, rule_set=2)
@@ -362,15 +362,15 @@ def test_execution_by_a_later_rank_penalises_the_absent_winner(opened: Net) -> N
 
 
 def test_the_task_of_a_recovered_account_is_voided_by_attestation(opened: Net) -> None:
-    with opened.world.env.anchor():
+    with opened.env.boa_env.anchor():
         net = copy(opened)
         keepers = make_liquidatable(net)
         award = auction(net, keepers)
-        fund(net, account_id(net.world.actor("alice")), 2_000 * USD)
+        fund(net, account_id(net.env.actor("alice")), 2_000 * USD)
         net.view()
         net.bring(net.only("Attestation"))
-        net.world.mine(net.setting.parameters.competition.start_blocks)
-        sealed = net.world.seal(award.leaf)
+        net.env.mine(net.setting.parameters.competition.start_blocks)
+        sealed = net.env.seal(award.leaf)
         call = execute(award, sealed.seal, sealed.proof(award.leaf), 4 * E8, b"\1" * 32)
         with pytest.raises(Reverted, match="task is done"):
             net.send(call, "keeper 0")
@@ -379,7 +379,7 @@ def test_the_task_of_a_recovered_account_is_voided_by_attestation(opened: Net) -
 
 
 def test_an_unrevealed_commitment_is_penalised_on_the_hub(opened: Net) -> None:
-    with opened.world.env.anchor():
+    with opened.env.boa_env.anchor():
         net = copy(opened)
         keepers = make_liquidatable(net)
         vector = make_vector(net.competition.collecting, keepers[0], [Bid(bytes(32), 1)], bytes(32))
@@ -400,10 +400,10 @@ def test_an_unrevealed_commitment_is_penalised_on_the_hub(opened: Net) -> None:
 
 
 def test_a_decision_with_one_changed_field_is_refused(opened: Net) -> None:
-    with opened.world.env.anchor():
+    with opened.env.boa_env.anchor():
         net = copy(opened)
         net.call("Perps", "request_credit", 0, 100 * USD, sender="bob")
-        fund(net, account_id(net.world.actor("bob")), 1_000 * USD)
+        fund(net, account_id(net.env.actor("bob")), 1_000 * USD)
         net.view()
         credit = net.only("Credit")
         forged = replace(credit, fields=(credit.fields[0], 900 * USD, *credit.fields[2:]))
@@ -414,10 +414,10 @@ def test_a_decision_with_one_changed_field_is_refused(opened: Net) -> None:
 
 def test_a_large_transfer_without_consensus_is_stopped(opened: Net) -> None:
     # A stolen group key can seal anything, but the transfer is not in the members' state.
-    with opened.world.env.anchor():
+    with opened.env.boa_env.anchor():
         net = copy(opened)
-        world, token = net.world, net.world.at["DevToken"]
-        rich, thief = account_id(world.actor("rich")), account_id(world.actor("thief"))
+        env, token = net.env, net.env.at["DevToken"]
+        rich, thief = account_id(env.actor("rich")), account_id(env.actor("thief"))
         fund(net, rich, 150_000 * USD)
         net.view()
         move = {
@@ -426,10 +426,10 @@ def test_a_large_transfer_without_consensus_is_stopped(opened: Net) -> None:
             "token": token,
             "amount": 120_000 * USD,
             "nonce": 10**6,
-            "expiry": world.now + 99,
+            "expiry": env.now + 99,
         }
-        leaf = leaves.TRANSFER.leaf(*world.place("Vault"), **move)
-        sealed = world.seal(leaf)
+        leaf = leaves.TRANSFER.leaf(*env.place("Vault"), **move)
+        sealed = env.seal(leaf)
         net.call("Vault", "transfer", sealed.seal, sealed.proof(leaf), *move.values())
         assert net.balance(rich) == 30_000 * USD
         net.view()
@@ -442,11 +442,11 @@ def test_a_large_transfer_without_consensus_is_stopped(opened: Net) -> None:
 
 
 def test_an_agreed_large_release_is_delayed_but_not_stopped(opened: Net) -> None:
-    with opened.world.env.anchor():
+    with opened.env.boa_env.anchor():
         net = copy(opened)
-        world, token = net.world, net.world.at["DevToken"]
-        fund(net, account_id(world.actor("rich")), 150_000 * USD)
-        to = world.actor("payee")
+        env, token = net.env, net.env.at["DevToken"]
+        fund(net, account_id(env.actor("rich")), 150_000 * USD)
+        to = env.actor("payee")
         net.call("Vault", "request_withdraw", 0, token, 120_000 * USD, to, sender="rich")
         net.view()
         release = net.only("Release")
@@ -454,7 +454,7 @@ def test_an_agreed_large_release_is_delayed_but_not_stopped(opened: Net) -> None
         for _ in range(3):
             assert not [d for d in net.view().decisions if d.kind == "Stop"]
         for _ in range(2):
-            world.mine(25)
+            env.mine(25)
             net.call("Vault", "finish", release.leaf)
-        assert world.call("DevToken", "balanceOf", to).value == 120_000 * USD
+        assert env.call("DevToken", "balanceOf", to).value == 120_000 * USD
         assert not [d for d in net.view().decisions if d.kind == "Stop"]

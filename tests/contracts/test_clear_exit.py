@@ -31,24 +31,22 @@ class ExitNet(Net):
 
     def __post_init__(self) -> None:
         super().__post_init__()
-        beside = [self.world.at["Perps"]] if self.venues else []
-        sizes = [(self.world.at["DevToken"], BIG)]
-        self.world.deploy(
-            "Vault", self.world.at["Snapshots"], 50, EXIT_DELAY, HAND_OVER, sizes, beside
-        )
+        beside = [self.env.at["Perps"]] if self.venues else []
+        sizes = [(self.env.at["DevToken"], BIG)]
+        self.env.deploy("Vault", self.env.at["Snapshots"], 50, EXIT_DELAY, HAND_OVER, sizes, beside)
         (spec,) = self.network.chains
-        contracts = dict(spec.contracts) | {"Vault": self.world.at["Vault"]}
+        contracts = dict(spec.contracts) | {"Vault": self.env.at["Vault"]}
         spec = replace(spec, contracts=tuple(sorted(contracts.items())))
         self.network = replace(self.network, chains=(spec,))
         rules = self.setting.rules + ((ExitChallengeRule(),) if self.watched else ())
         self.setting = replace(self.setting, network=self.network, rules=rules)
-        self.chain = ChainId(self.world.chain)
+        self.chain = ChainId(self.env.chain)
 
     def exit(self, who: str) -> int:
         """Take everything out of an account by the exit rule; return what arrived."""
-        token, payee = self.world.at["DevToken"], self.world.actor("payee")
+        token, payee = self.env.at["DevToken"], self.env.actor("payee")
         self.call("Vault", "exit", 0, token, payee, sender=who)
-        return int(self.world.call("DevToken", "balanceOf", payee).value)
+        return int(self.env.call("DevToken", "balanceOf", payee).value)
 
     def live(self, views: int) -> None:
         """Decide views and submit every decision immediately."""
@@ -60,12 +58,12 @@ class ExitNet(Net):
 def opened(**how: bool) -> ExitNet:
     """Return a chain on which alice is long 4 ETH, and has paid her fee."""
     net = ExitNet(**how)
-    fund(net, account_id(net.world.actor("alice")), 1_000 * USD)
+    fund(net, account_id(net.env.actor("alice")), 1_000 * USD)
     fund(net, pool_account(net.network, net.chain), 5_000 * USD)
     fund(net, system_account(net.network, SystemAccount.INSURANCE), 1_000 * USD)
     net.call("Perps", "request_credit", 0, 410 * USD, sender="alice")
     net.live(net.setting.parameters.clearing.netting_ticks)  # the pool now has credit too
-    trade(net.world, "alice", 4 * E8, call=net.call)
+    trade(net.env, "alice", 4 * E8, call=net.call)
     net.live(12)
     return net
 
@@ -73,8 +71,8 @@ def opened(**how: bool) -> ExitNet:
 def lose(net: ExitNet) -> None:
     """Let the price fall and alice close."""
     net.eth = 1_900
-    set_price(net.world, "ETH", 1_900)
-    close(net.world, "alice", 4 * E8, call=net.call)
+    set_price(net.env, "ETH", 1_900)
+    close(net.env, "alice", 4 * E8, call=net.call)
 
 
 def test_a_loser_cannot_take_its_collateral_out_before_its_loss_is_cleared() -> None:
@@ -83,27 +81,27 @@ def test_a_loser_cannot_take_its_collateral_out_before_its_loss_is_cleared() -> 
     for _ in range(3):  # repeated attempts fail too
         net.call("Vault", "start_exit", 0, sender="alice")
         net.live(2)
-        net.world.mine(EXIT_DELAY)
+        net.env.mine(EXIT_DELAY)
         with pytest.raises(Reverted, match="no exit under way"):
             net.exit("alice")
     lose(net)
     net.live(12)
     assert net.balance(insurance) == 1_000 * USD  # her own collateral paid
     for _ in range(net.setting.parameters.clearing.credit_blocks):
-        net.world.mine()
-    left = net.balance(account_id(net.world.actor("alice")))
+        net.env.mine()
+    left = net.balance(account_id(net.env.actor("alice")))
     net.call("Vault", "start_exit", 0, sender="alice")  # no liabilities, so no challenge
     net.live(2)
-    net.world.mine(EXIT_DELAY)
+    net.env.mine(EXIT_DELAY)
     assert net.exit("alice") == left > 590 * USD
 
 
 def test_without_the_rule_a_losing_account_exits_with_all_its_collateral() -> None:
     net = opened(watched=False)
-    kept = net.balance(account_id(net.world.actor("alice")))
+    kept = net.balance(account_id(net.env.actor("alice")))
     net.call("Vault", "start_exit", 0, sender="alice")
     net.live(2)
-    net.world.mine(EXIT_DELAY)
+    net.env.mine(EXIT_DELAY)
     lose(net)
     assert net.exit("alice") == kept
 
@@ -112,6 +110,6 @@ def test_a_position_on_another_chain_blocks_the_exit() -> None:
     net = opened(venues=False)
     net.call("Vault", "start_exit", 0, sender="alice")
     net.live(2)
-    net.world.mine(EXIT_DELAY)
+    net.env.mine(EXIT_DELAY)
     with pytest.raises(Reverted, match="no exit under way"):
         net.exit("alice")

@@ -19,7 +19,7 @@ from p2p.frost.signer import seal_digest
 from p2p.frost.suite import TR, Identifier
 from tests.support.contracts import (
     NETWORK,
-    World,
+    ContractEnv,
     address_of,
     members,
     voted,
@@ -51,14 +51,14 @@ class CommitteeFixture:
     """A deployed committee with a FROST group of 3 of 4."""
 
     def __init__(self) -> None:
-        self.world = World(exact=True)
-        self.world.env.evm.patch.timestamp = 1_000
-        self.world.deploy("Committee", NETWORK, TIMELOCK, GRACE)
+        self.env = ContractEnv(exact=True)
+        self.env.boa_env.evm.patch.timestamp = 1_000
+        self.env.deploy("Committee", NETWORK, TIMELOCK, GRACE)
         self.group, self.shares = deal(3, 4)
         self.next, self.next_shares = deal(5, 7, seed="next")
 
     def genesis(self, sender: str = "deployer") -> None:
-        self.world.call(
+        self.env.call(
             "Committee",
             "genesis",
             1,
@@ -75,7 +75,7 @@ class CommitteeFixture:
         return (epoch, view, root, *frost_sign(self.group, self.shares, digest).evm())
 
     def accepts(self, seal: tuple[Any, ...]) -> bool:
-        return bool(self.world.call("Committee", "verify_seal", *seal).value)
+        return bool(self.env.call("Committee", "verify_seal", *seal).value)
 
     def change(self, **other: Any) -> tuple[Any, ...]:
         fields = {
@@ -91,8 +91,8 @@ class CommitteeFixture:
         at = {
             "network": NETWORK,
             "epoch": 1,
-            "chain": self.world.chain,
-            "contract": self.world.at["Committee"],
+            "chain": self.env.chain,
+            "contract": self.env.at["Committee"],
         }
         names = ("next_epoch", "group_key", "config", "members_hash", "old_expiry")
         return leaves.COMMITTEE_CHANGE.leaf(
@@ -106,12 +106,12 @@ class CommitteeFixture:
 
     def propose(self, change: tuple[Any, ...], view: int = 5, **place: Any) -> Any:
         words = self.under_votes(self.change_leaf(change, **place), view)
-        return self.world.call("Committee", "propose_change_by_votes", *words, change)
+        return self.env.call("Committee", "propose_change_by_votes", *words, change)
 
     def revoke(self, revoked: int = 1, **other: Any) -> Any:
-        place = (NETWORK, other.get("epoch", 1), self.world.chain, self.world.at["Committee"])
+        place = (NETWORK, other.get("epoch", 1), self.env.chain, self.env.at["Committee"])
         words = self.under_votes(leaves.REVOCATION.leaf(*place, revoked), **other)
-        return self.world.call("Committee", "revoke", *words, revoked)
+        return self.env.call("Committee", "revoke", *words, revoked)
 
 
 @pytest.fixture(scope="module")
@@ -123,8 +123,8 @@ def deployed() -> CommitteeFixture:
 
 @pytest.fixture
 def committee(deployed: CommitteeFixture) -> Iterator[CommitteeFixture]:
-    deployed.world.exact = False
-    with deployed.world.env.anchor():
+    deployed.env.exact = False
+    with deployed.env.boa_env.anchor():
         yield deployed
 
 
@@ -139,9 +139,9 @@ def test_every_bip340_vector(committee: CommitteeFixture) -> None:
         ry = root if root % 2 == 0 else P - root
         px, expected = int(row["public key"], 16), row["verification result"] == "TRUE"
         if len(message) == 32:
-            got = committee.world.call("Committee", "verify_bip340", px, message, rx, ry, s).value
+            got = committee.env.call("Committee", "verify_bip340", px, message, rx, ry, s).value
             assert got == expected, row
-        got = committee.world.call("Committee", "verify_bip340_bytes", px, message, rx, ry, s).value
+        got = committee.env.call("Committee", "verify_bip340_bytes", px, message, rx, ry, s).value
         assert got == expected, row
 
 
@@ -152,7 +152,7 @@ def test_the_published_taproot_frost_signature(committee: CommitteeFixture) -> N
     px = int(vector["inputs"]["verifying_key_key"].removeprefix("02"), 16)
     message = bytes.fromhex(vector["inputs"]["message"])
     rx, ry, s = Signature.decode(TR, raw).evm()
-    assert committee.world.call("Committee", "verify_bip340_bytes", px, message, rx, ry, s).value
+    assert committee.env.call("Committee", "verify_bip340_bytes", px, message, rx, ry, s).value
 
 
 def test_a_frost_seal_is_accepted(committee: CommitteeFixture) -> None:
@@ -167,7 +167,7 @@ def test_keys_and_nonces_of_both_parities(committee: CommitteeFixture, seed: int
     rx, ry, s = frost_sign(group, shares, digest, seed).evm()
     px = int.from_bytes(group.x_only, "big")
     assert ry % 2 == 0
-    assert committee.world.call("Committee", "verify_bip340", px, digest, rx, ry, s).value
+    assert committee.env.call("Committee", "verify_bip340", px, digest, rx, ry, s).value
 
 
 def test_an_altered_seal_is_rejected(committee: CommitteeFixture) -> None:
@@ -197,38 +197,38 @@ def test_an_altered_seal_is_rejected(committee: CommitteeFixture) -> None:
 
 def test_a_seal_is_taken_once_by_each_caller(committee: CommitteeFixture) -> None:
     seal = committee.seal()
-    committee.world.call("Committee", "take", seal, sender="first")
-    with committee.world.reverts("committee: taken before"):
-        committee.world.call("Committee", "take", seal, sender="first")
-    with committee.world.reverts("committee: taken before"):
-        committee.world.call("Committee", "take", committee.seal(root=keccak(b"x")), sender="first")
-    committee.world.call("Committee", "take", seal, sender="second")
-    committee.world.call("Committee", "take", committee.seal(view=6), sender="first")
-    with committee.world.reverts("committee: bad seal"):
-        committee.world.call("Committee", "take", (*seal[:5], seal[5] ^ 1), sender="third")
+    committee.env.call("Committee", "take", seal, sender="first")
+    with committee.env.reverts("committee: taken before"):
+        committee.env.call("Committee", "take", seal, sender="first")
+    with committee.env.reverts("committee: taken before"):
+        committee.env.call("Committee", "take", committee.seal(root=keccak(b"x")), sender="first")
+    committee.env.call("Committee", "take", seal, sender="second")
+    committee.env.call("Committee", "take", committee.seal(view=6), sender="first")
+    with committee.env.reverts("committee: bad seal"):
+        committee.env.call("Committee", "take", (*seal[:5], seal[5] ^ 1), sender="third")
 
 
 def test_keys_out_of_range_verify_nothing(committee: CommitteeFixture) -> None:
     _, _, _, rx, ry, s = committee.seal()
     for px in (0, N, N + 1, P, 2**256 - 1, 5):
-        assert not committee.world.call("Committee", "verify_bip340", px, ROOT, rx, ry, s).value
+        assert not committee.env.call("Committee", "verify_bip340", px, ROOT, rx, ry, s).value
 
 
 def test_genesis_happens_once_and_by_the_deployer() -> None:
     committee = CommitteeFixture()
-    with committee.world.reverts("committee: not the deployer"):
-        committee.genesis(sender="stranger")
+    with committee.env.reverts("committee: not the deployer"):
+        committee.genesis(sender="outsider")
     committee.genesis()
-    with committee.world.reverts("committee: not the deployer"):
+    with committee.env.reverts("committee: not the deployer"):
         committee.genesis()
-    assert committee.world.call("Committee", "current").value == 1
-    assert committee.world.call("Committee", "network").value == NETWORK
-    got = committee.world.call("Committee", "members", 1).value
+    assert committee.env.call("Committee", "current").value == 1
+    assert committee.env.call("Committee", "network").value == NETWORK
+    got = committee.env.call("Committee", "members", 1).value
     assert [bytes.fromhex(address[2:]) for address in got] == members(4)
-    assert committee.world.call("Committee", "quorum", 1).value == 3
-    assert committee.world.call("Committee", "is_member", 1, members(4)[2]).value
-    assert not committee.world.call("Committee", "is_member", 1, members(5)[4]).value
-    assert not committee.world.call("Committee", "is_member", 2, members(4)[2]).value
+    assert committee.env.call("Committee", "quorum", 1).value == 3
+    assert committee.env.call("Committee", "is_member", 1, members(4)[2]).value
+    assert not committee.env.call("Committee", "is_member", 1, members(5)[4]).value
+    assert not committee.env.call("Committee", "is_member", 2, members(4)[2]).value
 
 
 @pytest.mark.parametrize(
@@ -252,8 +252,8 @@ def test_a_bad_genesis_is_refused(changes: dict[str, Any], reason: str) -> None:
         "config": CONFIG,
         "members": members(4),
     }
-    with committee.world.reverts(reason):
-        committee.world.call(
+    with committee.env.reverts(reason):
+        committee.env.call(
             "Committee", "genesis", *{**fields, **changes}.values(), sender="deployer"
         )
 
@@ -264,69 +264,69 @@ def test_a_bad_genesis_is_refused(changes: dict[str, Any], reason: str) -> None:
 def test_the_old_committee_names_the_next_after_a_timelock(committee: CommitteeFixture) -> None:
     change = committee.change()
     receipt = committee.propose(change)
-    (event,) = committee.world.events(receipt, "Committee", "ChangeProposed")
-    assert event["ready_at"] == committee.world.now + TIMELOCK
-    (used,) = committee.world.events(receipt, "Committee", "LeafUsed")
+    (event,) = committee.env.events(receipt, "Committee", "ChangeProposed")
+    assert event["ready_at"] == committee.env.now + TIMELOCK
+    (used,) = committee.env.events(receipt, "Committee", "LeafUsed")
     assert used["leaf"] == committee.change_leaf(change)
-    committee.world.mine(TIMELOCK - 1)
-    with committee.world.reverts("committee: timelocked"):
-        committee.world.call("Committee", "activate", members(7))
-    committee.world.mine(1)
-    with committee.world.reverts("committee: other members"):
-        committee.world.call("Committee", "activate", members(4))
-    committee.world.call("Committee", "activate", members(7))
-    assert committee.world.call("Committee", "current").value == 2
-    assert committee.world.call("Committee", "quorum", 2).value == 5
+    committee.env.mine(TIMELOCK - 1)
+    with committee.env.reverts("committee: timelocked"):
+        committee.env.call("Committee", "activate", members(7))
+    committee.env.mine(1)
+    with committee.env.reverts("committee: other members"):
+        committee.env.call("Committee", "activate", members(4))
+    committee.env.call("Committee", "activate", members(7))
+    assert committee.env.call("Committee", "current").value == 2
+    assert committee.env.call("Committee", "quorum", 2).value == 5
     # Both keys are valid until the old one expires.
     old = committee.seal(view=9)
     digest = seal_digest(NETWORK, 2, 9, ROOT)
     new = (2, 9, ROOT, *frost_sign(committee.next, committee.next_shares, digest).evm())
     assert committee.accepts(old)
     assert committee.accepts(new)
-    assert committee.world.call("Committee", "expiry", 1).value == 1_050
-    committee.world.mine(1_050 - committee.world.now)
+    assert committee.env.call("Committee", "expiry", 1).value == 1_050
+    committee.env.mine(1_050 - committee.env.now)
     assert not committee.accepts(old)
-    assert not committee.world.call("Committee", "is_active", 1).value
+    assert not committee.env.call("Committee", "is_active", 1).value
     assert committee.accepts(new)
-    with committee.world.reverts("committee: nothing pending"):
-        committee.world.call("Committee", "activate", members(7))
+    with committee.env.reverts("committee: nothing pending"):
+        committee.env.call("Committee", "activate", members(7))
 
 
 def test_an_old_key_cannot_outlive_four_grace_periods(committee: CommitteeFixture) -> None:
     committee.propose(committee.change(old_expiry=2**64 - 1))
-    committee.world.mine(TIMELOCK)
-    committee.world.call("Committee", "activate", members(7))
-    assert committee.world.call("Committee", "expiry", 1).value == committee.world.now + 4 * GRACE
+    committee.env.mine(TIMELOCK)
+    committee.env.call("Committee", "activate", members(7))
+    assert committee.env.call("Committee", "expiry", 1).value == committee.env.now + 4 * GRACE
 
 
 def test_an_old_committee_cannot_change_the_next(committee: CommitteeFixture) -> None:
     committee.propose(committee.change())
-    committee.world.mine(TIMELOCK)
-    committee.world.call("Committee", "activate", members(7))
-    with committee.world.reverts("committee: not the current epoch"):
+    committee.env.mine(TIMELOCK)
+    committee.env.call("Committee", "activate", members(7))
+    with committee.env.reverts("committee: not the current epoch"):
         committee.propose(committee.change(next_epoch=3), view=99)
 
 
 def test_a_later_proposal_replaces_a_pending_change(committee: CommitteeFixture) -> None:
     committee.propose(committee.change())
-    committee.world.mine(5)
-    with committee.world.reverts("committee: older view"):
+    committee.env.mine(5)
+    with committee.env.reverts("committee: older view"):
         committee.propose(committee.change(old_expiry=1_060))
     committee.propose(committee.change(old_expiry=1_060), view=6)
-    committee.world.mine(TIMELOCK - 1)
-    with committee.world.reverts("committee: timelocked"):
-        committee.world.call("Committee", "activate", members(7))
+    committee.env.mine(TIMELOCK - 1)
+    with committee.env.reverts("committee: timelocked"):
+        committee.env.call("Committee", "activate", members(7))
 
 
 def test_bad_changes_are_refused(committee: CommitteeFixture) -> None:
-    world, change = committee.world, committee.change()
+    env, change = committee.env, committee.change()
     for fields, reason in (
         ({"next_epoch": 1}, "committee: not the next epoch"),
         ({"next_epoch": 3}, "committee: not the next epoch"),
         ({"group_key": 5}, "committee: bad group key"),
         ({"config": bytes(32)}, "committee: empty config"),
     ):
-        with world.reverts(reason):
+        with env.reverts(reason):
             committee.propose(committee.change(**fields))
     for place in (
         {"network": keccak(b"x")},
@@ -334,12 +334,12 @@ def test_bad_changes_are_refused(committee: CommitteeFixture) -> None:
         {"chain": 5},
         {"contract": b"\x01" * 20},
     ):
-        with world.reverts("committee: not in the root"):
+        with env.reverts("committee: not in the root"):
             committee.propose(change, **place)
     *words, proof = committee.under_votes(committee.change_leaf(change))
     call = ("Committee", "propose_change_by_votes")
-    with world.reverts("committee: not in the root"):
-        world.call(*call, *words, proof, committee.change(old_expiry=7))
+    with env.reverts("committee: not in the root"):
+        env.call(*call, *words, proof, committee.change(old_expiry=7))
 
 
 def test_a_stolen_group_key_cannot_change_the_committee(committee: CommitteeFixture) -> None:
@@ -358,10 +358,10 @@ def test_a_stolen_group_key_cannot_change_the_committee(committee: CommitteeFixt
     call = ("Committee", "propose_change_by_votes")
     _, _, _, rx, _, s = committee.seal(root=finality[2])
     forged = [(rx.to_bytes(32, "big"), s.to_bytes(32, "big"))] * 3
-    with committee.world.reverts("committee: bad certificate"):
-        committee.world.call(*call, finality, forged, proof, change)
-    with committee.world.reverts("committee: bad certificate"):
-        committee.world.call(
+    with committee.env.reverts("committee: bad certificate"):
+        committee.env.call(*call, finality, forged, proof, change)
+    with committee.env.reverts("committee: bad certificate"):
+        committee.env.call(
             *call, *committee.under_votes(committee.change_leaf(change), signers=(0, 1)), change
         )
     committee.propose(change)
@@ -369,11 +369,11 @@ def test_a_stolen_group_key_cannot_change_the_committee(committee: CommitteeFixt
 
 def test_resubmitting_a_change_does_not_restart_its_timelock(committee: CommitteeFixture) -> None:
     committee.propose(committee.change())
-    ready = committee.world.call("Committee", "ready_at").value
-    committee.world.mine(TIMELOCK - 1)
-    with committee.world.reverts("committee: proposed already"):
+    ready = committee.env.call("Committee", "ready_at").value
+    committee.env.mine(TIMELOCK - 1)
+    with committee.env.reverts("committee: proposed already"):
         committee.propose(committee.change(), view=6)
-    assert committee.world.call("Committee", "ready_at").value == ready
+    assert committee.env.call("Committee", "ready_at").value == ready
 
 
 # ---- a stolen key
@@ -383,16 +383,16 @@ def test_votes_revoke_a_stolen_key_immediately(committee: CommitteeFixture) -> N
     seal = committee.seal()
     assert committee.accepts(seal)
     receipt = committee.revoke()
-    assert committee.world.events(receipt, "Committee", "KeyRevoked") == [{"epoch": 1}]
+    assert committee.env.events(receipt, "Committee", "KeyRevoked") == [{"epoch": 1}]
     assert not committee.accepts(seal)
     assert not committee.accepts((1, 5, ROOT, 0, 0, 1)), "nothing opens with no key"
-    with committee.world.reverts("committee: no such key"):
+    with committee.env.reverts("committee: no such key"):
         committee.revoke()
     fields, sigs = voted(ROOT)
-    assert committee.world.call("Committee", "verify_votes", *fields, sigs).value, "work goes on"
+    assert committee.env.call("Committee", "verify_votes", *fields, sigs).value, "work goes on"
     committee.propose(committee.change())
-    committee.world.mine(TIMELOCK)
-    committee.world.call("Committee", "activate", members(7))
+    committee.env.mine(TIMELOCK)
+    committee.env.call("Committee", "activate", members(7))
     digest = seal_digest(NETWORK, 2, 9, ROOT)
     assert committee.accepts(
         (2, 9, ROOT, *frost_sign(committee.next, committee.next_shares, digest).evm())
@@ -402,21 +402,21 @@ def test_votes_revoke_a_stolen_key_immediately(committee: CommitteeFixture) -> N
 def test_revocation_needs_a_quorum_of_finalize_votes(committee: CommitteeFixture) -> None:
     seal = committee.seal()
     for few in ((0,), (0, 1), (3, 1)):
-        with committee.world.reverts("committee: bad certificate"):
+        with committee.env.reverts("committee: bad certificate"):
             committee.revoke(signers=few)
-    with committee.world.reverts("committee: bad certificate"):
+    with committee.env.reverts("committee: bad certificate"):
         committee.revoke(kind=1)
-    with committee.world.reverts("committee: not in the root"):
-        committee.world.call("Committee", "revoke", *voted(ROOT), (), 1)
+    with committee.env.reverts("committee: not in the root"):
+        committee.env.call("Committee", "revoke", *voted(ROOT), (), 1)
     assert committee.accepts(seal)
 
 
 def test_an_epoch_can_revoke_the_previous_key_but_not_the_next(committee: CommitteeFixture) -> None:
     committee.propose(committee.change())
-    committee.world.mine(TIMELOCK)
-    committee.world.call("Committee", "activate", members(7))
+    committee.env.mine(TIMELOCK)
+    committee.env.call("Committee", "activate", members(7))
     seal = committee.seal()
-    with committee.world.reverts("committee: a later epoch"):
+    with committee.env.reverts("committee: a later epoch"):
         committee.revoke(2)
     later = {"epoch": 2, "config": keccak(b"next config"), "signers": range(5)}
     committee.revoke(1, **later)
@@ -429,12 +429,12 @@ def test_an_epoch_can_revoke_the_previous_key_but_not_the_next(committee: Commit
 def test_a_quorum_of_votes_is_accepted(committee: CommitteeFixture) -> None:
     for signers in ([0, 1, 2], [0, 2, 3], [1, 2, 3], [0, 1, 2, 3]):
         fields, sigs = voted(ROOT, signers=signers)
-        assert committee.world.call("Committee", "verify_votes", *fields, sigs).value
+        assert committee.env.call("Committee", "verify_votes", *fields, sigs).value
 
 
 def test_votes_that_are_not_a_valid_quorum_are_rejected(committee: CommitteeFixture) -> None:
     def accepted(fields: tuple[Any, ...], sigs: list[tuple[bytes, bytes]]) -> bool:
-        return bool(committee.world.call("Committee", "verify_votes", *fields, sigs).value)
+        return bool(committee.env.call("Committee", "verify_votes", *fields, sigs).value)
 
     fields, sigs = voted(ROOT, signers=[0, 1, 2])
     assert accepted(fields, sigs)
@@ -458,14 +458,14 @@ def test_votes_that_are_not_a_valid_quorum_are_rejected(committee: CommitteeFixt
 
 def test_votes_of_an_expired_committee_are_rejected(committee: CommitteeFixture) -> None:
     committee.propose(committee.change(old_expiry=0))
-    committee.world.mine(TIMELOCK)
-    committee.world.call("Committee", "activate", members(7))
+    committee.env.mine(TIMELOCK)
+    committee.env.call("Committee", "activate", members(7))
     fields, sigs = voted(ROOT, signers=[0, 1, 2])
-    assert not committee.world.call("Committee", "verify_votes", *fields, sigs).value
+    assert not committee.env.call("Committee", "verify_votes", *fields, sigs).value
 
 
 def test_member_addresses_are_those_of_the_operator_keys() -> None:
-    assert address_of(World.key("operator 0")) == members(4)[0]
+    assert address_of(ContractEnv.key("operator 0")) == members(4)[0]
 
 
 def test_gas_stays_within_its_goals() -> None:

@@ -6,13 +6,13 @@ from p2p.consensus.voting import finality_arguments, slash_arguments
 from p2p.types import Committee, Kind, Member
 from tests.simulation.byzantine.equivocator import Equivocator
 from tests.support.consensus_cluster import Cluster, Keeper, NetworkFaults
-from tests.support.contracts import EPOCH, ETHER, NETWORK, World
+from tests.support.contracts import EPOCH, ETHER, NETWORK, ContractEnv
 
 SIZE, BYZANTINE = 4, 1
 
 
 def secret(index: int) -> bytes:
-    return World.key(f"keeper {index}")
+    return ContractEnv.key(f"keeper {index}")
 
 
 class Real(Keeper):
@@ -31,26 +31,25 @@ class RealEquivocator(Equivocator):
         return EcdsaSigner(secret(self.index))
 
 
-def test_equivocation_evidence_slashes_only_the_equivocator(world: World) -> None:
+def test_equivocation_evidence_slashes_only_the_equivocator(env: ContractEnv) -> None:
     for index in range(SIZE):
-        admin = world.actor(f"admin {index}")
-        world.call("Bonds", "join", admin, b"peer", sender=f"keeper {index}", value=2 * ETHER)
+        admin = env.actor(f"admin {index}")
+        env.call("Bonds", "join", admin, b"peer", sender=f"keeper {index}", value=2 * ETHER)
     members = tuple(
         Member(EcdsaSigner(secret(index)).address, b"peer %d" % index) for index in range(SIZE)
     )
     committee = Committee(NETWORK, EPOCH, members, keccak(b"parameters"))
     cluster = Cluster(
         SIZE, 3, faults=NetworkFaults(calm_at=0.0), committee=committee, keeper=Real,
-        liars={BYZANTINE: RealEquivocator}, scheme=EcdsaSigner(secret(0)),
+        byzantine_members={BYZANTINE: RealEquivocator}, scheme=EcdsaSigner(secret(0)),
     )  # fmt: skip
     cluster.run(2.0)
     evidence = cluster.keepers[0].evidence[0]
     assert evidence.culprit == BYZANTINE
-    world.actor("reporter")
-    world.call("Bonds", "slash_conflict", *slash_arguments(evidence), sender="reporter")
+    env.actor("reporter")
+    env.call("Bonds", "slash_conflict", *slash_arguments(evidence), sender="reporter")
     stakes = [
-        world.call("Bonds", "stake", world.actor(f"keeper {index}")).value[0]
-        for index in range(SIZE)
+        env.call("Bonds", "stake", env.actor(f"keeper {index}")).value[0] for index in range(SIZE)
     ]
     assert stakes[BYZANTINE] == 0
     assert [stake for index, stake in enumerate(stakes) if index != BYZANTINE] == [2 * ETHER] * 3
@@ -61,11 +60,11 @@ class Operator(Keeper):
 
     @property
     def signer(self) -> VoteSigner:
-        return EcdsaSigner(World.key(f"operator {self.index}"))
+        return EcdsaSigner(ContractEnv.key(f"operator {self.index}"))
 
 
-def test_a_certificate_of_a_run_proves_its_root_on_chain(world: World) -> None:
-    keys = [World.key(f"operator {index}") for index in range(SIZE)]
+def test_a_certificate_of_a_run_proves_its_root_on_chain(env: ContractEnv) -> None:
+    keys = [ContractEnv.key(f"operator {index}") for index in range(SIZE)]
     members = tuple(Member(EcdsaSigner(key).address, b"peer %d" % i) for i, key in enumerate(keys))
     committee = Committee(NETWORK, EPOCH, members, keccak(b"parameters"))
     object.__setattr__(
@@ -82,7 +81,7 @@ def test_a_certificate_of_a_run_proves_its_root_on_chain(world: World) -> None:
     assert block is not None
     assert proof is not None
     arguments = finality_arguments(block, proof)
-    assert world.call("Committee", "verify_votes", *arguments).value
-    world.call("Snapshots", "ensure_votes", *arguments)
+    assert env.call("Committee", "verify_votes", *arguments).value
+    env.call("Snapshots", "ensure_votes", *arguments)
     lie = (*arguments[:2], keccak(b"another root"), *arguments[3:])
-    assert not world.call("Committee", "verify_votes", *lie).value
+    assert not env.call("Committee", "verify_votes", *lie).value

@@ -10,7 +10,7 @@ import pytest
 from keeper.common.hashing import type_hash
 from keeper.contracts import artifact, decode_result, deploy_data, encode_call, topic
 from keeper.contracts.releases import CURRENT, release_of
-from tests.support.contracts import World, hexed
+from tests.support.contracts import ContractEnv, hexed
 from tests.support.released_contracts import released_creation
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -69,23 +69,23 @@ def test_no_contract_that_holds_value_has_an_owner(name: str) -> None:
     assert not functions & banned
 
 
-def test_deployed_code_leaves_room_below_the_limit(world: World) -> None:
+def test_deployed_code_leaves_room_below_the_limit(env: ContractEnv) -> None:
     """The limit is EIP-170's. A venue's market parameters count, because they are immutables."""
-    sizes = {name: len(world.env.get_code(hexed(at))) for name, at in world.at.items()}
+    sizes = {name: len(env.boa_env.get_code(hexed(at))) for name, at in env.at.items()}
     assert max(sizes.values()) < 24_576 - 2_000, sizes
 
 
-def test_really_deployed_code_is_recognised(world: World) -> None:
-    for name in set(NAMES) & set(world.at):
-        assert release_of(name, world.env.get_code(hexed(world.at[name]))) == CURRENT, name
+def test_really_deployed_code_is_recognised(env: ContractEnv) -> None:
+    for name in set(NAMES) & set(env.at):
+        assert release_of(name, env.boa_env.get_code(hexed(env.at[name]))) == CURRENT, name
 
 
 @pytest.mark.parametrize("version", [1, 2])
 def test_a_really_deployed_contract_of_an_older_release_is_recognised(
-    world: World, version
+    env: ContractEnv, version
 ) -> None:
     arguments = deploy_data("Committee", b"1" * 32, 10, 100)[-96:]
-    _, code = world.env.deploy_code(bytecode=released_creation("Committee", version) + arguments)
+    _, code = env.boa_env.deploy_code(bytecode=released_creation("Committee", version) + arguments)
     assert release_of("Committee", code) == version
 
 

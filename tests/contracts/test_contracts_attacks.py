@@ -24,9 +24,9 @@ from tests.support.contracts import (
     ETHER,
     NETWORK,
     USD,
+    ContractEnv,
     Receipt,
     Sealed,
-    World,
     account_id,
     award_fields,
     award_tuple,
@@ -49,35 +49,35 @@ LATER = PrivateKey(keccak(b"second group"))
 
 
 @pytest.fixture
-def auction(world: World) -> World:
+def auction(env: ContractEnv) -> ContractEnv:
     """A trader to be liquidated and four bonded keepers."""
-    give_credit(world, "trader", 2_500 * USD)
-    trade(world, "trader", 10 * E8)
-    set_price(world, "ETH", 1_800)
+    give_credit(env, "trader", 2_500 * USD)
+    trade(env, "trader", 10 * E8)
+    set_price(env, "ETH", 1_800)
     for i in range(4):
-        admin = world.actor(f"admin {i}")
-        world.call("Bonds", "join", admin, b"peer", sender=f"keeper {i}", value=2 * ETHER)
-    return world
+        admin = env.actor(f"admin {i}")
+        env.call("Bonds", "join", admin, b"peer", sender=f"keeper {i}", value=2 * ETHER)
+    return env
 
 
-def award(world: World, **changes: Any) -> tuple[dict[str, Any], Sealed, bytes]:
-    fields = award_fields(world, **changes)
-    sealed, leaf = seal_award(world, fields)
+def award(env: ContractEnv, **changes: Any) -> tuple[dict[str, Any], Sealed, bytes]:
+    fields = award_fields(env, **changes)
+    sealed, leaf = seal_award(env, fields)
     return fields, sealed, leaf
 
 
-def stake(world: World, who: str) -> tuple[int, ...]:
-    return tuple(world.call("Bonds", "stake", world.actor(who)).value)
+def stake(env: ContractEnv, who: str) -> tuple[int, ...]:
+    return tuple(env.call("Bonds", "stake", env.actor(who)).value)
 
 
-def rotate(world: World) -> None:
+def rotate(env: ContractEnv) -> None:
     """Install a second committee and let the first one's key expire."""
-    seat(world, LATER, 12)
-    world.mine(2)
+    seat(env, LATER, 12)
+    env.mine(2)
 
 
 @pytest.mark.parametrize("where", ["network", "epoch", "chain", "contract"])
-def test_replay_of_an_award_from_another_place(auction: World, where: str) -> None:
+def test_replay_of_an_award_from_another_place(auction: ContractEnv, where: str) -> None:
     fields = award_fields(auction)
     place: dict[str, Any] = dict(
         zip(("network", "epoch", "chain", "contract"), auction.place("Awards"), strict=True)
@@ -96,7 +96,7 @@ def test_replay_of_an_award_from_another_place(auction: World, where: str) -> No
     execute(auction, sealed, leaf, fields, sender="keeper 0")
 
 
-def test_replay_of_an_award_for_another_task(auction: World) -> None:
+def test_replay_of_an_award_for_another_task(auction: ContractEnv) -> None:
     fields, sealed, leaf = award(auction, max_size=2 * E8)
     execute(auction, sealed, leaf, fields, sender="keeper 0")
     with auction.reverts("awards: task is done"):
@@ -107,7 +107,7 @@ def test_replay_of_an_award_for_another_task(auction: World) -> None:
     execute(auction, sealed, leaf, fresh, sender="keeper 0")
 
 
-def test_one_bond_behind_two_awards(auction: World) -> None:
+def test_one_bond_behind_two_awards(auction: ContractEnv) -> None:
     def lock(task: bytes, amount: int) -> Receipt:
         fields, sealed, leaf = award(auction, task=task, lock=amount)
         place = (auction.chain, auction.at["Awards"])
@@ -122,7 +122,7 @@ def test_one_bond_behind_two_awards(auction: World) -> None:
     assert stake(auction, "keeper 0")[:2] == (2 * ETHER, 2 * ETHER)
 
 
-def test_withdrawal_while_locked(auction: World) -> None:
+def test_withdrawal_while_locked(auction: ContractEnv) -> None:
     fields, sealed, leaf = award(auction)
     place = (auction.chain, auction.at["Awards"])
     auction.call("Bonds", "lock", sealed.seal, sealed.proof(leaf), *place, award_tuple(fields))
@@ -135,11 +135,11 @@ def test_withdrawal_while_locked(auction: World) -> None:
     auction.call("Bonds", "withdraw", keeper, payee, sender="admin 0")
 
 
-def shared_seal(world: World, root: bytes, signers: int) -> tuple[Any, ...]:
+def shared_seal(env: ContractEnv, root: bytes, signers: int) -> tuple[Any, ...]:
     """Return the seal that `signers` of the four shares of a 3-of-4 group produce."""
     group, shares = deal(3, 4, seed="attack")
     as_if = replace(group, min_signers=signers)  # attackers ignore the threshold
-    digest = seal_digest(NETWORK, EPOCH, world.view, root)
+    digest = seal_digest(NETWORK, EPOCH, env.view, root)
     chosen = group.identifiers[:signers]
     nonces = [generate_nonces(shares[i], seeded(("attack", signers, i))) for i in chosen]
     package = SigningPackage(digest, sorted_commitments([n.commitments for n in nonces]))
@@ -150,22 +150,22 @@ def shared_seal(world: World, root: bytes, signers: int) -> tuple[Any, ...]:
     ]
     z = sum(share.z for share in made) % group.suite.group.order
     point = group.suite.normal(session.group_commitment)
-    return (EPOCH, world.view, root, *Signature(group.suite, point, z).evm())
+    return (EPOCH, env.view, root, *Signature(group.suite, point, z).evm())
 
 
-def test_fewer_shares_than_the_threshold_cannot_seal(world: World) -> None:
+def test_fewer_shares_than_the_threshold_cannot_seal(env: ContractEnv) -> None:
     group, _ = deal(3, 4, seed="attack")
     key = int.from_bytes(group.x_only, "big")
-    world.deploy("Committee", NETWORK, 10, 100, alias="Shared")
+    env.deploy("Committee", NETWORK, 10, 100, alias="Shared")
     genesis = ("genesis", EPOCH, key, keccak(b"config"), members())
-    world.call("Shared", *genesis, sender="deployer")
+    env.call("Shared", *genesis, sender="deployer")
     root = keccak(b"root")
     for signers, valid in ((1, False), (2, False), (3, True), (4, True)):
-        seal = shared_seal(world, root, signers)
-        assert world.call("Shared", "verify_seal", *seal).value is valid
+        seal = shared_seal(env, root, signers)
+        assert env.call("Shared", "verify_seal", *seal).value is valid
 
 
-def test_too_few_signatures(auction: World) -> None:
+def test_too_few_signatures(auction: ContractEnv) -> None:
     # Fewer than t shares give an invalid signature, so any wrong scalar can stand in for it.
     fields, sealed, leaf = award(auction)
     *rest, s = sealed.seal
@@ -178,10 +178,10 @@ def test_too_few_signatures(auction: World) -> None:
     execute(auction, sealed, leaf, fields, sender="keeper 0")
 
 
-def test_the_winner_cannot_avoid_paying_the_price(auction: World) -> None:
+def test_the_winner_cannot_avoid_paying_the_price(auction: ContractEnv) -> None:
     fields, sealed, leaf = award(auction, price=300 * USD)
     pot = auction.call("Perps", "pot").value
-    with auction.env.anchor():  # half the position earns a bonus of 225, all taken as the price
+    with auction.boa_env.anchor():  # half the position earns a bonus of 225, all taken as the price
         execute(auction, sealed, leaf, fields, sender="keeper 0", size=5 * E8)
         assert auction.call("Perps", "realised", pot).value == 225 * USD
     with auction.reverts("awards: not in the root"):
@@ -190,7 +190,7 @@ def test_the_winner_cannot_avoid_paying_the_price(auction: World) -> None:
     assert auction.call("Perps", "realised", pot).value == 300 * USD
 
 
-def test_a_rank_acts_early(auction: World) -> None:
+def test_a_rank_acts_early(auction: ContractEnv) -> None:
     fields, sealed, leaf = award(auction)
     for who in ("keeper 1", "keeper 2", "keeper 3"):
         with auction.reverts("awards: not your turn"):
@@ -199,13 +199,15 @@ def test_a_rank_acts_early(auction: World) -> None:
     execute(auction, sealed, leaf, fields, sender="keeper 1")
 
 
-def heal(world: World, task: bytes) -> None:
-    leaf = world.attest("Awards", "Healed(bytes32 task)", task)
-    sealed = world.seal(leaf)
-    world.call("Awards", "void", sealed.seal, sealed.proof(leaf), task)
+def heal(env: ContractEnv, task: bytes) -> None:
+    leaf = env.attest("Awards", "Healed(bytes32 task)", task)
+    sealed = env.seal(leaf)
+    env.call("Awards", "void", sealed.seal, sealed.proof(leaf), task)
 
 
-def test_a_recovered_account_is_not_liquidated_and_its_winner_not_slashed(auction: World) -> None:
+def test_a_recovered_account_is_not_liquidated_and_its_winner_not_slashed(
+    auction: ContractEnv,
+) -> None:
     fields, sealed, leaf = award(auction)
     heal(auction, fields["task"])
     auction.mine(3)
@@ -216,7 +218,7 @@ def test_a_recovered_account_is_not_liquidated_and_its_winner_not_slashed(auctio
     execute(auction, sealed, leaf, fresh, sender="keeper 0")
 
 
-def test_an_account_that_recovers_and_falls_again_needs_a_new_task(auction: World) -> None:
+def test_an_account_that_recovers_and_falls_again_needs_a_new_task(auction: ContractEnv) -> None:
     # The account recovers in rank 0's window and is liquidatable again before rank 1's.
     fields, sealed, leaf = award(auction)
     set_price(auction, "ETH", 2_000)
@@ -232,9 +234,9 @@ def test_an_account_that_recovers_and_falls_again_needs_a_new_task(auction: Worl
     assert [one["amount"] for one in auction.events(done, "Awards", "NoShow")] == [again["lock"]]
 
 
-def test_a_reorg_of_the_target_chain(auction: World) -> None:
+def test_a_reorg_of_the_target_chain(auction: ContractEnv) -> None:
     fields, sealed, leaf = award(auction)
-    with auction.env.anchor():  # this branch is abandoned
+    with auction.boa_env.anchor():  # this branch is abandoned
         execute(auction, sealed, leaf, fields, sender="keeper 0")
         with auction.reverts("awards: task is done"):
             execute(auction, sealed, leaf, fields, sender="keeper 0")
@@ -244,33 +246,33 @@ def test_a_reorg_of_the_target_chain(auction: World) -> None:
         execute(auction, sealed, leaf, fields, sender="keeper 0")
 
 
-def test_copied_calldata(auction: World) -> None:
+def test_copied_calldata(auction: ContractEnv) -> None:
     fields, sealed, leaf = award(auction)
     calldata = (
         *("Awards", "execute", sealed.seal, sealed.proof(leaf), award_tuple(fields)),
         *(10 * E8, account_id(auction.actor("keeper 0"))),
     )
-    for copyist in ("stranger", "keeper 1", "keeper 3"):
+    for copyist in ("outsider", "keeper 1", "keeper 3"):
         with auction.reverts("awards: not your turn"):
             auction.call(*calldata, sender=copyist)
     auction.call(*calldata, sender="keeper 0")
 
 
-def test_tokens_with_a_fee(world: World) -> None:
-    world.deploy_source("FeeToken", HOSTILE / "FeeToken.vy", 1)
-    fee_token, alice = world.at["FeeToken"], world.actor("alice")
-    world.call("FeeToken", "mint", alice, 100)
-    world.call("FeeToken", "approve", world.at["Vault"], 100, sender="alice")
-    with world.reverts("vault: token takes a fee"):
-        world.call("Vault", "deposit", 0, fee_token, 100, sender="alice")
-    fund(world, "alice", 100)
-    assert world.call("Vault", "balance_of", account_id(alice), world.at["DevToken"]).value == 100
+def test_tokens_with_a_fee(env: ContractEnv) -> None:
+    env.deploy_source("FeeToken", HOSTILE / "FeeToken.vy", 1)
+    fee_token, alice = env.at["FeeToken"], env.actor("alice")
+    env.call("FeeToken", "mint", alice, 100)
+    env.call("FeeToken", "approve", env.at["Vault"], 100, sender="alice")
+    with env.reverts("vault: token takes a fee"):
+        env.call("Vault", "deposit", 0, fee_token, 100, sender="alice")
+    fund(env, "alice", 100)
+    assert env.call("Vault", "balance_of", account_id(alice), env.at["DevToken"]).value == 100
 
 
-def test_bidding_high_and_not_showing(auction: World) -> None:
+def test_bidding_high_and_not_showing(auction: ContractEnv) -> None:
     # a griefer or a shill that wins must execute at the price it drove up, or lose the lock
     fields, sealed, leaf = award(auction, price=440 * USD, lock=ETHER)
-    with auction.env.anchor():
+    with auction.boa_env.anchor():
         execute(auction, sealed, leaf, fields, sender="keeper 0")
         assert auction.call("Perps", "realised", account_id(auction.actor("keeper 0"))).value == (
             10 * USD
@@ -283,7 +285,7 @@ def test_bidding_high_and_not_showing(auction: World) -> None:
     assert auction.call("Bonds", "claimable", auction.actor("keeper 1")).value == ETHER // 2
 
 
-def test_selective_non_reveal_costs_its_penalty(auction: World) -> None:
+def test_selective_non_reveal_costs_its_penalty(auction: ContractEnv) -> None:
     fields: dict[str, Any] = {
         "task": keccak(b"commitment of view 7"),
         "keeper": auction.actor("keeper 0"),
@@ -302,7 +304,7 @@ def test_selective_non_reveal_costs_its_penalty(auction: World) -> None:
     assert auction.call("Bonds", "insurance").value == ETHER // 4
 
 
-def test_a_sybil_below_the_floor(auction: World) -> None:
+def test_a_sybil_below_the_floor(auction: ContractEnv) -> None:
     fields, sealed, leaf = award(auction)
     auction.mine(9)
     with auction.reverts("bonds: below the minimum"):
@@ -313,7 +315,7 @@ def test_a_sybil_below_the_floor(auction: World) -> None:
     execute(auction, sealed, leaf, fields, sender="sybil")
 
 
-def test_a_leaving_keeper_cannot_execute_in_the_open_window(auction: World) -> None:
+def test_a_leaving_keeper_cannot_execute_in_the_open_window(auction: ContractEnv) -> None:
     fields, sealed, leaf = award(auction)
     auction.mine(9)
     auction.call("Bonds", "leave", auction.actor("keeper 3"), sender="admin 3")
@@ -321,7 +323,7 @@ def test_a_leaving_keeper_cannot_execute_in_the_open_window(auction: World) -> N
         execute(auction, sealed, leaf, fields, sender="keeper 3")
 
 
-def test_a_seal_of_an_expired_epoch(auction: World) -> None:
+def test_a_seal_of_an_expired_epoch(auction: ContractEnv) -> None:
     fields, sealed, leaf = award(auction)
     fund(auction, "trader", 500)
     source, to = account_id(auction.actor("trader")), keccak(b"thief")
@@ -361,7 +363,7 @@ def test_a_seal_of_an_expired_epoch(auction: World) -> None:
     auction.call("Vault", "transfer", new.seal, new.proof(moving), *move.values())
 
 
-def test_the_whole_network_is_down(auction: World) -> None:
+def test_the_whole_network_is_down(auction: ContractEnv) -> None:
     # no certificate, no committee: an ordinary account liquidates after `public_after` seconds
     lose_keepers(auction)
     rotate(auction)

@@ -9,9 +9,9 @@ from tests.support.contracts import (
     E8,
     ETHER,
     USD,
+    ContractEnv,
     Receipt,
     Sealed,
-    World,
     account_id,
     award_fields,
     award_tuple,
@@ -29,39 +29,39 @@ MEMBER_FEE = 2 * USD
 
 
 @pytest.fixture
-def unhealthy(world: World) -> World:
+def unhealthy(env: ContractEnv) -> ContractEnv:
     """A trader long ten ETH from 2,000 at a price of 1,800, and five bonded keepers."""
-    give_credit(world, "trader", 2_500 * USD)
-    trade(world, "trader", 10 * E8)
-    set_price(world, "ETH", 1_800)
+    give_credit(env, "trader", 2_500 * USD)
+    trade(env, "trader", 10 * E8)
+    set_price(env, "ETH", 1_800)
     for i in range(5):
-        admin = world.actor(f"admin {i}")
-        world.call("Bonds", "join", admin, b"peer", sender=f"keeper {i}", value=2 * ETHER)
-    return world
+        admin = env.actor(f"admin {i}")
+        env.call("Bonds", "join", admin, b"peer", sender=f"keeper {i}", value=2 * ETHER)
+    return env
 
 
-def realised(world: World, who: str) -> int:
-    return int(world.call("Perps", "realised", account_id(world.actor(who))).value)
+def realised(env: ContractEnv, who: str) -> int:
+    return int(env.call("Perps", "realised", account_id(env.actor(who))).value)
 
 
-def bond(world: World, who: str) -> tuple[int, int, int, int, int]:
-    value = world.call("Bonds", "stake", world.actor(who)).value
+def bond(env: ContractEnv, who: str) -> tuple[int, int, int, int, int]:
+    value = env.call("Bonds", "stake", env.actor(who)).value
     return (value[0], value[1], value[2], value[3], value[4])
 
 
-def award(world: World, **changes: Any) -> tuple[dict[str, Any], Sealed, bytes]:
-    fields = award_fields(world, **changes)
-    sealed, leaf = seal_award(world, fields)
+def award(env: ContractEnv, **changes: Any) -> tuple[dict[str, Any], Sealed, bytes]:
+    fields = award_fields(env, **changes)
+    sealed, leaf = seal_award(env, fields)
     return fields, sealed, leaf
 
 
-def heal(world: World, task: bytes) -> Receipt:
-    leaf = world.attest("Awards", "Healed(bytes32 task)", task)
-    sealed = world.seal(leaf)
-    return world.call("Awards", "void", sealed.seal, sealed.proof(leaf), task)
+def heal(env: ContractEnv, task: bytes) -> Receipt:
+    leaf = env.attest("Awards", "Healed(bytes32 task)", task)
+    sealed = env.seal(leaf)
+    return env.call("Awards", "void", sealed.seal, sealed.proof(leaf), task)
 
 
-def test_the_winner_pays_the_price_out_of_its_bonus(unhealthy: World) -> None:
+def test_the_winner_pays_the_price_out_of_its_bonus(unhealthy: ContractEnv) -> None:
     fields, sealed, leaf = award(unhealthy)
     done = execute(unhealthy, sealed, leaf, fields, sender="keeper 0")
     (event,) = unhealthy.events(done, "Awards", "Executed")
@@ -84,7 +84,7 @@ def test_the_winner_pays_the_price_out_of_its_bonus(unhealthy: World) -> None:
     assert sum(realised(unhealthy, who) for who in accounts) == 0
 
 
-def test_the_split_loses_nothing_to_rounding(unhealthy: World) -> None:
+def test_the_split_loses_nothing_to_rounding(unhealthy: ContractEnv) -> None:
     fields, sealed, leaf = award(unhealthy, price=7)
     execute(unhealthy, sealed, leaf, fields, sender="keeper 0")
     unhealthy.call("Perps", "distribute")
@@ -106,11 +106,11 @@ def test_the_split_loses_nothing_to_rounding(unhealthy: World) -> None:
         ("keeper 4", 8, "awards: not your turn"),
         ("keeper 4", 9, None),
         ("keeper 0", 9, None),
-        ("stranger", 9, "awards: not bonded"),
+        ("outsider", 9, "awards: not bonded"),
     ],
 )
 def test_each_rank_can_execute_only_from_its_window_on(
-    unhealthy: World, who: str, blocks: int, reason: str | None
+    unhealthy: ContractEnv, who: str, blocks: int, reason: str | None
 ) -> None:
     start = unhealthy.now + 1
     fields, sealed, leaf = award(unhealthy, start=start, open_at=start + 9)
@@ -126,7 +126,7 @@ def test_each_rank_can_execute_only_from_its_window_on(
     assert realised(unhealthy, who) == (450 if missed else 400) * USD
 
 
-def test_a_no_show_is_logged_and_its_penalty_splits_to_the_wei(unhealthy: World) -> None:
+def test_a_no_show_is_logged_and_its_penalty_splits_to_the_wei(unhealthy: ContractEnv) -> None:
     lock = ETHER // 10 + 1
     fields, sealed, leaf = award(unhealthy, lock=lock)
     unhealthy.mine(3)
@@ -139,12 +139,14 @@ def test_a_no_show_is_logged_and_its_penalty_splits_to_the_wei(unhealthy: World)
     assert bond(unhealthy, "keeper 1")[0] == 2 * ETHER
     assert unhealthy.call("Bonds", "claimable", unhealthy.actor("keeper 1")).value == lock // 2
     assert unhealthy.call("Bonds", "insurance").value == lock - lock // 2
-    before = unhealthy.env.get_balance("0x" + unhealthy.actor("payee").hex())
+    before = unhealthy.boa_env.get_balance("0x" + unhealthy.actor("payee").hex())
     unhealthy.call("Bonds", "claim", unhealthy.actor("payee"), sender="keeper 1")
-    assert unhealthy.env.get_balance("0x" + unhealthy.actor("payee").hex()) - before == lock // 2
+    assert (
+        unhealthy.boa_env.get_balance("0x" + unhealthy.actor("payee").hex()) - before == lock // 2
+    )
 
 
-def test_a_winner_that_a_chain_halt_delayed_keeps_its_turn(unhealthy: World) -> None:
+def test_a_winner_that_a_chain_halt_delayed_keeps_its_turn(unhealthy: ContractEnv) -> None:
     fields, sealed, leaf = award(unhealthy)
     unhealthy.mine(1, 20)
     done = execute(unhealthy, sealed, leaf, fields, sender="keeper 0")
@@ -152,7 +154,7 @@ def test_a_winner_that_a_chain_halt_delayed_keeps_its_turn(unhealthy: World) -> 
     assert unhealthy.events(done, "Awards", "NoShow") == []
 
 
-def test_one_execution_per_task(unhealthy: World) -> None:
+def test_one_execution_per_task(unhealthy: ContractEnv) -> None:
     fields, sealed, leaf = award(unhealthy, max_size=2 * E8)
     execute(unhealthy, sealed, leaf, fields, sender="keeper 0")
     with unhealthy.reverts("awards: task is done"):
@@ -165,7 +167,7 @@ def test_one_execution_per_task(unhealthy: World) -> None:
         heal(unhealthy, fields["task"])
 
 
-def test_a_trivially_small_execution_does_not_complete_the_task(unhealthy: World) -> None:
+def test_a_trivially_small_execution_does_not_complete_the_task(unhealthy: ContractEnv) -> None:
     fields, sealed, leaf = award(unhealthy, price=0)
     with unhealthy.reverts("awards: too small"):
         execute(unhealthy, sealed, leaf, fields, sender="keeper 0", size=5 * E8 - 1)
@@ -174,14 +176,16 @@ def test_a_trivially_small_execution_does_not_complete_the_task(unhealthy: World
     execute(unhealthy, sealed, leaf, fields, sender="keeper 0", size=5 * E8)
 
 
-def test_a_position_that_shrank_can_be_closed_whole(unhealthy: World) -> None:
+def test_a_position_that_shrank_can_be_closed_whole(unhealthy: ContractEnv) -> None:
     close(unhealthy, "trader", 8 * E8)
     fields, sealed, leaf = award(unhealthy)
     done = execute(unhealthy, sealed, leaf, fields, sender="keeper 0")
     assert unhealthy.events(done, "Awards", "Executed")[0]["size"] == 2 * E8
 
 
-def test_a_closed_position_cannot_be_liquidated_and_causes_no_penalty(unhealthy: World) -> None:
+def test_a_closed_position_cannot_be_liquidated_and_causes_no_penalty(
+    unhealthy: ContractEnv,
+) -> None:
     close(unhealthy, "trader", 10 * E8)
     fields, sealed, leaf = award(unhealthy)
     unhealthy.mine(3)
@@ -192,7 +196,7 @@ def test_a_closed_position_cannot_be_liquidated_and_causes_no_penalty(unhealthy:
 
 @pytest.mark.parametrize("what", ["the price falls", "the owner reduces", "it was too much"])
 def test_a_winner_can_execute_even_if_the_bonus_is_below_the_price(
-    unhealthy: World, what: str
+    unhealthy: ContractEnv, what: str
 ) -> None:
     # the bonus is 450 now
     fields, sealed, leaf = award(
@@ -212,7 +216,7 @@ def test_a_winner_can_execute_even_if_the_bonus_is_below_the_price(
     assert bond(unhealthy, "keeper 0")[0] == 2 * ETHER
 
 
-def test_a_voided_task_cannot_be_executed_by_any_rank(unhealthy: World) -> None:
+def test_a_voided_task_cannot_be_executed_by_any_rank(unhealthy: ContractEnv) -> None:
     fields, sealed, leaf = award(unhealthy)
     healed = heal(unhealthy, fields["task"])
     assert unhealthy.events(healed, "Awards", "Voided") == [{"task": fields["task"]}]
@@ -223,7 +227,7 @@ def test_a_voided_task_cannot_be_executed_by_any_rank(unhealthy: World) -> None:
     assert bond(unhealthy, "keeper 0")[0] == 2 * ETHER
 
 
-def test_void_needs_an_attestation_of_the_same_task(unhealthy: World) -> None:
+def test_void_needs_an_attestation_of_the_same_task(unhealthy: ContractEnv) -> None:
     fields, sealed, leaf = award(unhealthy)
     other = unhealthy.attest("Awards", "Healed(bytes32 task)", keccak(b"other task"))
     attested = unhealthy.seal(other)
@@ -252,14 +256,14 @@ def test_void_needs_an_attestation_of_the_same_task(unhealthy: World) -> None:
     ],
 )
 def test_an_award_with_any_field_changed_is_refused(
-    unhealthy: World, change: dict[str, Any]
+    unhealthy: ContractEnv, change: dict[str, Any]
 ) -> None:
     fields, sealed, leaf = award(unhealthy)
     with unhealthy.reverts("awards: not in the root"):
         execute(unhealthy, sealed, leaf, {**fields, **change}, sender="keeper 0")
 
 
-def test_the_ranks_cannot_be_changed(unhealthy: World) -> None:
+def test_the_ranks_cannot_be_changed(unhealthy: ContractEnv) -> None:
     fields, sealed, leaf = award(unhealthy)
     thief = (unhealthy.actor("thief"), *fields["ranks"][1:])
     for ranks, blocks in (
@@ -272,10 +276,10 @@ def test_the_ranks_cannot_be_changed(unhealthy: World) -> None:
             execute(unhealthy, sealed, leaf, {**fields, "ranks": ranks}, sender="thief")
 
 
-def test_an_award_expires_after_its_last_second(unhealthy: World) -> None:
+def test_an_award_expires_after_its_last_second(unhealthy: ContractEnv) -> None:
     fields, sealed, leaf = award(unhealthy, last=unhealthy.now + 20)
     unhealthy.mine(20)
-    with unhealthy.env.anchor():
+    with unhealthy.boa_env.anchor():
         execute(unhealthy, sealed, leaf, fields, sender="keeper 1")
     unhealthy.mine()
     for who in ("keeper 0", "keeper 1"):
@@ -283,7 +287,7 @@ def test_an_award_expires_after_its_last_second(unhealthy: World) -> None:
             execute(unhealthy, sealed, leaf, fields, sender=who)
 
 
-def test_without_bonds_on_the_chain_only_ranks_act(unhealthy: World) -> None:
+def test_without_bonds_on_the_chain_only_ranks_act(unhealthy: ContractEnv) -> None:
     unhealthy.deploy("Awards", unhealthy.at["Snapshots"], bytes(20), alias="Far")
     near, unhealthy.at["Awards"] = unhealthy.at["Awards"], unhealthy.at["Far"]
     try:
@@ -298,7 +302,7 @@ def test_without_bonds_on_the_chain_only_ranks_act(unhealthy: World) -> None:
         unhealthy.at["Awards"] = near
 
 
-def test_the_permission_is_gone_outside_the_call(unhealthy: World) -> None:
+def test_the_permission_is_gone_outside_the_call(unhealthy: ContractEnv) -> None:
     fields, sealed, leaf = award(unhealthy)
     assert unhealthy.call("Awards", "permitted", fields["task"]).value is False
     assert unhealthy.call("Awards", "permitted", bytes(32)).value is False
@@ -306,7 +310,7 @@ def test_the_permission_is_gone_outside_the_call(unhealthy: World) -> None:
     assert unhealthy.call("Awards", "permitted", fields["task"]).value is False
 
 
-def test_the_bonus_receiver_cannot_be_the_liquidated_account(unhealthy: World) -> None:
+def test_the_bonus_receiver_cannot_be_the_liquidated_account(unhealthy: ContractEnv) -> None:
     fields, sealed, leaf = award(unhealthy)
     for purse in (fields["account"], bytes(32)):
         with unhealthy.reverts("perps: bad purse"):

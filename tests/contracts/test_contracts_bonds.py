@@ -11,8 +11,8 @@ from tests.support.contracts import (
     EPOCH,
     ETHER,
     NETWORK,
+    ContractEnv,
     Receipt,
-    World,
     award_fields,
     award_tuple,
     compact,
@@ -30,63 +30,63 @@ ONE, TWO, NONE = keccak(b"one"), keccak(b"two"), bytes(32)
 
 
 @pytest.fixture
-def bonds(world: World) -> World:
+def bonds(env: ContractEnv) -> ContractEnv:
     """Three keepers, each with a bond of 2 ETH and its own admin."""
     for i in range(3):
-        join(world, i)
-    return world
+        join(env, i)
+    return env
 
 
-def join(world: World, i: int, value: int = 2 * ETHER) -> Receipt:
-    admin = world.actor(f"admin {i}")
-    return world.call("Bonds", "join", admin, b"peer", sender=f"keeper {i}", value=value)
+def join(env: ContractEnv, i: int, value: int = 2 * ETHER) -> Receipt:
+    admin = env.actor(f"admin {i}")
+    return env.call("Bonds", "join", admin, b"peer", sender=f"keeper {i}", value=value)
 
 
-def stake(world: World, i: int = 0) -> tuple[int, ...]:
-    return tuple(world.call("Bonds", "stake", world.actor(f"keeper {i}")).value)
+def stake(env: ContractEnv, i: int = 0) -> tuple[int, ...]:
+    return tuple(env.call("Bonds", "stake", env.actor(f"keeper {i}")).value)
 
 
-def native_balance(world: World, who: bytes) -> int:
-    return int(world.env.get_balance(hexed(who)))
+def native_balance(env: ContractEnv, who: bytes) -> int:
+    return int(env.boa_env.get_balance(hexed(who)))
 
 
 def vote(kind: int, digest: bytes, keeper: int = 0, **changes: Any) -> tuple[Any, ...]:
     values = {"epoch": EPOCH, "config": CONFIG, "view": 7, **changes}
     signed = vote_digest(values["epoch"], values["config"], kind, values["view"], digest)
-    return (kind, digest, compact(World.key(f"keeper {keeper}"), signed))
+    return (kind, digest, compact(ContractEnv.key(f"keeper {keeper}"), signed))
 
 
-def conflict(world: World, a: tuple[Any, ...], b: tuple[Any, ...]) -> Receipt:
-    world.actor("reporter")
-    return world.call("Bonds", "slash_conflict", EPOCH, CONFIG, 7, a, b, sender="reporter")
+def conflict(env: ContractEnv, a: tuple[Any, ...], b: tuple[Any, ...]) -> Receipt:
+    env.actor("reporter")
+    return env.call("Bonds", "slash_conflict", EPOCH, CONFIG, 7, a, b, sender="reporter")
 
 
-def lock(world: World, **changes: Any) -> Receipt:
-    fields = award_fields(world, **changes)
-    sealed, leaf = seal_award(world, fields)
-    place = (world.chain, world.at["Awards"])
-    return world.call(
+def lock(env: ContractEnv, **changes: Any) -> Receipt:
+    fields = award_fields(env, **changes)
+    sealed, leaf = seal_award(env, fields)
+    place = (env.chain, env.at["Awards"])
+    return env.call(
         *("Bonds", "lock", sealed.seal, sealed.proof(leaf), *place, award_tuple(fields))
     )
 
 
-def test_a_keeper_joins_with_its_worker_key_and_another_admin(world: World) -> None:
-    made = join(world, 0)
-    (event,) = world.events(made, "Bonds", "Bond")
+def test_a_keeper_joins_with_its_worker_key_and_another_admin(env: ContractEnv) -> None:
+    made = join(env, 0)
+    (event,) = env.events(made, "Bonds", "Bond")
     assert (event["amount"], event["locked"], event["status"]) == (2 * ETHER, 0, 1)
-    assert world.events(made, "Bonds", "Peer")[0]["peer"] == b"peer"
-    assert world.call("Bonds", "is_active", world.actor("keeper 0")).value is True
-    with world.reverts("bonds: joined already"):
-        join(world, 0)
-    with world.reverts("bonds: below the minimum"):
-        join(world, 1, ETHER - 1)
-    worker = world.actor("keeper 1")
+    assert env.events(made, "Bonds", "Peer")[0]["peer"] == b"peer"
+    assert env.call("Bonds", "is_active", env.actor("keeper 0")).value is True
+    with env.reverts("bonds: joined already"):
+        join(env, 0)
+    with env.reverts("bonds: below the minimum"):
+        join(env, 1, ETHER - 1)
+    worker = env.actor("keeper 1")
     for admin in (worker, bytes(20)):
-        with world.reverts("bonds: admin must be another key"):
-            world.call("Bonds", "join", admin, b"", sender="keeper 1", value=ETHER)
+        with env.reverts("bonds: admin must be another key"):
+            env.call("Bonds", "join", admin, b"", sender="keeper 1", value=ETHER)
 
 
-def test_anyone_may_add_to_a_bond_and_the_keeper_may_change_its_peer_id(bonds: World) -> None:
+def test_anyone_may_add_to_a_bond_and_the_keeper_may_change_its_peer_id(bonds: ContractEnv) -> None:
     keeper = bonds.actor("keeper 0")
     added = bonds.call("Bonds", "post", keeper, sender="friend", value=5)
     assert bonds.events(added, "Bonds", "Bond")[0]["amount"] == 2 * ETHER + 5
@@ -100,7 +100,7 @@ def test_anyone_may_add_to_a_bond_and_the_keeper_may_change_its_peer_id(bonds: W
         bonds.call("Bonds", "register_peer", b"new", sender="nobody")
 
 
-def test_leaving_takes_the_admin_and_fourteen_days(bonds: World) -> None:
+def test_leaving_takes_the_admin_and_fourteen_days(bonds: ContractEnv) -> None:
     keeper, to = bonds.actor("keeper 0"), bonds.actor("payee")
     for sender in ("keeper 0", "deployer", "admin 1"):
         with bonds.reverts("bonds: not the admin"):
@@ -137,7 +137,7 @@ def test_leaving_takes_the_admin_and_fourteen_days(bonds: World) -> None:
     ],
 )
 def test_conflicting_votes_slash_the_bond(
-    bonds: World, a: tuple[int, bytes], b: tuple[int, bytes]
+    bonds: ContractEnv, a: tuple[int, bytes], b: tuple[int, bytes]
 ) -> None:
     before = native_balance(bonds, bonds.actor("reporter"))
     done = conflict(bonds, vote(*a), vote(*b))
@@ -168,7 +168,7 @@ def test_conflicting_votes_slash_the_bond(
     ],
 )
 def test_votes_an_honest_keeper_can_sign_are_no_evidence(
-    bonds: World, a: tuple[int, bytes], b: tuple[int, bytes], reason: str
+    bonds: ContractEnv, a: tuple[int, bytes], b: tuple[int, bytes], reason: str
 ) -> None:
     with bonds.reverts(reason):
         conflict(bonds, vote(*a), vote(*b))
@@ -177,21 +177,21 @@ def test_votes_an_honest_keeper_can_sign_are_no_evidence(
 
 @pytest.mark.parametrize("changes", [{"view": 8}, {"epoch": 2}, {"config": keccak(b"x")}])
 def test_votes_of_two_views_epochs_or_configs_are_no_evidence(
-    bonds: World, changes: dict[str, Any]
+    bonds: ContractEnv, changes: dict[str, Any]
 ) -> None:
     a, b = vote(N, ONE), vote(N, TWO, **changes)
     with pytest.raises(Exception, match="two signers"):
         conflict(bonds, a, b)
 
 
-def test_votes_of_two_keepers_or_of_an_unbonded_key_are_no_evidence(bonds: World) -> None:
+def test_votes_of_two_keepers_or_of_an_unbonded_key_are_no_evidence(bonds: ContractEnv) -> None:
     with bonds.reverts("bonds: two signers"):
         conflict(bonds, vote(N, ONE, 0), vote(N, TWO, 1))
     with bonds.reverts("bonds: unknown keeper"):
         conflict(bonds, vote(N, ONE, 9), vote(N, TWO, 9))
 
 
-def test_a_high_s_is_refused(bonds: World) -> None:
+def test_a_high_s_is_refused(bonds: ContractEnv) -> None:
     # The compact form can encode a few high values, and the contract rejects them.
     half_order = 0x7FFFFFFFFFFFFFFFFFFFFFFFFFFFFFFF5D576E7357A4501DDFE92F46681B20A0
     high = (N, ONE, (keccak(b"r"), (half_order + 1).to_bytes(32, "big")))
@@ -202,7 +202,7 @@ def test_a_high_s_is_refused(bonds: World) -> None:
         conflict(bonds, nothing, vote(N, TWO))
 
 
-def test_leaving_does_not_save_an_equivocator(bonds: World) -> None:
+def test_leaving_does_not_save_an_equivocator(bonds: ContractEnv) -> None:
     keeper = bonds.actor("keeper 0")
     bonds.call("Bonds", "leave", keeper, sender="admin 0")
     conflict(bonds, vote(N, ONE), vote(N, TWO))
@@ -211,13 +211,13 @@ def test_leaving_does_not_save_an_equivocator(bonds: World) -> None:
         bonds.call("Bonds", "withdraw", keeper, bonds.actor("payee"), sender="admin 0")
 
 
-def observe(world: World, number: int, hashed: bytes) -> tuple[Any, ...]:
+def observe(env: ContractEnv, number: int, hashed: bytes) -> tuple[Any, ...]:
     """Return (observation, signature, number, hash, proof) of member 0's signed head."""
     name = "Head(uint64 chain,uint64 number,bytes32 hash)"
     types = ("uint64", "uint64", "bytes32")
     rows = [
-        leaf_hash(name, types, (world.chain, number, hashed)),
-        leaf_hash(name, types, (world.chain + 1, 5, keccak(b"elsewhere"))),
+        leaf_hash(name, types, (env.chain, number, hashed)),
+        leaf_hash(name, types, (env.chain + 1, 5, keccak(b"elsewhere"))),
         keccak(b"third"),
     ]
     observation = (EPOCH, CONFIG, 9, merkle_root(rows), keccak(b"prices"), keccak(b"rest"))
@@ -227,17 +227,17 @@ def observe(world: World, number: int, hashed: bytes) -> tuple[Any, ...]:
         "bytes32 headsRoot,bytes32 pricesRoot,bytes32 restRoot)"
     )
     signed = typed_digest(abi_hash(kinds, (type_hash(type_string), *observation)))
-    sig = compact(world.key("operator 0"), signed)
+    sig = compact(env.key("operator 0"), signed)
     return observation, sig, number, hashed, merkle_proof(rows, 0)
 
 
-def remember(world: World, hashes: dict[int, bytes]) -> None:
+def remember(env: ContractEnv, hashes: dict[int, bytes]) -> None:
     """Give the chain's last 256 blocks known hashes."""
-    past = [hashes.get(world.block - 1 - i, keccak(b"block")) for i in range(256)]
-    world.env.evm.patch.prev_hashes = past
+    past = [hashes.get(env.block - 1 - i, keccak(b"block")) for i in range(256)]
+    env.boa_env.evm.patch.prev_hashes = past
 
 
-def test_a_false_head_is_recorded_and_the_members_decide_the_penalty(bonds: World) -> None:
+def test_a_false_head_is_recorded_and_the_members_decide_the_penalty(bonds: ContractEnv) -> None:
     number = bonds.block - 3
     remember(bonds, {number: keccak(b"true")})
     right = observe(bonds, number, keccak(b"true"))
@@ -260,26 +260,26 @@ def test_a_false_head_is_recorded_and_the_members_decide_the_penalty(bonds: Worl
 HISTORY = "0x0000F90827F1C53a10cb7A002335175320002935"
 
 
-def test_older_heads_are_judged_by_the_history_contract(bonds: World) -> None:
+def test_older_heads_are_judged_by_the_history_contract(bonds: ContractEnv) -> None:
     # EIP-2935 keeps 8,191 hashes. A stub that returns one word replaces it here.
     bonds.mine(1_000)
     number = bonds.block - 500
     answer = keccak(b"true")
     code = b"\x7f" + answer + bytes.fromhex("5f5260205ff3")
-    bonds.env.set_code(HISTORY, code)
+    bonds.boa_env.set_code(HISTORY, code)
     bonds.actor("reporter")
     with bonds.reverts("heads: the head is right"):
         bonds.call("Bonds", "slash_head", *observe(bonds, number, answer), sender="reporter")
-    bonds.env.set_code(HISTORY, b"\x7f" + bytes(32) + bytes.fromhex("5f5260205ff3"))
+    bonds.boa_env.set_code(HISTORY, b"\x7f" + bytes(32) + bytes.fromhex("5f5260205ff3"))
     false = observe(bonds, number, keccak(b"false"))
     with bonds.reverts("heads: history too short"):
         bonds.call("Bonds", "slash_head", *false, sender="reporter")
-    bonds.env.set_code(HISTORY, code)
+    bonds.boa_env.set_code(HISTORY, code)
     done = bonds.call("Bonds", "slash_head", *false, sender="reporter")
     assert len(bonds.events(done, "Committee", "FalseHead")) == 1
 
 
-def test_a_head_with_a_forged_observation_is_rejected(bonds: World) -> None:
+def test_a_head_with_a_forged_observation_is_rejected(bonds: ContractEnv) -> None:
     number = bonds.block - 3
     remember(bonds, {number: keccak(b"true")})
     observation, sig, *rest = observe(bonds, number, keccak(b"false"))
@@ -288,7 +288,7 @@ def test_a_head_with_a_forged_observation_is_rejected(bonds: World) -> None:
         bonds.call("Bonds", "slash_head", forged, sig, *rest)
 
 
-def test_repeated_no_shows_jail_a_keeper_for_a_limited_time(bonds: World) -> None:
+def test_repeated_no_shows_jail_a_keeper_for_a_limited_time(bonds: ContractEnv) -> None:
     for i in range(3):
         penalise(bonds, task=keccak(bytes([i])), amount=ETHER // 10, nonce=i)
     assert stake(bonds)[3:] == (3, 3)
@@ -306,7 +306,7 @@ def test_repeated_no_shows_jail_a_keeper_for_a_limited_time(bonds: World) -> Non
         bonds.call("Bonds", "unjail", keeper, sender="admin 0")
 
 
-def test_a_penalty_is_taken_once_and_never_more_than_the_bond(bonds: World) -> None:
+def test_a_penalty_is_taken_once_and_never_more_than_the_bond(bonds: ContractEnv) -> None:
     penalise(bonds)
     assert stake(bonds)[0] == 2 * ETHER - ETHER // 2
     for nonce in (1, 2):
@@ -322,7 +322,7 @@ def test_a_penalty_is_taken_once_and_never_more_than_the_bond(bonds: World) -> N
         bonds.call("Bonds", "unjail", bonds.actor("keeper 0"), sender="admin 0")
 
 
-def test_a_penalty_that_expired_has_no_effect(bonds: World) -> None:
+def test_a_penalty_that_expired_has_no_effect(bonds: ContractEnv) -> None:
     with bonds.reverts("bonds: decision expired"):
         penalise(bonds, expiry=bonds.now - 1)
     assert stake(bonds)[0] == 2 * ETHER
@@ -330,12 +330,12 @@ def test_a_penalty_that_expired_has_no_effect(bonds: World) -> None:
     assert stake(bonds)[0] == 2 * ETHER - ETHER // 2
 
 
-def test_a_keeper_gets_no_part_of_its_own_penalty(bonds: World) -> None:
+def test_a_keeper_gets_no_part_of_its_own_penalty(bonds: ContractEnv) -> None:
     penalise(bonds, beneficiary=bonds.actor("keeper 0"))
     assert bonds.call("Bonds", "insurance").value == ETHER // 2
 
 
-def test_locks_never_exceed_the_bond_and_block_its_withdrawal(bonds: World) -> None:
+def test_locks_never_exceed_the_bond_and_block_its_withdrawal(bonds: ContractEnv) -> None:
     lock(bonds, task=keccak(b"1"), lock=ETHER + 1)
     assert stake(bonds)[1] == ETHER + 1
     with bonds.reverts("bonds: locks exceed the bond"):
@@ -355,7 +355,7 @@ def test_locks_never_exceed_the_bond_and_block_its_withdrawal(bonds: World) -> N
     bonds.call("Bonds", "withdraw", keeper, to, sender="admin 0")
 
 
-def test_a_lock_ends_with_its_task_or_its_time(bonds: World) -> None:
+def test_a_lock_ends_with_its_task_or_its_time(bonds: ContractEnv) -> None:
     lock(bonds)
     task = keccak(b"task")
     with bonds.reverts("bonds: still locked"):
@@ -367,7 +367,7 @@ def test_a_lock_ends_with_its_task_or_its_time(bonds: World) -> None:
     assert stake(bonds)[1] == 0
 
 
-def test_a_lock_for_another_chain_ends_with_its_time_only(bonds: World) -> None:
+def test_a_lock_for_another_chain_ends_with_its_time_only(bonds: ContractEnv) -> None:
     fields = award_fields(bonds)
     leaf = leaves.AWARD.leaf(NETWORK, EPOCH, 31502, bonds.at["Awards"], **fields)
     sealed = bonds.seal(leaf)
@@ -379,7 +379,7 @@ def test_a_lock_for_another_chain_ends_with_its_time_only(bonds: World) -> None:
     bonds.call("Bonds", "unlock", fields["task"])
 
 
-def test_old_awards_cannot_lock_a_leaving_bond(bonds: World) -> None:
+def test_old_awards_cannot_lock_a_leaving_bond(bonds: ContractEnv) -> None:
     keeper = bonds.actor("keeper 0")
     lock(bonds)  # an earlier lock expires long before unbonding ends
     bonds.call("Bonds", "leave", keeper, sender="admin 0")
@@ -387,7 +387,7 @@ def test_old_awards_cannot_lock_a_leaving_bond(bonds: World) -> None:
         lock(bonds, task=keccak(b"an old task"))
 
 
-def test_a_penalty_releases_the_lock_of_its_task(bonds: World) -> None:
+def test_a_penalty_releases_the_lock_of_its_task(bonds: ContractEnv) -> None:
     lock(bonds, lock=ETHER // 2)
     penalise(bonds)
     assert stake(bonds)[:2] == (2 * ETHER - ETHER // 2, 0)
@@ -395,7 +395,7 @@ def test_a_penalty_releases_the_lock_of_its_task(bonds: World) -> None:
         bonds.call("Bonds", "unlock", keccak(b"task"))
 
 
-def test_the_insurance_is_swept_to_its_address_only(bonds: World) -> None:
+def test_the_insurance_is_swept_to_its_address_only(bonds: ContractEnv) -> None:
     with bonds.reverts("bonds: nothing to sweep"):
         bonds.call("Bonds", "sweep")
     penalise(bonds, beneficiary=bytes(20))
@@ -407,7 +407,7 @@ def test_the_insurance_is_swept_to_its_address_only(bonds: World) -> None:
         bonds.call("Bonds", "claim", bonds.actor("thief"), sender="thief")
 
 
-def test_a_no_show_report_of_the_bound_contract_takes_no_bond(bonds: World) -> None:
+def test_a_no_show_report_of_the_bound_contract_takes_no_bond(bonds: ContractEnv) -> None:
     keeper, awards = bonds.actor("keeper 0"), bonds.actor("keeper 1")
     report = ("Bonds", "no_show", ONE, keeper, ETHER, awards)
     with bonds.reverts("bonds: not the deployer"):

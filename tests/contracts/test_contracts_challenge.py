@@ -16,8 +16,8 @@ from tests.support.contracts import (
     EPOCH,
     NETWORK,
     USD,
+    ContractEnv,
     Reverted,
-    World,
     account_id,
     fund,
     hexed,
@@ -32,31 +32,31 @@ ZERO = bytes(32)
 class Queued:
     """A big transfer out of alice's account, sealed beside a header and waiting in the vault."""
 
-    def __init__(self, world: World, *, block: int, block_hash: bytes, chain: int = 0) -> None:
-        self.world = world
-        fund(world, "alice", 2 * BIG)
-        place = ChainId(chain or world.chain)
+    def __init__(self, env: ContractEnv, *, block: int, block_hash: bytes, chain: int = 0) -> None:
+        self.env = env
+        fund(env, "alice", 2 * BIG)
+        place = ChainId(chain or env.chain)
         cut = (
             CutBlock(ChainId(0), 7, keccak(b"elsewhere"), ZERO, 1),
             CutBlock(place, block, block_hash, keccak(b"accounts"), 1_700_000_000),
         )
-        world.view += 1
+        env.view += 1
         self.header = SnapshotHeader(
-            1, EPOCH, world.view, 9, ZERO, ZERO, cut, ZERO, ZERO, ZERO, ZERO, Totals(-5, 1, 2, 3)
+            1, EPOCH, env.view, 9, ZERO, ZERO, cut, ZERO, ZERO, ZERO, ZERO, Totals(-5, 1, 2, 3)
         )
         move: dict[str, Any] = {
-            "source": account_id(world.actor("alice")),
-            "to": account_id(world.actor("thief")),
-            "token": world.at["DevToken"],
+            "source": account_id(env.actor("alice")),
+            "to": account_id(env.actor("thief")),
+            "token": env.at["DevToken"],
             "amount": BIG + 1,
             "nonce": 1,
-            "expiry": world.now + 10,
+            "expiry": env.now + 10,
         }
-        self.leaf = leaves.TRANSFER.leaf(*world.place("Vault"), **move)
+        self.leaf = leaves.TRANSFER.leaf(*env.place("Vault"), **move)
         self.leaves = [self._top(self.header), self.leaf, keccak(b"another")]
-        self.seal = make_seal(world.group, EPOCH, world.view, merkle_root(self.leaves))
+        self.seal = make_seal(env.group, EPOCH, env.view, merkle_root(self.leaves))
         proof = merkle_proof(self.leaves, 1)
-        world.call("Vault", "transfer", self.seal, proof, *move.values())
+        env.call("Vault", "transfer", self.seal, proof, *move.values())
         assert self.balance() == BIG - 1
 
     @staticmethod
@@ -64,14 +64,14 @@ class Queued:
         return leaves.header_leaf(NETWORK, header.epoch, header.view, header.hash())
 
     def balance(self) -> int:
-        account = account_id(self.world.actor("alice"))
-        return int(self.world.call("Vault", "balance_of", account, self.world.at["DevToken"]).value)
+        account = account_id(self.env.actor("alice"))
+        return int(self.env.call("Vault", "balance_of", account, self.env.at["DevToken"]).value)
 
     def challenge(self, **changes: Any) -> None:
         """Submit the challenge, optionally with some arguments changed."""
         shown = {
-            "chain": ChainId(self.world.chain),
-            "vault": self.world.at["Vault"],
+            "chain": ChainId(self.env.chain),
+            "vault": self.env.at["Vault"],
             "header": self.header,
             "leaves": self.leaves,
             "seal": self.seal,
@@ -79,21 +79,21 @@ class Queued:
             **changes,
         }
         call = challenge_call(**shown)
-        result = self.world.env.execute_code(
-            to_address=hexed(call.to), sender=hexed(self.world.actor("anyone")), data=call.data
+        result = self.env.boa_env.execute_code(
+            to_address=hexed(call.to), sender=hexed(self.env.actor("anyone")), data=call.data
         )
         if result.is_error:
             raise Reverted(bytes(result.output)[68:].rstrip(b"\0").decode(errors="replace"))
 
 
 @pytest.fixture
-def past(world: World) -> World:
+def past(env: ContractEnv) -> ContractEnv:
     """A chain that remembers 256 blocks, all of one hash."""
-    world.env.evm.patch.prev_hashes = [TRUE] * 256
-    return world
+    env.boa_env.evm.patch.prev_hashes = [TRUE] * 256
+    return env
 
 
-def test_a_false_block_restores_the_balance(past: World) -> None:
+def test_a_false_block_restores_the_balance(past: ContractEnv) -> None:
     queued = Queued(past, block=past.block - 3, block_hash=FALSE)
     queued.challenge()
     assert queued.balance() == 2 * BIG
@@ -104,7 +104,7 @@ def test_a_false_block_restores_the_balance(past: World) -> None:
         queued.challenge()
 
 
-def test_a_true_block_cannot_be_challenged(past: World) -> None:
+def test_a_true_block_cannot_be_challenged(past: ContractEnv) -> None:
     queued = Queued(past, block=past.block - 3, block_hash=TRUE)
     with pytest.raises(Reverted, match="the header is right"):
         queued.challenge()
@@ -112,22 +112,22 @@ def test_a_true_block_cannot_be_challenged(past: World) -> None:
     past.call("Vault", "finish", queued.leaf)
 
 
-def test_a_block_that_the_chain_does_not_know_proves_nothing(past: World) -> None:
+def test_a_block_that_the_chain_does_not_know_proves_nothing(past: ContractEnv) -> None:
     queued = Queued(past, block=past.block + 1_000, block_hash=TRUE)
-    past.env.set_code("0x0000F90827F1c53a10cb7A002335175320002935", bytes.fromhex("5f5ffd"))
+    past.boa_env.set_code("0x0000F90827F1c53a10cb7A002335175320002935", bytes.fromhex("5f5ffd"))
     with pytest.raises(Reverted, match="not in the history"):
         queued.challenge()
 
 
-def test_a_block_older_than_the_history_proves_nothing(past: World) -> None:
+def test_a_block_older_than_the_history_proves_nothing(past: ContractEnv) -> None:
     queued = Queued(past, block=past.block - 900, block_hash=FALSE)
     code = b"\x7f" + bytes(32) + bytes.fromhex("5f5260205ff3")
-    past.env.set_code("0x0000F90827F1c53a10cb7A002335175320002935", code)
+    past.boa_env.set_code("0x0000F90827F1c53a10cb7A002335175320002935", code)
     with pytest.raises(Reverted, match="history too short"):
         queued.challenge()
 
 
-def test_a_snapshot_without_this_chain_cannot_be_challenged_here(past: World) -> None:
+def test_a_snapshot_without_this_chain_cannot_be_challenged_here(past: ContractEnv) -> None:
     queued = Queued(past, block=past.block - 3, block_hash=FALSE, chain=past.chain + 1)
     with pytest.raises(ValueError, match="is not in"):
         queued.challenge()
@@ -135,7 +135,7 @@ def test_a_snapshot_without_this_chain_cannot_be_challenged_here(past: World) ->
         queued.challenge(chain=ChainId(past.chain + 1))
 
 
-def test_the_header_must_be_under_the_same_seal_as_the_decision(past: World) -> None:
+def test_the_header_must_be_under_the_same_seal_as_the_decision(past: ContractEnv) -> None:
     queued = Queued(past, block=past.block - 3, block_hash=TRUE)
     (elsewhere, here) = queued.header.cut
     forged = replace(queued.header, cut=(elsewhere, replace(here, hash=FALSE)))

@@ -174,11 +174,11 @@ def test_own_funds_come_back_with_the_profit(scene: Scene) -> None:
     assert scene.call(min_profit=25 * USD, kind=0) == 25 * USD
     assert scene.debt.balanceOf(scene.me) == 1_025 * USD
     assert not any(scene.left())
-    stranger = boa.env.generate_address("stranger")
+    outsider = boa.env.generate_address("outsider")
     job = (scene.pool.address, scene.me, scene.debt.address, scene.collateral.address, USD)
-    with boa.env.prank(stranger), boa.reverts():
-        scene.close.close(job, (scene.router.address, False, b""), stranger, 0, 0)
-    assert scene.debt.balanceOf(scene.me) == 1_025 * USD, "a stranger spends only his own"
+    with boa.env.prank(outsider), boa.reverts():
+        scene.close.close(job, (scene.router.address, False, b""), outsider, 0, 0)
+    assert scene.debt.balanceOf(scene.me) == 1_025 * USD, "an outsider spends only his own"
 
 
 def test_redeem_converts_the_callers_shares_to_the_debt_token(scene: Scene) -> None:
@@ -194,7 +194,7 @@ def test_redeem_converts_the_callers_shares_to_the_debt_token(scene: Scene) -> N
         share.approve(scene.close.address, 2**256 - 1)
         with boa.reverts("close: too little profit"):
             scene.close.redeem(job, share.address, route, 100 * USD + 1)
-    with boa.env.prank(boa.env.generate_address("stranger")), boa.reverts():
+    with boa.env.prank(boa.env.generate_address("outsider")), boa.reverts():
         scene.close.redeem(job, share.address, route, 0)
     with boa.env.prank(scene.me):
         assert scene.close.redeem(job, share.address, route, 100 * USD) == 100 * USD

@@ -15,8 +15,8 @@ from tests.support.contracts import (
     EPOCH,
     ESCAPE,
     NETWORK,
+    ContractEnv,
     Receipt,
-    World,
     account_id,
     build_world,
 )
@@ -27,24 +27,24 @@ ARM_S, LOCK_S = 100, 5_000
 
 
 @pytest.fixture
-def chains(world: World) -> tuple[World, World]:
+def chains(env: ContractEnv) -> tuple[ContractEnv, ContractEnv]:
     """Two chains of one network with an escrow each; alice and bob hold tokens on both."""
     other = build_world()
-    other.env.evm.patch.chain_id = world.chain + 1
+    other.boa_env.evm.patch.chain_id = env.chain + 1
     other.deploy("DevToken", "Padding", "PAD", 6, alias="Padding")  # another address than here
     other.deploy("Escrow", other.at["Snapshots"], ESCAPE)
-    for chain in (world, other):
+    for chain in (env, other):
         for who in ("alice", "bob"):
             chain.call("DevToken", "mint", chain.actor(who), 1_000)
             chain.call("DevToken", "approve", chain.at["Escrow"], 1_000, sender=who)
-    return world, other
+    return env, other
 
 
 @dataclass(frozen=True)
 class Swap:
     """Alice pays bob 100 on the first chain, bob pays alice 70 on the second."""
 
-    chains: tuple[World, World]
+    chains: tuple[ContractEnv, ContractEnv]
     deposit: int = 0
     arm_s: int = ARM_S
     lock_s: int = LOCK_S
@@ -123,11 +123,11 @@ class Swap:
         ]
 
 
-def make_swap(chains: tuple[World, World], **changes: int) -> Swap:
+def make_swap(chains: tuple[ContractEnv, ContractEnv], **changes: int) -> Swap:
     return replace(Swap(chains, began=chains[0].now), **changes)
 
 
-def test_commit_pays_every_leg(chains: tuple[World, World]) -> None:
+def test_commit_pays_every_leg(chains: tuple[ContractEnv, ContractEnv]) -> None:
     swap = make_swap(chains)
     for index in range(2):
         assert swap.prepare(index).value == swap.id
@@ -142,7 +142,7 @@ def test_commit_pays_every_leg(chains: tuple[World, World]) -> None:
             swap.pay(index)
 
 
-def test_abort_gives_every_leg_back(chains: tuple[World, World]) -> None:
+def test_abort_gives_every_leg_back(chains: tuple[ContractEnv, ContractEnv]) -> None:
     swap = make_swap(chains)
     swap.prepare(0)
     swap.settle(0, ABORT)
@@ -154,7 +154,9 @@ def test_abort_gives_every_leg_back(chains: tuple[World, World]) -> None:
         swap.prepare(1)
 
 
-def test_a_side_that_is_offline_for_a_day_loses_nothing(chains: tuple[World, World]) -> None:
+def test_a_side_that_is_offline_for_a_day_loses_nothing(
+    chains: tuple[ContractEnv, ContractEnv],
+) -> None:
     swap = make_swap(chains)
     swap.prepare(0)
     swap.prepare(1)
@@ -171,7 +173,7 @@ def test_a_side_that_is_offline_for_a_day_loses_nothing(chains: tuple[World, Wor
     assert swap.held() == [900, 1_100, 1_070, 930]
 
 
-def test_an_outcome_cannot_be_changed(chains: tuple[World, World]) -> None:
+def test_an_outcome_cannot_be_changed(chains: tuple[ContractEnv, ContractEnv]) -> None:
     swap = make_swap(chains)
     swap.prepare(0)
     swap.settle(0, COMMIT)
@@ -182,7 +184,9 @@ def test_an_outcome_cannot_be_changed(chains: tuple[World, World]) -> None:
         swap.settle(1, 3)
 
 
-def test_an_outcome_of_another_chain_flow_or_kind_is_refused(chains: tuple[World, World]) -> None:
+def test_an_outcome_of_another_chain_flow_or_kind_is_refused(
+    chains: tuple[ContractEnv, ContractEnv],
+) -> None:
     swap = make_swap(chains)
     swap.prepare(0)
     here, there = chains
@@ -216,14 +220,16 @@ def test_an_outcome_of_another_chain_flow_or_kind_is_refused(chains: tuple[World
     ],
     ids=lambda change: list(change)[-1],
 )
-def test_an_altered_leg_is_rejected(chains: tuple[World, World], change: dict[str, Any]) -> None:
+def test_an_altered_leg_is_rejected(
+    chains: tuple[ContractEnv, ContractEnv], change: dict[str, Any]
+) -> None:
     swap, here = make_swap(chains, deposit=2), chains[0]
     elsewhere = next(iter(change)) in ("payer", "chain", "escrow")
     with here.reverts("escrow: another leg" if elsewhere else "escrow: not a leg of the flow"):
         swap.enter("prepare", 0, replace(swap.legs[0], **change))
 
 
-def test_a_leg_outside_the_flow_is_rejected(chains: tuple[World, World]) -> None:
+def test_a_leg_outside_the_flow_is_rejected(chains: tuple[ContractEnv, ContractEnv]) -> None:
     swap, here = make_swap(chains), chains[0]
     mine, theirs = swap.legs
     terms, root, path, _ = swap.flow.entry(0)
@@ -245,7 +251,7 @@ def test_a_leg_outside_the_flow_is_rejected(chains: tuple[World, World]) -> None
         swap.prepare(0)
 
 
-def test_deadlines_are_enforced(chains: tuple[World, World]) -> None:
+def test_deadlines_are_enforced(chains: tuple[ContractEnv, ContractEnv]) -> None:
     swap, here = make_swap(chains, deposit=5), chains[0]
     with here.reverts("escrow: too far away"):
         make_swap(chains, lock_s=86_401).prepare(0)
@@ -267,7 +273,7 @@ def test_deadlines_are_enforced(chains: tuple[World, World]) -> None:
         make_swap(chains, began=swap.began).prepare(0)
 
 
-def test_a_deposit_needs_a_deposit_deadline(chains: tuple[World, World]) -> None:
+def test_a_deposit_needs_a_deposit_deadline(chains: tuple[ContractEnv, ContractEnv]) -> None:
     here = chains[0]
     leg = replace(make_swap(chains).legs[0], deposit=1)
     flow = Flow.of(NETWORK, FlowTerms(EPOCH, 0, 0, here.now + 60), [leg])
@@ -275,7 +281,7 @@ def test_a_deposit_needs_a_deposit_deadline(chains: tuple[World, World]) -> None
         here.call("Escrow", "prepare", *flow.entry(0), sender="alice")
 
 
-def test_deposits_come_back_after_a_commit(chains: tuple[World, World]) -> None:
+def test_deposits_come_back_after_a_commit(chains: tuple[ContractEnv, ContractEnv]) -> None:
     swap = make_swap(chains, deposit=5)
     swap.pledge(0)
     assert swap.held() == [995, 1_000, 1_000, 1_000]
@@ -294,7 +300,7 @@ def test_deposits_come_back_after_a_commit(chains: tuple[World, World]) -> None:
 
 
 def test_the_deposit_of_a_payer_that_did_not_lock_compensates_the_other(
-    chains: tuple[World, World],
+    chains: tuple[ContractEnv, ContractEnv],
 ) -> None:
     swap = make_swap(chains, deposit=5)
     for index in range(2):
@@ -321,7 +327,7 @@ def test_the_deposit_of_a_payer_that_did_not_lock_compensates_the_other(
         swap.compensate(1, 0)
 
 
-def test_a_lost_deposit_is_shared_to_the_wei(chains: tuple[World, World]) -> None:
+def test_a_lost_deposit_is_shared_to_the_wei(chains: tuple[ContractEnv, ContractEnv]) -> None:
     here = chains[0]
     payers = ("alice", "bob", "alice", "carol", "alice")
     here.call("DevToken", "mint", here.actor("carol"), 1_000)
@@ -350,7 +356,7 @@ def test_a_lost_deposit_is_shared_to_the_wei(chains: tuple[World, World]) -> Non
         here.call("Escrow", "compensate", terms.struct, structs[::-1], 1, 0)
 
 
-def test_a_leg_is_paid_into_a_margin_account(chains: tuple[World, World]) -> None:
+def test_a_leg_is_paid_into_a_margin_account(chains: tuple[ContractEnv, ContractEnv]) -> None:
     here = chains[0]
     account = account_id(here.actor("bob"))
     base = make_swap(chains).legs[0]
@@ -369,7 +375,9 @@ def test_a_leg_is_paid_into_a_margin_account(chains: tuple[World, World]) -> Non
         here.call("Escrow", "prepare", *entry, sender="alice")
 
 
-def test_the_escape_refunds_a_leg_if_no_outcome_arrives(chains: tuple[World, World]) -> None:
+def test_the_escape_refunds_a_leg_if_no_outcome_arrives(
+    chains: tuple[ContractEnv, ContractEnv],
+) -> None:
     swap = make_swap(chains)
     swap.prepare(0)
     chains[0].mine(ESCAPE)
@@ -381,7 +389,7 @@ def test_the_escape_refunds_a_leg_if_no_outcome_arrives(chains: tuple[World, Wor
         swap.pay(0)
 
 
-def test_the_escape_gives_a_deposit_back_too(chains: tuple[World, World]) -> None:
+def test_the_escape_gives_a_deposit_back_too(chains: tuple[ContractEnv, ContractEnv]) -> None:
     swap = make_swap(chains, deposit=5)
     swap.pledge(0)
     with chains[0].reverts("escrow: still waiting"):
@@ -393,7 +401,7 @@ def test_the_escape_gives_a_deposit_back_too(chains: tuple[World, World]) -> Non
         swap.escape(0)
 
 
-def test_ids_match_the_python_implementation(chains: tuple[World, World]) -> None:
+def test_ids_match_the_python_implementation(chains: tuple[ContractEnv, ContractEnv]) -> None:
     swap, here = make_swap(chains, deposit=3), chains[0]
     leg = replace(swap.legs[1], vault=b"\x01" * 20, market=b"\x02" * 32)
     assert here.call("Escrow", "leg_hash", leg.struct).value == leg.hash
@@ -403,35 +411,37 @@ def test_ids_match_the_python_implementation(chains: tuple[World, World]) -> Non
         assert here.call("Escrow", "flow_id", flow.terms.struct, structs).value == flow.id
 
 
-def lock(world: World, token: str, amount: int) -> Flow:
+def lock(env: ContractEnv, token: str, amount: int) -> Flow:
     leg = FlowLeg(
-        chain=ChainId(world.chain),
-        escrow=world.at["Escrow"],
-        payer=world.actor("alice"),
-        token=world.at[token],
+        chain=ChainId(env.chain),
+        escrow=env.at["Escrow"],
+        payer=env.actor("alice"),
+        token=env.at[token],
         amount=amount,
-        receiver=word(world.actor("bob")),
+        receiver=word(env.actor("bob")),
     )
-    world.call(token, "mint", world.actor("alice"), amount)
-    world.call(token, "approve", world.at["Escrow"], amount, sender="alice")
-    flow = Flow.of(NETWORK, FlowTerms(EPOCH, 0, 0, world.now + LOCK_S), [leg])
-    world.call("Escrow", "prepare", *flow.entry(0), sender="alice")
+    env.call(token, "mint", env.actor("alice"), amount)
+    env.call(token, "approve", env.at["Escrow"], amount, sender="alice")
+    flow = Flow.of(NETWORK, FlowTerms(EPOCH, 0, 0, env.now + LOCK_S), [leg])
+    env.call("Escrow", "prepare", *flow.entry(0), sender="alice")
     return flow
 
 
-def test_fee_on_transfer_and_reentrant_tokens_are_harmless(chains: tuple[World, World]) -> None:
-    world = chains[0]
-    world.deploy_source("FeeToken", HOSTILE / "FeeToken.vy", 1)
-    with world.reverts("escrow: token takes a fee"):
-        lock(world, "FeeToken", 10)
-    world.deploy_source("ReentrantToken", HOSTILE / "ReentrantToken.vy")
-    locked = lock(world, "ReentrantToken", 10)
+def test_fee_on_transfer_and_reentrant_tokens_are_harmless(
+    chains: tuple[ContractEnv, ContractEnv],
+) -> None:
+    env = chains[0]
+    env.deploy_source("FeeToken", HOSTILE / "FeeToken.vy", 1)
+    with env.reverts("escrow: token takes a fee"):
+        lock(env, "FeeToken", 10)
+    env.deploy_source("ReentrantToken", HOSTILE / "ReentrantToken.vy")
+    locked = lock(env, "ReentrantToken", 10)
     flow, leg = locked.id, locked.legs[0]
-    leaf = leaves.FLOW_OUTCOME.leaf(*world.place("Escrow"), flow=flow, outcome=COMMIT, late=0)
-    sealed = world.seal(leaf)
-    world.call("Escrow", "settle", sealed.seal, sealed.proof(leaf), flow, COMMIT, 0)
+    leaf = leaves.FLOW_OUTCOME.leaf(*env.place("Escrow"), flow=flow, outcome=COMMIT, late=0)
+    sealed = env.seal(leaf)
+    env.call("Escrow", "settle", sealed.seal, sealed.proof(leaf), flow, COMMIT, 0)
     again = encode_call("Escrow", "pay", flow, leg.struct)
-    world.call("ReentrantToken", "arm", world.at["Escrow"], again)
-    world.call("Escrow", "pay", flow, leg.struct)
-    assert world.call("ReentrantToken", "successes").value == 0
-    assert world.call("ReentrantToken", "balanceOf", world.actor("bob")).value == 10
+    env.call("ReentrantToken", "arm", env.at["Escrow"], again)
+    env.call("Escrow", "pay", flow, leg.struct)
+    assert env.call("ReentrantToken", "successes").value == 0
+    assert env.call("ReentrantToken", "balanceOf", env.actor("bob")).value == 10

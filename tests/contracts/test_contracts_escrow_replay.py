@@ -10,53 +10,53 @@ from keeper.common.hashing import keccak
 from keeper.common.units import ChainId
 from keeper.contracts import leaves
 from keeper.contracts.records.escrow import Flow, FlowLeg, FlowTerms
-from tests.support.contracts import EPOCH, NETWORK, World, seat
-from tests.support.flow_net import FIRST, rolled_back, small_world
+from tests.support.contracts import EPOCH, NETWORK, ContractEnv, seat
+from tests.support.flow_net import FIRST, rolled_back, small_env
 
 COMMIT, ABORT = 1, 2
 NEXT = PrivateKey(keccak(b"next committee"))
 
 
 @pytest.fixture(scope="module")
-def built() -> tuple[World, World]:
+def built() -> tuple[ContractEnv, ContractEnv]:
     """Two chains with identical contract addresses, as is common for one deployer."""
-    here, there = small_world(FIRST), small_world(FIRST)
-    there.env.evm.patch.chain_id = FIRST + 1
+    here, there = small_env(FIRST), small_env(FIRST)
+    there.boa_env.evm.patch.chain_id = FIRST + 1
     assert here.at == there.at
     return here, there
 
 
 @pytest.fixture
-def twins(built: tuple[World, World]) -> Iterator[tuple[World, World]]:
+def twins(built: tuple[ContractEnv, ContractEnv]) -> Iterator[tuple[ContractEnv, ContractEnv]]:
     with rolled_back(built):
         yield built
 
 
-def opened(worlds: tuple[World, ...], number: int = 0) -> Flow:
+def opened(envs: tuple[ContractEnv, ...], number: int = 0) -> Flow:
     """Alice pays bob 10 on each chain; every leg is locked."""
     legs = [
         FlowLeg(
-            chain=ChainId(world.chain),
-            escrow=world.at["Escrow"],
-            payer=world.actor("alice"),
-            token=world.at["DevToken"],
+            chain=ChainId(env.chain),
+            escrow=env.at["Escrow"],
+            payer=env.actor("alice"),
+            token=env.at["DevToken"],
             amount=10,
-            receiver=word(world.actor("bob")),
+            receiver=word(env.actor("bob")),
         )
-        for world in worlds
+        for env in envs
     ]
-    flow = Flow.of(NETWORK, FlowTerms(EPOCH, number, 0, worlds[0].now + 600), legs)
-    for at, world in enumerate(worlds):
-        world.call("Escrow", "prepare", *flow.entry(at), sender="alice")
+    flow = Flow.of(NETWORK, FlowTerms(EPOCH, number, 0, envs[0].now + 600), legs)
+    for at, env in enumerate(envs):
+        env.call("Escrow", "prepare", *flow.entry(at), sender="alice")
     return flow
 
 
-def leaf_of(world: World, flow: Flow, outcome: int = COMMIT, epoch: int = EPOCH) -> bytes:
-    place = world.place("Escrow", epoch)
+def leaf_of(env: ContractEnv, flow: Flow, outcome: int = COMMIT, epoch: int = EPOCH) -> bytes:
+    place = env.place("Escrow", epoch)
     return leaves.FLOW_OUTCOME.leaf(*place, flow=flow.id, outcome=outcome, late=0)
 
 
-def test_an_outcome_for_the_other_chain_is_rejected(twins: tuple[World, World]) -> None:
+def test_an_outcome_for_the_other_chain_is_rejected(twins: tuple[ContractEnv, ContractEnv]) -> None:
     here, there = twins
     flow = opened(twins)
     leaf = leaf_of(there, flow)
@@ -70,12 +70,12 @@ def test_an_outcome_for_the_other_chain_is_rejected(twins: tuple[World, World]) 
         here.call("Escrow", "prepare", *flow.entry(1), sender="alice")
 
 
-def hand_over(world: World) -> None:
+def hand_over(env: ContractEnv) -> None:
     """Install the next epoch's committee. The previous key stays valid for a while."""
-    seat(world, NEXT, 40)
+    seat(env, NEXT, 40)
 
 
-def test_a_leaf_is_valid_only_in_its_own_epoch(twins: tuple[World, World]) -> None:
+def test_a_leaf_is_valid_only_in_its_own_epoch(twins: tuple[ContractEnv, ContractEnv]) -> None:
     """A seal of one epoch cannot carry a leaf of the other, in either direction."""
     here = twins[0]
     flow = opened((here,))
@@ -96,7 +96,7 @@ def test_a_leaf_is_valid_only_in_its_own_epoch(twins: tuple[World, World]) -> No
     here.call("Escrow", "settle", sealed.seal, sealed.proof(leaf), flow.id, COMMIT, 0)
 
 
-def test_a_seal_of_an_expired_epoch_settles_nothing(twins: tuple[World, World]) -> None:
+def test_a_seal_of_an_expired_epoch_settles_nothing(twins: tuple[ContractEnv, ContractEnv]) -> None:
     here = twins[0]
     flows = [opened((here,), number) for number in range(2)]
     hand_over(here)

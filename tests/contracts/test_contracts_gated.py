@@ -11,7 +11,7 @@ from tests.support.contracts import (
     ETH_USD,
     ETHER,
     USD,
-    World,
+    ContractEnv,
     account_id,
     award_fields,
     close,
@@ -29,17 +29,17 @@ STOP = 2
 
 
 @pytest.fixture
-def gated(world: World) -> World:
-    world.deploy("Breaker", world.at["Snapshots"], world.actor("governor"), 100, *BREAKER_STEPS)
+def gated(env: ContractEnv) -> ContractEnv:
+    env.deploy("Breaker", env.at["Snapshots"], env.actor("governor"), 100, *BREAKER_STEPS)
     for name in ("Vault", "Perps"):
-        world.call(name, "bind", world.at["Breaker"], sender="deployer")
-    fund(world, "trader", 500 * USD)
-    give_credit(world, "trader", 2_500 * USD)
-    trade(world, "trader", 9 * E8)
-    return world
+        env.call(name, "bind", env.at["Breaker"], sender="deployer")
+    fund(env, "trader", 500 * USD)
+    give_credit(env, "trader", 2_500 * USD)
+    trade(env, "trader", 9 * E8)
+    return env
 
 
-def grade(world: World, scope: bytes, action: int, level: int, nonce: int = 1) -> None:
+def grade(env: ContractEnv, scope: bytes, action: int, level: int, nonce: int = 1) -> None:
     fields: dict[str, Any] = {
         "scope": scope,
         "action": action,
@@ -47,13 +47,13 @@ def grade(world: World, scope: bytes, action: int, level: int, nonce: int = 1) -
         "nonce": nonce,
         "until": 0,
     }
-    leaf = leaves.BREAKER_CHANGE.leaf(*world.place("Breaker"), **fields)
-    sealed = world.seal(leaf)
-    world.call("Breaker", "change", sealed.seal, sealed.proof(leaf), *fields.values())
+    leaf = leaves.BREAKER_CHANGE.leaf(*env.place("Breaker"), **fields)
+    sealed = env.seal(leaf)
+    env.call("Breaker", "change", sealed.seal, sealed.proof(leaf), *fields.values())
 
 
 @pytest.mark.parametrize("scope", [EVERYWHERE, ETH_USD])
-def test_increases_stop_and_reductions_continue(gated: World, scope: bytes) -> None:
+def test_increases_stop_and_reductions_continue(gated: ContractEnv, scope: bytes) -> None:
     grade(gated, scope, INCREASE, STOP)
     with gated.reverts("breaker: stopped"):
         trade(gated, "trader", 1)
@@ -62,7 +62,7 @@ def test_increases_stop_and_reductions_continue(gated: World, scope: bytes) -> N
     trade(gated, "trader", 1)
 
 
-def test_releases_stop_and_an_exit_does_not(gated: World) -> None:
+def test_releases_stop_and_an_exit_does_not(gated: ContractEnv) -> None:
     token, payee = gated.at["DevToken"], gated.actor("payee")
     scope = token.rjust(32, b"\0")
     gated.call("Vault", "request_withdraw", 0, token, 7, payee, sender="trader")
@@ -89,7 +89,7 @@ def test_releases_stop_and_an_exit_does_not(gated: World) -> None:
     gated.call("Vault", "exit", 0, token, payee, sender="idle")
 
 
-def test_nothing_is_liquidated_in_the_grace_after_a_pause(gated: World) -> None:
+def test_nothing_is_liquidated_in_the_grace_after_a_pause(gated: ContractEnv) -> None:
     set_price(gated, "ETH", 1_700)
     admin = gated.actor("admin 0")
     gated.call("Bonds", "join", admin, b"", sender="keeper 0", value=2 * ETHER)
@@ -106,7 +106,7 @@ def test_nothing_is_liquidated_in_the_grace_after_a_pause(gated: World) -> None:
     execute(gated, sealed, leaf, fields, sender="keeper 0")
 
 
-def test_the_deployer_binds_once(gated: World) -> None:
+def test_the_deployer_binds_once(gated: ContractEnv) -> None:
     for name in ("Vault", "Perps"):
         for sender in ("deployer", "thief"):
             with gated.reverts("breaker: not the deployer"):
@@ -114,9 +114,9 @@ def test_the_deployer_binds_once(gated: World) -> None:
         assert bytes.fromhex(gated.call(name, "breaker").value[2:]) == gated.at["Breaker"]
 
 
-def test_without_a_breaker_nothing_is_blocked(world: World) -> None:
-    assert int(world.call("Vault", "breaker").value, 16) == 0
-    with world.reverts("breaker: no breaker"):
-        world.call("Vault", "bind", bytes(20), sender="deployer")
-    give_credit(world, "trader", 2_500 * USD)
-    trade(world, "trader", E8)
+def test_without_a_breaker_nothing_is_blocked(env: ContractEnv) -> None:
+    assert int(env.call("Vault", "breaker").value, 16) == 0
+    with env.reverts("breaker: no breaker"):
+        env.call("Vault", "bind", bytes(20), sender="deployer")
+    give_credit(env, "trader", 2_500 * USD)
+    trade(env, "trader", E8)

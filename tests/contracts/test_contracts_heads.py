@@ -10,23 +10,23 @@ from keeper.common.units import ChainId
 from keeper.snapshot.competition.false_heads import FalseHead, find_false_heads
 from p2p.consensus.signing import EcdsaSigner, sign_observation
 from p2p.types import Committee, Member, SignedObservation
-from tests.support.contracts import EPOCH, NETWORK, World, members
+from tests.support.contracts import EPOCH, NETWORK, ContractEnv, members
 
 TRUE, FALSE = keccak(b"true"), keccak(b"false")
 
 
 @pytest.fixture
-def past(world: World) -> World:
+def past(env: ContractEnv) -> ContractEnv:
     """A chain that remembers 256 blocks, all of one hash."""
-    world.env.evm.patch.prev_hashes = [TRUE] * 256
-    return world
+    env.boa_env.evm.patch.prev_hashes = [TRUE] * 256
+    return env
 
 
 def signed(
-    world: World, block_hash: bytes, who: str = "operator 1", config: bytes = b"config"
+    env: ContractEnv, block_hash: bytes, who: str = "operator 1", config: bytes = b"config"
 ) -> SignedObservation:
     """Return an observation of three heads, the second of which is of this chain."""
-    signer = EcdsaSigner(World.key(who))
+    signer = EcdsaSigner(ContractEnv.key(who))
     seats = tuple(Member(address, address) for address in {*members(), signer.address})
     committee = Committee(NETWORK, EPOCH, seats, keccak(b"parameters"))
     object.__setattr__(committee, "config", keccak(config))  # the one on the chain, or another
@@ -34,34 +34,34 @@ def signed(
         SeenHead(ChainId(chain), number, hashed, bytes(32), 1_700_000_000)
         for chain, number, hashed in (
             (0, 5, keccak(b"elsewhere")),
-            (world.chain, world.block - 3, block_hash),
-            (world.chain + 1, 5, keccak(b"elsewhere")),
+            (env.chain, env.block - 3, block_hash),
+            (env.chain + 1, 5, keccak(b"elsewhere")),
         )
     )
     body = ObservationBody(9, heads)
     return sign_observation(committee, signer, 9, body.roots(), encode(body))
 
 
-def found(world: World, observation: SignedObservation) -> FalseHead:
+def found(env: ContractEnv, observation: SignedObservation) -> FalseHead:
     """Return the evidence that a keeper following only this chain would find."""
     (one,) = find_false_heads(
-        [observation], lambda chain, number: keccak(b"own") if chain == world.chain else None
+        [observation], lambda chain, number: keccak(b"own") if chain == env.chain else None
     )
     return one
 
 
-def accuse(world: World, one: FalseHead) -> list[dict[str, Any]]:
-    receipt = world.call("Committee", "accuse_head", *one.arguments())
-    return world.events(receipt, "Committee", "FalseHead")
+def accuse(env: ContractEnv, one: FalseHead) -> list[dict[str, Any]]:
+    receipt = env.call("Committee", "accuse_head", *one.arguments())
+    return env.events(receipt, "Committee", "FalseHead")
 
 
-def test_a_false_head_is_found_and_confirmed_by_the_chain(past: World) -> None:
+def test_a_false_head_is_found_and_confirmed_by_the_chain(past: ContractEnv) -> None:
     (event,) = accuse(past, found(past, signed(past, FALSE)))
     assert bytes.fromhex(event["member"][2:]) == past.actor("operator 1")
     assert (event["head"], event["number"]) == (FALSE, past.block - 3)
 
 
-def test_a_correct_head_cannot_be_accused(past: World) -> None:
+def test_a_correct_head_cannot_be_accused(past: ContractEnv) -> None:
     right = signed(past, TRUE)
     assert list(find_false_heads([right], lambda chain, number: None)) == []
     assert list(find_false_heads([right], lambda c, n: TRUE if c == past.chain else None)) == []
@@ -69,9 +69,9 @@ def test_a_correct_head_cannot_be_accused(past: World) -> None:
         accuse(past, found(past, right))
 
 
-def test_only_a_member_is_accused_by_what_it_signed(past: World) -> None:
+def test_only_a_member_is_accused_by_what_it_signed(past: ContractEnv) -> None:
     with past.reverts("committee: not a member"):
-        accuse(past, found(past, signed(past, FALSE, who="stranger")))
+        accuse(past, found(past, signed(past, FALSE, who="outsider")))
     with past.reverts("committee: not a member"):
         accuse(past, found(past, signed(past, FALSE, config=b"another network")))
     one = found(past, signed(past, FALSE))

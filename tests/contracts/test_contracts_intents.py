@@ -13,8 +13,8 @@ from keeper.contracts import leaves
 from tests.support.contracts import (
     EPOCH,
     NETWORK,
+    ContractEnv,
     Receipt,
-    World,
     account_id,
     build_world,
     hexed,
@@ -28,7 +28,7 @@ ESCAPE = 7 * 86_400
 GAS = 2_000_000
 """A token that burns its gas leaves a 64th of this, which is enough to record the debt."""
 HOSTILE = Path(__file__).parent / "hostile"
-Chains = tuple[World, World]
+Chains = tuple[ContractEnv, ContractEnv]
 
 
 def word(raw: bytes) -> bytes:
@@ -36,17 +36,17 @@ def word(raw: bytes) -> bytes:
 
 
 @pytest.fixture
-def chains(world: World) -> Chains:
+def chains(env: ContractEnv) -> Chains:
     """An origin and a destination, a settler each; 1,000 for the user here, the filler there."""
     other = build_world()
-    other.env.evm.patch.chain_id = world.chain + 1
+    other.boa_env.evm.patch.chain_id = env.chain + 1
     other.deploy("DevToken", "Padding", "PAD", 6, alias="Padding")
-    for chain, who in ((world, "user"), (other, "filler")):
+    for chain, who in ((env, "user"), (other, "filler")):
         chain.deploy("Intents", chain.at["Snapshots"], ESCAPE)
         chain.call("DevToken", "mint", chain.actor(who), 1_000)
         chain.call("DevToken", "approve", chain.at["Intents"], 1_000, sender=who)
         chain.actor("filler")
-    return world, other
+    return env, other
 
 
 def order(chains: Chains, **changes: Any) -> tuple[int, bytes, bytes]:
@@ -103,7 +103,7 @@ def claim(chains: Chains, order_id: bytes, data: bytes, payee: bytes, **place: A
     chains[0].call("Intents", "claim", *proof, order_id, payee, gas=GAS)
 
 
-def held(chain: World, who: str) -> int:
+def held(chain: ContractEnv, who: str) -> int:
     return int(chain.call("DevToken", "balanceOf", chain.actor(who)).value)
 
 
@@ -253,7 +253,7 @@ def signed(chains: Chains, signer: str = "user", **changes: Any) -> tuple[Any, b
         "verifyingContract": hexed(origin.at["Intents"]),
     }
     text = encode_typed_data(domain, {"GaslessCrossChainOrder": typed}, message)
-    made = Account.sign_message(text, World.key(signer))
+    made = Account.sign_message(text, ContractEnv.key(signer))
     return tuple(message.values()), bytes(made.signature)
 
 

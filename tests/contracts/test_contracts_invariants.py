@@ -36,9 +36,9 @@ from tests.support.contracts import (
     ETH_USD,
     ETHER,
     USD,
+    ContractEnv,
     Reverted,
     Sealed,
-    World,
     account_id,
     award_fields,
     award_tuple,
@@ -62,40 +62,40 @@ KEEPER = st.sampled_from(range(len(KEEPERS)))
 TOKEN = st.sampled_from(TOKENS)
 AMOUNT = st.sampled_from([1, 7, USD, 100_000 * USD, 100_001 * USD, 150_000 * USD])
 KEYS = (PrivateKey(keccak(b"dealer")), PrivateKey(keccak(b"second group")))
-"""Group keys of the two epochs; the first is the one the test world is built with."""
+"""Group keys of the two epochs; the first is the one the test environment is built with."""
 MAX_PENDING = 8
 """The limit on pending orders of one account."""
 went: Counter[str] = Counter()
 """How often each function succeeded, over all runs."""
 
 
-def hostile_world() -> World:
+def hostile_env() -> ContractEnv:
     """A hub chain with two hostile tokens, on which every user has approved the vault."""
-    world = build_world()
-    world.deploy_source("FeeToken", HOSTILE / "FeeToken.vy", 1)
-    world.deploy_source("ReentrantToken", HOSTILE / "ReentrantToken.vy")
+    env = build_world()
+    env.deploy_source("FeeToken", HOSTILE / "FeeToken.vy", 1)
+    env.deploy_source("ReentrantToken", HOSTILE / "ReentrantToken.vy")
     for token in TOKENS:
         for who in USERS:
-            world.call(token, "mint", world.actor(who), 10**13)
-            world.call(token, "approve", world.at["Vault"], 10**14, sender=who)
-    reentrant = world.at["ReentrantToken"]
-    world.call("ReentrantToken", "mint", reentrant, 10**13)
-    world.call("ReentrantToken", "approve_own", world.at["Vault"], 10**13)
-    again = encode_call("Vault", "deposit_for", account_id(world.actor("alice")), reentrant, 7)
-    world.call("ReentrantToken", "arm", world.at["Vault"], again)
+            env.call(token, "mint", env.actor(who), 10**13)
+            env.call(token, "approve", env.at["Vault"], 10**14, sender=who)
+    reentrant = env.at["ReentrantToken"]
+    env.call("ReentrantToken", "mint", reentrant, 10**13)
+    env.call("ReentrantToken", "approve_own", env.at["Vault"], 10**13)
+    again = encode_call("Vault", "deposit_for", account_id(env.actor("alice")), reentrant, 7)
+    env.call("ReentrantToken", "arm", env.at["Vault"], again)
     for name in (*USERS, "reporter", "passer-by", "payee", *KEEPERS):
-        world.actor(name)
-    return world
+        env.actor(name)
+    return env
 
 
 class Chain(RuleBasedStateMachine):
-    """One world that is rolled back at the end of each run."""
+    """One environment that is rolled back at the end of each run."""
 
-    world: World
+    env: ContractEnv
 
     def __init__(self) -> None:
         super().__init__()
-        self.anchor: AbstractContextManager[Any] = self.world.env.anchor()
+        self.anchor: AbstractContextManager[Any] = self.env.boa_env.anchor()
         self.anchor.__enter__()
         self.bag: list[Callable[[], None]] = []
         self.made: dict[bytes, int] = {}
@@ -110,27 +110,27 @@ class Chain(RuleBasedStateMachine):
     def send(self, name: str, function: str, *args: object, **options: Any) -> bool:
         """Send a transaction, and return whether it succeeded."""
         try:
-            receipt = self.world.call(name, function, *args, **options)
+            receipt = self.env.call(name, function, *args, **options)
         except Reverted:
             return False
         self.changed = True
         went[function] += 1
         for contract in ("Vault", "Perps", "Awards", "Bonds"):
-            for event in self.world.events(receipt, contract, "LeafUsed"):
+            for event in self.env.events(receipt, contract, "LeafUsed"):
                 self.served[event["leaf"]] = self.served.get(event["leaf"], 0) + 1
                 assert self.made[event["leaf"]] == self.epoch or not self.is_expired()
-        logged = [event["leaf"] for event in self.world.events(receipt, "Vault", "Queued")]
+        logged = [event["leaf"] for event in self.env.events(receipt, "Vault", "Queued")]
         self.queued += [leaf for leaf in logged if leaf not in self.queued]
         return True
 
     def seal(self, leaf: bytes) -> Sealed:
         """Seal a leaf as the committee of the epoch, and remember which."""
         self.made[leaf] = self.epoch
-        return self.world.seal(leaf, epoch=self.epoch, key=KEYS[self.epoch - EPOCH])
+        return self.env.seal(leaf, epoch=self.epoch, key=KEYS[self.epoch - EPOCH])
 
     def place(self, name: str) -> tuple[bytes, int, int, bytes]:
         """Return the prefix of a leaf of this epoch."""
-        return self.world.place(name, self.epoch)
+        return self.env.place(name, self.epoch)
 
     def attest(self, name: str, type_string: str, word: bytes) -> bytes:
         """Return an attestation's leaf of this epoch."""
@@ -139,7 +139,7 @@ class Chain(RuleBasedStateMachine):
 
     def is_expired(self) -> bool:
         """Return whether the first committee's key has expired."""
-        return not self.world.call("Committee", "is_active", EPOCH).value
+        return not self.env.call("Committee", "is_active", EPOCH).value
 
     @precondition(lambda self: self.epoch == EPOCH)
     @rule(roll=st.integers(0, 7))
@@ -147,9 +147,9 @@ class Chain(RuleBasedStateMachine):
         """Occasionally rotate the committee, after which the old key soon expires."""
         if roll:
             return
-        seat(self.world, KEYS[1], 12, self.send)
+        seat(self.env, KEYS[1], 12, self.send)
         self.epoch += 1
-        self.world.mine(20)
+        self.env.mine(20)
         for late in self.bag[:3]:
             late()
 
@@ -159,7 +159,7 @@ class Chain(RuleBasedStateMachine):
         """Seal a decision and add it to the pool, optionally submitting it immediately."""
         sealed = self.seal(leaf)
         if function == "penalise":
-            sealed = keep_root(self.world, sealed)
+            sealed = keep_root(self.env, sealed)
         self.bag.append(lambda: self._bring(name, function, sealed, leaf, fields))
         if now:
             self.bag[-1]()
@@ -180,13 +180,13 @@ class Chain(RuleBasedStateMachine):
     @rule(pick=st.integers(0, 10**6))
     def a_block_is_reorganised(self, pick: int) -> None:
         before, waiting = dict(self.served), list(self.queued)
-        with self.world.env.anchor():
+        with self.env.boa_env.anchor():
             self.bag[pick % len(self.bag)]()
         self.served, self.queued = before, waiting
 
     @rule(blocks=st.sampled_from([1, 1, 5, 60, 250]))
     def time_passes(self, blocks: int) -> None:
-        self.world.mine(blocks)
+        self.env.mine(blocks)
 
     @invariant()
     def the_laws_hold(self) -> None:
@@ -207,50 +207,48 @@ class VaultChain(Chain):
         self.nonce = 0
         for who in USERS:
             for token in ("DevToken", "ReentrantToken"):
-                self.send("Vault", "deposit", 0, self.world.at[token], 10**12, sender=who)
+                self.send("Vault", "deposit", 0, self.env.at[token], 10**12, sender=who)
 
     def balance(self, who: str, token: str) -> int:
-        account = account_id(self.world.actor(who))
-        return int(self.world.call("Vault", "balance_of", account, self.world.at[token]).value)
+        account = account_id(self.env.actor(who))
+        return int(self.env.call("Vault", "balance_of", account, self.env.at[token]).value)
 
     @rule(who=WHO, token=TOKEN, amount=AMOUNT)
     def deposit(self, who: str, token: str, amount: int) -> None:
-        went = self.send("Vault", "deposit", 0, self.world.at[token], amount, sender=who)
+        went = self.send("Vault", "deposit", 0, self.env.at[token], amount, sender=who)
         assert went or token == "FeeToken"
 
     @rule(who=WHO, token=TOKEN, amount=AMOUNT, now=NOW)
     def request(self, who: str, token: str, amount: int, now: bool) -> None:
-        world, payee = self.world, self.world.actor("payee")
-        asked = world.call(
-            "Vault", "request_withdraw", 0, world.at[token], amount, payee, sender=who
-        )
-        (event,) = world.events(asked, "Vault", "WithdrawRequested")
+        env, payee = self.env, self.env.actor("payee")
+        asked = env.call("Vault", "request_withdraw", 0, env.at[token], amount, payee, sender=who)
+        (event,) = env.events(asked, "Vault", "WithdrawRequested")
         fields: dict[str, Any] = {
-            "account": account_id(world.actor(who)),
-            "token": world.at[token],
+            "account": account_id(env.actor(who)),
+            "token": env.at[token],
             "amount": amount,
             "to": payee,
             "nonce": event["nonce"],
-            "expiry": world.now + 500,
+            "expiry": env.now + 500,
         }
         leaf = leaves.RELEASE.leaf(*self.place("Vault"), **fields)
         self.decide("Vault", "release", leaf, fields, now)
 
     @rule(who=WHO, token=TOKEN)
     def cancel(self, who: str, token: str) -> None:
-        self.send("Vault", "cancel_withdraw", 0, self.world.at[token], sender=who)
+        self.send("Vault", "cancel_withdraw", 0, self.env.at[token], sender=who)
 
     @rule(source=WHO, to=WHO, token=TOKEN, amount=AMOUNT, now=NOW)
     def transfer(self, source: str, to: str, token: str, amount: int, now: bool) -> None:
-        world = self.world
+        env = self.env
         self.nonce += 1
         fields: dict[str, Any] = {
-            "source": account_id(world.actor(source)),
-            "to": account_id(world.actor(to)),
-            "token": world.at[token],
+            "source": account_id(env.actor(source)),
+            "to": account_id(env.actor(to)),
+            "token": env.at[token],
             "amount": amount,
             "nonce": self.nonce,
-            "expiry": world.now + 500,
+            "expiry": env.now + 500,
         }
         leaf = leaves.TRANSFER.leaf(*self.place("Vault"), **fields)
         self.decide("Vault", "transfer", leaf, fields, now)
@@ -267,7 +265,7 @@ class VaultChain(Chain):
         leaf = self.queued[pick % len(self.queued)]
         if not halt:
             for _ in range(2):
-                self.world.mine(25)
+                self.env.mine(25)
                 self.send("Vault", "finish", leaf)
             return
         stop = self.attest("Vault", "Stop(bytes32 leaf)", leaf)
@@ -277,22 +275,22 @@ class VaultChain(Chain):
     @rule(who=WHO, token=TOKEN, blocks=st.sampled_from([0, 199, 200]))
     def exit(self, who: str, token: str, blocks: int) -> None:
         self.send("Vault", "start_exit", 0, sender=who)
-        self.world.mine(blocks)
-        args = (0, self.world.at[token], self.world.actor("payee"))
+        self.env.mine(blocks)
+        args = (0, self.env.at[token], self.env.actor("payee"))
         went = self.send("Vault", "exit", *args, sender=who)
         assert not went or blocks == 200
 
     def check(self) -> None:
         """The vault's balance of each token equals its liabilities."""
-        world = self.world
-        waiting = [world.call("Vault", "queued", leaf).value for leaf in self.queued]
+        env = self.env
+        waiting = [env.call("Vault", "queued", leaf).value for leaf in self.queued]
         for token in TOKENS:
-            at = world.at[token]
+            at = env.at[token]
             owed = sum(self.balance(who, token) for who in USERS)
             owed += sum(p[4] for p in waiting if p[0] and bytes.fromhex(p[3][2:]) == at)
-            held = world.call(token, "balanceOf", world.at["Vault"]).value
+            held = env.call(token, "balanceOf", env.at["Vault"]).value
             assert held == owed
-        assert world.call("ReentrantToken", "successes").value == 0
+        assert env.call("ReentrantToken", "successes").value == 0
 
 
 class VenueChain(Chain):
@@ -302,7 +300,7 @@ class VenueChain(Chain):
     def start(self) -> None:
         self.tasks: dict[bytes, int] = {}
         for i in range(len(KEEPERS)):
-            admin = self.world.actor(f"admin {i}")
+            admin = self.env.actor(f"admin {i}")
             self.send("Bonds", "join", admin, b"", sender=KEEPERS[i], value=2 * ETHER)
         for who in USERS:
             self.credit(who, 30_000 * USD, 2_000)
@@ -316,14 +314,14 @@ class VenueChain(Chain):
         now=NOW,
     )
     def credit(self, who: str, limit: int, life: int, now: bool = True) -> None:
-        world = self.world
-        asked = world.call("Perps", "request_credit", 0, limit, sender=who)
-        (event,) = world.events(asked, "Perps", "CreditRequested")
+        env = self.env
+        asked = env.call("Perps", "request_credit", 0, limit, sender=who)
+        (event,) = env.events(asked, "Perps", "CreditRequested")
         fields: dict[str, Any] = {
-            "account": account_id(world.actor(who)),
+            "account": account_id(env.actor(who)),
             "limit": limit,
             "nonce": event["nonce"],
-            "expiry": world.now + life,
+            "expiry": env.now + life,
         }
         leaf = leaves.CREDIT.leaf(*self.place("Perps"), **fields)
         self.decide("Perps", "apply_credit", leaf, fields, now)
@@ -338,29 +336,29 @@ class VenueChain(Chain):
 
     @rule(who=WHO, market=st.sampled_from([ETH_USD, BTC_USD]), size=st.integers(1, 30 * E8))
     def shrink(self, who: str, market: bytes, size: int) -> None:
-        account = account_id(self.world.actor(who))
-        held = abs(self.world.call("Perps", "position", account, market).value[0])
-        full = self.world.call("Perps", "waiting", account).value == MAX_PENDING
+        account = account_id(self.env.actor(who))
+        held = abs(self.env.call("Perps", "position", account, market).value[0])
+        full = self.env.call("Perps", "waiting", account).value == MAX_PENDING
         went = self.send("Perps", "order", 0, market, min(size, held), True, 0, sender=who)
         assert went or held == 0 or full
 
     @rule(who=WHO)
     def fill(self, who: str) -> None:
         """With a price, an order always completes and never opens beyond the credit."""
-        world, account = self.world, account_id(self.world.actor(who))
-        if not world.call("Perps", "waiting", account).value:
+        env, account = self.env, account_id(self.env.actor(who))
+        if not env.call("Perps", "waiting", account).value:
             return
-        tell_again(world)
-        done = world.call("Perps", "fill", account, account_id(world.actor("passer-by")))
+        tell_again(env)
+        done = env.call("Perps", "fill", account, account_id(env.actor("passer-by")))
         self.changed = True
-        (filled,) = world.events(done, "Perps", "Filled")
+        (filled,) = env.events(done, "Perps", "Filled")
         went["traded"] += filled["size"] != 0
-        held = world.call("Perps", "position", account, filled["market"]).value[0]
+        held = env.call("Perps", "position", account, filled["market"]).value[0]
         if held * filled["size"] > 0:
-            limit, _, expiry, _ = world.call("Perps", "credit", account).value
-            imr, _, unrealised = world.call("Perps", "exposure", account).value
+            limit, _, expiry, _ = env.call("Perps", "credit", account).value
+            imr, _, unrealised = env.call("Perps", "exposure", account).value
             assert imr + max(0, -unrealised) <= limit
-            assert world.now <= expiry
+            assert env.now <= expiry
 
     @rule(feed=st.sampled_from([("ETH", 2_000), ("BTC", 60_000)]), ppm=st.integers(500, 2_000))
     def price(self, feed: tuple[str, int], ppm: int) -> None:
@@ -376,23 +374,23 @@ class VenueChain(Chain):
         now=NOW,
     )
     def award(self, who: str, winner: int, price: int, size: int, same: bool, now: bool) -> None:
-        world = self.world
+        env = self.env
         task = keccak(b"%d" % (len(self.tasks) if not same else 0))
         self.tasks.setdefault(task, 0)
         fields = award_fields(
-            world,
+            env,
             task=task,
-            account=account_id(world.actor(who)),
+            account=account_id(env.actor(who)),
             max_size=size,
             price=price,
-            ranks=(world.actor(KEEPERS[winner]), world.actor(KEEPERS[(winner + 1) % 3])),
+            ranks=(env.actor(KEEPERS[winner]), env.actor(KEEPERS[(winner + 1) % 3])),
         )
         leaf = leaves.AWARD.leaf(*self.place("Awards"), **fields)
         sealed = self.seal(leaf)
         args = (sealed.seal, sealed.proof(leaf), award_tuple(fields), size)
 
         def bring(keeper: str) -> None:
-            purse = account_id(world.actor(keeper))
+            purse = account_id(env.actor(keeper))
             if self.send("Awards", "execute", *args, purse, sender=keeper):
                 self.tasks[task] += 1
 
@@ -409,9 +407,9 @@ class VenueChain(Chain):
 
     @rule(who=WHO, size=st.integers(1, 20 * E8))
     def public(self, who: str, size: int) -> None:
-        account = account_id(self.world.actor(who))
+        account = account_id(self.env.actor(who))
         self.send("Perps", "flag", account)
-        purse = account_id(self.world.actor("passer-by"))
+        purse = account_id(self.env.actor("passer-by"))
         self.send("Perps", "liquidate_public", account, ETH_USD, size, purse)
 
     @rule()
@@ -423,24 +421,24 @@ class VenueChain(Chain):
         tasks = dict(self.tasks)
         before = dict(self.served)
         if self.bag:
-            with self.world.env.anchor():
+            with self.env.boa_env.anchor():
                 self.bag[pick % len(self.bag)]()
         self.served, self.tasks = before, tasks
 
     def check(self) -> None:
         """Realised sums to zero, tasks are executed once, the skew is the sum of sizes."""
-        world = self.world
+        env = self.env
         names = [*USERS, *KEEPERS, "house", "passer-by", *(f"share {i}" for i in range(4))]
-        accounts = [account_id(world.actor(name)) for name in names]
-        accounts.append(world.call("Perps", "pot").value)
-        assert sum(world.call("Perps", "realised", a).value for a in accounts) == 0
+        accounts = [account_id(env.actor(name)) for name in names]
+        accounts.append(env.call("Perps", "pot").value)
+        assert sum(env.call("Perps", "realised", a).value for a in accounts) == 0
         assert all(times <= 1 for times in self.tasks.values())
         for market in (ETH_USD, BTC_USD):
             sizes = [
-                world.call("Perps", "position", account_id(world.actor(who)), market).value[0]
+                env.call("Perps", "position", account_id(env.actor(who)), market).value[0]
                 for who in USERS
             ]
-            assert world.call("Perps", "skew", market).value == sum(sizes)
+            assert env.call("Perps", "skew", market).value == sum(sizes)
 
 
 class BondChain(Chain):
@@ -453,7 +451,7 @@ class BondChain(Chain):
             self.join(i, 2 * ETHER)
 
     def stake(self, keeper: str) -> tuple[int, ...]:
-        return tuple(self.world.call("Bonds", "stake", self.world.actor(keeper)).value)
+        return tuple(self.env.call("Bonds", "stake", self.env.actor(keeper)).value)
 
     def send(self, name: str, function: str, *args: object, **options: Any) -> bool:
         """Send a transaction, and check that no bond shrinks without a cause for that bond."""
@@ -465,10 +463,10 @@ class BondChain(Chain):
             if lost <= 0:
                 continue
             if function == "penalise":  # seal, proof, task, keeper, amount: what was sealed
-                assert args[3] == self.world.actor(keeper)
+                assert args[3] == self.env.actor(keeper)
                 assert lost <= cast(int, args[4])
             elif function == "withdraw":
-                assert args[0] == self.world.actor(keeper)
+                assert args[0] == self.env.actor(keeper)
             else:
                 assert function == "slash_conflict"
                 assert keeper == self.accused
@@ -481,46 +479,46 @@ class BondChain(Chain):
     def a_block_is_reorganised(self, pick: int) -> None:
         before = dict(self.served)
         if self.bag:
-            with self.world.env.anchor():
+            with self.env.boa_env.anchor():
                 self.bag[pick % len(self.bag)]()
         self.served, self.held = before, self.bonds()
 
     @rule(i=KEEPER, value=st.integers(0, 3 * ETHER))
     def join(self, i: int, value: int) -> None:
-        admin = self.world.actor(f"admin {i}")
+        admin = self.env.actor(f"admin {i}")
         self.send("Bonds", "join", admin, b"p", sender=KEEPERS[i], value=value)
 
     @rule(i=KEEPER, value=st.integers(1, ETHER))
     def post(self, i: int, value: int) -> None:
-        self.send("Bonds", "post", self.world.actor(KEEPERS[i]), sender="reporter", value=value)
+        self.send("Bonds", "post", self.env.actor(KEEPERS[i]), sender="reporter", value=value)
 
     @rule(i=KEEPER, function_name=st.sampled_from(["leave", "unjail"]))
     def admin(self, i: int, function_name: str) -> None:
-        self.send("Bonds", function_name, self.world.actor(KEEPERS[i]), sender=f"admin {i}")
+        self.send("Bonds", function_name, self.env.actor(KEEPERS[i]), sender=f"admin {i}")
 
     @rule(i=KEEPER, by=st.sampled_from(["admin 0", "admin 1", "admin 2", "keeper 0", "deployer"]))
     def withdraw(self, i: int, by: str) -> None:
         before = self.stake(KEEPERS[i])
-        payee = self.world.actor("payee")
-        went = self.send("Bonds", "withdraw", self.world.actor(KEEPERS[i]), payee, sender=by)
+        payee = self.env.actor("payee")
+        went = self.send("Bonds", "withdraw", self.env.actor(KEEPERS[i]), payee, sender=by)
         assert not went or (by == f"admin {i}" and before[1] == 0)
 
     @rule(days=st.sampled_from([1, 7, 14]))
     def days_pass(self, days: int) -> None:
-        self.world.mine(1, days * 86_400)
+        self.env.mine(1, days * 86_400)
 
     @rule(i=KEEPER, amount=st.integers(0, 2 * ETHER), now=NOW)
     def lock(self, i: int, amount: int, now: bool) -> None:
-        world = self.world
+        env = self.env
         self.count += 1
         fields = award_fields(
-            world,
+            env,
             task=keccak(b"lock %d" % self.count),
-            ranks=(world.actor(KEEPERS[i]),),
+            ranks=(env.actor(KEEPERS[i]),),
             lock=amount,
         )
         leaf = leaves.AWARD.leaf(*self.place("Awards"), **fields)
-        rest = {"place": world.chain, "awards": world.at["Awards"], "award": award_tuple(fields)}
+        rest = {"place": env.chain, "awards": env.at["Awards"], "award": award_tuple(fields)}
         self.decide("Bonds", "lock", leaf, rest, now)
 
     @rule(pick=st.integers(1, 30))
@@ -529,15 +527,15 @@ class BondChain(Chain):
 
     @rule(i=KEEPER, task=st.integers(0, 5), amount=st.integers(0, 2 * ETHER), now=NOW)
     def penalty(self, i: int, task: int, amount: int, now: bool) -> None:
-        world = self.world
+        env = self.env
         self.count += 1
         fields: dict[str, Any] = {
             "task": keccak(b"lock %d" % task),
-            "keeper": world.actor(KEEPERS[i]),
+            "keeper": env.actor(KEEPERS[i]),
             "amount": amount,
-            "beneficiary": world.actor("reporter"),
+            "beneficiary": env.actor("reporter"),
             "nonce": self.count,
-            "expiry": world.now + 500,
+            "expiry": env.now + 500,
         }
         leaf = leaves.PENALTY.leaf(*self.place("Bonds"), **fields)
         self.decide("Bonds", "penalise", leaf, fields, now)
@@ -558,7 +556,7 @@ class BondChain(Chain):
         for who, kind, digest in zip((i, j), kinds, digests, strict=True):
             word = bytes(32) if kind == 2 else keccak(b"%d" % digest)
             signed = vote_digest(1, CONFIG, kind, 7, word)
-            votes.append((kind, word, compact(World.key(KEEPERS[who]), signed)))
+            votes.append((kind, word, compact(ContractEnv.key(KEEPERS[who]), signed)))
         before, self.accused = self.stake(KEEPERS[i]), KEEPERS[i] if i == j else ""
         went = self.send("Bonds", "slash_conflict", 1, CONFIG, 7, *votes, sender="reporter")
         zf = sorted(kinds) == [2, 3]
@@ -569,7 +567,7 @@ class BondChain(Chain):
     @rule()
     def claim(self) -> None:
         for who in ("reporter", *KEEPERS):
-            self.send("Bonds", "claim", self.world.actor("payee"), sender=who)
+            self.send("Bonds", "claim", self.env.actor("payee"), sender=who)
 
     @rule()
     def sweep(self) -> None:
@@ -577,16 +575,16 @@ class BondChain(Chain):
 
     def check(self) -> None:
         """Locks stay within bonds, and the contract's balance equals its liabilities."""
-        world = self.world
+        env = self.env
         stakes = [self.stake(keeper) for keeper in KEEPERS]
         assert all(locked <= amount for amount, locked, *_ in stakes)
-        owed = sum(amount for amount, *_ in stakes) + world.call("Bonds", "insurance").value
+        owed = sum(amount for amount, *_ in stakes) + env.call("Bonds", "insurance").value
         for name in ("reporter", *KEEPERS):
-            owed += world.call("Bonds", "claimable", world.actor(name)).value
-        assert world.env.get_balance(hexed(world.at["Bonds"])) == owed
+            owed += env.call("Bonds", "claimable", env.actor(name)).value
+        assert env.boa_env.get_balance(hexed(env.at["Bonds"])) == owed
 
 
-_WORLD = hostile_world()
+_ENV = hostile_env()
 _SETTINGS = settings(
     stateful_step_count=70,
     deadline=None,
@@ -601,7 +599,7 @@ OVER = ("activate", "brought too late")
 
 def run(machine: type[Chain], *functions: str, phases: Sequence[Phase] = tuple(Phase)) -> None:
     """Run a machine, and check that each of the given functions succeeded at least once."""
-    machine.world = _WORLD
+    machine.env = _ENV
     went.clear()
     # Hypothesis also draws constants from the loaded modules, so its examples vary with the tests
     # that ran before. A search that missed a function is repeated with more examples.
@@ -632,7 +630,7 @@ class Thief(BondChain):
     def take(self) -> None:
         signed = [vote_digest(1, CONFIG, 1, 9, keccak(b"%d" % i)) for i in range(2)]
         votes = [
-            (1, keccak(b"%d" % i), compact(World.key(KEEPERS[0]), digest))
+            (1, keccak(b"%d" % i), compact(ContractEnv.key(KEEPERS[0]), digest))
             for i, digest in enumerate(signed)
         ]
         self.accused = ""

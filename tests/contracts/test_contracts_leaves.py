@@ -11,7 +11,7 @@ from keeper.contracts import leaves
 from tests.support.contracts import (
     EPOCH,
     NETWORK,
-    World,
+    ContractEnv,
     account_id,
     award_fields,
     award_tuple,
@@ -25,76 +25,76 @@ WORD = st.binary(min_size=32, max_size=32)
 ADDRESS = st.binary(min_size=20, max_size=20)
 
 
-def test_the_seal_message_is_what_the_committee_verifies(world: World) -> None:
-    sealed = world.seal()
+def test_the_seal_message_is_what_the_committee_verifies(env: ContractEnv) -> None:
+    sealed = env.seal()
     epoch, view, root, rx, ry, s = sealed.seal
     message = leaves.seal_message(NETWORK, epoch, view, root)
-    group_key = int.from_bytes(world.group.public_key.format()[1:], "big")
+    group_key = int.from_bytes(env.group.public_key.format()[1:], "big")
     ask = ("Committee", "verify_bip340", group_key)
-    assert world.call(*ask, message, rx, ry, s).value is True
-    assert world.call(*ask, keccak(message), rx, ry, s).value is False
+    assert env.call(*ask, message, rx, ry, s).value is True
+    assert env.call(*ask, keccak(message), rx, ry, s).value is False
 
 
-def test_a_credit_leaf_is_consumed(world: World) -> None:
-    account = account_id(world.actor("trader"))
+def test_a_credit_leaf_is_consumed(env: ContractEnv) -> None:
+    account = account_id(env.actor("trader"))
     fields: dict[str, Any] = {"account": account, "limit": 2**100, "nonce": 9, "expiry": 2**63}
-    leaf = leaves.CREDIT.leaf(*world.place("Perps"), **fields)
-    sealed = world.seal(leaf)
-    used = world.call("Perps", "apply_credit", sealed.seal, sealed.proof(leaf), *fields.values())
-    assert world.events(used, "Perps", "LeafUsed") == [{"leaf": leaf}]
+    leaf = leaves.CREDIT.leaf(*env.place("Perps"), **fields)
+    sealed = env.seal(leaf)
+    used = env.call("Perps", "apply_credit", sealed.seal, sealed.proof(leaf), *fields.values())
+    assert env.events(used, "Perps", "LeafUsed") == [{"leaf": leaf}]
 
 
-def test_a_release_leaf_is_consumed(world: World) -> None:
-    fund(world, "trader", 1_000)
-    token, to = world.at["DevToken"], world.actor("payee")
-    world.call("Vault", "request_withdraw", 0, token, 400, to, sender="trader")
+def test_a_release_leaf_is_consumed(env: ContractEnv) -> None:
+    fund(env, "trader", 1_000)
+    token, to = env.at["DevToken"], env.actor("payee")
+    env.call("Vault", "request_withdraw", 0, token, 400, to, sender="trader")
     fields: dict[str, Any] = {
-        "account": account_id(world.actor("trader")),
+        "account": account_id(env.actor("trader")),
         "token": token,
         "amount": 400,
         "to": to,
         "nonce": 1,
-        "expiry": world.now,
+        "expiry": env.now,
     }
-    leaf = leaves.RELEASE.leaf(*world.place("Vault"), **fields)
-    sealed = world.seal(leaf)
-    used = world.call("Vault", "release", sealed.seal, sealed.proof(leaf), *fields.values())
-    assert world.events(used, "Vault", "LeafUsed") == [{"leaf": leaf}]
+    leaf = leaves.RELEASE.leaf(*env.place("Vault"), **fields)
+    sealed = env.seal(leaf)
+    used = env.call("Vault", "release", sealed.seal, sealed.proof(leaf), *fields.values())
+    assert env.events(used, "Vault", "LeafUsed") == [{"leaf": leaf}]
 
 
-def test_a_transfer_leaf_is_consumed(world: World) -> None:
-    fund(world, "trader", 1_000)
+def test_a_transfer_leaf_is_consumed(env: ContractEnv) -> None:
+    fund(env, "trader", 1_000)
     fields: dict[str, Any] = {
-        "source": account_id(world.actor("trader")),
+        "source": account_id(env.actor("trader")),
         "to": keccak(b"winner"),
-        "token": world.at["DevToken"],
+        "token": env.at["DevToken"],
         "amount": 400,
         "nonce": 2**64 - 1,
-        "expiry": world.now,
+        "expiry": env.now,
     }
-    leaf = leaves.TRANSFER.leaf(*world.place("Vault"), **fields)
-    sealed = world.seal(leaf)
-    used = world.call("Vault", "transfer", sealed.seal, sealed.proof(leaf), *fields.values())
-    assert world.events(used, "Vault", "LeafUsed") == [{"leaf": leaf}]
+    leaf = leaves.TRANSFER.leaf(*env.place("Vault"), **fields)
+    sealed = env.seal(leaf)
+    used = env.call("Vault", "transfer", sealed.seal, sealed.proof(leaf), *fields.values())
+    assert env.events(used, "Vault", "LeafUsed") == [{"leaf": leaf}]
 
 
-def test_a_penalty_leaf_is_consumed(world: World) -> None:
+def test_a_penalty_leaf_is_consumed(env: ContractEnv) -> None:
     fields: dict[str, Any] = {
         "task": keccak(b"task"),
-        "keeper": world.actor("keeper 0"),
+        "keeper": env.actor("keeper 0"),
         "amount": 3,
-        "beneficiary": world.actor("executor"),
+        "beneficiary": env.actor("executor"),
         "nonce": 5,
-        "expiry": world.now + 99,
+        "expiry": env.now + 99,
     }
-    leaf = leaves.PENALTY.leaf(*world.place("Bonds"), **fields)
-    sealed = keep_root(world, world.seal(leaf))
-    used = world.call("Bonds", "penalise", sealed.seal, sealed.proof(leaf), *fields.values())
-    assert world.events(used, "Bonds", "LeafUsed") == [{"leaf": leaf}]
+    leaf = leaves.PENALTY.leaf(*env.place("Bonds"), **fields)
+    sealed = keep_root(env, env.seal(leaf))
+    used = env.call("Bonds", "penalise", sealed.seal, sealed.proof(leaf), *fields.values())
+    assert env.events(used, "Bonds", "LeafUsed") == [{"leaf": leaf}]
 
 
-_WORLD = build_world()
-_WORLD.call("Bonds", "join", _WORLD.actor("admin"), b"peer", sender="keeper 0", value=10**18)
+_ENV = build_world()
+_ENV.call("Bonds", "join", _ENV.actor("admin"), b"peer", sender="keeper 0", value=10**18)
 
 
 @settings(max_examples=40, deadline=None)
@@ -123,17 +123,17 @@ def test_an_award_leaf_is_consumed_for_any_fields(
     contract: bytes,
 ) -> None:
     # Bonds.lock accepts an award for any chain and contract, so every field can be varied.
-    world = _WORLD
+    env = _ENV
     start, exclusive, step, open_at, last = blocks
     fields = award_fields(
-        world,
+        env,
         task=task,
         account=account,
         venue=venue,
         market=market,
         max_size=max_size,
         price=price,
-        ranks=(world.actor("keeper 0"), *others),
+        ranks=(env.actor("keeper 0"), *others),
         start=start,
         exclusive=exclusive,
         step=step,
@@ -142,11 +142,11 @@ def test_an_award_leaf_is_consumed_for_any_fields(
         lock=1,
     )
     leaf = leaves.AWARD.leaf(NETWORK, EPOCH, chain, contract, **fields)
-    world.view += 1
-    seal = make_seal(world.group, EPOCH, world.view, merkle_root((leaf,)))
-    with world.env.anchor():
-        used = world.call("Bonds", "lock", seal, (), chain, contract, award_tuple(fields))
-        assert world.events(used, "Bonds", "LeafUsed") == [{"leaf": leaf}]
+    env.view += 1
+    seal = make_seal(env.group, EPOCH, env.view, merkle_root((leaf,)))
+    with env.boa_env.anchor():
+        used = env.call("Bonds", "lock", seal, (), chain, contract, award_tuple(fields))
+        assert env.events(used, "Bonds", "LeafUsed") == [{"leaf": leaf}]
 
 
 def test_leaves_without_a_consumer_here_follow_their_type_strings() -> None:

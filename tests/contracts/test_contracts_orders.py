@@ -11,8 +11,8 @@ from tests.support.contracts import (
     E8,
     ETH_USD,
     USD,
+    ContractEnv,
     Reverted,
-    World,
     account_id,
     back_house,
     build_world,
@@ -31,118 +31,118 @@ FEE = 100_000
 PPM = 10**6
 
 
-def realised(world: World, who: str) -> int:
-    return int(world.call("Perps", "realised", account_id(world.actor(who))).value)
+def realised(env: ContractEnv, who: str) -> int:
+    return int(env.call("Perps", "realised", account_id(env.actor(who))).value)
 
 
-def order(world: World, who: str, size: int, *, closes: bool = False, limit: int = 0) -> None:
-    world.call("Perps", "order", 0, ETH_USD, size, closes, limit, sender=who)
+def order(env: ContractEnv, who: str, size: int, *, closes: bool = False, limit: int = 0) -> None:
+    env.call("Perps", "order", 0, ETH_USD, size, closes, limit, sender=who)
 
 
-def price_of(world: World, who: str) -> int:
+def price_of(env: ContractEnv, who: str) -> int:
     """Fill an actor's order, and return its price."""
-    (filled,) = world.events(fill(world, who), "Perps", "Filled")
+    (filled,) = env.events(fill(env, who), "Perps", "Filled")
     return int(filled["price"])
 
 
-def test_front_running_the_oracle_is_not_profitable(world: World) -> None:
+def test_front_running_the_oracle_is_not_profitable(env: ContractEnv) -> None:
     """With immediate execution, these twenty known price moves earned thousands of dollars."""
-    give_credit(world, "trader", 15_000 * USD)
+    give_credit(env, "trader", 15_000 * USD)
     price = 2_000
     for step in range(20):
         price += 10 if step % 2 == 0 else -10
         size = (1 if step % 2 == 0 else -1) * 50 * E8
-        order(world, "trader", size)
-        world.mine()
-        set_price(world, "ETH", price)
-        fill(world, "trader")
-        order(world, "trader", 50 * E8, closes=True)
-        tell_again(world)
-        fill(world, "trader")
-    assert realised(world, "trader") < 0 < realised(world, "house")
+        order(env, "trader", size)
+        env.mine()
+        set_price(env, "ETH", price)
+        fill(env, "trader")
+        order(env, "trader", 50 * E8, closes=True)
+        tell_again(env)
+        fill(env, "trader")
+    assert realised(env, "trader") < 0 < realised(env, "house")
 
 
-def test_a_round_observed_before_the_order_is_not_its_price(world: World) -> None:
-    give_credit(world, "trader", 10_500 * USD)
-    seen = world.now
-    world.mine()
-    order(world, "trader", E8)
-    world.mine(1, 10)
-    world.call(
+def test_a_round_observed_before_the_order_is_not_its_price(env: ContractEnv) -> None:
+    give_credit(env, "trader", 10_500 * USD)
+    seen = env.now
+    env.mine()
+    order(env, "trader", E8)
+    env.mine(1, 10)
+    env.call(
         "ETH feed", "report", 2_100 * E8, seen, sender="deployer"
     )  # the trader could have foreseen it
-    with world.reverts("perps: the price is yet to come"):
-        fill(world, "trader")
-    world.mine()
-    set_price(world, "ETH", 2_050)
-    set_price(world, "ETH", 2_200)
-    assert price_of(world, "trader") == 2_050 * E8
+    with env.reverts("perps: the price is yet to come"):
+        fill(env, "trader")
+    env.mine()
+    set_price(env, "ETH", 2_050)
+    set_price(env, "ETH", 2_200)
+    assert price_of(env, "trader") == 2_050 * E8
 
 
 @pytest.mark.parametrize(("size", "price"), [(E8, 2_010), (-E8, 1_990)])
 def test_without_a_new_round_a_trade_pays_the_deviation_threshold(
-    world: World, size: int, price: int
+    env: ContractEnv, size: int, price: int
 ) -> None:
-    give_credit(world, "trader", 10_500 * USD)
-    order(world, "trader", size)
-    world.mine(1, WAIT)
-    with world.reverts("perps: the price is yet to come"):
-        fill(world, "trader")
-    world.mine()
-    assert price_of(world, "trader") == price * E8
+    give_credit(env, "trader", 10_500 * USD)
+    order(env, "trader", size)
+    env.mine(1, WAIT)
+    with env.reverts("perps: the price is yet to come"):
+        fill(env, "trader")
+    env.mine()
+    assert price_of(env, "trader") == price * E8
 
 
 def test_an_unfillable_order_ends_and_pays_its_filler() -> None:
     """An order that kept waiting for a better price would be a free option against the pool."""
-    world = build_world(fill_fee=FEE)
-    give_credit(world, "trader", 300 * USD)
-    order(world, "trader", E8)
-    world.mine()
-    set_price(world, "ETH", 3_000)
-    with world.reverts("perps: above the credit"):
-        fill(world, "trader")
-    assert realised(world, "trader") == -FEE == -realised(world, "filler")
-    set_price(world, "ETH", 2_500)
-    with world.reverts("perps: no order waits"):
-        fill(world, "trader")
+    env = build_world(fill_fee=FEE)
+    give_credit(env, "trader", 300 * USD)
+    order(env, "trader", E8)
+    env.mine()
+    set_price(env, "ETH", 3_000)
+    with env.reverts("perps: above the credit"):
+        fill(env, "trader")
+    assert realised(env, "trader") == -FEE == -realised(env, "filler")
+    set_price(env, "ETH", 2_500)
+    with env.reverts("perps: no order waits"):
+        fill(env, "trader")
 
 
 def test_fees_of_orders_never_exceed_the_credit() -> None:
-    world = build_world(fill_fee=FEE)
-    give_credit(world, "trader", 3 * FEE)
-    order(world, "trader", 1)
-    order(world, "trader", 1)
-    with world.reverts("perps: above the credit"):
-        order(world, "trader", 1)
-    tell_again(world)
-    fill(world, "trader")
-    fill(world, "trader")
-    assert -realised(world, "trader") < 3 * FEE
+    env = build_world(fill_fee=FEE)
+    give_credit(env, "trader", 3 * FEE)
+    order(env, "trader", 1)
+    order(env, "trader", 1)
+    with env.reverts("perps: above the credit"):
+        order(env, "trader", 1)
+    tell_again(env)
+    fill(env, "trader")
+    fill(env, "trader")
+    assert -realised(env, "trader") < 3 * FEE
 
 
-def test_pending_orders_are_limited_and_cannot_be_bypassed(world: World) -> None:
-    give_credit(world, "trader", 10_500 * USD)
+def test_pending_orders_are_limited_and_cannot_be_bypassed(env: ContractEnv) -> None:
+    give_credit(env, "trader", 10_500 * USD)
     for _ in range(8):
-        order(world, "trader", E8)
-    with world.reverts("perps: too many orders wait"):
-        order(world, "trader", E8)
-    with world.reverts("perps: an order waits"):
-        world.call("Perps", "lower_credit", 0, 9_000 * USD, sender="trader")
-    with world.reverts("perps: only itself"):
-        world.call("Perps", "carry_out", account_id(world.actor("trader")), bytes(32), 1)
-    assert world.call("Perps", "waiting", account_id(world.actor("trader"))).value == 8
+        order(env, "trader", E8)
+    with env.reverts("perps: too many orders wait"):
+        order(env, "trader", E8)
+    with env.reverts("perps: an order waits"):
+        env.call("Perps", "lower_credit", 0, 9_000 * USD, sender="trader")
+    with env.reverts("perps: only itself"):
+        env.call("Perps", "carry_out", account_id(env.actor("trader")), bytes(32), 1)
+    assert env.call("Perps", "waiting", account_id(env.actor("trader"))).value == 8
 
 
-def test_the_audited_storage_slots_hold_totals_and_positions(world: World) -> None:
-    give_credit(world, "trader", 10_500 * USD)
-    trade(world, "trader", 3 * E8)
-    close(world, "trader", E8)
-    account, venue = account_id(world.actor("trader")), "0x" + world.at["Perps"].hex()
+def test_the_audited_storage_slots_hold_totals_and_positions(env: ContractEnv) -> None:
+    give_credit(env, "trader", 10_500 * USD)
+    trade(env, "trader", 3 * E8)
+    close(env, "trader", E8)
+    account, venue = account_id(env.actor("trader")), "0x" + env.at["Perps"].hex()
 
     def word(slot: int) -> int:
-        return int(world.env.get_storage(venue, slot))
+        return int(env.boa_env.get_storage(venue, slot))
 
-    assert word(vyper_slot(PERPS_REALISED, account)) == realised(world, "trader") % 2**256
+    assert word(vyper_slot(PERPS_REALISED, account)) == realised(env, "trader") % 2**256
     place = word(vyper_slot(PERPS_PLACE, ETH_USD))
     assert place == 1
     assert word(vyper_slot(PERPS_HOLDINGS, account, place - 1)) >> 168 == 2 * E8
@@ -152,7 +152,7 @@ def test_the_audited_storage_slots_hold_totals_and_positions(world: World) -> No
 class Market:
     """A market that moves every second, with a delayed feed and occasional chain outages."""
 
-    world: World
+    env: ContractEnv
     random: Random
     true: int = 2_000 * E8
     known: int = 2_000 * E8
@@ -163,24 +163,24 @@ class Market:
     up: int = 0
 
     def __post_init__(self) -> None:
-        world = self.world
-        world.deploy("DevFeed", "uptime", 0, alias="Uptime")
-        self.up = world.now
-        args = perps_args(world, sequencer=world.at["Uptime"], markets=perps_markets(world)[:1])
-        world.deploy("Perps", *args)
-        back_house(world)
-        world.mine(1, 2 * GRACE)
-        self.tell(self.true, world.now)
+        env = self.env
+        env.deploy("DevFeed", "uptime", 0, alias="Uptime")
+        self.up = env.now
+        args = perps_args(env, sequencer=env.at["Uptime"], markets=perps_markets(env)[:1])
+        env.deploy("Perps", *args)
+        back_house(env)
+        env.mine(1, 2 * GRACE)
+        self.tell(self.true, env.now)
 
     def tell(self, price: int, seen: int) -> None:
-        self.world.call("ETH feed", "report", price, seen, sender="deployer")
-        self.rounds.append((price, seen, self.world.now))
+        self.env.call("ETH feed", "report", price, seen, sender="deployer")
+        self.rounds.append((price, seen, self.env.now))
 
     def second(self, seconds: int = 1) -> None:
-        self.world.mine(1, seconds)
+        self.env.mine(1, seconds)
         wild = 8_000 if self.random.random() < 0.05 else 800
         self.true += self.true * self.random.randint(-wild, wild) // PPM
-        now = self.world.now
+        now = self.env.now
         if self.coming is None and abs(self.true - self.known) * PPM > THRESHOLD * self.known:
             self.known = self.true
             self.coming = now + self.random.randint(3, 30), self.true, now
@@ -191,14 +191,14 @@ class Market:
 
     def outage(self) -> None:
         """Halt the chain while the market keeps moving."""
-        self.world.mine(1, self.random.choice([600, 3_000]))
+        self.env.mine(1, self.random.choice([600, 3_000]))
         self.true = self.true * self.random.randint(900, 1_100) // 1_000
-        self.up, self.coming = self.world.now, None
-        self.world.call("Uptime", "report", 0, self.up, sender="deployer")
+        self.up, self.coming = self.env.now, None
+        self.env.call("Uptime", "report", 0, self.up, sender="deployer")
 
     def price(self, size: int, at: int) -> int | None:
         """Return an order's expected price from all rounds so far, or None if there is none yet."""
-        until, now = at + WAIT, self.world.now
+        until, now = at + WAIT, self.env.now
         after = next(((price, came) for price, seen, came in self.rounds if seen > at), None)
         if after is not None and after[1] <= until:
             return after[0]
@@ -213,9 +213,9 @@ class Market:
 
 @pytest.mark.parametrize("seed", range(3))
 def test_every_order_has_the_price_that_follows_from_the_rounds(seed: int) -> None:
-    world = build_world()
-    market, random = Market(world, Random(seed)), Random(100 + seed)
-    give_credit(world, "trader", 10**9 * USD)
+    env = build_world()
+    market, random = Market(env, Random(seed)), Random(100 + seed)
+    give_credit(env, "trader", 10**9 * USD)
     waits: tuple[int, int] | None = None
     held = traded = 0
     for _ in range(300):
@@ -224,32 +224,32 @@ def test_every_order_has_the_price_that_follows_from_the_rounds(seed: int) -> No
             market.outage()
         if waits is None and random.random() < 0.3:
             size = -held if held else random.choice([E8, -E8])
-            order(world, "trader", abs(size) if held else size, closes=bool(held))
-            waits = size, world.now
+            order(env, "trader", abs(size) if held else size, closes=bool(held))
+            waits = size, env.now
         if waits is None:
             continue
         expected = market.price(*waits)
         if expected is None:
-            with world.reverts("perps: the price is yet to come"):
-                fill(world, "trader")
+            with env.reverts("perps: the price is yet to come"):
+                fill(env, "trader")
             continue
-        assert price_of(world, "trader") == expected
+        assert price_of(env, "trader") == expected
         held, waits, traded = held + waits[0], None, traded + 1
     assert traded > 4
 
 
 def test_a_fill_with_too_little_gas_does_not_cancel_the_order() -> None:
-    world = build_world()
-    give_credit(world, "trader", 10_500 * USD)
-    order(world, "trader", E8)
-    tell_again(world)
-    account, done, refused = account_id(world.actor("trader")), None, 0
+    env = build_world()
+    give_credit(env, "trader", 10_500 * USD)
+    order(env, "trader", E8)
+    tell_again(env)
+    account, done, refused = account_id(env.actor("trader")), None, 0
     for gas in range(20_000, 400_000, 5_000):
         try:
-            done = world.call("Perps", "fill", account, account, gas=gas)
+            done = env.call("Perps", "fill", account, account, gas=gas)
             break
         except Reverted:
             refused += 1
     assert done is not None
-    assert world.events(done, "Perps", "Filled")[0]["size"] == E8
+    assert env.events(done, "Perps", "Filled")[0]["size"] == E8
     assert refused > 5

@@ -17,8 +17,8 @@ from tests.support.contracts import (
     ETH_USD,
     NEVER,
     USD,
+    ContractEnv,
     Receipt,
-    World,
     account_id,
     close,
     fill,
@@ -37,27 +37,31 @@ FUNDING_A_DAY, SKEW_SCALE = 10_000, 1_000 * E8
 DAY = 86_400
 
 
-def realised(world: World, who: str) -> int:
-    return int(world.call("Perps", "realised", account_id(world.actor(who))).value)
+def realised(env: ContractEnv, who: str) -> int:
+    return int(env.call("Perps", "realised", account_id(env.actor(who))).value)
 
 
-def position(world: World, who: str, market: bytes = ETH_USD) -> tuple[int, int, int]:
-    held = world.call("Perps", "position", account_id(world.actor(who)), market).value
+def position(env: ContractEnv, who: str, market: bytes = ETH_USD) -> tuple[int, int, int]:
+    held = env.call("Perps", "position", account_id(env.actor(who)), market).value
     return (held[0], held[1], held[2])
 
 
-def increase(world: World, who: str, size: int, limit: int = 0, market: bytes = ETH_USD) -> Receipt:
-    return trade(world, who, size, market, limit=limit)
+def increase(
+    env: ContractEnv, who: str, size: int, limit: int = 0, market: bytes = ETH_USD
+) -> Receipt:
+    return trade(env, who, size, market, limit=limit)
 
 
-def reduce(world: World, who: str, size: int, limit: int = 0, market: bytes = ETH_USD) -> Receipt:
-    return close(world, who, size, market, limit=limit)
+def reduce(
+    env: ContractEnv, who: str, size: int, limit: int = 0, market: bytes = ETH_USD
+) -> Receipt:
+    return close(env, who, size, market, limit=limit)
 
 
-def apply_credit(world: World, **fields: Any) -> Receipt:
-    leaf = leaves.CREDIT.leaf(*world.place("Perps"), **fields)
-    sealed = world.seal(leaf)
-    return world.call(*("Perps", "apply_credit", sealed.seal, sealed.proof(leaf)), *fields.values())
+def apply_credit(env: ContractEnv, **fields: Any) -> Receipt:
+    leaf = leaves.CREDIT.leaf(*env.place("Perps"), **fields)
+    sealed = env.seal(leaf)
+    return env.call(*("Perps", "apply_credit", sealed.seal, sealed.proof(leaf)), *fields.values())
 
 
 @pytest.mark.parametrize(
@@ -73,164 +77,164 @@ def apply_credit(world: World, **fields: Any) -> Receipt:
     ],
 )
 def test_invalid_markets_are_rejected_at_deployment(
-    world: World, change: dict[int, int], reason: str
+    env: ContractEnv, change: dict[int, int], reason: str
 ) -> None:
-    row = list(perps_markets(world)[0])
+    row = list(perps_markets(env)[0])
     for index, value in change.items():
         row[index] = value
-    args = perps_args(world, markets=[tuple(row)])
+    args = perps_args(env, markets=[tuple(row)])
     if not reason:
-        world.deploy("Perps", *args, alias="Other")
+        env.deploy("Perps", *args, alias="Other")
         return
     with pytest.raises(Revert, match=reason):
-        world.deploy("Perps", *args, alias="Other")
+        env.deploy("Perps", *args, alias="Other")
 
 
-def test_without_credit_nothing_opens(world: World) -> None:
-    with world.reverts("perps: credit expired"):
-        increase(world, "trader", E8)
+def test_without_credit_nothing_opens(env: ContractEnv) -> None:
+    with env.reverts("perps: credit expired"):
+        increase(env, "trader", E8)
 
 
-def test_credit_is_the_limit_of_initial_margin_and_fee(world: World) -> None:
+def test_credit_is_the_limit_of_initial_margin_and_fee(env: ContractEnv) -> None:
     # ten ETH at 2,000 need 2,000 of margin, and the fee of 10 is lost credit
-    give_credit(world, "trader", 2_010 * USD - 1)
-    with world.reverts("perps: above the credit"):
-        increase(world, "trader", 10 * E8)
-    give_credit(world, "trader", 2_010 * USD)
-    increase(world, "trader", 10 * E8)
-    assert position(world, "trader") == (10 * E8, -20_000 * USD, 0)
-    assert realised(world, "trader") == -10 * USD
-    with world.reverts("perps: above the credit"):
-        increase(world, "trader", 1)
+    give_credit(env, "trader", 2_010 * USD - 1)
+    with env.reverts("perps: above the credit"):
+        increase(env, "trader", 10 * E8)
+    give_credit(env, "trader", 2_010 * USD)
+    increase(env, "trader", 10 * E8)
+    assert position(env, "trader") == (10 * E8, -20_000 * USD, 0)
+    assert realised(env, "trader") == -10 * USD
+    with env.reverts("perps: above the credit"):
+        increase(env, "trader", 1)
 
 
-def test_margin_counts_every_market(world: World) -> None:
-    give_credit(world, "trader", 2_000 * USD)
-    increase(world, "trader", 5 * E8)
-    with world.reverts("perps: above the credit"):
-        increase(world, "trader", E8 // 5, market=BTC_USD)
-    increase(world, "trader", -E8 // 10, market=BTC_USD)
-    imr, mmr, _ = world.call("Perps", "exposure", account_id(world.actor("trader"))).value
+def test_margin_counts_every_market(env: ContractEnv) -> None:
+    give_credit(env, "trader", 2_000 * USD)
+    increase(env, "trader", 5 * E8)
+    with env.reverts("perps: above the credit"):
+        increase(env, "trader", E8 // 5, market=BTC_USD)
+    increase(env, "trader", -E8 // 10, market=BTC_USD)
+    imr, mmr, _ = env.call("Perps", "exposure", account_id(env.actor("trader"))).value
     assert (imr, mmr) == (1_600 * USD, 800 * USD)
 
 
-def test_local_losses_use_up_credit(world: World) -> None:
-    give_credit(world, "trader", 2_000 * USD)
-    increase(world, "trader", 5 * E8)
-    set_price(world, "ETH", 1_800)
+def test_local_losses_use_up_credit(env: ContractEnv) -> None:
+    give_credit(env, "trader", 2_000 * USD)
+    increase(env, "trader", 5 * E8)
+    set_price(env, "ETH", 1_800)
     # 900 margin + 1,000 unrealised loss + 5 of fees leave 95: half a unit needs 90 and 0.45
-    with world.reverts("perps: above the credit"):
-        increase(world, "trader", 6 * E8 // 10)
-    increase(world, "trader", E8 // 2)
+    with env.reverts("perps: above the credit"):
+        increase(env, "trader", 6 * E8 // 10)
+    increase(env, "trader", E8 // 2)
     # realising the loss does not free the credit it took
-    reduce(world, "trader", 5 * E8 + E8 // 2)
-    with world.reverts("perps: above the credit"):
-        increase(world, "trader", 6 * E8)
+    reduce(env, "trader", 5 * E8 + E8 // 2)
+    with env.reverts("perps: above the credit"):
+        increase(env, "trader", 6 * E8)
     # until the keepers, who know the loss, grant a newer request
-    give_credit(world, "trader", 2_000 * USD)
-    increase(world, "trader", 6 * E8)
+    give_credit(env, "trader", 2_000 * USD)
+    increase(env, "trader", 6 * E8)
 
 
-def test_a_loss_after_the_request_still_counts_when_the_credit_arrives(world: World) -> None:
-    give_credit(world, "trader", 1_100 * USD)
-    increase(world, "trader", 5 * E8)
-    account = account_id(world.actor("trader"))
-    world.call("Perps", "request_credit", 0, 1_100 * USD, sender="trader")
-    set_price(world, "ETH", 1_900)
-    reduce(world, "trader", 5 * E8)
-    apply_credit(world, account=account, limit=1_100 * USD, nonce=2, expiry=NEVER)
-    with world.reverts("perps: above the credit"):
-        increase(world, "trader", 5 * E8)
-    increase(world, "trader", 3 * E8)
+def test_a_loss_after_the_request_still_counts_when_the_credit_arrives(env: ContractEnv) -> None:
+    give_credit(env, "trader", 1_100 * USD)
+    increase(env, "trader", 5 * E8)
+    account = account_id(env.actor("trader"))
+    env.call("Perps", "request_credit", 0, 1_100 * USD, sender="trader")
+    set_price(env, "ETH", 1_900)
+    reduce(env, "trader", 5 * E8)
+    apply_credit(env, account=account, limit=1_100 * USD, nonce=2, expiry=NEVER)
+    with env.reverts("perps: above the credit"):
+        increase(env, "trader", 5 * E8)
+    increase(env, "trader", 3 * E8)
 
 
-def test_credit_expires_and_lower_nonces_are_refused(world: World) -> None:
-    give_credit(world, "trader", 5_000 * USD, expiry=world.now + 3)
-    world.mine(2)
-    increase(world, "trader", E8)  # filled in the last block of the credit
+def test_credit_expires_and_lower_nonces_are_refused(env: ContractEnv) -> None:
+    give_credit(env, "trader", 5_000 * USD, expiry=env.now + 3)
+    env.mine(2)
+    increase(env, "trader", E8)  # filled in the last block of the credit
     order = ("Perps", "order", 0, ETH_USD, E8, False, 0)
-    world.call(*order, sender="trader")
-    world.mine()
-    with world.reverts("perps: credit expired"):
-        world.call(*order, sender="trader")
-    tell_again(world)
-    with world.reverts("perps: credit expired"):  # placed in time, but filled too late
-        fill(world, "trader")
-    reduce(world, "trader", E8)
-    account = account_id(world.actor("trader"))
+    env.call(*order, sender="trader")
+    env.mine()
+    with env.reverts("perps: credit expired"):
+        env.call(*order, sender="trader")
+    tell_again(env)
+    with env.reverts("perps: credit expired"):  # placed in time, but filled too late
+        fill(env, "trader")
+    reduce(env, "trader", E8)
+    account = account_id(env.actor("trader"))
     fields: dict[str, Any] = {"account": account, "limit": 9, "nonce": 1, "expiry": NEVER}
-    with world.reverts("perps: decision used"):
-        apply_credit(world, **fields)
-    with world.reverts("perps: decision expired"):
-        apply_credit(world, **{**fields, "nonce": 2, "expiry": world.now - 1})
-    world.call("Perps", "request_credit", 0, 50, sender="trader")
-    world.call("Perps", "request_credit", 0, 60, sender="trader")
-    with world.reverts("perps: a newer request is open"):
-        apply_credit(world, **{**fields, "nonce": 2})
-    apply_credit(world, **{**fields, "nonce": 3})
+    with env.reverts("perps: decision used"):
+        apply_credit(env, **fields)
+    with env.reverts("perps: decision expired"):
+        apply_credit(env, **{**fields, "nonce": 2, "expiry": env.now - 1})
+    env.call("Perps", "request_credit", 0, 50, sender="trader")
+    env.call("Perps", "request_credit", 0, 60, sender="trader")
+    with env.reverts("perps: a newer request is open"):
+        apply_credit(env, **{**fields, "nonce": 2})
+    apply_credit(env, **{**fields, "nonce": 3})
     # keepers may renew without a request
-    apply_credit(world, **{**fields, "nonce": 4})
+    apply_credit(env, **{**fields, "nonce": 4})
 
 
-def test_credit_is_lowered_by_the_owner_alone(world: World) -> None:
-    expiry = world.now + 3_600
-    give_credit(world, "trader", 2_000 * USD, expiry=expiry)
-    increase(world, "trader", E8)
-    with world.reverts("perps: credit is in use"):
-        world.call("Perps", "lower_credit", 0, 200 * USD, sender="trader")
-    with world.reverts("perps: not lower"):
-        world.call("Perps", "lower_credit", 0, 2_000 * USD, sender="trader")
-    lowered = world.call("Perps", "lower_credit", 0, 201 * USD, sender="trader")
-    (event,) = world.events(lowered, "Perps", "CreditSet")
+def test_credit_is_lowered_by_the_owner_alone(env: ContractEnv) -> None:
+    expiry = env.now + 3_600
+    give_credit(env, "trader", 2_000 * USD, expiry=expiry)
+    increase(env, "trader", E8)
+    with env.reverts("perps: credit is in use"):
+        env.call("Perps", "lower_credit", 0, 200 * USD, sender="trader")
+    with env.reverts("perps: not lower"):
+        env.call("Perps", "lower_credit", 0, 2_000 * USD, sender="trader")
+    lowered = env.call("Perps", "lower_credit", 0, 201 * USD, sender="trader")
+    (event,) = env.events(lowered, "Perps", "CreditSet")
     assert (event["limit"], event["nonce"], event["expiry"]) == (201 * USD, 1, expiry)
 
 
-def test_limit_prices_hold_on_both_sides(world: World) -> None:
-    give_credit(world, "trader", 50_000 * USD)
-    with world.reverts("perps: beyond the price limit"):
-        increase(world, "trader", E8, 1_999 * E8)
-    increase(world, "trader", E8, 2_000 * E8)
-    with world.reverts("perps: beyond the price limit"):
-        reduce(world, "trader", E8, 2_001 * E8)
-    reduce(world, "trader", E8, 2_000 * E8)
-    with world.reverts("perps: beyond the price limit"):
-        increase(world, "trader", -E8, 2_001 * E8)
-    increase(world, "trader", -E8, 2_000 * E8)
-    with world.reverts("perps: beyond the price limit"):
-        reduce(world, "trader", E8, 1_999 * E8)
+def test_limit_prices_hold_on_both_sides(env: ContractEnv) -> None:
+    give_credit(env, "trader", 50_000 * USD)
+    with env.reverts("perps: beyond the price limit"):
+        increase(env, "trader", E8, 1_999 * E8)
+    increase(env, "trader", E8, 2_000 * E8)
+    with env.reverts("perps: beyond the price limit"):
+        reduce(env, "trader", E8, 2_001 * E8)
+    reduce(env, "trader", E8, 2_000 * E8)
+    with env.reverts("perps: beyond the price limit"):
+        increase(env, "trader", -E8, 2_001 * E8)
+    increase(env, "trader", -E8, 2_000 * E8)
+    with env.reverts("perps: beyond the price limit"):
+        reduce(env, "trader", E8, 1_999 * E8)
 
 
-def test_a_position_cannot_be_flipped_or_reduced_below_zero(world: World) -> None:
-    give_credit(world, "trader", 50_000 * USD)
-    increase(world, "trader", E8)
-    with world.reverts("perps: reduce first"):
-        increase(world, "trader", -1)
-    with world.reverts("perps: not that much open"):
-        reduce(world, "trader", E8 + 1)
+def test_a_position_cannot_be_flipped_or_reduced_below_zero(env: ContractEnv) -> None:
+    give_credit(env, "trader", 50_000 * USD)
+    increase(env, "trader", E8)
+    with env.reverts("perps: reduce first"):
+        increase(env, "trader", -1)
+    with env.reverts("perps: not that much open"):
+        reduce(env, "trader", E8 + 1)
     for change in (increase, reduce):
-        with world.reverts("perps: nothing to do"):
-            change(world, "trader", 0)
-    with world.reverts("perps: unknown market"):
-        increase(world, "trader", 1, market=keccak(b"no market"))
+        with env.reverts("perps: nothing to do"):
+            change(env, "trader", 0)
+    with env.reverts("perps: unknown market"):
+        increase(env, "trader", 1, market=keccak(b"no market"))
 
 
-def test_the_liquidity_pool_is_the_counterparty_of_profit_and_loss(world: World) -> None:
-    give_credit(world, "trader", 50_000 * USD)
-    increase(world, "trader", 10 * E8)
-    set_price(world, "ETH", 2_100)
-    reduce(world, "trader", 4 * E8)
-    index = world.call("Perps", "funding_index", ETH_USD).value  # two seconds of it
+def test_the_liquidity_pool_is_the_counterparty_of_profit_and_loss(env: ContractEnv) -> None:
+    give_credit(env, "trader", 50_000 * USD)
+    increase(env, "trader", 10 * E8)
+    set_price(env, "ETH", 2_100)
+    reduce(env, "trader", 4 * E8)
+    index = env.call("Perps", "funding_index", ETH_USD).value  # two seconds of it
     funding = ceil_div(10 * E8 * index, 10**12)
     part = ceil_div((20_000 * USD + funding) * 4, 10)
-    assert realised(world, "trader") == 4 * 2_100 * USD - part - 10 * USD - 4_200_000
-    assert sum(realised(world, who) for who in ("trader", "house", "share 1")) == 0
-    assert realised(world, "share 1") == (10 * USD + 4_200_000) * MEMBER_FEE_PERCENT // 100
-    assert position(world, "trader") == (6 * E8, part - 20_000 * USD - funding, index)
-    set_price(world, "ETH", 1_900)
-    reduce(world, "trader", 6 * E8)
-    assert position(world, "trader") == (0, 0, 0)
-    assert sum(realised(world, who) for who in ("trader", "house", "share 1")) == 0
-    assert not world.call("Perps", "credit", account_id(world.actor("trader"))).value[3]
+    assert realised(env, "trader") == 4 * 2_100 * USD - part - 10 * USD - 4_200_000
+    assert sum(realised(env, who) for who in ("trader", "house", "share 1")) == 0
+    assert realised(env, "share 1") == (10 * USD + 4_200_000) * MEMBER_FEE_PERCENT // 100
+    assert position(env, "trader") == (6 * E8, part - 20_000 * USD - funding, index)
+    set_price(env, "ETH", 1_900)
+    reduce(env, "trader", 6 * E8)
+    assert position(env, "trader") == (0, 0, 0)
+    assert sum(realised(env, who) for who in ("trader", "house", "share 1")) == 0
+    assert not env.call("Perps", "credit", account_id(env.actor("trader"))).value[3]
 
 
 @pytest.mark.parametrize(
@@ -243,110 +247,110 @@ def test_the_liquidity_pool_is_the_counterparty_of_profit_and_loss(world: World)
         (2_000 * E8, 3_600, None),
     ],
 )
-def test_a_bad_price_stops_trading(world: World, answer: int, age: int, reason: str | None) -> None:
-    give_credit(world, "trader", 50_000 * USD)
-    world.call(*("ETH feed", "set_answer_at", answer, world.now - age), sender="deployer")
+def test_a_bad_price_stops_trading(
+    env: ContractEnv, answer: int, age: int, reason: str | None
+) -> None:
+    give_credit(env, "trader", 50_000 * USD)
+    env.call(*("ETH feed", "set_answer_at", answer, env.now - age), sender="deployer")
     if reason is None:
-        increase(world, "trader", E8)
+        increase(env, "trader", E8)
         return
-    with world.reverts(reason):
-        increase(world, "trader", E8)
+    with env.reverts(reason):
+        increase(env, "trader", E8)
 
 
-def test_only_awards_liquidates_by_certificate(world: World) -> None:
-    purse = account_id(world.actor("thief"))
+def test_only_awards_liquidates_by_certificate(env: ContractEnv) -> None:
+    purse = account_id(env.actor("thief"))
     call = ("Perps", "liquidate", keccak(b"t"), keccak(b"a"), ETH_USD, 1, purse, 0, 1)
     for sender in ("thief", "deployer"):
-        with world.reverts("perps: only awards"):
-            world.call(*call, sender=sender)
-    with world.reverts("perps: not permitted"):
-        world.call(*call, sender=world.at["Awards"])
+        with env.reverts("perps: only awards"):
+            env.call(*call, sender=sender)
+    with env.reverts("perps: not permitted"):
+        env.call(*call, sender=env.at["Awards"])
 
 
-def make_liquidatable(world: World) -> bytes:
+def make_liquidatable(env: ContractEnv) -> bytes:
     """Open ten ETH within a credit of 2,500 and let the price fall to 1,800."""
-    give_credit(world, "trader", 2_500 * USD)
-    increase(world, "trader", 10 * E8)
-    lose_keepers(world)
-    world.mine()
-    set_price(world, "ETH", 1_800)
-    return account_id(world.actor("trader"))
+    give_credit(env, "trader", 2_500 * USD)
+    increase(env, "trader", 10 * E8)
+    lose_keepers(env)
+    env.mine()
+    set_price(env, "ETH", 1_800)
+    return account_id(env.actor("trader"))
 
 
-def public(world: World, account: bytes, size: int = 10 * E8) -> Receipt:
-    purse = account_id(world.actor("passer-by"))
-    return world.call(
-        "Perps", "liquidate_public", account, ETH_USD, size, purse, sender="passer-by"
-    )
+def public(env: ContractEnv, account: bytes, size: int = 10 * E8) -> Receipt:
+    purse = account_id(env.actor("passer-by"))
+    return env.call("Perps", "liquidate_public", account, ETH_USD, size, purse, sender="passer-by")
 
 
-def test_anyone_liquidates_after_public_after_with_no_certificate(world: World) -> None:
-    account = make_liquidatable(world)
-    with world.reverts("perps: not flagged"):
-        public(world, account)
-    world.call("Perps", "flag", account)
-    world.mine(19)
-    with world.reverts("perps: not public yet"):
-        public(world, account)
-    world.mine(1)
-    assert public(world, account).value == 450 * USD
-    assert realised(world, "passer-by") == 450 * USD
+def test_anyone_liquidates_after_public_after_with_no_certificate(env: ContractEnv) -> None:
+    account = make_liquidatable(env)
+    with env.reverts("perps: not flagged"):
+        public(env, account)
+    env.call("Perps", "flag", account)
+    env.mine(19)
+    with env.reverts("perps: not public yet"):
+        public(env, account)
+    env.mine(1)
+    assert public(env, account).value == 450 * USD
+    assert realised(env, "passer-by") == 450 * USD
     funding = 438  # of 21 seconds
-    assert realised(world, "trader") == -(2_000 + 450 + 10) * USD - funding
-    total = sum(realised(world, who) for who in ("trader", "house", "passer-by", "share 1"))
+    assert realised(env, "trader") == -(2_000 + 450 + 10) * USD - funding
+    total = sum(realised(env, who) for who in ("trader", "house", "passer-by", "share 1"))
     assert total == 0
-    with world.reverts("perps: within its credit"):
-        public(world, account)
+    with env.reverts("perps: within its credit"):
+        public(env, account)
 
 
-def test_a_healthy_account_cannot_be_flagged_or_publicly_liquidated(world: World) -> None:
-    account = make_liquidatable(world)
-    set_price(world, "ETH", 1_950)
-    with world.reverts("perps: within its credit"):
-        world.call("Perps", "flag", account)
-    set_price(world, "ETH", 1_800)
-    world.call("Perps", "flag", account)
-    with world.reverts("perps: flagged already"):
-        world.call("Perps", "flag", account)
-    with world.reverts("perps: beyond its credit"):
-        world.call("Perps", "unflag", account)
-    world.mine(20)
-    set_price(world, "ETH", 1_950)
-    with world.reverts("perps: within its credit"):
-        public(world, account)
-    world.call("Perps", "unflag", account)
+def test_a_healthy_account_cannot_be_flagged_or_publicly_liquidated(env: ContractEnv) -> None:
+    account = make_liquidatable(env)
+    set_price(env, "ETH", 1_950)
+    with env.reverts("perps: within its credit"):
+        env.call("Perps", "flag", account)
+    set_price(env, "ETH", 1_800)
+    env.call("Perps", "flag", account)
+    with env.reverts("perps: flagged already"):
+        env.call("Perps", "flag", account)
+    with env.reverts("perps: beyond its credit"):
+        env.call("Perps", "unflag", account)
+    env.mine(20)
+    set_price(env, "ETH", 1_950)
+    with env.reverts("perps: within its credit"):
+        public(env, account)
+    env.call("Perps", "unflag", account)
     # The account is liquidatable again, so the delay restarts.
-    set_price(world, "ETH", 1_800)
-    with world.reverts("perps: not flagged"):
-        public(world, account)
-    world.call("Perps", "flag", account)
-    with world.reverts("perps: not public yet"):
-        public(world, account)
+    set_price(env, "ETH", 1_800)
+    with env.reverts("perps: not flagged"):
+        public(env, account)
+    env.call("Perps", "flag", account)
+    with env.reverts("perps: not public yet"):
+        public(env, account)
 
 
-def test_an_old_flag_goes_stale(world: World) -> None:
-    account = make_liquidatable(world)
-    world.call("Perps", "flag", account)
-    world.mine(1_021)
-    with world.reverts("perps: flag is stale"):
-        public(world, account)
-    world.call("Perps", "flag", account)
-    world.mine(20)
-    public(world, account)
+def test_an_old_flag_goes_stale(env: ContractEnv) -> None:
+    account = make_liquidatable(env)
+    env.call("Perps", "flag", account)
+    env.mine(1_021)
+    with env.reverts("perps: flag is stale"):
+        public(env, account)
+    env.call("Perps", "flag", account)
+    env.mine(20)
+    public(env, account)
 
 
-def test_the_owner_may_reduce_while_flagged(world: World) -> None:
-    account = make_liquidatable(world)
-    world.call("Perps", "flag", account)
-    reduce(world, "trader", E8)
-    world.mine(20)
-    public(world, account, E8)
-    assert position(world, "trader")[0] == 8 * E8
+def test_the_owner_may_reduce_while_flagged(env: ContractEnv) -> None:
+    account = make_liquidatable(env)
+    env.call("Perps", "flag", account)
+    reduce(env, "trader", E8)
+    env.mine(20)
+    public(env, account, E8)
+    assert position(env, "trader")[0] == 8 * E8
 
 
-def test_prices_paid_are_split_over_the_four_receivers(world: World) -> None:
-    with world.reverts("perps: nothing to split"):
-        world.call("Perps", "distribute")
+def test_prices_paid_are_split_over_the_four_receivers(env: ContractEnv) -> None:
+    with env.reverts("perps: nothing to split"):
+        env.call("Perps", "distribute")
 
 
 @dataclass
@@ -386,52 +390,54 @@ def next_index(index: int, skew: int, price: int, seconds: int) -> int:
     return index + per_unit * FUNDING_A_DAY * pressure * seconds // (SKEW_SCALE * 10**6 * DAY)
 
 
-def test_the_crowded_side_pays_funding(world: World) -> None:
-    give_credit(world, "trader", 10**6 * USD)
-    increase(world, "trader", 500 * E8)
-    world.mine(1, DAY)
-    set_price(world, "ETH", 2_000)
+def test_the_crowded_side_pays_funding(env: ContractEnv) -> None:
+    give_credit(env, "trader", 10**6 * USD)
+    increase(env, "trader", 500 * E8)
+    env.mine(1, DAY)
+    set_price(env, "ETH", 2_000)
     index = next_index(0, 500 * E8, 2_000 * E8, DAY)
-    assert world.call("Perps", "funding_index", ETH_USD).value == index
+    assert env.call("Perps", "funding_index", ETH_USD).value == index
     # half of the full skew at 1 % a day costs a long of a million dollars 5,000
-    exposure = world.call("Perps", "exposure", account_id(world.actor("trader"))).value
+    exposure = env.call("Perps", "exposure", account_id(env.actor("trader"))).value
     assert exposure[2] == -5_000 * USD
-    world.call("Perps", "settle", account_id(world.actor("trader")), ETH_USD)
-    assert position(world, "trader") == (500 * E8, -1_005_000 * USD, index)
+    env.call("Perps", "settle", account_id(env.actor("trader")), ETH_USD)
+    assert position(env, "trader") == (500 * E8, -1_005_000 * USD, index)
 
 
 @pytest.mark.parametrize("seed", range(3))
-def test_random_trading_matches_python_exactly_and_sums_to_zero(world: World, seed: int) -> None:
+def test_random_trading_matches_python_exactly_and_sums_to_zero(
+    env: ContractEnv, seed: int
+) -> None:
     rng = random.Random(seed)
     traders = ["alice", "bob", "carol"]
     books = {who: Reference() for who in traders}
     totals = dict.fromkeys([*traders, "house", "share 1"], 0)
     index = skew = 0
-    price, last = 2_000 * E8, world.now
+    price, last = 2_000 * E8, env.now
     for who in traders:
-        give_credit(world, who, 2**100)
+        give_credit(env, who, 2**100)
     for _ in range(40):
         who, book = (name := rng.choice(traders)), books[name]
-        world.mine(rng.randrange(1, 100), rng.choice([1, 7, 3_000]))
+        env.mine(rng.randrange(1, 100), rng.choice([1, 7, 3_000]))
         price = max(1, price + rng.randrange(-200 * E8, 200 * E8) // rng.choice([1, 7, 10**6]))
-        world.call("ETH feed", "set_answer", price, sender="deployer")
-        index, last = next_index(index, skew, price, world.now - last), world.now
+        env.call("ETH feed", "set_answer", price, sender="deployer")
+        index, last = next_index(index, skew, price, env.now - last), env.now
         if book.size and rng.random() < 0.45:
             size = rng.choice([abs(book.size), rng.randrange(1, abs(book.size) + 1)])
             skew -= size if book.size > 0 else -size
             got = book.reduce(size, price, index)
-            reduce(world, who, size)
+            reduce(env, who, size)
         else:
             size = rng.randrange(1, 10 ** rng.randrange(1, 12))
             size = -size if book.size < 0 or (not book.size and rng.random() < 0.5) else size
             skew += size
             got = book.increase(size, price, index)
-            increase(world, who, size)
+            increase(env, who, size)
         totals[who] += got
         fee = ceil_div(ceil_div(abs(size) * price, UNIT) * FEE, 10**6)
         totals["share 1"] += fee * MEMBER_FEE_PERCENT // 100
         totals["house"] -= got + fee * MEMBER_FEE_PERCENT // 100
-        assert position(world, who) == (book.size, book.quote, book.at)
+        assert position(env, who) == (book.size, book.quote, book.at)
         for name, total in totals.items():
-            assert realised(world, name) == total
+            assert realised(env, name) == total
     assert sum(totals.values()) == 0

@@ -11,7 +11,7 @@ from keeper.common.abi import word
 from keeper.common.units import ChainId
 from keeper.contracts import encode_call, leaves
 from keeper.contracts.records.escrow import Flow, FlowLeg, FlowTerms
-from tests.support.contracts import EPOCH, NETWORK, ZERO, Receipt, Reverted, World
+from tests.support.contracts import EPOCH, NETWORK, ZERO, ContractEnv, Receipt, Reverted
 
 HOSTILE = Path(__file__).parent / "hostile"
 HONEST, PAUSED, BURNS, IDLE, HALF, CALLS, GREEDY, WORKS, GIVES = range(9)
@@ -19,70 +19,70 @@ TOKENS = ("DevToken", "OddToken")
 
 
 @pytest.fixture
-def bank(world: World) -> World:
+def bank(env: ContractEnv) -> ContractEnv:
     """A pool, with a Repay for it."""
-    world.deploy_source("Lender", HOSTILE / "Lender.vy")
-    world.deploy("Repay", world.at["Lender"])
+    env.deploy_source("Lender", HOSTILE / "Lender.vy")
+    env.deploy("Repay", env.at["Lender"])
     for token in ("OddToken", "PickyToken", "ReentrantToken"):
-        world.deploy_source(token, HOSTILE / f"{token}.vy")
-    world.deploy_source("FeeToken", HOSTILE / "FeeToken.vy", 1)
-    return world
+        env.deploy_source(token, HOSTILE / f"{token}.vy")
+    env.deploy_source("FeeToken", HOSTILE / "FeeToken.vy", 1)
+    return env
 
 
-def lend(bank: World, token: str, debt: int, who: str = "debtor") -> None:
+def lend(bank: ContractEnv, token: str, debt: int, who: str = "debtor") -> None:
     bank.call("Lender", "lend", bank.at[token], bank.actor(who), debt)
 
 
-def behave(bank: World, how: int, target: bytes = ZERO, data: bytes = b"") -> None:
+def behave(bank: ContractEnv, how: int, target: bytes = ZERO, data: bytes = b"") -> None:
     bank.call("Lender", "behave", how, target, data)
 
 
-def give(bank: World, token: str, amount: int) -> None:
+def give(bank: ContractEnv, token: str, amount: int) -> None:
     bank.call(token, "mint", bank.actor("payer"), amount)
     bank.call(token, "approve", bank.at["Repay"], amount, sender="payer")
 
 
 def deliver(
-    bank: World, token: str, amount: int, who: str = "debtor", gas: int | None = None
+    bank: ContractEnv, token: str, amount: int, who: str = "debtor", gas: int | None = None
 ) -> Receipt:
     args = (word(bank.actor(who)), bank.at[token], amount)
     return bank.call("Repay", "deposit_for", *args, sender="payer", gas=gas)
 
 
-def repay(bank: World, token: str, amount: int, who: str = "debtor") -> Receipt:
+def repay(bank: ContractEnv, token: str, amount: int, who: str = "debtor") -> Receipt:
     give(bank, token, amount)
     return deliver(bank, token, amount, who)
 
 
-def held(bank: World, token: str, who: str = "debtor") -> int:
+def held(bank: ContractEnv, token: str, who: str = "debtor") -> int:
     address = bank.at[who] if who in bank.at else bank.actor(who)
     return int(bank.call(token, "balanceOf", address).value)
 
 
-def debt(bank: World, token: str, who: str = "debtor") -> int:
+def debt(bank: ContractEnv, token: str, who: str = "debtor") -> int:
     return int(bank.call("Lender", "debts", bank.at[token], bank.actor(who)).value)
 
 
-def owed(bank: World, token: str, who: str = "debtor") -> int:
+def owed(bank: ContractEnv, token: str, who: str = "debtor") -> int:
     return int(bank.call("Repay", "owed", bank.actor(who), bank.at[token]).value)
 
 
-def repaid_and_surplus(bank: World, receipt: Receipt) -> tuple[int, int]:
+def repaid_and_surplus(bank: ContractEnv, receipt: Receipt) -> tuple[int, int]:
     (event,) = bank.events(receipt, "Repay", "Repaid")
     return event["repaid"], event["rest"]
 
 
-def allowance(bank: World, token: str) -> int:
+def allowance(bank: ContractEnv, token: str) -> int:
     return int(bank.call(token, "allowance", bank.at["Repay"], bank.at["Lender"]).value)
 
 
-def clean(bank: World, token: str) -> bool:
+def clean(bank: ContractEnv, token: str) -> bool:
     """Return whether Repay holds no tokens and the pool has no allowance left."""
     return (held(bank, token, "Repay"), allowance(bank, token)) == (0, 0)
 
 
 @pytest.mark.parametrize("token", TOKENS)
-def test_debt_is_repaid_and_the_surplus_goes_to_the_debtor(bank: World, token: str) -> None:
+def test_debt_is_repaid_and_the_surplus_goes_to_the_debtor(bank: ContractEnv, token: str) -> None:
     lend(bank, token, 100)
     assert repaid_and_surplus(bank, repay(bank, token, 70)) == (70, 0)
     assert (debt(bank, token), held(bank, token), held(bank, token, "Lender")) == (30, 0, 70)
@@ -91,7 +91,7 @@ def test_debt_is_repaid_and_the_surplus_goes_to_the_debtor(bank: World, token: s
     assert clean(bank, token)
 
 
-def test_only_the_debt_of_the_named_address_is_repaid(bank: World) -> None:
+def test_only_the_debt_of_the_named_address_is_repaid(bank: ContractEnv) -> None:
     lend(bank, "DevToken", 100, "other")
     assert repaid_and_surplus(bank, repay(bank, "DevToken", 70)) == (0, 70)
     assert (debt(bank, "DevToken", "other"), held(bank, "DevToken")) == (100, 70)
@@ -100,7 +100,7 @@ def test_only_the_debt_of_the_named_address_is_repaid(bank: World) -> None:
 @pytest.mark.parametrize("token", TOKENS)
 @pytest.mark.parametrize("how", [PAUSED, IDLE, GREEDY])
 def test_the_debtor_gets_the_funds_if_the_pool_rejects_them(
-    bank: World, token: str, how: int
+    bank: ContractEnv, token: str, how: int
 ) -> None:
     lend(bank, token, 100)
     behave(bank, how)
@@ -113,7 +113,7 @@ def test_the_debtor_gets_the_funds_if_the_pool_rejects_them(
 
 @pytest.mark.parametrize("token", TOKENS)
 def test_the_repaid_amount_is_measured_and_not_taken_from_the_pools_answer(
-    bank: World, token: str
+    bank: ContractEnv, token: str
 ) -> None:
     lend(bank, token, 100)
     behave(bank, HALF)
@@ -122,7 +122,7 @@ def test_the_repaid_amount_is_measured_and_not_taken_from_the_pools_answer(
     assert clean(bank, token)
 
 
-def test_a_pool_that_sends_tokens_back_does_not_block_the_leg(bank: World) -> None:
+def test_a_pool_that_sends_tokens_back_does_not_block_the_leg(bank: ContractEnv) -> None:
     lend(bank, "DevToken", 100)
     bank.call("DevToken", "mint", bank.at["Lender"], 1)
     behave(bank, GIVES)
@@ -130,7 +130,7 @@ def test_a_pool_that_sends_tokens_back_does_not_block_the_leg(bank: World) -> No
     assert held(bank, "DevToken", "Repay") == 1, "nobody's"
 
 
-def test_a_pool_cannot_reenter(bank: World) -> None:
+def test_a_pool_cannot_reenter(bank: ContractEnv) -> None:
     debtor, token = bank.actor("debtor"), bank.at["PickyToken"]
     bank.call("PickyToken", "refuse", debtor, 0)
     repay(bank, "PickyToken", 30)
@@ -144,7 +144,7 @@ def test_a_pool_cannot_reenter(bank: World) -> None:
     bank.call("Repay", "collect", debtor, token)  # the same call succeeds without reentrancy
 
 
-def test_a_token_cannot_reenter(bank: World) -> None:
+def test_a_token_cannot_reenter(bank: ContractEnv) -> None:
     token = bank.at["ReentrantToken"]
     lend(bank, "ReentrantToken", 100)
     bank.call("ReentrantToken", "mint", token, 2)
@@ -162,7 +162,7 @@ def test_a_token_cannot_reenter(bank: World) -> None:
 
 
 @pytest.mark.parametrize("how", range(3), ids=["reverts", "says no", "burns gas"])
-def test_a_receiver_that_a_token_refuses_is_owed(bank: World, how: int) -> None:
+def test_a_receiver_that_a_token_refuses_is_owed(bank: ContractEnv, how: int) -> None:
     debtor = bank.actor("debtor")
     bank.call("PickyToken", "refuse", debtor, how)
     lend(bank, "PickyToken", 100)
@@ -187,7 +187,7 @@ def test_a_receiver_that_a_token_refuses_is_owed(bank: World, how: int) -> None:
         bank.call("Repay", "collect", debtor, bank.at["PickyToken"])
 
 
-def test_a_transfer_that_fails_silently_is_recorded_as_owed(bank: World) -> None:
+def test_a_transfer_that_fails_silently_is_recorded_as_owed(bank: ContractEnv) -> None:
     bank.call("OddToken", "behave", 3, ZERO)
     assert repaid_and_surplus(bank, repay(bank, "OddToken", 30)) == (0, 30)
     assert (owed(bank, "OddToken"), held(bank, "OddToken")) == (30, 0)
@@ -198,7 +198,7 @@ def test_a_transfer_that_fails_silently_is_recorded_as_owed(bank: World) -> None
     assert (owed(bank, "OddToken"), held(bank, "OddToken")) == (0, 30)
 
 
-def test_a_token_that_may_not_be_approved_goes_to_the_debtor(bank: World) -> None:
+def test_a_token_that_may_not_be_approved_goes_to_the_debtor(bank: ContractEnv) -> None:
     lend(bank, "OddToken", 100)
     bank.call("OddToken", "behave", 2, bank.at["Lender"])
     assert repaid_and_surplus(bank, repay(bank, "OddToken", 70)) == (0, 70)
@@ -206,7 +206,7 @@ def test_a_token_that_may_not_be_approved_goes_to_the_debtor(bank: World) -> Non
     assert repaid_and_surplus(bank, repay(bank, "OddToken", 70)) == (70, 0)
 
 
-def test_a_token_whose_allowance_cannot_be_reset_does_not_block_the_leg(bank: World) -> None:
+def test_a_token_whose_allowance_cannot_be_reset_does_not_block_the_leg(bank: ContractEnv) -> None:
     lend(bank, "OddToken", 100)
     bank.call("OddToken", "behave", 1, ZERO)
     behave(bank, PAUSED)
@@ -216,7 +216,7 @@ def test_a_token_whose_allowance_cannot_be_reset_does_not_block_the_leg(bank: Wo
     assert repaid_and_surplus(bank, repay(bank, "OddToken", 60)) == (60, 0)
 
 
-def test_only_the_amount_actually_received_is_used(bank: World) -> None:
+def test_only_the_amount_actually_received_is_used(bank: ContractEnv) -> None:
     lend(bank, "FeeToken", 100)
     assert repaid_and_surplus(bank, repay(bank, "FeeToken", 70)) == (69, 0)
     bank.call("DevToken", "mint", bank.at["Repay"], 1_000)  # a donation is ignored
@@ -232,7 +232,7 @@ def test_only_the_amount_actually_received_is_used(bank: World) -> None:
         deliver(bank, "PickyToken", 5)
 
 
-def test_an_account_is_an_address(bank: World) -> None:
+def test_an_account_is_an_address(bank: ContractEnv) -> None:
     bank.call("DevToken", "mint", bank.actor("payer"), 5)
     bank.call("DevToken", "approve", bank.at["Repay"], 5, sender="payer")
     for bad in (bytes(32), b"\x01" + bytes(31), word(bank.at["Repay"])):
@@ -240,14 +240,16 @@ def test_an_account_is_an_address(bank: World) -> None:
             bank.call("Repay", "deposit_for", bad, bank.at["DevToken"], 5, sender="payer")
 
 
-def test_a_pool_is_a_contract(bank: World) -> None:
+def test_a_pool_is_a_contract(bank: ContractEnv) -> None:
     assert bank.call("Repay", "pool").value == "0x" + bank.at["Lender"].hex()
     with pytest.raises(Exception, match="repay: no pool"):
         bank.deploy("Repay", bank.actor("nobody"), alias="Another")
 
 
 @pytest.mark.parametrize(("how", "step"), [(HONEST, 2_000), (BURNS, 10_000)])
-def test_no_gas_limit_makes_a_leg_skip_the_repayment(bank: World, how: int, step: int) -> None:
+def test_no_gas_limit_makes_a_leg_skip_the_repayment(
+    bank: ContractEnv, how: int, step: int
+) -> None:
     lend(bank, "OddToken", 10_000)
     behave(bank, how)
     give(bank, "OddToken", 10_000)
@@ -258,13 +260,13 @@ def test_no_gas_limit_makes_a_leg_skip_the_repayment(bank: World, how: int, step
     assert (debt(bank, "OddToken") < 10_000) == (how == HONEST)
 
 
-def test_a_pool_that_reverts_without_a_reason_is_bypassed(bank: World) -> None:
+def test_a_pool_that_reverts_without_a_reason_is_bypassed(bank: ContractEnv) -> None:
     bank.deploy("Repay", bank.at["DevToken"])  # this "pool" has no `repay`
     assert repaid_and_surplus(bank, repay(bank, "OddToken", 10)) == (0, 10)
     assert held(bank, "OddToken") == 10
 
 
-def in_escrow(bank: World, token: str, amount: int, deposit: int) -> Callable[[], Receipt]:
+def in_escrow(bank: ContractEnv, token: str, amount: int, deposit: int) -> Callable[[], Receipt]:
     """Commit a leg of the payer into Repay, and return what pays it."""
     bank.deploy("Escrow", bank.at["Snapshots"], 1_000)
     leg = FlowLeg(
@@ -291,7 +293,7 @@ def in_escrow(bank: World, token: str, amount: int, deposit: int) -> Callable[[]
 @pytest.mark.parametrize("how", [HONEST, PAUSED, IDLE, HALF, CALLS, GREEDY])
 @pytest.mark.parametrize("refused", [False, True])
 def test_a_committed_leg_completes_despite_a_hostile_pool_or_token(
-    bank: World, how: int, refused: bool
+    bank: ContractEnv, how: int, refused: bool
 ) -> None:
     debtor = bank.actor("debtor")
     pay = in_escrow(bank, "PickyToken", 130, deposit=7)

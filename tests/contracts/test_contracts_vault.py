@@ -11,8 +11,8 @@ from tests.support.contracts import (
     E8,
     NEVER,
     USD,
+    ContractEnv,
     Receipt,
-    World,
     account_id,
     close,
     fund,
@@ -24,384 +24,386 @@ HOSTILE = Path(__file__).parent / "hostile"
 BIG = 100_000 * USD
 
 
-def balance(world: World, who: str, token: str = "DevToken") -> int:
-    account = account_id(world.actor(who))
-    return int(world.call("Vault", "balance_of", account, world.at[token]).value)
+def balance(env: ContractEnv, who: str, token: str = "DevToken") -> int:
+    account = account_id(env.actor(who))
+    return int(env.call("Vault", "balance_of", account, env.at[token]).value)
 
 
-def held(world: World, who: bytes, token: str = "DevToken") -> int:
-    return int(world.call(token, "balanceOf", who).value)
+def held(env: ContractEnv, who: bytes, token: str = "DevToken") -> int:
+    return int(env.call(token, "balanceOf", who).value)
 
 
-def request(world: World, who: str, amount: int, to: str = "payee") -> dict[str, Any]:
+def request(env: ContractEnv, who: str, amount: int, to: str = "payee") -> dict[str, Any]:
     """Request a withdrawal; return the Release fields that would serve it."""
-    token, payee = world.at["DevToken"], world.actor(to)
-    asked = world.call("Vault", "request_withdraw", 0, token, amount, payee, sender=who)
-    (event,) = world.events(asked, "Vault", "WithdrawRequested")
-    account = account_id(world.actor(who))
+    token, payee = env.at["DevToken"], env.actor(to)
+    asked = env.call("Vault", "request_withdraw", 0, token, amount, payee, sender=who)
+    (event,) = env.events(asked, "Vault", "WithdrawRequested")
+    account = account_id(env.actor(who))
     return {
         "account": account,
         "token": token,
         "amount": amount,
         "to": payee,
         "nonce": event["nonce"],
-        "expiry": world.now + 10,
+        "expiry": env.now + 10,
     }
 
 
-def release(world: World, fields: dict[str, Any], **sealing: Any) -> Receipt:
-    leaf = leaves.RELEASE.leaf(*world.place("Vault"), **fields)
-    sealed = world.seal(leaf, **sealing)
-    return world.call("Vault", "release", sealed.seal, sealed.proof(leaf), *fields.values())
+def release(env: ContractEnv, fields: dict[str, Any], **sealing: Any) -> Receipt:
+    leaf = leaves.RELEASE.leaf(*env.place("Vault"), **fields)
+    sealed = env.seal(leaf, **sealing)
+    return env.call("Vault", "release", sealed.seal, sealed.proof(leaf), *fields.values())
 
 
-def transfer_fields(world: World, source: str, to: str, amount: int, nonce: int) -> dict[str, Any]:
+def transfer_fields(
+    env: ContractEnv, source: str, to: str, amount: int, nonce: int
+) -> dict[str, Any]:
     return {
-        "source": account_id(world.actor(source)),
-        "to": account_id(world.actor(to)),
-        "token": world.at["DevToken"],
+        "source": account_id(env.actor(source)),
+        "to": account_id(env.actor(to)),
+        "token": env.at["DevToken"],
         "amount": amount,
         "nonce": nonce,
-        "expiry": world.now + 10,
+        "expiry": env.now + 10,
     }
 
 
-def transfer(world: World, fields: dict[str, Any]) -> Receipt:
-    leaf = leaves.TRANSFER.leaf(*world.place("Vault"), **fields)
-    sealed = world.seal(leaf)
-    return world.call("Vault", "transfer", sealed.seal, sealed.proof(leaf), *fields.values())
+def transfer(env: ContractEnv, fields: dict[str, Any]) -> Receipt:
+    leaf = leaves.TRANSFER.leaf(*env.place("Vault"), **fields)
+    sealed = env.seal(leaf)
+    return env.call("Vault", "transfer", sealed.seal, sealed.proof(leaf), *fields.values())
 
 
-def test_a_deposit_is_credited_and_names_its_owner(world: World) -> None:
-    token, alice = world.at["DevToken"], world.actor("alice")
-    world.call("DevToken", "mint", alice, 70)
-    world.call("DevToken", "approve", world.at["Vault"], 70, sender="alice")
-    first = world.call("Vault", "deposit", 3, token, 30, sender="alice")
+def test_a_deposit_is_credited_and_names_its_owner(env: ContractEnv) -> None:
+    token, alice = env.at["DevToken"], env.actor("alice")
+    env.call("DevToken", "mint", alice, 70)
+    env.call("DevToken", "approve", env.at["Vault"], 70, sender="alice")
+    first = env.call("Vault", "deposit", 3, token, 30, sender="alice")
     account = account_id(alice, 3)
-    assert world.call("Vault", "account_of", alice, 3).value == account
-    (owner,) = world.events(first, "Vault", "AccountOwner")
+    assert env.call("Vault", "account_of", alice, 3).value == account
+    (owner,) = env.events(first, "Vault", "AccountOwner")
     assert owner["account"] == account
     assert bytes.fromhex(owner["owner"][2:]) == alice
-    second = world.call("Vault", "deposit_for", account, token, 40, sender="alice")
-    assert world.events(second, "Vault", "Balance")[0]["amount"] == 70
-    with world.reverts("vault: nothing deposited"):
-        world.call("Vault", "deposit", 3, token, 0, sender="alice")
-    with world.reverts("token: not approved"):
-        world.call("Vault", "deposit", 3, token, 1, sender="alice")
+    second = env.call("Vault", "deposit_for", account, token, 40, sender="alice")
+    assert env.events(second, "Vault", "Balance")[0]["amount"] == 70
+    with env.reverts("vault: nothing deposited"):
+        env.call("Vault", "deposit", 3, token, 0, sender="alice")
+    with env.reverts("token: not approved"):
+        env.call("Vault", "deposit", 3, token, 1, sender="alice")
 
 
-def test_a_release_pays_what_was_requested_once(world: World) -> None:
-    fund(world, "alice", 500)
-    fields = request(world, "alice", 200)
-    served = release(world, fields)
-    assert balance(world, "alice") == 300
-    assert held(world, world.actor("payee")) == 200
-    assert world.events(served, "Vault", "WithdrawRequested")[0]["amount"] == 0
-    with world.reverts("vault: no such request"):
-        release(world, fields)
+def test_a_release_pays_what_was_requested_once(env: ContractEnv) -> None:
+    fund(env, "alice", 500)
+    fields = request(env, "alice", 200)
+    served = release(env, fields)
+    assert balance(env, "alice") == 300
+    assert held(env, env.actor("payee")) == 200
+    assert env.events(served, "Vault", "WithdrawRequested")[0]["amount"] == 0
+    with env.reverts("vault: no such request"):
+        release(env, fields)
 
 
 @pytest.mark.parametrize("change", ["amount", "to", "nonce", "token", "account"])
 def test_a_release_that_was_not_requested_is_refused_even_if_sealed(
-    world: World, change: str
+    env: ContractEnv, change: str
 ) -> None:
-    fund(world, "alice", 500)
-    fund(world, "bob", 500)
-    fields = request(world, "alice", 200)
+    fund(env, "alice", 500)
+    fund(env, "bob", 500)
+    fields = request(env, "alice", 200)
     other = {
         "amount": 201,
-        "to": world.actor("thief"),
+        "to": env.actor("thief"),
         "nonce": 2,
-        "token": world.actor("no token"),
-        "account": account_id(world.actor("bob")),
+        "token": env.actor("no token"),
+        "account": account_id(env.actor("bob")),
     }
-    with world.reverts("vault: no such request"):
-        release(world, {**fields, change: other[change]})
-    release(world, fields)
+    with env.reverts("vault: no such request"):
+        release(env, {**fields, change: other[change]})
+    release(env, fields)
 
 
-def test_a_cancelled_or_replaced_request_cannot_be_served(world: World) -> None:
-    fund(world, "alice", 500)
-    first = request(world, "alice", 200)
-    second = request(world, "alice", 100)
-    with world.reverts("vault: no such request"):
-        release(world, first)
-    world.call("Vault", "cancel_withdraw", 0, world.at["DevToken"], sender="alice")
-    with world.reverts("vault: no such request"):
-        release(world, second)
-    with world.reverts("vault: no such request"):
-        world.call("Vault", "cancel_withdraw", 0, world.at["DevToken"], sender="alice")
+def test_a_cancelled_or_replaced_request_cannot_be_served(env: ContractEnv) -> None:
+    fund(env, "alice", 500)
+    first = request(env, "alice", 200)
+    second = request(env, "alice", 100)
+    with env.reverts("vault: no such request"):
+        release(env, first)
+    env.call("Vault", "cancel_withdraw", 0, env.at["DevToken"], sender="alice")
+    with env.reverts("vault: no such request"):
+        release(env, second)
+    with env.reverts("vault: no such request"):
+        env.call("Vault", "cancel_withdraw", 0, env.at["DevToken"], sender="alice")
 
 
-def test_an_expired_decision_has_no_effect(world: World) -> None:
-    fund(world, "alice", 500)
-    fields = request(world, "alice", 200)
-    move = transfer_fields(world, "alice", "bob", 5, 1)
-    world.mine(11)
-    with world.reverts("vault: decision expired"):
-        release(world, fields)
-    with world.reverts("vault: decision expired"):
-        transfer(world, move)
-    release(world, {**fields, "expiry": world.now})
+def test_an_expired_decision_has_no_effect(env: ContractEnv) -> None:
+    fund(env, "alice", 500)
+    fields = request(env, "alice", 200)
+    move = transfer_fields(env, "alice", "bob", 5, 1)
+    env.mine(11)
+    with env.reverts("vault: decision expired"):
+        release(env, fields)
+    with env.reverts("vault: decision expired"):
+        transfer(env, move)
+    release(env, {**fields, "expiry": env.now})
 
 
-def test_a_transfer_moves_once_even_if_sealed_again(world: World) -> None:
-    fund(world, "alice", 500)
-    fields = transfer_fields(world, "alice", "bob", 120, 1)
-    transfer(world, fields)
-    assert (balance(world, "alice"), balance(world, "bob")) == (380, 120)
-    for again in (fields, {**fields, "expiry": world.now + 99}):
-        with world.reverts("vault: decision used"):
-            transfer(world, again)
-    transfer(world, {**fields, "nonce": 2})
-    assert balance(world, "bob") == 240
-    with world.reverts("vault: balance too low"):
-        transfer(world, {**fields, "nonce": 3, "amount": 261})
-    with world.reverts("vault: same account"):
-        transfer(world, {**fields, "to": fields["source"]})
+def test_a_transfer_moves_once_even_if_sealed_again(env: ContractEnv) -> None:
+    fund(env, "alice", 500)
+    fields = transfer_fields(env, "alice", "bob", 120, 1)
+    transfer(env, fields)
+    assert (balance(env, "alice"), balance(env, "bob")) == (380, 120)
+    for again in (fields, {**fields, "expiry": env.now + 99}):
+        with env.reverts("vault: decision used"):
+            transfer(env, again)
+    transfer(env, {**fields, "nonce": 2})
+    assert balance(env, "bob") == 240
+    with env.reverts("vault: balance too low"):
+        transfer(env, {**fields, "nonce": 3, "amount": 261})
+    with env.reverts("vault: same account"):
+        transfer(env, {**fields, "to": fields["source"]})
 
 
-def test_a_leaf_of_another_place_or_type_is_refused(world: World) -> None:
-    fund(world, "alice", 500)
-    fields = transfer_fields(world, "alice", "bob", 120, 1)
-    network, epoch, chain, contract = world.place("Vault")
+def test_a_leaf_of_another_place_or_type_is_refused(env: ContractEnv) -> None:
+    fund(env, "alice", 500)
+    fields = transfer_fields(env, "alice", "bob", 120, 1)
+    network, epoch, chain, contract = env.place("Vault")
     for place in (
         (keccak(b"other network"), epoch, chain, contract),
         (network, epoch + 1, chain, contract),
         (network, epoch, chain + 1, contract),
-        (network, epoch, chain, world.at["Perps"]),
+        (network, epoch, chain, env.at["Perps"]),
     ):
         leaf = leaves.TRANSFER.leaf(*place, **fields)
-        sealed = world.seal(leaf)
-        with world.reverts("vault: not in the root"):
-            world.call("Vault", "transfer", sealed.seal, sealed.proof(leaf), *fields.values())
-    wrong = leaves.ATTESTATION.leaf(*world.place("Vault"), event_hash=keccak(b"x"))
-    sealed = world.seal(wrong)
-    with world.reverts("vault: not in the root"):
-        world.call("Vault", "transfer", sealed.seal, sealed.proof(wrong), *fields.values())
+        sealed = env.seal(leaf)
+        with env.reverts("vault: not in the root"):
+            env.call("Vault", "transfer", sealed.seal, sealed.proof(leaf), *fields.values())
+    wrong = leaves.ATTESTATION.leaf(*env.place("Vault"), event_hash=keccak(b"x"))
+    sealed = env.seal(wrong)
+    with env.reverts("vault: not in the root"):
+        env.call("Vault", "transfer", sealed.seal, sealed.proof(wrong), *fields.values())
 
 
-def test_a_big_release_waits_and_can_be_stopped(world: World) -> None:
-    fund(world, "alice", 2 * BIG)
-    fields = request(world, "alice", BIG + 1)
-    queued = release(world, fields)
-    (event,) = world.events(queued, "Vault", "Queued")
+def test_a_big_release_waits_and_can_be_stopped(env: ContractEnv) -> None:
+    fund(env, "alice", 2 * BIG)
+    fields = request(env, "alice", BIG + 1)
+    queued = release(env, fields)
+    (event,) = env.events(queued, "Vault", "Queued")
     leaf = event["leaf"]
-    assert balance(world, "alice") == BIG - 1
-    assert held(world, world.actor("payee")) == 0
-    with world.reverts("vault: still waiting"):
-        world.call("Vault", "finish", leaf)
-    wrong = world.attest("Vault", "Stop(bytes32 leaf)", keccak(b"another leaf"))
-    sealed = world.seal(wrong)
-    with world.reverts("vault: not in the root"):
-        world.call("Vault", "stop", sealed.seal, sealed.proof(wrong), leaf)
-    attested = world.attest("Vault", "Stop(bytes32 leaf)", leaf)
-    sealed = world.seal(attested)
-    world.call("Vault", "stop", sealed.seal, sealed.proof(attested), leaf)
-    assert balance(world, "alice") == 2 * BIG
-    world.mine(50)
-    with world.reverts("vault: nothing queued"):
-        world.call("Vault", "finish", leaf)
+    assert balance(env, "alice") == BIG - 1
+    assert held(env, env.actor("payee")) == 0
+    with env.reverts("vault: still waiting"):
+        env.call("Vault", "finish", leaf)
+    wrong = env.attest("Vault", "Stop(bytes32 leaf)", keccak(b"another leaf"))
+    sealed = env.seal(wrong)
+    with env.reverts("vault: not in the root"):
+        env.call("Vault", "stop", sealed.seal, sealed.proof(wrong), leaf)
+    attested = env.attest("Vault", "Stop(bytes32 leaf)", leaf)
+    sealed = env.seal(attested)
+    env.call("Vault", "stop", sealed.seal, sealed.proof(attested), leaf)
+    assert balance(env, "alice") == 2 * BIG
+    env.mine(50)
+    with env.reverts("vault: nothing queued"):
+        env.call("Vault", "finish", leaf)
 
 
-def test_a_big_release_is_paid_after_its_delay(world: World) -> None:
-    fund(world, "alice", 2 * BIG)
-    queued = release(world, request(world, "alice", BIG + 1))
-    leaf = world.events(queued, "Vault", "Queued")[0]["leaf"]
-    world.ripen(leaf)
-    world.call("Vault", "finish", leaf)
-    assert held(world, world.actor("payee")) == BIG + 1
-    with world.reverts("vault: nothing queued"):
-        world.call("Vault", "finish", leaf)
+def test_a_big_release_is_paid_after_its_delay(env: ContractEnv) -> None:
+    fund(env, "alice", 2 * BIG)
+    queued = release(env, request(env, "alice", BIG + 1))
+    leaf = env.events(queued, "Vault", "Queued")[0]["leaf"]
+    env.ripen(leaf)
+    env.call("Vault", "finish", leaf)
+    assert held(env, env.actor("payee")) == BIG + 1
+    with env.reverts("vault: nothing queued"):
+        env.call("Vault", "finish", leaf)
 
 
-def test_a_chain_halt_still_leaves_time_to_stop_a_queued_release(world: World) -> None:
-    fund(world, "alice", 2 * BIG)
-    queued = release(world, request(world, "alice", BIG + 1))
-    (first,) = world.events(queued, "Vault", "Queued")
-    world.mine(1, 1_000)  # longer than the whole delay, and then a block
-    (again,) = world.events(world.call("Vault", "finish", first["leaf"]), "Vault", "Queued")
-    assert again == {**first, "ready": world.now + 25}
-    world.mine(24)
-    with world.reverts("vault: still waiting"):
-        world.call("Vault", "finish", first["leaf"])
-    attested = world.attest("Vault", "Stop(bytes32 leaf)", first["leaf"])
-    sealed = world.seal(attested)
-    world.call("Vault", "stop", sealed.seal, sealed.proof(attested), first["leaf"])
-    assert balance(world, "alice") == 2 * BIG
+def test_a_chain_halt_still_leaves_time_to_stop_a_queued_release(env: ContractEnv) -> None:
+    fund(env, "alice", 2 * BIG)
+    queued = release(env, request(env, "alice", BIG + 1))
+    (first,) = env.events(queued, "Vault", "Queued")
+    env.mine(1, 1_000)  # longer than the whole delay, and then a block
+    (again,) = env.events(env.call("Vault", "finish", first["leaf"]), "Vault", "Queued")
+    assert again == {**first, "ready": env.now + 25}
+    env.mine(24)
+    with env.reverts("vault: still waiting"):
+        env.call("Vault", "finish", first["leaf"])
+    attested = env.attest("Vault", "Stop(bytes32 leaf)", first["leaf"])
+    sealed = env.seal(attested)
+    env.call("Vault", "stop", sealed.seal, sealed.proof(attested), first["leaf"])
+    assert balance(env, "alice") == 2 * BIG
 
 
-def test_a_big_transfer_waits_and_a_small_one_does_not(world: World) -> None:
-    fund(world, "alice", 3 * BIG)
-    transfer(world, transfer_fields(world, "alice", "bob", BIG, 1))
-    assert balance(world, "bob") == BIG
-    queued = transfer(world, transfer_fields(world, "alice", "bob", BIG + 1, 2))
-    assert (balance(world, "alice"), balance(world, "bob")) == (BIG - 1, BIG)
-    leaf = world.events(queued, "Vault", "Queued")[0]["leaf"]
-    world.ripen(leaf)
-    world.call("Vault", "finish", leaf)
-    assert balance(world, "bob") == 2 * BIG + 1
+def test_a_big_transfer_waits_and_a_small_one_does_not(env: ContractEnv) -> None:
+    fund(env, "alice", 3 * BIG)
+    transfer(env, transfer_fields(env, "alice", "bob", BIG, 1))
+    assert balance(env, "bob") == BIG
+    queued = transfer(env, transfer_fields(env, "alice", "bob", BIG + 1, 2))
+    assert (balance(env, "alice"), balance(env, "bob")) == (BIG - 1, BIG)
+    leaf = env.events(queued, "Vault", "Queued")[0]["leaf"]
+    env.ripen(leaf)
+    env.call("Vault", "finish", leaf)
+    assert balance(env, "bob") == 2 * BIG + 1
 
 
-def exit_(world: World, who: str) -> Receipt:
-    token, to = world.at["DevToken"], world.actor("payee")
-    return world.call("Vault", "exit", 0, token, to, sender=who)
+def exit_(env: ContractEnv, who: str) -> Receipt:
+    token, to = env.at["DevToken"], env.actor("payee")
+    return env.call("Vault", "exit", 0, token, to, sender=who)
 
 
-def test_an_idle_account_leaves_without_any_keeper(world: World) -> None:
-    fund(world, "alice", 500)
-    with world.reverts("vault: no exit under way"):
-        exit_(world, "alice")
-    world.call("Vault", "start_exit", 0, sender="alice")
-    world.mine(199)
-    with world.reverts("vault: still waiting"):
-        exit_(world, "alice")
-    world.mine(1)
-    exit_(world, "alice")
-    assert held(world, world.actor("payee")) == 500
-    with world.reverts("vault: nothing to take"):
-        exit_(world, "alice")
+def test_an_idle_account_leaves_without_any_keeper(env: ContractEnv) -> None:
+    fund(env, "alice", 500)
+    with env.reverts("vault: no exit under way"):
+        exit_(env, "alice")
+    env.call("Vault", "start_exit", 0, sender="alice")
+    env.mine(199)
+    with env.reverts("vault: still waiting"):
+        exit_(env, "alice")
+    env.mine(1)
+    exit_(env, "alice")
+    assert held(env, env.actor("payee")) == 500
+    with env.reverts("vault: nothing to take"):
+        exit_(env, "alice")
 
 
-def test_an_exit_can_be_cancelled(world: World) -> None:
-    fund(world, "alice", 500)
-    with world.reverts("vault: no exit under way"):
-        world.call("Vault", "cancel_exit", 0, sender="alice")
-    world.call("Vault", "start_exit", 0, sender="alice")
-    stayed = world.call("Vault", "cancel_exit", 0, sender="alice")
-    assert world.events(stayed, "Vault", "Exit")[0]["ready"] == 0
-    world.mine(200)
-    with world.reverts("vault: no exit under way"):
-        exit_(world, "alice")
+def test_an_exit_can_be_cancelled(env: ContractEnv) -> None:
+    fund(env, "alice", 500)
+    with env.reverts("vault: no exit under way"):
+        env.call("Vault", "cancel_exit", 0, sender="alice")
+    env.call("Vault", "start_exit", 0, sender="alice")
+    stayed = env.call("Vault", "cancel_exit", 0, sender="alice")
+    assert env.events(stayed, "Vault", "Exit")[0]["ready"] == 0
+    env.mine(200)
+    with env.reverts("vault: no exit under way"):
+        exit_(env, "alice")
 
 
-def test_any_decision_about_the_account_interrupts_its_exit(world: World) -> None:
-    fund(world, "alice", 500)
-    world.call("Vault", "start_exit", 0, sender="alice")
-    stopped = transfer(world, transfer_fields(world, "alice", "bob", 1, 1))
-    assert world.events(stopped, "Vault", "Exit")[0]["ready"] == 0
-    world.mine(200)
-    with world.reverts("vault: no exit under way"):
-        exit_(world, "alice")
-    fields = request(world, "alice", 10)
-    world.call("Vault", "start_exit", 0, sender="alice")
-    release(world, fields)
-    world.mine(200)
-    with world.reverts("vault: no exit under way"):
-        exit_(world, "alice")
+def test_any_decision_about_the_account_interrupts_its_exit(env: ContractEnv) -> None:
+    fund(env, "alice", 500)
+    env.call("Vault", "start_exit", 0, sender="alice")
+    stopped = transfer(env, transfer_fields(env, "alice", "bob", 1, 1))
+    assert env.events(stopped, "Vault", "Exit")[0]["ready"] == 0
+    env.mine(200)
+    with env.reverts("vault: no exit under way"):
+        exit_(env, "alice")
+    fields = request(env, "alice", 10)
+    env.call("Vault", "start_exit", 0, sender="alice")
+    release(env, fields)
+    env.mine(200)
+    with env.reverts("vault: no exit under way"):
+        exit_(env, "alice")
 
 
-def test_exit_evidence_applies_only_to_the_exit_that_it_names(world: World) -> None:
-    fund(world, "alice", 500)
-    account, (network, epoch, chain, vault) = account_id(world.actor("alice")), world.place("Vault")
+def test_exit_evidence_applies_only_to_the_exit_that_it_names(env: ContractEnv) -> None:
+    fund(env, "alice", 500)
+    account, (network, epoch, chain, vault) = account_id(env.actor("alice")), env.place("Vault")
 
     def challenge(place: int, venue: bytes, **fields: int) -> None:
         values: dict[str, Any] = {"account": account, "limit": 1, "nonce": 0, "expiry": 0} | fields
         leaf = leaves.CREDIT.leaf(network, epoch, place, venue, **values)
-        sealed = world.seal(leaf)
+        sealed = env.seal(leaf)
         call = ("Vault", "challenge_exit", sealed.seal, sealed.proof(leaf), place, venue)
-        world.call(*call, *values.values())
+        env.call(*call, *values.values())
 
-    with world.reverts("vault: no exit under way"):
+    with env.reverts("vault: no exit under way"):
         challenge(chain, vault)
     for _ in range(2):
-        world.call("Vault", "start_exit", 0, sender="alice")
-        ready = world.call("Vault", "exit_at", account).value
+        env.call("Vault", "start_exit", 0, sender="alice")
+        ready = env.call("Vault", "exit_at", account).value
         for place, venue, nonce in (
-            (chain, world.at["Perps"], ready),  # a credit that she really had
+            (chain, env.at["Perps"], ready),  # a credit that she really had
             (chain + 1, vault, ready),
             (chain, vault, ready - 1),  # evidence for an earlier exit
         ):
-            with world.reverts("vault: not about this exit"):
+            with env.reverts("vault: not about this exit"):
                 challenge(place, venue, nonce=nonce)
-        with world.reverts("vault: empty credit"):
+        with env.reverts("vault: empty credit"):
             challenge(chain, vault, nonce=ready, limit=0)
         challenge(chain, vault, nonce=ready)
-        world.mine(200)
-        with world.reverts("vault: no exit under way"):
-            exit_(world, "alice")
+        env.mine(200)
+        with env.reverts("vault: no exit under way"):
+            exit_(env, "alice")
 
 
-def test_an_unused_exit_expires_and_must_be_restarted(world: World) -> None:
-    fund(world, "alice", 500)
-    world.call("Vault", "start_exit", 0, sender="alice")
-    world.mine(401)
-    with world.reverts("vault: begin anew"):
-        exit_(world, "alice")
-    world.call("Vault", "start_exit", 0, sender="alice")
-    world.mine(400)
-    exit_(world, "alice")
+def test_an_unused_exit_expires_and_must_be_restarted(env: ContractEnv) -> None:
+    fund(env, "alice", 500)
+    env.call("Vault", "start_exit", 0, sender="alice")
+    env.mine(401)
+    with env.reverts("vault: begin anew"):
+        exit_(env, "alice")
+    env.call("Vault", "start_exit", 0, sender="alice")
+    env.mine(400)
+    exit_(env, "alice")
 
 
-def test_an_account_engaged_at_a_local_venue_cannot_exit(world: World) -> None:
-    fund(world, "alice", 5_000 * USD)
-    give_credit(world, "alice", 1_000 * USD, expiry=world.now + 5)
-    trade(world, "alice", E8)
-    world.call("Vault", "start_exit", 0, sender="alice")
-    world.mine(200)
-    with world.reverts("vault: account is engaged"):
-        exit_(world, "alice")
-    close(world, "alice", E8)
-    exit_(world, "alice")
+def test_an_account_engaged_at_a_local_venue_cannot_exit(env: ContractEnv) -> None:
+    fund(env, "alice", 5_000 * USD)
+    give_credit(env, "alice", 1_000 * USD, expiry=env.now + 5)
+    trade(env, "alice", E8)
+    env.call("Vault", "start_exit", 0, sender="alice")
+    env.mine(200)
+    with env.reverts("vault: account is engaged"):
+        exit_(env, "alice")
+    close(env, "alice", E8)
+    exit_(env, "alice")
 
 
-def test_an_unexpired_credit_alone_blocks_an_exit(world: World) -> None:
-    fund(world, "alice", 5_000 * USD)
-    give_credit(world, "alice", 1_000 * USD, expiry=NEVER)
-    world.call("Vault", "start_exit", 0, sender="alice")
-    world.mine(200)
-    with world.reverts("vault: account is engaged"):
-        exit_(world, "alice")
+def test_an_unexpired_credit_alone_blocks_an_exit(env: ContractEnv) -> None:
+    fund(env, "alice", 5_000 * USD)
+    give_credit(env, "alice", 1_000 * USD, expiry=NEVER)
+    env.call("Vault", "start_exit", 0, sender="alice")
+    env.mine(200)
+    with env.reverts("vault: account is engaged"):
+        exit_(env, "alice")
 
 
-def test_a_fee_on_transfer_token_is_refused_with_a_clear_error(world: World) -> None:
-    world.deploy_source("FeeToken", HOSTILE / "FeeToken.vy", 0)
+def test_a_fee_on_transfer_token_is_refused_with_a_clear_error(env: ContractEnv) -> None:
+    env.deploy_source("FeeToken", HOSTILE / "FeeToken.vy", 0)
     for fee, reason in ((1, "vault: token takes a fee"), (0, None)):
-        world.call("FeeToken", "set_fee", fee)
-        world.call("FeeToken", "mint", world.actor("alice"), 100)
-        world.call("FeeToken", "approve", world.at["Vault"], 100, sender="alice")
-        deposit = ("Vault", "deposit", 0, world.at["FeeToken"], 100)
+        env.call("FeeToken", "set_fee", fee)
+        env.call("FeeToken", "mint", env.actor("alice"), 100)
+        env.call("FeeToken", "approve", env.at["Vault"], 100, sender="alice")
+        deposit = ("Vault", "deposit", 0, env.at["FeeToken"], 100)
         if reason is None:
-            world.call(*deposit, sender="alice")
+            env.call(*deposit, sender="alice")
             continue
-        with world.reverts(reason):
-            world.call(*deposit, sender="alice")
-    assert balance(world, "alice", "FeeToken") == 100
+        with env.reverts(reason):
+            env.call(*deposit, sender="alice")
+    assert balance(env, "alice", "FeeToken") == 100
 
 
-def arm(world: World, function: str) -> None:
+def arm(env: ContractEnv, function: str) -> None:
     """Deploy a token that calls the vault back, in a way that works outside a transfer."""
-    token = world.deploy_source("ReentrantToken", HOSTILE / "ReentrantToken.vy")
-    vault = world.at["Vault"]
-    for who in (world.actor("alice"), token):
-        world.call("ReentrantToken", "mint", who, 100)
-    world.call("ReentrantToken", "approve", vault, 100, sender="alice")
-    world.call("ReentrantToken", "approve_own", vault, 100)
-    world.call("Vault", "deposit", 0, token, 50, sender="alice")
+    token = env.deploy_source("ReentrantToken", HOSTILE / "ReentrantToken.vy")
+    vault = env.at["Vault"]
+    for who in (env.actor("alice"), token):
+        env.call("ReentrantToken", "mint", who, 100)
+    env.call("ReentrantToken", "approve", vault, 100, sender="alice")
+    env.call("ReentrantToken", "approve_own", vault, 100)
+    env.call("Vault", "deposit", 0, token, 50, sender="alice")
     if function == "deposit_for":
         data = encode_call("Vault", function, keccak(b"thief"), token, 5)
     else:
-        fund(world, "alice", 2 * BIG)
-        queued = release(world, request(world, "alice", BIG + 1))
-        leaf = world.events(queued, "Vault", "Queued")[0]["leaf"]
-        world.ripen(leaf)
+        fund(env, "alice", 2 * BIG)
+        queued = release(env, request(env, "alice", BIG + 1))
+        leaf = env.events(queued, "Vault", "Queued")[0]["leaf"]
+        env.ripen(leaf)
         data = encode_call("Vault", function, leaf)
-    world.call("ReentrantToken", "arm", vault, data)
+    env.call("ReentrantToken", "arm", vault, data)
 
 
 @pytest.mark.parametrize("function", ["deposit_for", "finish"])
-def test_a_reentrant_token_cannot_reenter(world: World, function: str) -> None:
-    arm(world, function)
-    world.call("Vault", "deposit", 0, world.at["ReentrantToken"], 50, sender="alice")
-    assert world.call("ReentrantToken", "tries").value == 1
-    assert world.call("ReentrantToken", "successes").value == 0
-    assert balance(world, "alice", "ReentrantToken") == 100
+def test_a_reentrant_token_cannot_reenter(env: ContractEnv, function: str) -> None:
+    arm(env, function)
+    env.call("Vault", "deposit", 0, env.at["ReentrantToken"], 50, sender="alice")
+    assert env.call("ReentrantToken", "tries").value == 1
+    assert env.call("ReentrantToken", "successes").value == 0
+    assert balance(env, "alice", "ReentrantToken") == 100
     # The same call succeeds outside a transfer, so the reentrancy lock rejected it.
-    world.call("ReentrantToken", "poke")
-    assert world.call("ReentrantToken", "successes").value == 1
+    env.call("ReentrantToken", "poke")
+    assert env.call("ReentrantToken", "successes").value == 1
 
 
-def test_an_account_can_be_registered_without_a_deposit(world: World) -> None:
-    made = world.call("Vault", "register", 2, sender="alice")
-    (event,) = world.events(made, "Vault", "AccountOwner")
-    assert event["account"] == account_id(world.actor("alice"), 2)
+def test_an_account_can_be_registered_without_a_deposit(env: ContractEnv) -> None:
+    made = env.call("Vault", "register", 2, sender="alice")
+    (event,) = env.events(made, "Vault", "AccountOwner")
+    assert event["account"] == account_id(env.actor("alice"), 2)

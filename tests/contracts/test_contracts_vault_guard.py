@@ -18,9 +18,9 @@ from tests.support.contracts import (
     HAND_OVER,
     NEVER,
     USD,
+    ContractEnv,
     Receipt,
     Reverted,
-    World,
     account_id,
     fund,
 )
@@ -33,60 +33,60 @@ BIG = 100_000 * USD
 
 
 @pytest.fixture
-def guarded(world: World) -> World:
+def guarded(env: ContractEnv) -> ContractEnv:
     """A bound vault that is a guard; a trader holds 100,000 dollars; no limit is set."""
-    world.deploy("Breaker", world.at["Snapshots"], world.actor("governor"), 100, *BREAKER_STEPS)
-    world.call("Vault", "bind", world.at["Breaker"], sender="deployer")
-    govern(world, "set_guard", world.at["Vault"], True)
-    fund(world, "trader", 100_000 * USD)
-    return world
+    env.deploy("Breaker", env.at["Snapshots"], env.actor("governor"), 100, *BREAKER_STEPS)
+    env.call("Vault", "bind", env.at["Breaker"], sender="deployer")
+    govern(env, "set_guard", env.at["Vault"], True)
+    fund(env, "trader", 100_000 * USD)
+    return env
 
 
-def govern(world: World, function: str, *args: object) -> None:
-    world.call("Breaker", function, *args, sender="governor")
+def govern(env: ContractEnv, function: str, *args: object) -> None:
+    env.call("Breaker", function, *args, sender="governor")
 
 
-def loosen(world: World, change: str, *args: object) -> None:
+def loosen(env: ContractEnv, change: str, *args: object) -> None:
     """Announce a loosening and wait for it."""
-    govern(world, "announce", world.call("Breaker", change, *args).value)
-    world.mine(1, BREAKER_STEPS[1])
+    govern(env, "announce", env.call("Breaker", change, *args).value)
+    env.mine(1, BREAKER_STEPS[1])
 
 
-def scope(world: World) -> bytes:
-    return world.at["DevToken"].rjust(32, b"\0")
+def scope(env: ContractEnv) -> bytes:
+    return env.at["DevToken"].rjust(32, b"\0")
 
 
-def limit_lane(world: World, capacity: int = CAPACITY) -> None:
-    govern(world, "set_lane", scope(world), False, capacity, RATE)
+def limit_lane(env: ContractEnv, capacity: int = CAPACITY) -> None:
+    govern(env, "set_lane", scope(env), False, capacity, RATE)
 
 
-def limit_outflow(world: World, begin: int = BEGIN) -> None:
-    held = world.call("DevToken", "balanceOf", world.at["Vault"]).value
-    govern(world, "set_outflow", scope(world), WINDOW, RETAINED, begin, held)
+def limit_outflow(env: ContractEnv, begin: int = BEGIN) -> None:
+    held = env.call("DevToken", "balanceOf", env.at["Vault"]).value
+    govern(env, "set_outflow", scope(env), WINDOW, RETAINED, begin, held)
 
 
-def available(world: World) -> int:
-    return int(world.call("Breaker", "available", scope(world), False).value)
+def available(env: ContractEnv) -> int:
+    return int(env.call("Breaker", "available", scope(env), False).value)
 
 
-def counted(world: World) -> int:
+def counted(env: ContractEnv) -> int:
     """Return the balance that the breaker has recorded."""
-    (state,) = world.call("Breaker", "outflows", scope(world)).values
+    (state,) = env.call("Breaker", "outflows", scope(env)).values
     return int(state[5])
 
 
-def balance(world: World, who: str) -> int:
-    account = account_id(world.actor(who))
-    return int(world.call("Vault", "balance_of", account, world.at["DevToken"]).value)
+def balance(env: ContractEnv, who: str) -> int:
+    account = account_id(env.actor(who))
+    return int(env.call("Vault", "balance_of", account, env.at["DevToken"]).value)
 
 
-def request(world: World, who: str, amount: int) -> dict[str, Any]:
+def request(env: ContractEnv, who: str, amount: int) -> dict[str, Any]:
     """Request a withdrawal; return the Release fields that would serve it."""
-    token, payee = world.at["DevToken"], world.actor("payee")
-    asked = world.call("Vault", "request_withdraw", 0, token, amount, payee, sender=who)
-    (event,) = world.events(asked, "Vault", "WithdrawRequested")
+    token, payee = env.at["DevToken"], env.actor("payee")
+    asked = env.call("Vault", "request_withdraw", 0, token, amount, payee, sender=who)
+    (event,) = env.events(asked, "Vault", "WithdrawRequested")
     return {
-        "account": account_id(world.actor(who)),
+        "account": account_id(env.actor(who)),
         "token": token,
         "amount": amount,
         "to": payee,
@@ -95,23 +95,23 @@ def request(world: World, who: str, amount: int) -> dict[str, Any]:
     }
 
 
-def release(world: World, fields: dict[str, Any]) -> Receipt:
-    leaf = leaves.RELEASE.leaf(*world.place("Vault"), **fields)
-    sealed = world.seal(leaf)
-    return world.call("Vault", "release", sealed.seal, sealed.proof(leaf), *fields.values())
+def release(env: ContractEnv, fields: dict[str, Any]) -> Receipt:
+    leaf = leaves.RELEASE.leaf(*env.place("Vault"), **fields)
+    sealed = env.seal(leaf)
+    return env.call("Vault", "release", sealed.seal, sealed.proof(leaf), *fields.values())
 
 
-def take_out(world: World, amount: int, who: str = "trader") -> None:
-    release(world, request(world, who, amount))
+def take_out(env: ContractEnv, amount: int, who: str = "trader") -> None:
+    release(env, request(env, who, amount))
 
 
-def leave(world: World, who: str) -> None:
-    world.call("Vault", "start_exit", 0, sender=who)
-    world.mine(200)
-    world.call("Vault", "exit", 0, world.at["DevToken"], world.actor("payee"), sender=who)
+def leave(env: ContractEnv, who: str) -> None:
+    env.call("Vault", "start_exit", 0, sender=who)
+    env.mine(200)
+    env.call("Vault", "exit", 0, env.at["DevToken"], env.actor("payee"), sender=who)
 
 
-def test_without_limits_everything_passes_in_one_call(guarded: World) -> None:
+def test_without_limits_everything_passes_in_one_call(guarded: ContractEnv) -> None:
     served = release(guarded, request(guarded, "trader", 90_000 * USD))
     calls = [to for to, _ in served.inner]
     assert calls.count(guarded.at["Breaker"]) == 1
@@ -121,7 +121,7 @@ def test_without_limits_everything_passes_in_one_call(guarded: World) -> None:
     leave(guarded, "trader")
 
 
-def test_an_empty_bucket_refuses_a_release_until_it_has_filled(guarded: World) -> None:
+def test_an_empty_bucket_refuses_a_release_until_it_has_filled(guarded: ContractEnv) -> None:
     limit_lane(guarded)
     take_out(guarded, CAPACITY)
     before = available(guarded)
@@ -141,7 +141,7 @@ def test_an_empty_bucket_refuses_a_release_until_it_has_filled(guarded: World) -
         take_out(guarded, CAPACITY + 1)
 
 
-def test_a_guard_and_only_a_guard_is_limited(guarded: World) -> None:
+def test_a_guard_and_only_a_guard_is_limited(guarded: ContractEnv) -> None:
     limit_lane(guarded, 11 * USD)
     limit_outflow(guarded)
     fields = request(guarded, "trader", 90_000 * USD)
@@ -153,14 +153,16 @@ def test_a_guard_and_only_a_guard_is_limited(guarded: World) -> None:
     assert counted(guarded) == 100_000 * USD
 
 
-def test_another_tokens_limits_do_not_matter(guarded: World) -> None:
+def test_another_tokens_limits_do_not_matter(guarded: ContractEnv) -> None:
     other = guarded.actor("another token").rjust(32, b"\0")
     govern(guarded, "set_lane", other, False, 11 * USD, RATE)
     govern(guarded, "set_outflow", other, WINDOW, 10**6, 0, USD)
     take_out(guarded, 90_000 * USD)
 
 
-def test_the_net_outflow_limit_rejects_a_release_that_leaves_too_little(guarded: World) -> None:
+def test_the_net_outflow_limit_rejects_a_release_that_leaves_too_little(
+    guarded: ContractEnv,
+) -> None:
     limit_outflow(guarded)
     take_out(guarded, 20_000 * USD)
     fields = request(guarded, "trader", 10_000 * USD + 1)
@@ -176,12 +178,14 @@ def test_the_net_outflow_limit_rejects_a_release_that_leaves_too_little(guarded:
     take_out(guarded, 21_000 * USD)
 
 
-def test_a_window_that_starts_below_the_threshold_has_no_limit(guarded: World) -> None:
+def test_a_window_that_starts_below_the_threshold_has_no_limit(guarded: ContractEnv) -> None:
     limit_outflow(guarded, begin=100_000 * USD + 1)
     take_out(guarded, 90_000 * USD)
 
 
-def test_a_trip_by_another_guard_blocks_all_releases_until_the_window_ends(guarded: World) -> None:
+def test_a_trip_by_another_guard_blocks_all_releases_until_the_window_ends(
+    guarded: ContractEnv,
+) -> None:
     limit_outflow(guarded)
     loosen(guarded, "guard_change", guarded.actor("bridge"), True)
     govern(guarded, "set_guard", guarded.actor("bridge"), True)
@@ -196,7 +200,9 @@ def test_a_trip_by_another_guard_blocks_all_releases_until_the_window_ends(guard
     release(guarded, fields)
 
 
-def test_neither_a_deposit_nor_an_exit_is_refused_and_both_are_counted(guarded: World) -> None:
+def test_neither_a_deposit_nor_an_exit_is_refused_and_both_are_counted(
+    guarded: ContractEnv,
+) -> None:
     limit_lane(guarded, 11 * USD)
     limit_outflow(guarded)
     govern(guarded, "pause", bytes(32))
@@ -210,7 +216,7 @@ def test_neither_a_deposit_nor_an_exit_is_refused_and_both_are_counted(guarded: 
     assert counted(guarded) == 7
 
 
-def test_an_account_larger_than_the_recorded_balance_can_still_exit(guarded: World) -> None:
+def test_an_account_larger_than_the_recorded_balance_can_still_exit(guarded: ContractEnv) -> None:
     govern(guarded, "set_outflow", scope(guarded), WINDOW, RETAINED, 0, 5)
     with guarded.reverts("breaker: too much outflow"):
         take_out(guarded, 6)
@@ -218,14 +224,14 @@ def test_an_account_larger_than_the_recorded_balance_can_still_exit(guarded: Wor
     assert counted(guarded) == 0
 
 
-def test_a_deposit_that_overflows_the_counter_is_still_credited(guarded: World) -> None:
+def test_a_deposit_that_overflows_the_counter_is_still_credited(guarded: ContractEnv) -> None:
     limit_outflow(guarded)
     fund(guarded, "trader", 2**200)
     assert counted(guarded) == 2**128 - 1
     assert balance(guarded, "trader") == 2**200 + 100_000 * USD
 
 
-def test_a_big_release_is_limited_when_it_is_finished(guarded: World) -> None:
+def test_a_big_release_is_limited_when_it_is_finished(guarded: ContractEnv) -> None:
     fund(guarded, "trader", 400_000 * USD)
     limit_lane(guarded, 2 * BIG)
     limit_outflow(guarded)
@@ -245,7 +251,7 @@ def test_a_big_release_is_limited_when_it_is_finished(guarded: World) -> None:
     assert counted(guarded) == 560_000 * USD - BIG - amount
 
 
-def test_a_big_release_that_could_never_be_finished_is_not_queued(guarded: World) -> None:
+def test_a_big_release_that_could_never_be_finished_is_not_queued(guarded: ContractEnv) -> None:
     fund(guarded, "trader", 400_000 * USD)
     limit_lane(guarded, BIG)
     fields = request(guarded, "trader", BIG + 1)
@@ -256,22 +262,22 @@ def test_a_big_release_that_could_never_be_finished_is_not_queued(guarded: World
     release(guarded, fields)
 
 
-def test_a_vault_without_a_breaker_has_no_limits(world: World) -> None:
-    world.deploy("Breaker", world.at["Snapshots"], world.actor("governor"), 100, *BREAKER_STEPS)
-    govern(world, "set_guard", world.at["Vault"], True)
-    limit_lane(world, 11 * USD)
-    fund(world, "trader", 100 * USD)
-    take_out(world, 100 * USD)
+def test_a_vault_without_a_breaker_has_no_limits(env: ContractEnv) -> None:
+    env.deploy("Breaker", env.at["Snapshots"], env.actor("governor"), 100, *BREAKER_STEPS)
+    govern(env, "set_guard", env.at["Vault"], True)
+    limit_lane(env, 11 * USD)
+    fund(env, "trader", 100 * USD)
+    take_out(env, 100 * USD)
 
 
-def test_a_deposit_that_the_breaker_fails_to_count_reverts(world: World) -> None:
-    world.call("Vault", "bind", world.at["DevToken"], sender="deployer")  # it has no `count`
+def test_a_deposit_that_the_breaker_fails_to_count_reverts(env: ContractEnv) -> None:
+    env.call("Vault", "bind", env.at["DevToken"], sender="deployer")  # it has no `count`
     with pytest.raises(Reverted):
-        fund(world, "trader", 100 * USD)
-    assert balance(world, "trader") == 0
+        fund(env, "trader", 100 * USD)
+    assert balance(env, "trader") == 0
 
 
-def test_only_the_guards_calls_count(guarded: World) -> None:
+def test_only_the_guards_calls_count(guarded: ContractEnv) -> None:
     limit_lane(guarded)
     limit_outflow(guarded)
     for sender in ("thief", "governor"):
@@ -280,7 +286,7 @@ def test_only_the_guards_calls_count(guarded: World) -> None:
     assert (available(guarded), counted(guarded)) == (CAPACITY, 100_000 * USD)
 
 
-def test_random_releases_follow_the_models(guarded: World) -> None:
+def test_random_releases_follow_the_models(guarded: ContractEnv) -> None:
     limits = replace(
         Parameters.devnet().breakers,
         outflow_window_s=WINDOW,
@@ -325,9 +331,9 @@ def _trips(flow: NetOutflow, limits: Any) -> bool:
     return bool(reading.before >= BEGIN and reading.now * 10**6 < reading.before * RETAINED)
 
 
-def _try(world: World, amount: int) -> str:
+def _try(env: ContractEnv, amount: int) -> str:
     try:
-        take_out(world, amount)
+        take_out(env, amount)
     except Reverted as refused:
         return str(refused)
     return "paid"
@@ -335,7 +341,7 @@ def _try(world: World, amount: int) -> str:
 
 @pytest.mark.parametrize("guard", [True, False])
 def test_moving_to_a_successor_does_not_change_the_outflow_count(
-    guarded: World, guard: bool
+    guarded: ContractEnv, guard: bool
 ) -> None:
     delays = (50, 200, HAND_OVER)
     successor = guarded.deploy("Vault", guarded.at["Snapshots"], *delays, [], [], alias="Next")

@@ -11,7 +11,7 @@ from keeper.devnet.deploy import NewMarket, deploy_chain, install_committee
 from keeper.settings.parameters import Parameters
 from keeper.transactions.batch_sender import BatchCall, BatchSender, created
 from tests.support.amsterdam import Machine, Transaction, node_process
-from tests.support.contracts import E8, NETWORK, USD, World, members
+from tests.support.contracts import E8, NETWORK, USD, ContractEnv, members
 
 pytestmark = pytest.mark.npm
 CHAIN, SECRET, BLOCK_GAS = ChainId(31501), keccak(b"deployer"), 60_000_000
@@ -87,7 +87,7 @@ async def test_a_chain_is_deployed_founded_and_takes_a_deposit():
             assets=[("USDC", E8)],
             receivers=[bytes([at]) * 32 for at in range(4)],
         )
-        key = int.from_bytes(World().group.public_key.format()[1:])
+        key = int.from_bytes(ContractEnv().group.public_key.format()[1:])
         first = {"epoch": 1, "group_key": key, "config": keccak(b"config"), "members": members(31)}
         await install_committee({CHAIN: wallet}, [spec], **first)
         token = spec.tokens[0].address

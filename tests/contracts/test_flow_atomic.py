@@ -16,7 +16,7 @@ from keeper.flows.payments import payments
 from keeper.margin.breaker import BreakerLevel
 from keeper.snapshot.decisions import Decision
 from keeper.snapshot.settlement.flow import ABORT, COMMIT, STALL_S, FlowRule, FlowState
-from tests.support.contracts import EPOCH, NETWORK, Reverted, World
+from tests.support.contracts import EPOCH, NETWORK, ContractEnv, Reverted
 from tests.support.flow_net import (
     ACTORS,
     DAY_S,
@@ -27,7 +27,7 @@ from tests.support.flow_net import (
     TICKS_A_DAY,
     Net,
     rolled_back,
-    small_world,
+    small_env,
     tolerate,
 )
 
@@ -43,12 +43,12 @@ ARM_S, LOCK_S = 200, 600
 
 
 @pytest.fixture(scope="module")
-def deployed() -> list[World]:
-    return [small_world(FIRST + at) for at in range(3)]
+def deployed() -> list[ContractEnv]:
+    return [small_env(FIRST + at) for at in range(3)]
 
 
 @pytest.fixture
-def net(deployed: list[World]) -> Iterator[Net]:
+def net(deployed: list[ContractEnv]) -> Iterator[Net]:
     with rolled_back(deployed):
         yield Net(deployed)
 
@@ -64,18 +64,18 @@ class Flow:
     epoch: int = EPOCH
 
     def __post_init__(self) -> None:
-        now = max(world.now for world in self.net.worlds)
+        now = max(env.now for env in self.net.envs)
         self.terms = FlowTerms(
             self.epoch, self.number, (now + ARM_S) * bool(self.deposit), now + LOCK_S
         )
         self.asked = [
             EscrowLeg(
-                chain=ChainId(self.net.worlds[at].chain),
-                escrow=self.net.worlds[at].at["Escrow"],
-                payer=self.net.worlds[at].actor(payer),
-                token=self.net.worlds[at].at["DevToken"],
+                chain=ChainId(self.net.envs[at].chain),
+                escrow=self.net.envs[at].at["Escrow"],
+                payer=self.net.envs[at].actor(payer),
+                token=self.net.envs[at].at["DevToken"],
                 amount=amount,
-                receiver=word(self.net.worlds[at].actor(receiver)),
+                receiver=word(self.net.envs[at].actor(receiver)),
                 deposit=self.deposit,
             )
             for at, payer, receiver, amount in self.legs
@@ -98,7 +98,7 @@ class Flow:
         self._enter("prepare", index)
 
     def outcome(self, at: int) -> int:
-        return int(self.net.worlds[at].call("Escrow", "outcome", self.id).value)
+        return int(self.net.envs[at].call("Escrow", "outcome", self.id).value)
 
     def pay(self, index: int) -> None:
         at, struct = self.legs[index][0], self.asked[index].struct
@@ -209,7 +209,7 @@ def test_a_flow_that_goes_well_pays_every_leg(net: Net) -> None:
 @pytest.mark.parametrize("deposit", [0, 10], ids=["no deposits", "deposits"])
 @pytest.mark.parametrize("legs", [TWO, FOUR], ids=["two legs", "four legs"])
 def test_a_day_long_stall_at_any_step_never_splits_a_flow(
-    deployed: list[World], legs: tuple[Leg, ...], deposit: int
+    deployed: list[ContractEnv], legs: tuple[Leg, ...], deposit: int
 ) -> None:
     outcomes, blamed = [], set()
     first = len(legs) if deposit else 0
@@ -263,7 +263,7 @@ def test_an_unlocked_leg_aborts_the_others(net: Net) -> None:
 def test_the_last_second_to_lock_commits(net: Net) -> None:
     flow = Flow(net, TWO)
     flow.prepare(0)
-    net.mine(1, flow.terms.lock_by - net.worlds[1].now)
+    net.mine(1, flow.terms.lock_by - net.envs[1].now)
     flow.prepare(1)
     flow.finish()
     assert flow.result() == {"paid"}
@@ -271,7 +271,7 @@ def test_the_last_second_to_lock_commits(net: Net) -> None:
 
 def stand_still(net: Net, at: int, seconds: int) -> None:
     """Let time pass everywhere but on one chain, whose clock stands still."""
-    patch = net.worlds[at].env.evm.patch
+    patch = net.envs[at].boa_env.evm.patch
     before = patch.timestamp
     net.mine(LAG + 1, seconds)
     patch.timestamp = before
@@ -448,9 +448,9 @@ def test_a_flow_commits_when_governance_lifts_a_curse_in_time(net: Net) -> None:
 def test_a_leg_that_escaped_can_only_abort(net: Net) -> None:
     flow = Flow(net, TWO)
     flow.prepare(0)
-    net.worlds[0].mine(ESCAPE)
+    net.envs[0].mine(ESCAPE)
     net.send(0, "Escrow", "escape", flow.id, flow.asked[0].struct, sender="alice")
-    net.worlds[1].env.evm.patch.timestamp = flow.terms.lock_by  # a clock that is far behind
+    net.envs[1].boa_env.evm.patch.timestamp = flow.terms.lock_by  # a clock that is far behind
     flow.prepare(1)
     flow.finish()
     assert flow.result() == {"back"}
@@ -531,8 +531,8 @@ def test_a_payer_is_not_late_towards_itself(net: Net) -> None:
 
 def test_an_outcome_that_is_never_submitted_is_sealed_again(net: Net) -> None:
     flow, (here, there) = committed(net)
-    for world in net.worlds:
-        world.mine(700)
+    for env in net.envs:
+        env.mine(700)
     net.mine(LAG + 1)
     assert {d.leaf for d in net.view()} == {here.leaf, there.leaf}
     flow.finish()
@@ -557,19 +557,19 @@ def htlc_steps(net: Net) -> list[Callable[[], None]]:
     digest = keccak(secret)
 
     def lock(at: int, payer: str, receiver: str, amount: int, hours: int) -> Callable[[], None]:
-        world = net.worlds[at]
+        env = net.envs[at]
 
         def step() -> None:
-            world.call("DevToken", "approve", world.at["FlowHtlc"], amount, sender=payer)
-            until = world.now + hours * 3_600
-            args = (digest, world.actor(receiver), world.at["DevToken"], amount, until)
-            world.call("FlowHtlc", "lock", *args, sender=payer)
+            env.call("DevToken", "approve", env.at["FlowHtlc"], amount, sender=payer)
+            until = env.now + hours * 3_600
+            args = (digest, env.actor(receiver), env.at["DevToken"], amount, until)
+            env.call("FlowHtlc", "lock", *args, sender=payer)
 
         return step
 
     def redeem(at: int, who: str) -> Callable[[], None]:
         def step() -> None:
-            net.worlds[at].call("FlowHtlc", "redeem", secret, sender=who)
+            net.envs[at].call("FlowHtlc", "redeem", secret, sender=who)
 
         return step
 
@@ -579,21 +579,21 @@ def htlc_steps(net: Net) -> list[Callable[[], None]]:
     ]
 
 
-def test_a_hash_lock_splits_in_the_same_harness(deployed: list[World]) -> None:
+def test_a_hash_lock_splits_in_the_same_harness(deployed: list[ContractEnv]) -> None:
     source = Path(__file__).parent / "FlowHtlc.vy"
     results = []
     for stop in range(5):
         with rolled_back(deployed):
             net = Net(deployed)
-            for world in deployed[:2]:
-                world.deploy_source("FlowHtlc", source)
+            for env in deployed[:2]:
+                env.deploy_source("FlowHtlc", source)
             for step in htlc_steps(net)[:stop]:
                 step()
             net.day()
-            for world, who in zip(deployed[:2], ("alice", "bob"), strict=True):
+            for env, who in zip(deployed[:2], ("alice", "bob"), strict=True):
                 digest = keccak(keccak(b"alice's secret"))
                 with tolerate("htlc: nothing locked"):
-                    world.call("FlowHtlc", "refund", digest, sender=who)
+                    env.call("FlowHtlc", "refund", digest, sender=who)
             results.append(Flow(net, TWO).result())
             if stop == 3:  # bob was offline for a day: alice has both legs
                 assert [net.held(at, "alice") for at in (0, 1)] == [PURSE, PURSE + 70]

@@ -59,7 +59,7 @@ class PlanFiles:
         return "--out", str(self.file("flow"))
 
     def who(self, name: str) -> str:
-        return hexed(self.home.net.worlds[0].actor(name))
+        return hexed(self.home.net.envs[0].actor(name))
 
     def offer(self, maker: str, **rates: int) -> dict[str, Any]:
         fee = {"bob": 1_000, "carol": 9_000}[maker]
@@ -94,7 +94,7 @@ class PlanFiles:
 @pytest.fixture
 def files(home: Home, monkeypatch: pytest.MonkeyPatch) -> PlanFiles:
     made = PlanFiles(home)
-    here, there = home.net.worlds
+    here, there = home.net.envs
     here.call("DevToken", "mint", here.actor("alice"), 2 * WANTED)
     there.call("DevToken", "mint", there.actor("bob"), FUNDS - PURSE)
     there.call("DevToken", "mint", there.actor("carol"), 2 * WANTED)
@@ -116,7 +116,7 @@ def files(home: Home, monkeypatch: pytest.MonkeyPatch) -> PlanFiles:
         if name == "Breaker":
             stopped = made.stopped and args[0] == here.actor("bob").ljust(32, b"\0")
             return (2 if stopped else 0,)
-        return home.net.worlds[chain - FIRST].call(name, function, *args).values
+        return home.net.envs[chain - FIRST].call(name, function, *args).values
 
     for module in (cli_plan, flow_check):
         monkeypatch.setattr(module, "load_state", state)
@@ -135,7 +135,7 @@ def test_a_valid_plan_passes_and_extra_legs_are_listed(files: PlanFiles) -> None
 
 
 def test_funds_locked_for_the_flow_itself_still_count_for_the_maker(files: PlanFiles) -> None:
-    net, flow, maker = files.home.net, files.home.flow, files.home.net.worlds[1].actor("bob")
+    net, flow, maker = files.home.net, files.home.flow, files.home.net.envs[1].actor("bob")
     assert flow.legs[1].payer == maker
     assert net.held(1, "bob") == FUNDS
     for function in ("pledge", "prepare"):
@@ -179,7 +179,7 @@ def stop(files: PlanFiles) -> None:
 
 
 def spend(files: PlanFiles) -> None:
-    there = files.home.net.worlds[1]
+    there = files.home.net.envs[1]
     there.call("DevToken", "transfer", there.actor("dave"), FUNDS // 2, sender="bob")
 
 

@@ -36,18 +36,18 @@ from tests.support.contracts import (
     E8,
     ETH_USD,
     USD,
-    World,
+    ContractEnv,
     account_id,
     give_credit,
     set_price,
     tell_again,
 )
-from tests.support.flow_net import FIRST, LAG, PURSE, Net, rolled_back, small_world
+from tests.support.flow_net import FIRST, LAG, PURSE, Net, rolled_back, small_env
 
 
 @pytest.fixture(scope="module")
-def deployed() -> list[World]:
-    return [small_world(FIRST + at) for at in range(2)]
+def deployed() -> list[ContractEnv]:
+    return [small_env(FIRST + at) for at in range(2)]
 
 
 def hexed(raw: bytes) -> str:
@@ -55,7 +55,7 @@ def hexed(raw: bytes) -> str:
 
 
 def rows(net: Net) -> list[dict[str, Any]]:
-    first, second = net.worlds
+    first, second = net.envs
     alice, bob = hexed(first.actor("alice")), hexed(first.actor("bob"))
     return [
         {"chain": FIRST, "payer": alice, "token": "USDC", "amount": 100, "receiver": bob},
@@ -82,7 +82,7 @@ class Home:
         self.archive = Archive(Store(self.store_file))
         (folder / "legs.json").write_text(json.dumps(rows(net)))
         for who in ("alice", "bob"):
-            (folder / f"{who}.key").write_text(World.key(who).hex())
+            (folder / f"{who}.key").write_text(ContractEnv.key(who).hex())
 
     @property
     def flow(self) -> Flow:
@@ -99,7 +99,7 @@ class Home:
     def play(self, who: str) -> None:
         """Execute the recorded transactions as an actor."""
         for chain, secret, sends in self.sent:
-            assert secret == World.key(who)
+            assert secret == ContractEnv.key(who)
             for one in sends:
                 assert one.to is not None
                 self.net.do(Call(ChainId(chain), one.to, one.data), who)
@@ -120,7 +120,9 @@ class Home:
 
 
 @pytest.fixture
-def home(deployed: list[World], tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Home]:
+def home(
+    deployed: list[ContractEnv], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> Iterator[Home]:
     with rolled_back(deployed):
         made = Home(tmp_path, Net(deployed))
 
@@ -133,19 +135,21 @@ def home(deployed: list[World], tmp_path: Path, monkeypatch: pytest.MonkeyPatch)
             return ["0x01"] * len(sends)
 
         def ask(_: object, chain: int, to: bytes, name: str, function: str, *args: object) -> Any:
-            assert to == made.net.worlds[chain - FIRST].at[name]
-            return made.net.worlds[chain - FIRST].call(name, function, *args).values
+            assert to == made.net.envs[chain - FIRST].at[name]
+            return made.net.envs[chain - FIRST].call(name, function, *args).values
 
         def client_call(client, chain, to, data):
-            env = made.net.worlds[chain - FIRST].env
-            with env.anchor():
-                ran = env.execute_code(to_address=hexed(to), sender=hexed(client.owner), data=data)
+            boa_env = made.net.envs[chain - FIRST].boa_env
+            with boa_env.anchor():
+                ran = boa_env.execute_code(
+                    to_address=hexed(to), sender=hexed(client.owner), data=data
+                )
             assert not ran.is_error, ran.output
             return ran.output
 
         def client_send(client, chain, calls, _):
-            assert client.owner == made.net.worlds[0].actor("alice")
-            return MinedTransaction(send(None, chain, World.key("alice"), calls)[-1], 0, ())
+            assert client.owner == made.net.envs[0].actor("alice")
+            return MinedTransaction(send(None, chain, ContractEnv.key("alice"), calls)[-1], 0, ())
 
         monkeypatch.setattr(Connection, "call", client_call)
         monkeypatch.setattr(Connection, "send", client_send)
@@ -155,7 +159,7 @@ def home(deployed: list[World], tmp_path: Path, monkeypatch: pytest.MonkeyPatch)
             monkeypatch.setattr(module, "send", send)
         for module in (cli_flow, cli_intent, cli_signed):
             monkeypatch.setattr(module, "ask", ask)
-            monkeypatch.setattr(module, "head_time", lambda *_: made.net.worlds[0].now)
+            monkeypatch.setattr(module, "head_time", lambda *_: made.net.envs[0].now)
         for module in (cli_plan, cli_reduce):
             monkeypatch.setattr(module, "ask", ask)
         monkeypatch.setattr(
@@ -173,8 +177,8 @@ def prepare(home: Home) -> None:
 def stages(home: Home) -> list[int]:
     flow = home.flow
     return [
-        int(world.call("Escrow", "stage", flow.id, leg.hash).value)
-        for world, leg in zip(home.net.worlds, flow.legs, strict=True)
+        int(env.call("Escrow", "stage", flow.id, leg.hash).value)
+        for env, leg in zip(home.net.envs, flow.legs, strict=True)
     ]
 
 
@@ -226,13 +230,13 @@ def test_deposits_come_first_and_a_lock_waits_for_all_of_them(home: Home) -> Non
 
 def test_open_rejects_a_key_that_is_no_payer_and_bad_files(home: Home) -> None:
     flow, out = home.draft(), str(home.folder / "out.json")
-    stranger = home.folder / "stranger.key"
-    stranger.write_text("11" * 32)
+    outsider = home.folder / "outsider.key"
+    outsider.write_text("11" * 32)
     bad = home.folder / "bad.json"
     made = json.loads(Path(flow).read_text())
     first = rows(home.net)[0]
     for words, text in (
-        (("flow", "open", flow, "--key", str(stranger)), ""),
+        (("flow", "open", flow, "--key", str(outsider)), ""),
         (("flow", "open", flow, "--key", str(bad)), ""),
         (("flow", "open", str(bad)), "{"),
         (("flow", "open", str(bad)), "[]"),
@@ -294,7 +298,7 @@ def test_status_trace_and_pay_follow_a_flow(home: Home) -> None:
 
 def test_a_plan_uses_the_best_available_lane(home: Home, monkeypatch: pytest.MonkeyPatch) -> None:
     home.view()
-    near, far = (home.net.worlds[0].actor(who) for who in ("bob", "carol"))
+    near, far = (home.net.envs[0].actor(who) for who in ("bob", "carol"))
     ends = {"origin": FIRST, "destination": FIRST + 1, "asset": "USDC"}
     rates = (
         {"fee_ppm": 1_000, "p50_ms": 1, "p95_ms": 2},
@@ -306,7 +310,7 @@ def test_a_plan_uses_the_best_available_lane(home: Home, monkeypatch: pytest.Mon
     offers, out = home.folder / "offers.json", home.folder / "planned.json"
     offers.write_text(json.dumps(rows))
     words = ["flow", "plan", str(offers), "--from", f"{FIRST}:USDC", "--to", f"{FIRST + 1}:USDC"]
-    words += ["--payer", hexed(home.net.worlds[0].actor("alice")), "--out", str(out)]
+    words += ["--payer", hexed(home.net.envs[0].actor("alice")), "--out", str(out)]
     words += ["--account", "11" * 32]
     level = 0
 
@@ -329,7 +333,7 @@ def test_a_plan_uses_the_best_available_lane(home: Home, monkeypatch: pytest.Mon
     def ask(_: object, chain: int, to: bytes, name: str, function: str, *args: object) -> Any:
         if name == "Breaker":
             return (level if args[0] == near.ljust(32, b"\0") else 0,)
-        return home.net.worlds[chain - FIRST].call(name, function, *args).values
+        return home.net.envs[chain - FIRST].call(name, function, *args).values
 
     for more, text in (
         ([], "no health"),
@@ -356,15 +360,15 @@ def test_a_plan_uses_the_best_available_lane(home: Home, monkeypatch: pytest.Mon
 def test_an_owner_orders_a_trade_and_may_fill_it(home: Home) -> None:
     net, key = home.net, str(home.folder / "alice.key")
     place = ["--chain", str(FIRST), "--key", key]
-    account = account_id(net.worlds[0].actor("alice"))
+    account = account_id(net.envs[0].actor("alice"))
 
     def does(*words: str) -> int:
         home.run("account", *words, *place)
         del home.sent[1:]  # `run` executes each command twice
         home.play("alice")
-        return int(net.worlds[0].call("Perps", "position", account, ETH_USD).value[0])
+        return int(net.envs[0].call("Perps", "position", account, ETH_USD).value[0])
 
-    give_credit(net.worlds[0], "alice", 100_000 * USD)
+    give_credit(net.envs[0], "alice", 100_000 * USD)
     home.view()
     assert does("order", "ETH-USD", "1.5", "--short", "--worst", "1900") == 0
     shown = home.run("account", "show", "0x" + account.hex())
@@ -372,10 +376,10 @@ def test_an_owner_orders_a_trade_and_may_fill_it(home: Home) -> None:
     home.view()
     shown = home.run("account", "show", "0x" + account.hex())
     assert shown["orders"] == [{"chain": FIRST, "waiting": 1}]
-    tell_again(net.worlds[0])
+    tell_again(net.envs[0])
     assert does("fill") == -150_000_000
     assert does("order", "ETH-USD", "0.5", "--close") == -150_000_000
-    tell_again(net.worlds[0])
+    tell_again(net.envs[0])
     assert does("fill") == -E8
     for words in (["1.5.1"], ["0"], ["1", "--short", "--close"], ["1e-9"], ["1", "--worst", "x"]):
         result = CliRunner().invoke(
@@ -397,19 +401,19 @@ def test_a_liquidity_provider_lends_leaves_and_sees_its_shares(home: Home) -> No
     home.view()
     found = sorted(pool_requests(net.spec.chains[0], net.tables[0]), key=lambda one: one.place)
     assert [(one.lend, one.part) for one in found] == [(1_250_500_000, 0), (0, 125_000), (0, 10**6)]
-    assert {one.account for one in found} == {account_id(net.worlds[0].actor("alice"))}
-    shown = home.run("house", "show", hexed(net.worlds[0].actor("alice")))
+    assert {one.account for one in found} == {account_id(net.envs[0].actor("alice"))}
+    shown = home.run("house", "show", hexed(net.envs[0].actor("alice")))
     assert [(row["chain"], row["lenders"], row["yours_uusd"]) for row in shown] == [
         (FIRST, 0, 0),
         (FIRST + 1, 0, 0),
     ]
-    lent = PoolShares(own=300, lenders={account_id(net.worlds[0].actor("alice")): Lender(100, 40)})
+    lent = PoolShares(own=300, lenders={account_id(net.envs[0].actor("alice")): Lender(100, 40)})
     rules = dict(net.snapshot.book.rules) | {
         "transfer": LossLedger(pool_shares={ChainId(FIRST): lent}).encode()
     }
     net.snapshot = replace(net.snapshot, book=replace(net.snapshot.book, rules=rules))
     home.archive.add(net.snapshot.header.hash(), net.snapshot, 0)
-    account = home.run("account", "show", hexed(net.worlds[0].actor("alice")))
+    account = home.run("account", "show", hexed(net.envs[0].actor("alice")))
     assert account["lent"] == [{"chain": FIRST, "part_ppm": 250_000, "leaving_ppm": 100_000}]
     place[1] = "7"
     for words in (
@@ -425,7 +429,7 @@ def test_a_liquidity_provider_lends_leaves_and_sees_its_shares(home: Home) -> No
 
 def test_positions_at_two_venues_are_reduced_by_one_flow(home: Home) -> None:
     net, sizes = home.net, (10 * E8, -4 * E8)
-    alice, key = net.worlds[0].actor("alice"), str(home.folder / "alice.key")
+    alice, key = net.envs[0].actor("alice"), str(home.folder / "alice.key")
     legs, out = home.folder / "reduce.json", str(home.folder / "flow.json")
     words = ["flow", "reduce", "--owner", hexed(alice), "--out", str(legs)]
 
@@ -437,13 +441,13 @@ def test_positions_at_two_venues_are_reduced_by_one_flow(home: Home) -> None:
     home.view()
     assert "has 0 positions" in refused()
     for at, size in enumerate(sizes):
-        give_credit(net.worlds[at], "alice", 100_000 * USD)
+        give_credit(net.envs[at], "alice", 100_000 * USD)
         net.trade(at, "alice", size)
     home.view()
     assert "does not bring the health" in refused()  # it has no collateral: the fees are a debt
     net.close(1, "alice", 4 * E8)
-    for world in net.worlds:
-        set_price(world, "ETH", 2_200)
+    for env in net.envs:
+        set_price(env, "ETH", 2_200)
     net.prices[ETH_USD] = 2_200 * E8  # the long has a profit, and then a hedge
     net.trade(1, "alice", -4 * E8)
     home.view()
@@ -477,14 +481,12 @@ def test_positions_at_two_venues_are_reduced_by_one_flow(home: Home) -> None:
     (flow,) = home.run("flow", "status", drafted["flow"])
     assert [leg["state"] for leg in flow["legs"]] == ["reduced", "reduced"]
     assert flow["legs"][0]["does"] == "reduces ETH-USD of account 0"
-    left = [
-        world.call("Perps", "position", account_id(alice), ETH_USD).value[0] for world in net.worlds
-    ]
+    left = [env.call("Perps", "position", account_id(alice), ETH_USD).value[0] for env in net.envs]
     assert left == [10 * E8 - closes[0], closes[1] - 4 * E8]
 
 
 def test_an_intent_is_opened_and_followed(home: Home) -> None:
-    here, there = home.net.worlds
+    here, there = home.net.envs
     row = {
         "origin": FIRST,
         "destination": FIRST + 1,
@@ -501,7 +503,7 @@ def test_an_intent_is_opened_and_followed(home: Home) -> None:
     assert home.sent == []
     home.run("intent", "open", str(path), "--key", key)
     (_, _, (_, call)) = home.sent[0]
-    receipt = here.env.execute_code(
+    receipt = here.boa_env.execute_code(
         to_address=hexed(call.to or b""), sender=hexed(here.actor("alice")), data=call.data
     )
     assert not receipt.is_error

@@ -26,7 +26,7 @@ from p2p.consensus.wal import StoreLog
 from p2p.types import Certificate, Kind, Proposal
 from p2p.wire import digest_of
 from tests.contracts.test_flow_cli import Home, deployed, hexed, home, prepare, stages
-from tests.support.contracts import EPOCH, Reverted, World, compact, vote_digest
+from tests.support.contracts import EPOCH, ContractEnv, Reverted, compact, vote_digest
 from tests.support.flow_net import ESCAPE, FIRST, LAG, PURSE
 
 __all__ = ["deployed", "home"]
@@ -63,7 +63,7 @@ def test_anyone_can_submit_a_certified_decision(home: Home) -> None:
         del home.sent[1:]
         home.play("alice")
     assert home.run("flow", "status")[0]["outcome"] == "commit"
-    outcomes = [w.call("Escrow", "outcome", home.flow.id).value for w in home.net.worlds]
+    outcomes = [w.call("Escrow", "outcome", home.flow.id).value for w in home.net.envs]
     assert outcomes == [1, 1]
     home.view()
     assert home.run("snapshot", "bring") == []
@@ -82,7 +82,9 @@ def test_votes_relay_a_decision_that_has_no_seal(home: Home, signers: int) -> No
     _, view, root, *_ = home.net.sealed[decision.leaf][0]
     block = Proposal(EPOCH, view, view - 1, keccak(b"parent"), 7, b"", root, (), (), 0, bytes(64))
     digest = vote_digest(EPOCH, keccak(b"config"), 3, view, digest_of(block))
-    votes = tuple(b"".join(compact(World.key(f"operator {i}"), digest)) for i in range(signers))
+    votes = tuple(
+        b"".join(compact(ContractEnv.key(f"operator {i}"), digest)) for i in range(signers)
+    )
     log.write(
         [block, Certificate(EPOCH, Kind.FINALIZE, view, digest_of(block), 2**signers - 1, votes)]
     )
@@ -94,7 +96,7 @@ def test_votes_relay_a_decision_that_has_no_seal(home: Home, signers: int) -> No
             home.play("alice")
     else:
         home.play("alice")
-    outcome = home.net.worlds[decision.chain - FIRST].call("Escrow", "outcome", home.flow.id).value
+    outcome = home.net.envs[decision.chain - FIRST].call("Escrow", "outcome", home.flow.id).value
     assert outcome == (signers == 3)
 
 
@@ -134,7 +136,7 @@ def test_a_payer_escapes_when_no_outcome_comes(home: Home) -> None:
     del home.sent[1:]
     with pytest.raises(Reverted, match="still waiting"):
         home.play("alice")
-    home.net.worlds[0].mine(ESCAPE)
+    home.net.envs[0].mine(ESCAPE)
     home.play("alice")
     assert stages(home) == [3, 2]
     assert home.net.held(0, "alice") == PURSE
@@ -150,7 +152,7 @@ def order(home: Home, **changes: Any) -> Path:
         "input_amount": 100,
         "output_token": "USDC",
         "output_amount": 90,
-        "recipient": hexed(home.net.worlds[1].actor("carol")),
+        "recipient": hexed(home.net.envs[1].actor("carol")),
         "fill_within_s": 60,
     }
     path.write_text(json.dumps(row | changes))
@@ -158,7 +160,7 @@ def order(home: Home, **changes: Any) -> Path:
 
 
 def test_anyone_can_open_a_signed_order(home: Home) -> None:
-    signed, world = home.folder / "signed.json", home.net.worlds[0]
+    signed, env = home.folder / "signed.json", home.net.envs[0]
     alice, bob = (str(home.folder / f"{who}.key") for who in ("alice", "bob"))
     made = home.run("intent", "sign", str(order(home)), "--key", alice, "--out", str(signed))
     assert home.sent == []
@@ -168,7 +170,7 @@ def test_anyone_can_open_a_signed_order(home: Home) -> None:
     home.play("bob")
     (seen,) = orders(home.net.spec.chains[0], home.net.tables[0])
     assert hexed(seen.id) == shown["order"]
-    assert (seen.user, home.net.held(0, "alice")) == (world.actor("alice"), PURSE - 100)
+    assert (seen.user, home.net.held(0, "alice")) == (env.actor("alice"), PURSE - 100)
     home.run("intent", "open-for", str(signed), "--key", bob)
     del home.sent[1:]
     with pytest.raises(Reverted, match="nonce used"):
@@ -176,7 +178,7 @@ def test_anyone_can_open_a_signed_order(home: Home) -> None:
     for change in (
         {"nonce": made["nonce"] ^ 1},
         {"fill_deadline": made["fill_deadline"] + 1},
-        {"user": hexed(world.actor("bob"))},
+        {"user": hexed(env.actor("bob"))},
         {"signature": "0x" + "11" * 65},
         {"signature": "0x" + "00" * 64 + "1b"},
         {"order_data": "0x00"},
@@ -188,7 +190,7 @@ def test_anyone_can_open_a_signed_order(home: Home) -> None:
     for text in ("{", "[]"):
         signed.write_text(text)
         refused(home, "intent", "open-for", str(signed), "--key", bob)
-    world.call("DevToken", "approve", world.at["Intents"], 99, sender="alice")
+    env.call("DevToken", "approve", env.at["Intents"], 99, sender="alice")
     signed.write_text(json.dumps(made))
     error = refused(home, "intent", "open-for", str(signed), "--key", bob)
     assert "allowance is 99, but the order's input is 100" in error
@@ -209,7 +211,7 @@ def test_an_order_whose_opening_is_under_way_is_not_opened_a_second_time(
         call = UnsignedTransaction(ChainId(FIRST), 0, one.to or b"", one.data, 0, 1, offer)
         notes.put(one.data.hex(), Signer(secret).sign(call)[1])
     del home.sent[1:]
-    home.net.worlds[0].mine(5)  # a new order would get a different deadline
+    home.net.envs[0].mine(5)  # a new order would get a different deadline
     assert home.run(*words)["order"] == shown["order"]
     assert [sent[2] for sent in home.sent] == [sends] * 3
     del home.sent[1:]
@@ -224,7 +226,7 @@ def test_an_order_whose_opening_is_under_way_is_not_opened_a_second_time(
 def test_an_input_is_refunded_by_escape_and_owed_tokens_are_collected(
     home: Home, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    key, world = str(home.folder / "alice.key"), home.net.worlds[0]
+    key, env = str(home.folder / "alice.key"), home.net.envs[0]
     home.run("intent", "open", str(order(home)), "--key", key)
     del home.sent[1:]
     home.play("alice")
@@ -234,16 +236,16 @@ def test_an_input_is_refunded_by_escape_and_owed_tokens_are_collected(
     del home.sent[1:]
     with pytest.raises(Reverted, match="still waiting"):
         home.play("alice")
-    world.mine(1, 9 * 86_400)
+    env.mine(1, 9 * 86_400)
     home.play("alice")
     assert home.net.held(0, "alice") == PURSE
     refused(home, "intent", "escape", "ff", "--key", key)
-    words = ["intent", "collect", hexed(world.actor("alice")), "--chain", str(FIRST)]
+    words = ["intent", "collect", hexed(env.actor("alice")), "--chain", str(FIRST)]
     assert home.run(*words, "--token", "USDC") == {"owed": 0}
     assert "nothing is owed" in refused(home, *words, "--token", "USDC", "--key", key)
     refused(home, *words, "--token", "EUR")
     refused(home, "intent", "collect", "0x11", "--chain", str(FIRST), "--token", "USDC")
     monkeypatch.setattr(cli_intent, "ask", lambda *_: (5,))
     home.run(*words, "--token", "USDC", "--key", key)
-    token = world.at["DevToken"]
-    assert home.sent[0][2][0].data == encode_call("Intents", "collect", world.actor("alice"), token)
+    token = env.at["DevToken"]
+    assert home.sent[0][2][0].data == encode_call("Intents", "collect", env.actor("alice"), token)

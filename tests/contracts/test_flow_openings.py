@@ -17,12 +17,12 @@ from tests.support.contracts import (
     E8,
     ETH_USD,
     USD,
+    ContractEnv,
     Reverted,
-    World,
     account_id,
     give_credit,
 )
-from tests.support.flow_net import ESCAPE, FIRST, LAG, PURSE, Net, rolled_back, small_world
+from tests.support.flow_net import ESCAPE, FIRST, LAG, PURSE, Net, rolled_back, small_env
 
 OPENS = (5 * E8, -5 * E8)
 """A basis: long on the first chain, short on the second."""
@@ -30,22 +30,22 @@ CREDIT, LIFE_S = 10_000 * USD, 3_600
 
 
 @pytest.fixture(scope="module")
-def deployed() -> list[World]:
-    return [small_world(FIRST + at) for at in range(3)]
+def deployed() -> list[ContractEnv]:
+    return [small_env(FIRST + at) for at in range(3)]
 
 
 @pytest.fixture
-def net(deployed: list[World]) -> Iterator[Net]:
+def net(deployed: list[ContractEnv]) -> Iterator[Net]:
     with rolled_back(deployed):
         yield credited(deployed)
 
 
-def credited(deployed: Sequence[World]) -> Net:
+def credited(deployed: Sequence[ContractEnv]) -> Net:
     """Return a net on which alice has credit at two venues, and no position."""
     made = Net(deployed)
     for at in range(2):
-        world = made.worlds[at]
-        give_credit(world, "alice", CREDIT, expiry=world.now + LIFE_S)
+        env = made.envs[at]
+        give_credit(env, "alice", CREDIT, expiry=env.now + LIFE_S)
     made.settle_down()
     return made
 
@@ -70,7 +70,7 @@ def result(net: Net) -> str:
 
 def held_back(net: Net, at: int) -> int:
     found = promised(net.spec.chains[at], net.tables[at])
-    return found.get(account_id(net.worlds[at].actor("alice")), 0)
+    return found.get(account_id(net.envs[at].actor("alice")), 0)
 
 
 def test_both_sides_are_opened_together(net: Net) -> None:
@@ -85,7 +85,7 @@ def test_both_sides_are_opened_together(net: Net) -> None:
 
 def seen(net: Net) -> Any:
     """Return the context that the clearing rules read: the network, its tables and clocks."""
-    clocks = {ChainId(world.chain): world.now for world in net.worlds}
+    clocks = {ChainId(env.chain): env.now for env in net.envs}
     live = SimpleNamespace(cached=lambda name, given, make: make())
     tables = net.records()
     return SimpleNamespace(network=net.spec, tables=tables, clocks=clocks, cut={}, incremental=live)
@@ -99,7 +99,7 @@ def spoil(net: Net) -> None:
 
 @pytest.mark.parametrize("after", [refresh, spoil], ids=["as it was", "dearer"])
 def test_a_day_long_stall_at_any_step_opens_both_positions_or_none(
-    deployed: list[World], after: Callable[[Net], None]
+    deployed: list[ContractEnv], after: Callable[[Net], None]
 ) -> None:
     outcomes = []
     for stop in range(10):
@@ -161,13 +161,13 @@ def test_a_lock_needs_credit_that_lasts_and_is_free(net: Net) -> None:
 
 
 def test_only_the_escrow_can_reserve_credit_or_open_for_a_flow(net: Net) -> None:
-    world = net.worlds[0]
-    for function, last in (("promise", world.now), ("open_for", True)):
-        with world.reverts("perps: only the escrow"):
-            args = (world.actor("alice"), 0, ETH_USD, E8, last)
-            world.call("Perps", function, *args, sender="alice")
-    with world.reverts("perps: number too large"):  # the marker of flow orders is reserved
-        world.call("Perps", "order", 0, ETH_USD, E8, False, 2**59 - 1, sender="alice")
+    env = net.envs[0]
+    for function, last in (("promise", env.now), ("open_for", True)):
+        with env.reverts("perps: only the escrow"):
+            args = (env.actor("alice"), 0, ETH_USD, E8, last)
+            env.call("Perps", function, *args, sender="alice")
+    with env.reverts("perps: number too large"):  # the marker of flow orders is reserved
+        env.call("Perps", "order", 0, ETH_USD, E8, False, 2**59 - 1, sender="alice")
 
 
 def test_the_agreed_state_counts_reserved_credit_after_the_credit_expires(net: Net) -> None:
@@ -176,8 +176,8 @@ def test_the_agreed_state_counts_reserved_credit_after_the_credit_expires(net: N
     net.day()
     refresh(net)
     net.settle_down()
-    place = (ChainId(FIRST), net.worlds[0].at["Perps"])
-    account = account_id(net.worlds[0].actor("alice"))
+    place = (ChainId(FIRST), net.envs[0].at["Perps"])
+    account = account_id(net.envs[0].actor("alice"))
     assert active_limits(seen(net), ())[account][place] == held_back(net, 0) > 0
     deal.finish()
     assert account not in active_limits(seen(net), ())
@@ -186,7 +186,7 @@ def test_the_agreed_state_counts_reserved_credit_after_the_credit_expires(net: N
 def test_an_escaped_leg_gives_its_credit_back(net: Net) -> None:
     deal = Deal(net, [opening(net, 0, OPENS[0]), opening(net, 1, OPENS[1])])
     deal.enter(0)
-    net.worlds[0].mine(ESCAPE)
+    net.envs[0].mine(ESCAPE)
     refresh(net)
     leg = deal.flow.legs[0]
     net.send(0, "Escrow", "escape", deal.flow.id, leg.struct, sender="alice")

@@ -20,8 +20,8 @@ from tests.support.contracts import (
     ETH_USD,
     NETWORK,
     USD,
+    ContractEnv,
     Reverted,
-    World,
     account_id,
     back_house,
     fill,
@@ -29,7 +29,7 @@ from tests.support.contracts import (
     perps_args,
     trade,
 )
-from tests.support.flow_net import ESCAPE, FIRST, LAG, PURSE, Net, rolled_back, small_world
+from tests.support.flow_net import ESCAPE, FIRST, LAG, PURSE, Net, rolled_back, small_env
 
 LOCK_S = 600
 SIZES = (10 * E8, -4 * E8)
@@ -38,21 +38,21 @@ CLOSES = (5 * E8, 2 * E8)
 
 
 @pytest.fixture(scope="module")
-def deployed() -> list[World]:
-    return [small_world(FIRST + at) for at in range(3)]
+def deployed() -> list[ContractEnv]:
+    return [small_env(FIRST + at) for at in range(3)]
 
 
 @pytest.fixture
-def net(deployed: list[World]) -> Iterator[Net]:
+def net(deployed: list[ContractEnv]) -> Iterator[Net]:
     with rolled_back(deployed):
         yield opened(deployed)
 
 
-def opened(deployed: Sequence[World], **settings: Any) -> Net:
+def opened(deployed: Sequence[ContractEnv], **settings: Any) -> Net:
     """Return a net on which alice holds her positions."""
     made = Net(deployed, **settings)
     for at, size in enumerate(SIZES):
-        give_credit(made.worlds[at], "alice", 100_000 * USD)
+        give_credit(made.envs[at], "alice", 100_000 * USD)
         made.trade(at, "alice", size)
     made.settle_down()
     return made
@@ -60,35 +60,35 @@ def opened(deployed: Sequence[World], **settings: Any) -> Net:
 
 def size_of(net: Net, at: int) -> int:
     """Return alice's position size at a chain's venue."""
-    world = net.worlds[at]
-    found = world.call("Perps", "position", account_id(world.actor("alice")), ETH_USD).value
+    env = net.envs[at]
+    found = env.call("Perps", "position", account_id(env.actor("alice")), ETH_USD).value
     return int(found[0])
 
 
 def reduction(net: Net, at: int, size: int, who: str = "alice", **changes: Any) -> FlowLeg:
-    world = net.worlds[at]
+    env = net.envs[at]
     leg = FlowLeg(
-        chain=ChainId(world.chain),
-        escrow=world.at["Escrow"],
-        payer=world.actor(who),
+        chain=ChainId(env.chain),
+        escrow=env.at["Escrow"],
+        payer=env.actor(who),
         token=ZERO_ADDRESS,
         amount=size,
         receiver=bytes(32),
-        vault=world.at["Perps"],
+        vault=env.at["Perps"],
         market=ETH_USD,
     )
     return replace(leg, **changes)
 
 
 def payment(net: Net, at: int, amount: int) -> FlowLeg:
-    world = net.worlds[at]
+    env = net.envs[at]
     return FlowLeg(
-        chain=ChainId(world.chain),
-        escrow=world.at["Escrow"],
-        payer=world.actor("bob"),
-        token=world.at["DevToken"],
+        chain=ChainId(env.chain),
+        escrow=env.at["Escrow"],
+        payer=env.actor("bob"),
+        token=env.at["DevToken"],
         amount=amount,
-        receiver=word(world.actor("alice")),
+        receiver=word(env.actor("alice")),
     )
 
 
@@ -101,7 +101,7 @@ class Deal:
     number: int = 0
 
     def __post_init__(self) -> None:
-        now = max(world.now for world in self.net.worlds)
+        now = max(env.now for env in self.net.envs)
         arm_by = (now + 200) * any(leg.deposit for leg in self.asked)
         terms = FlowTerms(EPOCH, self.number, arm_by, now + LOCK_S)
         self.flow = Flow.of(NETWORK, terms, self.asked)
@@ -109,8 +109,8 @@ class Deal:
     def enter(self, index: int, function: str = "prepare") -> None:
         leg = self.flow.legs[index]
         at = leg.chain - FIRST
-        world = self.net.worlds[at]
-        who = next(name for name in ("alice", "bob") if world.actor(name) == leg.payer)
+        env = self.net.envs[at]
+        who = next(name for name in ("alice", "bob") if env.actor(name) == leg.payer)
         self.net.send(at, "Escrow", function, *self.flow.entry(index), sender=who)
 
     def lock(self) -> None:
@@ -195,17 +195,17 @@ def result(net: Net) -> str:
 def test_positions_on_two_chains_are_reduced_together(net: Net) -> None:
     deal = pair(net)
     deal.lock()
-    before = net.worlds[0].call("DevToken", "balanceOf", net.worlds[0].actor("alice")).value
+    before = net.envs[0].call("DevToken", "balanceOf", net.envs[0].actor("alice")).value
     deal.finish()
     assert (result(net), deal.outcomes()) == ("done", {COMMIT})
     assert net.held(0, "alice") == before  # a reduction moves no token
     assert net.conserved()
-    (leg,) = legs(net.spec.chains[0], net.tables[0])[account_id(net.worlds[0].actor("alice"))]
+    (leg,) = legs(net.spec.chains[0], net.tables[0])[account_id(net.envs[0].actor("alice"))]
     assert leg.size == SIZES[0] - CLOSES[0]
 
 
 def test_a_day_long_stall_at_any_step_reduces_both_positions_or_none(
-    deployed: list[World],
+    deployed: list[ContractEnv],
 ) -> None:
     outcomes = []
     for stop in range(10):
@@ -237,7 +237,7 @@ def test_a_reorg_of_one_lock_reduces_nothing(net: Net) -> None:
 
 
 def test_only_the_owner_can_reduce_a_position(net: Net) -> None:
-    world = net.worlds[0]
+    env = net.envs[0]
     with pytest.raises(Reverted, match="not that much open"):
         Deal(net, [reduction(net, 0, CLOSES[0], who="bob")]).enter(0)
     with pytest.raises(Reverted, match="not that much open"):
@@ -248,9 +248,9 @@ def test_only_the_owner_can_reduce_a_position(net: Net) -> None:
     with pytest.raises(Reverted, match="another leg"):  # alice's leg, submitted by bob
         net.send(0, "Escrow", "prepare", *deal.flow.entry(0), sender="bob")
     for who in ("alice", "bob", "deployer"):
-        with world.reverts("perps: only the escrow"):
-            args = (world.actor("alice"), 0, ETH_USD, 1)
-            world.call("Perps", "reduce_for", *args, sender=who)
+        with env.reverts("perps: only the escrow"):
+            args = (env.actor("alice"), 0, ETH_USD, 1)
+            env.call("Perps", "reduce_for", *args, sender=who)
     assert size_of(net, 0) == SIZES[0]
 
 
@@ -271,20 +271,20 @@ def test_a_committed_reduction_waits_for_its_price_and_cannot_fail(net: Net) -> 
     deal = pair(net)
     deal.lock()
     deal.bring()
-    for world in net.worlds:
-        world.mine(1, 4_000)
+    for env in net.envs:
+        env.mine(1, 4_000)
     for index in range(3):
         deal.pay(index)
     with pytest.raises(Reverted, match="the price is yet to come"):
-        fill(net.worlds[0], "alice")
+        fill(net.envs[0], "alice")
     refresh(net)
     deal.finish()
     assert result(net) == "done"
 
 
 def test_a_deposit_of_a_reduction_comes_back(net: Net) -> None:
-    world = net.worlds[0]
-    deal = Deal(net, [reduction(net, 0, CLOSES[0], token=world.at["DevToken"], deposit=7)])
+    env = net.envs[0]
+    deal = Deal(net, [reduction(net, 0, CLOSES[0], token=env.at["DevToken"], deposit=7)])
     deal.enter(0, "pledge")
     assert open_obligations(net.spec, net.records()) == {}  # a trade's size is not a token amount
     deal.lock()
@@ -302,7 +302,7 @@ def test_an_aborted_or_escaped_reduction_pays_nothing_out(net: Net) -> None:
     assert deal.outcomes() == {ABORT}
     again = Deal(net, deal.asked, 1)
     again.enter(0)
-    net.worlds[0].mine(ESCAPE)
+    net.envs[0].mine(ESCAPE)
     leg = again.flow.legs[0]
     net.send(0, "Escrow", "escape", again.flow.id, leg.struct, sender="alice")
     assert (size_of(net, 0), net.held(0, "alice")) == (SIZES[0], PURSE)
@@ -381,17 +381,17 @@ def test_a_reduction_without_a_price_waits_for_one(net: Net) -> None:
 
 def test_a_leg_at_an_unregistered_venue_aborts_the_flow(net: Net) -> None:
     """A fake venue could report a position and never reduce it."""
-    world = net.worlds[0]
-    fake = world.deploy(
+    env = net.envs[0]
+    fake = env.deploy(
         "Perps",
-        *perps_args(world),
+        *perps_args(env),
         alias="Fake",
     )
-    real, world.at["Perps"] = world.at["Perps"], fake
-    back_house(world)
-    give_credit(world, "alice", 100_000 * USD)
-    trade(world, "alice", CLOSES[0])
-    world.at["Perps"] = real
+    real, env.at["Perps"] = env.at["Perps"], fake
+    back_house(env)
+    give_credit(env, "alice", 100_000 * USD)
+    trade(env, "alice", CLOSES[0])
+    env.at["Perps"] = real
     deal = Deal(net, [reduction(net, 0, CLOSES[0], vault=fake), payment(net, 2, 30)])
     deal.lock()
     assert deal.outcomes() == {ABORT}

@@ -6,13 +6,13 @@ from typing import Any
 import pytest
 
 from tests.contracts.test_flow_atomic import FOUR, TWO, Flow
-from tests.support.contracts import Reverted, World
-from tests.support.flow_net import ACTORS, FIRST, PURSE, Net, rolled_back, small_world
+from tests.support.contracts import ContractEnv, Reverted
+from tests.support.flow_net import ACTORS, FIRST, PURSE, Net, rolled_back, small_env
 
 
 @pytest.fixture(scope="module")
-def deployed() -> list[World]:
-    return [small_world(FIRST + at) for at in range(3)]
+def deployed() -> list[ContractEnv]:
+    return [small_env(FIRST + at) for at in range(3)]
 
 
 def move(net: Net, flows: list[Flow], unlocked: list[tuple[Flow, int]], draw: random.Random) -> str:
@@ -45,7 +45,7 @@ def move(net: Net, flows: list[Flow], unlocked: list[tuple[Flow, int]], draw: ra
     return name
 
 
-def test_no_schedule_splits_a_flow(deployed: list[World]) -> None:
+def test_no_schedule_splits_a_flow(deployed: list[ContractEnv]) -> None:
     seen: set[int] = set()
     for seed in range(8):
         with rolled_back(deployed):

@@ -32,28 +32,28 @@ from keeper.route.congestion import MIN_DELIVERIES, WINDOW, SeenDelivery
 from keeper.route.graph import edges_of, output_for
 from keeper.settings.network import ChainSpec, NetworkSpec, Token
 from keeper.snapshot.decisions import CutBlock
-from tests.support.contracts import E8, ETH_USD, NETWORK, USD, World, give_credit
+from tests.support.contracts import E8, ETH_USD, NETWORK, USD, ContractEnv, give_credit
 from tests.support.flow_logs import LoggedNet, Stamped
-from tests.support.flow_net import FIRST, PURSE, rolled_back, small_world
+from tests.support.flow_net import FIRST, PURSE, rolled_back, small_env
 
 USDC = symbol("USDC")
 HERE, THERE = ChainId(FIRST), ChainId(FIRST + 1)
 
 
 @pytest.fixture(scope="module")
-def deployed() -> list[World]:
-    return [small_world(FIRST + at) for at in range(3)]
+def deployed() -> list[ContractEnv]:
+    return [small_env(FIRST + at) for at in range(3)]
 
 
 @pytest.fixture
-def net(deployed: list[World]) -> Iterator[LoggedNet]:
+def net(deployed: list[ContractEnv]) -> Iterator[LoggedNet]:
     with rolled_back(deployed):
         yield LoggedNet(deployed)
 
 
 def lane(net: LoggedNet, maker: str = "bob", **more: Any) -> MakerOffer:
     """Return a maker's offer from the first chain to the second."""
-    who = net.worlds[0].actor(maker)
+    who = net.envs[0].actor(maker)
     return replace(MakerOffer(who, HERE, THERE, USDC, 1_000, 5_000, 9_000), **more)
 
 
@@ -87,9 +87,9 @@ def test_latency_counts_the_makers_and_the_committees_time_only(net: LoggedNet) 
     net.enter(flow, 0)  # alice lets him wait for 100 s
     net.mine(3)
     net.enter(flow, 1)  # bob, after 3 s
-    last = net.worlds[1].now
+    last = net.envs[1].now
     net.settle_down(4)
-    (before,) = {world.now for world in net.worlds}
+    (before,) = {env.now for env in net.envs}
     for decision in net.outstanding():
         net.bring(decision)
     net.day()  # unpaid for a day
@@ -104,7 +104,7 @@ def test_only_legs_paid_by_a_commit_count_as_deliveries(net: LoggedNet) -> None:
     net.enter(flow, 1)  # alice never locks
     net.day()
     net.settle(flow)
-    assert net.worlds[1].call("Escrow", "outcome", flow.id).value == 2
+    assert net.envs[1].call("Escrow", "outcome", flow.id).value == 2
     assert seen(net, lane(net)) == [[]]
     commit(net, pair(net, number=2))  # the control: the same legs, paid
     assert len(seen(net, lane(net))[0]) == 1
@@ -114,12 +114,12 @@ def test_only_legs_paid_by_a_commit_count_as_deliveries(net: LoggedNet) -> None:
         net.enter(escaped, index)
     net.settle_down(4)
     here, there = sorted(net.outstanding(), key=lambda decision: decision.chain)
-    net.worlds[1].mine(1_000_000)
+    net.envs[1].mine(1_000_000)
     net.send(1, "Escrow", "escape", escaped.id, escaped.legs[1].struct, sender="bob")
     for decision in (here, there):
         net.bring(decision)
     net.settle(escaped)
-    assert net.worlds[1].call("Escrow", "outcome", escaped.id).value == 1
+    assert net.envs[1].call("Escrow", "outcome", escaped.id).value == 1
     assert len(seen(net, lane(net))[0]) == 1
 
 
@@ -173,7 +173,7 @@ def test_the_observed_fee_never_exceeds_the_fee_taken(sent: int, fee_ppm: int, f
 
 def test_a_flow_that_reduces_positions_is_not_a_delivery(net: LoggedNet) -> None:
     """Such a flow may wait for governance's rate limit, which could make a maker look slow."""
-    give_credit(net.worlds[0], "alice", 100_000 * USD)
+    give_credit(net.envs[0], "alice", 100_000 * USD)
     net.trade(0, "alice", 10 * E8)
     legs = pair(net).legs
     commit(net, net.flow(*legs, net.leg(0, "alice", "alice", E8, market=ETH_USD)))
@@ -359,7 +359,7 @@ def test_logs_are_read_from_endpoints_up_to_the_cut(
 
     for name, value in (("over", over), ("BLOCKS_PER_BATCH", 2), ("LOG_SPAN", 40)):
         monkeypatch.setattr(flow_seen, name, value)
-    ends = [world.block for world in net.worlds]
+    ends = [env.block for env in net.envs]
     cut = [
         CutBlock(spec.id, end, bytes(32), bytes(32), 0)
         for spec, end in zip(net.spec.chains, ends, strict=True)

@@ -24,17 +24,17 @@ from tests.support.contracts import (
 
 def forge(net: Net, source: bytes, to: bytes, amount: int, nonce: int = 10**6) -> None:
     """Transfer tokens with the group key but without consensus."""
-    world = net.world
+    env = net.env
     move: dict[str, Any] = {
         "source": source,
         "to": to,
-        "token": world.at["DevToken"],
+        "token": env.at["DevToken"],
         "amount": amount,
         "nonce": nonce,
-        "expiry": world.now + 99,
+        "expiry": env.now + 99,
     }
-    leaf = leaves.TRANSFER.leaf(*world.place("Vault"), **move)
-    sealed = world.seal(leaf)
+    leaf = leaves.TRANSFER.leaf(*env.place("Vault"), **move)
+    sealed = env.seal(leaf)
     net.call("Vault", "transfer", sealed.seal, sealed.proof(leaf), *move.values())
 
 
@@ -43,15 +43,15 @@ def net() -> Net:
     """Return a chain with some funded accounts."""
     made = Net()
     for who in ("rich", "friend"):
-        fund(made, account_id(made.world.actor(who)), 1_000 * USD)
+        fund(made, account_id(made.env.actor(who)), 1_000 * USD)
     fund(made, pool_account(made.network, made.chain), 5_000 * USD)
     made.view()
     return made
 
 
 def test_a_stolen_key_is_revoked_and_the_tokens_are_returned(net: Net) -> None:
-    rich, friend, thief = (account_id(net.world.actor(w)) for w in ("rich", "friend", "thief"))
-    token, to = net.world.at["DevToken"], net.world.actor("thief")
+    rich, friend, thief = (account_id(net.env.actor(w)) for w in ("rich", "friend", "thief"))
+    token, to = net.env.at["DevToken"], net.env.actor("thief")
     forge(net, rich, thief, 400 * USD)
     forge(net, thief, friend, 1 * USD, nonce=10**6 + 1)  # to implicate an honest account
     net.call("Vault", "request_withdraw", 0, token, 399 * USD, to, sender="thief")
@@ -59,24 +59,24 @@ def test_a_stolen_key_is_revoked_and_the_tokens_are_returned(net: Net) -> None:
     net.view()
     assert net.thefts == (EPOCH,)
     assert not [d for d in net.snapshot.decisions if d.kind == "Release"]
-    seal = net.world.seal(keccak(b"more")).seal
-    assert net.world.call("Committee", "verify_seal", *seal).value
+    seal = net.env.seal(keccak(b"more")).seal
+    assert net.env.call("Committee", "verify_seal", *seal).value
     net.bring(net.only("Revocation"))
-    assert not net.world.call("Committee", "verify_seal", *seal).value
+    assert not net.env.call("Committee", "verify_seal", *seal).value
     net.settle()  # using roots stored by votes
     assert [net.balance(who) for who in (rich, friend, thief)] == [1_000 * USD, 1_000 * USD, 0]
     net.call("Vault", "request_withdraw", 0, token, 1_000 * USD, to, sender="friend")
     net.view()
     assert not [d for d in net.snapshot.decisions if d.kind == "Release"]
-    net.world.mine(1, 3_600)
+    net.env.mine(1, 3_600)
     net.view()
     net.bring(net.only("Release"))
     assert net.balance(friend) == 0, "the implicated account can withdraw again"
 
 
 def test_a_forged_transfer_cannot_hide_behind_the_zero_account(net: Net) -> None:
-    rich = account_id(net.world.actor("rich"))
-    with net.world.reverts("vault: no receiver"):
+    rich = account_id(net.env.actor("rich"))
+    with net.env.reverts("vault: no receiver"):
         forge(net, rich, bytes(32), 400 * USD)
     forge(net, rich, b"\1" * 32, 400 * USD)
     net.settle()
@@ -85,49 +85,49 @@ def test_a_forged_transfer_cannot_hide_behind_the_zero_account(net: Net) -> None
 
 def test_insurance_covers_stolen_withdrawals_after_a_delay(net: Net) -> None:
     """Funds that the thief moved may still be recovered, and must not be compensated twice."""
-    world, insurance = net.world, system_account(net.network, SystemAccount.INSURANCE)
-    rich, thief = (account_id(world.actor(who)) for who in ("rich", "thief"))
+    env, insurance = net.env, system_account(net.network, SystemAccount.INSURANCE)
+    rich, thief = (account_id(env.actor(who)) for who in ("rich", "thief"))
     fund(net, insurance, 1_000 * USD)
     forge(net, rich, thief, 400 * USD)
-    asked = (world.at["DevToken"], 400 * USD, world.actor("thief"))
+    asked = (env.at["DevToken"], 400 * USD, env.actor("thief"))
     net.call("Vault", "request_withdraw", 0, *asked, sender="thief")
-    out = (thief, *asked, 1, world.now + 99)
-    leaf = leaves.RELEASE.leaf(*world.place("Vault"), *out)
-    sealed = world.seal(leaf)
+    out = (thief, *asked, 1, env.now + 99)
+    leaf = leaves.RELEASE.leaf(*env.place("Vault"), *out)
+    sealed = env.seal(leaf)
     net.call("Vault", "release", sealed.seal, sealed.proof(leaf), *out)
     net.settle()
     assert net.balance(insurance) == 1_000 * USD
-    world.mine(1, 3_600)
+    env.mine(1, 3_600)
     net.settle()
     assert [net.balance(who) for who in (insurance, rich, thief)] == [600 * USD, 1_000 * USD, 0]
 
 
 def test_releases_are_paused_for_an_account_with_a_forged_credit(net: Net) -> None:
-    world, rich = net.world, account_id(net.world.actor("rich"))
+    env, rich = net.env, account_id(net.env.actor("rich"))
     credit: dict[str, Any] = {
         "account": rich,
         "limit": 1,
         "nonce": 5,
-        "expiry": world.now + 2,
+        "expiry": env.now + 2,
     }
-    leaf = leaves.CREDIT.leaf(*world.place("Perps"), **credit)
-    sealed = world.seal(leaf)
+    leaf = leaves.CREDIT.leaf(*env.place("Perps"), **credit)
+    sealed = env.seal(leaf)
     net.call("Perps", "apply_credit", sealed.seal, sealed.proof(leaf), *credit.values())
-    world.mine(5)
-    token, to = world.at["DevToken"], world.actor("rich")
+    env.mine(5)
+    token, to = env.at["DevToken"], env.actor("rich")
     for who in ("rich", "friend"):
         net.call("Vault", "request_withdraw", 0, token, 5 * USD, to, sender=who)
     net.view()
     assert net.thefts == (EPOCH,)
-    assert net.only("Release").fields[0] == account_id(world.actor("friend"))
-    world.mine(1, 8 * 86_400)
+    assert net.only("Release").fields[0] == account_id(env.actor("friend"))
+    env.mine(1, 8 * 86_400)
     net.view()
     assert rich in [d.fields[0] for d in net.snapshot.decisions if d.kind == "Release"]
 
 
 def test_agreed_decisions_are_never_treated_as_theft(net: Net) -> None:
     """The control: an agreed decision revokes nothing, even if a third party submits it late."""
-    token, to = net.world.at["DevToken"], net.world.actor("rich")
+    token, to = net.env.at["DevToken"], net.env.actor("rich")
     net.call("Vault", "request_withdraw", 0, token, 5 * USD, to, sender="rich")
     net.call("Perps", "request_credit", 0, 100 * USD, sender="friend")
     made = net.view().decisions
@@ -142,17 +142,17 @@ def test_agreed_decisions_are_never_treated_as_theft(net: Net) -> None:
 
 def liquidate_alice(net: Net, purse: bytes, *, forged: bool) -> int:
     """Close a healthy position under a sealed award, settle, and return the bonus."""
-    world, alice = net.world, account_id(net.world.actor("alice"))
+    env, alice = net.env, account_id(net.env.actor("alice"))
     fund(net, alice, 1_000 * USD)
     net.call("Perps", "request_credit", 0, 410 * USD, sender="alice")
     for _ in range(3):  # including the pool's credit
         for decision in net.view().decisions:
             net.bring(decision)
-    trade(world, "alice", 4 * E8, call=net.call)
+    trade(env, "alice", 4 * E8, call=net.call)
     net.settle()
     assert net.thefts == ()
-    fields = award_fields(world, account=alice, ranks=(world.actor("thief"),), price=0)
-    sealed, leaf = seal_award(world, fields)
+    fields = award_fields(env, account=alice, ranks=(env.actor("thief"),), price=0)
+    sealed, leaf = seal_award(env, fields)
     if not forged:  # the agreed state knows this leaf
         book = net.snapshot.book
         rules = {**book.rules, forgery.UNSPENT: forgery.with_unspent(b"", [leaf])}
@@ -160,14 +160,14 @@ def liquidate_alice(net: Net, purse: bytes, *, forged: bool) -> int:
     award = (award_tuple(fields), fields["max_size"], purse)
     net.call("Awards", "execute", sealed.seal, sealed.proof(leaf), *award, sender="thief")
     net.settle()
-    return int(world.call("Perps", "realised", purse).value)
+    return int(env.call("Perps", "realised", purse).value)
 
 
 @pytest.mark.parametrize("forged", [True, False])
 def test_only_a_forged_bonus_is_reversed(net: Net, forged: bool) -> None:
-    alice, keeper = (account_id(net.world.actor(who)) for who in ("alice", "thief"))
+    alice, keeper = (account_id(net.env.actor(who)) for who in ("alice", "thief"))
     bonus = liquidate_alice(net, keeper, forged=forged)
-    lost = -net.world.call("Perps", "realised", alice).value
+    lost = -net.env.call("Perps", "realised", alice).value
     assert 0 < bonus <= lost
     assert net.thefts == (EPOCH,) * forged
     assert (keeper in net.snapshot.book.rules.get(forgery.STATE, b"")) == forged

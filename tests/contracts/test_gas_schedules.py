@@ -1,6 +1,6 @@
 """The contracts behave the same under Osaka's and Amsterdam's gas prices.
 
-A mirrored world repeats every transaction on a second EVM and fails if result or logs differ.
+A mirrored env repeats every transaction on a second EVM and fails if result or logs differ.
 """
 
 import pytest
@@ -20,31 +20,31 @@ def process():
         yield running
 
 
-def deposit_and_release(world):
+def deposit_and_release(env):
     """Deposit into a vault whose outflow limit was set while it was empty, then release."""
-    scope = world.at["DevToken"].rjust(32, b"\0")
-    world.deploy("Breaker", world.at["Snapshots"], world.actor("governor"), 100, *BREAKER_STEPS)
-    world.call("Vault", "bind", world.at["Breaker"], sender="deployer")
-    world.call("Breaker", "set_guard", world.at["Vault"], True, sender="governor")
-    world.call("Breaker", "set_outflow", scope, 3_600, 700_000, 10**11, 0, sender="governor")
-    fund(world, "trader", 150_000 * USD)
-    withdrawal(world, nonce=1)
-    return world.call("Breaker", "outflows", scope).value[5]
+    scope = env.at["DevToken"].rjust(32, b"\0")
+    env.deploy("Breaker", env.at["Snapshots"], env.actor("governor"), 100, *BREAKER_STEPS)
+    env.call("Vault", "bind", env.at["Breaker"], sender="deployer")
+    env.call("Breaker", "set_guard", env.at["Vault"], True, sender="governor")
+    env.call("Breaker", "set_outflow", scope, 3_600, 700_000, 10**11, 0, sender="governor")
+    fund(env, "trader", 150_000 * USD)
+    withdrawal(env, nonce=1)
+    return env.call("Breaker", "outflows", scope).value[5]
 
 
 @pytest.mark.parametrize("fork", ["osaka", "amsterdam"])
 def test_the_first_deposit_is_counted_and_can_be_released(process, fork):
-    world = build_world(exact=True, mirror=Machine(process, fork))
-    assert deposit_and_release(world) == 149_999 * USD
+    env = build_world(exact=True, mirror=Machine(process, fork))
+    assert deposit_and_release(env) == 149_999 * USD
 
 
 def test_the_released_vault_fails_that_test_under_amsterdam(process):
-    world = build_world(exact=True, mirror=Machine(process, "amsterdam"))
-    data = deploy_data("Vault", world.at["Snapshots"], 50, 200, HAND_OVER, [], [])
+    env = build_world(exact=True, mirror=Machine(process, "amsterdam"))
+    data = deploy_data("Vault", env.at["Snapshots"], 50, 200, HAND_OVER, [], [])
     data = data.replace(artifact("Vault").bytecode, released_creation("Vault", 2))
-    world._deploy("Vault", data, artifact("Vault").abi)
+    env._deploy("Vault", data, artifact("Vault").abi)
     with pytest.raises(AssertionError, match=r"Vault\.release differs"):
-        deposit_and_release(world)
+        deposit_and_release(env)
 
 
 def test_trades_a_liquidation_and_an_intent_work_under_amsterdam(process):

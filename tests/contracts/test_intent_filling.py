@@ -29,20 +29,20 @@ from policies.api import MarketView
 from policies.filling import Filling, FillingConfig
 from policies.sandbox.host import Outcome as Decided
 from tests.contracts.test_intent_settlement import bring_all, fill, opened, wanted
-from tests.support.contracts import World
-from tests.support.flow_net import FIRST, LAG, PURSE, Net, rolled_back, small_world
+from tests.support.contracts import ContractEnv
+from tests.support.flow_net import FIRST, LAG, PURSE, Net, rolled_back, small_env
 
 USDC, ETH = symbol("USDC"), symbol("ETH-USD")
 USD = 10**6
 
 
 @pytest.fixture(scope="module")
-def deployed() -> list[World]:
-    return [small_world(FIRST + at) for at in range(3)]
+def deployed() -> list[ContractEnv]:
+    return [small_env(FIRST + at) for at in range(3)]
 
 
 @pytest.fixture
-def net(deployed: list[World]) -> Iterator[Net]:
+def net(deployed: list[ContractEnv]) -> Iterator[Net]:
     with rolled_back(deployed):
         yield Net(deployed)
 
@@ -55,7 +55,7 @@ def test_an_order_filled_with_its_calls_is_paid(net: Net) -> None:
     resolved = opened(net, wanted(net))
     (one,) = seen(net)
     assert (one.open.id, one.input_asset, one.output_asset) == (resolved.order_id, USDC, USDC)
-    for call in one.calls(net.worlds[0].actor("dave")):
+    for call in one.calls(net.envs[0].actor("dave")):
         net.do(call, "bob")
     assert seen(net) == []  # delivered, and not closed yet
     assert bring_all(net) == ["Filled"]
@@ -186,7 +186,7 @@ class Seen:
 
     @property
     def time(self) -> int:
-        return self.net.worlds[self.place].now
+        return self.net.envs[self.place].now
 
     def at(self, number: int, block: bytes, root: bytes) -> Any:
         found = [one for one in self.net.blocks[self.place] if one.hash == block]
@@ -201,8 +201,8 @@ class Seen:
 
     async def call(self, to: bytes, data: bytes, at: Any) -> bytes:
         who = data[-20:]
-        world = self.net.worlds[self.place]
-        return int(world.call("DevToken", "balanceOf", who).value).to_bytes(32, "big")
+        env = self.net.envs[self.place]
+        return int(env.call("DevToken", "balanceOf", who).value).to_bytes(32, "big")
 
 
 class Host:
@@ -230,7 +230,7 @@ def make_filler(net: Net, bank: Bank, host: Host, me: int = 0, size: int = 1) ->
     watchers: Any = {chain: Seen(net, at) for at, chain in enumerate(chains)}
     executor: Any = bank
     policy: Any = host
-    bob = net.worlds[0].actor("bob")
+    bob = net.envs[0].actor("bob")
     parameters = Parameters.devnet(chains)
 
     async def show(snapshot: Snapshot) -> MarketView:
@@ -258,9 +258,9 @@ async def follow(net: Net, filler: Filler, views: int = 1) -> None:
 
 def rich(net: Net) -> None:
     """Give alice and bob enough for an order that pays its gas."""
-    for world in net.worlds:
+    for env in net.envs:
         for who in ("alice", "bob"):
-            world.call("DevToken", "mint", world.actor(who), 1_000 * USD)
+            env.call("DevToken", "mint", env.actor(who), 1_000 * USD)
 
 
 async def test_a_filler_delivers_once_and_is_paid(net: Net) -> None:
@@ -272,8 +272,8 @@ async def test_a_filler_delivers_once_and_is_paid(net: Net) -> None:
         nursery.start_soon(filler.run)
         await follow(net, filler, LAG + 2)  # the order is final in the second view
         assert [intent.to for intent in bank.sent] == [
-            net.worlds[1].at["DevToken"],
-            net.worlds[1].at["Intents"],
+            net.envs[1].at["DevToken"],
+            net.envs[1].at["Intents"],
         ]
         await follow(net, filler, LAG + 3)
         assert len(bank.sent) == 2  # it is open until the delivery is final, and not done again
@@ -332,7 +332,7 @@ async def test_an_order_whose_approval_fails_is_not_filled_or_retried_forever(ne
 async def test_funds_reserved_by_other_components_are_not_spent(net: Net) -> None:
     rich(net)
     opened(net, wanted(net, input_amount=100 * USD, output_amount=99 * USD))
-    bank, host, place = Bank(net), Host(FREE), (net.worlds[1].chain, USDC)
+    bank, host, place = Bank(net), Host(FREE), (net.envs[1].chain, USDC)
     leaving = {place: net.held(1, "bob") - 98 * USD}
     filler = make_filler(net, bank, host)
     filler.reserved_elsewhere = lambda: leaving
@@ -351,9 +351,9 @@ async def test_fills_are_limited_by_the_on_chain_balance(net: Net) -> None:
     rich(net)
     for nonce in range(2):
         opened(net, wanted(net, input_amount=100 * USD, output_amount=99 * USD), nonce=nonce)
-    world = net.worlds[1]
+    env = net.envs[1]
     spare = net.held(1, "bob") - 150 * USD  # enough for one of them
-    world.call("DevToken", "transfer", world.actor("dave"), spare, sender="bob")
+    env.call("DevToken", "transfer", env.actor("dave"), spare, sender="bob")
     bank, host = Bank(net), Host(FREE)
     filler = make_filler(net, bank, host)
     async with trio.open_nursery() as nursery:
@@ -362,4 +362,4 @@ async def test_fills_are_limited_by_the_on_chain_balance(net: Net) -> None:
         nursery.cancel_scope.cancel()
     assert len(bank.sent) == 2
     _, holding = host.views[0].inventory
-    assert (holding.chain, holding.available) == (world.chain, 150 * USD)
+    assert (holding.chain, holding.available) == (env.chain, 150 * USD)

@@ -14,26 +14,26 @@ from keeper.contracts.records.intents import orders
 from keeper.margin.breaker import BreakerLevel
 from keeper.snapshot.bounds import IN_FLIGHT
 from keeper.snapshot.settlement.attest import MAX_PER_VIEW
-from tests.support.contracts import NETWORK, Reverted, World
-from tests.support.flow_net import DAY_S, FIRST, LAG, PURSE, Net, rolled_back, small_world
+from tests.support.contracts import NETWORK, ContractEnv, Reverted
+from tests.support.flow_net import DAY_S, FIRST, LAG, PURSE, Net, rolled_back, small_env
 
 LIFE_S = 600
 
 
 @pytest.fixture(scope="module")
-def deployed() -> list[World]:
-    return [small_world(FIRST + at) for at in range(3)]
+def deployed() -> list[ContractEnv]:
+    return [small_env(FIRST + at) for at in range(3)]
 
 
 @pytest.fixture
-def net(deployed: list[World]) -> Iterator[Net]:
+def net(deployed: list[ContractEnv]) -> Iterator[Net]:
     with rolled_back(deployed):
         yield Net(deployed)
 
 
 def wanted(net: Net, **changes: Any) -> Order:
     """Alice gives 100 on the first chain for 90 to carol on the second."""
-    here, there = net.worlds[0], net.worlds[1]
+    here, there = net.envs[0], net.envs[1]
     order = Order(
         input_token=here.at["DevToken"],
         input_amount=100,
@@ -49,7 +49,7 @@ def wanted(net: Net, **changes: Any) -> Order:
 
 def opened(net: Net, order: Order, nonce: int = 0) -> ResolvedOrder:
     """Open an order as alice; the id is what Python computes, and the contract agrees."""
-    here = net.worlds[0]
+    here = net.envs[0]
     asked = OnchainOrder(here.now + LIFE_S, order.encode())
     resolved = resolve(
         *(NETWORK, here.chain, here.at["Intents"]),
@@ -66,7 +66,7 @@ def opened(net: Net, order: Order, nonce: int = 0) -> ResolvedOrder:
 def fill(net: Net, resolved: ResolvedOrder, data: bytes | None = None, at: int = 1) -> None:
     """Deliver as bob, who wants to be paid at his own address on the origin."""
     origin_data = resolved.fill_instructions[0].origin_data if data is None else data
-    payee = word(net.worlds[0].actor("bob"))
+    payee = word(net.envs[0].actor("bob"))
     net.send(at, "Intents", "fill", resolved.order_id, origin_data, payee, sender="bob")
 
 
@@ -106,11 +106,11 @@ def test_nothing_is_attested_while_a_chain_is_cursed(net: Net, at: int) -> None:
 
 
 def test_a_signed_order_is_filled_and_paid_like_any_other(net: Net) -> None:
-    here, order = net.worlds[0], wanted(net)
+    here, order = net.envs[0], wanted(net)
     times = {"open_deadline": here.now + 60, "fill_deadline": here.now + LIFE_S}
     alice, settler = here.actor("alice"), here.at["Intents"]
     signed = GaslessOrder(settler, alice, 7, here.chain, *times.values(), order.encode())
-    signature = Account.unsafe_sign_hash(signed.digest(), World.key("alice")).signature
+    signature = Account.unsafe_sign_hash(signed.digest(), ContractEnv.key("alice")).signature
     struct = (
         *(settler, alice, 7, here.chain, *times.values()),
         *(signed.order_data_type, signed.order_data),
@@ -146,9 +146,9 @@ def test_an_unfilled_order_is_refunded_after_its_deadline(net: Net) -> None:
 def test_a_fill_in_the_last_second_is_not_raced_by_a_refund(net: Net) -> None:
     resolved = opened(net, wanted(net))
     net.settle_down()
-    left = resolved.fill_deadline - net.worlds[1].now
+    left = resolved.fill_deadline - net.envs[1].now
     net.mine(1, left)
-    assert net.worlds[1].now == resolved.fill_deadline
+    assert net.envs[1].now == resolved.fill_deadline
     fill(net, resolved)
     assert bring_all(net) == ["Filled"]
 
@@ -167,12 +167,12 @@ def test_a_fill_with_different_terms_does_not_count(net: Net, changes: dict[str,
     order = wanted(net)
     resolved = opened(net, order)
     if "recipient" in changes:
-        changes = {"recipient": word(net.worlds[1].actor("bob"))}
+        changes = {"recipient": word(net.envs[1].actor("bob"))}
     elif "output_token" in changes:
-        token = net.worlds[1].deploy("DevToken", "Other", "OTH", 6, alias="Other")
+        token = net.envs[1].deploy("DevToken", "Other", "OTH", 6, alias="Other")
         for function, who in (("mint", "bob"), ("approve", None)):
-            at = net.worlds[1].actor(who) if who else net.worlds[1].at["Intents"]
-            net.worlds[1].call("Other", function, at, 90, sender="bob")
+            at = net.envs[1].actor(who) if who else net.envs[1].at["Intents"]
+            net.envs[1].call("Other", function, at, 90, sender="bob")
         changes = {"output_token": word(token)}
     data = replace(order, **changes).origin_data(resolved.fill_deadline)
     if "vault" in changes:
@@ -192,7 +192,7 @@ def test_a_fill_on_another_chain_does_not_count(net: Net) -> None:
     order = wanted(net)
     resolved = opened(net, order)
     # The same terms, but with the third chain's token so that the fill succeeds there.
-    third = word(net.worlds[2].at["DevToken"])
+    third = word(net.envs[2].at["DevToken"])
     fill(net, resolved, replace(order, output_token=third).origin_data(resolved.fill_deadline), 2)
     net.mine(LIFE_S + 5)
     assert bring_all(net) == ["Unfilled"]
@@ -208,7 +208,7 @@ def test_a_false_fill_neither_blocks_nor_delays_the_right_one(net: Net) -> None:
 
 def test_an_order_for_an_unknown_destination_can_only_escape(net: Net) -> None:
     opened(net, wanted(net, destination_chain=5))
-    opened(net, wanted(net, destination_settler=word(net.worlds[1].at["Escrow"])), nonce=1)
+    opened(net, wanted(net, destination_settler=word(net.envs[1].at["Escrow"])), nonce=1)
     net.day()
     net.settle_down()
     assert net.decided == []
@@ -219,7 +219,7 @@ def test_an_order_for_an_unknown_destination_can_only_escape(net: Net) -> None:
 
 
 def test_an_order_with_an_unlisted_input_token_can_only_escape(net: Net) -> None:
-    here = net.worlds[0]
+    here = net.envs[0]
     token = here.deploy("DevToken", "Other", "OTH", 6, alias="Other")
     here.call("Other", "mint", here.actor("alice"), 100)
     here.call("Other", "approve", here.at["Intents"], 100, sender="alice")
@@ -248,7 +248,7 @@ def test_an_attestation_is_for_one_order_one_payee_and_one_side(net: Net) -> Non
     fill(net, first)
     net.settle_down()
     (made,) = net.outstanding()
-    thief = net.worlds[0].actor("dave")
+    thief = net.envs[0].actor("dave")
     for wrong in (
         replace(made, fields=(second.order_id, made.fields[1])),
         replace(made, fields=(first.order_id, thief)),

@@ -15,7 +15,7 @@ from keeper.margin.rate_limits import NetOutflow
 from keeper.settings.network import ChainSpec, NetworkSpec
 from keeper.settings.parameters import Parameters
 from keeper.snapshot import breaker_levels, governance
-from tests.support.contracts import Receipt, World
+from tests.support.contracts import ContractEnv, Receipt
 from tests.support.token_bucket import NotTaken, TokenBucket
 
 GRACE = 300
@@ -27,15 +27,13 @@ FOREVER = 2**256 - 1
 
 
 @pytest.fixture
-def breaker(world: World) -> World:
-    world.deploy(
-        "Breaker", world.at["Snapshots"], world.actor("governor"), GRACE, STEP, DELAY, EXPIRY
-    )
-    world.call("Breaker", "set_guard", world.actor("guard"), True, sender="governor")
-    return world
+def breaker(env: ContractEnv) -> ContractEnv:
+    env.deploy("Breaker", env.at["Snapshots"], env.actor("governor"), GRACE, STEP, DELAY, EXPIRY)
+    env.call("Breaker", "set_guard", env.actor("guard"), True, sender="governor")
+    return env
 
 
-def change(world: World, **fields: Any) -> Receipt:
+def change(env: ContractEnv, **fields: Any) -> Receipt:
     """Seal a change and submit it."""
     base = {
         "scope": HERE,
@@ -45,18 +43,18 @@ def change(world: World, **fields: Any) -> Receipt:
         "until": 0,
     }
     values = {**base, **fields}
-    leaf = leaves.BREAKER_CHANGE.leaf(*world.place("Breaker"), **values)
-    sealed = world.seal(leaf)
-    used = world.call("Breaker", "change", sealed.seal, sealed.proof(leaf), *values.values())
-    assert world.events(used, "Breaker", "LeafUsed") == [{"leaf": leaf}]
+    leaf = leaves.BREAKER_CHANGE.leaf(*env.place("Breaker"), **values)
+    sealed = env.seal(leaf)
+    used = env.call("Breaker", "change", sealed.seal, sealed.proof(leaf), *values.values())
+    assert env.events(used, "Breaker", "LeafUsed") == [{"leaf": leaf}]
     return used
 
 
-def level(world: World, action: RestrictedAction, scope: bytes = HERE) -> int:
-    return int(world.call("Breaker", "level", scope, action).value)
+def level(env: ContractEnv, action: RestrictedAction, scope: bytes = HERE) -> int:
+    return int(env.call("Breaker", "level", scope, action).value)
 
 
-def test_a_certified_change_holds_until_its_block_or_its_release(breaker: World) -> None:
+def test_a_certified_change_holds_until_its_block_or_its_release(breaker: ContractEnv) -> None:
     last = breaker.now + 5
     used = change(breaker, until=last)
     assert breaker.events(used, "Breaker", "Graded") == [
@@ -81,7 +79,7 @@ def test_a_certified_change_holds_until_its_block_or_its_release(breaker: World)
     assert level(breaker, RestrictedAction.WITHDRAW) == BreakerLevel.CLOSED
 
 
-def test_the_strictest_of_scope_and_everywhere_holds(breaker: World) -> None:
+def test_the_strictest_of_scope_and_everywhere_holds(breaker: ContractEnv) -> None:
     change(breaker, scope=EVERYWHERE, action=RestrictedAction.OPEN, level=BreakerLevel.SLOW)
     assert level(breaker, RestrictedAction.OPEN, symbol("any")) == BreakerLevel.SLOW
     change(breaker, action=RestrictedAction.OPEN, level=BreakerLevel.STOP)
@@ -107,7 +105,7 @@ def test_the_strictest_of_scope_and_everywhere_holds(breaker: World) -> None:
     ],
 )
 def test_other_fields_than_the_sealed_ones_are_refused(
-    breaker: World, wrong: dict[str, int | bytes], why: str
+    breaker: ContractEnv, wrong: dict[str, int | bytes], why: str
 ) -> None:
     fields = {"scope": HERE, "action": 2, "level": 2, "nonce": 1, "until": 0}
     leaf = leaves.BREAKER_CHANGE.leaf(*breaker.place("Breaker"), **fields)  # type: ignore[arg-type]  # the values are those of the parameters
@@ -117,14 +115,14 @@ def test_other_fields_than_the_sealed_ones_are_refused(
         breaker.call("Breaker", "change", sealed.seal, sealed.proof(leaf), *changed.values())
 
 
-def test_a_change_is_used_once_and_an_older_one_never(breaker: World) -> None:
+def test_a_change_is_used_once_and_an_older_one_never(breaker: ContractEnv) -> None:
     change(breaker, nonce=5)
     for nonce in (5, 4):
         with breaker.reverts("breaker: old nonce"):
             change(breaker, nonce=nonce, level=BreakerLevel.CLOSED)
 
 
-def test_a_change_for_another_chain_contract_or_epoch_is_refused(breaker: World) -> None:
+def test_a_change_for_another_chain_contract_or_epoch_is_refused(breaker: ContractEnv) -> None:
     network, epoch, chain, contract = breaker.place("Breaker")
     fields = {"scope": HERE, "action": 2, "level": 2, "nonce": 1, "until": 0}
     for place in (
@@ -139,7 +137,7 @@ def test_a_change_for_another_chain_contract_or_epoch_is_refused(breaker: World)
             breaker.call("Breaker", "change", sealed.seal, sealed.proof(leaf), *fields.values())
 
 
-def test_a_curse_is_lifted_by_governance_only(breaker: World) -> None:
+def test_a_curse_is_lifted_by_governance_only(breaker: ContractEnv) -> None:
     change(breaker, action=RestrictedAction.REDUCE, level=BreakerLevel.CURSED, until=1)
     breaker.mine(100)
     assert level(breaker, RestrictedAction.REDUCE) == BreakerLevel.CURSED  # a curse does not expire
@@ -158,7 +156,7 @@ def test_a_curse_is_lifted_by_governance_only(breaker: World) -> None:
     change(breaker, action=RestrictedAction.REDUCE, level=BreakerLevel.CURSED, nonce=2)
 
 
-def test_after_a_pause_liquidations_wait_for_the_grace(breaker: World) -> None:
+def test_after_a_pause_liquidations_wait_for_the_grace(breaker: ContractEnv) -> None:
     with breaker.reverts("breaker: not the governor"):
         breaker.call("Breaker", "pause", HERE)
     with breaker.reverts("breaker: not paused"):
@@ -178,7 +176,7 @@ def test_after_a_pause_liquidations_wait_for_the_grace(breaker: World) -> None:
     assert level(breaker, RestrictedAction.LIQUIDATE) == BreakerLevel.CLOSED
 
 
-def test_a_lane_is_the_token_bucket_of_the_model(breaker: World) -> None:
+def test_a_lane_is_the_token_bucket_of_the_model(breaker: ContractEnv) -> None:
     capacity, rate = 1_000_000, 700
     breaker.call("Breaker", "set_lane", LANE, False, capacity, rate, sender="governor")
     bucket, draw = TokenBucket(capacity, rate, capacity, breaker.now), random.Random(5)
@@ -202,7 +200,7 @@ def test_a_lane_is_the_token_bucket_of_the_model(breaker: World) -> None:
     assert 5 < refusals < 55
 
 
-def test_lanes_are_separate_and_closed_until_set(breaker: World) -> None:
+def test_lanes_are_separate_and_closed_until_set(breaker: ContractEnv) -> None:
     breaker.call("Breaker", "set_lane", LANE, True, 100, 1, sender="governor")
     with breaker.reverts("breaker: above the lane's capacity"):
         breaker.call("Breaker", "consume", LANE, False, 1, sender="guard")
@@ -220,7 +218,7 @@ def test_lanes_are_separate_and_closed_until_set(breaker: World) -> None:
 
 
 def test_the_outflow_limit_trips_as_in_the_model_and_stays_tripped_for_its_window(
-    breaker: World,
+    breaker: ContractEnv,
 ) -> None:
     limits = Parameters.devnet().breakers
     start, draw = 10**12, random.Random(3)
@@ -261,15 +259,17 @@ def test_the_outflow_limit_trips_as_in_the_model_and_stays_tripped_for_its_windo
 # --- what governance may loosen -------------------------------------------------------------------
 
 
-def govern(world: World, function: str, *args: object) -> Receipt:
-    return world.call("Breaker", function, *args, sender="governor")
+def govern(env: ContractEnv, function: str, *args: object) -> Receipt:
+    return env.call("Breaker", function, *args, sender="governor")
 
 
-def announce(world: World, change: str, *args: object) -> None:
-    govern(world, "announce", world.call("Breaker", change, *args).value)
+def announce(env: ContractEnv, change: str, *args: object) -> None:
+    govern(env, "announce", env.call("Breaker", change, *args).value)
 
 
-def test_a_limit_is_tightened_at_once_and_loosened_by_an_announced_step(breaker: World) -> None:
+def test_a_limit_is_tightened_at_once_and_loosened_by_an_announced_step(
+    breaker: ContractEnv,
+) -> None:
     govern(breaker, "set_lane", LANE, False, 1_000, 10)
     govern(breaker, "set_lane", LANE, False, 900, 10)
     larger = (LANE, False, 990, 11)
@@ -293,7 +293,9 @@ def test_a_limit_is_tightened_at_once_and_loosened_by_an_announced_step(breaker:
 
 
 @pytest.mark.parametrize("limits_wanted", [(991, 10), (900, 12)])
-def test_a_large_step_of_a_lane_is_refused(breaker: World, limits_wanted: tuple[int, int]) -> None:
+def test_a_large_step_of_a_lane_is_refused(
+    breaker: ContractEnv, limits_wanted: tuple[int, int]
+) -> None:
     govern(breaker, "set_lane", LANE, False, 900, 10)
     announce(breaker, "lane_change", LANE, False, *limits_wanted)
     breaker.mine(1, DELAY)
@@ -301,7 +303,7 @@ def test_a_large_step_of_a_lane_is_refused(breaker: World, limits_wanted: tuple[
         govern(breaker, "set_lane", LANE, False, *limits_wanted)
 
 
-def test_an_announcement_expires(breaker: World) -> None:
+def test_an_announcement_expires(breaker: ContractEnv) -> None:
     govern(breaker, "set_lane", LANE, False, 900, 10)
     limits_wanted = (LANE, False, 901, 10)
     announce(breaker, "lane_change", *limits_wanted)
@@ -313,7 +315,7 @@ def test_an_announcement_expires(breaker: World) -> None:
     govern(breaker, "set_lane", *limits_wanted)
 
 
-def test_an_outflow_limit_keeps_its_window_and_its_trip(breaker: World) -> None:
+def test_an_outflow_limit_keeps_its_window_and_its_trip(breaker: ContractEnv) -> None:
     govern(breaker, "set_outflow", USDC, 600, 700_000, 100, 1_000)
     breaker.call("Breaker", "outflow", USDC, 200, sender="guard")
     breaker.call("Breaker", "outflow", USDC, 700, sender="guard")
@@ -337,7 +339,7 @@ def test_an_outflow_limit_keeps_its_window_and_its_trip(breaker: World) -> None:
     ],
 )
 def test_an_outflow_limit_is_loosened_by_an_announced_step(
-    breaker: World, limits_wanted: tuple[int, int, int], small: bool
+    breaker: ContractEnv, limits_wanted: tuple[int, int, int], small: bool
 ) -> None:
     govern(breaker, "set_outflow", USDC, 600, 700_000, 100, 1_000)
     if small:
@@ -352,7 +354,7 @@ def test_an_outflow_limit_is_loosened_by_an_announced_step(
         govern(breaker, "set_outflow", USDC, *limits_wanted, 0)
 
 
-def test_a_guard_is_freed_of_its_limits_only_after_the_delay(breaker: World) -> None:
+def test_a_guard_is_freed_of_its_limits_only_after_the_delay(breaker: ContractEnv) -> None:
     guard = breaker.actor("guard")
     with breaker.reverts("steps: not announced"):
         govern(breaker, "set_guard", guard, False)
@@ -362,7 +364,7 @@ def test_a_guard_is_freed_of_its_limits_only_after_the_delay(breaker: World) -> 
     govern(breaker, "set_guard", guard, True)  # there is no limit yet
 
 
-def test_a_new_guard_cannot_report_inflows_before_the_delay(breaker: World) -> None:
+def test_a_new_guard_cannot_report_inflows_before_the_delay(breaker: ContractEnv) -> None:
     govern(breaker, "set_outflow", USDC, 600, 700_000, 100, 1_000)
     accomplice = breaker.actor("accomplice")
     with breaker.reverts("steps: not announced"):
@@ -376,7 +378,7 @@ def test_a_new_guard_cannot_report_inflows_before_the_delay(breaker: World) -> N
     govern(breaker, "set_guard", accomplice, True)
 
 
-def test_parameters_are_proposed_by_the_governor(breaker: World) -> None:
+def test_parameters_are_proposed_by_the_governor(breaker: ContractEnv) -> None:
     raw = Parameters.devnet().encode()
     with breaker.reverts("breaker: not the governor"):
         breaker.call("Breaker", "propose_parameters", raw, sender="thief")
@@ -386,7 +388,7 @@ def test_parameters_are_proposed_by_the_governor(breaker: World) -> None:
     ]
 
 
-def test_keepers_read_what_the_contract_emits(breaker: World) -> None:
+def test_keepers_read_what_the_contract_emits(breaker: ContractEnv) -> None:
     assert topic("Breaker", "Graded") == breaker_levels.GRADED
     assert topic("Breaker", "PauseChanged") == breaker_levels.PAUSE_CHANGED
     assert topic("Breaker", "ParametersProposed") == governance.PROPOSED
@@ -405,7 +407,7 @@ def test_keepers_read_what_the_contract_emits(breaker: World) -> None:
     assert (unsigned(data, 0), unsigned(data, 1)) == (1, 0)
 
 
-def test_governance_is_handed_over_in_two_steps(breaker: World) -> None:
+def test_governance_is_handed_over_in_two_steps(breaker: ContractEnv) -> None:
     with breaker.reverts("breaker: not the governor"):
         breaker.call("Breaker", "hand_over", breaker.actor("thief"), sender="thief")
     breaker.call("Breaker", "hand_over", breaker.actor("heir"), sender="governor")

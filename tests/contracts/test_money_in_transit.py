@@ -21,21 +21,21 @@ def network(rule_set):
 @pytest.mark.parametrize(("rule_set", "counts"), [(1, False), (2, True)])
 def test_a_gain_in_the_queue_counts_for_the_winner(rule_set, counts):
     net = network(rule_set)  # transfers above 100,000 dollars an hour are queued
-    world, alice = net.world, account_id(net.world.actor("alice"))
+    env, alice = net.env, account_id(net.env.actor("alice"))
     fund(net, alice, 220_000 * USD)
     fund(net, pool_account(net.network, net.chain), 5_000_000 * USD)
     net.call("Perps", "request_credit", 0, 105_000 * USD, sender="alice")
     net.live(4)
-    trade(world, "alice", 500 * E8, call=net.call)
+    trade(env, "alice", 500 * E8, call=net.call)
     net.live(8)
     net.eth = 2_300
-    set_price(world, "ETH", 2_300)
-    close(world, "alice", 500 * E8, call=net.call)
+    set_price(env, "ETH", 2_300)
+    close(env, "alice", 500 * E8, call=net.call)
     net.live(9)
-    (leaf,) = queued_leaves(net.table, world.at["Vault"])
+    (leaf,) = queued_leaves(net.table, env.at["Vault"])
     assert (net.snapshot.margins[alice].equity > 350_000 * USD) is counts
     for _ in range(2):
-        world.mine(25)
+        env.mine(25)
         net.call("Vault", "finish", leaf)
     assert 350_000 * USD < net.view().margins[alice].equity < 370_000 * USD
 
@@ -44,13 +44,13 @@ def test_a_gain_in_the_queue_counts_for_the_winner(rule_set, counts):
 @pytest.mark.parametrize("rule_set", [1, 2])
 def test_a_forged_transfer_never_lowers_the_victims_equity(rule_set, dollars):
     net = network(rule_set)
-    world, alice = net.world, account_id(net.world.actor("alice"))
-    thief = account_id(world.actor("thief"))
+    env, alice = net.env, account_id(net.env.actor("alice"))
+    thief = account_id(env.actor("thief"))
     fund(net, alice, 200_000 * USD)
     before = net.view().margins[alice].equity
-    move = (alice, thief, world.at["DevToken"], dollars * USD, 77, world.now + 99)
-    leaf = leaves.TRANSFER.leaf(*world.place("Vault"), *move)
-    sealed = world.seal(leaf)
+    move = (alice, thief, env.at["DevToken"], dollars * USD, 77, env.now + 99)
+    leaf = leaves.TRANSFER.leaf(*env.place("Vault"), *move)
+    sealed = env.seal(leaf)
     net.call("Vault", "transfer", sealed.seal, sealed.proof(leaf), *move)
     margins = net.view().margins
     assert (alice in margins and margins[alice].equity == before) is (rule_set == 2)

@@ -25,8 +25,8 @@ from keeper.snapshot.rotation import CommitteeRule, Rotation, _to_blame, is_clos
 from keeper.snapshot.settlement.flow import FlowRule
 from p2p.identity import peer_id_of
 from p2p.types import Committee, Member
-from tests.support.contracts import EPOCH, Reverted, World, hexed, make_seal
-from tests.support.flow_net import BREAKER, FIRST, LAG, Net, rolled_back, small_world
+from tests.support.contracts import EPOCH, ContractEnv, Reverted, hexed, make_seal
+from tests.support.flow_net import BREAKER, FIRST, LAG, Net, rolled_back, small_env
 
 BONDS = b"\xb0" * 20
 NEWCOMER = bytes([200]) * 20
@@ -62,7 +62,7 @@ class RotationNet(Net):
 
     @property
     def key(self) -> int:
-        return int.from_bytes(self.worlds[0].group.public_key.format()[1:], "big")
+        return int.from_bytes(self.envs[0].group.public_key.format()[1:], "big")
 
     def next_committee(self) -> Committee:
         return self.rotation.next_committee(self.spec)
@@ -104,7 +104,7 @@ class RotationNet(Net):
         for decision in self.changes():
             self.bring(decision)
         self.wait()
-        for at in range(len(self.worlds)):
+        for at in range(len(self.envs)):
             self.activate(at)
         self.mine(LAG + 1)
         self.view()
@@ -112,21 +112,21 @@ class RotationNet(Net):
 
     def accepts_seal(self, at: int) -> bool:
         """Return whether a chain accepts the seal of the newest view."""
-        made = make_seal(self.worlds[0].group, self.epoch, self.number, self.snapshot.root)
-        return bool(self.worlds[at].call("Committee", "verify_seal", *made).value)
+        made = make_seal(self.envs[0].group, self.epoch, self.number, self.snapshot.root)
+        return bool(self.envs[at].call("Committee", "verify_seal", *made).value)
 
     def changes(self) -> list[Decision]:
         return [one for one in self.outstanding() if one.kind == "CommitteeChange"]
 
 
 @pytest.fixture(scope="module")
-def deployed() -> list[World]:
-    return [small_world(FIRST + at) for at in range(2)]
+def deployed() -> list[ContractEnv]:
+    return [small_env(FIRST + at) for at in range(2)]
 
 
-def network_of(worlds: list[World]) -> RotationNet:
+def network_of(envs: list[ContractEnv]) -> RotationNet:
     """Return a network whose four members are bonded."""
-    net = RotationNet(worlds, (FlowRule(), CommitteeRule()))
+    net = RotationNet(envs, (FlowRule(), CommitteeRule()))
     chains = list(net.spec.chains)
     chains[0] = replace(
         chains[0], contracts=tuple(sorted((*chains[0].contracts, ("Bonds", BONDS))))
@@ -139,7 +139,7 @@ def network_of(worlds: list[World]) -> RotationNet:
 
 
 @pytest.fixture
-def network(deployed: list[World]) -> Iterator[RotationNet]:
+def network(deployed: list[ContractEnv]) -> Iterator[RotationNet]:
     with rolled_back(deployed):
         yield network_of(deployed)
 
@@ -166,10 +166,10 @@ def test_a_newcomer_is_seated_by_the_old_key_on_every_chain(network: RotationNet
     assert epoch.members == tuple(sorted((*network.members, NEWCOMER)))
     assert (epoch.group_key, epoch.config) == (network.key, network.next_committee().config)
     for at, chain in enumerate(network.spec.chains):
-        assert network.worlds[at].call("Committee", "current").value == EPOCH + 1
+        assert network.envs[at].call("Committee", "current").value == EPOCH + 1
         end = last_moment(chain, network.tables[at], EPOCH)
         assert end is not None
-        assert end > network.worlds[at].now
+        assert end > network.envs[at].now
 
 
 def test_a_change_needs_its_timelock_and_the_members_it_was_sealed_for(
@@ -200,7 +200,7 @@ def test_a_change_needs_its_timelock_and_the_members_it_was_sealed_for(
 @pytest.mark.parametrize("grace", [Delays().grace, 100], ids=["now", "as in 0.1.0"])
 def test_a_halted_chain_does_not_invalidate_seals_on_the_others(grace: int) -> None:
     """One chain halts in the middle of a change; the others go on for days with the old key."""
-    network = network_of([small_world(FIRST + at, grace) for at in range(2)])
+    network = network_of([small_env(FIRST + at, grace) for at in range(2)])
     network.bonds(bond(NEWCOMER))
     network.until_called()
     network.named = NextKey(network.next_committee().config, network.key)
@@ -248,7 +248,7 @@ def test_the_next_epoch_continues_from_the_last_snapshot(network: RotationNet) -
         "FlowOutcome", network.spec.chains[1].id, b"\1" * 20, b"key", b"\7" * 32, (), expiry=0
     )
     late = replace(flying, leaf=b"\x08" * 32, expiry=2**40)
-    soon = replace(flying, leaf=b"\x09" * 32, expiry=network.worlds[1].now + 1)
+    soon = replace(flying, leaf=b"\x09" * 32, expiry=network.envs[1].now + 1)
     book = replace(network.snapshot.book, outstanding=(flying, late, soon))
     network.snapshot = replace(network.snapshot, book=book)
     before = network.snapshot.header.view

@@ -33,140 +33,138 @@ HOURLY = 100_000 * USD
 """The test vault's hourly limit."""
 
 
-def submit(world, name, function, leaf, *args, votes=False):
+def submit(env, name, function, leaf, *args, votes=False):
     """Submit a decision, and require that its use is logged."""
-    sealed = keep_root(world, world.seal(leaf)) if votes else world.seal(leaf)
-    done = world.call(name, function, sealed.seal, sealed.proof(leaf), *args)
-    assert [(one["leaf"], one["epoch"]) for one in world.events(done, name, "Given")] == [
+    sealed = keep_root(env, env.seal(leaf)) if votes else env.seal(leaf)
+    done = env.call(name, function, sealed.seal, sealed.proof(leaf), *args)
+    assert [(one["leaf"], one["epoch"]) for one in env.events(done, name, "Given")] == [
         (leaf, EPOCH)
     ]
     return done
 
 
 @pytest.fixture
-def breaker(world):
-    world.deploy("Breaker", world.at["Snapshots"], world.actor("governor"), 100, *BREAKER_STEPS)
+def breaker(env):
+    env.deploy("Breaker", env.at["Snapshots"], env.actor("governor"), 100, *BREAKER_STEPS)
 
     def change(level, nonce, until=0, votes=False):
         fields = (bytes(32), WITHDRAW, level, nonce, until)
-        leaf = leaves.BREAKER_CHANGE.leaf(*world.place("Breaker"), *fields)
-        submit(world, "Breaker", "change", leaf, *fields, votes=votes)
+        leaf = leaves.BREAKER_CHANGE.leaf(*env.place("Breaker"), *fields)
+        submit(env, "Breaker", "change", leaf, *fields, votes=votes)
 
     return change
 
 
-def level(world):
-    return world.call("Breaker", "level", bytes(32), WITHDRAW).value
+def level(env):
+    return env.call("Breaker", "level", bytes(32), WITHDRAW).value
 
 
-def test_a_forged_breaker_change_can_always_be_replaced(world, breaker):
+def test_a_forged_breaker_change_can_always_be_replaced(env, breaker):
     for nonce in (LAST, STEP + 1):
-        with world.reverts("breaker: nonce too far ahead"):
+        with env.reverts("breaker: nonce too far ahead"):
             breaker(STOP, nonce)
     breaker(STOP, STEP)
-    assert level(world) == STOP
+    assert level(env) == STOP
     breaker(0, STEP + 1)
-    assert level(world) == 0
+    assert level(env) == 0
 
 
 @pytest.mark.parametrize(("asked", "lasts"), [(0, 2 * DAY), (LAST, 2 * DAY), (None, DAY)])
-def test_a_stop_ends_after_two_days_at_the_latest(world, breaker, asked, lasts):
-    breaker(STOP, 1, world.now + DAY if asked is None else asked)
-    world.mine(1, lasts)
-    assert level(world) == STOP
-    world.mine()
-    assert level(world) == 0
+def test_a_stop_ends_after_two_days_at_the_latest(env, breaker, asked, lasts):
+    breaker(STOP, 1, env.now + DAY if asked is None else asked)
+    env.mine(1, lasts)
+    assert level(env) == STOP
+    env.mine()
+    assert level(env) == 0
 
 
-def test_votes_end_a_curse_but_a_seal_does_not(world, breaker):
+def test_votes_end_a_curse_but_a_seal_does_not(env, breaker):
     breaker(CURSED, 1)
-    with world.reverts("breaker: cursed"):
+    with env.reverts("breaker: cursed"):
         breaker(0, 2)
     breaker(0, 2, votes=True)
-    assert level(world) == 0
+    assert level(env) == 0
 
 
-def credit(world, limit, nonce, expiry):
-    fields = (account_id(world.actor("thief")), limit, nonce, expiry)
-    leaf = leaves.CREDIT.leaf(*world.place("Perps"), *fields)
-    (event,) = world.events(
-        submit(world, "Perps", "apply_credit", leaf, *fields), "Perps", "CreditSet"
-    )
+def credit(env, limit, nonce, expiry):
+    fields = (account_id(env.actor("thief")), limit, nonce, expiry)
+    leaf = leaves.CREDIT.leaf(*env.place("Perps"), *fields)
+    (event,) = env.events(submit(env, "Perps", "apply_credit", leaf, *fields), "Perps", "CreditSet")
     return event
 
 
-def test_a_credit_lasts_one_day_at_most_and_leaves_nonces_to_replace_it(world):
-    with world.reverts("perps: nonce too far ahead"):
-        credit(world, 10**9 * USD, LAST, LAST)
-    assert credit(world, 10**9 * USD, STEP, LAST)["expiry"] == world.now + DAY
-    assert credit(world, USD, STEP + 1, world.now + 600)["expiry"] == world.now + 600
+def test_a_credit_lasts_one_day_at_most_and_leaves_nonces_to_replace_it(env):
+    with env.reverts("perps: nonce too far ahead"):
+        credit(env, 10**9 * USD, LAST, LAST)
+    assert credit(env, 10**9 * USD, STEP, LAST)["expiry"] == env.now + DAY
+    assert credit(env, USD, STEP + 1, env.now + 600)["expiry"] == env.now + 600
 
 
-def test_a_seal_can_double_the_pools_credit_once_and_votes_can_set_any(world):
-    world.deploy("Perps", *perps_args(world))
+def test_a_seal_can_double_the_pools_credit_once_and_votes_can_set_any(env):
+    env.deploy("Perps", *perps_args(env))
 
     def pool_credit(limit, nonce, votes=False):
-        fields = (world.call("Perps", "house").value, limit, nonce, LAST)
-        leaf = leaves.CREDIT.leaf(*world.place("Perps"), *fields)
-        submit(world, "Perps", "apply_credit", leaf, *fields, votes=votes)
+        fields = (env.call("Perps", "house").value, limit, nonce, LAST)
+        leaf = leaves.CREDIT.leaf(*env.place("Perps"), *fields)
+        submit(env, "Perps", "apply_credit", leaf, *fields, votes=votes)
 
     for nonce, limit in enumerate((100, 200, 0, 200), 1):
         pool_credit(limit, nonce)
-    with world.reverts(NEEDS_VOTES):
+    with env.reverts(NEEDS_VOTES):
         pool_credit(201, 5)
     pool_credit(1_000, 5, votes=True)
     pool_credit(2_000, 6)
 
 
-def test_the_owner_cannot_block_the_cancellation_of_its_credit(world):
-    give_credit(world, "thief", 10**6 * USD)
-    world.call("Perps", "order", 0, ETH_USD, E8, False, 0, sender="thief")
+def test_the_owner_cannot_block_the_cancellation_of_its_credit(env):
+    give_credit(env, "thief", 10**6 * USD)
+    env.call("Perps", "order", 0, ETH_USD, E8, False, 0, sender="thief")
     for _ in range(3):
-        world.call("Perps", "request_credit", 0, USD, sender="thief")
-    with world.reverts("perps: an order waits"):
-        credit(world, 1, 4, world.now)
-    assert credit(world, 0, 2, world.now)["limit"] == 0
+        env.call("Perps", "request_credit", 0, USD, sender="thief")
+    with env.reverts("perps: an order waits"):
+        credit(env, 1, 4, env.now)
+    assert credit(env, 0, 2, env.now)["limit"] == 0
 
 
-def test_a_seal_alone_takes_no_bond(world):
-    keeper = world.actor("keeper 0")
-    world.call("Bonds", "join", world.actor("admin"), b"p", sender=keeper, value=500 * ETHER)
-    with world.reverts(NEEDS_VOTES):
-        penalise(world, votes=False, amount=1)
-    penalise(world, amount=100 * ETHER)
-    assert world.call("Bonds", "stake", keeper).value[0] == 400 * ETHER
+def test_a_seal_alone_takes_no_bond(env):
+    keeper = env.actor("keeper 0")
+    env.call("Bonds", "join", env.actor("admin"), b"p", sender=keeper, value=500 * ETHER)
+    with env.reverts(NEEDS_VOTES):
+        penalise(env, votes=False, amount=1)
+    penalise(env, amount=100 * ETHER)
+    assert env.call("Bonds", "stake", keeper).value[0] == 400 * ETHER
 
 
-def limited(world, name):
+def limited(env, name):
     """Bind a contract to the vault, and give the user tokens that it may take."""
     for sender in ("thief", "deployer", "deployer"):
-        if sender == "deployer" and int(world.call(name, "vault").value, 16) == 0:
-            world.call(name, "bind", world.at["Vault"], sender=sender)
+        if sender == "deployer" and int(env.call(name, "vault").value, 16) == 0:
+            env.call(name, "bind", env.at["Vault"], sender=sender)
             continue
-        with world.reverts("limit: not the deployer"):
-            world.call(name, "bind", world.at["Vault"], sender=sender)
-    world.deploy("DevToken", "Unlisted", "UNL", 6, alias="Unlisted")
+        with env.reverts("limit: not the deployer"):
+            env.call(name, "bind", env.at["Vault"], sender=sender)
+    env.deploy("DevToken", "Unlisted", "UNL", 6, alias="Unlisted")
     for token in ("DevToken", "Unlisted"):
-        world.call(token, "mint", world.actor("user"), 100 * HOURLY)
-        world.call(token, "approve", world.at[name], 100 * HOURLY, sender="user")
+        env.call(token, "mint", env.actor("user"), 100 * HOURLY)
+        env.call(token, "approve", env.at[name], 100 * HOURLY, sender="user")
 
 
-def intent(world, amount, token, function):
-    order, data = opened((world, world), inputAmount=amount, inputToken=world.at[token])
-    payee = world.actor("filler")
+def intent(env, amount, token, function):
+    order, data = opened((env, env), inputAmount=amount, inputToken=env.at[token])
+    payee = env.actor("filler")
     event, args = unfilled_event(order, keccak(data)), (order,)
     if function == "claim":
         event, args = filled_event(order, keccak(data), word(payee)), (order, payee)
-    return "Intents", function, leaves.ATTESTATION.leaf(*world.place("Intents"), event), *args
+    return "Intents", function, leaves.ATTESTATION.leaf(*env.place("Intents"), event), *args
 
 
-def flow(world, amount, token, _):
-    parties = (world.at["Escrow"], world.actor("user"), world.at[token])
-    leg = (0, world.chain, *parties, amount, 0, word(world.actor("thief")), bytes(20), bytes(32))
-    world.view += 1
-    terms, root = (EPOCH, world.view, 0, world.now + 60), world.call("Escrow", "leg_hash", leg)
-    name = world.call("Escrow", "prepare", terms, root.value, (), leg, sender="user").value
-    leaf = leaves.FLOW_OUTCOME.leaf(*world.place("Escrow"), name, 1, 0)
+def flow(env, amount, token, _):
+    parties = (env.at["Escrow"], env.actor("user"), env.at[token])
+    leg = (0, env.chain, *parties, amount, 0, word(env.actor("thief")), bytes(20), bytes(32))
+    env.view += 1
+    terms, root = (EPOCH, env.view, 0, env.now + 60), env.call("Escrow", "leg_hash", leg)
+    name = env.call("Escrow", "prepare", terms, root.value, (), leg, sender="user").value
+    leaf = leaves.FLOW_OUTCOME.leaf(*env.place("Escrow"), name, 1, 0)
     return "Escrow", "settle", leaf, name, 1, 0
 
 
@@ -174,53 +172,53 @@ def flow(world, amount, token, _):
     ("name", "make", "function"),
     [("Intents", intent, "claim"), ("Intents", intent, "refund"), ("Escrow", flow, "settle")],
 )
-def test_a_seal_settles_one_hourly_limit_and_votes_settle_any_amount(world, name, make, function):
-    world.deploy("Intents", world.at["Snapshots"], ESCAPE)
-    limited(world, name)
+def test_a_seal_settles_one_hourly_limit_and_votes_settle_any_amount(env, name, make, function):
+    env.deploy("Intents", env.at["Snapshots"], ESCAPE)
+    limited(env, name)
 
     def settle(amount, token="DevToken", votes=False):
-        submit(world, *make(world, amount, token, function), votes=votes)
+        submit(env, *make(env, amount, token, function), votes=votes)
 
     for amount, token in ((HOURLY + 1, "DevToken"), (1, "Unlisted")):
-        with world.reverts(NEEDS_VOTES):
+        with env.reverts(NEEDS_VOTES):
             settle(amount, token)
     settle(HOURLY // 4)
     settle(3 * HOURLY // 4)
-    with world.reverts(NEEDS_VOTES):
+    with env.reverts(NEEDS_VOTES):
         settle(1)
     settle(50 * HOURLY, votes=True)
     settle(1, "Unlisted", votes=True)
-    world.mine(1, 1_800)
-    with world.reverts(NEEDS_VOTES):
+    env.mine(1, 1_800)
+    with env.reverts(NEEDS_VOTES):
         settle(HOURLY // 2 + 1)
     settle(HOURLY // 2)
 
 
-def test_voiding_a_task_and_stopping_an_exit_are_logged(world):
+def test_voiding_a_task_and_stopping_an_exit_are_logged(env):
     task = keccak(b"task")
-    submit(world, "Awards", "void", world.attest("Awards", "Healed(bytes32 task)", task), task)
-    world.call("Vault", "start_exit", 0, sender="user")
-    account = account_id(world.actor("user"))
-    fields = (account, 1, world.call("Vault", "exit_at", account).value, 0)
-    leaf = leaves.CREDIT.leaf(*world.place("Vault"), *fields)
-    submit(world, "Vault", "challenge_exit", leaf, world.chain, world.at["Vault"], *fields)
+    submit(env, "Awards", "void", env.attest("Awards", "Healed(bytes32 task)", task), task)
+    env.call("Vault", "start_exit", 0, sender="user")
+    account = account_id(env.actor("user"))
+    fields = (account, 1, env.call("Vault", "exit_at", account).value, 0)
+    leaf = leaves.CREDIT.leaf(*env.place("Vault"), *fields)
+    submit(env, "Vault", "challenge_exit", leaf, env.chain, env.at["Vault"], *fields)
 
 
-def test_the_old_key_works_until_the_next_epoch_has_sealed_and_one_grace_has_passed(world):
+def test_the_old_key_works_until_the_next_epoch_has_sealed_and_one_grace_has_passed(env):
     """Keepers cannot switch epochs while another chain is halted. The test grace is 100 s."""
     key = PrivateKey(keccak(b"second group"))
-    seat(world, key, 10**6)
-    world.mine(1, 250)
-    old = world.seal(keccak(b"decision")).seal
-    world.call("Committee", "retire", old)  # its own seal shortens nothing
-    with world.reverts("committee: bad seal"):
-        world.call("Committee", "retire", (EPOCH + 1, *old[1:]))
-    assert world.call("Committee", "expiry", EPOCH).value == world.now + 150
-    header = leaves.header_leaf(NETWORK, EPOCH + 1, world.view + 1, keccak(b"header"))
-    sealed = world.seal(header, epoch=EPOCH + 1, key=key)
-    world.call("Snapshots", "record_header", sealed.seal, sealed.proof(header), keccak(b"header"))
-    world.mine(1, 99)
-    world.call("Committee", "retire", sealed.seal)  # a later seal extends nothing
-    assert world.call("Committee", "verify_seal", *old).value
-    world.mine()
-    assert not world.call("Committee", "verify_seal", *old).value
+    seat(env, key, 10**6)
+    env.mine(1, 250)
+    old = env.seal(keccak(b"decision")).seal
+    env.call("Committee", "retire", old)  # its own seal shortens nothing
+    with env.reverts("committee: bad seal"):
+        env.call("Committee", "retire", (EPOCH + 1, *old[1:]))
+    assert env.call("Committee", "expiry", EPOCH).value == env.now + 150
+    header = leaves.header_leaf(NETWORK, EPOCH + 1, env.view + 1, keccak(b"header"))
+    sealed = env.seal(header, epoch=EPOCH + 1, key=key)
+    env.call("Snapshots", "record_header", sealed.seal, sealed.proof(header), keccak(b"header"))
+    env.mine(1, 99)
+    env.call("Committee", "retire", sealed.seal)  # a later seal extends nothing
+    assert env.call("Committee", "verify_seal", *old).value
+    env.mine()
+    assert not env.call("Committee", "verify_seal", *old).value

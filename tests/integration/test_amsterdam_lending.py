@@ -39,11 +39,11 @@ CCTP_BURN, CCTP_DELIVERY = 169_914, 237_401
 NEW_HOLDER = "0x" + "77" * 20
 
 
-async def across_deposit(world, sender):
+async def across_deposit(env, sender):
     """Return the approval and the deposit of a transfer over Across."""
-    chain, usdc = world.harness.anvil.chain, world.usdc.raw
+    chain, usdc = env.harness.anvil.chain, env.usdc.raw
     ends = [
-        AcrossEnd(chain, (await spoke(world.harness)).raw, usdc),
+        AcrossEnd(chain, (await spoke(env.harness)).raw, usdc),
         AcrossEnd(10, bytes(20), usdc),
     ]
     timing = LaneTiming(5_000, 20_000)
@@ -51,17 +51,17 @@ async def across_deposit(world, sender):
     return across.sends(Crossing(chain, 10, symbol("USDC")), 100 * USD, sender, sender, LaneTerms())
 
 
-async def conditional_repayment(world, debtor):
-    chain, helper = world.harness.anvil.chain, await world.harness.own(repay_helper.NAME)
-    pool, usdc = world.aave.pool.raw, world.usdc.raw
+async def conditional_repayment(env, debtor):
+    chain, helper = env.harness.anvil.chain, await env.harness.own(repay_helper.NAME)
+    pool, usdc = env.aave.pool.raw, env.usdc.raw
     data = repay_helper.repay_aave(chain, pool, debtor, usdc, USD, 2_000_000).data
     call = BridgeCall(chain, helper.raw, data)
     return [*approvals(call, usdc, 0, UNLIMITED), call]
 
 
-async def cctp_transfer(world):
+async def cctp_transfer(env):
     """Return the receipts of a burn and of its delivery, on the devnet's stand-in for CCTP."""
-    harness, key = world.harness, b"\x07" * 32
+    harness, key = env.harness, b"\x07" * 32
     token = await harness.own("DevToken", "USDC", "USDC", 6)
     attester = "0x" + address_of(key).hex()
     here, there = [await harness.own("DevCctp", at, token.address, attester) for at in (0, 1)]
@@ -79,53 +79,53 @@ async def cctp_transfer(world):
 
 
 async def test_the_lending_helpers_work_under_amsterdam(anvil_binary):
-    async with lending(anvil_binary) as world:
-        await regular_blocks(world.harness.anvil)
-        harness, pool, sent = world.harness, world.aave.pool.address, {}
+    async with lending(anvil_binary) as env:
+        await regular_blocks(env.harness.anvil)
+        harness, pool, sent = env.harness, env.aave.pool.address, {}
         owner, guard = harness.people[OWNER], harness.people[GUARD]
-        await world.aave.borrow(owner, world.weth, 10 * ETHER, world.usdc, 15_500 * USD)
-        share = await world.aave.share(world.weth)
-        swap = (await world.dex.pool(world.weth, world.usdc)).address
-        await world.fall(1_900)
+        await env.aave.borrow(owner, env.weth, 10 * ETHER, env.usdc, 15_500 * USD)
+        share = await env.aave.share(env.weth)
+        swap = (await env.dex.pool(env.weth, env.usdc)).address
+        await env.fall(1_900)
 
         unwind = await harness.own("Unwind", pool)
-        signed = await signed_by(world, OWNER, order_of(world, OWNER), unwind)
+        signed = await signed_by(env, OWNER, order_of(env, OWNER), unwind)
         await harness.send(share.address, "0x" + permit_call(signed).hex(), guard)
         args = (signed.order.row(), signed.signature, 500 * USD, (swap, b""))
         sent["Unwind"] = await unwind.tx("unwind", *args, sender=guard)
 
         unwind = await harness.own("UnwindV2", pool)
         await share.tx("approve", unwind.address, 2**255, sender=owner)
-        signed = await signed_by(world, OWNER, v2_order(world), unwind)
+        signed = await signed_by(env, OWNER, v2_order(env), unwind)
         args = (signed.order.row(), signed.signature, 500 * USD, (swap, b"", True), b"")
         sent["UnwindV2"] = await unwind.tx("unwind", *args, sender=guard)
 
         repay = await harness.own("Repay", pool)
-        await world.usdc.tx("mint", harness.me, 100 * USD)
-        await world.usdc.tx("approve", repay.address, 100 * USD)
-        before, debtor = await world.aave.health(owner), word(bytes.fromhex(owner[2:]))
-        sent["Repay"] = await repay.tx("deposit_for", debtor, world.usdc.address, 100 * USD)
-        assert await world.aave.health(owner) > before
+        await env.usdc.tx("mint", harness.me, 100 * USD)
+        await env.usdc.tx("approve", repay.address, 100 * USD)
+        before, debtor = await env.aave.health(owner), word(bytes.fromhex(owner[2:]))
+        sent["Repay"] = await repay.tx("deposit_for", debtor, env.usdc.address, 100 * USD)
+        assert await env.aave.health(owner) > before
 
-        await world.fall(1_750)
+        await env.fall(1_750)
         close = await harness.own("Close")
-        job = (pool, owner, world.usdc.address, world.weth.address, 5_000 * USD)
-        path = world.weth.raw + (500).to_bytes(3, "big") + world.usdc.raw
-        sale = (world.dex.router02.address, True, path)
+        job = (pool, owner, env.usdc.address, env.weth.address, 5_000 * USD)
+        path = env.weth.raw + (500).to_bytes(3, "big") + env.usdc.raw
+        sale = (env.dex.router02.address, True, path)
         sent["Close"] = await close.tx("close", job, sale, pool, 1, USD, sender=guard)
 
-        await world.usdc.tx("mint", guard, 1_000 * USD)
-        sent["transfer"] = await world.usdc.tx("transfer", NEW_HOLDER, USD, sender=guard)
+        await env.usdc.tx("mint", guard, 1_000 * USD)
+        sent["transfer"] = await env.usdc.tx("transfer", NEW_HOLDER, USD, sender=guard)
         sequences = {
-            "repayment": await conditional_repayment(world, debtor[12:]),
-            "Across": await across_deposit(world, bytes.fromhex(guard[2:])),
+            "repayment": await conditional_repayment(env, debtor[12:]),
+            "Across": await across_deposit(env, bytes.fromhex(guard[2:])),
         }
         for name, calls in sequences.items():
             sent["approval"], sent[name] = [
                 await harness.send(to_checksum_address(call.to), "0x" + call.data.hex(), guard)
                 for call in calls
             ]
-        sent["burn"], sent["delivery"] = await cctp_transfer(world)
+        sent["burn"], sent["delivery"] = await cctp_transfer(env)
 
         used = await under_both(harness.anvil, sent)
     increase = {name: amsterdam - osaka for name, (osaka, amsterdam) in used.items()}
@@ -142,22 +142,22 @@ async def test_the_lending_helpers_work_under_amsterdam(anvil_binary):
 
 async def test_the_guards_dependent_calls_get_enough_gas_under_amsterdam(anvil_binary):
     """The limit that follows from the simulated sequence is enough."""
-    async with lending(anvil_binary) as world:
-        harness, pool, chain = world.harness, world.aave.pool, world.harness.anvil.chain
+    async with lending(anvil_binary) as env:
+        harness, pool, chain = env.harness, env.aave.pool, env.harness.anvil.chain
         owner, guard = harness.people[OWNER], harness.people[GUARD]
-        debtor, sender, usdc = bytes.fromhex(owner[2:]), bytes.fromhex(guard[2:]), world.usdc.raw
-        await world.aave.borrow(owner, world.weth, 10 * ETHER, world.usdc, 15_500 * USD)
-        await world.usdc.tx("mint", guard, 1_000 * USD)
-        await world.usdc.tx("approve", pool.address, 1, sender=guard)
-        await world.fall(1_900)
+        debtor, sender, usdc = bytes.fromhex(owner[2:]), bytes.fromhex(guard[2:]), env.usdc.raw
+        await env.aave.borrow(owner, env.weth, 10 * ETHER, env.usdc, 15_500 * USD)
+        await env.usdc.tx("mint", guard, 1_000 * USD)
+        await env.usdc.tx("approve", pool.address, 1, sender=guard)
+        await env.fall(1_900)
 
         data = calldata("repay(address,uint256,uint256,address)", usdc, USD, 2, debtor)
         direct = BridgeCall(chain, pool.raw, data)
-        conditional = await conditional_repayment(world, debtor)
-        deposit = await across_deposit(world, sender)
+        conditional = await conditional_repayment(env, debtor)
+        deposit = await across_deposit(env, sender)
         unwind = await harness.own("Unwind", pool.address)
-        signed = await signed_by(world, OWNER, order_of(world, OWNER), unwind)
-        swap = (await world.dex.pool(world.weth, world.usdc)).raw
+        signed = await signed_by(env, OWNER, order_of(env, OWNER), unwind)
+        swap = (await env.dex.pool(env.weth, env.usdc)).raw
         block = await harness.anvil.rpc.call("eth_getBlockByNumber", ["latest", False])
         at = 0, int(block["number"], 16) + 1, int(block["timestamp"], 16) + 1
         sequences = {

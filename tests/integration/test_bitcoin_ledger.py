@@ -103,9 +103,9 @@ async def test_deposits_payments_and_fee_increases_are_recorded(tmp_path: Path) 
             group.x_only, key, 2000, 0, 0,
         )  # fmt: skip
         (spend,) = spends(NETWORK, pay)
-        _, strangers = deal(3, 4, seed="others")
+        _, outsiders = deal(3, 4, seed="others")
         with pytest.raises(RemoteFault, match="Schnorr"):
-            await chain.submit(signed(spend, strangers).encode())
+            await chain.submit(signed(spend, outsiders).encode())
         await chain.submit(signed(spend, shares).encode())
         table = await table_of(chain, daemon)
         assert vault.balance(COINS, table, winner, LTC.address) == COIN - RESERVE

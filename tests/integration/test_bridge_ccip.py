@@ -89,7 +89,7 @@ async def test_the_real_ramps_read_and_write_our_messages(anvil_binary: Path) ->
             forged = replace(message, data=b"margin snapshop")
             wrong = [
                 (raw, proof(name, KEYS[:2])),
-                (raw, proof(name, (*KEYS[:2], keccak(b"stranger")))),
+                (raw, proof(name, (*KEYS[:2], keccak(b"outsider")))),
                 (raw, proof(forged.id, KEYS[:3])),
                 (forged.encode(), proof(name, KEYS[:3])),
             ]

@@ -42,82 +42,82 @@ ALICE = 5
 ONE = 10**DECIMALS
 
 
-async def mint(world: Pooled, amount: int) -> str:
-    home = world.ends[HOME]
+async def mint(env: Pooled, amount: int) -> str:
+    home = env.ends[HOME]
     alice = home.site.harness.people[ALICE]
     await home.parts["token"].tx("mint", amount, sender=alice)
     return alice
 
 
-async def send(world: Pooled, place: int, amount: int) -> Transfer:
+async def send(env: Pooled, place: int, amount: int) -> Transfer:
     """Move what Alice has to herself on the other chain."""
-    crossing = world.route.crossings()[place]
-    site = world.ends[crossing.origin].site
+    crossing = env.route.crossings()[place]
+    site = env.ends[crossing.origin].site
     alice = site.harness.people[ALICE]
     raw = bytes.fromhex(alice[2:])
-    order = world.route.sends(crossing, amount, raw, raw, await world.terms(place))
+    order = env.route.sends(crossing, amount, raw, raw, await env.terms(place))
     receipts = await site.run(order, alice)
-    (transfer,) = world.route.sent(crossing, receipts[-1].logs)
+    (transfer,) = env.route.sent(crossing, receipts[-1].logs)
     return transfer
 
 
-async def stage(world: Pooled, transfer: Transfer) -> Stage:
-    return world.route.stage(transfer, await world.answers(world.route.arrival_reads(transfer)))
+async def stage(env: Pooled, transfer: Transfer) -> Stage:
+    return env.route.stage(transfer, await env.answers(env.route.arrival_reads(transfer)))
 
 
-async def arrival(world: Pooled, transfer: Transfer) -> None:
+async def arrival(env: Pooled, transfer: Transfer) -> None:
     with fail_after(30):
-        while await stage(world, transfer) is not Stage.ARRIVED:
+        while await stage(env, transfer) is not Stage.ARRIVED:
             await trio.lowlevel.checkpoint()
 
 
-def sites_of(world: Pooled) -> dict[ChainId, Site]:
-    return {chain: end.site for chain, end in world.ends.items()}
+def sites_of(env: Pooled) -> dict[ChainId, Site]:
+    return {chain: end.site for chain, end in env.ends.items()}
 
 
 def bridge_relayers(
-    world: Pooled, silent: frozenset[int] = frozenset()
+    env: Pooled, silent: frozenset[int] = frozenset()
 ) -> AbstractAsyncContextManager[list[bytes]]:
     """Four keepers that hear each other, less the silent ones. Yields all that was said."""
-    return running(world.route, KEYS, sites_of(world), silent)
+    return running(env.route, KEYS, sites_of(env), silent)
 
 
 async def test_keepers_relay_a_token_in_both_directions(anvil_binary: Path) -> None:
-    async with pooled(anvil_binary) as world, bridge_relayers(world, frozenset({1})):
-        alice = await mint(world, 900 * ONE)
-        await arrival(world, await send(world, 0, 700 * ONE))
-        assert await world.balance(AWAY, alice) == 700 * ONE
-        await arrival(world, await send(world, 1, 200 * ONE))
-        assert await world.balance(AWAY, alice) == 500 * ONE
-        assert await world.balance(HOME, alice) == 400 * ONE
+    async with pooled(anvil_binary) as env, bridge_relayers(env, frozenset({1})):
+        alice = await mint(env, 900 * ONE)
+        await arrival(env, await send(env, 0, 700 * ONE))
+        assert await env.balance(AWAY, alice) == 700 * ONE
+        await arrival(env, await send(env, 1, 200 * ONE))
+        assert await env.balance(AWAY, alice) == 500 * ONE
+        assert await env.balance(HOME, alice) == 400 * ONE
 
 
 async def test_delivery_needs_the_threshold_and_foreign_messages_are_not_signed(
     anvil_binary: Path,
 ) -> None:
-    async with pooled(anvil_binary) as world:
-        alice = await mint(world, 100 * ONE)
-        home = world.ends[HOME]
-        transfer = await send(world, 0, 60 * ONE)
+    async with pooled(anvil_binary) as env:
+        alice = await mint(env, 100 * ONE)
+        home = env.ends[HOME]
+        transfer = await send(env, 0, 60 * ONE)
         # the same route with data in it: its receiver is called, and may refuse
-        crossing, raw = world.route.crossings()[0], bytes.fromhex(alice[2:])
-        terms = await world.terms(0)
-        allow, plain = world.route.sends(crossing, 40 * ONE, raw, raw, terms)
-        called = _with_data(world, raw, 40 * ONE, plain.value * 3)
+        crossing, raw = env.route.crossings()[0], bytes.fromhex(alice[2:])
+        terms = await env.terms(0)
+        allow, plain = env.route.sends(crossing, 40 * ONE, raw, raw, terms)
+        called = _with_data(env, raw, 40 * ONE, plain.value * 3)
         await home.site.run([allow, called], alice)
-        async with bridge_relayers(world, frozenset({0, 3})) as said:
+        async with bridge_relayers(env, frozenset({0, 3})) as said:
             with fail_after(30):
                 while len({frame[40:] for frame in said}) < 2:
                     await trio.lowlevel.checkpoint()
             assert {frame[8:40] for frame in said} == {transfer.id}
-            assert await stage(world, transfer) is Stage.SENT
-        async with bridge_relayers(world, frozenset({0})):  # one more keeper comes
-            await arrival(world, transfer)
-        assert await world.balance(AWAY, alice) == 60 * ONE
+            assert await stage(env, transfer) is Stage.SENT
+        async with bridge_relayers(env, frozenset({0})):  # one more keeper comes
+            await arrival(env, transfer)
+        assert await env.balance(AWAY, alice) == 60 * ONE
 
 
-def _with_data(world: Pooled, recipient: bytes, amount: int, value: int) -> BridgeCall:
-    here, there = world.route.ends
+def _with_data(env: Pooled, recipient: bytes, amount: int, value: int) -> BridgeCall:
+    here, there = env.route.ends
     message = (
         recipient.rjust(32, b"\0"), b"hello", [(here.token, amount)], bytes(20),
         ccip_extra_args(100_000, True),
@@ -128,36 +128,36 @@ def _with_data(world: Pooled, recipient: bytes, amount: int, value: int) -> Brid
 async def test_a_rate_limited_transfer_arrives_when_the_limit_refills(
     anvil_binary: Path,
 ) -> None:
-    async with pooled(anvil_binary) as world:
-        alice = await mint(world, 100 * ONE)
-        transfer = await send(world, 0, 60 * ONE)
-        await world.limit(AWAY, into=(True, 59 * ONE, 0))
-        async with bridge_relayers(world):
+    async with pooled(anvil_binary) as env:
+        alice = await mint(env, 100 * ONE)
+        transfer = await send(env, 0, 60 * ONE)
+        await env.limit(AWAY, into=(True, 59 * ONE, 0))
+        async with bridge_relayers(env):
             with fail_after(30):
-                while not await _failed(world, transfer):
+                while not await _failed(env, transfer):
                     await trio.lowlevel.checkpoint()
-            assert await world.balance(AWAY, alice) == 0
-            await world.limit(AWAY)
-            await arrival(world, transfer)
-        assert await world.balance(AWAY, alice) == 60 * ONE
+            assert await env.balance(AWAY, alice) == 0
+            await env.limit(AWAY)
+            await arrival(env, transfer)
+        assert await env.balance(AWAY, alice) == 60 * ONE
 
 
-async def _failed(world: Pooled, transfer: Transfer) -> bool:
-    (reply,) = await world.answers(world.route.arrival_reads(transfer))
+async def _failed(env: Pooled, transfer: Transfer) -> bool:
+    (reply,) = await env.answers(env.route.arrival_reads(transfer))
     return int.from_bytes(reply, "big") == 3
 
 
 class ImmediateExecutor:
     """An executor that sends at once."""
 
-    def __init__(self, world: Pooled, me: int) -> None:
-        self._world, self._me = world, me
+    def __init__(self, env: Pooled, me: int) -> None:
+        self._env, self._me = env, me
         self.paid: list[Intent] = []
 
     async def submit(self, intent: Intent, *, settled: bool) -> SimpleNamespace:
         assert not settled
         self.paid.append(intent)
-        site = self._world.ends[intent.chain].site
+        site = self._env.ends[intent.chain].site
         one = BridgeCall(intent.chain, intent.to, intent.data, intent.value)
         done = await site.attempt(one, site.harness.people[self._me])
         return SimpleNamespace(succeeded=done.succeeded)
@@ -176,43 +176,43 @@ class Gossip:
                 assert node.on_frame(b"peer", frame) in (ACCEPT, Ignore(Reason.DUPLICATE))
 
 
-def node_of(world: Pooled, key: bytes, executor: object, network: object) -> BridgeRelayers:
-    sections = {"usdc": section(world.route)}
-    return composed(sites_of(world), sections, executor, network, key)
+def node_of(env: Pooled, key: bytes, executor: object, network: object) -> BridgeRelayers:
+    sections = {"usdc": section(env.route)}
+    return composed(sites_of(env), sections, executor, network, key)
 
 
 async def test_nodes_deliver_a_transfer_once(anvil_binary: Path) -> None:
-    async with pooled(anvil_binary) as world:
-        alice = await mint(world, 100 * ONE)
+    async with pooled(anvil_binary) as env:
+        alice = await mint(env, 100 * ONE)
         nodes: dict[int, BridgeRelayers] = {}
-        purses = [ImmediateExecutor(world, me) for me in range(len(KEYS))]
+        purses = [ImmediateExecutor(env, me) for me in range(len(KEYS))]
         for me, key in enumerate(KEYS):
-            nodes[me] = node_of(world, key, purses[me], Gossip(me, nodes))
-        transfer = await send(world, 0, 60 * ONE)
+            nodes[me] = node_of(env, key, purses[me], Gossip(me, nodes))
+        transfer = await send(env, 0, 60 * ONE)
         async with trio.open_nursery() as nursery:
             for node in nodes.values():
                 nursery.start_soon(node.run)
-            await arrival(world, transfer)
+            await arrival(env, transfer)
             nursery.cancel_scope.cancel()
-        assert await world.balance(AWAY, alice) == 60 * ONE
+        assert await env.balance(AWAY, alice) == 60 * ONE
         (paid,) = [intent for purse in purses for intent in purse.paid]
-        assert (paid.chain, paid.to) == (AWAY, world.route.ends[1].off_ramp)
+        assert (paid.chain, paid.to) == (AWAY, env.route.ends[1].off_ramp)
 
 
 async def test_a_node_takes_frames_of_either_kind_and_refuses_a_chain_it_does_not_have(
     anvil_binary: Path,
 ) -> None:
-    async with pooled(anvil_binary) as world:
-        stranger = node_of(world, keccak(b"stranger"), None, None)
-        assert stranger.on_frame(b"peer", bytes(CCIP_FRAME)) == ACCEPT, (
+    async with pooled(anvil_binary) as env:
+        outsider = node_of(env, keccak(b"outsider"), None, None)
+        assert outsider.on_frame(b"peer", bytes(CCIP_FRAME)) == ACCEPT, (
             "another operator's business"
         )
         with fail_after(5):
-            await stranger.run()
-        node = node_of(world, KEYS[0], None, None)
-        odd = world.route.ends[0].selector.to_bytes(8, "big") + bytes(CCIP_FRAME - 8)
+            await outsider.run()
+        node = node_of(env, KEYS[0], None, None)
+        odd = env.route.ends[0].selector.to_bytes(8, "big") + bytes(CCIP_FRAME - 8)
         assert node.on_frame(b"peer", odd) == Ignore(Reason.BAD_SIGNATURE)
         assert node.on_frame(b"peer", bytes(HYPERLANE_FRAME)) == ACCEPT
-        crippled = replace(world, ends={HOME: world.ends[HOME]})
+        crippled = replace(env, ends={HOME: env.ends[HOME]})
         with pytest.raises(ConfigError, match=f"names chain {AWAY}, which the network"):
             node_of(crippled, KEYS[0], None, None)

@@ -42,10 +42,10 @@ def raw(site: Site, person: int) -> bytes:
     return bytes.fromhex(site.harness.people[person][2:])
 
 
-async def send(world: Bridged, place: int, amount: int, sender: int, to: int) -> Transfer:
+async def send(env: Bridged, place: int, amount: int, sender: int, to: int) -> Transfer:
     """Move USDC over a crossing by a plan step, and return the transfer its receipt shows."""
-    route, crossing = world.route, world.route.crossings()[place]
-    site = world.sites[crossing.origin]
+    route, crossing = env.route, env.route.crossings()[place]
+    site = env.sites[crossing.origin]
     step = Step(
         "move", crossing.origin, StepKind.BRIDGE, route.address(crossing),
         (
@@ -53,7 +53,7 @@ async def send(world: Bridged, place: int, amount: int, sender: int, to: int) ->
             ("least_out", amount), ("recipient", raw(site, to)),
         ),
     )  # fmt: skip
-    terms = await world.terms(place)
+    terms = await env.terms(place)
     sends = step_calls([route], step, raw(site, sender), terms, 10**18)
     receipts = await site.run(sends, site.harness.people[sender])
     (transfer,) = route.sent(crossing, receipts[-1].logs)
@@ -61,52 +61,52 @@ async def send(world: Bridged, place: int, amount: int, sender: int, to: int) ->
     return transfer
 
 
-async def stage(world: Bridged, transfer: Transfer) -> Stage:
-    return world.route.stage(transfer, await world.answers(world.route.arrival_reads(transfer)))
+async def stage(env: Bridged, transfer: Transfer) -> Stage:
+    return env.route.stage(transfer, await env.answers(env.route.arrival_reads(transfer)))
 
 
-async def checkpoint(world: Bridged, transfer: Transfer, keys: list[bytes]) -> BridgeCall:
+async def checkpoint(env: Bridged, transfer: Transfer, keys: list[bytes]) -> BridgeCall:
     """Return the delivery of the newest message with these keys' signatures, in this order."""
     crossing = transfer.crossing
-    end, hook = world.route.end(crossing.origin), world.sites[crossing.origin].parts["hook"]
+    end, hook = env.route.end(crossing.origin), env.sites[crossing.origin].parts["hook"]
     root, index = await hook.call("latestCheckpoint")
     digest = checkpoint_digest(end.domain, word(end.hook), root, index, transfer.id)
     metadata = metadata_of(end.hook, root, index, [sign(key, digest) for key in keys])
-    return process(world.route.end(crossing.destination), metadata, transfer.payload)
+    return process(env.route.end(crossing.destination), metadata, transfer.payload)
 
 
 async def test_the_real_multisig_takes_t_ordered_signatures_and_nothing_less(
     anvil_binary: Path,
 ) -> None:
-    async with bridged(anvil_binary) as world:
-        there = world.sites[AWAY]
-        await world.token.tx("mint", 10**12, sender=world.sites[HOME].harness.people[ALICE])
-        transfer = await send(world, 0, 10**9, ALICE, BOB)
+    async with bridged(anvil_binary) as env:
+        there = env.sites[AWAY]
+        await env.token.tx("mint", 10**12, sender=env.sites[HOME].harness.people[ALICE])
+        transfer = await send(env, 0, 10**9, ALICE, BOB)
         first, second, third, fourth = KEYS
-        stranger = keccak(b"stranger")
+        outsider = keccak(b"outsider")
         for wrong in (
             [first, second],
             [first, second, second],
             [second, first, third],
             [third, second, first],
-            [first, second, stranger],
+            [first, second, outsider],
         ):
-            refused = await there.attempt(await checkpoint(world, transfer, wrong))
+            refused = await there.attempt(await checkpoint(env, transfer, wrong))
             assert not refused.succeeded
-            assert await stage(world, transfer) is Stage.SENT
-        good = await checkpoint(world, transfer, [first, third, fourth])
+            assert await stage(env, transfer) is Stage.SENT
+        good = await checkpoint(env, transfer, [first, third, fourth])
         forged = transfer.payload[:-1] + b"\x07"
         changed = BridgeCall(
             good.chain, good.to, calldata("process(bytes,bytes)", *_parts(good, forged))
         )
         assert not (await there.attempt(changed)).succeeded
         (receipt,) = await there.run([good])
-        assert await stage(world, transfer) is Stage.ARRIVED
-        proof = world.route.delivery(transfer, receipt.logs)
+        assert await stage(env, transfer) is Stage.ARRIVED
+        proof = env.route.delivery(transfer, receipt.logs)
         assert proof is not None
         assert proof.block == receipt.block
-        assert world.route.delivery(replace(transfer, amount=1), receipt.logs) is None
-        assert world.route.delivery(replace(transfer, id=keccak(b"x")), receipt.logs) is None
+        assert env.route.delivery(replace(transfer, amount=1), receipt.logs) is None
+        assert env.route.delivery(replace(transfer, id=keccak(b"x")), receipt.logs) is None
         assert not (await there.attempt(good)).succeeded, "a message is delivered once"
 
 
@@ -116,8 +116,8 @@ def _parts(sent: BridgeCall, message: bytes) -> tuple[bytes, bytes]:
 
 
 async def test_the_own_tree_has_the_hooks_root(anvil_binary: Path) -> None:
-    async with bridged(anvil_binary) as world:
-        site, tree = world.sites[HOME], MessageTree()
+    async with bridged(anvil_binary) as env:
+        site, tree = env.sites[HOME], MessageTree()
         mailbox, hook = site.parts["mailbox"], site.parts["hook"]
         recipient = word(raw(site, BOB))
         for number in range(6):
@@ -130,113 +130,113 @@ async def test_the_own_tree_has_the_hooks_root(anvil_binary: Path) -> None:
 
 
 def bridge_relayers(
-    world: Bridged, silent: frozenset[int] = frozenset()
+    env: Bridged, silent: frozenset[int] = frozenset()
 ) -> AbstractAsyncContextManager[list[bytes]]:
     """Four keepers that hear each other, less the silent ones. Yields all that was said."""
-    return running(world.route, KEYS, world.sites, silent)
+    return running(env.route, KEYS, env.sites, silent)
 
 
-async def arrival(world: Bridged, transfer: Transfer) -> None:
+async def arrival(env: Bridged, transfer: Transfer) -> None:
     with fail_after(30):
-        while await stage(world, transfer) is not Stage.ARRIVED:
+        while await stage(env, transfer) is not Stage.ARRIVED:
             await trio.lowlevel.checkpoint()
 
 
 async def test_keepers_relay_a_warp_transfer_in_both_directions(anvil_binary: Path) -> None:
-    async with bridged(anvil_binary) as world, bridge_relayers(world, frozenset({1})):
-        harness = world.sites[HOME].harness
-        await world.token.tx("mint", 250_000 * 10**6, sender=harness.people[ALICE])
-        out = await send(world, 0, 250_000 * 10**6, ALICE, BOB)
-        await arrival(world, out)
-        assert await world.synthetic.call("balanceOf", harness.people[BOB]) == 250_000 * 10**6
-        assert (await world.terms(1)).capacity == 250_000 * 10**6
-        back = await send(world, 1, 100_000 * 10**6, BOB, ALICE)
-        await arrival(world, back)
-        assert await world.token.call("balanceOf", harness.people[ALICE]) == 100_000 * 10**6
-        assert await world.synthetic.call("balanceOf", harness.people[BOB]) == 150_000 * 10**6
-        assert (await world.terms(1)).capacity == 150_000 * 10**6
+    async with bridged(anvil_binary) as env, bridge_relayers(env, frozenset({1})):
+        harness = env.sites[HOME].harness
+        await env.token.tx("mint", 250_000 * 10**6, sender=harness.people[ALICE])
+        out = await send(env, 0, 250_000 * 10**6, ALICE, BOB)
+        await arrival(env, out)
+        assert await env.synthetic.call("balanceOf", harness.people[BOB]) == 250_000 * 10**6
+        assert (await env.terms(1)).capacity == 250_000 * 10**6
+        back = await send(env, 1, 100_000 * 10**6, BOB, ALICE)
+        await arrival(env, back)
+        assert await env.token.call("balanceOf", harness.people[ALICE]) == 100_000 * 10**6
+        assert await env.synthetic.call("balanceOf", harness.people[BOB]) == 150_000 * 10**6
+        assert (await env.terms(1)).capacity == 150_000 * 10**6
 
 
 async def test_delivery_needs_the_threshold_and_foreign_messages_are_not_signed(
     anvil_binary: Path,
 ) -> None:
-    async with bridged(anvil_binary) as world:
-        site = world.sites[HOME]
-        await world.token.tx("mint", 10**9, sender=site.harness.people[ALICE])
+    async with bridged(anvil_binary) as env:
+        site = env.sites[HOME]
+        await env.token.tx("mint", 10**9, sender=site.harness.people[ALICE])
         mailbox = site.parts["mailbox"]
         foreign = calldata("dispatch(uint32,bytes32,bytes)", AWAY, word(raw(site, BOB)), b"hi")
         await site.run([BridgeCall(HOME, mailbox.raw, foreign, 10**18)])
-        async with bridge_relayers(world, frozenset({0, 3})) as said:
-            transfer = await send(world, 0, 10**9, ALICE, BOB)
+        async with bridge_relayers(env, frozenset({0, 3})) as said:
+            transfer = await send(env, 0, 10**9, ALICE, BOB)
             with fail_after(30):
                 while len({frame[8:] for frame in said}) < 2:
                     await trio.lowlevel.checkpoint()
             assert {frame[8:40] for frame in said} == {transfer.id}
-            assert await stage(world, transfer) is Stage.SENT
-        async with bridge_relayers(world, frozenset({0})):  # one more keeper comes
-            await arrival(world, transfer)
+            assert await stage(env, transfer) is Stage.SENT
+        async with bridge_relayers(env, frozenset({0})):  # one more keeper comes
+            await arrival(env, transfer)
 
 
 async def test_lanes_combine_contract_state_and_observed_transfers(anvil_binary: Path) -> None:
-    async with bridged(anvil_binary) as world:
-        await world.token.tx("mint", 10**12, sender=world.sites[HOME].harness.people[ALICE])
-        await send(world, 0, 10**9, ALICE, BOB)
-        chains = {chain: site.chain for chain, site in world.sites.items()}
-        for site in world.sites.values():
+    async with bridged(anvil_binary) as env:
+        await env.token.tx("mint", 10**12, sender=env.sites[HOME].harness.people[ALICE])
+        await send(env, 0, 10**9, ALICE, BOB)
+        chains = {chain: site.chain for chain, site in env.sites.items()}
+        for site in env.sites.values():
             await site.harness.anvil.mine(2)
-        out, back = world.route.crossings()
-        (first, _), (second, _) = await read_lanes(chains, [world.route])
+        out, back = env.route.crossings()
+        (first, _), (second, _) = await read_lanes(chains, [env.route])
         assert (second.available, first.p95_ms) == (10**9, 60_000)
         slow = LaneHistory(tuple(SeenDelivery(0, 90_000) for _ in range(20)), 5 * 10**8, 10**7)
         seen = {
-            (world.route.address(out), out): slow,
-            (world.route.address(back), back): LaneHistory(cursed=True),
+            (env.route.address(out), out): slow,
+            (env.route.address(back), back): LaneHistory(cursed=True),
         }
-        (first, _), (second, _) = await read_lanes(chains, [world.route], seen)
+        (first, _), (second, _) = await read_lanes(chains, [env.route], seen)
         assert (first.p95_ms, first.queue) == (90_000 + 50_000, 5 * 10**8)
         assert (first.cursed, second.cursed) == (False, True)
 
 
 async def test_a_misconfigured_route_is_cursed(anvil_binary: Path) -> None:
-    async with bridged(anvil_binary) as world:
-        site = world.sites[AWAY]
-        good = await world.terms(0)
+    async with bridged(anvil_binary) as env:
+        site = env.sites[AWAY]
+        good = await env.terms(0)
         assert good.fault == ""
         assert good.value > 0
-        lane = build_lane(world.route, world.route.crossings()[0], good)
+        lane = build_lane(env.route, env.route.crossings()[0], good)
         assert (lane.verifier, lane.cursed) == (VERIFIER, False)
         modules = site.parts["modules"]
         one = site.harness.web3.to_checksum_address("0x" + "11" * 20)
         await modules.tx("deploy(address[],uint8)", [one], 1)
         weak = await modules.call("getAddress(address[],uint8)", [one], 1)
-        router = world.synthetic
+        router = env.synthetic
         await router.tx(
             "setInterchainSecurityModule(address)", site.harness.web3.to_checksum_address(weak)
         )
-        bad = await world.terms(0)
+        bad = await env.terms(0)
         assert bad.fault == "another module checks its messages"
-        assert build_lane(world.route, world.route.crossings()[0], bad).cursed
-        assert (await world.terms(1)).fault == "", "the other direction is checked elsewhere"
-        odd = await world.sites[HOME].harness.token("USDT", 6)
-        ends = [replace(world.route.end(HOME), token=odd.raw), world.route.end(AWAY)]
+        assert build_lane(env.route, env.route.crossings()[0], bad).cursed
+        assert (await env.terms(1)).fault == "", "the other direction is checked elsewhere"
+        odd = await env.sites[HOME].harness.token("USDT", 6)
+        ends = [replace(env.route.end(HOME), token=odd.raw), env.route.end(AWAY)]
         other = Hyperlane(
-            USDC, ends, world.route.validators, THRESHOLD, verifier=VERIFIER,
-            timing=world.route.timing,
+            USDC, ends, env.route.validators, THRESHOLD, verifier=VERIFIER,
+            timing=env.route.timing,
         )  # fmt: skip
         for crossing in other.crossings():
-            reads = await world.answers(other.quote_reads(crossing))
+            reads = await env.answers(other.quote_reads(crossing))
             assert other.quoted(crossing, reads).fault == "a router of it holds another token"
         zero = "0x" + "00" * 20
         await router.tx("setInterchainSecurityModule(address)", zero)
-        assert (await world.terms(0)).fault == ""
+        assert (await env.terms(0)).fault == ""
         await router.tx("enrollRemoteRouter", HOME, word(b"\x66" * 20))
         for place in (0, 1):
-            assert (await world.terms(place)).fault == "its routers do not name each other"
+            assert (await env.terms(place)).fault == "its routers do not name each other"
         fewer = Hyperlane(
-            USDC, [world.route.end(chain) for chain in CHAINS], world.route.validators, 2,
-            verifier=VERIFIER, timing=world.route.timing,
+            USDC, [env.route.end(chain) for chain in CHAINS], env.route.validators, 2,
+            verifier=VERIFIER, timing=env.route.timing,
         )  # fmt: skip
-        reads = await world.answers(fewer.quote_reads(fewer.crossings()[0]))
-        reads[1:3] = [word(world.route.end(AWAY).router), word(world.route.end(HOME).router)]
+        reads = await env.answers(fewer.quote_reads(fewer.crossings()[0]))
+        reads[1:3] = [word(env.route.end(AWAY).router), word(env.route.end(HOME).router)]
         assert "threshold" in fewer.quoted(fewer.crossings()[0], reads).fault
         assert fewer.quoted(fewer.crossings()[0], [b""] * 5).fault

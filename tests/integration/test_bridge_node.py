@@ -30,9 +30,9 @@ __all__ = ["anvil_binary"]
 async def test_lanes_are_shown_as_the_contracts_have_them(
     anvil_binary: Path, tmp_path: Path
 ) -> None:
-    async with bridged(anvil_binary) as world:
-        home_of(world, tmp_path)
-        for site in world.sites.values():
+    async with bridged(anvil_binary) as env:
+        home_of(env, tmp_path)
+        for site in env.sites.values():
             await site.harness.anvil.mine(3)
 
         async def shown(*options: str) -> str:
@@ -49,34 +49,34 @@ async def test_lanes_are_shown_as_the_contracts_have_them(
         assert "sound" in await shown()
         graph = tmp_path / "graph.json"
         graph.write_text(await shown("--json"))
-        assert graph_of(graph.read_text(), "graph").lanes[0].bridge == world.route.ends[0].router
-        await world.synthetic.tx("enrollRemoteRouter", CHAINS[0], b"\x66" * 32)
-        await world.sites[CHAINS[1]].harness.anvil.mine(3)
+        assert graph_of(graph.read_text(), "graph").lanes[0].bridge == env.route.ends[0].router
+        await env.synthetic.tx("enrollRemoteRouter", CHAINS[0], b"\x66" * 32)
+        await env.sites[CHAINS[1]].harness.anvil.mine(3)
         assert [row["cursed"] for row in json.loads(await shown("--json"))["lanes"]] == [True, True]
 
 
 async def test_keepers_over_gossip_deliver_a_transfer_once(anvil_binary: Path) -> None:
-    async with bridged(anvil_binary) as world, AsyncExitStack() as stack:
+    async with bridged(anvil_binary) as env, AsyncExitStack() as stack:
         nursery = await stack.enter_async_context(trio.open_nursery())
         stack.callback(nursery.cancel_scope.cancel)
         ports = free_ports(len(KEYS))
-        executors = [await keeper(world, me, ports, nursery) for me in range(len(KEYS))]
-        here, there = (world.sites[chain] for chain in CHAINS)
+        executors = [await keeper(env, me, ports, nursery) for me in range(len(KEYS))]
+        here, there = (env.sites[chain] for chain in CHAINS)
         alice = here.harness.people[5]
-        await world.token.tx("mint", 10**9, sender=alice)
-        terms: LaneTerms = await world.terms(0)
-        crossing = world.route.crossings()[0]
+        await env.token.tx("mint", 10**9, sender=alice)
+        terms: LaneTerms = await env.terms(0)
+        crossing = env.route.crossings()[0]
         raw = bytes.fromhex(alice[2:])
-        sends = world.route.sends(crossing, 10**9, raw, raw, terms)
+        sends = env.route.sends(crossing, 10**9, raw, raw, terms)
         receipts = await here.run(sends, alice)
-        (transfer,) = world.route.sent(crossing, receipts[-1].logs)
+        (transfer,) = env.route.sent(crossing, receipts[-1].logs)
         with fail_after(45):
             while True:
-                replies = await world.answers(world.route.arrival_reads(transfer))
-                if world.route.stage(transfer, replies) is Stage.ARRIVED:
+                replies = await env.answers(env.route.arrival_reads(transfer))
+                if env.route.stage(transfer, replies) is Stage.ARRIVED:
                     break
                 await trio.lowlevel.checkpoint()
-        assert await world.synthetic.call("balanceOf", alice) == 10**9
+        assert await env.synthetic.call("balanceOf", alice) == 10**9
         counts = [
             int(await there.harness.anvil.rpc.call(
                 "eth_getTransactionCount", ["0x" + account.hex(), "latest"]
@@ -87,18 +87,18 @@ async def test_keepers_over_gossip_deliver_a_transfer_once(anvil_binary: Path) -
 
 
 async def test_a_keeper_that_is_not_a_validator_relays_nothing(anvil_binary: Path) -> None:
-    async with bridged(anvil_binary) as world:
+    async with bridged(anvil_binary) as env:
         said: list[bytes] = []
         network = SimpleNamespace(publish=lambda _topic, frame: said.append(frame))
-        idle = couriers_of(world, None, network, b"\x07" * 32)
+        idle = couriers_of(env, None, network, b"\x07" * 32)
         await idle.run()
         assert idle.on_frame(b"peer", b"anything") is ACCEPT
         assert said == []
-        mine = couriers_of(world, None, network, KEYS[0])
+        mine = couriers_of(env, None, network, KEYS[0])
         assert mine.on_frame(b"peer", b"short") == Reject(Reason.MALFORMED)
-        other = world.sites.pop(CHAINS[1])
+        other = env.sites.pop(CHAINS[1])
         with pytest.raises(ConfigError, match="which the network does not have"):
-            couriers_of(world, None, network, KEYS[0])
-        world.sites[CHAINS[1]] = other
+            couriers_of(env, None, network, KEYS[0])
+        env.sites[CHAINS[1]] = other
         strange = CHAINS[0].to_bytes(4, "big") + bytes(HYPERLANE_FRAME - 4)
         assert mine.on_frame(b"peer", strange) == Ignore(Reason.BAD_SIGNATURE)

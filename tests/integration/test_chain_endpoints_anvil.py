@@ -81,15 +81,15 @@ async def lie(anvil: Anvil) -> None:
 async def test_two_of_three_outvote_a_faulty_endpoint(anvil_binary: Path) -> None:
     async with twins(anvil_binary, 3) as anvils, chain_over(anvils, quorum=2) as chain:
         head = await chain.head()
-        for liar in range(3):
-            await lie(anvils[liar])
+        for byzantine in range(3):
+            await lie(anvils[byzantine])
             answers = {await balance(chain, head.ref) for _ in range(5)}
             assert answers == {500}
             blamed = [index for index, each in enumerate(chain.endpoints.health) if each.lies]
-            assert set(blamed) <= {liar}
+            assert set(blamed) <= {byzantine}
             for each in chain.endpoints.health:
                 each.lies = 0
-            await anvils[liar].rpc.call("anvil_setBalance", ["0x" + RICH.hex(), hex(500)])
+            await anvils[byzantine].rpc.call("anvil_setBalance", ["0x" + RICH.hex(), hex(500)])
 
 
 async def test_a_proof_needs_no_vote(anvil_binary: Path) -> None:

@@ -41,7 +41,7 @@ from tests.support.shared import ROOT
 pytestmark = [pytest.mark.anvil, pytest.mark.libp2p]
 UP_S = 120
 DEPOSIT = 2_000 * 10**6
-AHEAD = 4  # views by which the liar's votes run ahead, so that they are still open on arrival
+AHEAD = 4  # the conflicting votes are this many views ahead, so they are still open on arrival
 SLASH_TICKS = 10  # from the lie to the block that takes the bond
 
 
@@ -109,7 +109,7 @@ async def test_a_keeper_joins_and_follows_what_it_verified(tmp_path: Path) -> No
         assert value["final_view"] > 0
         await states_that_it_stands_well(control, tmp_path / "statement")
         await seats(control)
-        await slashes_a_liar(control)
+        await slashes_a_byzantine_member(control)
 
 
 async def states_that_it_stands_well(control: Control, folder: Path) -> None:
@@ -192,7 +192,7 @@ def vote(committee: Committee, signer: EcdsaSigner, view: int, digest: bytes) ->
     return Vote(committee.epoch, Kind.NOTARIZE, view, digest, me, signature)
 
 
-async def slashes_a_liar(control: Control) -> None:
+async def slashes_a_byzantine_member(control: Control) -> None:
     """Speak as a member whose process is gone: two notarize votes for one view."""
     spec = network.load(control.folder / "network.json")
     homes = [*(Path(one["home"]) for one in control.keepers), control.folder / "joiner"]
@@ -201,11 +201,11 @@ async def slashes_a_liar(control: Control) -> None:
         sorted((Member(one.address, one.peer_id) for one in opened), key=lambda m: m.address)
     )
     committee = Committee(spec.id, 2, members, spec.digest())
-    liar = opened[3]
+    byzantine = opened[3]
     stop(homes[3])
-    signer = EcdsaSigner(liar.operator)
+    signer = EcdsaSigner(byzantine.operator)
     known = tuple(one["address"] for one in control.keepers[:-1])
-    p2p = Libp2pNetwork(liar.identity, "/ip4/127.0.0.1/tcp/0", known)
+    p2p = Libp2pNetwork(byzantine.identity, "/ip4/127.0.0.1/tcp/0", known)
     others = frozenset(peer_id_from_text(text.rsplit("/", 1)[1]) for text in known)
     p2p.allow(others, others)
     rpc = HttpRpc(control.chains[str(spec.hub)])
@@ -219,7 +219,7 @@ async def slashes_a_liar(control: Control) -> None:
             p2p.broadcast(bytes((Channel.CONSENSUS,)) + encode(lie))
         call = {
             "to": "0x" + bonds.hex(),
-            "data": "0x" + encode_call("Bonds", "stake", liar.address).hex(),
+            "data": "0x" + encode_call("Bonds", "stake", byzantine.address).hex(),
         }
         raw = bytes.fromhex((await rpc.call("eth_call", [call, "latest"]))[2:])
         ((amount, _, _, _, state),) = decode_result("Bonds", "stake", raw)
@@ -234,7 +234,7 @@ async def slashes_a_liar(control: Control) -> None:
         lied = int(time.time() * 1000 - spec.genesis_time_ms) // spec.tick_ms
         await until("the slash", tombstoned, 30)
         nursery.cancel_scope.cancel()
-    slashed = await slashed_at(rpc, bonds, liar.address)
+    slashed = await slashed_at(rpc, bonds, byzantine.address)
     await rpc.aclose()
     ticks = (slashed * 1000 - spec.genesis_time_ms) // spec.tick_ms - lied
     assert ticks <= SLASH_TICKS, f"the bond was taken {ticks} ticks after the lie"

@@ -61,11 +61,11 @@ def ended(fd: int, seconds: float = 30) -> bool:
 
 def test_the_children_of_a_killed_devnet_end() -> None:
     with parent("await trio.sleep_forever()", SLEEPER, SLEEPER, SLEEPER) as (process, held):
-        stranger, *guarded = held
+        outsider, *guarded = held
         assert not any(ended(fd, 0) for fd in held)
         process.kill()
         assert all(ended(fd) for fd in guarded)
-        assert not ended(stranger, 0), "nobody named it"
+        assert not ended(outsider, 0), "nobody named it"
 
 
 def test_a_process_that_ignores_sigterm_is_killed() -> None:

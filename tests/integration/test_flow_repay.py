@@ -95,7 +95,7 @@ class Market:
         return flow
 
     async def pay(self, flow: Flow, at: int) -> int:
-        """Have a stranger pay a leg; return the gas it took."""
+        """Have an outsider pay a leg; return the gas it took."""
         leg = flow.legs[at].struct
         receipt = await self.escrow.tx("pay", flow.id, leg, sender=self.harness.people[7])
         return receipt["gasUsed"]

@@ -43,22 +43,22 @@ OWNER, RELAYER = 1, 5
 async def test_a_loan_is_repaid_from_local_funds_then_unwound(
     anvil_binary: Path, tmp_path: Path
 ) -> None:
-    async with lending(anvil_binary) as world, trio.open_nursery() as nursery:
-        anvil = world.harness.anvil
-        owner, keeper = world.harness.people[OWNER], world.harness.people[KEEPER]
-        await world.aave.borrow(owner, world.weth, 10 * ETHER, world.usdc, 12_000 * USD)
-        await world.usdc.tx("mint", keeper, 4_000 * USD)
+    async with lending(anvil_binary) as env, trio.open_nursery() as nursery:
+        anvil = env.harness.anvil
+        owner, keeper = env.harness.people[OWNER], env.harness.people[KEEPER]
+        await env.aave.borrow(owner, env.weth, 10 * ETHER, env.usdc, 12_000 * USD)
+        await env.usdc.tx("mint", keeper, 4_000 * USD)
         store = Store(tmp_path / "keeper.db")
         book = GuardStore(store)
         ward = GuardedAccount(bytes.fromhex(owner[2:]), "aave", WISH)
         book.guard(ward)
-        unwind = await world.harness.own("Unwind", world.aave.pool.address)
-        book.take_order(ward, await signed_by(world, OWNER, order_of(world, OWNER), unwind))
-        guard, executor, chains = guard_of(world, {}, (), book, store)
+        unwind = await env.harness.own("Unwind", env.aave.pool.address)
+        book.take_order(ward, await signed_by(env, OWNER, order_of(env, OWNER), unwind))
+        guard, executor, chains = guard_of(env, {}, (), book, store)
         debt = (await inspected(guard)).state.debts[0]
         chain, sender = chains[anvil.chain], bytes.fromhex(keeper[2:])
         repay = AaveMarket(
-            chain, AaveDeployment(chain.id, world.aave.pool.raw, b"", b""), (), b""
+            chain, AaveDeployment(chain.id, env.aave.pool.raw, b"", b""), (), b""
         ).repay(ward.owner, debt, USD, None)
         assert await simulate_in_order(chain, sender, [repay]), "it fails without an approval"
         assert not await simulate_in_order(
@@ -70,19 +70,19 @@ async def test_a_loan_is_repaid_from_local_funds_then_unwound(
         nursery.start_soon(mine, anvil)
         nursery.start_soon(executor.run)
         nursery.start_soon(guard.run)
-        await world.fall(1750)  # 1.21
+        await env.fall(1750)  # 1.21
         (repaid,) = await until(book, 1)
         assert (repaid.method, repaid.state) == (RescueMethod.REPAY, RescueState.DONE)
-        assert 1.59 < await world.aave.health(owner) / ETHER < 1.61
-        left = await world.usdc.call("balanceOf", keeper)
+        assert 1.59 < await env.aave.health(owner) / ETHER < 1.61
+        left = await env.usdc.call("balanceOf", keeper)
         assert 900 * USD < left < 1_100 * USD, "no more than brings it to the target"
-        await world.usdc.tx("transfer", owner, left, sender=keeper)
-        await world.fall(1110)  # 1.015: the funds are gone, the order stands
+        await env.usdc.tx("transfer", owner, left, sender=keeper)
+        await env.fall(1110)  # 1.015: the funds are gone, the order stands
         found = await until(book, 2)
         assert (found[1].method, found[1].state) == (RescueMethod.UNWIND, RescueState.DONE), found[
             1
         ]
-        assert 1.05 < await world.aave.health(owner) / ETHER < 1.15
+        assert 1.05 < await env.aave.health(owner) / ETHER < 1.15
         nursery.cancel_scope.cancel()
     await closed(chains)
 
@@ -91,17 +91,17 @@ async def test_an_emode_loop_is_unwound_despite_donated_dust_collateral(
     anvil_binary: Path, tmp_path: Path
 ) -> None:
     """Its category's terms count; what was planted lets the pool give nothing else out."""
-    async with lending(anvil_binary) as world, trio.open_nursery() as nursery:
-        anvil, harness, aave = world.harness.anvil, world.harness, world.aave
-        owner, stranger = harness.people[OWNER], harness.people[4]
+    async with lending(anvil_binary) as env, trio.open_nursery() as nursery:
+        anvil, harness, aave = env.harness.anvil, env.harness, env.aave
+        owner, outsider = harness.people[OWNER], harness.people[4]
         staked, feed = await harness.token("wstETH", 18), await harness.feed(2_400 * E8)
         speck = await harness.token("DUST", 18)
         await aave.list_reserve(staked, feed, (0, 0, 0))  # collateral in the eMode only
         await aave.list_reserve(speck, await harness.feed(E8), (5_000, 6_000, 10_500))
-        await aave.emode(1, (9_300, 9_500, 10_100), [staked], [world.weth])
-        await world.dex.add_pool((staked, world.weth), (50_000 * ETHER, 60_000 * ETHER))
+        await aave.emode(1, (9_300, 9_500, 10_100), [staked], [env.weth])
+        await env.dex.add_pool((staked, env.weth), (50_000 * ETHER, 60_000 * ETHER))
         await aave.pool.tx("setUserEMode", 1, sender=owner)
-        await aave.borrow(owner, staked, 100 * ETHER, world.weth, 108 * ETHER)
+        await aave.borrow(owner, staked, 100 * ETHER, env.weth, 108 * ETHER)
         store = Store(tmp_path / "keeper.db")
         book = GuardStore(store)
         ward = GuardedAccount(
@@ -109,9 +109,9 @@ async def test_an_emode_loop_is_unwound_despite_donated_dust_collateral(
         )
         book.guard(ward)
         unwind = await harness.own("Unwind", aave.pool.address)
-        order = order_of(world, OWNER, collateral=staked.raw, debt=world.weth.raw)
-        book.take_order(ward, await signed_by(world, OWNER, order, unwind, staked))
-        guard, executor, chains = guard_of(world, {}, (), book, store)
+        order = order_of(env, OWNER, collateral=staked.raw, debt=env.weth.raw)
+        book.take_order(ward, await signed_by(env, OWNER, order, unwind, staked))
+        guard, executor, chains = guard_of(env, {}, (), book, store)
         found = await inspected(guard)
         assert [one.threshold_ppm for one in found.state.collaterals] == [950_000]
         assert found.state.penalty_ppm == 10_000
@@ -120,28 +120,28 @@ async def test_an_emode_loop_is_unwound_despite_donated_dust_collateral(
         (part,) = found.sources[1:]
         assert not part.whole
 
-        await speck.tx("mint", stranger, ETHER)
-        await speck.tx("approve", aave.pool.address, ETHER, sender=stranger)
-        await aave.pool.tx("supply", speck.address, 10**15, owner, 0, sender=stranger)
+        await speck.tx("mint", outsider, ETHER)
+        await speck.tx("approve", aave.pool.address, ETHER, sender=outsider)
+        await aave.pool.tx("supply", speck.address, 10**15, owner, 0, sender=outsider)
         await aave.configurator.tx("setReserveFreeze", speck.address, True)
         await closed(chains)
-        guard, executor, chains = guard_of(world, {}, (), book, store)
+        guard, executor, chains = guard_of(env, {}, (), book, store)
         found = await inspected(guard)
         assert found.state.advice.startswith("DUST is enabled")
         assert found.sources[1].whole
 
         price = 2_400 * 957 // 1000  # 1.01
         await feed.tx("set_answer", price * E8)
-        await world.dex.move(staked, world.weth, (2_000, price))
-        signed, swap = book.order(ward), await world.dex.pool(staked, world.weth)
+        await env.dex.move(staked, env.weth, (2_000, price))
+        signed, swap = book.order(ward), await env.dex.pool(staked, env.weth)
         assert signed is not None
         await harness.send("0x" + signed.share.hex(), "0x" + permit_call(signed).hex())
         for amount, refused in ((20 * ETHER, True), (200 * ETHER, False)):
             call = signed.order.row(), signed.signature, amount, (swap.address, b"")
-            said = await refusal(unwind, "unwind", *call, sender=stranger)
+            said = await refusal(unwind, "unwind", *call, sender=outsider)
             assert bool(said) == refused, "a part is refused, all of it is not"
         await closed(chains)
-        guard, executor, chains = guard_of(world, {}, (), book, store)
+        guard, executor, chains = guard_of(env, {}, (), book, store)
         nursery.start_soon(mine, anvil)
         nursery.start_soon(executor.run)
         nursery.start_soon(guard.run)
@@ -156,41 +156,41 @@ async def test_an_emode_loop_is_unwound_despite_donated_dust_collateral(
 
 async def test_a_bridged_rescue_repays_within_the_fill(anvil_binary: Path, tmp_path: Path) -> None:
     async with (
-        lending(anvil_binary) as world,
+        lending(anvil_binary) as env,
         chain_of(anvil_binary, 31502) as other,
         trio.open_nursery() as nursery,
     ):
-        anvil, there = world.harness.anvil, ContractHarness(other)
-        owner, keeper, relayer = (world.harness.people[who] for who in (OWNER, KEEPER, RELAYER))
+        anvil, there = env.harness.anvil, ContractHarness(other)
+        owner, keeper, relayer = (env.harness.people[who] for who in (OWNER, KEEPER, RELAYER))
         usdc = await there.token("USDC", 6)
-        here_pool, there_pool = await spoke(world.harness), await spoke(there)
-        handler = await make(world.harness, "MulticallHandler")
+        here_pool, there_pool = await spoke(env.harness), await spoke(there)
+        handler = await make(env.harness, "MulticallHandler")
         lane = Across(
             symbol("USDC"),
-            [AcrossEnd(anvil.chain, here_pool.raw, world.usdc.raw, handler.raw),
+            [AcrossEnd(anvil.chain, here_pool.raw, env.usdc.raw, handler.raw),
              AcrossEnd(other.chain, there_pool.raw, usdc.raw)],
             0, 1_000, 600, verifier=bytes(32), timing=LaneTiming(5_000, 20_000),
         )  # fmt: skip
-        await world.aave.borrow(owner, world.weth, 10 * ETHER, world.usdc, 12_000 * USD)
+        await env.aave.borrow(owner, env.weth, 10 * ETHER, env.usdc, 12_000 * USD)
         await usdc.tx("mint", keeper, 20_000 * USD)
         store = Store(tmp_path / "keeper.db")
         book = GuardStore(store)
         book.guard(GuardedAccount(bytes.fromhex(owner[2:]), "aave", WISH))
-        guard, executor, chains = guard_of(world, {other.chain: other}, (lane,), book, store)
+        guard, executor, chains = guard_of(env, {other.chain: other}, (lane,), book, store)
         for each in (anvil, other):
             nursery.start_soon(mine, each)
         nursery.start_soon(executor.run)
         nursery.start_soon(guard.run)
-        await world.fall(1750)
-        await fill(there, there_pool, here_pool, world.usdc, relayer)
+        await env.fall(1750)
+        await fill(there, there_pool, here_pool, env.usdc, relayer)
         (delivery_call,) = await until(book, 1)
         assert (delivery_call.method, delivery_call.state, delivery_call.repays_on_arrival) == (
             RescueMethod.BRING,
             RescueState.DONE,
             True,
         )
-        assert 1.59 < await world.aave.health(owner) / ETHER < 1.61
-        assert await world.usdc.call("balanceOf", handler.address) == 0
+        assert 1.59 < await env.aave.health(owner) / ETHER < 1.61
+        assert await env.usdc.call("balanceOf", handler.address) == 0
         assert len(book.rescues()) == 1, "one danger, one rescue"
         nursery.cancel_scope.cancel()
     await closed(chains)

@@ -23,7 +23,7 @@ async def test_the_guard_rescues_loans_beside_broken_markets(anvil_binary, tmp_p
     monkeypatch.setenv("KEEPER_PASSWORD", PASSWORD)
     async with newcomer(anvil_binary, tmp_path) as user:
         made, harness, anvil = user.made, user.made.harness, user.made.harness.anvil
-        owner, stranger, borrower = harness.people[3:6]
+        owner, outsider, borrower = harness.people[3:6]
         blue = await deploy_morpho(harness, made.usdc, made.weth, 10**6 * USD, CACHE)
         await blue.price(ETHER, 1_890 * USD)
         await blue.borrow(borrower, 10 * ETHER, 15_000 * USD)
@@ -33,15 +33,15 @@ async def test_the_guard_rescues_loans_beside_broken_markets(anvil_binary, tmp_p
         faults = {}
         for number, code in enumerate(BROKEN_ORACLES):
             market = await another_market(blue, made.usdc, made.weth, number)
-            await market.borrow(stranger, ETHER // 100, 800_000 if number % 2 else 15 * USD)
+            await market.borrow(outsider, ETHER // 100, 800_000 if number % 2 else 15 * USD)
             faults[market.oracle.address] = code
         market = await another_market(blue, await harness.token("BAD", 6), made.weth, 20)
-        await market.borrow(stranger, ETHER, 1_000 * USD)
+        await market.borrow(outsider, ETHER, 1_000 * USD)
         faults[market.loan.address] = INVALID
         broken_markets = len(faults)
         token, feed = await harness.token("ODD", 18), await harness.feed(2_000 * E8)
         await made.aave.list_reserve(token, feed, (8_000, 8_300, 10_500))
-        await made.aave.borrow(stranger, token, 10 * ETHER, made.usdc, 10_000 * USD)
+        await made.aave.borrow(outsider, token, 10 * ETHER, made.usdc, 10_000 * USD)
 
         home = "--home ~/keeper"
         init = "keeper init ~/keeper --alone --rpc 8453=https://… --mode live --quick-keys"

@@ -41,14 +41,14 @@ def keeper(home: Path, *words: str) -> str:
     return done.output
 
 
-def made(world: Lending, home: Path) -> Path:
+def made(env: Lending, home: Path) -> Path:
     """Return a home that works alone beside the lending market."""
-    anvil = world.harness.anvil
+    anvil = env.harness.anvil
     home_folder.make(
         home, None, {anvil.chain: (anvil.ws_url,)}, "guard", mode="shadow", p2p_port=None,
         http_port=9640, work=QUICK,
     )  # fmt: skip
-    aave, dex = world.aave, world.dex
+    aave, dex = env.aave, env.dex
     section = f"""
 [venues.aave]
 kind = "aave_v3"
@@ -56,7 +56,7 @@ chain = {anvil.chain}
 pool = "{aave.pool.address}"
 data = "{aave.data.address}"
 oracle = "{aave.oracle.address}"
-tokens = {{ WETH = "{world.weth.address}", USDC = "{world.usdc.address}" }}
+tokens = {{ WETH = "{env.weth.address}", USDC = "{env.usdc.address}" }}
 coin = "WETH"
 router = "{dex.router02.address}"
 quoter = "{dex.quoter.address}"
@@ -72,7 +72,7 @@ kind = "morpho_blue"
 chain = {anvil.chain}
 blue = "{dex.quoter.address}"
 oracle = "{aave.oracle.address}"
-coin = "{world.weth.address}"
+coin = "{env.weth.address}"
 router = "{dex.router02.address}"
 quoter = "{dex.quoter.address}"
 """
@@ -82,10 +82,10 @@ quoter = "{dex.quoter.address}"
 
 
 async def test_an_account_is_guarded_and_explained(anvil_binary: Path, tmp_path: Path) -> None:
-    async with lending(anvil_binary) as world:
-        owner, other = world.harness.people[OWNER], world.harness.people[2]
-        await world.aave.borrow(owner, world.weth, 10 * ETHER, world.usdc, 12_000 * USD)
-        home = made(world, tmp_path / "home")
+    async with lending(anvil_binary) as env:
+        owner, other = env.harness.people[OWNER], env.harness.people[2]
+        await env.aave.borrow(owner, env.weth, 10 * ETHER, env.usdc, 12_000 * USD)
+        home = made(env, tmp_path / "home")
 
         async def run(*words: str) -> str:
             return await trio.to_thread.run_sync(lambda: keeper(home, *words))
@@ -121,11 +121,11 @@ async def test_an_account_is_guarded_and_explained(anvil_binary: Path, tmp_path:
         (row,) = json.loads(await run("list", "--json"))
         assert (row["account"], row["floor"], row["target"]) == (owner, "1.250", "1.600")
         assert "WETH at $1,445.78" in said
-        await world.fall(1_750)  # 1.21: the limit can be raised below the floor
+        await env.fall(1_750)  # 1.21: the limit can be raised below the floor
         assert "$20,000 of $20,000 left" in await run(*add, "aave", "--max", "20000")
         (row,) = json.loads(await run("list", "--json"))
         assert (row["floor"], row["target"], row["max"]) == ("1.250", "1.600", "$20,000")
-        await world.fall(2_000)
+        await env.fall(2_000)
 
         # the owner's order: no helper, then no signature, then another's, then his own
         order = ("order", owner, "--collateral", "weth", "--debt", "USDC")
@@ -133,13 +133,13 @@ async def test_an_account_is_guarded_and_explained(anvil_binary: Path, tmp_path:
         assert "has no collateral 'WBTC'" in await run(
             "order", owner, "--collateral", "WBTC", "--debt", "USDC"
         )
-        await _fund(world, home)
+        await _fund(env, home)
         assert "Unwind is deployed" in await run("deploy-helper", "--venue", "aave")
         typed = json.loads(await run(*order))
 
         def seal(who: int, name: str) -> str:
             signable = encode_typed_data(full_message=typed[name])
-            key = world.harness.anvil.key(who)
+            key = env.harness.anvil.key(who)
             return str(Account.sign_message(signable, key).signature.hex())
 
         again = (*order, "--until", str(typed["until"]), "--signature")
@@ -162,13 +162,13 @@ async def test_a_standalone_keeper_decides_in_shadow_mode(
     anvil_binary: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """`init`, a venue's section, `run`: then it says what it would do, and sends nothing."""
-    async with lending(anvil_binary) as world:
-        ill = world.harness.people[2]
-        await world.aave.borrow(ill, world.weth, 10 * ETHER, world.usdc, 15_500 * USD)
-        await world.fall(1_800)
-        helper = close_contract.deploy(world.harness.anvil.chain)
-        await world.harness.send("0x" + helper.to.hex(), "0x" + helper.data.hex())
-        home = made(world, tmp_path / "home")
+    async with lending(anvil_binary) as env:
+        ill = env.harness.people[2]
+        await env.aave.borrow(ill, env.weth, 10 * ETHER, env.usdc, 15_500 * USD)
+        await env.fall(1_800)
+        helper = close_contract.deploy(env.harness.anvil.chain)
+        await env.harness.send("0x" + helper.to.hex(), "0x" + helper.data.hex())
+        home = made(env, tmp_path / "home")
         path = home / "keeper.toml"
         path.write_text(path.read_text().partition("[venues.wrong]")[0])
         settings = replace(config.load(home), http=Http(free_port()))
@@ -180,15 +180,15 @@ async def test_a_standalone_keeper_decides_in_shadow_mode(
                     (desk,) = node.venues.status() or [{}]
                     if desk.get("acts"):
                         break
-                    await world.harness.anvil.mine()
+                    await env.harness.anvil.mine()
                     await trio.sleep(0.1)
             nursery.cancel_scope.cancel()
         assert not {"succeeded", "refused"} & set(desk["acts"]), desk
-        assert await world.aave.health(ill) < ETHER, "nothing was sent"
+        assert await env.aave.health(ill) < ETHER, "nothing was sent"
 
 
-async def _fund(world: Lending, home: Path) -> None:
+async def _fund(env: Lending, home: Path) -> None:
     address: Any = keys.load(home / "keys", "guard").address
     request = ["0x" + address.hex(), hex(ETHER)]
-    await world.harness.anvil.rpc.call("anvil_setBalance", request)
-    await world.harness.anvil.mine()
+    await env.harness.anvil.rpc.call("anvil_setBalance", request)
+    await env.harness.anvil.mine()

@@ -12,7 +12,7 @@ from keeper.guard.port import Phase
 from keeper.guard.rescue import Rescue
 from tests.support.cached_packages import CCXT, installed
 from tests.support.exchanges import CentralExchange
-from tests.support.guard_pairs import SHORT, PairWorld
+from tests.support.guard_pairs import SHORT, PairEnv
 from tests.support.hyperliquid import now
 
 pytestmark = [
@@ -24,21 +24,21 @@ pytestmark = [
 @pytest.fixture(params=["binance", "bybit", "okx"])
 def stage(request, tmp_path, monkeypatch):
     monkeypatch.syspath_prepend(installed("ccxt", "--no-deps", CCXT))
-    kind, world = request.param, PairWorld()
+    kind, env = request.param, PairEnv()
     exchange, key = CentralExchange(kind), tmp_path / "api.toml"
     key.write_text('api_key = "a"\nsecret = "b"\npassword = "c"\n')
     key.chmod(0o600)
 
     def started(**section):
-        world.section |= section
-        venue = ExchangeVenue(world.context(name=kind))
+        env.section |= section
+        venue = ExchangeVenue(env.context(name=kind))
         venue._client.api.enableRateLimit = False
         return venue
 
     with serve(exchange.handle) as url:
-        world.section = {"kind": kind, "url": url, "api_key_file": str(key)}
-        yield exchange, started, world.guard(SHORT, kind)
-    world.store.database.close()
+        env.section = {"kind": kind, "url": url, "api_key_file": str(key)}
+        yield exchange, started, env.guard(SHORT, kind)
+    env.store.database.close()
 
 
 async def read(venue, account, *rescues):

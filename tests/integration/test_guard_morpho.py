@@ -24,24 +24,24 @@ PART, WHOLE = 1_600_000, 10**18
 
 
 async def test_debts_are_repaid_in_part_and_whole(anvil_binary: Path, tmp_path: Path) -> None:
-    async with lending(anvil_binary) as world, trio.open_nursery() as nursery:
-        anvil, people = world.harness.anvil, world.harness.people
-        made = await deploy_morpho(world.harness, world.usdc, world.weth, 20_000_000 * USD, CACHE)
+    async with lending(anvil_binary) as env, trio.open_nursery() as nursery:
+        anvil, people = env.harness.anvil, env.harness.people
+        made = await deploy_morpho(env.harness, env.usdc, env.weth, 20_000_000 * USD, CACHE)
         await made.price(ETHER, 2_000 * USD)
         await made.borrow(people[1], 10 * ETHER, 12_000 * USD)
         await made.borrow(people[2], ETHER // 2, 600 * USD)
-        await world.usdc.tx("mint", people[KEEPER], 5_000 * USD)
+        await env.usdc.tx("mint", people[KEEPER], 5_000 * USD)
         book = GuardStore(store := Store(tmp_path / "keeper.db"))
         name = f"blue/0x{made.id.hex()}"
         first, small = (
             GuardedAccount(bytes.fromhex(one[2:]), name, GuardSettings(1_250_000, target, 10**12))
             for one, target in zip(people[1:3], (PART, WHOLE), strict=True)
         )
-        dex = uniswap_v3.Dex(anvil.chain, world.dex.router02.raw, world.dex.quoter.raw)
-        what = MorphoSpec(made.blue.raw, world.aave.oracle.raw, world.weth.raw, b"", dex)
+        dex = uniswap_v3.Dex(anvil.chain, env.dex.router02.raw, env.dex.quoter.raw)
+        what = MorphoSpec(made.blue.raw, env.aave.oracle.raw, env.weth.raw, b"", dex)
         book.guard(first)
         guard, executor, chains = guard_of(
-            world, {}, (), book, store, market=lambda chain: MorphoMarket(chain, what, made.id)
+            env, {}, (), book, store, market=lambda chain: MorphoMarket(chain, what, made.id)
         )
         market = MorphoMarket(chains[anvil.chain], what, made.id)
         found = await read_position(market, first.owner)

@@ -25,9 +25,9 @@ BOUND = 1_250_000
 
 
 async def test_a_debt_is_repaid_only_below_the_bound(anvil_binary: Path) -> None:
-    async with lending(anvil_binary) as world:
-        harness, chain, usdc = world.harness, world.harness.anvil.chain, world.usdc
-        owner, payer, stranger = harness.people[1], harness.people[6], harness.people[7]
+    async with lending(anvil_binary) as env:
+        harness, chain, usdc = env.harness, env.harness.anvil.chain, env.usdc
+        owner, payer, outsider = harness.people[1], harness.people[6], harness.people[7]
         helper, raw_owner = "0x" + repay_helper.helper_address().hex(), bytes.fromhex(owner[2:])
 
         async def on_chain(work):
@@ -58,13 +58,13 @@ async def test_a_debt_is_repaid_only_below_the_bound(anvil_binary: Path) -> None
         assert await on_chain(deployed)
         await usdc.tx("mint", payer, 100_000 * USD)
         await usdc.tx("approve", helper, MAX_UINT, sender=payer)
-        await world.aave.borrow(owner, world.weth, 10 * ETHER, usdc, 12_000 * USD)
-        morpho = await deploy_morpho(harness, usdc, world.weth, 1_000_000 * USD, CACHE)
+        await env.aave.borrow(owner, env.weth, 10 * ETHER, usdc, 12_000 * USD)
+        morpho = await deploy_morpho(harness, usdc, env.weth, 1_000_000 * USD, CACHE)
         await morpho.price(ETHER, 2_000 * USD)
         await morpho.borrow(owner, 10 * ETHER, 12_000 * USD)
 
         def at_aave(amount, below=BOUND):
-            pool = world.aave.pool.raw
+            pool = env.aave.pool.raw
             return repay_helper.repay_aave(chain, pool, raw_owner, usdc.raw, amount, below)
 
         def at_morpho(amount, below=BOUND):
@@ -73,19 +73,19 @@ async def test_a_debt_is_repaid_only_below_the_bound(anvil_binary: Path) -> None
 
         await refused(at_aave(2_000 * USD))
         await refused(at_morpho(2_000 * USD))
-        await world.fall(1_700)
+        await env.fall(1_700)
         await morpho.price(ETHER, 1_700 * USD)
         # 17,000 · 0.83 / 12,000 and 17,000 · 0.86 / 12,000
         for repay, health in ((at_aave, 1_175_833), (at_morpho, 1_218_333)):
             await refused(repay(2_000 * USD, health - 50))
             with pytest.raises(LocalError, match="reverted"):  # the payer's approval is not its
-                await spend(repay(2_000 * USD), stranger)
+                await spend(repay(2_000 * USD), outsider)
             assert await spend(repay(2_000 * USD, health + 50)) == 2_000 * USD
             await refused(repay(2_000 * USD))
             assert 10_000 * USD <= await spend(repay(30_000 * USD, 2_000_000)) < 10_001 * USD
             await refused(repay(USD, 10**12))
         assert (await morpho.blue.call("position", morpho.id, owner))[1] == 0
-        for spender in (world.aave.pool, morpho.blue):
+        for spender in (env.aave.pool, morpho.blue):
             assert await usdc.call("allowance", helper, spender.address) == 0
 
 
@@ -93,31 +93,31 @@ async def test_a_debt_is_repaid_only_below_the_bound(anvil_binary: Path) -> None
 async def test_a_bridge_call_repays_or_leaves_the_funds_with_the_keeper(
     anvil_binary: Path, price: int
 ) -> None:
-    async with lending(anvil_binary) as world, chain_of(anvil_binary, 31502) as other:
-        here, there, chain = world.harness, ContractHarness(other), world.harness.anvil.chain
+    async with lending(anvil_binary) as env, chain_of(anvil_binary, 31502) as other:
+        here, there, chain = env.harness, ContractHarness(other), env.harness.anvil.chain
         owner, keeper, amount = here.people[1], here.people[6], 2_000 * USD
-        await world.aave.borrow(owner, world.weth, 10 * ETHER, world.usdc, 12_000 * USD)
-        await world.fall(price)
+        await env.aave.borrow(owner, env.weth, 10 * ETHER, env.usdc, 12_000 * USD)
+        await env.fall(price)
         deploy = repay_helper.deploy_call(chain)
         await here.send("0x" + deploy.to.hex(), "0x" + deploy.data.hex())
         token, handler = await there.token("USDC", 6), await make(here, "MulticallHandler")
         origin, target = await spoke(there), await spoke(here)
         ends = [
-            AcrossEnd(chain, target.raw, world.usdc.raw, handler.raw),
+            AcrossEnd(chain, target.raw, env.usdc.raw, handler.raw),
             AcrossEnd(other.chain, origin.raw, token.raw),
         ]
         bridge = Across(symbol("USDC"), ends, 0, 0, 600, verifier=b"", timing=LaneTiming(1, 1))
         repay = repay_helper.repay_aave(
-            chain, world.aave.pool.raw, bytes.fromhex(owner[2:]), world.usdc.raw, amount, BOUND
+            chain, env.aave.pool.raw, bytes.fromhex(owner[2:]), env.usdc.raw, amount, BOUND
         )
         approve = calldata("approve(address,uint256)", repay.to, amount)
         crossing = Crossing(other.chain, chain, bridge.asset)
         quote = RouteQuote(bridge, crossing, bytes.fromhex(keeper[2:]), LaneTerms(), 1)
         await token.tx("mint", keeper, amount)
-        for call in quote.sends(amount, [(world.usdc.raw, approve), (repay.to, repay.data)]):
+        for call in quote.sends(amount, [(env.usdc.raw, approve), (repay.to, repay.data)]):
             await there.send("0x" + call.to.hex(), "0x" + call.data.hex(), keeper)
-        await fill(there, origin, target, world.usdc, here.people[5])
+        await fill(there, origin, target, env.usdc, here.people[5])
         needed = price == 1_700
-        owed = (await world.aave.pool.call("getUserAccountData", owner))[1] // 10**8
+        owed = (await env.aave.pool.call("getUserAccountData", owner))[1] // 10**8
         assert owed == (10_000 if needed else 12_000)
-        assert await world.usdc.call("balanceOf", keeper) == (0 if needed else amount)
+        assert await env.usdc.call("balanceOf", keeper) == (0 if needed else amount)

@@ -19,26 +19,26 @@ def args(signed: SignedOrder, amount: float, venue: str, path: bytes = b"") -> t
     return signed.order.row(), signed.signature, int(amount * USD), (venue, path)
 
 
-async def kept(world: Lending, unwind: Contract) -> list[int]:
+async def kept(env: Lending, unwind: Contract) -> list[int]:
     """Return what the contract holds and lets others take."""
-    share, at = await world.aave.share(world.weth), unwind.address
-    held = [await one.call("balanceOf", at) for one in (world.weth, world.usdc, share)]
-    others = (world.aave.pool.address, world.dex.router02.address)
+    share, at = await env.aave.share(env.weth), unwind.address
+    held = [await one.call("balanceOf", at) for one in (env.weth, env.usdc, share)]
+    others = (env.aave.pool.address, env.dex.router02.address)
     return held + [
-        await one.call("allowance", at, who) for one in (world.weth, world.usdc) for who in others
+        await one.call("allowance", at, who) for one in (env.weth, env.usdc) for who in others
     ]
 
 
 async def test_what_the_owner_ordered_and_no_more(anvil_binary: Path) -> None:
-    async with lending(anvil_binary) as world:
-        unwind = await world.harness.own("Unwind", world.aave.pool.address)
-        harness, pool = world.harness, world.aave.pool
+    async with lending(anvil_binary) as env:
+        unwind = await env.harness.own("Unwind", env.aave.pool.address)
+        harness, pool = env.harness, env.aave.pool
         owner, guard, thief = (harness.people[who] for who in (OWNER, GUARD, THIEF))
-        await world.aave.borrow(owner, world.weth, 10 * ETHER, world.usdc, 15_500 * USD)
-        signed = await signed_by(world, OWNER, order_of(world, OWNER), unwind)
-        share = await world.aave.share(world.weth)
+        await env.aave.borrow(owner, env.weth, 10 * ETHER, env.usdc, 15_500 * USD)
+        signed = await signed_by(env, OWNER, order_of(env, OWNER), unwind)
+        share = await env.aave.share(env.weth)
         await harness.send(share.address, "0x" + permit_call(signed).hex(), guard)
-        swap = (await world.dex.pool(world.weth, world.usdc)).address
+        swap = (await env.dex.pool(env.weth, env.usdc)).address
 
         async def why(amount: float, who: str = thief, **more: object) -> str:
             order = {"signed": signed, "venue": swap, "path": b""} | more
@@ -46,31 +46,31 @@ async def test_what_the_owner_ordered_and_no_more(anvil_binary: Path) -> None:
             return await refusal(unwind, "unwind", *call, sender=who)
 
         assert "healthy" in await why(4000)
-        await world.fall(1930)
-        before = await world.aave.health(owner)
-        path = world.usdc.raw + (500).to_bytes(3, "big") + world.weth.raw
-        for venue, way in ((swap, b""), (world.dex.router02.address, path)):
+        await env.fall(1930)
+        before = await env.aave.health(owner)
+        path = env.usdc.raw + (500).to_bytes(3, "big") + env.weth.raw
+        for venue, way in ((swap, b""), (env.dex.router02.address, path)):
             async with undone(harness):
                 had = await share.call("balanceOf", owner)
                 call = args(signed, 4000, venue, way)
                 await unwind.tx("unwind", *call, sender=guard)
-                assert await world.aave.health(owner) > before + 25 * ETHER // 1000
+                assert await env.aave.health(owner) > before + 25 * ETHER // 1000
                 spent = had - await share.call("balanceOf", owner)
-                spent -= await world.weth.call("balanceOf", owner)
+                spent -= await env.weth.call("balanceOf", owner)
                 assert 1 < spent * 1930 / ETHER / 4000 < 1.005
-                assert not any(await kept(world, unwind))
+                assert not any(await kept(env, unwind))
 
         # the order's own limits
         assert "too much" in await why(9000)
         assert await why(99_000) == "", "all of the debt leaves no health to exceed"
-        changed = SignedOrder(order_of(world, OWNER, slip_bps=9999), signed.signature, b"", b"")
+        changed = SignedOrder(order_of(env, OWNER, slip_bps=9999), signed.signature, b"", b"")
         assert "not ordered" in await why(4000, signed=changed)
-        forged = await signed_by(world, THIEF, order_of(world, OWNER), unwind)
+        forged = await signed_by(env, THIEF, order_of(env, OWNER), unwind)
         assert "not ordered" in await why(4000, signed=forged)
-        late = await signed_by(world, OWNER, order_of(world, OWNER, until=1), unwind)
+        late = await signed_by(env, OWNER, order_of(env, OWNER, until=1), unwind)
         assert "too late" in await why(4000, signed=late)
         async with undone(harness):
-            await world.dex.move(world.weth, world.usdc, (ETHER, int(1930 * 0.985 * USD)))
+            await env.dex.move(env.weth, env.usdc, (ETHER, int(1930 * 0.985 * USD)))
             assert "too dear" in await why(4000)
         async with undone(harness):
             await share.tx("approve", unwind.address, 0, sender=owner)
@@ -78,8 +78,8 @@ async def test_what_the_owner_ordered_and_no_more(anvil_binary: Path) -> None:
 
         # whoever brings a false pool gets what the order allows, and nothing afterwards
         made = compile_code(FALSE.read_text(), output_formats=("abi", "bytecode"))
-        false = await harness.deploy(made["abi"], made["bytecode"], world.usdc.address)
-        await world.usdc.tx("mint", false.address, 100_000 * USD)
+        false = await harness.deploy(made["abi"], made["bytecode"], env.usdc.address)
+        await env.usdc.tx("mint", false.address, 100_000 * USD)
         fair = 4000 * ETHER // 1930
         for part, said in ((10_099, ""), (10_101, "too dear")):
             await false.tx("prepare", fair * part // 10_000, b"", False)
@@ -93,7 +93,7 @@ async def test_what_the_owner_ordered_and_no_more(anvil_binary: Path) -> None:
         await false.tx("prepare", fair, b"", False)
         async with undone(harness):
             await unwind.tx("unwind", *args(signed, 4000, false.address), sender=thief)
-            for token in (world.weth, world.usdc, share):
+            for token in (env.weth, env.usdc, share):
                 assert await token.call("allowance", unwind.address, false.address) == 0
-            assert not any(await kept(world, unwind))
+            assert not any(await kept(env, unwind))
         assert pool.address == await unwind.call("pool")

@@ -23,26 +23,26 @@ from tests.support.browser import chromium
 from tests.support.guard_chains import order_of, refusal, signed_by, undone
 from tests.support.lending import E8, ETHER, USD, lending
 from tests.support.safe import deploy_safe, safe_signature
-from tests.support.unwinds import GUARD, OWNER, STRANGER, quoted, raw, send, v2_order
+from tests.support.unwinds import GUARD, OUTSIDER, OWNER, quoted, raw, send, v2_order
 
 pytestmark = [pytest.mark.anvil, pytest.mark.npm]
 HOSTILE = Path(__file__).parents[1] / "contracts/hostile"
 
 
 async def test_an_order_limits_amount_price_executor_and_reuse(anvil_binary: Path) -> None:
-    async with lending(anvil_binary) as world:
-        harness = world.harness
-        owner, guard, stranger = (harness.people[who] for who in (OWNER, GUARD, STRANGER))
-        unwind = await harness.own("UnwindV2", world.aave.pool.address)
-        await world.aave.borrow(owner, world.weth, 10 * ETHER, world.usdc, 15_500 * USD)
+    async with lending(anvil_binary) as env:
+        harness = env.harness
+        owner, guard, outsider = (harness.people[who] for who in (OWNER, GUARD, OUTSIDER))
+        unwind = await harness.own("UnwindV2", env.aave.pool.address)
+        await env.aave.borrow(owner, env.weth, 10 * ETHER, env.usdc, 15_500 * USD)
         share, pool = (
-            await world.aave.share(world.weth),
-            await world.dex.pool(world.weth, world.usdc),
+            await env.aave.share(env.weth),
+            await env.dex.pool(env.weth, env.usdc),
         )
         await share.tx("approve", unwind.address, 2**255, sender=owner)
 
         async def order(signer=OWNER, **changes):
-            return await signed_by(world, signer, v2_order(world, **changes), unwind)
+            return await signed_by(env, signer, v2_order(env, **changes), unwind)
 
         def args(signed, dollars, venue=pool.address):
             return signed.order.row(), signed.signature, dollars * USD, (venue, b"", True), b""
@@ -52,10 +52,10 @@ async def test_an_order_limits_amount_price_executor_and_reuse(anvil_binary: Pat
 
         plain = await order()
         assert "healthy" in await why(plain, 1_000)
-        await world.fall(1_900)
+        await env.fall(1_900)
         assert await why(plain, 1_000) == ""
-        assert "wrong executor" in await why(plain, 1_000, stranger)
-        assert "invalid signature" in await why(await order(STRANGER), 1_000)
+        assert "wrong executor" in await why(plain, 1_000, outsider)
+        assert "invalid signature" in await why(await order(OUTSIDER), 1_000)
         assert "expired" in await why(await order(until=1), 1_000)
         assert "too much" in await why(plain, 99_000), "a full unwind needs the signed flag"
         assert await why(await order(allow_full=True), 99_000) == ""
@@ -63,8 +63,8 @@ async def test_an_order_limits_amount_price_executor_and_reuse(anvil_binary: Pat
         code = compile_code(
             (HOSTILE / "FalsePool.vy").read_text(), output_formats=("abi", "bytecode")
         )
-        false = await harness.deploy(code["abi"], code["bytecode"], world.usdc.address)
-        await world.usdc.tx("mint", false.address, 100_000 * USD)
+        false = await harness.deploy(code["abi"], code["bytecode"], env.usdc.address)
+        await env.usdc.tx("mint", false.address, 100_000 * USD)
         for bps, said in ((10_099, ""), (10_101, "slippage exceeded")):
             await false.tx("prepare", 1_000 * ETHER // 1_900 * bps // 10_000, b"", False)
             found = await why(plain, 1_000, venue=false.address)
@@ -76,33 +76,33 @@ async def test_an_order_limits_amount_price_executor_and_reuse(anvil_binary: Pat
         assert "maximum amount exceeded" in await why(newer, 501)
         assert await why(newer, 500) == ""
         assert "cancelled" in await why(plain, 500), "using a newer order cancels older ones"
-        for token in (world.weth, world.usdc, share):
+        for token in (env.weth, env.usdc, share):
             assert await token.call("balanceOf", unwind.address) == 0
-        assert (await quoted(world, newer, world.weth, 1_900))[1].capacity == 500 * USD
+        assert (await quoted(env, newer, env.weth, 1_900))[1].capacity == 500 * USD
         unused = await order(nonce=3)
         await unwind.tx("cancel", sender=owner)
         assert "cancelled" in await why(unused, 500)
-        assert "cancelled" in (await quoted(world, unused, world.weth, 1_900))[1].reason
+        assert "cancelled" in (await quoted(env, unused, env.weth, 1_900))[1].reason
 
 
 async def test_a_hedge_order_sells_beyond_the_debt_and_pays_the_owner(anvil_binary: Path) -> None:
-    async with lending(anvil_binary) as world:
-        harness = world.harness
+    async with lending(anvil_binary) as env:
+        harness = env.harness
         owner, guard = harness.people[OWNER], harness.people[GUARD]
-        unwind = await harness.own("UnwindV2", world.aave.pool.address)
-        await world.aave.borrow(owner, world.weth, 10 * ETHER, world.usdc, 8_000 * USD)
-        share = await world.aave.share(world.weth)
-        pool = await world.dex.pool(world.weth, world.usdc)
+        unwind = await harness.own("UnwindV2", env.aave.pool.address)
+        await env.aave.borrow(owner, env.weth, 10 * ETHER, env.usdc, 8_000 * USD)
+        share = await env.aave.share(env.weth)
+        pool = await env.dex.pool(env.weth, env.usdc)
         await share.tx("approve", unwind.address, 2**255, sender=owner)
         unbounded = {"below_ppm": NO_DEBT, "above_ppm": NO_DEBT, "allow_full": True}
         plain, hedge = [
-            await signed_by(world, OWNER, v2_order(world, **unbounded, max_sold=most), unwind)
+            await signed_by(env, OWNER, v2_order(env, **unbounded, max_sold=most), unwind)
             for most in (0, 8 * ETHER)
         ]
-        cash = await world.usdc.call("balanceOf", owner)
+        cash = await env.usdc.call("balanceOf", owner)
 
         async def received():
-            return (await world.usdc.call("balanceOf", owner) - cash) / USD
+            return (await env.usdc.call("balanceOf", owner) - cash) / USD
 
         def args(signed, units, venue=pool.address, path=b""):
             return signed.order.row(), signed.signature, units, (venue, path, True), b""
@@ -116,80 +116,80 @@ async def test_a_hedge_order_sells_beyond_the_debt_and_pays_the_owner(anvil_bina
                 assert await received() == 0, "only the debt is repaid"
                 assert "no such debt" in await why(plain, 100 * USD)
         async with undone(harness):
-            await world.aave.borrow(owner, world.weth, ETHER, world.weth, ETHER // 10)
+            await env.aave.borrow(owner, env.weth, ETHER, env.weth, ETHER // 10)
             assert "other debt remains" in await why(hedge, 10_000 * USD)
 
         for dollars, total in ((10_000, 2_000), (1_000, 3_000)):
-            position, quote = await quoted(world, hedge, world.weth, 2_000)
+            position, quote = await quoted(env, hedge, env.weth, 2_000)
             assert not quote.reason
-            await send(world, await quote.calls(position, dollars * USD))
+            await send(env, await quote.calls(position, dollars * USD))
             assert await received() == pytest.approx(total, abs=0.01)
         assert not position.debts
         assert (quote.proceeds.symbol, quote.proceeds.price) == ("USDC", E8)
         fee = await pool.call("fee")
-        path = world.usdc.raw + fee.to_bytes(3, "big") + world.weth.raw
+        path = env.usdc.raw + fee.to_bytes(3, "big") + env.weth.raw
         await unwind.tx(
-            "unwind", *args(hedge, 1_000 * USD, world.dex.router02.address, path), sender=guard
+            "unwind", *args(hedge, 1_000 * USD, env.dex.router02.address, path), sender=guard
         )
         assert await received() == pytest.approx(4_000, abs=0.01)
 
         code = compile_code(
             (HOSTILE / "FalsePool.vy").read_text(), output_formats=("abi", "bytecode")
         )
-        false = await harness.deploy(code["abi"], code["bytecode"], world.usdc.address)
-        await world.usdc.tx("mint", false.address, 100_000 * USD)
+        false = await harness.deploy(code["abi"], code["bytecode"], env.usdc.address)
+        await env.usdc.tx("mint", false.address, 100_000 * USD)
         await false.tx("prepare", ETHER // 2 * 10_101 // 10_000, b"", False)
         assert "slippage exceeded" in await why(hedge, 1_000 * USD, false.address)
         assert "maximum sale exceeded" in await why(hedge, 4_100 * USD)
-        position, quote = await quoted(world, hedge, world.weth, 2_000)
-        await send(world, await quote.calls(position, 99_000 * USD))
+        position, quote = await quoted(env, hedge, env.weth, 2_000)
+        await send(env, await quote.calls(position, 99_000 * USD))
         assert await unwind.call("sellable", hedge.order.row()) < ETHER // 20
-        for token in (world.weth, world.usdc, share):
+        for token in (env.weth, env.usdc, share):
             assert await token.call("balanceOf", unwind.address) == 0
 
 
 async def test_a_quote_finds_the_deep_route_and_stays_below_the_ceiling(anvil_binary: Path) -> None:
-    async with lending(anvil_binary) as world:
-        harness, owner = world.harness, world.harness.people[OWNER]
+    async with lending(anvil_binary) as env:
+        harness, owner = env.harness, env.harness.people[OWNER]
         staked, feed = await harness.token("wstETH", 18), await harness.feed(2_400 * E8)
-        await world.aave.list_reserve(staked, feed, (8000, 8300, 10500))
-        await world.aave.borrow(owner, staked, 50 * ETHER, world.usdc, 90_000 * USD)
+        await env.aave.list_reserve(staked, feed, (8000, 8300, 10500))
+        await env.aave.borrow(owner, staked, 50 * ETHER, env.usdc, 90_000 * USD)
         old, new = [
-            await harness.own(name, world.aave.pool.address) for name in ("Unwind", "UnwindV2")
+            await harness.own(name, env.aave.pool.address) for name in ("Unwind", "UnwindV2")
         ]
-        order = v2_order(world, collateral=staked.raw)
-        signed = await signed_by(world, OWNER, order, new, staked)
-        assert "no route" in (await quoted(world, signed, staked, 2_400))[1].reason
-        await world.dex.add_pool((staked, world.usdc), (ETHER, 2_400 * USD))
-        assert "the order allows 1 %" in (await quoted(world, signed, staked, 2_400))[1].reason
-        await world.dex.add_pool((staked, world.weth), (50_000 * ETHER, 60_000 * ETHER))
-        position, quote = await quoted(world, signed, staked, 2_400)
+        order = v2_order(env, collateral=staked.raw)
+        signed = await signed_by(env, OWNER, order, new, staked)
+        assert "no route" in (await quoted(env, signed, staked, 2_400))[1].reason
+        await env.dex.add_pool((staked, env.usdc), (ETHER, 2_400 * USD))
+        assert "the order allows 1 %" in (await quoted(env, signed, staked, 2_400))[1].reason
+        await env.dex.add_pool((staked, env.weth), (50_000 * ETHER, 60_000 * ETHER))
+        position, quote = await quoted(env, signed, staked, 2_400)
         assert (quote.reason, quote.capacity) == ("", position.debts[0].amount)
         assert 5_000 < quote.cost_ppm < 10_000
 
         # The oracle falls and the pools lag, so selling is cheaper than the oracle price.
         await feed.tx("set_answer", 2_220 * E8)
         first = await signed_by(
-            world, OWNER, order_of(world, OWNER, collateral=staked.raw), old, staked
+            env, OWNER, order_of(env, OWNER, collateral=staked.raw), old, staked
         )
         low_v = [one[:64] + bytes([one[64] - 27]) for one in (first.signature, first.permit)]
         for each, router, transactions in (
-            (signed, world.dex.router02, 1),
-            (signed, world.dex.router, 1),
-            (replace(first, signature=low_v[0], permit=low_v[1]), world.dex.router02, 2),
+            (signed, env.dex.router02, 1),
+            (signed, env.dex.router, 1),
+            (replace(first, signature=low_v[0], permit=low_v[1]), env.dex.router02, 2),
         ):
             async with undone(harness):
-                position, quote = await quoted(world, each, staked, 2_220, router=router)
+                position, quote = await quoted(env, each, staked, 2_220, router=router)
                 assert not quote.reason
                 calls = await quote.calls(position, 80_000 * USD)
                 assert len(calls) == transactions
-                await send(world, calls)
-                assert 1.13 < await world.aave.health(owner) / ETHER <= 1.15
+                await send(env, calls)
+                assert 1.13 < await env.aave.health(owner) / ETHER <= 1.15
 
 
 async def test_every_kind_of_wallet_can_order(anvil_binary: Path, tmp_path: Path) -> None:
-    async with lending(anvil_binary) as world:
-        harness, home = world.harness, made(world, tmp_path / "home")
+    async with lending(anvil_binary) as env:
+        harness, home = env.harness, made(env, tmp_path / "home")
         contract = await deploy_safe(harness, (2, 3))
         owner, safe = harness.people[OWNER], contract.address
 
@@ -213,9 +213,9 @@ async def test_every_kind_of_wallet_can_order(anvil_binary: Path, tmp_path: Path
             return (signature[:64] + bytes([signature[64] - 27])).hex()
 
         for who in (owner, safe):
-            await world.aave.borrow(who, world.weth, 10 * ETHER, world.usdc, 12_000 * USD)
+            await env.aave.borrow(who, env.weth, 10 * ETHER, env.usdc, 12_000 * USD)
             await run("add", who, "--venue", "aave")
-        await harness.send("0x" + DEPLOYER.hex(), "0x" + helper_data(world.aave.pool.raw, 1).hex())
+        await harness.send("0x" + DEPLOYER.hex(), "0x" + helper_data(env.aave.pool.raw, 1).hex())
         words = ("order", owner, "--collateral", "WETH", "--debt", "USDC", "--slip", "0.75")
         assert (await printed(*words))["order"]["domain"]["version"] == "1"
         assert "no maximum amount" in await run(*words, "--max-amount", "5")
@@ -228,7 +228,7 @@ async def test_every_kind_of_wallet_can_order(anvil_binary: Path, tmp_path: Path
         message = typed["order"]["message"]
         assert (message["slip"], message["below"]) == (75, 105 * 10**16)
         assert (message["maxAmount"], message["allowFull"]) == (13_000 * USD, False)
-        await world.aave.borrow(owner, world.weth, ETHER, world.usdc, 1_000 * USD)
+        await env.aave.borrow(owner, env.weth, ETHER, env.usdc, 1_000 * USD)
         signatures = "--signature", hardware(typed["order"]), "--permit", hardware(typed["permit"])
         assert "the order stands" in await run(*words, "--until", str(typed["until"]), *signatures)
         assert {stored(owner).signature[64], stored(owner).permit[64]} <= {27, 28}

@@ -31,37 +31,35 @@ from tests.support.guard_chains import (
     until,
 )
 from tests.support.lending import ETHER, USD, lending
-from tests.support.unwinds import GUARD, OWNER, STRANGER, quoted, raw, send, v2_order
+from tests.support.unwinds import GUARD, OUTSIDER, OWNER, quoted, raw, send, v2_order
 
 pytestmark = [pytest.mark.anvil, pytest.mark.npm]
 VAULT, WRAPPER, PLAIN = range(3)
 ROUTES = {"zerox": {"url": "http://127.0.0.1:9"}}
 
 
-async def loan(world, kind, dollars=15_500, source=SHARE):
+async def loan(env, kind, dollars=15_500, source=SHARE):
     """Borrow against ten of a token that has no Uniswap pool."""
-    token = await world.harness.deploy(*compiled(source), world.weth.address, kind)
-    await world.aave.list_reserve(token, world.feed, (8_000, 8_300, 10_500))
-    await world.aave.borrow(
-        world.harness.people[OWNER], token, 10 * ETHER, world.usdc, dollars * USD
-    )
+    token = await env.harness.deploy(*compiled(source), env.weth.address, kind)
+    await env.aave.list_reserve(token, env.feed, (8_000, 8_300, 10_500))
+    await env.aave.borrow(env.harness.people[OWNER], token, 10 * ETHER, env.usdc, dollars * USD)
     return token
 
 
 async def test_a_hostile_route_stays_within_the_signed_order(anvil_binary):
-    async with lending(anvil_binary) as world:
-        harness, usdc = world.harness, world.usdc
-        owner, guard, thief = (harness.people[who] for who in (OWNER, GUARD, STRANGER))
-        unwind = await harness.own("UnwindV2", world.aave.pool.address)
-        token = await loan(world, PLAIN)
-        share = await world.aave.share(token)
+    async with lending(anvil_binary) as env:
+        harness, usdc = env.harness, env.usdc
+        owner, guard, thief = (harness.people[who] for who in (OWNER, GUARD, OUTSIDER))
+        unwind = await harness.own("UnwindV2", env.aave.pool.address)
+        token = await loan(env, PLAIN)
+        share = await env.aave.share(token)
         await share.tx("approve", unwind.address, 2**255, sender=owner)
         box = sandbox_address(raw(guard), unwind.raw)
         due, allowed = 1_000_500_000, 1_000 * ETHER // 1_900 * 10_100 // 10_000
 
         async def order(signer=OWNER, **changes):
-            made = v2_order(world, collateral=token.raw, **changes)
-            return await signed_by(world, signer, made, unwind, token)
+            made = v2_order(env, collateral=token.raw, **changes)
+            return await signed_by(env, signer, made, unwind, token)
 
         def trade(proceeds=due, units=allowed):
             data = calldata("trade(uint256,address,uint256)", units, usdc.raw, proceeds)
@@ -84,12 +82,12 @@ async def test_a_hostile_route_stays_within_the_signed_order(anvil_binary):
 
         signed = await order()
         assert "healthy" in await why(signed, trade())
-        await world.fall(1_900)
+        await env.fall(1_900)
         assert await why(signed, trade()) == "", "the control"
         assert "slippage exceeded" in await why(signed, trade(due - 1))
         assert await why(signed, trade(units=allowed + 2)), "the sandbox has no more collateral"
         assert "wrong executor" in await why(signed, trade(), sender=thief)
-        assert "invalid signature" in await why(await order(STRANGER), trade())
+        assert "invalid signature" in await why(await order(OUTSIDER), trade())
         assert "expired" in await why(await order(until=1), trade())
         assert "maximum amount" in await why(await order(max_amount=999 * USD), trade())
         assert "too much" in await why(signed, trade(13_000 * USD), dollars=12_000)
@@ -135,23 +133,23 @@ async def test_a_hostile_route_stays_within_the_signed_order(anvil_binary):
 
 
 async def test_each_kind_of_route_unwinds_a_loan(anvil_binary, monkeypatch):
-    async with lending(anvil_binary) as world:
-        harness, usdc = world.harness, world.usdc
+    async with lending(anvil_binary) as env:
+        harness, usdc = env.harness, env.usdc
         owner, guard = harness.people[OWNER], harness.people[GUARD]
-        unwind = await harness.own("UnwindV2", world.aave.pool.address)
+        unwind = await harness.own("UnwindV2", env.aave.pool.address)
 
         async def endangered(kind):
-            token = await loan(world, kind)
-            await world.fall(1_890)
-            order = v2_order(world, collateral=token.raw)
-            return token, await signed_by(world, OWNER, order, unwind, token)
+            token = await loan(env, kind)
+            await env.fall(1_890)
+            order = v2_order(env, collateral=token.raw)
+            return token, await signed_by(env, OWNER, order, unwind, token)
 
         async def rescue(token, signed, name, routes=None):
-            position, quote = await quoted(world, signed, token, 1_890, routes)
+            position, quote = await quoted(env, signed, token, 1_890, routes)
             assert (quote.reason, quote.capacity) == ("", position.debts[0].amount)
             assert {offer.route.name for offer in quote.offers} == {name}
-            await send(world, await quote.calls(position, 15_000 * USD))
-            assert 1.13 < await world.aave.health(owner) / ETHER <= 1.15
+            await send(env, await quote.calls(position, 15_000 * USD))
+            assert 1.13 < await env.aave.health(owner) / ETHER <= 1.15
             return position, quote
 
         async with undone(harness):
@@ -159,15 +157,15 @@ async def test_each_kind_of_route_unwinds_a_loan(anvil_binary, monkeypatch):
             await rescue(token, signed, "wrapper")
 
         async with undone(harness):  # a hedge order, beyond the debt and after it
-            token = await loan(world, VAULT, 8_000)
+            token = await loan(env, VAULT, 8_000)
             limits = {"below_ppm": NO_DEBT, "above_ppm": NO_DEBT, "allow_full": True}
-            order = v2_order(world, collateral=token.raw, max_sold=8 * ETHER, **limits)
-            signed = await signed_by(world, OWNER, order, unwind, token)
+            order = v2_order(env, collateral=token.raw, max_sold=8 * ETHER, **limits)
+            signed = await signed_by(env, OWNER, order, unwind, token)
             for dollars, surplus in ((10_000, 2_000), (1_000, 1_000)):
                 cash = await usdc.call("balanceOf", owner)
-                position, quote = await quoted(world, signed, token, 2_000)
+                position, quote = await quoted(env, signed, token, 2_000)
                 assert quote.offers[-1].route.name == "erc4626", quote.reason
-                await send(world, await quote.calls(position, dollars * USD))
+                await send(env, await quote.calls(position, dollars * USD))
                 received = (await usdc.call("balanceOf", owner) - cash) / USD
                 assert surplus <= received < surplus + dollars / 100
             assert not position.debts
@@ -185,7 +183,7 @@ async def test_each_kind_of_route_unwinds_a_loan(anvil_binary, monkeypatch):
 
         monkeypatch.setattr(zerox, "request", api)
         monkeypatch.delenv("ZEROX_API_KEY", raising=False)
-        assert (await quoted(world, signed, token, 1_890, ROUTES))[1].reason == (
+        assert (await quoted(env, signed, token, 1_890, ROUTES))[1].reason == (
             "there is no route from SHARE to USDC;"
             " route zerox: set ZEROX_API_KEY to your 0x API key"
         )
@@ -199,15 +197,15 @@ async def test_each_kind_of_route_unwinds_a_loan(anvil_binary, monkeypatch):
 
 
 async def test_an_unwind_through_a_vault_works_under_amsterdam(anvil_binary):
-    async with lending(anvil_binary) as world:
-        await regular_blocks(world.harness.anvil)
-        harness, sent = world.harness, {}
-        unwind = await harness.own("UnwindV2", world.aave.pool.address)
-        token = await loan(world, VAULT)
-        await world.fall(1_890)
-        signed = await signed_by(world, OWNER, v2_order(world, collateral=token.raw), unwind, token)
+    async with lending(anvil_binary) as env:
+        await regular_blocks(env.harness.anvil)
+        harness, sent = env.harness, {}
+        unwind = await harness.own("UnwindV2", env.aave.pool.address)
+        token = await loan(env, VAULT)
+        await env.fall(1_890)
+        signed = await signed_by(env, OWNER, v2_order(env, collateral=token.raw), unwind, token)
         for name in ("first", "later"):
-            position, quote = await quoted(world, signed, token, 1_890)
+            position, quote = await quoted(env, signed, token, 1_890)
             (call,) = await quote.calls(position, 500 * USD)
             sent[name] = await harness.send(
                 unwind.address, "0x" + call.data.hex(), harness.people[GUARD]
@@ -218,33 +216,33 @@ async def test_an_unwind_through_a_vault_works_under_amsterdam(anvil_binary):
 
 async def test_the_guard_unwinds_through_a_plug_in(anvil_binary, tmp_path, monkeypatch):
     """Only the plug-in can tell that the collateral is a vault share."""
-    async with lending(anvil_binary) as world, trio.open_nursery() as nursery:
-        harness, aave = world.harness, world.aave
+    async with lending(anvil_binary) as env, trio.open_nursery() as nursery:
+        harness, aave = env.harness, env.aave
         anvil, owner = harness.anvil, harness.people[OWNER]
         unwind = await harness.own("UnwindV2", aave.pool.address)
         hidden = SHARE.replace("def asset()", "def inner_asset()")
-        token = await loan(world, VAULT, source=hidden)
+        token = await loan(env, VAULT, source=hidden)
 
         class Redemptions:
             def __init__(self, dex, row):
                 self.uniswap = UniswapSource(dex, ())
 
             async def find(self, sold, bought, size, reader):
-                paths = await self.uniswap.find(world.weth.raw, bought, size, reader)
+                paths = await self.uniswap.find(env.weth.raw, bought, size, reader)
                 return [UnwrapRoute(sold, True, path) for path in paths]
 
         monkeypatch.setitem(sources.BUILT_IN, "redemptions", Redemptions)
         pool = AaveDeployment(anvil.chain, aave.pool.raw, aave.data.raw, aave.oracle.raw)
-        dex = Dex(anvil.chain, world.dex.router02.raw, world.dex.quoter.raw)
+        dex = Dex(anvil.chain, env.dex.router02.raw, env.dex.quoter.raw)
         store = Store(tmp_path / "keeper.db")
         book, account = GuardStore(store), GuardedAccount(raw(owner), "aave", WISH)
         book.guard(account)
-        order = v2_order(world, collateral=token.raw)
-        book.take_order(account, await signed_by(world, OWNER, order, unwind, token))
-        await world.fall(1_890)
+        order = v2_order(env, collateral=token.raw)
+        book.take_order(account, await signed_by(env, OWNER, order, unwind, token))
+        await env.fall(1_890)
         routes = {"redemptions": {}}
         guard, executor, chains = guard_of(
-            world, {}, (), book, store,
+            env, {}, (), book, store,
             market=lambda chain: AaveMarket(chain, pool, (), symbol("WETH"), dex, routes),
         )  # fmt: skip
         nursery.start_soon(mine, anvil)
@@ -258,15 +256,15 @@ async def test_the_guard_unwinds_through_a_plug_in(anvil_binary, tmp_path, monke
 
 
 async def test_a_vault_that_refuses_its_quote_leaves_the_other_routes(anvil_binary):
-    async with lending(anvil_binary) as world:
-        unwind = await world.harness.own("UnwindV2", world.aave.pool.address)
+    async with lending(anvil_binary) as env:
+        unwind = await env.harness.own("UnwindV2", env.aave.pool.address)
         delayed = SHARE.replace(
             "assert self.kind == 0 and owner == msg.sender", 'assert self.kind == 9, "wait"'
         )
-        token = await loan(world, VAULT, source=delayed)
-        await world.dex.add_pool((token, world.usdc), (10_000 * ETHER, 19_900_000 * USD))
-        signed = await signed_by(world, OWNER, v2_order(world, collateral=token.raw), unwind, token)
-        _, quote = await quoted(world, signed, token, 2_000)
+        token = await loan(env, VAULT, source=delayed)
+        await env.dex.add_pool((token, env.usdc), (10_000 * ETHER, 19_900_000 * USD))
+        signed = await signed_by(env, OWNER, v2_order(env, collateral=token.raw), unwind, token)
+        _, quote = await quoted(env, signed, token, 2_000)
         assert not quote.reason
         assert {offer.route for offer in quote.offers} == {None}
         assert quote.warning.startswith("route erc4626: the simulated unwind failed")

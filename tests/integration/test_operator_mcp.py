@@ -37,7 +37,7 @@ async def test_an_assistant_learns_why_and_gets_the_proof(tmp_path: Path) -> Non
     shop.liquidate()
 
     at = datetime.fromtimestamp(shop.now, UTC).isoformat()
-    view = shop.world.snapshot.header.view
+    view = shop.env.snapshot.header.view
     (tmp_path / "records").mkdir()
     with RecordWriter(tmp_path / "records" / "record-000001.fkrec") as record:
         record.append(Sealed(view, int(shop.now * 1000), b"", b"", b""))
@@ -82,7 +82,7 @@ async def test_an_assistant_learns_why_and_gets_the_proof(tmp_path: Path) -> Non
     assert then["answer"].startswith("Nothing could be liquidated: no account was below its limit.")
     (proof,) = map(loads, then["proof"])
     assert (fault(proof, lambda _: True), proof.view) == (None, view)
-    assert bool(proof.proof) == bool(shop.world.snapshot.decisions), "empty: nothing was decided"
+    assert bool(proof.proof) == bool(shop.env.snapshot.decisions), "empty: nothing was decided"
     assert "the header is not" in str(
         fault(
             replace(proof, header=replace(proof.header, values=(*proof.header.values[:-1], 7))),

@@ -175,7 +175,7 @@ async def test_3_a_slot_is_released_when_a_connection_ends() -> None:
 
 
 class Ended:
-    """A socket that a stranger opened and dropped."""
+    """A socket that an outsider opened and dropped."""
 
     def __init__(self) -> None:
         self.reads = 0
@@ -351,7 +351,7 @@ async def test_5_untrusted_peers_are_evicted_before_keepers() -> None:
     half_open = HalfOpen(lambda: 0.0, lambda source: source == "keeper")
     keepers = [half_open.enter("keeper") for _ in range(3)]
     for number in range(10 * HANDSHAKES_AT_ONCE):
-        half_open.enter(f"stranger {number}")
+        half_open.enter(f"outsider {number}")
     assert len(half_open) == HANDSHAKES_AT_ONCE
     assert not any(scope.cancel_called for scope in keepers)
 
@@ -572,7 +572,7 @@ async def test_12_a_peer_that_reconnects_during_a_disconnect_is_kept() -> None:
         assert attacker.connections()
 
 
-STRANGER = 8
+OUTSIDER = 8
 
 
 async def hears_of(attacker: Attacker, where: str) -> None:
@@ -580,13 +580,13 @@ async def hears_of(attacker: Attacker, where: str) -> None:
     own = create_signed_peer_record(
         ID(attacker.me), [Multiaddr(where)], create_new_key_pair(attacker.seed).private_key
     ).marshal_envelope()
-    stranger = create_new_key_pair(seed_of(STRANGER))
+    outsider = create_new_key_pair(seed_of(OUTSIDER))
     other = create_signed_peer_record(
-        ID(id_of(STRANGER)), [Multiaddr(where)], stranger.private_key
+        ID(id_of(OUTSIDER)), [Multiaddr(where)], outsider.private_key
     ).marshal_envelope()
     told = rpc_pb2.RPC(senderRecord=own)
     prune = told.control.prune.add(topicID=Topic.BIDS, backoff=1)
-    prune.peers.add(peerID=id_of(STRANGER), signedPeerRecord=other)
+    prune.peers.add(peerID=id_of(OUTSIDER), signedPeerRecord=other)
     stream = await attacker.stream(MESHSUB)
     await stream.write(rpc(told))
     flood = rpc_pb2.RPC()

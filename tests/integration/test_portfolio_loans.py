@@ -15,12 +15,12 @@ __all__ = ["anvil_binary"]
 async def test_loans_are_read_with_two_calls_each_and_agree_with_the_contracts(
     anvil_binary, monkeypatch
 ):
-    async with lending(anvil_binary) as world:
-        anvil, aave, owner = world.harness.anvil, world.aave, world.harness.people[1]
-        morpho = await deploy_morpho(world.harness, world.usdc, world.weth, 1_000_000 * USD, CACHE)
+    async with lending(anvil_binary) as env:
+        anvil, aave, owner = env.harness.anvil, env.aave, env.harness.people[1]
+        morpho = await deploy_morpho(env.harness, env.usdc, env.weth, 1_000_000 * USD, CACHE)
         await morpho.price(ETHER, 2_000 * USD)
         await morpho.borrow(owner, 5 * ETHER, 4_300 * USD)
-        await aave.borrow(owner, world.weth, 10 * ETHER, world.usdc, 12_000 * USD)
+        await aave.borrow(owner, env.weth, 10 * ETHER, env.usdc, 12_000 * USD)
         common = {"chain": anvil.chain, "oracle": aave.oracle.address}
         sections = {
             "pool": {
@@ -47,9 +47,9 @@ async def test_loans_are_read_with_two_calls_each_and_agree_with_the_contracts(
         )
         assert found.to_json()["net_delta"][0]["size"] == "15"
 
-        saver = world.harness.people[2]
-        await aave.lend(world.weth, 3 * ETHER, saver)
-        await aave.pool.tx("setUserUseReserveAsCollateral", world.weth.address, False, sender=saver)
+        saver = env.harness.people[2]
+        await aave.lend(env.weth, 3 * ETHER, saver)
+        await aave.pool.tx("setUserUseReserveAsCollateral", env.weth.address, False, sender=saver)
         options = PortfolioOptions(["pool"], rpc={anvil.chain: [anvil.url]}, sections=sections)
         for person, accounts, trips in ((saver, ["supplied"], 3), ("0x" + "12" * 20, [], 2)):
             reads.clear()

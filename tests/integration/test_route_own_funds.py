@@ -78,16 +78,16 @@ def on_disk(home: Path) -> tuple[list[Shipment], list[Task | None]]:
     return [], []  # it has not begun
 
 
-async def dispatched(world: Bridged) -> int:
-    chain = world.sites[HOME].chain
+async def dispatched(env: Bridged) -> int:
+    chain = env.sites[HOME].chain
     head = await chain.head()
-    box = world.route.end(HOME).mailbox
+    box = env.route.end(HOME).mailbox
     return len(await chain.history([box], BlockNumber(0), head.ref, [DISPATCH]))
 
 
-async def mining(world: Bridged) -> None:
+async def mining(env: Bridged) -> None:
     while True:
-        for site in world.sites.values():
+        for site in env.sites.values():
             await site.harness.anvil.mine()
         await trio.sleep(0.05)
 
@@ -95,23 +95,23 @@ async def mining(world: Bridged) -> None:
 async def test_a_routing_policy_transfers_once_across_a_kill(
     anvil_binary: Path, tmp_path: Path
 ) -> None:
-    async with bridged(anvil_binary) as world, AsyncExitStack() as stack:
+    async with bridged(anvil_binary) as env, AsyncExitStack() as stack:
         nursery = await stack.enter_async_context(trio.open_nursery())
         stack.callback(nursery.cancel_scope.cancel)
-        home_of(world, tmp_path)
+        home_of(env, tmp_path)
         for mode in ("shadow", "dry", "live"):
             promote_home(tmp_path, "routing", "routing", mode, lambda: "")
         toml = tmp_path / "keeper.toml"
         toml.write_text(toml.read_text() + LIMITS)
         ports = free_ports(len(KEYS))
         for other in range(1, len(KEYS)):
-            await keeper(world, other, ports, nursery)
-        await fund(world, ME)
-        await world.token.tx("mint", 1_000 * USD)
-        checked = world.sites[HOME].harness.web3.to_checksum_address("0x" + ME.hex())
-        await world.token.tx("transfer", checked, 1_000 * USD)
-        anvil = world.sites[HOME].harness.anvil
-        for site in world.sites.values():
+            await keeper(env, other, ports, nursery)
+        await fund(env, ME)
+        await env.token.tx("mint", 1_000 * USD)
+        checked = env.sites[HOME].harness.web3.to_checksum_address("0x" + ME.hex())
+        await env.token.tx("transfer", checked, 1_000 * USD)
+        anvil = env.sites[HOME].harness.anvil
+        for site in env.sites.values():
             await site.harness.anvil.mine(2)
         await anvil.rpc.call("evm_setAutomine", [False])
         with fail_after(60):
@@ -127,9 +127,9 @@ async def test_a_routing_policy_transfers_once_across_a_kill(
                     await trio.sleep(0.02)
             (one,) = shipments
             assert (one.state, one.amount) == (ShipmentState.WANTED, FLOOR)
-            assert await dispatched(world) == 0, "killed before it was mined"
+            assert await dispatched(env) == 0, "killed before it was mined"
             await anvil.rpc.call("evm_setAutomine", [True])
-            nursery.start_soon(mining, world)
+            nursery.start_soon(mining, env)
             async with process(tmp_path, ports):
                 while True:
                     shipments, _ = on_disk(tmp_path)
@@ -137,9 +137,9 @@ async def test_a_routing_policy_transfers_once_across_a_kill(
                         break
                     await trio.sleep(0.1)
         assert [(row.id, row.state) for row in shipments] == [(one.id, ShipmentState.ARRIVED)]
-        assert await dispatched(world) == 1, "sent once"
-        assert await world.token.call("balanceOf", checked) == 1_000 * USD - FLOOR
-        assert await world.synthetic.call("balanceOf", checked) == FLOOR
+        assert await dispatched(env) == 1, "sent once"
+        assert await env.token.call("balanceOf", checked) == 1_000 * USD - FLOOR
+        assert await env.synthetic.call("balanceOf", checked) == FLOOR
         count = await anvil.rpc.call("eth_getTransactionCount", ["0x" + ME.hex(), "latest"])
         assert int(count, 16) == 2, "an approval and a transfer"
         await explained(tmp_path, one)

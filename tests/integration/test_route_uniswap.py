@@ -201,9 +201,9 @@ async def test_pools_are_read_into_a_graph_and_quoted_to_the_wei(
             at = ("--pool", f"{CHAIN}:{pool.address}", "--home", str(tmp_path))
             return await run("pools", *at, "--graph", str(graph), "--json")
 
-        stranger = await pools(tokens[:1])
-        assert isinstance(stranger.exception, ConfigError)
-        assert "no token of chain" in str(stranger.exception)
+        outsider = await pools(tokens[:1])
+        assert isinstance(outsider.exception, ConfigError)
+        assert "no token of chain" in str(outsider.exception)
         graph.write_text((await pools(tokens)).output)
         kept = graph_of(graph.read_text(), "graph")
         assert kept.lanes == (lane_of(1),)

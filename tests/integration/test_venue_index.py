@@ -39,7 +39,7 @@ def latestAnswer() -> int256:
 """
 
 
-class World:
+class Env:
     """A pool with wstETH, whose price is derived from ETH's and which has an eMode with WETH."""
 
     async def build(self, keeper):
@@ -128,33 +128,31 @@ class World:
 @pytest.mark.parametrize("count", [150, pytest.param(10_000, marks=pytest.mark.long)])
 async def test_the_book_misses_no_liquidatable_borrower(anvil_binary, count):
     async with keeper_at(anvil_binary) as keeper:
-        world, store = await World().build(keeper), Store(":memory:")
+        env, store = await Env().build(keeper), Store(":memory:")
         rpc, changes = keeper.made.harness.anvil.rpc, max(60, count // 10)
-        await world.crowd.act(
-            [a for who in range(1, count + 1) for a in world.random_position(who)]
-        )
-        await world.start(store)
-        assert await world.compare(count) == 0
-        await world.change(changes, count)
-        assert await world.compare(count) == 0
+        await env.crowd.act([a for who in range(1, count + 1) for a in env.random_position(who)])
+        await env.start(store)
+        assert await env.compare(count) == 0
+        await env.change(changes, count)
+        assert await env.compare(count) == 0
 
         fork = await rpc.call("evm_snapshot", [])
-        await world.change(changes, count)
-        await world.follow()
+        await env.change(changes, count)
+        await env.follow()
         await rpc.call("evm_revert", [fork])
-        await world.change(changes, count)
+        await env.change(changes, count)
         await keeper.made.harness.anvil.mine(3)
         await keeper.made.fall(1_700)
-        assert await world.compare(count) > count // 20
-        assert world.indexer.reorgs == 1
+        assert await env.compare(count) > count // 20
+        assert env.indexer.reorgs == 1
 
         await rpc.call("evm_increaseTime", [FINAL_S])
         await keeper.made.harness.anvil.mine(70)
-        await world.follow()
-        await world.change(changes, count)  # while the keeper is stopped
-        await world.start(store)
-        assert (len(world.venue.book), world.indexer.backlog) == (count, 0), "nothing is reread"
-        before = await world.compare(count)
+        await env.follow()
+        await env.change(changes, count)  # while the keeper is stopped
+        await env.start(store)
+        assert (len(env.venue.book), env.indexer.backlog) == (count, 0), "nothing is reread"
+        before = await env.compare(count)
         await keeper.made.aave.borrow(
             keeper.made.harness.people[2],
             keeper.made.weth,
@@ -164,31 +162,31 @@ async def test_the_book_misses_no_liquidatable_borrower(anvil_binary, count):
         )
         await rpc.call("evm_increaseTime", [365 * 86_400])
         await keeper.made.harness.anvil.mine()
-        assert await world.compare(count) > before, "interest alone makes more liquidatable"
+        assert await env.compare(count) > before, "interest alone makes more liquidatable"
 
-        book = world.venue.book
+        book = env.venue.book
         lost = next(key for key in book.keys if book.packed(key))
         book.load([(lost, b"")])
-        world.indexer._audit_row = book.row(lost) // AUDIT * AUDIT
+        env.indexer._audit_row = book.row(lost) // AUDIT * AUDIT
         await keeper.made.harness.anvil.mine()
-        await world.follow()
-        assert world.indexer.repaired == 1
+        await env.follow()
+        assert env.indexer.repaired == 1
         assert book.packed(lost)
 
 
 async def test_an_auction_sees_past_large_loops_and_moves_derived_prices(anvil_binary):
     async with keeper_at(anvil_binary) as keeper:
-        world, made = await World().build(keeper), keeper.made
+        env, made = await Env().build(keeper), keeper.made
         loops = [
             each
             for who in range(2, 72)
-            for each in world.position(who, world.staked, 200 * ETHER, made.weth, 220 * ETHER, 1)
+            for each in env.position(who, env.staked, 200 * ETHER, made.weth, 220 * ETHER, 1)
         ]
-        borrower = world.position(1, world.staked, 10 * ETHER, made.usdc, 16_700 * USD)
-        await world.crowd.act([*loops, *borrower])
-        await world.start(Store(":memory:"))
-        await world.venue.view((), await world.follow())
-        assert world.venue.near_count == 71
-        await world.venue.read_bases()
-        _, view = await world.venue.forecast({symbol("WETH"): 1_800 * E8})
-        assert [account.account[12:] for account in view.accounts] == [world.crowd.address(1)]
+        borrower = env.position(1, env.staked, 10 * ETHER, made.usdc, 16_700 * USD)
+        await env.crowd.act([*loops, *borrower])
+        await env.start(Store(":memory:"))
+        await env.venue.view((), await env.follow())
+        assert env.venue.near_count == 71
+        await env.venue.read_bases()
+        _, view = await env.venue.forecast({symbol("WETH"): 1_800 * E8})
+        assert [account.account[12:] for account in view.accounts] == [env.crowd.address(1)]

@@ -29,7 +29,7 @@ HEALTHS = (98, 96, 94, 92, 90, 88, 86, 80)
 
 
 async def somebody(keeper: Keeper, number: int) -> str:
-    """Return an account of a stranger who can pay gas."""
+    """Return an account of an outsider who can pay gas."""
     who = str(to_checksum_address((0xD0000 + number).to_bytes(20, "big")))
     await keeper.made.harness.anvil.rpc.call("anvil_setBalance", [who, hex(10 * ETHER)])
     return who

@@ -171,19 +171,19 @@ async def test_with_all_keepers_gone_an_ordinary_account_liquidates(anvil_binary
 
 async def test_a_false_head_of_the_venue_takes_the_bond_on_the_hub(anvil_binary: Path) -> None:
     async with opened(anvil_binary, 4) as (net, _):
-        liar, honest = net.keepers[0], net.keepers[1]
+        byzantine, honest = net.keepers[0], net.keepers[1]
 
         def lie(head: SeenHead) -> SeenHead:
             return replace(head, hash=keccak(b"never")) if head.chain == VENUE else head
 
-        net.lies[liar.address] = lie
+        net.lies[byzantine.address] = lie
         await net.view()
 
         def known(chain: int, number: int) -> bytes | None:
             return next((h for n, h in net.indexes[ChainId(chain)].heads if n == number), None)
 
         (found,) = find_false_heads(net.observed, known)
-        assert net.committee.members[found.signed.signer].address == liar.address
+        assert net.committee.members[found.signed.signer].address == byzantine.address
         await net.send(
             VENUE,
             honest.secret,
@@ -192,13 +192,13 @@ async def test_a_false_head_of_the_venue_takes_the_bond_on_the_hub(anvil_binary:
                 encode_call("Committee", "accuse_head", *found.arguments()),
             ),
         )
-        del net.lies[liar.address]
+        del net.lies[byzantine.address]
         await net.view()
         penalty = net.only("Penalty")
-        assert penalty.fields[:4] == (keccak(b"never"), liar.address, BOND, bytes(20))
+        assert penalty.fields[:4] == (keccak(b"never"), byzantine.address, BOND, bytes(20))
         await net.bring(penalty)
-        amount, *_ = await net.ask(HUB, "Bonds", "stake", liar.address)
+        amount, *_ = await net.ask(HUB, "Bonds", "stake", byzantine.address)
         assert amount == 0
         assert await net.ask(HUB, "Bonds", "insurance") == BOND
-        assert await net.ask(HUB, "Bonds", "is_active", liar.address) is False
+        assert await net.ask(HUB, "Bonds", "is_active", byzantine.address) is False
         assert await net.ask(HUB, "Bonds", "is_active", honest.address) is True

@@ -17,7 +17,7 @@ def header(number: int, parent: bytes, salt: int) -> Header:
     return Header(ref, parent, Timestamp(0), bytes(32), bytes(32), Wei(0), 0, 0)
 
 
-class World:
+class Env:
     """A model chain that grows, forks and rolls back. It keeps every header by hash."""
 
     def __init__(self) -> None:
@@ -36,10 +36,10 @@ class World:
         return self.chain[-1]
 
 
-def drive(tracker: Tracker, world: World, head: Header) -> tuple[Event, ...]:
+def drive(tracker: Tracker, env: Env, head: Header) -> tuple[Event, ...]:
     answer = tracker.offer(head)
     while isinstance(answer, NeedsParent):
-        answer = tracker.offer(world.all[answer.hash])
+        answer = tracker.offer(env.all[answer.hash])
     return answer
 
 
@@ -48,17 +48,17 @@ steps = st.lists(st.tuples(st.integers(0, WINDOW - 3), st.integers(0, 6)), max_s
 
 @given(steps, st.integers(0, 4))
 def test_events_always_lead_to_the_head(moves: list[tuple[int, int]], depth: int) -> None:
-    world, tracker = World(), Tracker(WINDOW)
-    world.step(0, WINDOW)
+    env, tracker = Env(), Tracker(WINDOW)
+    env.step(0, WINDOW)
     for index in range(WINDOW + 1):
-        drive(tracker, world, world.chain[index])
-    history = [each.ref.hash for each in world.chain]
+        drive(tracker, env, env.chain[index])
+    history = [each.ref.hash for each in env.chain]
     finals: list[int] = []
     for back, grow in moves:
-        head = world.step(back, grow)
-        if len(world.chain) < WINDOW:
+        head = env.step(back, grow)
+        if len(env.chain) < WINDOW:
             return
-        events = drive(tracker, world, head)
+        events = drive(tracker, env, head)
         if any(isinstance(event, DeepReorg) and not event.tracked for event in events):
             assert tracker.head is None
             return
@@ -84,21 +84,21 @@ def test_events_always_lead_to_the_head(moves: list[tuple[int, int]], depth: int
 
 
 def test_a_reorg_deeper_than_the_window_resets_the_tracker() -> None:
-    world, tracker = World(), Tracker(WINDOW)
+    env, tracker = Env(), Tracker(WINDOW)
     for _ in range(3 * WINDOW):
-        drive(tracker, world, world.step(0, 1))
-    events = drive(tracker, world, world.step(WINDOW + 1, WINDOW + 2))
+        drive(tracker, env, env.step(0, 1))
+    events = drive(tracker, env, env.step(WINDOW + 1, WINDOW + 2))
     assert [type(event) for event in events] == [DeepReorg]
     assert tracker.head is None
 
 
 def test_a_final_block_that_contradicts_the_window_is_a_deep_reorg() -> None:
-    world, tracker = World(), Tracker(WINDOW)
+    env, tracker = Env(), Tracker(WINDOW)
     for _ in range(8):
-        drive(tracker, world, world.step(0, 1))
+        drive(tracker, env, env.step(0, 1))
     conflicting = header(4, b"\x01" * 32, 9)
     assert tracker.finalize(conflicting) == (DeepReorg(conflicting.ref, tracked=True),)
     assert tracker.finalize(conflicting) == (), "it is reported only once"
     assert tracker.finalize(header(99, bytes(32), 9)) == ()
-    assert tracker.finalize(world.chain[5]) == (FinalizedBlock(world.chain[5].ref),)
-    assert tracker.finalize(world.chain[4]) == ()
+    assert tracker.finalize(env.chain[5]) == (FinalizedBlock(env.chain[5].ref),)
+    assert tracker.finalize(env.chain[4]) == ()

@@ -34,8 +34,8 @@ from tests.support.clearing_model import (
     WETH,
     A,
     B,
+    ClearingEnv,
     Refused,
-    World,
     trader,
 )
 
@@ -58,22 +58,22 @@ def attempt(call: Callable[[], None]) -> str:
 class Run:
     """One random history. `step` takes one action, and `check` must pass after every action."""
 
-    def __init__(self, seed: int, still: bool, world: World | None = None) -> None:
+    def __init__(self, seed: int, still: bool, env: ClearingEnv | None = None) -> None:
         self.random, self.still = Random(seed), still
-        self.world = World() if world is None else world
+        self.env = ClearingEnv() if env is None else env
         self.counts: Counter[str] = Counter()
         self.lowest: dict[tuple[ChainId, bytes], int] = {}
         for account in TRADERS:
-            self.world.deposit(account, A, self.random.randint(100, 2_000) * USD)
-        self.world.deposit(HOUSE, A, 500 * USD)
-        self.world.view()
+            self.env.deposit(account, A, self.random.randint(100, 2_000) * USD)
+        self.env.deposit(HOUSE, A, 500 * USD)
+        self.env.view()
 
     def step(self) -> None:
         move, who, place = self.random.random(), self._who(), self._place()
         if move < 0.06:
-            self.world.deposit(who, place, self.random.randint(1, 200) * USD)
+            self.env.deposit(who, place, self.random.randint(1, 200) * USD)
         elif move < 0.1:
-            self.world.deposit(who, place, self.random.randint(1, 10**17), WETH)
+            self.env.deposit(who, place, self.random.randint(1, 10**17), WETH)
         elif move < 0.25:
             self.ask_credit(who, place)
         elif move < 0.35:
@@ -86,17 +86,17 @@ class Run:
             self.bring()
         elif move < 0.79:
             span = self.random.choice([1, 10, 40, 121])
-            for chain in self.world.chains.values():
+            for chain in self.env.chains.values():
                 chain.elapse(span)
         elif move < 0.83:
             self.reorganise()
         elif move < 0.87:
-            self.change_world()
+            self.change_env()
         elif move < 0.91:
             self.lend(place)
         else:
             for _ in range(self.random.randint(1, 5)):
-                self.world.view()
+                self.env.view()
 
     def _who(self) -> bytes:
         return self.random.choice(TRADERS)
@@ -105,31 +105,31 @@ class Run:
         return self.random.choice([A, B])
 
     def ask_credit(self, who: bytes, place: ChainId) -> None:
-        margin = self.world.snapshot.margins.get(who)
+        margin = self.env.snapshot.margins.get(who)
         if margin is not None and margin.equity > 0:
             percent = self.random.choice([10, 20, 30, 45, 60, 65, 100])
-            self.world.request_credit(who, margin.equity * percent // 100, place)
+            self.env.request_credit(who, margin.equity * percent // 100, place)
             if self.random.random() < 0.8:
-                self.world.view()
+                self.env.view()
             if self.random.random() < 0.8:
                 self.bring_fresh()
 
     def ask_release(self, who: bytes, place: ChainId) -> None:
-        amount = self.world.balance(who, place) * self.random.choice([5, 20, 50, 80, 100]) // 100
+        amount = self.env.balance(who, place) * self.random.choice([5, 20, 50, 80, 100]) // 100
         if amount:
-            self.world.request_withdraw(who, place, amount)
+            self.env.request_withdraw(who, place, amount)
             if self.random.random() < 0.8:
-                self.world.view()
+                self.env.view()
 
     def open(self, who: bytes, place: ChainId) -> None:
         """Open a position that uses all or half of the current credit."""
         market, part = self.random.choice([ETH, BTC]), self.random.choice([1, 2])
-        held, _ = self.world.chains[place].positions.get((who, market), (0, 0))
+        held, _ = self.env.chains[place].positions.get((who, market), (0, 0))
         sign = (1 if held > 0 else -1) if held else self.random.choice([1, -1])
-        limit = self.world.chains[place].credits.get(who, (0, 0, 0))[0]
-        size = limit * 20 * UNIT * 100 // self.world.prices[market] // part
+        limit = self.env.chains[place].credits.get(who, (0, 0, 0))[0]
+        size = limit * 20 * UNIT * 100 // self.env.prices[market] // part
         while size:
-            refusal = attempt(partial(self.world.increase, who, sign * size, market, place))
+            refusal = attempt(partial(self.env.increase, who, sign * size, market, place))
             if not refusal:
                 self.counts["opened"] += 1
                 return
@@ -138,35 +138,35 @@ class Run:
 
     def lend(self, place: ChainId) -> None:
         """Deposit into a house pool or withdraw from it, with an account that also trades."""
-        held = self.world.balance(LENDER, A)
+        held = self.env.balance(LENDER, A)
         amount = (
             held * self.random.choice([20, 50, 100]) // 100 if self.random.random() < 0.6 else 0
         )
-        self.world.request_pool(LENDER, amount, 0 if amount else 10**6, place)
+        self.env.request_pool(LENDER, amount, 0 if amount else 10**6, place)
         self.counts["wished"] += 1
 
     def close(self, who: bytes, place: ChainId) -> None:
-        for (account, market), (size, _) in sorted(self.world.chains[place].positions.items()):
+        for (account, market), (size, _) in sorted(self.env.chains[place].positions.items()):
             if size and (account == who or self.random.random() < 0.5):
-                self.world.close(account, market, place)
+                self.env.close(account, market, place)
                 self.counts["closed"] += 1
-                total = self.world.chains[place].realised[account]
+                total = self.env.chains[place].realised[account]
                 lowest = self.lowest.get((place, account), 0)
                 self.lowest[place, account] = min(lowest, total)
 
-    def change_world(self) -> None:
+    def change_env(self) -> None:
         if self.still:
             return
         move = self.random.randint(-25, 25)
-        self.world.prices[ETH] = max(E8, self.world.prices[ETH] * (100 + move) // 100)
-        self.world.prices[WETH] = self.world.prices[ETH]
+        self.env.prices[ETH] = max(E8, self.env.prices[ETH] * (100 + move) // 100)
+        self.env.prices[WETH] = self.env.prices[ETH]
         if self.random.random() < 0.3:
-            self.world.deposit(INSURANCE, A, self.random.randint(1, 200) * USD)
+            self.env.deposit(INSURANCE, A, self.random.randint(1, 200) * USD)
 
     def reorganise(self) -> None:
         """Submit decisions in blocks that are then reorged out, and sometimes submit them again."""
         before = self.counts.copy()
-        with self.world.abandoned():
+        with self.env.abandoned():
             self.bring_fresh()
             self.bring()
         self.counts = before
@@ -175,34 +175,34 @@ class Run:
             self.bring_fresh()
 
     def bring_fresh(self) -> None:
-        for decision in self.world.snapshot.book.outstanding:
+        for decision in self.env.snapshot.book.outstanding:
             self._bring(decision)
 
     def bring(self) -> None:
         if self.random.random() < 0.5:
             self.bring_fresh()
-        elif self.world.sealed:
-            self._bring(self.random.choice(self.world.sealed[-12:]))
+        elif self.env.sealed:
+            self._bring(self.random.choice(self.env.sealed[-12:]))
 
     def _bring(self, decision: Decision) -> None:
         if decision.kind in ("Award", "Penalty", "Attestation"):
             return
-        refusal = attempt(partial(self.world.bring, decision))
+        refusal = attempt(partial(self.env.bring, decision))
         assert refusal in ("", *HARMLESS), refusal
         if not refusal:
             self.counts[decision.kind] += 1
 
     def check(self) -> None:
-        world = self.world
-        tables = {chain: model.table for chain, model in world.chains.items()}
-        assert imbalances(NETWORK, tables, world.snapshot.book.rules, world.moved) == ()
-        ledger = decode(world.snapshot.book.rules["transfer"]).advance(tables, {})
+        env = self.env
+        tables = {chain: model.table for chain, model in env.chains.items()}
+        assert imbalances(NETWORK, tables, env.snapshot.book.rules, env.moved) == ()
+        ledger = decode(env.snapshot.book.rules["transfer"]).advance(tables, {})
         for (chain, _, account), settled in ledger.settled.items():
             if account in TRADERS and account != LENDER:
                 assert settled >= self.lowest.get((chain, account), 0), "charged more than was lost"
         if self.still:
             apart = system_accounts(NETWORK)
-            for account, margin in world.snapshot.margins.items():
+            for account, margin in env.snapshot.margins.items():
                 if account not in apart:
                     assert margin.free_collateral >= -ROUNDING, margin
                     assert margin.healthy
@@ -263,14 +263,14 @@ def test_control_counting_a_credit_limit_at_face_value_is_caught(
 def test_control_ignoring_releases_in_flight_is_caught(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(credit, "legs_after_releases", lambda network, who, legs, flying: legs)
     one, who = Run(1, still=True), TRADERS[0]
-    held = one.world.balance(who, A)
-    one.world.request_withdraw(who, A, held * 9 // 10)
-    one.world.view()
-    one.world.request_credit(who, held * 4 // 10)
-    one.world.view()
+    held = one.env.balance(who, A)
+    one.env.request_withdraw(who, A, held * 9 // 10)
+    one.env.view()
+    one.env.request_credit(who, held * 4 // 10)
+    one.env.view()
     one.bring_fresh()
     one.open(who, B)
-    one.world.view()
+    one.env.view()
     with pytest.raises(AssertionError):
         one.check()
 

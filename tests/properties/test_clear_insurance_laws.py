@@ -19,7 +19,18 @@ from keeper.snapshot.clearing import write_off
 from keeper.snapshot.clearing.transfer import VenueClearing
 from keeper.snapshot.decisions import Decision
 from tests.properties.test_clear_conservation import HARMLESS, ROUNDING, attempt
-from tests.support.clearing_model import E8, ETH, INSURANCE, NETWORK, UNIT, USD, A, B, World, trader
+from tests.support.clearing_model import (
+    E8,
+    ETH,
+    INSURANCE,
+    NETWORK,
+    UNIT,
+    USD,
+    A,
+    B,
+    ClearingEnv,
+    trader,
+)
 
 GAMBLERS = tuple(trader(number) for number in range(1, 5))
 HOUSES = tuple(pool_account(NETWORK, chain) for chain in (A, B))
@@ -29,22 +40,22 @@ class Table:
     """One random trading session. `counts` records what happened in it."""
 
     def __init__(self, seed: int) -> None:
-        self.random, self.world = Random(seed), World()
+        self.random, self.env = Random(seed), ClearingEnv()
         self.counts: Counter[str] = Counter()
         self.late: list[Decision] = []
         for who in GAMBLERS:
-            self.world.deposit(who, A, self.random.randint(200, 1_000) * USD)
-        self.world.deposit(INSURANCE, A, 20_000 * USD)
+            self.env.deposit(who, A, self.random.randint(200, 1_000) * USD)
+        self.env.deposit(INSURANCE, A, 20_000 * USD)
         for house in HOUSES:
-            self.world.deposit(house, self.random.choice([A, B]), self.random.randint(0, 900) * USD)
-        self.world.view()
+            self.env.deposit(house, self.random.choice([A, B]), self.random.randint(0, 900) * USD)
+        self.env.view()
 
     def play(self) -> None:
         """Open positions at both venues, make the price jump, and close them in random order."""
         for who in GAMBLERS:
-            held = self.world.balance(who, A) + self.world.balance(who, B)
+            held = self.env.balance(who, A) + self.env.balance(who, B)
             for chain in (A, B):
-                self.world.request_credit(who, held * self.random.randint(5, 25) // 100, chain)
+                self.env.request_credit(who, held * self.random.randint(5, 25) // 100, chain)
         self.views(2)
         for who in GAMBLERS:
             side = self.random.choice([1, -1])
@@ -54,43 +65,39 @@ class Table:
         for _ in range(
             self.random.choice([0, 121])
         ):  # credits expire, so a hedge needs little margin
-            for model in self.world.chains.values():
+            for model in self.env.chains.values():
                 model.mine()
         for who in GAMBLERS:
             for chain in (A, B):
-                if (
-                    amount := self.world.balance(who, chain)
-                    * self.random.choice([0, 60, 90])
-                    // 100
-                ):
-                    self.world.request_withdraw(who, chain, amount)
+                if amount := self.env.balance(who, chain) * self.random.choice([0, 60, 90]) // 100:
+                    self.env.request_withdraw(who, chain, amount)
         self.views(3)
         for _ in range(3):
             jump = self.random.choice([-33, -15, 20, 40])
-            self.world.prices[ETH] = max(100 * E8, self.world.prices[ETH] * (100 + jump) // 100)
-            for chain, model in self.world.chains.items():
+            self.env.prices[ETH] = max(100 * E8, self.env.prices[ETH] * (100 + jump) // 100)
+            for chain, model in self.env.chains.items():
                 for (who, market), (size, _) in sorted(model.positions.items()):
                     if size and self.random.random() < 0.5:
-                        self.world.close(who, market, chain)
+                        self.env.close(who, market, chain)
             self.views(self.random.randint(1, 6))
-        for chain, model in self.world.chains.items():
+        for chain, model in self.env.chains.items():
             for (who, market), (size, _) in sorted(model.positions.items()):
                 if size:
-                    self.world.close(who, market, chain)
+                    self.env.close(who, market, chain)
         self.views(130)
-        self.world.deposit(self.random.choice(HOUSES), B, self.random.randint(1, 900) * USD)
+        self.env.deposit(self.random.choice(HOUSES), B, self.random.randint(1, 900) * USD)
 
     def open(self, who: bytes, chain: ChainId, side: int) -> None:
-        limit = self.world.chains[chain].credits.get(who, (0, 0, 0))[0]
-        size = limit * 19 * UNIT * 100 // self.world.prices[ETH]
+        limit = self.env.chains[chain].credits.get(who, (0, 0, 0))[0]
+        size = limit * 19 * UNIT * 100 // self.env.prices[ETH]
         if size:
-            refusal = attempt(partial(self.world.increase, who, side * size, ETH, chain))
+            refusal = attempt(partial(self.env.increase, who, side * size, ETH, chain))
             self.counts["opened"] += not refusal
 
     def views(self, count: int) -> None:
         """Finalize views. Submit most decisions at once, some later, and some never."""
         for _ in range(count):
-            for decision in self.world.view().decisions:
+            for decision in self.env.view().decisions:
                 if decision.kind in ("Award", "Penalty", "Attestation"):
                     continue
                 fate = self.random.random()
@@ -104,14 +111,14 @@ class Table:
                 self.bring(self.late.pop(0))
 
     def bring(self, decision: Decision) -> None:
-        refusal = attempt(partial(self.world.bring, decision))
+        refusal = attempt(partial(self.env.bring, decision))
         assert refusal in ("", *HARMLESS), refusal
 
     def judge(self) -> None:
         """Check every insurance payment that was decided in this view."""
-        asked = {d.leaf for d in self.world.snapshot.decisions if d.fields[0] == INSURANCE}
-        ledger = decode(self.world.snapshot.book.rules["transfer"])
-        chains = self.world.chains.values()
+        asked = {d.leaf for d in self.env.snapshot.decisions if d.fields[0] == INSURANCE}
+        ledger = decode(self.env.snapshot.book.rules["transfer"])
+        chains = self.env.chains.values()
         for payment in ledger.pending:
             if payment.leaf in asked:
                 (who,) = {key[2] for key, amount in payment.entries if amount < 0}

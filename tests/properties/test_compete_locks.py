@@ -24,8 +24,8 @@ from tests.support.clearing_model import (
     USD,
     A,
     B,
+    ClearingEnv,
     Refused,
-    World,
     address,
     fields,
     trader,
@@ -41,83 +41,83 @@ class Run:
     """One random price crash with four bidders."""
 
     def __init__(self, seed: int) -> None:
-        self.random, self.world = Random(seed), World()
+        self.random, self.env = Random(seed), ClearingEnv()
         self.counts: Counter[str] = Counter()
         self.vectors: list[BidVector] = []
         self.prices: dict[tuple[bytes, bytes], int] = {}
-        unit = self.world.parameters.competition.bond_per_unit
+        unit = self.env.parameters.competition.bond_per_unit
         for keeper in KEEPERS:
-            self.world.bond(keeper, self.random.choice([15, 40, 200, 10_000]) * USD * unit)
+            self.env.bond(keeper, self.random.choice([15, 40, 200, 10_000]) * USD * unit)
         for account in TRADERS:
-            self.world.deposit(account, A, 1_000 * USD)
-            self.world.request_credit(account, 400 * USD)
-        for decision in self.world.view().decisions:
-            self.world.bring(decision)
+            self.env.deposit(account, A, 1_000 * USD)
+            self.env.request_credit(account, 400 * USD)
+        for decision in self.env.view().decisions:
+            self.env.bring(decision)
         for account in TRADERS:
-            self.world.increase(account, self.random.choice([1, -1]) * 4 * UNIT)
-        self.world.view()
+            self.env.increase(account, self.random.choice([1, -1]) * 4 * UNIT)
+        self.env.view()
 
     def step(self) -> None:
-        world, random = self.world, self.random
+        env, random = self.env, self.random
         if random.random() < 0.25:
-            world.prices[ETH] = random.randint(1_700, 2_300) * E8
-        elif world.competition.awards and random.random() < 0.3:
-            world.prices[ETH] = 2_000 * E8  # all accounts recover while awards are open
+            env.prices[ETH] = random.randint(1_700, 2_300) * E8
+        elif env.competition.awards and random.random() < 0.3:
+            env.prices[ETH] = 2_000 * E8  # all accounts recover while awards are open
         for keeper in KEEPERS:
-            if world.competition.collecting and random.random() < 0.6:
+            if env.competition.collecting and random.random() < 0.6:
                 self.commit(keeper)
         for vector in self.vectors[-8:]:
             if random.random() < 0.7:
-                world.reveal(vector, members=random.choice([1, 4, 4]))
+                env.reveal(vector, members=random.choice([1, 4, 4]))
         for _ in range(random.choice([0, 0, 0, 8, 90])):
-            world.chains[B].mine()
-        for decision in world.snapshot.book.outstanding:
+            env.chains[B].mine()
+        for decision in env.snapshot.book.outstanding:
             if random.random() < 0.3:
                 self.bring(decision)
         self.same_twice()
-        before = world.competition
-        world.view()
+        before = env.competition
+        env.view()
         self.check(before.nonce)
 
     def commit(self, keeper: bytes) -> None:
-        view = self.world.competition.collecting
-        if (view, keeper) in self.world.commitments:
+        view = self.env.competition.collecting
+        if (view, keeper) in self.env.commitments:
             return
         bids = {subject: self.random.randint(0, 45) * USD for subject in SUBJECTS}
-        vector = self.world.commit(keeper, bids, members=self.random.choice([1, 4, 4]))
+        vector = self.env.commit(keeper, bids, members=self.random.choice([1, 4, 4]))
         self.vectors.append(vector)
         for subject, price in bids.items():
             best = self.prices.get((keeper, subject), 0)
             self.prices[keeper, subject] = max(best, price)
 
     def bring(self, decision: Decision) -> None:
-        world, kind = self.world, decision.kind
+        env, kind = self.env, decision.kind
         try:
             if kind == "Award":
                 ranks, start, exclusive, step = fields(decision)[6:10]
                 rank = self.random.randrange(len(ranks))
                 due = start + (exclusive + (rank - 1) * step if rank else 0)
-                while world.chains[B].now < due:
-                    world.chains[B].mine()
-                world.execute(decision, ranks[rank])
+                while env.chains[B].now < due:
+                    env.chains[B].mine()
+                env.execute(decision, ranks[rank])
             else:
-                world.bring(decision)
+                env.bring(decision)
         except Refused:
             return
         self.counts[kind] += 1
 
     def same_twice(self) -> None:
         """Derive the next view twice without committing it, and compare the roots."""
-        world, number = self.world, self.world.number + 1
+        env, number = self.env, self.env.number + 1
         results = [
             derive(
-                world.setting,
-                world,
-                world.snapshot,
+                env.setting,
+                env,
+                env.snapshot,
                 number,
                 number,
-                world.observed(number),
-                world.bodies,
+                env.observed(number),
+                env.bodies,
             )
             for _ in range(2)
         ]
@@ -127,7 +127,7 @@ class Run:
         assert first[0].root == second[0].root
 
     def check(self, nonce: int) -> None:
-        state = self.world.competition
+        state = self.env.competition
         assert decode(state.encode()) == state
         assert state.nonce >= nonce
         targets = [award.task.target for award in state.awards]
@@ -142,12 +142,12 @@ class Run:
             # A penalty may reduce a bond below its locked amount. An award never may.
             fined = any(
                 decision.kind == "Penalty" and fields(decision)[1] == keeper
-                for decision in self.world.sealed
+                for decision in self.env.sealed
             )
-            assert fined or locked <= self.world.chains[A].stakes[keeper]
-        tasks = [fields(d)[0] for d in self.world.sealed if d.kind == "Award"]
+            assert fined or locked <= self.env.chains[A].stakes[keeper]
+        tasks = [fields(d)[0] for d in self.env.sealed if d.kind == "Award"]
         assert len(tasks) == len(set(tasks))
-        fines = [fields(d)[:2] for d in self.world.sealed if d.kind == "Penalty"]
+        fines = [fields(d)[:2] for d in self.env.sealed if d.kind == "Penalty"]
         assert len(fines) == len(set(fines))
 
 
@@ -156,7 +156,7 @@ def run(seed: int, steps: int = 40) -> Counter[str]:
     for _ in range(steps):
         one.step()
     for name, kind in (("awarded", "Award"), ("healed", "Attestation")):
-        one.counts[name] = sum(decision.kind == kind for decision in one.world.sealed)
+        one.counts[name] = sum(decision.kind == kind for decision in one.env.sealed)
     return one.counts
 
 

@@ -11,7 +11,7 @@ from p2p.types import NO_DIGEST, Kind, Message, Proposal, Vote
 from p2p.wire import decode, digest_of, encode
 from tests.support.consensus_cluster import Cluster, Keeper, NetworkFaults
 
-SIZE, LIAR = 4, 3
+SIZE, BYZANTINE = 4, 3
 _MAX_IN_FLIGHT = 400
 """Maximum number of messages in flight. Beyond it, the oldest is dropped."""
 
@@ -21,7 +21,9 @@ class ManualNetwork(Cluster):
 
     def __init__(self) -> None:
         self.flying: list[tuple[int, int, Message]] = []
-        super().__init__(SIZE, 0, faults=NetworkFaults(calm_at=0.0), liars={LIAR: Keeper})
+        super().__init__(
+            SIZE, 0, faults=NetworkFaults(calm_at=0.0), byzantine_members={BYZANTINE: Keeper}
+        )
 
     def carry(self, source: int, member: int, message: Message) -> None:
         self.flying.append((source, member, message))
@@ -82,10 +84,12 @@ class Storm(RuleBasedStateMachine):
         digest = NO_DIGEST if kind is Kind.NULLIFY else digest
         if kind is not Kind.NULLIFY and digest == NO_DIGEST:
             return
-        signature = self.cluster.keepers[LIAR].signer.sign(vote_hash(committee, kind, view, digest))
-        vote = Vote(committee.epoch, kind, view, digest, LIAR, signature)
-        self.cluster.keepers[to].deliver(LIAR, vote)
-        self.cluster.keepers[to].deliver(LIAR, replace(vote, signer=(to + 1) % SIZE))
+        signature = self.cluster.keepers[BYZANTINE].signer.sign(
+            vote_hash(committee, kind, view, digest)
+        )
+        vote = Vote(committee.epoch, kind, view, digest, BYZANTINE, signature)
+        self.cluster.keepers[to].deliver(BYZANTINE, vote)
+        self.cluster.keepers[to].deliver(BYZANTINE, replace(vote, signer=(to + 1) % SIZE))
 
     @invariant()
     def one_chain(self) -> None:
@@ -93,9 +97,9 @@ class Storm(RuleBasedStateMachine):
 
     @invariant()
     def no_honest_member_is_accused(self) -> None:
-        assert self.cluster.auditor.guilty <= {LIAR}
+        assert self.cluster.auditor.guilty <= {BYZANTINE}
         for keeper in self.cluster.honest:
-            assert {one.culprit for one in keeper.evidence} <= {LIAR}
+            assert {one.culprit for one in keeper.evidence} <= {BYZANTINE}
 
     @invariant()
     def final_views_never_decrease(self) -> None:

@@ -24,8 +24,8 @@ from tests.support.clearing_model import (
     USD,
     A,
     B,
+    ClearingEnv,
     ModelChain,
-    World,
     trader,
 )
 
@@ -47,57 +47,57 @@ class Late(ModelChain):
         return SeenHead(self.id, number, block_hash, table.root, made)
 
 
-def live(world: World, views: int) -> None:
+def live(env: ClearingEnv, views: int) -> None:
     for _ in range(views):
-        for decision in world.view().decisions:
+        for decision in env.view().decisions:
             if decision.kind in ("Credit", "Transfer", "Release"):
-                world.bring(decision)
+                env.bring(decision)
 
 
-def own(world: World, account: bytes) -> int:
-    return world.balance(account, A) + world.balance(account, B)
+def own(env: ClearingEnv, account: bytes) -> int:
+    return env.balance(account, A) + env.balance(account, B)
 
 
-def begun(seed: int) -> tuple[World, int]:
-    """Let two providers deposit and a trader trade. Return the world and the unfinalized PnL."""
-    world, random = World(), Random(seed)
+def begun(seed: int) -> tuple[ClearingEnv, int]:
+    """Let two providers deposit and a trader trade. Return the model and the unfinalized PnL."""
+    env, random = ClearingEnv(), Random(seed)
     late = Late(B)
     late.mine()
-    world.chains[B] = late
-    world.deposit(HOUSE, A, random.randint(0, 20_000) * USD)
-    world.deposit(TRADER, A, 20_000 * USD)
+    env.chains[B] = late
+    env.deposit(HOUSE, A, random.randint(0, 20_000) * USD)
+    env.deposit(TRADER, A, 20_000 * USD)
     for who in (INFORMED, UNINFORMED):
-        world.deposit(who, A, 2 * LENT)
-        world.request_pool(who, lend=LENT)
-    live(world, LATE + 20)
-    world.request_credit(TRADER, 4_000 * USD)
-    live(world, LATE + 20)
+        env.deposit(who, A, 2 * LENT)
+        env.request_pool(who, lend=LENT)
+    live(env, LATE + 20)
+    env.request_credit(TRADER, 4_000 * USD)
+    live(env, LATE + 20)
     before = late.realised.get(HOUSE, 0)
     for _ in range(random.randint(1, 3)):
-        world.increase(TRADER, random.choice([1, -1]) * random.randint(5, 15) * UNIT)
-        world.prices[ETH] = random.randint(1_800, 2_200) * E8
-        live(world, 1)
-        world.close(TRADER)
-    return world, late.realised[HOUSE] - before
+        env.increase(TRADER, random.choice([1, -1]) * random.randint(5, 15) * UNIT)
+        env.prices[ETH] = random.randint(1_800, 2_200) * E8
+        live(env, 1)
+        env.close(TRADER)
+    return env, late.realised[HOUSE] - before
 
 
 def gained(seed: int) -> int:
     """Return the informed provider's advantage over the other provider, in µUSD."""
-    world, won = begun(seed)
+    env, won = begun(seed)
     if won < 0:  # withdraw before the loss is final
-        world.request_pool(INFORMED, part=ALL)
-        live(world, 2 * LATE + 40)
+        env.request_pool(INFORMED, part=ALL)
+        live(env, 2 * LATE + 40)
     else:  # deposit more before the gain is final
-        world.request_pool(INFORMED, lend=LENT)
-        live(world, 2 * LATE + 40)
-        world.request_pool(INFORMED, part=ALL)
-    world.request_pool(UNINFORMED, part=ALL)
-    live(world, 4 * LATE + 40)
-    assert sum(own(world, who) for who in (INFORMED, UNINFORMED, TRADER, HOUSE)) == sum(
-        world.moved.values()
+        env.request_pool(INFORMED, lend=LENT)
+        live(env, 2 * LATE + 40)
+        env.request_pool(INFORMED, part=ALL)
+    env.request_pool(UNINFORMED, part=ALL)
+    live(env, 4 * LATE + 40)
+    assert sum(own(env, who) for who in (INFORMED, UNINFORMED, TRADER, HOUSE)) == sum(
+        env.moved.values()
     )
-    assert own(world, UNINFORMED) > LENT, "both providers have withdrawn"
-    return own(world, INFORMED) - own(world, UNINFORMED)
+    assert own(env, UNINFORMED) > LENT, "both providers have withdrawn"
+    return own(env, INFORMED) - own(env, UNINFORMED)
 
 
 @pytest.mark.parametrize("seed", range(5))

@@ -60,7 +60,7 @@ def drawn_act(rng: random.Random) -> Act:
     )
 
 
-class World:
+class Env:
     """A model of balances, shipments and a clock that checks arbitrary policy requests."""
 
     def __init__(self, kept: RoutingLimits) -> None:
@@ -145,10 +145,10 @@ class World:
 @given(st.integers(0, 2**64))
 def test_no_cap_exposure_limit_or_deadline_is_exceeded(seed: int) -> None:
     rng = random.Random(seed)
-    world = World(drawn_limits(rng))
+    env = Env(drawn_limits(rng))
     for _ in range(25):
-        world.ask(drawn_act(rng))
-    event(f"{min(len(world.known), 9)} permitted")
+        env.ask(drawn_act(rng))
+    event(f"{min(len(env.known), 9)} permitted")
 
 
 def _act(amount: int = 900 * 10**6, after: int = 0) -> Act:
@@ -166,23 +166,21 @@ def _act(amount: int = 900 * 10**6, after: int = 0) -> Act:
 def test_control_a_disabled_limit_is_caught(
     name: str, broken: object, kept: RoutingLimits, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    sound = World(kept)
+    sound = Env(kept)
     for _ in range(2):
         sound.ask(_act())
     assert len(sound.known) == 1
     monkeypatch.setattr(permits.shipments, name, lambda *_: broken)
-    world = World(kept)
-    world.ask(_act())
+    env = Env(kept)
+    env.ask(_act())
     with pytest.raises(AssertionError):
-        world.ask(_act())
+        env.ask(_act())
 
 
 def test_valid_requests_are_permitted() -> None:
-    world = World(RoutingLimits())
-    world.ask(_act(after=2))
-    world.ask(_act())
-    assert [one.state for one in world.known] == [ShipmentState.ARRIVED, ShipmentState.WANTED]
-    assert inventories(world.balances, world.known, {world.known[1].id: NO_OBSERVATION}, {})[
-        PLACES[0]
-    ]
+    env = Env(RoutingLimits())
+    env.ask(_act(after=2))
+    env.ask(_act())
+    assert [one.state for one in env.known] == [ShipmentState.ARRIVED, ShipmentState.WANTED]
+    assert inventories(env.balances, env.known, {env.known[1].id: NO_OBSERVATION}, {})[PLACES[0]]
     assert ChainId(1) == HOME

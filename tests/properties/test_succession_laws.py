@@ -31,9 +31,9 @@ from tests.support.clearing_model import (
     WETH,
     A,
     B,
+    ClearingEnv,
     ModelChain,
     Refused,
-    World,
     address,
     fields,
 )
@@ -85,8 +85,8 @@ class Chain(ModelChain):
             self.set_balance(account, token, self.balances.get((account, token), 0) + amount)
 
 
-class Handing(World):
-    """A world in which each vault migrates to a successor."""
+class Handing(ClearingEnv):
+    """An environment in which each vault migrates to a successor."""
 
     def __post_init__(self) -> None:
         super().__post_init__()
@@ -118,8 +118,8 @@ class Run(laws.Run):
 
     @property
     def handing(self) -> Handing:
-        assert isinstance(self.world, Handing)
-        return self.world
+        assert isinstance(self.env, Handing)
+        return self.env
 
     def step(self) -> None:
         """Take a random user action in either vault of a chain, and migrate some balances."""
@@ -136,9 +136,9 @@ class Run(laws.Run):
     def deposit_or_ask(self, place: ChainId) -> None:
         who = self._who()
         if self.random.random() < 0.5:
-            self.world.deposit(who, place, self.random.randint(1, 10**9))
-        elif amount := self.world.balance(who, place) // self.random.randint(1, 5):
-            self.world.request_withdraw(who, place, amount)
+            self.env.deposit(who, place, self.random.randint(1, 10**9))
+        elif amount := self.env.balance(who, place) // self.random.randint(1, 5):
+            self.env.request_withdraw(who, place, amount)
 
     def _bring(self, decision: Decision) -> None:
         """Submit a decision, unless its tokens were migrated, in which case it cannot execute."""
@@ -154,7 +154,7 @@ class Run(laws.Run):
 
     def move(self, chain: Chain) -> None:
         who = self.random.choice(EVERYBODY)
-        token = self.world.token(chain.id, self.random.choice([USDC, WETH]))
+        token = self.env.token(chain.id, self.random.choice([USDC, WETH]))
         before = [self.handing.owned(who, asset) for asset in (USDC, WETH)]
         if not laws.attempt(lambda: chain.move(who, token)):
             self.counts["moved"] += 1
@@ -163,8 +163,8 @@ class Run(laws.Run):
 
     def check(self) -> None:
         super().check()
-        tables = {chain: model.table for chain, model in self.world.chains.items()}
-        legs = accounts(NETWORK, tables, self.world.snapshot.book.rules)
+        tables = {chain: model.table for chain, model in self.env.chains.items()}
+        legs = accounts(NETWORK, tables, self.env.snapshot.book.rules)
         for who in EVERYBODY:
             found = Counter[bytes]()
             for leg in legs.get(who, ()):
@@ -183,7 +183,7 @@ class Run(laws.Run):
                 chain.move(who, token)
             assert not any(chain.balances.values())
         assert before == {who: self.handing.owned(who, USDC) for who in EVERYBODY}
-        self.world.view()
+        self.env.view()
         self.check()
 
 

@@ -17,7 +17,7 @@ from keeper.common.errors import RemoteFault
 from keeper.common.store import Store
 from keeper.contracts.records.vault import balance
 from tests.support.bitcoin_daemon import NETWORK, FakeDaemon
-from tests.support.bitcoin_model import stranger
+from tests.support.bitcoin_model import outsider
 from tests.support.coins import COINS, HUB, LTC, Hub
 from tests.support.frost import deal
 
@@ -31,7 +31,7 @@ T0 = 1296688602
 
 def deposit(number: int, value: int = COIN) -> Transaction:
     at = vault_address(NETWORK, GROUP.x_only, ACCOUNT, OWNER)
-    return Transaction((stranger(number),), (BitcoinOutput(value, at.locking),))
+    return Transaction((outsider(number),), (BitcoinOutput(value, at.locking),))
 
 
 @pytest.fixture

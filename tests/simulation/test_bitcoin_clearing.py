@@ -36,7 +36,7 @@ from keeper.settings.parameters import Parameters
 from keeper.snapshot.clearing.conservation import clearing_sums
 from keeper.snapshot.decisions import Decision
 from keeper.snapshot.settlement.bitcoin import NAME, payments_of
-from tests.support.bitcoin_model import KEYS, OWNERS, stranger
+from tests.support.bitcoin_model import KEYS, OWNERS, outsider
 from tests.support.clearing_model import (
     BOND,
     E8,
@@ -48,7 +48,7 @@ from tests.support.clearing_model import (
     USD,
     A,
     B,
-    World,
+    ClearingEnv,
     fields,
     trader,
 )
@@ -95,7 +95,7 @@ class Coins:
         return SeenHead(CHAIN, self.number, block, table.root, self.timestamp)
 
 
-class CoinWorld(World):
+class CoinEnv(ClearingEnv):
     """The clearing model with an additional UTXO chain."""
 
     def __post_init__(self) -> None:
@@ -114,7 +114,7 @@ class CoinWorld(World):
     def pay_in(self, value: int, key: int = 0) -> None:
         at = vault_address(self.coins.network, KEYS[key], ALICE, OWNERS[0]).locking
         self.coins.waiting.append(
-            Transaction((stranger(self.coins.number),), (BitcoinOutput(value, at),))
+            Transaction((outsider(self.coins.number),), (BitcoinOutput(value, at),))
         )
 
     def views(self, count: int = 1) -> list[Decision]:
@@ -146,93 +146,93 @@ class CoinWorld(World):
         return balance(SPEC, self.coins.table, account, TOKEN)
 
 
-def opened(deposit: int = 200 * COIN) -> CoinWorld:
+def opened(deposit: int = 200 * COIN) -> CoinEnv:
     """Return a model in which Alice has UTXO collateral, credit, and a position."""
-    world = CoinWorld()
-    world.deposit(HOUSE, B, 1_000_000 * USD)
-    world.pay_in(deposit)
-    world.views(3)
-    assert world.balance_of(ALICE) > 0
-    world.request_credit(ALICE, 4_000 * USD)
-    made = world.views(2)
+    env = CoinEnv()
+    env.deposit(HOUSE, B, 1_000_000 * USD)
+    env.pay_in(deposit)
+    env.views(3)
+    assert env.balance_of(ALICE) > 0
+    env.request_credit(ALICE, 4_000 * USD)
+    made = env.views(2)
     assert [one.kind for one in made if one.kind == "Credit"] == ["Credit"]
-    world.bring_all(made)
-    world.increase(ALICE, 30 * UNIT)  # a 60,000 dollar position on 16,000 dollars of collateral
-    world.views(1)
-    return world
+    env.bring_all(made)
+    env.increase(ALICE, 30 * UNIT)  # a 60,000 dollar position on 16,000 dollars of collateral
+    env.views(1)
+    return env
 
 
 def test_a_loss_on_another_chain_is_paid_in_coins_and_the_rest_is_withdrawn() -> None:
-    world = opened()
-    world.prices[ETH] = 1_800 * E8
-    lost = -world.close(ALICE)
+    env = opened()
+    env.prices[ETH] = 1_800 * E8
+    lost = -env.close(ALICE)
     assert lost == 6_000 * USD
-    made = world.views(12)
+    made = env.views(12)
     moved = [one for one in made if one.kind == "Transfer"]
     assert {one.chain for one in moved} == {CHAIN}
-    world.views(4)
+    env.views(4)
     # 6,000 dollars at a price of 80, less the 10 % haircut on the collateral that pays the loss
     paid = sum(fields(one)[3] for one in moved)
     assert paid == -(-6_000 * COIN * 10 // (80 * 9))
-    assert world.held(HOUSE) == paid
-    ledger = decode_ledger(world.snapshot.book.rules[LEDGER_STATE])
+    assert env.held(HOUSE) == paid
+    ledger = decode_ledger(env.snapshot.book.rules[LEDGER_STATE])
     settled = {account: value for (_, _, account), value in ledger.settled.items()}
     assert settled[ALICE] == -lost == -settled[HOUSE]
-    tables = {chain: model.table for chain, model in world.chains.items()}
-    sums = clearing_sums(WITH_COINS, tables, world.snapshot.book.rules)
+    tables = {chain: model.table for chain, model in env.chains.items()}
+    sums = clearing_sums(WITH_COINS, tables, env.snapshot.book.rules)
     assert (sums.unsettled, *sums.realised.values(), *sums.settled.values()) == (0,) * 7
-    assert sums.held[CHAIN, TOKEN] < world.coins.ledger.total  # the rest is the fee reserve
+    assert sums.held[CHAIN, TOKEN] < env.coins.ledger.total  # the rest is the fee reserve
 
-    venue = world.chains[B]
+    venue = env.chains[B]
     left = venue.credits[ALICE][2] - venue.now  # seconds until her credit expires
-    world.views(2 * left + 4)
-    rest = world.balance_of(ALICE)
-    world.coins.asked = [WithdrawalRequest(ALICE, rest, PAYEE, 3)]
-    made = world.views(8)
+    env.views(2 * left + 4)
+    rest = env.balance_of(ALICE)
+    env.coins.asked = [WithdrawalRequest(ALICE, rest, PAYEE, 3)]
+    made = env.views(8)
     assert [fields(one)[2] for one in made if one.kind == "Release"] == [rest]
-    world.views(20)
-    assert world.coins.paid == rest  # paid once, however many views pass
-    assert not [one for one in world.snapshot.book.outstanding if one.chain == CHAIN]
-    assert world.held(ALICE) + world.held(HOUSE) + world.coins.paid + world.coins.fees == 200 * COIN
+    env.views(20)
+    assert env.coins.paid == rest  # paid once, however many views pass
+    assert not [one for one in env.snapshot.book.outstanding if one.chain == CHAIN]
+    assert env.held(ALICE) + env.held(HOUSE) + env.coins.paid + env.coins.fees == 200 * COIN
 
 
 def test_coins_that_back_a_position_cannot_be_withdrawn() -> None:
-    world = opened()
-    world.coins.asked = [WithdrawalRequest(ALICE, 150 * COIN, PAYEE, 1)]
-    world.views(10)
-    assert world.coins.paid == 0
-    world.coins.asked = [WithdrawalRequest(ALICE, 10 * COIN, PAYEE, 2)]
-    world.views(10)
-    assert world.coins.paid == 10 * COIN
+    env = opened()
+    env.coins.asked = [WithdrawalRequest(ALICE, 150 * COIN, PAYEE, 1)]
+    env.views(10)
+    assert env.coins.paid == 0
+    env.coins.asked = [WithdrawalRequest(ALICE, 10 * COIN, PAYEE, 2)]
+    env.views(10)
+    assert env.coins.paid == 10 * COIN
 
 
 def test_key_rotation_moves_all_coins_while_withdrawals_continue() -> None:
-    world = opened()
-    world.coins.asked = [NewKey(2, KEYS[1]), WithdrawalRequest(ALICE, 10 * COIN, PAYEE, 1)]
-    world.views(12)
-    assert world.coins.paid == 10 * COIN
-    rows = world.coins.table.records(VAULT, COINS_RECORD)
+    env = opened()
+    env.coins.asked = [NewKey(2, KEYS[1]), WithdrawalRequest(ALICE, 10 * COIN, PAYEE, 1)]
+    env.views(12)
+    assert env.coins.paid == 10 * COIN
+    rows = env.coins.table.records(VAULT, COINS_RECORD)
     assert {coin.committee for _, data in rows for coin in decode_coins(data)} == {KEYS[1]}
-    assert world.held(ALICE) + world.coins.paid + world.coins.fees == 200 * COIN
+    assert env.held(ALICE) + env.coins.paid + env.coins.fees == 200 * COIN
 
 
 @pytest.mark.parametrize("seed", range(3))
 def test_coins_are_conserved_under_random_operations(seed: int) -> None:
-    draw, world, total = random.Random(seed), opened(), 200 * COIN
+    draw, env, total = random.Random(seed), opened(), 200 * COIN
     nonce, epoch = 10, 1
     for step in range(40):
         match draw.randrange(5):
             case 0:
                 value = draw.randrange(1, 50) * COIN // 10
-                world.pay_in(value, epoch - 1)
+                env.pay_in(value, epoch - 1)
                 total += value
             case 1:
                 nonce += 1
                 wish = WithdrawalRequest(ALICE, draw.randrange(COIN // 100, 5 * COIN), PAYEE, nonce)
-                world.coins.asked.append(wish)
+                env.coins.asked.append(wish)
             case 2 if step in (10, 11, 12, 13, 14, 15):
                 epoch = 2
-                world.coins.asked.append(NewKey(2, KEYS[1]))
-        world.views(1)
-    world.views(12)
-    assert total == world.held(ALICE) + world.coins.paid + world.coins.fees
+                env.coins.asked.append(NewKey(2, KEYS[1]))
+        env.views(1)
+    env.views(12)
+    assert total == env.held(ALICE) + env.coins.paid + env.coins.fees

@@ -20,7 +20,7 @@ from keeper.snapshot.settlement.bitcoin import NAME
 from keeper.transactions.bitcoin_lock import BitcoinLock, Claim
 from p2p.service import Channel
 from p2p.types import Committee, Member
-from tests.support.bitcoin_model import CHAIN, COIN, CoinWorld
+from tests.support.bitcoin_model import CHAIN, COIN, CoinEnv
 from tests.support.frost import deal, seeded
 
 LEAF, PAYEE = b"\x01" * 32, b"\x99" * 20
@@ -30,8 +30,8 @@ MIN_SIGNERS, MAX_SIGNERS = 3, 4
 class Daemon:
     """The mempool shared by all members' daemons. Rejects double spends."""
 
-    def __init__(self, world: CoinWorld) -> None:
-        self.network, self.world = world.network, world
+    def __init__(self, env: CoinEnv) -> None:
+        self.network, self.env = env.network, env
         self.waiting: dict[bytes, Transaction] = {}
 
     async def is_waiting(self, txid: bytes) -> bool:
@@ -39,16 +39,16 @@ class Daemon:
         return txid in self.waiting
 
     async def is_spent(self, coin: Outpoint) -> bool:
-        return coin not in self.world.ledger._coins
+        return coin not in self.env.ledger._coins
 
     async def submit(self, raw: bytes) -> bytes:
         transaction, txid, _ = read_transaction(Reader(raw))
-        held = self.world.ledger._coins
+        held = self.env.ledger._coins
         spent = [held[one.outpoint].coin for one in transaction.inputs]
         taken = {one.outpoint for other in self.waiting.values() for one in other.inputs}
         if txid not in self.waiting and taken & {one.outpoint for one in transaction.inputs}:
             raise RemoteFault("daemon", Reason.TX_REFUSED, "txn-mempool-conflict")
-        homes = [self.world.at(coin) for coin in spent]
+        homes = [self.env.at(coin) for coin in spent]
         outputs = [type(transaction.outputs[0])(c.value, h.locking) for c, h in homes]
         digests = transaction.sighashes(outputs)
         for (signature,), digest, (_, at) in zip(
@@ -65,8 +65,8 @@ class Members:
     The first committee has four members. The second adds a fifth and has a new key.
     """
 
-    def __init__(self, folder: Path, world: CoinWorld, epoch: int = 1) -> None:
-        self.folder, self.world, self.daemon = folder, world, Daemon(world)
+    def __init__(self, folder: Path, env: CoinEnv, epoch: int = 1) -> None:
+        self.folder, self.env, self.daemon = folder, env, Daemon(env)
         self.peers, self.silent = (
             [b"peer %d" % at for at in range(MAX_SIGNERS + epoch - 1)],
             set[int](),
@@ -97,7 +97,7 @@ class Members:
             send=lambda peer, frame: self.carry(at, peer, frame), report=lambda *_: None
         )
         nonces = seeded(("nonces", at, id(lock)))
-        return Payer(self.world.net, {CHAIN: self.daemon}, lock, link, seats, nonces)
+        return Payer(self.env.net, {CHAIN: self.daemon}, lock, link, seats, nonces)
 
     def carry(self, sender: int, peer: bytes, frame: bytes) -> None:
         assert frame[:1] == bytes((Channel.COINS,))
@@ -108,10 +108,10 @@ class Members:
 
     def final(self) -> None:
         """Finalize the next view and notify every payer."""
-        self.world.view()
+        self.env.view()
         shown = SimpleNamespace(
-            book=SimpleNamespace(rules={NAME: self.world.state}),
-            cache=SimpleNamespace(sources=SimpleNamespace(tables={CHAIN: self.world.table})),
+            book=SimpleNamespace(rules={NAME: self.env.state}),
+            cache=SimpleNamespace(sources=SimpleNamespace(tables={CHAIN: self.env.table})),
         )
         for payer in self.payers:
             payer.on_final(shown)
@@ -119,11 +119,11 @@ class Members:
 
 @pytest.fixture
 def members(tmp_path: Path) -> Members:
-    world = CoinWorld()
-    made = Members(tmp_path, world)
-    world.key(made.key(1))
-    world.block(world.pay((0, COIN), (0, 3 * COIN)))
-    world.decide(LEAF, "Release", 0, 2 * COIN, PAYEE)
+    env = CoinEnv()
+    made = Members(tmp_path, env)
+    env.key(made.key(1))
+    env.block(env.pay((0, COIN), (0, 3 * COIN)))
+    env.decide(LEAF, "Release", 0, 2 * COIN, PAYEE)
     return made
 
 
@@ -140,7 +140,7 @@ async def test_one_payment_of_two_coins_is_signed_once(members: Members, autojum
         assert len(paid.inputs) == 2
         # one offer from each other member, then a request to two of them and their two answers
         assert members.frames == 3 + 2 + 2
-        members.world.block(paid)
+        members.env.block(paid)
         members.final()
         await trio.sleep(60)
         assert len(members.daemon.waiting) == 1
@@ -151,12 +151,12 @@ async def test_a_view_without_payments_on_one_chain_releases_no_lock_on_another(
     members: Members,
 ) -> None:
     other = ChainId(3)
-    payer, net = members.payers[0], members.world.net
+    payer, net = members.payers[0], members.env.net
     payer._network = replace(net, chains=(*net.chains, replace(net.chains[0], id=other)))
     payer._chains = {CHAIN: members.daemon, other: members.daemon}
-    members.world.view()
-    tables = {CHAIN: members.world.table, other: first_table(folds=False)}
-    for state in (members.world.state, b""):  # a view with a payment, then one without
+    members.env.view()
+    tables = {CHAIN: members.env.table, other: first_table(folds=False)}
+    for state in (members.env.state, b""):  # a view with a payment, then one without
         payer.on_final(
             SimpleNamespace(
                 book=SimpleNamespace(rules={NAME: state}),
@@ -207,7 +207,7 @@ async def test_a_fee_bump_replaces_the_first_transaction(members: Members, autoj
         (first,) = members.daemon.waiting.values()
         members.daemon.waiting.clear()  # daemons evict a transaction that is replaced by fee
         for _ in range(8):
-            members.world.block()
+            members.env.block()
             members.final()
         await trio.sleep(20)
         (second,) = members.daemon.waiting.values()
@@ -220,12 +220,12 @@ async def test_a_fee_bump_replaces_the_first_transaction(members: Members, autoj
 async def test_continuing_members_sign_for_the_old_key_and_all_for_the_new(
     tmp_path: Path, autojump_clock
 ) -> None:
-    world = CoinWorld()
-    members = Members(tmp_path, world, epoch=2)
-    world.key(members.key(1))
-    world.block(world.pay((0, 3 * COIN), (1, COIN)))
-    world.key(members.key(2))
-    world.decide(LEAF, "Release", 0, COIN, PAYEE)
+    env = CoinEnv()
+    members = Members(tmp_path, env, epoch=2)
+    env.key(members.key(1))
+    env.block(env.pay((0, 3 * COIN), (1, COIN)))
+    env.key(members.key(2))
+    env.decide(LEAF, "Release", 0, COIN, PAYEE)
     async with trio.open_nursery() as nursery:
         for payer in members.payers:
             nursery.start_soon(payer.run)
@@ -233,10 +233,10 @@ async def test_continuing_members_sign_for_the_old_key_and_all_for_the_new(
         await trio.sleep(30)
         release, sweep = sorted(members.daemon.waiting.values(), key=lambda t: -len(t.outputs))
         assert (len(release.outputs), len(sweep.outputs)) == (3, 1)
-        world.block(release, sweep)
+        env.block(release, sweep)
         members.daemon.waiting.clear()
-        assert {c.committee for who in (0, 1) for c in world.coins(who)} == {members.key(2)}
-        world.decide(b"\x02" * 32, "Release", 1, COIN // 2, PAYEE)
+        assert {c.committee for who in (0, 1) for c in env.coins(who)} == {members.key(2)}
+        env.decide(b"\x02" * 32, "Release", 1, COIN // 2, PAYEE)
         members.final()
         await trio.sleep(30)
         (second,) = members.daemon.waiting.values()

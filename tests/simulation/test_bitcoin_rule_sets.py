@@ -10,93 +10,93 @@ from keeper.chain.bitcoin.networks import NETWORKS
 from keeper.chain.bitcoin.payments import MAX_RAISES, rate_of
 from keeper.snapshot.bitcoin import fee_reserve, has_unmoved_coins
 from tests.simulation import test_bitcoin_clearing as clearing
-from tests.support.bitcoin_model import COIN, KEYS, CoinWorld
+from tests.support.bitcoin_model import COIN, KEYS, CoinEnv
 from tests.support.clearing_model import E8, ETH, INSURANCE, USD, B
 
 ALICE, PAYEE = clearing.ALICE, clearing.PAYEE
 
 
 def opened(rule_set, deposit=200 * COIN):
-    world = clearing.opened(deposit)
-    world.setting = replace(world.setting, rule_set=rule_set)
-    return world
+    env = clearing.opened(deposit)
+    env.setting = replace(env.setting, rule_set=rule_set)
+    return env
 
 
-def mined(world, payments):
-    return [spend.transaction for payment in payments for spend in world.spends(payment)]
+def mined(env, payments):
+    return [spend.transaction for payment in payments for spend in env.spends(payment)]
 
 
 @pytest.mark.parametrize(("rule_set", "rotates", "counts"), [(1, 0, 1), (1, 1, 0), (2, 1, 1)])
 def test_change_that_is_mined_after_a_new_key_counts(rule_set, rotates, counts):
-    world = opened(rule_set)
-    world.coins.asked = [WithdrawalRequest(ALICE, COIN, PAYEE, 1)]
-    while not world.coins.waiting:
-        world.views(1)
-    world.coins.asked = [NewKey(2, KEYS[1])] * rotates
-    world.views(1)
-    assert (world.balance_of(ALICE) > 198 * COIN) == counts
-    assert world.snapshot.margins[ALICE].healthy == counts
+    env = opened(rule_set)
+    env.coins.asked = [WithdrawalRequest(ALICE, COIN, PAYEE, 1)]
+    while not env.coins.waiting:
+        env.views(1)
+    env.coins.asked = [NewKey(2, KEYS[1])] * rotates
+    env.views(1)
+    assert (env.balance_of(ALICE) > 198 * COIN) == counts
+    assert env.snapshot.margins[ALICE].healthy == counts
 
 
 @pytest.mark.parametrize(("rule_set", "coins"), [(1, 1_049), (2, 56)])
 def test_a_withdrawal_does_not_make_a_fresh_deposit_count_in_full(rule_set, coins):
     """The 50 old coins go on counting, and the new 1,000 mature as if they had not moved."""
-    world, still = (CoinWorld(rule_set=rule_set) for _ in range(2))
-    for one in (world, still):
+    env, still = (CoinEnv(rule_set=rule_set) for _ in range(2))
+    for one in (env, still):
         one.block(one.pay((0, 50 * COIN)))
         for _ in range(40):
             one.block()
         one.block(one.pay((0, 1_000 * COIN)))
-    world.decide(b"\1" * 32, "Release", 0, 100_000, PAYEE)
-    world.block(*mined(world, world.view()))
+    env.decide(b"\1" * 32, "Release", 0, 100_000, PAYEE)
+    env.block(*mined(env, env.view()))
     still.block()
-    assert world.balance(0) // COIN == coins
+    assert env.balance(0) // COIN == coins
     for _ in range(650 * (rule_set == 2)):
-        assert abs(still.balance(0) - 100_000 - world.balance(0)) < 30_000
-        world.block()
+        assert abs(still.balance(0) - 100_000 - env.balance(0)) < 30_000
+        env.block()
         still.block()
-    assert world.balance(0) // COIN == 1_049
+    assert env.balance(0) // COIN == 1_049
 
 
 @pytest.mark.parametrize(("rule_set", "insured"), [(1, False), (2, True)])
 def test_a_balance_below_the_minimum_payment_does_not_block_an_insurance_payout(rule_set, insured):
-    world = opened(rule_set, 199 * COIN)
-    world.pay_in(COIN)  # the unused fee reserve of two coins comes back as a tiny balance
-    world.deposit(INSURANCE, B, 100_000 * USD)
-    world.views(4)
-    world.prices[ETH] = 1_400 * E8
-    world.close(ALICE)
-    for chain in list(world.chains.values())[:2]:
+    env = opened(rule_set, 199 * COIN)
+    env.pay_in(COIN)  # the unused fee reserve of two coins comes back as a tiny balance
+    env.deposit(INSURANCE, B, 100_000 * USD)
+    env.views(4)
+    env.prices[ETH] = 1_400 * E8
+    env.close(ALICE)
+    for chain in list(env.chains.values())[:2]:
         chain.elapse(130)  # her credit has expired
     for _ in range(30):
-        world.bring_all([one for one in world.views(1) if one.kind in ("Transfer", "Credit")])
-    assert 0 < world.balance_of(ALICE) < 100_000
-    assert (world.balance(INSURANCE, B) < 98_000 * USD) is insured
+        env.bring_all([one for one in env.views(1) if one.kind in ("Transfer", "Credit")])
+    assert 0 < env.balance_of(ALICE) < 100_000
+    assert (env.balance(INSURANCE, B) < 98_000 * USD) is insured
 
 
 @pytest.mark.parametrize(("rule_set", "granted"), [(1, 2), (2, 1)])
 def test_each_payment_in_flight_has_its_own_fee_reserve(rule_set, granted):
-    world = clearing.CoinWorld(rule_set=rule_set)
-    world.pay_in(COIN)
-    world.views(3)
-    half = world.balance_of(ALICE) // 2
+    env = clearing.CoinEnv(rule_set=rule_set)
+    env.pay_in(COIN)
+    env.views(3)
+    half = env.balance_of(ALICE) // 2
     for nonce in (1, 2):  # nothing is mined meanwhile
-        world.coins.asked = [WithdrawalRequest(ALICE, half, PAYEE, nonce)]
-        world.view()
-    assert len(world.snapshot.book.outstanding) == granted
-    world.coins.asked = [WithdrawalRequest(ALICE, half - fee_reserve(clearing.SPEC), PAYEE, 3)]
-    assert len(world.view().book.outstanding) == 2
+        env.coins.asked = [WithdrawalRequest(ALICE, half, PAYEE, nonce)]
+        env.view()
+    assert len(env.snapshot.book.outstanding) == granted
+    env.coins.asked = [WithdrawalRequest(ALICE, half - fee_reserve(clearing.SPEC), PAYEE, 3)]
+    assert len(env.view().book.outstanding) == 2
 
 
 def test_four_payments_with_their_reserves_are_all_paid_at_the_highest_fee_rate():
-    world = CoinWorld(rate=200_000)
-    world.block(world.pay((0, COIN)))
-    part = (world.balance(0) - 3 * fee_reserve(world.spec)) // 4
+    env = CoinEnv(rate=200_000)
+    env.block(env.pay((0, COIN)))
+    part = (env.balance(0) - 3 * fee_reserve(env.spec)) // 4
     for number in range(4):
-        world.decide(bytes([number + 1]) * 32, "Release", 0, part, PAYEE)
+        env.decide(bytes([number + 1]) * 32, "Release", 0, part, PAYEE)
     for _ in range(5):
-        world.block(*mined(world, world.view()))
-    assert world.decisions == []
+        env.block(*mined(env, env.view()))
+    assert env.decisions == []
 
 
 @pytest.mark.parametrize("first", [1_000, 1_500, 5_000, 133_000, 199_500])
@@ -107,15 +107,15 @@ def test_every_fee_increase_adds_at_least_one_unit_per_virtual_byte(first):
 
 
 def test_a_rotation_waits_for_old_coins_but_not_for_late_deposits():
-    world = CoinWorld()
+    env = CoinEnv()
 
     def waits():
-        return has_unmoved_coins([(world.spec, world.table)], began)
+        return has_unmoved_coins([(env.spec, env.table)], began)
 
-    world.block(world.pay((0, COIN)))
-    world.block(asked=[NewKey(2, KEYS[1])])
-    began = world.time
+    env.block(env.pay((0, COIN)))
+    env.block(asked=[NewKey(2, KEYS[1])])
+    began = env.time
     assert waits()
-    world.block(*mined(world, world.view()))
-    world.block(world.pay((1, COIN), committee=0))
+    env.block(*mined(env, env.view()))
+    env.block(env.pay((1, COIN), committee=0))
     assert not waits()

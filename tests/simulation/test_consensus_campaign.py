@@ -31,8 +31,13 @@ def storm(seed: int) -> NetworkFaults:
 
 
 def run(behaviour: type[Keeper], size: int, seed: int) -> tuple[Cluster, bool]:
-    liars = random.Random(seed).sample(range(size), (size - 1) // 3)
-    cluster = Cluster(size, seed, liars=dict.fromkeys(liars, behaviour), faults=storm(seed))
+    byzantine_members = random.Random(seed).sample(range(size), (size - 1) // 3)
+    cluster = Cluster(
+        size,
+        seed,
+        byzantine_members=dict.fromkeys(byzantine_members, behaviour),
+        faults=storm(seed),
+    )
     return cluster, cluster.settle(blocks=4, until=30.0)
 
 
@@ -49,7 +54,7 @@ def test_honest_keepers_agree_make_progress_and_are_never_framed(
         proven += bool(named)
         if not cluster.is_safe():
             unsafe.append(seed)
-        if not named <= set(cluster.liars):
+        if not named <= set(cluster.byzantine_members):
             framed.append(seed)
         if not agreed:
             stuck.append(seed)
@@ -60,7 +65,9 @@ def test_honest_keepers_agree_make_progress_and_are_never_framed(
 
 def test_same_seed_same_trace() -> None:
     def trace(seed: int) -> list[tuple[float, int, int | None, str]]:
-        cluster = Cluster(7, seed, liars={2: Equivocator, 5: Replayer}, faults=storm(seed))
+        cluster = Cluster(
+            7, seed, byzantine_members={2: Equivocator, 5: Replayer}, faults=storm(seed)
+        )
         cluster.trace = []
         cluster.run(4.0)
         return cluster.trace

@@ -44,10 +44,12 @@ def test_f_plus_1_twins_break_safety_and_are_identified(
 ) -> None:
     broken = 0
     for seed in range(runs):
-        liars = random.Random(seed).sample(range(size), (size - 1) // 3 + 1)
-        cluster = Cluster(size, seed, liars=dict.fromkeys(liars, sin), faults=weather)
+        byzantine_members = random.Random(seed).sample(range(size), (size - 1) // 3 + 1)
+        cluster = Cluster(
+            size, seed, byzantine_members=dict.fromkeys(byzantine_members, sin), faults=weather
+        )
         safe, guilty = outcome(cluster)
-        assert guilty <= set(liars), f"seed {seed}"
+        assert guilty <= set(byzantine_members), f"seed {seed}"
         if not safe:
             broken += 1
             assert len(guilty) >= (size - 1) // 3 + 1, f"seed {seed}"
@@ -58,13 +60,15 @@ def test_f_plus_1_equivocators_break_safety() -> None:
     broken = 0
     weather = NetworkFaults(calm_at=4.0, loss=0.1, jitter_s=0.0, partition=True)
     for seed in range(60):
-        liars = random.Random(seed).sample(range(4), 2)
-        cluster = Cluster(4, seed, liars=dict.fromkeys(liars, Equivocator), faults=weather)
+        byzantine_members = random.Random(seed).sample(range(4), 2)
+        cluster = Cluster(
+            4, seed, byzantine_members=dict.fromkeys(byzantine_members, Equivocator), faults=weather
+        )
         safe, guilty = outcome(cluster, 4.0)
-        assert guilty <= set(liars), f"seed {seed}"
+        assert guilty <= set(byzantine_members), f"seed {seed}"
         if not safe:
             broken += 1
-            assert guilty == set(liars), f"seed {seed}"
+            assert guilty == set(byzantine_members), f"seed {seed}"
     assert broken > 0
 
 
@@ -86,12 +90,14 @@ def test_2f_plus_1_is_no_quorum_at_n_5(loose: bool) -> None:
     )
     broken = 0
     for seed in range(25):
-        liar = seed % 5
-        cluster = Cluster(5, seed, liars={liar: Twins}, faults=SPLIT, committee=committee)
+        byzantine = seed % 5
+        cluster = Cluster(
+            5, seed, byzantine_members={byzantine: Twins}, faults=SPLIT, committee=committee
+        )
         safe, guilty = outcome(cluster)
-        assert guilty <= {liar}
+        assert guilty <= {byzantine}
         broken += not safe
-        assert safe or guilty == {liar}
+        assert safe or guilty == {byzantine}
     assert (broken > 0) is loose
 
 
@@ -122,9 +128,11 @@ def test_restarting_with_an_undetected_log_loss_causes_equivocation(
     named = 0
     for seed in range(30):
         weather = NetworkFaults(calm_at=4.0, loss=0.25, crash=0.05)
-        cluster = Cluster(4, seed, liars={seed % 4: Equivocator}, faults=weather, keeper=keeper)
+        cluster = Cluster(
+            4, seed, byzantine_members={seed % 4: Equivocator}, faults=weather, keeper=keeper
+        )
         _, guilty = outcome(cluster, 4.0)
-        named += bool(guilty - set(cluster.liars))
+        named += bool(guilty - set(cluster.byzantine_members))
     assert (named > 0) is framed
 
 
@@ -140,9 +148,9 @@ def test_allowing_nullify_and_finalize_in_one_view_breaks_safety(
     monkeypatch.setattr(core, "may_sign", may_sign)
     broken = 0
     for seed in range(50):
-        liar = seed % 4
+        byzantine = seed % 4
         weather = NetworkFaults(calm_at=4.0, loss=0.3, jitter_s=0.6)
-        cluster = Cluster(4, seed, liars={liar: Equivocator}, faults=weather)
+        cluster = Cluster(4, seed, byzantine_members={byzantine: Equivocator}, faults=weather)
         safe, guilty = outcome(cluster, 6.0)
         if not safe:
             broken += 1
@@ -152,7 +160,7 @@ def test_allowing_nullify_and_finalize_in_one_view_breaks_safety(
                 if {one.first.kind, one.second.kind} == {Kind.NULLIFY, Kind.FINALIZE}
             }
             assert len(guilty) >= 2
-            assert guilty - {liar} <= signed_both, "only for what they did sign"
+            assert guilty - {byzantine} <= signed_both, "only for what they did sign"
     assert broken > 0
 
 
@@ -190,8 +198,8 @@ def all_crash_at_the_first_certificate(keeper: type[Keeper], seed: int) -> Clust
         make_committee(4), 0, CheapSigner(make_committee(4).members[0].address),
         Cluster(4, 0).keepers[0].application, MemoryLog(), Cluster(4, 0).timing,
     )  # fmt: skip
-    liar = probe.leader(1)
-    cluster = Cluster(4, seed, liars={liar: Vanishing}, faults=calm, keeper=keeper)
+    byzantine = probe.leader(1)
+    cluster = Cluster(4, seed, byzantine_members={byzantine: Vanishing}, faults=calm, keeper=keeper)
     while not all(1 in one.core.chain.notarized for one in cluster.honest):
         cluster.step()
     for one in cluster.honest:

@@ -49,7 +49,7 @@ class Blind(Copied):
 def test_a_copy_of_a_running_keeper_never_votes(kind: type[Copied]) -> None:
     framed = 0
     for seed in range(6):
-        cluster = Cluster(4, seed, faults=CALM, liars={}, keeper=kind)
+        cluster = Cluster(4, seed, faults=CALM, byzantine_members={}, keeper=kind)
         cluster.run(3.0)
         original = cluster.keepers[seed % 4]
         original.start_copy()

@@ -47,7 +47,7 @@ class Recorded(Keeper):
 @pytest.fixture(scope="module")
 def flown() -> Cluster:
     weather = NetworkFaults(calm_at=2.0, crash=0.03, lag=0.2)
-    cluster = Cluster(4, 11, faults=weather, liars={3: Equivocator}, keeper=Recorded)
+    cluster = Cluster(4, 11, faults=weather, byzantine_members={3: Equivocator}, keeper=Recorded)
     cluster.run(5.0)
     keeper = cluster.keepers[0]
     keeper.core.show(((1, 100),), cluster.now)

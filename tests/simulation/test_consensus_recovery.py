@@ -97,7 +97,7 @@ def test_an_unproven_view_in_a_heartbeat_does_not_prolong_the_wait() -> None:
                 )  # fmt: skip
             super().send(to, message)  # type: ignore[arg-type]  # only heartbeats are changed
 
-    cluster = Cluster(4, 7, faults=CALM, liars={0: Boaster}).run(2.1)
+    cluster = Cluster(4, 7, faults=CALM, byzantine_members={0: Boaster}).run(2.1)
     keeper = cluster.keepers[3]
     keeper.crash()
     keeper.log = MemoryLog()
@@ -164,7 +164,7 @@ def test_votes_and_bodies_are_durable_before_they_are_sent() -> None:
 
 
 def test_a_dead_leader_is_skipped_without_waiting_for_it() -> None:
-    cluster = Cluster(7, 1, faults=CALM, liars={2: Silent, 5: Silent}).run(10.0)
+    cluster = Cluster(7, 1, faults=CALM, byzantine_members={2: Silent, 5: Silent}).run(10.0)
     keeper = cluster.keepers[0]
     assert len(keeper.finals) >= 40
     late = [f.tick for f in keeper.finals.values() if f.tick > 15]

@@ -70,7 +70,7 @@ def all_stop() -> str:
 
 def equivocating_leader() -> str:
     """A member sends two blocks for one view. Nobody is split, and the two votes take its bond."""
-    return told(5, lambda cluster, _: cluster.run(2.4), liars={2: Equivocator})
+    return told(5, lambda cluster, _: cluster.run(2.4), byzantine_members={2: Equivocator})
 
 
 def slow_link() -> str:

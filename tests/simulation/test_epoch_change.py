@@ -60,8 +60,8 @@ FIRST, SECOND = committee(1, OLD), committee(2, NEW)
 class Hall:
     """Five keepers that can connect to each other. Each runs one epoch at a time."""
 
-    def __init__(self, nursery: trio.Nursery, world: SimulatedWire) -> None:
-        self.nursery, self.world = nursery, world
+    def __init__(self, nursery: trio.Nursery, env: SimulatedWire) -> None:
+        self.nursery, self.env = nursery, env
         self.networks: dict[int, SimulatedNetwork] = {}
         self.logs = {index: MemoryLog() for index in NEW}
         self.finals: dict[tuple[int, int], dict[int, Finalized]] = {}
@@ -71,7 +71,7 @@ class Hall:
 
     async def open(self) -> None:
         for index in NEW:
-            network = self.networks[index] = SimulatedNetwork(self.world, seed_of(index))
+            network = self.networks[index] = SimulatedNetwork(self.env, seed_of(index))
             network.allow(ids(*NEW), frozenset())
             await self.nursery.start(network.run)
 
@@ -123,10 +123,10 @@ class Hall:
 
 def run(play: Callable[[Hall], Awaitable[None]], seed: int = 1) -> None:
     async def main() -> None:
-        world = SimulatedWire(seed)
+        env = SimulatedWire(seed)
         async with trio.open_nursery() as nursery:
-            await nursery.start(world.run)
-            hall = Hall(nursery, world)
+            await nursery.start(env.run)
+            hall = Hall(nursery, env)
             await hall.open()
             await play(hall)
             nursery.cancel_scope.cancel()
@@ -220,14 +220,14 @@ def test_a_late_member_finishes_its_epoch_from_peers_in_the_next() -> None:
         for index in OLD:
             await hall.work(index, FIRST)
         await trio.sleep(2)
-        hall.world.partition(ids(0), ids(1, 2, 3, 4))
+        hall.env.partition(ids(0), ids(1, 2, 3, 4))
         await trio.sleep(3)
         begins = start_after(hall, 1)
         assert max(hall.finals[0, 1]) < begins.view
         for index in (1, 2, 3, 4):
             await hall.work(index, SECOND, begins)
         await trio.sleep(1)
-        hall.world.partition()
+        hall.env.partition()
         with trio.move_on_after(10):
             await chase(hall, 0, SECOND).run()
         assert max(hall.finals[0, 1]) >= begins.view

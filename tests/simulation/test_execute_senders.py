@@ -384,7 +384,7 @@ async def test_a_planned_task_past_its_deadline_costs_nothing() -> None:
         assert (outcome.status, outcome.reason) == (Status.DROPPED, Reason.OVER_CAP)
 
 
-async def stranger_takes_the_nonce(at: Rig) -> None:
+async def outsider_takes_the_nonce(at: Rig) -> None:
     """Mine a transaction that another process signed with our key and our nonce."""
     at.chain.forget()
     thief = UnsignedTransaction(
@@ -400,7 +400,7 @@ async def test_a_foreign_transaction_with_our_nonce_is_detected() -> None:
         nursery.start_soon(at.executor.submit, wanted)
         while at.state(wanted) is not TaskState.SENT:
             await at.settle()
-        await stranger_takes_the_nonce(at)
+        await outsider_takes_the_nonce(at)
         while at.state(wanted) is TaskState.SENT:
             await at.block()
         outcome = await at.executor.wait(wanted.key)
@@ -423,7 +423,7 @@ async def test_a_foreign_transaction_is_detected_when_old_state_is_pruned(
         nursery.start_soon(at.executor.submit, wanted)
         while at.state(wanted) is not TaskState.SENT:
             await at.settle()
-        await stranger_takes_the_nonce(at)
+        await outsider_takes_the_nonce(at)
         nursery.start_soon(at.executor.submit, following)
         while at.state(wanted) is TaskState.SENT or at.state(following) is not TaskState.FINAL:
             await at.block()

@@ -136,20 +136,20 @@ def crowded(snapshot: Snapshot, accounts: int) -> Snapshot:
 @pytest.mark.parametrize("accounts", [10, 15_000, 30_000])
 def test_state_transfer_works_for_any_number_of_accounts(accounts: int) -> None:
     async def main() -> None:
-        world = SimulatedWire(1)
-        networks = [SimulatedNetwork(world, seed) for seed in SEEDS]
+        env = SimulatedWire(1)
+        networks = [SimulatedNetwork(env, seed) for seed in SEEDS]
         peers = [peer_id_of(seed) for seed in SEEDS]
         for network in networks:
             network.allow(frozenset(peers), frozenset())
-        giver, liar = Machine(networks[0], tuple), Machine(networks[2], tuple)
+        giver, byzantine = Machine(networks[0], tuple), Machine(networks[2], tuple)
         taker = Machine(networks[1], lambda: [peers[2], peers[0]])
         giver.agree(views=1, final=0)
         wanted = crowded(giver.application.states[digest(1)], accounts)
         giver.application.states[digest(1)] = wanted
-        liar.application.states[digest(1)] = crowded(wanted, accounts + 1)
+        byzantine.application.states[digest(1)] = crowded(wanted, accounts + 1)
         taker.application.missing[digest(1)] = MissingState(wanted.header, wanted.decisions)
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(world.run)
+            nursery.start_soon(env.run)
             for network in networks:
                 await nursery.start(network.run)
             nursery.start_soon(taker.state.run)
@@ -163,8 +163,8 @@ def test_state_transfer_works_for_any_number_of_accounts(accounts: int) -> None:
 @pytest.mark.parametrize("held", [True, False])
 def test_an_underivable_state_is_fetched_from_a_peer_or_reported(held: bool) -> None:
     async def main() -> None:
-        world = SimulatedWire(1)
-        networks = [SimulatedNetwork(world, seed) for seed in SEEDS]
+        env = SimulatedWire(1)
+        networks = [SimulatedNetwork(env, seed) for seed in SEEDS]
         peers = [peer_id_of(seed) for seed in SEEDS]
         for network in networks:
             network.allow(frozenset(peers), frozenset())
@@ -177,7 +177,7 @@ def test_an_underivable_state_is_fetched_from_a_peer_or_reported(held: bool) -> 
         taker.application.adopt(digest(1), candidate)
         assert list(taker.application.missing) == [digest(1)]
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(world.run)
+            nursery.start_soon(env.run)
             for network in networks[:2]:
                 await nursery.start(network.run)
             nursery.start_soon(taker.state.run)

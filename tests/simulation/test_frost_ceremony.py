@@ -54,9 +54,9 @@ def test_every_member_recovers_its_share_from_the_public_record() -> None:
         recovered = record.open(seed)
         assert recovered.signing_share == share.signing_share
         assert recovered.group == share.group
-    stranger = Ceremonies(3, 4, seed=9).seeds[0]
+    outsider = Ceremonies(3, 4, seed=9).seeds[0]
     with pytest.raises(ValueError, match="took no part"):
-        record.open(stranger)
+        record.open(outsider)
 
 
 def test_a_forged_record_is_refused() -> None:
@@ -158,7 +158,7 @@ def altered(kind: MessageKind, change: object, only_to: int | None = None) -> ob
                 return ()
             forged[message.body] = net.forge(1, message, body)
             forged[forged[message.body].body] = forged[message.body]
-        net.liars = {1}
+        net.byzantine_members = {1}
         if only_to is None:
             net.members[1]._messages[kind, 1] = forged[message.body]
         return (forged[message.body],)
@@ -400,7 +400,7 @@ def test_a_dealer_that_reshares_the_wrong_share_is_blamed() -> None:
             return (net.members[1]._messages[MessageKind.COMMIT, 1],)
         return (message,)
 
-    net.wire, net.liars = wire, {1}
+    net.wire, net.byzantine_members = wire, {1}
     net.run().blamed(1, CeremonyFault.BAD_PROOF)
 
 

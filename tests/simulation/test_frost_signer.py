@@ -129,13 +129,13 @@ def test_silent_members_up_to_n_minus_t(t: int, n: int) -> None:
 def test_attempts_are_bounded_with_silent_late_and_lying_signers(t: int, n: int, seed: int) -> None:
     chance = random.Random(seed)
     bad = chance.sample(range(1, n), n - t)
-    faults = {member: chance.choice(("silent", "liar", "late", "refuser")) for member in bad}
+    faults = {member: chance.choice(("silent", "byzantine", "late", "refuser")) for member in bad}
 
     def wire(sender: int, receiver: int, message: SigningMessage) -> Sequence[SigningMessage]:
         fault = faults.get(sender)
         if not isinstance(message, Share) or fault is None:
             return (message,)
-        if fault == "liar":
+        if fault == "byzantine":
             return (dataclasses.replace(message, z=message.z ^ 1),)
         if fault == "refuser":
             return (SigningRefusal(message.epoch, message.view, message.attempt, message.fresh),)
@@ -150,7 +150,7 @@ def test_attempts_are_bounded_with_silent_late_and_lying_signers(t: int, n: int,
     requests = [(r, m) for _, r, m in net.sent if isinstance(m, SignRequest)]
     assert len({m.attempt for _, m in requests}) <= n - t + 1
     blamed = {e.member for e in net.refusals(0) if e.reason is Reason.BAD_SHARE}
-    assert blamed <= {member for member, fault in faults.items() if fault == "liar"}
+    assert blamed <= {member for member, fault in faults.items() if fault == "byzantine"}
     shares_by_nonce(net)
 
 

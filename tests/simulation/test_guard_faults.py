@@ -8,8 +8,8 @@ from tests.support.guard_simulation import FORMER_FAULTS, first_detection, play
 def test_the_invariants_hold_under_faults():
     runs = [play(seed) for seed in range(120)]
     assert not {seed: run.violations for seed, run in enumerate(runs) if run.violations}
-    assert sum(bool(run.world.executor.tasks) for run in runs) > 80
-    assert sum(run.world.unwound() > 0 for run in runs) >= 5
+    assert sum(bool(run.env.executor.tasks) for run in runs) > 80
+    assert sum(run.env.unwound() > 0 for run in runs) >= 5
 
 
 @pytest.mark.parametrize("seed", [5808, 9559])

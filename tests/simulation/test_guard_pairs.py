@@ -16,13 +16,13 @@ from keeper.guard.port import Phase, RescueProgress
 from keeper.guard.rescue import Rescue, RescueMethod, RescueState
 from keeper.node.dashboard.portfolio import portfolio_part
 from keeper.transactions.request import Mode
-from tests.support.guard_pairs import KEEPER, LONG, LONG_KEY, SHORT, PairWorld, alerts
+from tests.support.guard_pairs import KEEPER, LONG, LONG_KEY, SHORT, PairEnv, alerts
 from tests.support.hyperliquid import now
 
 
 @pytest.fixture
-def world():
-    made = PairWorld()
+def env():
+    made = PairEnv()
     yield made
     made.store.database.close()
 
@@ -31,122 +31,118 @@ def reasons(guard):
     return " ".join(status.protection.reason for status in guard.statuses())
 
 
-def delta(world):
-    return abs(world.size(LONG) + world.size(SHORT)) * world.exchange.markets["ETH"].mark
+def delta(env):
+    return abs(env.size(LONG) + env.size(SHORT)) * env.exchange.markets["ETH"].mark
 
 
 @pytest.mark.parametrize("mode", ["disabled", "unifiedAccount"])
-async def test_a_cross_account_is_topped_up_without_any_key_of_its_owner(
-    autojump_clock, world, mode
-):
-    world.exchange.traders[SHORT].mode = mode
-    world.exchange.deposit(SHORT, 10_000)
-    world.exchange.open(SHORT, "ETH", -50)
-    world.exchange.deposit(KEEPER, 20_000)
-    world.guard(SHORT)
-    async with world.running() as guard:
-        await world.drift(2_000, 2_250)
+async def test_a_cross_account_is_topped_up_without_any_key_of_its_owner(autojump_clock, env, mode):
+    env.exchange.traders[SHORT].mode = mode
+    env.exchange.deposit(SHORT, 10_000)
+    env.exchange.open(SHORT, "ETH", -50)
+    env.exchange.deposit(KEEPER, 20_000)
+    env.guard(SHORT)
+    async with env.running() as guard:
+        await env.drift(2_000, 2_250)
         assert {one.state for one in guard.journal.rescues.values()} == {RescueState.DONE}
-    assert world.size(SHORT) == -50
-    assert len(world.sent("sendAsset")) == len(world.exchange.executed) > 1
+    assert env.size(SHORT) == -50
+    assert len(env.sent("sendAsset")) == len(env.exchange.executed) > 1
 
 
-async def test_an_account_outside_a_pair_is_never_reduced(autojump_clock, world):
-    await world.open_pair()
-    world.margin.replace_pairs((), world.margin.pairs())
-    async with world.running() as guard:
-        await world.drift(2_000, 2_130)
+async def test_an_account_outside_a_pair_is_never_reduced(autojump_clock, env):
+    await env.open_pair()
+    env.margin.replace_pairs((), env.margin.pairs())
+    async with env.running() as guard:
+        await env.drift(2_000, 2_130)
         assert "funds" in alerts(guard)
-    assert not world.exchange.executed
+    assert not env.exchange.executed
 
 
-async def test_shadow_mode_records_and_sends_nothing(autojump_clock, world):
-    await world.open_pair(reserve=1_000)
-    async with world.running(Mode.SHADOW) as guard:
-        await world.drift(2_000, 2_140)
+async def test_shadow_mode_records_and_sends_nothing(autojump_clock, env):
+    await env.open_pair(reserve=1_000)
+    async with env.running(Mode.SHADOW) as guard:
+        await env.drift(2_000, 2_140)
     assert {one.state for one in guard.journal.rescues.values()} == {RescueState.TOLD}
-    assert not world.exchange.executed
+    assert not env.exchange.executed
 
 
 @pytest.mark.parametrize("end", [1_500, 2_500])
-async def test_the_reserve_is_used_first_and_then_both_legs_are_reduced(autojump_clock, world, end):
-    await world.open_pair(reserve=5_000)
-    async with world.running() as guard:
-        await world.drift(2_000, end)
+async def test_the_reserve_is_used_first_and_then_both_legs_are_reduced(autojump_clock, env, end):
+    await env.open_pair(reserve=5_000)
+    async with env.running() as guard:
+        await env.drift(2_000, end)
         await trio.sleep(15)
         assert portfolio_part(guard)["pairs"][0]["standing"] == "matched"
-    assert world.exchange.executed[0]["type"] == "sendAsset"
-    assert 0 < world.size(LONG) < 50
-    assert delta(world) <= 500
-    assert not world.exchange.limited
-    assert world.margin.pairs()[0].reduced_ppm == pytest.approx(
-        10**6 - int(world.size(LONG)) * 20_000, abs=20_000
+    assert env.exchange.executed[0]["type"] == "sendAsset"
+    assert 0 < env.size(LONG) < 50
+    assert delta(env) <= 500
+    assert not env.exchange.limited
+    assert env.margin.pairs()[0].reduced_ppm == pytest.approx(
+        10**6 - int(env.size(LONG)) * 20_000, abs=20_000
     )
 
 
-async def test_the_limit_of_reductions_holds(autojump_clock, world):
-    await world.open_pair(max_reduce_ppm=200_000)
-    async with world.running() as guard:
-        await world.drift(2_000, 2_160)
+async def test_the_limit_of_reductions_holds(autojump_clock, env):
+    await env.open_pair(max_reduce_ppm=200_000)
+    async with env.running() as guard:
+        await env.drift(2_000, 2_160)
         assert "limit of 20 % is used up" in reasons(guard)
-    assert world.size(SHORT) == pytest.approx(-40, abs=Decimal("0.01"))
+    assert env.size(SHORT) == pytest.approx(-40, abs=Decimal("0.01"))
 
 
-async def test_a_deleveraged_leg_is_matched_and_reported(autojump_clock, world):
-    await world.open_pair()
-    async with world.running() as guard:
+async def test_a_deleveraged_leg_is_matched_and_reported(autojump_clock, env):
+    await env.open_pair()
+    async with env.running() as guard:
         await trio.sleep(5)
-        world.exchange.deleverage(SHORT, "ETH", 30)
+        env.exchange.deleverage(SHORT, "ETH", 30)
         await trio.sleep(4)
         assert "delta" in alerts(guard)
         await trio.sleep(12)
         assert "delta" not in alerts(guard)
         assert "auto-deleveraging" in guard.liquidations[0].detail
-    assert world.size(LONG) == 20
+    assert env.size(LONG) == 20
 
 
-async def test_the_partner_of_a_liquidated_leg_is_closed_even_after_a_restart(
-    autojump_clock, world
-):
-    await world.open_pair()
-    world.exchange.set_mark("ETH", 2_400)
-    async with world.running():
+async def test_the_partner_of_a_liquidated_leg_is_closed_even_after_a_restart(autojump_clock, env):
+    await env.open_pair()
+    env.exchange.set_mark("ETH", 2_400)
+    async with env.running():
         await trio.sleep(20)
-    assert (world.size(LONG), world.size(SHORT)) == (0, 0)
+    assert (env.size(LONG), env.size(SHORT)) == (0, 0)
 
 
-async def test_a_leg_that_the_trader_increases_gets_an_alert_and_no_order(autojump_clock, world):
-    await world.open_pair()
-    async with world.running() as guard:
-        world.exchange.trade(LONG, "ETH", Decimal(5), Decimal(2_000))
+async def test_a_leg_that_the_trader_increases_gets_an_alert_and_no_order(autojump_clock, env):
+    await env.open_pair()
+    async with env.running() as guard:
+        env.exchange.trade(LONG, "ETH", Decimal(5), Decimal(2_000))
         await trio.sleep(60)
         assert "delta" in alerts(guard)
-        world.exchange.trade(SHORT, "ETH", Decimal(-5), Decimal(2_000))
+        env.exchange.trade(SHORT, "ETH", Decimal(-5), Decimal(2_000))
         await trio.sleep(6)
         assert "delta" not in alerts(guard)
-    assert not world.exchange.executed
+    assert not env.exchange.executed
 
 
 async def test_a_mismatch_with_the_venues_liquidation_price_stops_reductions(
-    autojump_clock, world, monkeypatch
+    autojump_clock, env, monkeypatch
 ):
-    await world.open_pair()
-    honest = world.exchange._position
+    await env.open_pair()
+    honest = env.exchange._position
     monkeypatch.setattr(
-        world.exchange, "_position", lambda *row: honest(*row) | {"liquidationPx": "2040.0"}
+        env.exchange, "_position", lambda *row: honest(*row) | {"liquidationPx": "2040.0"}
     )
-    async with world.running() as guard:
+    async with env.running() as guard:
         await trio.sleep(20)
         assert "the venue's liquidation price of ETH is 2,040.00, and ours is 2,156.86" in reasons(
             guard
         )
-    assert not world.exchange.executed
+    assert not env.exchange.executed
 
 
-async def test_an_expired_approval_is_named_with_its_remedy(autojump_clock, world):
-    await world.open_pair()
-    await world.approve(SHORT, days=0.001)
-    async with world.running() as guard:
+async def test_an_expired_approval_is_named_with_its_remedy(autojump_clock, env):
+    await env.open_pair()
+    await env.approve(SHORT, days=0.001)
+    async with env.running() as guard:
         await trio.sleep(100)
         assert (
             f"has expired; run `keeper guard key hyperliquid --account {SHORT} --renew`"
@@ -155,138 +151,134 @@ async def test_an_expired_approval_is_named_with_its_remedy(autojump_clock, worl
 
 
 @pytest.mark.parametrize("waited_s", [10, 13])
-async def test_a_new_approval_is_noticed_within_two_readings(autojump_clock, world, waited_s):
-    await world.open_pair()
-    agent = next(key for key, row in world.exchange.agents.items() if row[0] == SHORT)
-    approval = world.exchange.agents.pop(agent)
-    async with world.running() as guard:
+async def test_a_new_approval_is_noticed_within_two_readings(autojump_clock, env, waited_s):
+    await env.open_pair()
+    agent = next(key for key, row in env.exchange.agents.items() if row[0] == SHORT)
+    approval = env.exchange.agents.pop(agent)
+    async with env.running() as guard:
         await trio.sleep(waited_s)
         assert "is not approved" in reasons(guard)
-        world.exchange.agents[agent] = approval
+        env.exchange.agents[agent] = approval
         await trio.sleep(6)
         assert "is not approved" not in reasons(guard)
 
 
-async def test_missing_approvals_of_all_accounts_leave_room_for_their_readings(
-    autojump_clock, world
-):
+async def test_missing_approvals_of_all_accounts_leave_room_for_their_readings(autojump_clock, env):
     for number in range(1, MAX_READS + 1):
         user = f"0x{number:040x}"
-        world.exchange.deposit(user, 10_000)
-        world.exchange.open(user, "ETH", 1)
-        world.guard(user)
-        await world.approve(user, days=0)
-    async with world.running() as guard:
+        env.exchange.deposit(user, 10_000)
+        env.exchange.open(user, "ETH", 1)
+        env.guard(user)
+        await env.approve(user, days=0)
+    async with env.running() as guard:
         await trio.sleep(200)
         assert not any(status.error for status in guard.statuses())
         assert all("has expired" in one.planned.state.advice for one in guard.statuses())
-    assert not world.exchange.limited
+    assert not env.exchange.limited
 
 
-async def test_a_refused_order_reveals_a_revoked_approval_at_once(autojump_clock, world):
-    await world.open_pair()
-    async with world.running() as guard:
+async def test_a_refused_order_reveals_a_revoked_approval_at_once(autojump_clock, env):
+    await env.open_pair()
+    async with env.running() as guard:
         await trio.sleep(10)
-        world.exchange.agents.clear()
-        world.exchange.set_mark("ETH", 2_120)
+        env.exchange.agents.clear()
+        env.exchange.set_mark("ETH", 2_120)
         await trio.sleep(15)
         assert f"run `keeper guard key hyperliquid --account {SHORT}`" in reasons(guard)
         assert "is not approved" in guard.hedging.statuses[0].weakness
 
 
-async def test_the_key_check_does_not_trust_an_approval_from_minutes_ago(autojump_clock, world):
-    await world.open_pair()
-    async with world.running() as guard:
+async def test_the_key_check_does_not_trust_an_approval_from_minutes_ago(autojump_clock, env):
+    await env.open_pair()
+    async with env.running() as guard:
         await trio.sleep(10)
         assert "against it" in reasons(guard)
         assert "fall" not in reasons(guard), "a short loses when prices rise"
-    world.exchange.agents.clear()
+    env.exchange.agents.clear()
     await trio.sleep(20)
-    venue = HyperliquidVenue(world.context(), world.wire.client())
+    venue = HyperliquidVenue(env.context(), env.wire.client())
     assert [one.fatal for one in await venue.check_keys(guard.accounts)] == [True, True]
 
 
-async def test_an_isolated_position_of_a_sub_account_gets_margin_in_two_steps(
-    autojump_clock, world
-):
-    world.exchange.deposit(LONG, 1)
-    world.exchange.traders[SHORT].master = LONG
-    world.exchange.open(SHORT, "ETH", -50, margin=6_000)
-    world.exchange.deposit(KEEPER, 20_000)
-    await world.approve(SHORT, master=LONG)
-    world.guard(SHORT, "hyperliquid/ETH")
-    async with world.running():
+async def test_an_isolated_position_of_a_sub_account_gets_margin_in_two_steps(autojump_clock, env):
+    env.exchange.deposit(LONG, 1)
+    env.exchange.traders[SHORT].master = LONG
+    env.exchange.open(SHORT, "ETH", -50, margin=6_000)
+    env.exchange.deposit(KEEPER, 20_000)
+    await env.approve(SHORT, master=LONG)
+    env.guard(SHORT, "hyperliquid/ETH")
+    async with env.running():
         await trio.sleep(30)
-    assert [one["type"] for one in world.exchange.executed] == ["sendAsset", "updateIsolatedMargin"]
-    assert world.exchange.traders[SHORT].positions["ETH"].margin > 10_000
+    assert [one["type"] for one in env.exchange.executed] == ["sendAsset", "updateIsolatedMargin"]
+    assert env.exchange.traders[SHORT].positions["ETH"].margin > 10_000
 
 
 async def test_a_hundred_accounts_stay_within_the_rate_limit_and_those_beyond_it_are_named(
-    autojump_clock, world
+    autojump_clock, env
 ):
     for number in range(1, 101):
         user = f"0x{number:040x}"
-        world.exchange.deposit(user, 10_000)
-        world.exchange.open(user, "ETH", 1)
-        world.guard(user)
-    async with world.running() as guard:
+        env.exchange.deposit(user, 10_000)
+        env.exchange.open(user, "ETH", 1)
+        env.guard(user)
+    async with env.running() as guard:
         await trio.sleep(330)
         errors = [status.error for status in guard.statuses() if status.error]
     assert len(errors) == 100 - MAX_READS
     assert all(f"fits {MAX_READS} standard accounts" in error for error in errors)
-    assert not world.exchange.limited
+    assert not env.exchange.limited
 
 
 async def test_profit_moves_only_when_configured_and_only_up_to_the_daily_cap(
-    autojump_clock, world, tmp_path
+    autojump_clock, env, tmp_path
 ):
-    await world.open_pair()
+    await env.open_pair()
     (tmp_path / "long.key").write_text(LONG_KEY.hex())
     (tmp_path / "long.key").chmod(0o600)
     allowed = {"daily_limit": 3_000, "destinations": {"hyperliquid": SHORT}, "key_file": "long.key"}
-    world.home, world.section = tmp_path, {"testnet": True, "move_profit": allowed}
-    world.exchange.deposit(LONG, 10_000)
-    async with world.running():
-        await world.drift(2_000, 2_150)
-    transfers = world.sent("sendAsset")
+    env.home, env.section = tmp_path, {"testnet": True, "move_profit": allowed}
+    env.exchange.deposit(LONG, 10_000)
+    async with env.running():
+        await env.drift(2_000, 2_150)
+    transfers = env.sent("sendAsset")
     assert {one["destination"] for one in transfers} == {SHORT}
     assert 2_950 <= sum(Decimal(one["amount"]) for one in transfers) <= 3_000
 
 
 async def test_profit_for_another_venue_is_withdrawn_once_to_the_listed_address(
-    autojump_clock, world, tmp_path
+    autojump_clock, env, tmp_path
 ):
-    await world.open_pair()
-    (pair,) = world.margin.pairs()
+    await env.open_pair()
+    (pair,) = env.margin.pairs()
     elsewhere = structs.replace(
         pair, legs=(pair.legs[0], structs.replace(pair.legs[1], venue="okx"))
     )
-    world.margin.update_pairs([elsewhere])
+    env.margin.update_pairs([elsewhere])
     (tmp_path / "long.key").write_text(LONG_KEY.hex())
     (tmp_path / "long.key").chmod(0o600)
     allowed = {"daily_limit": 50_000, "destinations": {"okx": KEEPER}, "key_file": "long.key"}
-    world.home, world.section = tmp_path, {"testnet": True, "move_profit": allowed}
-    world.exchange.deposit(LONG, 12_000)
-    async with world.running() as guard:
+    env.home, env.section = tmp_path, {"testnet": True, "move_profit": allowed}
+    env.exchange.deposit(LONG, 12_000)
+    async with env.running() as guard:
         await trio.sleep(300)
         assert "rescuing" not in alerts(guard)
-    (sent,) = world.exchange.executed
+    (sent,) = env.exchange.executed
     assert (sent["type"], sent["destination"]) == ("withdraw3", KEEPER)
-    assert world.exchange.cross(world.exchange.traders[LONG], "")[0] > 16_000
+    assert env.exchange.cross(env.exchange.traders[LONG], "")[0] > 16_000
 
 
 @pytest.mark.parametrize(
     ("dex", "phase"), [("", Phase.DONE), ("spot", Phase.FAILED), (None, Phase.IN_TRANSIT)]
 )
 async def test_a_deposit_counts_only_when_the_margin_account_shows_it(
-    autojump_clock, world, dex, phase
+    autojump_clock, env, dex, phase
 ):
     draft = Rescue(b"1", b"", RescueMethod.BRING, 999 * USD, 0, "", int(now()), 40, fee=USD)
     rescue = with_action(draft, {"user": SHORT, "since_ms": 0, "standard": True})
-    world.exchange.deposit(SHORT, 5_000)
+    env.exchange.deposit(SHORT, 5_000)
     if dex is not None:
-        world.exchange.deposit(SHORT, 999, dex)
-    outcomes = HyperliquidOutcomes(world.wire.client(), None, now)
+        env.exchange.deposit(SHORT, 999, dex)
+    outcomes = HyperliquidOutcomes(env.wire.client(), None, now)
     progress = await outcomes.deposit_progress(RescueProgress(rescue, Phase.APPLIED, True))
     assert (progress.phase, progress.rescue.missing) == (phase, phase is Phase.FAILED)
     other = await outcomes.deposit_progress(
@@ -297,10 +289,10 @@ async def test_a_deposit_counts_only_when_the_margin_account_shows_it(
 
 @pytest.mark.parametrize("seed", range(4))
 async def test_kills_lost_answers_and_partial_fills_repeat_nothing_and_hide_no_delta(
-    autojump_clock, world, seed
+    autojump_clock, env, seed
 ):
-    rng, exchange = random.Random(seed), world.exchange
-    await world.open_pair(reserve=4_000)
+    rng, exchange = random.Random(seed), env.exchange
+    await env.open_pair(reserve=4_000)
     killed = trio.Event()
 
     def lose(path, body):
@@ -309,33 +301,33 @@ async def test_kills_lost_answers_and_partial_fills_repeat_nothing_and_hide_no_d
             killed.set()
         return rng.choice(("", "", "request", "answer")) if path == "/exchange" else ""
 
-    world.wire.lose = lose
+    env.wire.lose = lose
     for price in range(2_040, 2_260, 10):
         exchange.set_mark("ETH", price)
         killed, open_since = trio.Event(), None
-        async with world.running() as guard:
+        async with env.running() as guard:
             for _ in range(600):
                 await trio.sleep(0.04)
                 if killed.is_set():
                     break
-                open_since = (open_since or now()) if delta(world) > 500 else None
+                open_since = (open_since or now()) if delta(env) > 500 else None
                 if open_since and now() - open_since > 4:
                     assert alerts(guard) & {"delta", "unread"}
         await trio.sleep(3)
-    world.wire.lose, exchange.fill_fraction = lambda *_: "", Decimal(1)
-    async with world.running() as guard:
+    env.wire.lose, exchange.fill_fraction = lambda *_: "", Decimal(1)
+    async with env.running() as guard:
         await trio.sleep(120)
         assert not guard.journal.open()
-    assert delta(world) <= 500
-    assert -50 <= world.size(SHORT) <= 0 <= world.size(LONG) < 50
-    rescues = world.store.rescues()
+    assert delta(env) <= 500
+    assert -50 <= env.size(SHORT) <= 0 <= env.size(LONG) < 50
+    rescues = env.store.rescues()
     paid = [
         one for one in rescues if one.method is RescueMethod.REPAY and one.state is RescueState.DONE
     ]
-    assert [Decimal(one["amount"]) * USD for one in world.sent("sendAsset")] == [
+    assert [Decimal(one["amount"]) * USD for one in env.sent("sendAsset")] == [
         one.amount for one in paid
     ]
-    ids = [one["orders"][0]["c"] for one in world.sent("order")]
+    ids = [one["orders"][0]["c"] for one in env.sent("order")]
     filled = [
         one
         for one in rescues

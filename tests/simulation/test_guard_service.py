@@ -12,7 +12,7 @@ from keeper.guard.port import Phase
 from keeper.guard.rescue import GuardSettings, RescueMethod, RescueState
 from keeper.node.monitoring.alerts import Urgency
 from keeper.transactions.request import Mode
-from tests.support.guard_memory import AWAY, GWEI, SETTINGS, World, now
+from tests.support.guard_memory import AWAY, GWEI, SETTINGS, GuardEnv, now
 
 FALL, NEED = 1_750, 2_921
 """At this price the health factor is 1.21, and so many dollars restore 1.6."""
@@ -22,12 +22,12 @@ def dollars(units):
     return units // USD
 
 
-def state(world):
-    return world.guard.statuses()[0].protection.state.value
+def state(env):
+    return env.guard.statuses()[0].protection.state.value
 
 
-def kinds(world):
-    return {key.split()[0] for key in world.raised()}
+def kinds(env):
+    return {key.split()[0] for key in env.raised()}
 
 
 async def until(condition):
@@ -39,103 +39,101 @@ async def until(condition):
 @pytest.mark.parametrize(("here", "there"), [(5_000, 0), (0, 5_000), (1_000, 5_000)])
 @pytest.mark.parametrize("helper", [False, True])
 async def test_one_danger_is_paid_once(autojump_clock, here, there, helper):
-    async with World(here, there, helper=helper).run() as world:
-        world.price = FALL
+    async with GuardEnv(here, there, helper=helper).run() as env:
+        env.price = FALL
         await trio.sleep(60)
-        assert dollars(world.repaid()) == NEED or (here and there and world.health() > 1_250_000)
-        assert {one.state for one in world.rescues()} == {RescueState.DONE}
-        assert len(world.messages) == len(world.rescues(RescueMethod.REPAY))
-        assert "was rescued: $" in world.messages[0][0]
-        assert not kinds(world) & {"funds", "floor", "overdue"}
+        assert dollars(env.repaid()) == NEED or (here and there and env.health() > 1_250_000)
+        assert {one.state for one in env.rescues()} == {RescueState.DONE}
+        assert len(env.messages) == len(env.rescues(RescueMethod.REPAY))
+        assert "was rescued: $" in env.messages[0][0]
+        assert not kinds(env) & {"funds", "floor", "overdue"}
 
 
 async def test_with_the_helper_a_second_repayment_is_one_transaction(autojump_clock):
-    async with World(20_000, helper=True).run() as world:
-        for world.price in (FALL, 1_300):
+    async with GuardEnv(20_000, helper=True).run() as env:
+        for env.price in (FALL, 1_300):
             await trio.sleep(20)
-        assert [len(one.sends) for one in world.rescues()] == [2, 1]
+        assert [len(one.sends) for one in env.rescues()] == [2, 1]
 
 
 async def test_a_conditional_repayment_yields_to_the_owners_own(autojump_clock):
-    async with World(5_000, helper=True).run() as world:
-        world.price = FALL
-        await until(lambda: world.home.mempool)
-        world.home.state["debt", world.accounts[0].owner] = 9_000 * USD
+    async with GuardEnv(5_000, helper=True).run() as env:
+        env.price = FALL
+        await until(lambda: env.home.mempool)
+        env.home.state["debt", env.accounts[0].owner] = 9_000 * USD
         await trio.sleep(40)
-        assert (world.repaid(), world.messages, state(world)) == (0, [], "protected")
+        assert (env.repaid(), env.messages, state(env)) == (0, [], "protected")
 
 
 @pytest.mark.parametrize("kill_at", range(1, 40))
 async def test_a_kill_at_any_step_leaves_one_transfer_and_one_repayment(autojump_clock, kill_at):
-    async with World(0, 20_000).run() as world:
-        world.price, world.kill_at = FALL, world.steps + kill_at
+    async with GuardEnv(0, 20_000).run() as env:
+        env.price, env.kill_at = FALL, env.steps + kill_at
         await trio.sleep(40)
-        assert (len(world.burns()), dollars(world.repaid()), len(world.messages)) == (1, NEED, 1)
+        assert (len(env.burns()), dollars(env.repaid()), len(env.messages)) == (1, NEED, 1)
 
 
 async def test_a_reorg_that_the_ledger_has_not_seen_is_not_paid_again(autojump_clock):
-    async with World(20_000).run() as world:
-        world.price = FALL
-        await until(world.repaid)
+    async with GuardEnv(20_000).run() as env:
+        env.price = FALL
+        await until(env.repaid)
         await trio.sleep(2)
-        world.home.reorg(4)
-        world.ledger_blind_until = now() + 12
+        env.home.reorg(4)
+        env.ledger_blind_until = now() + 12
         await trio.sleep(8)
-        assert state(world) != "protected"
+        assert state(env) != "protected"
         await trio.sleep(40)
-        assert dollars(world.repaid()) == NEED
+        assert dollars(env.repaid()) == NEED
 
 
-async def revert_the_first_repayment(world):
+async def revert_the_first_repayment(env):
     """The funds are missing in the block that has the repayment, and are back in the next one."""
     await trio.sleep(8.25)  # from here on, no poll of `until` coincides with a block
-    world.price = FALL
-    await until(lambda: world.home.mempool)
-    funds, world.home.state["funds"] = world.home.state["funds"], 0
-    height = len(world.home.blocks)
-    await until(lambda: len(world.home.blocks) > height)
-    assert list(world.home.blocks[height].mined.values()) == ["", "transfer failed"]
-    for block in world.home.blocks[height - 1 :]:
+    env.price = FALL
+    await until(lambda: env.home.mempool)
+    funds, env.home.state["funds"] = env.home.state["funds"], 0
+    height = len(env.home.blocks)
+    await until(lambda: len(env.home.blocks) > height)
+    assert list(env.home.blocks[height].mined.values()) == ["", "transfer failed"]
+    for block in env.home.blocks[height - 1 :]:
         block.state["funds"] = funds
     return height
 
 
 async def test_a_reverted_repayment_is_not_replaced_after_an_unseen_reorg(autojump_clock):
-    async with World(20_000).run() as world:
-        await revert_the_first_repayment(world)
-        world.home.reorg(1)
-        world.ledger_blind_until = now() + 16
+    async with GuardEnv(20_000).run() as env:
+        await revert_the_first_repayment(env)
+        env.home.reorg(1)
+        env.ledger_blind_until = now() + 16
         await trio.sleep(60)
-        assert (dollars(world.repaid()), len(world.rescues())) == (NEED, 1)
+        assert (dollars(env.repaid()), len(env.rescues())) == (NEED, 1)
 
 
 async def test_a_revert_is_not_confirmed_once_the_ledger_has_seen_the_reorg(autojump_clock):
-    async with World(20_000).run() as world:
-        await revert_the_first_repayment(world)
-        await until(
-            lambda: [one.phase for one in world.guard.progress.values()] == [Phase.REVERTED]
-        )
-        venue, (rescue,) = world.guard.venues.for_account(world.accounts[0]), world.rescues()
+    async with GuardEnv(20_000).run() as env:
+        await revert_the_first_repayment(env)
+        await until(lambda: [one.phase for one in env.guard.progress.values()] == [Phase.REVERTED])
+        venue, (rescue,) = env.guard.venues.for_account(env.accounts[0]), env.rescues()
         assert await venue.confirm([rescue]) == {rescue.id}
-        world.home.reorg(3)
-        world.executor.follow(world.home)
+        env.home.reorg(3)
+        env.executor.follow(env.home)
         assert not await venue.confirm([rescue])
 
 
 async def test_a_retry_reverts_if_a_reorg_lets_the_first_repayment_succeed(autojump_clock):
-    async with World(20_000).run() as world:
-        height = await revert_the_first_repayment(world)
-        await until(world.repaid)
-        assert {one.state for one in world.rescues()} == {RescueState.OPEN}
-        world.home.reorg(len(world.home.blocks) - height)
+    async with GuardEnv(20_000).run() as env:
+        height = await revert_the_first_repayment(env)
+        await until(env.repaid)
+        assert {one.state for one in env.rescues()} == {RescueState.OPEN}
+        env.home.reorg(len(env.home.blocks) - height)
         await trio.sleep(60)
-        assert dollars(world.repaid()) == NEED
-        assert [one.state for one in world.rescues()] == [RescueState.DONE, RescueState.FAILED]
+        assert dollars(env.repaid()) == NEED
+        assert [one.state for one in env.rescues()] == [RescueState.DONE, RescueState.FAILED]
 
 
 async def test_an_inspection_never_overlaps_a_reading_of_the_running_guard(autojump_clock):
-    async with World(5_000).run() as world:
-        venue, active, overlaps = world.guard.venues.for_account(world.accounts[0]), [], []
+    async with GuardEnv(5_000).run() as env:
+        venue, active, overlaps = env.guard.venues.for_account(env.accounts[0]), [], []
 
         def slowed(method):
             async def call(*arguments, **options):
@@ -150,22 +148,22 @@ async def test_an_inspection_never_overlaps_a_reading_of_the_running_guard(autoj
             return call
 
         venue.read, venue.prepare = slowed(venue.read), slowed(venue.prepare)
-        world.price = FALL
+        env.price = FALL
         for _ in range(8):
-            await world.guard.inspect()
-        assert (overlaps, dollars(world.repaid())) == ([], NEED)
+            await env.guard.inspect()
+        assert (overlaps, dollars(env.repaid())) == ([], NEED)
 
 
 async def test_a_stuck_transaction_raises_an_alert_that_lasts_until_the_rescue(autojump_clock):
-    async with World(5_000).run() as world:
-        world.home.congested, world.price = True, FALL
+    async with GuardEnv(5_000).run() as env:
+        env.home.congested, env.price = True, FALL
         await trio.sleep(10)
-        assert (state(world), world.verdict, kinds(world)) == ("rescuing", Urgency.SOON, set())
+        assert (state(env), env.verdict, kinds(env)) == ("rescuing", Urgency.SOON, set())
         await trio.sleep(20)
-        assert (state(world), kinds(world)) == ("overdue", {"overdue"})
-        world.home.congested = False
+        assert (state(env), kinds(env)) == ("overdue", {"overdue"})
+        env.home.congested = False
         await trio.sleep(25)
-        assert "overdue" not in kinds(world)
+        assert "overdue" not in kinds(env)
 
 
 async def test_the_receipts_of_a_send_raise_the_routes_cost(autojump_clock, monkeypatch):
@@ -177,13 +175,13 @@ async def test_the_receipts_of_a_send_raise_the_routes_cost(autojump_clock, monk
         return gas_cost(self, chain, gas, wei)
 
     monkeypatch.setattr(Balances, "gas_cost", recorded)
-    receipts, world = {}, World(0, 20_000)
-    gas = world.executor.gas = GasEstimates(lambda: receipts)
-    async with world.run():
-        world.price = FALL
+    receipts, env = {}, GuardEnv(0, 20_000)
+    gas = env.executor.gas = GasEstimates(lambda: receipts)
+    async with env.run():
+        env.price = FALL
         await trio.sleep(40)
         assert max(priced) == gas.with_approval(AWAY, CallKind.BRIDGE_SEND)
-        for task in world.executor.tasks.values():
+        for task in env.executor.tasks.values():
             sent = task.intent
             label = gas.label(sent.chain, sent.kind, sent.bridge, sent.data)
             receipts[sent.chain, label] = [(time.time(), 400_000)]
@@ -192,183 +190,183 @@ async def test_the_receipts_of_a_send_raise_the_routes_cost(autojump_clock, monk
 
 
 async def test_a_stuck_bridge_gets_no_more_and_its_answer_is_shown(autojump_clock):
-    async with World(0, 20_000).run() as world:
-        world.service_status, world.price = 403, FALL
+    async with GuardEnv(0, 20_000).run() as env:
+        env.service_status, env.price = 403, FALL
         await trio.sleep(200)
-        assert len(world.burns()) == 1
-        assert any("HTTP 403" in why for why in world.raised().values())
-        assert "funds" not in kinds(world)
-        world.service_status = 200
+        assert len(env.burns()) == 1
+        assert any("HTTP 403" in why for why in env.raised().values())
+        assert "funds" not in kinds(env)
+        env.service_status = 200
         await trio.sleep(30)
-        assert dollars(world.repaid()) == NEED
+        assert dollars(env.repaid()) == NEED
 
 
 async def test_nothing_is_burnt_without_gas_at_the_destination(autojump_clock):
-    world = World(0, 20_000)
-    world.home.native = 0
-    async with world.run():
-        world.price = FALL
+    env = GuardEnv(0, 20_000)
+    env.home.native = 0
+    async with env.run():
+        env.price = FALL
         await trio.sleep(40)
-        assert not world.burns()
-        assert {"gas", "floor"} <= kinds(world)
-        world.home.native = 10**18
+        assert not env.burns()
+        assert {"gas", "floor"} <= kinds(env)
+        env.home.native = 10**18
         await trio.sleep(40)
-        assert dollars(world.repaid()) == NEED
+        assert dollars(env.repaid()) == NEED
 
 
 async def test_a_bridge_whose_delivery_brings_nothing_is_stopped(autojump_clock):
-    async with World(0, 20_000).run() as world:
+    async with GuardEnv(0, 20_000).run() as env:
         await trio.sleep(5)
-        world.mints_nothing, world.price = True, FALL
+        env.mints_nothing, env.price = True, FALL
         await trio.sleep(200)
-        assert sum(world.burns().values()) < 3_000 * USD
-        assert any("did not raise" in why for why in world.raised().values())
+        assert sum(env.burns().values()) < 3_000 * USD
+        assert any("did not raise" in why for why in env.raised().values())
 
 
 async def test_a_refunded_transfer_blocks_its_route_and_frees_the_limit(autojump_clock):
     limited = GuardSettings(1_250_000, 1_600_000, 3_000 * USD)
-    async with World(0, 20_000, [limited]).run() as world:
-        world.refunds, world.price = True, FALL
+    async with GuardEnv(0, 20_000, [limited]).run() as env:
+        env.refunds, env.price = True, FALL
         await trio.sleep(100)
-        assert [one.state for one in world.rescues()] == [RescueState.FAILED]
-        world.home.state["funds"] = 5_000 * USD
+        assert [one.state for one in env.rescues()] == [RescueState.FAILED]
+        env.home.state["funds"] = 5_000 * USD
         await trio.sleep(20)
-        assert dollars(world.repaid()) == NEED
+        assert dollars(env.repaid()) == NEED
 
 
 async def test_an_expired_attestation_is_renewed(autojump_clock):
-    async with World(0, 5_000).run() as world:
-        world.expired_proofs, world.price = True, FALL
+    async with GuardEnv(0, 5_000).run() as env:
+        env.expired_proofs, env.price = True, FALL
         await trio.sleep(40)
-        assert dollars(world.repaid()) == NEED
+        assert dollars(env.repaid()) == NEED
 
 
 async def test_a_used_up_limit_is_named_before_it_matters_and_can_be_raised(autojump_clock):
     limited = GuardSettings(1_250_000, 1_600_000, 1_000 * USD)
-    async with World(20_000, 0, [limited]).run() as world:
-        world.price = FALL
+    async with GuardEnv(20_000, 0, [limited]).run() as env:
+        env.price = FALL
         await trio.sleep(30)
-        assert world.health() > 1_250_000
-        assert (dollars(world.repaid()), kinds(world)) == (1_000, {"limit"})
-        world.price = 1_500
+        assert env.health() > 1_250_000
+        assert (dollars(env.repaid()), kinds(env)) == (1_000, {"limit"})
+        env.price = 1_500
         await trio.sleep(30)
-        assert (dollars(world.repaid()), kinds(world)) == (1_000, {"limit"})
-        world.store.guard(type(world.accounts[0])(world.accounts[0].owner, "market", SETTINGS))
+        assert (dollars(env.repaid()), kinds(env)) == (1_000, {"limit"})
+        env.store.guard(type(env.accounts[0])(env.accounts[0].owner, "market", SETTINGS))
         await trio.sleep(20)
-        assert world.health() // 1_000 == 1_600
+        assert env.health() // 1_000 == 1_600
 
 
 async def test_a_commands_change_is_taken_up_within_a_second(autojump_clock):
-    async with World(5_000).run() as world:
+    async with GuardEnv(5_000).run() as env:
         for _ in range(3):
             await trio.sleep(0.7)
-            for change, count in ((world.store.leave, 0), (world.store.guard, 1)):
-                change(world.accounts[0])
+            for change, count in ((env.store.leave, 0), (env.store.guard, 1)):
+                change(env.accounts[0])
                 await trio.sleep(1.01)
-                assert len(world.guard.owners) == count
+                assert len(env.guard.owners) == count
 
 
 async def test_the_start_of_a_rescue_is_no_all_clear(autojump_clock):
-    async with World().run() as world:
-        world.price = FALL
+    async with GuardEnv().run() as env:
+        env.price = FALL
         await trio.sleep(20)
-        assert "funds" in kinds(world)
-        world.service_status, world.away.state["funds"] = 404, 5_000 * USD
+        assert "funds" in kinds(env)
+        env.service_status, env.away.state["funds"] = 404, 5_000 * USD
         await trio.sleep(40)
-        assert world.burns()
-        assert "funds" in kinds(world)
+        assert env.burns()
+        assert "funds" in kinds(env)
 
 
 async def test_two_accounts_share_short_funds(autojump_clock):
-    async with World(3_200, 0, [SETTINGS] * 2).run() as world:
-        world.price = FALL
+    async with GuardEnv(3_200, 0, [SETTINGS] * 2).run() as env:
+        env.price = FALL
         await trio.sleep(30)
-        assert [round(world.repaid(one.owner) / USD) for one in world.accounts] == [1_600, 1_600]
+        assert [round(env.repaid(one.owner) / USD) for one in env.accounts] == [1_600, 1_600]
 
 
 async def test_the_fee_cap_follows_from_what_is_at_stake(autojump_clock):
-    async with World(5_000).run() as world:
-        world.home.gas_price, world.price = 900 * GWEI, FALL  # $360 of gas against $600 at stake
+    async with GuardEnv(5_000).run() as env:
+        env.home.gas_price, env.price = 900 * GWEI, FALL  # $360 of gas against $600 at stake
         await trio.sleep(30)
-        assert dollars(world.repaid()) == NEED
+        assert dollars(env.repaid()) == NEED
 
 
 async def test_a_withdrawal_on_a_funds_chain_shows_within_seconds(autojump_clock):
-    async with World(0, 20_000).run() as world:
+    async with GuardEnv(0, 20_000).run() as env:
         await trio.sleep(30)
-        assert state(world) == "protected"
-        world.away.state["funds"] = 0
-        world.store.signal_change()
+        assert state(env) == "protected"
+        env.away.state["funds"] = 0
+        env.store.signal_change()
         await trio.sleep(15)
-        assert state(world) == "unprotected"
+        assert state(env) == "unprotected"
 
 
 async def test_a_full_disk_does_not_prevent_a_rescue(autojump_clock):
-    async with World(5_000).run() as world:
-        world.disk_full, world.price = True, FALL
+    async with GuardEnv(5_000).run() as env:
+        env.disk_full, env.price = True, FALL
         await trio.sleep(30)
-        assert dollars(world.repaid()) == NEED
-        assert "unwritten" in kinds(world)
-        world.disk_full = False
+        assert dollars(env.repaid()) == NEED
+        assert "unwritten" in kinds(env)
+        env.disk_full = False
         await trio.sleep(10)
-        assert len(world.rescues()) == 1
+        assert len(env.rescues()) == 1
 
 
 async def test_a_silent_funds_chain_does_not_delay_local_funds(autojump_clock):
-    async with World(5_000, 5_000).run() as world:
-        world.away.down, world.price = True, FALL
+    async with GuardEnv(5_000, 5_000).run() as env:
+        env.away.down, env.price = True, FALL
         await trio.sleep(10)
-        assert dollars(world.repaid()) == NEED
+        assert dollars(env.repaid()) == NEED
 
 
 async def test_shadow_mode_records_each_danger_once_and_sends_nothing(autojump_clock):
-    async with World(5_000, mode=Mode.SHADOW).run() as world:
-        for world.price in (FALL, 1_700, 2_000, FALL):
+    async with GuardEnv(5_000, mode=Mode.SHADOW).run() as env:
+        for env.price in (FALL, 1_700, 2_000, FALL):
             await trio.sleep(12)
-        assert [one.state for one in world.rescues()] == [RescueState.TOLD] * 2
-        assert not world.executor.tasks
-        assert "floor" in kinds(world)
+        assert [one.state for one in env.rescues()] == [RescueState.TOLD] * 2
+        assert not env.executor.tasks
+        assert "floor" in kinds(env)
 
 
 async def test_a_transfer_is_completed_after_its_account_is_removed(autojump_clock):
-    async with World(0, 5_000).run() as world:
-        world.price = FALL
-        await until(lambda: world.away.mempool)
-        world.store.leave(world.accounts[0])
+    async with GuardEnv(0, 5_000).run() as env:
+        env.price = FALL
+        await until(lambda: env.away.mempool)
+        env.store.leave(env.accounts[0])
         await trio.sleep(60)
-        assert [one.state for one in world.rescues()] == [RescueState.DONE]
-        assert b"keeper_guard_health{" not in world.metrics.exposition()
+        assert [one.state for one in env.rescues()] == [RescueState.DONE]
+        assert b"keeper_guard_health{" not in env.metrics.exposition()
 
 
 async def test_a_liquidation_is_announced_once(autojump_clock):
-    async with World().run() as world:
-        owner = world.accounts[0].owner
-        world.home.state["debt", owner] //= 2
-        world.coins[owner] //= 2
-        world.liquidated.append(owner)
+    async with GuardEnv().run() as env:
+        owner = env.accounts[0].owner
+        env.home.state["debt", owner] //= 2
+        env.coins[owner] //= 2
+        env.liquidated.append(owner)
         await trio.sleep(30)
-        assert [title.split(" ", 1)[1] for title, _ in world.messages] == ["was liquidated"]
+        assert [title.split(" ", 1)[1] for title, _ in env.messages] == ["was liquidated"]
 
 
 @pytest.mark.parametrize("accounts", [1, 20])
 async def test_an_idle_guard_stays_within_its_request_budget(autojump_clock, accounts):
-    async with World(5_000, 5_000, [SETTINGS] * accounts).run() as world:
+    async with GuardEnv(5_000, 5_000, [SETTINGS] * accounts).run() as env:
         await trio.sleep(60)
-        world.home.requests = world.away.requests = 0
+        env.home.requests = env.away.requests = 0
         await trio.sleep(1_800)
-        assert 17_280 <= world.home.requests * 48 <= 19_000
-        assert world.away.requests * 48 <= 800
+        assert 17_280 <= env.home.requests * 48 <= 19_000
+        assert env.away.requests * 48 <= 800
 
 
 async def test_the_dashboard_shows_price_limit_reserves_bridges_and_costs(autojump_clock):
-    async with World(0, 20_000).run() as world:
-        world.price = FALL
+    async with GuardEnv(0, 20_000).run() as env:
+        env.price = FALL
         await trio.sleep(60)
-        (row,) = map(world.dashboard.row, world.dashboard.find(""))
-        assert row["address"] == "0x" + world.accounts[0].owner.hex()
+        (row,) = map(env.dashboard.row, env.dashboard.find(""))
+        assert row["address"] == "0x" + env.accounts[0].owner.hex()
         assert row["facts"].startswith("Liquidation price: WETH at $1,093.75. $7,07")
         assert (row["standing"], row["where"]) == ("protected", "Memory on chain 1001")
-        part = world.dashboard.sections(now())["guard"]
+        part = env.dashboard.sections(now())["guard"]
         assert [dollars(one["uusd"]) for one in part["reserves"]] == [0, 17_077]
         assert [one["standing"] for one in part["bridges"]] == ["usable"]
         assert all(one["uusd"] > one["cost_uusd"] > 0 for one in part["rescues"])

@@ -34,8 +34,8 @@ from tests.support.clearing_model import (
     USD,
     A,
     B,
+    ClearingEnv,
     ModelChain,
-    World,
     fields,
     trader,
 )
@@ -51,7 +51,7 @@ def patient() -> Parameters:
 
 
 @dataclass
-class BreakerWorld(World):
+class BreakerEnv(ClearingEnv):
     """The model with only the breaker rule. `forgers` members also report `forged` heads."""
 
     forged: tuple[SeenHead, ...] = ()
@@ -102,8 +102,8 @@ def paused(
     model.log("Breaker", signature, [scope], types, now, liquidate_at)
 
 
-def world() -> BreakerWorld:
-    made = BreakerWorld(rules=(BreakerRule(),), parameters=patient())
+def env() -> BreakerEnv:
+    made = BreakerEnv(rules=(BreakerRule(),), parameters=patient())
     assert made.view().decisions == ()
     return made
 
@@ -113,7 +113,7 @@ def told(decisions: tuple[Decision, ...]) -> set[tuple[int, bytes, int, int]]:
 
 
 def test_a_price_far_from_its_mean_trips_the_breaker_until_it_returns() -> None:
-    net = world()
+    net = env()
     for _ in range(5):
         net.view(skip=20)
     net.prices[ETH] = net.prices[ETH] * 80 // 100
@@ -147,7 +147,7 @@ def test_a_price_far_from_its_mean_trips_the_breaker_until_it_returns() -> None:
 
 
 def test_debt_above_the_insurance_fund_stops_withdrawals_for_the_hold_period() -> None:
-    net = world()
+    net = env()
     net.chains[A].set_balance(INSURANCE, net.token(A), 10_000 * USD)
     net.chains[B].set_position(ALICE, ETH, 0, -9_000 * USD)
     assert net.view().decisions == ()
@@ -178,7 +178,7 @@ def test_debt_above_the_insurance_fund_stops_withdrawals_for_the_hold_period() -
     ],
 )
 def test_widely_spread_reports_make_a_price_uncertain(answers: list[int], tripped: bool) -> None:
-    net = world()
+    net = env()
     net.answers = {ETH: [net.prices[ETH] * part // 100 for part in answers]}
     net.view()
     assert net.rules_of() == ({TripRule.ORACLE} if tripped else set())
@@ -186,7 +186,7 @@ def test_widely_spread_reports_make_a_price_uncertain(answers: list[int], trippe
 
 
 def test_a_missing_price_trips_the_breaker_only_after_a_while() -> None:
-    net = world()
+    net = env()
     seen = dict(net.prices)
     for seconds, tripped in ((1, False), (100, False), (19, False), (2, True)):
         net.prices = {}  # every price response came too late
@@ -201,7 +201,7 @@ def test_a_missing_price_trips_the_breaker_only_after_a_while() -> None:
 
 def test_a_small_debt_or_a_brief_pool_deficit_trips_nothing() -> None:
     rules = (BreakerRule(), TransferRule(), ReleaseRule(), CreditRule(), AwardRule())
-    net = BreakerWorld(rules=rules, parameters=patient())
+    net = BreakerEnv(rules=rules, parameters=patient())
     net.deposit(CAROL, A, 1_000 * USD)
     net.deposit(HOUSE, A, 100 * USD)
     net.chains[B].set_position(ALICE, ETH, 0, 0)
@@ -215,15 +215,15 @@ def test_a_small_debt_or_a_brief_pool_deficit_trips_nothing() -> None:
     assert "Release" in {decision.kind for decision in net.view().decisions}
 
 
-def stopped_world() -> tuple[BreakerWorld, tuple[Decision, ...]]:
+def stopped_env() -> tuple[BreakerEnv, tuple[Decision, ...]]:
     """Return a model whose withdrawals were just stopped, and the breaker changes for that."""
-    net = world()
+    net = env()
     net.chains[B].set_position(ALICE, ETH, 0, -9_000 * USD)
     made = net.view().decisions
     return net, tuple(one for one in made if fields(one)[1] == RestrictedAction.WITHDRAW)
 
 
-def later(net: BreakerWorld) -> tuple[Decision, ...]:
+def later(net: BreakerEnv) -> tuple[Decision, ...]:
     """Finalize a view after a delay. Eighty such delays outlast an undelivered decision."""
     for chain in net.chains.values():
         chain.elapse(MIN_LIFETIME_S // 30)
@@ -231,7 +231,7 @@ def later(net: BreakerWorld) -> tuple[Decision, ...]:
 
 
 def test_an_undelivered_stop_is_superseded_once_the_breaker_resets() -> None:
-    net, stops = stopped_world()
+    net, stops = stopped_env()
     assert {fields(one)[2:4] for one in stops} == {(2, 1)}
     net.chains[B].set_position(ALICE, ETH, 0, 0)
     made: list[Decision] = []
@@ -247,7 +247,7 @@ def test_an_undelivered_stop_is_superseded_once_the_breaker_resets() -> None:
 
 
 def test_a_stop_expires_and_is_renewed_while_its_cause_persists() -> None:
-    net, stops = stopped_world()
+    net, stops = stopped_env()
     for one in stops:
         assert 0 < fields(one)[4] - net.chains[one.chain].now <= RESTRICTION_S + 5
         net.tell(one)
@@ -260,7 +260,7 @@ def test_a_stop_expires_and_is_renewed_while_its_cause_persists() -> None:
 
 
 def test_a_finality_violation_halts_a_chain_until_governance_lifts_it() -> None:
-    net = world()
+    net = env()
     old = net.chains[B].head()
     net.view()
     net.forged = (replace(old, hash=b"\x66" * 32),)
@@ -284,7 +284,7 @@ def test_a_finality_violation_halts_a_chain_until_governance_lifts_it() -> None:
 
 
 def test_stale_state_trips_the_breaker_of_that_chain_only() -> None:
-    net = BreakerWorld(rules=(BreakerRule(),))
+    net = BreakerEnv(rules=(BreakerRule(),))
     net.view()
     for _ in range(70):
         net.chains[A].mine()
@@ -299,7 +299,7 @@ PAUSE = {int(action) for action, _ in GRADES[TripRule.PAUSE]}
 
 
 def test_a_hub_pause_and_its_grace_period_are_relayed_to_every_other_chain() -> None:
-    net = world()
+    net = env()
     paused(net.chains[A])
     made = net.view().decisions
     assert net.rules_of() == {TripRule.PAUSE}
@@ -325,7 +325,7 @@ def test_a_hub_pause_and_its_grace_period_are_relayed_to_every_other_chain() -> 
 
 
 def test_a_pause_of_a_non_hub_chain_stays_local() -> None:
-    net = world()
+    net = env()
     paused(net.chains[B])
     paused(net.chains[B], ETH)
     assert net.view().decisions == ()  # B enforces it itself, and A is not affected
@@ -335,19 +335,19 @@ def test_a_pause_of_a_non_hub_chain_stays_local() -> None:
     assert told(net.view().decisions) == {(B, ETH, action, 2) for action in PAUSE}
 
 
-def everything(**limits: Any) -> World:
+def everything(**limits: Any) -> ClearingEnv:
     """Return a model with the breaker rule and the rules that it restricts."""
     base = patient()
     parameters = replace(base, breakers=replace(base.breakers, **limits))
     rules = (BreakerRule(), ReleaseRule(), CreditRule(), AwardRule())
-    net = World(rules=rules, parameters=parameters)
+    net = ClearingEnv(rules=rules, parameters=parameters)
     net.deposit(ALICE, A, 10_000 * USD)
     net.deposit(INSURANCE, A, 10_000 * USD)
     net.view()
     return net
 
 
-def kinds(net: World) -> set[str]:
+def kinds(net: ClearingEnv) -> set[str]:
     return {decision.kind for decision in net.snapshot.decisions}
 
 
@@ -384,7 +384,7 @@ def test_no_liquidation_task_is_created_during_a_grace_period() -> None:
 # --- cascades -------------------------------------------------------------------------------------
 
 
-def thin(net: World, depth: int) -> World:
+def thin(net: ClearingEnv, depth: int) -> ClearingEnv:
     """Return the model with every market's depth capped at `depth` µUSD."""
     margin = net.parameters.margin
     shallow = tuple(replace(u, depth=min(u.depth, depth)) for u in margin.underlyings)
@@ -393,7 +393,7 @@ def thin(net: World, depth: int) -> World:
     return net
 
 
-def crowd(net: World, members: int = 20) -> None:
+def crowd(net: ClearingEnv, members: int = 20) -> None:
     """Add accounts whose liquidation prices are staggered just below the current price."""
     for i in range(members):
         net.deposit(trader(100 + i), A, (300 + 20 * i) * USD)
@@ -546,7 +546,7 @@ def test_collateral_on_a_chain_past_the_hard_age_limit_does_not_count_elsewhere(
 
 
 def test_no_pnl_is_settled_while_a_chain_is_halted() -> None:
-    net = World(rules=(BreakerRule(), TransferRule()), parameters=patient())
+    net = ClearingEnv(rules=(BreakerRule(), TransferRule()), parameters=patient())
     net.deposit(ALICE, A, 100 * USD)
     net.chains[B].add_realised(ALICE, -50 * USD)
     net.chains[B].add_realised(HOUSE, 50 * USD)
@@ -562,7 +562,7 @@ def test_no_pnl_is_settled_while_a_chain_is_halted() -> None:
 # --- outflow limits ----------------------------------------------------------------------------
 
 
-def banked(left_ppm: int, **limits: Any) -> World:
+def banked(left_ppm: int, **limits: Any) -> ClearingEnv:
     """Return a model in which only `left_ppm` of a large vault's balance remains."""
     net = everything(**limits)
     token = net.token(A)

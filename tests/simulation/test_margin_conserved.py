@@ -11,7 +11,7 @@ from keeper.common.hashing import keccak
 from keeper.common.metrics import Metrics
 from keeper.common.reasons import Reason
 from keeper.node.monitoring.invariants import Conservation
-from tests.support.clearing_model import ETH, HOUSE, INSURANCE, UNIT, USD, A, B, World, trader
+from tests.support.clearing_model import ETH, HOUSE, INSURANCE, UNIT, USD, A, B, ClearingEnv, trader
 
 ALICE = trader(1)
 
@@ -20,21 +20,21 @@ ALICE = trader(1)
 class Tokens:
     """Fake token contracts that report vault balances, reduced by `stolen`."""
 
-    world: World
+    env: ClearingEnv
     stolen: int = 0
     down: bool = False
 
     async def call(self, to: bytes, data: bytes, at: BlockRef) -> bytes:
         assert data[:4] == keccak(b"balanceOf(address)")[:4]
-        assert self.world.chains[at.chain].heads[at.number][0] == at.hash
+        assert self.env.chains[at.chain].heads[at.number][0] == at.hash
         if self.down:
             raise RemoteFault(str(at.chain), Reason.MISSING_BLOCK)
-        held = self.world.moved.get((at.chain, to), 0)
+        held = self.env.moved.get((at.chain, to), 0)
         return max(0, held - self.stolen).to_bytes(32, "big")
 
 
-def world() -> World:
-    net = World()
+def env() -> ClearingEnv:
+    net = ClearingEnv()
     net.deposit(ALICE, A, 1_000 * USD)
     net.deposit(INSURANCE, A, 100 * USD)
     net.request_credit(ALICE, 300 * USD)
@@ -48,7 +48,7 @@ def world() -> World:
     return net
 
 
-async def checked(net: World, **broken: object) -> tuple[tuple[str, ...], str]:
+async def checked(net: ClearingEnv, **broken: object) -> tuple[tuple[str, ...], str]:
     metrics = Metrics()
     tokens = Tokens(net, **broken)  # type: ignore[arg-type]  # the fields of Tokens
     work = Conservation(net.setting.network, {A: tokens, B: tokens}, metrics)
@@ -58,7 +58,7 @@ async def checked(net: World, **broken: object) -> tuple[tuple[str, ...], str]:
 
 
 async def test_the_check_passes_and_is_exported_as_metrics() -> None:
-    net = world()
+    net = env()
     for _ in range(6):  # the loss is transferred out of the loser's balance
         found, shown = await checked(net)
         assert found == ()
@@ -70,7 +70,7 @@ async def test_the_check_passes_and_is_exported_as_metrics() -> None:
     assert net.balance(HOUSE, A) > 0
 
 
-BREAKS: list[tuple[Callable[[World], None], str]] = [
+BREAKS: list[tuple[Callable[[ClearingEnv], None], str]] = [
     (lambda net: net.chains[B].add_realised(ALICE, 1), "realised results sum to 1"),
     (
         lambda net: net.chains[A].set_balance(ALICE, net.token(A), 10**15),
@@ -80,8 +80,10 @@ BREAKS: list[tuple[Callable[[World], None], str]] = [
 
 
 @pytest.mark.parametrize(("broken", "word"), BREAKS)
-async def test_an_unbacked_unit_is_detected(broken: Callable[[World], None], word: str) -> None:
-    net = world()
+async def test_an_unbacked_unit_is_detected(
+    broken: Callable[[ClearingEnv], None], word: str
+) -> None:
+    net = env()
     broken(net)
     net.view()
     found, shown = await checked(net)
@@ -90,7 +92,7 @@ async def test_an_unbacked_unit_is_detected(broken: Callable[[World], None], wor
 
 
 async def test_missing_tokens_are_a_fault_and_donations_are_not() -> None:
-    net = world()
+    net = env()
     found, _ = await checked(net, stolen=1)
     assert ["the vault holds" in text for text in found] == [True]
     found, _ = await checked(net, stolen=-1)
@@ -98,7 +100,7 @@ async def test_missing_tokens_are_a_fault_and_donations_are_not() -> None:
 
 
 async def test_an_unreachable_chain_is_counted_and_the_other_sums_are_checked() -> None:
-    net = world()
+    net = env()
     found, shown = await checked(net, down=True)
     assert found == ()
     assert 'keeper_clearing_unread_total{chain="31501"} 2.0' in shown
@@ -109,7 +111,7 @@ async def test_an_unreachable_chain_is_counted_and_the_other_sums_are_checked() 
 
 
 async def test_balances_are_read_again_only_at_a_new_cut():
-    net = world()
+    net = env()
     tokens = Tokens(net)
     work = Conservation(net.setting.network, {A: tokens, B: tokens}, Metrics())
     tables = {chain: model.table for chain, model in net.chains.items()}

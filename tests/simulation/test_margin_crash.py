@@ -24,7 +24,7 @@ from tests.support.clearing_model import (
     USD,
     A,
     B,
-    World,
+    ClearingEnv,
     trader,
 )
 
@@ -34,9 +34,9 @@ BASE = Parameters.devnet([A, B])
 PARAMETERS = replace(BASE, clearing=replace(BASE.clearing, netting_ticks=1, transfer_minimum=1))
 
 
-def crowd(seed: int, fund: int) -> tuple[World, dict[bytes, int]]:
+def crowd(seed: int, fund: int) -> tuple[ClearingEnv, dict[bytes, int]]:
     """Return a model with equally sized longs and shorts, and each account's deposit in µUSD."""
-    draw, net = random.Random(seed), World(rules=(TransferRule(),), parameters=PARAMETERS)
+    draw, net = random.Random(seed), ClearingEnv(rules=(TransferRule(),), parameters=PARAMETERS)
     deposits: dict[bytes, int] = {}
     for i in range(PAIRS):
         size = int(UNIT * 10 ** draw.uniform(-2, 1.5))
@@ -52,7 +52,7 @@ def crowd(seed: int, fund: int) -> tuple[World, dict[bytes, int]]:
     return net, deposits
 
 
-def checked_view(net: World) -> int:
+def checked_view(net: ClearingEnv) -> int:
     """Finalize a view, apply its decisions, check conservation, and return the decision count."""
     made = net.view().decisions
     for decision in made:
@@ -64,11 +64,11 @@ def checked_view(net: World) -> int:
     return len(made)
 
 
-def tokens(net: World, chain: int) -> list[bytes]:
+def tokens(net: ClearingEnv, chain: int) -> list[bytes]:
     return [token.address for token in NETWORK.chain(net.chains[chain].id).tokens]
 
 
-def has(net: World, account: bytes) -> int:
+def has(net: ClearingEnv, account: bytes) -> int:
     return net.balance(account, A) + net.balance(account, B)
 
 

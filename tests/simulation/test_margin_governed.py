@@ -9,7 +9,7 @@ from keeper.settings.parameters import Parameters
 from keeper.settings.parameters.json_format import parse, to_json
 from keeper.snapshot import governance
 from keeper.snapshot.state import decode_state
-from tests.support.clearing_model import GENESIS_MS, USD, A, B, World, trader
+from tests.support.clearing_model import GENESIS_MS, USD, A, B, ClearingEnv, trader
 
 DELAY, EXPIRY = 100, 50
 BASE = replace(
@@ -32,36 +32,36 @@ def changed(**fields: Any) -> Parameters:
 STEP = changed(leg_cost=MARGIN.leg_cost * 11 // 10)
 
 
-def world() -> World:
-    net = World(parameters=BASE)
+def env() -> ClearingEnv:
+    net = ClearingEnv(parameters=BASE)
     net.chains[A].set_balance(trader(1), net.token(A), 1_000 * USD)
     net.view()
     return net
 
 
-def propose(net: World, raw: bytes, chain: Any = A) -> None:
+def propose(net: ClearingEnv, raw: bytes, chain: Any = A) -> None:
     at = GENESIS_MS // 1000 + net.number // 2
     signature = "ParametersProposed(uint64,bytes)"
     net.chains[chain].log("Breaker", signature, [], ["uint64", "bytes"], at, raw)
     net.view()
 
 
-def wait(net: World, seconds: int) -> None:
+def wait(net: ClearingEnv, seconds: int) -> None:
     net.view(skip=2 * seconds)
 
 
-def in_force(net: World) -> Parameters:
+def in_force(net: ClearingEnv) -> Parameters:
     found = net.snapshot.parameters(net.setting)
     assert decode_state(net.snapshot.book.encode()) == net.snapshot.book
     return found
 
 
-def state(net: World) -> governance.GovernanceState:
+def state(net: ClearingEnv) -> governance.GovernanceState:
     return governance.decode(net.snapshot.book.rules[governance.STATE])
 
 
 def test_a_change_applies_to_every_computation_after_its_delay() -> None:
-    net = world()
+    net = env()
     propose(net, STEP.encode())
     wait(net, DELAY - 5)
     assert in_force(net) == BASE
@@ -69,7 +69,7 @@ def test_a_change_applies_to_every_computation_after_its_delay() -> None:
     wait(net, 5)
     assert in_force(net) == STEP
     assert net.snapshot.header.parameters != net.setting.digest
-    other = world()
+    other = env()
     propose(other, b"")
     wait(other, DELAY - 5)
     wait(other, 5)
@@ -83,7 +83,7 @@ def test_a_change_applies_to_every_computation_after_its_delay() -> None:
 
 
 def test_the_next_step_is_measured_from_the_current_parameters() -> None:
-    net = world()
+    net = env()
     propose(net, STEP.encode())
     wait(net, DELAY)
     second = changed(leg_cost=STEP.margin.leg_cost * 11 // 10)
@@ -108,7 +108,7 @@ def test_the_next_step_is_measured_from_the_current_parameters() -> None:
     ],
 )
 def test_an_invalid_proposal_is_rejected_with_its_reason(raw: bytes, why: str) -> None:
-    net = world()
+    net = env()
     propose(net, raw)
     assert state(net) == governance.GovernanceState()
     wait(net, DELAY)
@@ -120,7 +120,7 @@ def test_an_invalid_proposal_is_rejected_with_its_reason(raw: bytes, why: str) -
 
 
 def test_a_proposal_that_is_not_adopted_in_time_expires() -> None:
-    net = world()
+    net = env()
     propose(net, STEP.encode())
     wait(net, DELAY + EXPIRY + 1)  # the network was down
     assert in_force(net) == BASE
@@ -130,7 +130,7 @@ def test_a_proposal_that_is_not_adopted_in_time_expires() -> None:
 
 
 def test_a_newer_proposal_replaces_and_an_empty_one_withdraws() -> None:
-    net = world()
+    net = env()
     other = changed(leg_cost=MARGIN.leg_cost - 1)
     propose(net, STEP.encode())
     wait(net, DELAY - 10)
@@ -146,7 +146,7 @@ def test_a_newer_proposal_replaces_and_an_empty_one_withdraws() -> None:
 
 
 def test_only_proposals_from_the_hubs_breaker_contract_count() -> None:
-    net = world()
+    net = env()
     propose(net, STEP.encode(), B)
     wait(net, DELAY)
     assert in_force(net) == BASE
@@ -159,7 +159,7 @@ def test_only_proposals_from_the_hubs_breaker_contract_count() -> None:
 def test_parameter_changes_are_deterministic() -> None:
     roots = set()
     for _ in range(2):
-        net = world()
+        net = env()
         propose(net, STEP.encode())
         wait(net, DELAY)
         roots.add((net.snapshot.root, net.snapshot.book.hash()))
@@ -174,7 +174,7 @@ def test_an_optional_parameter_is_set_only_under_rule_set_2(rule_set, dollars, w
     """Releases without rule set 2 cannot decode it, and all members must refuse it alike."""
     first, second = MARGIN.chains
     wanted = changed(chains=(replace(first, transfer_minimum=dollars * USD), second))
-    net = World(parameters=BASE, rule_set=rule_set)
+    net = ClearingEnv(parameters=BASE, rule_set=rule_set)
     propose(net, wanted.encode())
     wait(net, DELAY)
     assert why in state(net).why

@@ -23,7 +23,7 @@ from p2p.wire import encode
 from tests.support.consensus_cluster import ToyApplication
 from tests.support.p2p_contract import id_of, ids, seed_of
 
-SIZE, FOLLOWER, STRANGER = 4, 8, 9
+SIZE, FOLLOWER, OUTSIDER = 4, 8, 9
 ROOTS = (bytes(32), bytes(32), bytes(32))
 
 
@@ -37,8 +37,8 @@ def committee() -> Committee:
 class Cluster:
     """Four keepers and a follower on one simulated network."""
 
-    def __init__(self, nursery: trio.Nursery, world: SimulatedWire) -> None:
-        self.nursery, self.world = nursery, world
+    def __init__(self, nursery: trio.Nursery, env: SimulatedWire) -> None:
+        self.nursery, self.env = nursery, env
         self.committee = committee()
         self.finals: dict[int, dict[int, bytes]] = {}
         self.networks: dict[int, SimulatedNetwork] = {}
@@ -53,7 +53,7 @@ class Cluster:
         return told
 
     async def network(self, index: int, bonded: frozenset[bytes] = frozenset()) -> Any:
-        network = self.networks[index] = SimulatedNetwork(self.world, seed_of(index))
+        network = self.networks[index] = SimulatedNetwork(self.env, seed_of(index))
         network.allow(ids(*range(SIZE)), bonded)
         await self.nursery.start(network.run)
         return network
@@ -98,10 +98,10 @@ class Cluster:
 
 def run(play: Callable[[Cluster], Any], weather: LinkFaults | None = None, seed: int = 1) -> None:
     async def main() -> None:
-        world = SimulatedWire(seed, weather)
+        env = SimulatedWire(seed, weather)
         async with trio.open_nursery() as nursery:
-            await nursery.start(world.run)
-            cluster = Cluster(nursery, world)
+            await nursery.start(env.run)
+            cluster = Cluster(nursery, env)
             for index in range(SIZE):
                 await cluster.keeper(index)
             await play(cluster)
@@ -114,7 +114,7 @@ def run(play: Callable[[Cluster], Any], weather: LinkFaults | None = None, seed:
 def test_blocks_are_finalized_despite_loss_duplication_and_reordering(seed: int) -> None:
     async def play(cluster: Cluster) -> None:
         await trio.sleep(15)
-        cluster.world.faults = replace(cluster.world.faults, loss=0.0, duplicate=0.0, reorder=0.0)
+        cluster.env.faults = replace(cluster.env.faults, loss=0.0, duplicate=0.0, reorder=0.0)
         await trio.sleep(10)
         assert cluster.check_one_chain() >= 10
         assert all(max(cluster.finals[i]) >= 10 for i in range(SIZE))
@@ -125,12 +125,12 @@ def test_blocks_are_finalized_despite_loss_duplication_and_reordering(seed: int)
 def test_a_partition_heals_into_one_chain() -> None:
     async def play(cluster: Cluster) -> None:
         await trio.sleep(5)
-        cluster.world.partition(ids(0, 1), ids(2, 3))
+        cluster.env.partition(ids(0, 1), ids(2, 3))
         await trio.sleep(1)
         before = cluster.check_one_chain()
         await trio.sleep(10)
         assert cluster.check_one_chain() == before, "two of four cannot decide"
-        cluster.world.partition()
+        cluster.env.partition()
         await trio.sleep(20)
         assert cluster.check_one_chain() > before + 5
 
@@ -149,10 +149,10 @@ def test_no_honest_member_is_blamed() -> None:
 def test_a_partitioned_member_rejoins_quickly_and_is_not_penalised() -> None:
     async def play(cluster: Cluster) -> None:
         await trio.sleep(2)
-        cluster.world.partition(ids(0, 1, 2), ids(3))
+        cluster.env.partition(ids(0, 1, 2), ids(3))
         await trio.sleep(25)
         assert max(cluster.finals[0]) > max(cluster.finals[3]) + 20
-        cluster.world.partition()
+        cluster.env.partition()
         await trio.sleep(5)
         assert max(cluster.finals[3]) >= max(cluster.finals[0]) - 2
         for network in cluster.networks.values():
@@ -180,13 +180,13 @@ def test_a_follower_refuses_a_forged_certificate() -> None:
     async def play(cluster: Cluster) -> None:
         await trio.sleep(5)
         follower = await cluster.follower()
-        liar = cluster.networks[0]
+        byzantine = cluster.networks[0]
         for count in (2, 3):
             forged = Certificate(
                 1, Kind.FINALIZE, 1000, keccak(b"no block"), (1 << count) - 1,
                 tuple(EcdsaSigner(seed_of(0)).sign(keccak(b"x")) for _ in range(count)),
             )  # fmt: skip
-            liar.publish(Topic.CERTIFICATES, encode(forged))
+            byzantine.publish(Topic.CERTIFICATES, encode(forged))
         await trio.sleep(2)
         gate = cluster.networks[FOLLOWER].gate
         assert dict(gate.scores.drops(id_of(0)))[Reason.BELOW_QUORUM] == 2
@@ -202,7 +202,7 @@ def test_a_follower_serves_history_to_other_followers() -> None:
         for index in range(SIZE):
             cluster.networks[FOLLOWER].admitted(id_of(index))
         await trio.sleep(6)
-        second = await cluster.follower(STRANGER)
+        second = await cluster.follower(OUTSIDER)
         assert await second._fetch(id_of(FOLLOWER))
         assert 0 < second.view <= first.view
         cluster.check_one_chain()

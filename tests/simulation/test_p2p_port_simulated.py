@@ -14,22 +14,22 @@ from tests.support.p2p_contract import SCENARIOS, Cluster, Node, Scenario, seed_
 @pytest.mark.parametrize("scenario", SCENARIOS, ids=lambda scenario: scenario.__name__)
 def test_port(scenario: Scenario) -> None:
     async def main() -> None:
-        world = SimulatedWire(seed=1)
+        env = SimulatedWire(seed=1)
 
         def make(index: int, limits: Limits) -> Node:
-            return SimulatedNetwork(world, seed_of(index), limits)
+            return SimulatedNetwork(env, seed_of(index), limits)
 
         def linked(node: Any, peer: bytes) -> bool:
-            other = world.node(peer)
+            other = env.node(peer)
             return (
                 other is not None
-                and world.is_reachable(node.me, peer)
+                and env.is_reachable(node.me, peer)
                 and node.admitted(peer)
                 and other.admitted(node.me)
             )
 
         async with trio.open_nursery() as nursery:
-            await nursery.start(world.run)
+            await nursery.start(env.run)
             await scenario(Cluster(make, nursery, linked))
             nursery.cancel_scope.cancel()
 

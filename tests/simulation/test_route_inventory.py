@@ -24,7 +24,7 @@ FEE_PPM = 400
 
 
 @dataclass
-class World:
+class Env:
     """Holdings on three chains, and the transfers in flight between them."""
 
     seed: int
@@ -85,14 +85,14 @@ class World:
             self.moves += 1
 
 
-def run(seed: int, policy: Routing | None, told: bool = True) -> World:
-    world, chance = World(seed, told), random.Random(seed)
+def run(seed: int, policy: Routing | None, told: bool = True) -> Env:
+    env, chance = Env(seed, told), random.Random(seed)
     for minute in range(720):
-        world.carry(minute)
-        world.traffic(chance, minute)
+        env.carry(minute)
+        env.traffic(chance, minute)
         if policy is not None:
-            world.move(policy, minute)
-    return world
+            env.move(policy, minute)
+    return env
 
 
 @pytest.mark.parametrize("seed", range(200, 208))

@@ -43,7 +43,7 @@ from keeper.transactions.signer import Signer
 from policies import api
 from policies.routing import Routing, RoutingConfig
 from policies.sandbox.host import Outcome
-from tests.support.warp_chains import AWAY, ENDS, HOME, USDC, WarpWorld
+from tests.support.warp_chains import AWAY, ENDS, HOME, USDC, WarpEnv
 
 SECRET = mnemonic_key(0)
 ME = Signer(SECRET).address
@@ -124,7 +124,7 @@ class Fixed:
 class Node:
     """One run of the node process, from start to exit."""
 
-    world: WarpWorld
+    env: WarpEnv
     router: RoutingRunner
     policy: Fixed
     ledger: TransactionLedger
@@ -134,10 +134,10 @@ class Node:
 
     async def round(self, clock: "Clock", seconds: float = 5.0, deliver: bool = False) -> None:
         """Mine a block, let the executor work, and run one round of the router."""
-        self.world.mine()
+        self.env.mine()
         clock.now += seconds
         if deliver:
-            await self.world.deliver()
+            await self.env.deliver()
         await self.settle()
         self.router.on_final(object())  # `show` does not read the snapshot
         await self.router.step(self.nursery)
@@ -152,7 +152,7 @@ class Node:
                 await trio.lowlevel.checkpoint()
 
     def quiet(self) -> bool:
-        for chain in self.world.chains.values():
+        for chain in self.env.chains.values():
             mined = {name: one for block in chain._blocks for name, one in block.receipts.items()}
             final = len(chain._blocks) - 1 - 2
             for task in self.ledger.open_tasks(chain.id, SenderRole.SETTLEMENT):
@@ -183,7 +183,7 @@ class Clock:
 
 @asynccontextmanager
 async def life(
-    world: WarpWorld,
+    env: WarpEnv,
     path: Path,
     clock: Clock,
     fuse: Fuse | None = None,
@@ -195,30 +195,30 @@ async def life(
     store, metrics, policy = Store(path / "keeper.db"), Metrics(), Fixed()
     ledger, book = FusedLedger(store), FusedBook(store)
     ledger.fuse = book.fuse = fuse or Fuse()
-    ports: dict[Any, Chain] = dict(world.chains) if chains is None else chains
-    keys = {(chain, SenderRole.SETTLEMENT): lambda: SECRET for chain in world.chains}
+    ports: dict[Any, Chain] = dict(env.chains) if chains is None else chains
+    keys = {(chain, SenderRole.SETTLEMENT): lambda: SECRET for chain in env.chains}
     executor = Executor(ledger, ports, mode, keys, schedules=PATIENT, poll_s=60)
     router = RoutingRunner(
-        world.network, executor, ports, [world.route], policy, lambda _: VIEW, ME, limits, book,
+        env.network, executor, ports, [env.route], policy, lambda _: VIEW, ME, limits, book,
         dict, LaneTraffic(), metrics, clock=lambda: clock.now,
     )  # fmt: skip
     try:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(executor.run)
-            yield Node(world, router, policy, ledger, executor, nursery, metrics)
+            yield Node(env, router, policy, ledger, executor, nursery, metrics)
             nursery.cancel_scope.cancel()
     finally:
         store.close()
 
 
-def short(amount: int = 1_000 * USD) -> WarpWorld:
+def short(amount: int = 1_000 * USD) -> WarpEnv:
     """Return a model with funds on the HOME chain and none on AWAY."""
-    world = WarpWorld()
-    world.mine(3)
-    world.fund(HOME, ME, amount)
-    world.fund(AWAY, ME, 0)
-    world.mine(3)
-    return world
+    env = WarpEnv()
+    env.mine(3)
+    env.fund(HOME, ME, amount)
+    env.fund(AWAY, ME, 0)
+    env.mine(3)
+    return env
 
 
 async def ended(node: Node, clock: Clock, rounds: int = 40) -> None:
@@ -231,8 +231,8 @@ async def ended(node: Node, clock: Clock, rounds: int = 40) -> None:
 
 
 async def test_a_low_balance_is_refilled_once(tmp_path: Path) -> None:
-    world, clock = short(), Clock()
-    async with life(world, tmp_path, clock) as node:
+    env, clock = short(), Clock()
+    async with life(env, tmp_path, clock) as node:
         await node.round(clock)
         (one,) = node.shipments
         assert (one.state, one.amount) == (ShipmentState.WANTED, FLOOR)
@@ -244,9 +244,9 @@ async def test_a_low_balance_is_refilled_once(tmp_path: Path) -> None:
         (one,) = node.shipments
         assert (one.state, one.left_ms > 0) == (ShipmentState.SENT, True)
         assert node.router.tracker.leaving() == {}
-        assert len(await world.dispatched(HOME)) == 1
+        assert len(await env.dispatched(HOME)) == 1
         assert node.policy.acts == 1
-        await world.deliver()
+        await env.deliver()
         await node.round(clock)
         assert (node.stock(AWAY).available, node.stock(AWAY).in_flight) == (FLOOR, 0)
         assert node.shipments[0].open, "its arrival is not final yet"
@@ -257,7 +257,7 @@ async def test_a_low_balance_is_refilled_once(tmp_path: Path) -> None:
         assert [(row.chain, row.own) for row in told] == [(HOME, -FLOOR), (AWAY, FLOOR)]
         assert node.policy.views[0].inventory[0].own is None, "the first view knows nothing before"
         assert one.ended_ms - one.left_ms >= 30_000
-        assert world.held(HOME, ME) + world.held(AWAY, ME) == 1_000 * USD
+        assert env.held(HOME, ME) + env.held(AWAY, ME) == 1_000 * USD
         (row,) = node.router.status()["shipments"]
         assert (row["state"], row["trouble"], row["age_s"]) == ("arrived", "", None)
         assert node.metrics.registry.get_sample_value(
@@ -265,10 +265,10 @@ async def test_a_low_balance_is_refilled_once(tmp_path: Path) -> None:
         ) == 1  # fmt: skip
 
 
-async def lives(world: WarpWorld, path: Path, clock: Clock, fuse: Fuse) -> bool:
+async def lives(env: WarpEnv, path: Path, clock: Clock, fuse: Fuse) -> bool:
     """Run until the transfer completes or the process is killed. Return whether it completed."""
     try:
-        async with life(world, path, clock, fuse) as node:
+        async with life(env, path, clock, fuse) as node:
             await ended(node, clock)
     except BaseException as error:
         if not _killed(error):
@@ -286,18 +286,18 @@ def _killed(error: BaseException) -> bool:
 async def test_a_kill_at_every_step_sends_nothing_twice(tmp_path: Path) -> None:
     names: list[str] = []
     for step in range(80):
-        world, clock, path = short(), Clock(), tmp_path / str(step)
+        env, clock, path = short(), Clock(), tmp_path / str(step)
         path.mkdir()
         fuse = Fuse(step)
-        done = await lives(world, path, clock, fuse)
+        done = await lives(env, path, clock, fuse)
         if done:
             break
         names.append(fuse.names[-1])
         clock.now += 20
-        assert await lives(world, path, clock, Fuse())
-        sent = await world.dispatched(HOME)
+        assert await lives(env, path, clock, Fuse())
+        sent = await env.dispatched(HOME)
         assert len(sent) == 1, names[-1]
-        assert (world.held(HOME, ME), world.held(AWAY, ME)) == (700 * USD, FLOOR)
+        assert (env.held(HOME, ME), env.held(AWAY, ME)) == (700 * USD, FLOOR)
     else:
         pytest.fail("it never finished")
     for wanted in ("wanted", "sent", "arrived", "Planned", "SignedTransaction", "mined", "final"):
@@ -315,27 +315,27 @@ class Forgetful(FusedBook):
 async def test_control_without_its_shipment_store_a_node_sends_twice(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    world, clock = short(), Clock()
-    async with life(world, tmp_path, clock) as node:
-        while not await world.dispatched(HOME):
+    env, clock = short(), Clock()
+    async with life(env, tmp_path, clock) as node:
+        while not await env.dispatched(HOME):
             await node.round(clock)
     monkeypatch.setattr(f"{__name__}.FusedBook", Forgetful)
-    async with life(world, tmp_path, clock) as node:
+    async with life(env, tmp_path, clock) as node:
         for _ in range(4):
             await node.round(clock)
-    assert len(await world.dispatched(HOME)) == 2
+    assert len(await env.dispatched(HOME)) == 2
 
 
 async def test_a_transfer_undone_by_a_source_chain_reorg_is_not_in_flight(tmp_path: Path) -> None:
-    world, clock = short(), Clock()
-    async with life(world, tmp_path, clock) as node:
-        home = world.chains[HOME]
-        while not await world.dispatched(HOME):
+    env, clock = short(), Clock()
+    async with life(env, tmp_path, clock) as node:
+        home = env.chains[HOME]
+        while not await env.dispatched(HOME):
             await node.round(clock)
         home.contracts[ENDS[HOME].router] = _closed(home.contracts[ENDS[HOME].router])
         home.reorg(1)
         home.forget()
-        assert await world.dispatched(HOME) == []
+        assert await env.dispatched(HOME) == []
         for _ in range(60):  # the executor rebroadcasts the transaction until its deadline
             await node.round(clock)
             if not node.shipments[0].open:
@@ -344,12 +344,12 @@ async def test_a_transfer_undone_by_a_source_chain_reorg_is_not_in_flight(tmp_pa
         assert (node.stock(HOME).available, node.stock(AWAY).in_flight) == (1_000 * USD, 0)
         told = [row for view in node.policy.views for row in view.inventory if row.own]
         assert [(row.chain, int(row.own or 0)) for row in told] == [(HOME, -FLOOR), (HOME, FLOOR)]
-        home.contracts[ENDS[HOME].router] = world._router(ENDS[HOME])
+        home.contracts[ENDS[HOME].router] = env._router(ENDS[HOME])
         clock.now += 60
         await ended(node, clock)
         assert [one.state for one in node.shipments][-1] is ShipmentState.ARRIVED
-        assert world.held(AWAY, ME) >= FLOOR
-        assert len(await world.dispatched(HOME)) == sum(
+        assert env.held(AWAY, ME) >= FLOOR
+        assert len(await env.dispatched(HOME)) == sum(
             one.state is ShipmentState.ARRIVED for one in node.shipments
         )
 
@@ -369,8 +369,8 @@ def _closed(router: Callable[[Any], bytes]) -> Callable[[Any], bytes]:
 
 
 async def test_a_late_shipment_is_reported_and_stays_in_flight(tmp_path: Path) -> None:
-    world, clock = short(), Clock()
-    async with life(world, tmp_path, clock) as node:
+    env, clock = short(), Clock()
+    async with life(env, tmp_path, clock) as node:
         for _ in range(6):
             await node.round(clock)
         assert node.router.status()["shipments"][0]["trouble"] == ""
@@ -382,7 +382,7 @@ async def test_a_late_shipment_is_reported_and_stays_in_flight(tmp_path: Path) -
             await node.round(clock)
         assert (node.policy.acts, int(node.stock(AWAY).in_flight)) == (1, FLOOR)
         assert node.policy.views[-1].bridges == ()
-    async with life(world, tmp_path, clock) as node:  # and after a restart
+    async with life(env, tmp_path, clock) as node:  # and after a restart
         await node.round(clock)
         assert (node.policy.acts, int(node.stock(AWAY).in_flight)) == (0, FLOOR)
         await ended(node, clock)
@@ -391,13 +391,13 @@ async def test_a_late_shipment_is_reported_and_stays_in_flight(tmp_path: Path) -
 
 
 async def test_a_bridge_with_an_unexpected_configuration_is_never_used(tmp_path: Path) -> None:
-    world, clock = short(), Clock()
-    world.fault = True
-    async with life(world, tmp_path, clock) as node:
+    env, clock = short(), Clock()
+    env.fault = True
+    async with life(env, tmp_path, clock) as node:
         for _ in range(3):
             await node.round(clock)
         assert node.policy.views[-1].bridges == ()
-        world.fault = False
+        env.fault = False
         await node.round(clock)
         assert node.shipments, "the control: as it should be, it is used"
 
@@ -409,19 +409,19 @@ def command(home: Path, *words: str) -> Any:
 
 
 async def test_an_operator_can_write_off_a_lost_shipment(tmp_path: Path) -> None:
-    world, clock = short(), Clock()
+    env, clock = short(), Clock()
     text = template.render(
         mode="live", password_file="", p2p_port=0, bootstrap=(), http_port=1,
         endpoints={HOME: ("http://x",)},
     )  # fmt: skip
     (tmp_path / "keeper.toml").write_text(text)
-    async with life(world, tmp_path, clock) as node:
+    async with life(env, tmp_path, clock) as node:
         for _ in range(4):
             await node.round(clock)
         name = node.shipments[0].id.hex()
     refused = CliRunner().invoke(app, ["forget", name, "--home", str(tmp_path)])
     assert "and not late" in str(refused.exception)
-    async with life(world, tmp_path, clock) as node:
+    async with life(env, tmp_path, clock) as node:
         await node.round(clock, seconds=300)
     (row,) = command(tmp_path, "shipments", "--open")
     assert (row["state"], row["late"], row["shipment"]) == ("sent", True, name)
@@ -431,7 +431,7 @@ async def test_an_operator_can_write_off_a_lost_shipment(tmp_path: Path) -> None
     assert "0 shipments" in str(CliRunner().invoke(
         app, ["forget", "ffff", "--home", str(tmp_path)]
     ).exception)  # fmt: skip
-    async with life(world, tmp_path, clock) as node:
+    async with life(env, tmp_path, clock) as node:
         await node.round(clock)
         assert node.stock(AWAY).own == 0, "what will not come is no demand"
         assert (node.policy.acts, len(node.policy.views[-1].bridges)) == (1, 2)
@@ -439,33 +439,33 @@ async def test_an_operator_can_write_off_a_lost_shipment(tmp_path: Path) -> None
 
 @pytest.mark.parametrize("fault", ["divert", "unpaid"])
 async def test_funds_that_a_bridge_did_not_pay_out_are_reported(tmp_path: Path, fault: str) -> None:
-    world, clock = short(), Clock()
-    world.divert = b"\x66" * 20 if fault == "divert" else b""
-    world.unpaid = fault == "unpaid"
-    async with life(world, tmp_path, clock) as node:
+    env, clock = short(), Clock()
+    env.divert = b"\x66" * 20 if fault == "divert" else b""
+    env.unpaid = fault == "unpaid"
+    async with life(env, tmp_path, clock) as node:
         for _ in range(12):
             await node.round(clock, deliver=True)
         (row,) = node.router.status()["shipments"]
         assert "no log shows" in row["trouble"]
         assert node.shipments[0].open, "its value stays behind that verifier's limit"
-        assert len(await world.dispatched(HOME)) == 1, "it is given nothing more"
+        assert len(await env.dispatched(HOME)) == 1, "it is given nothing more"
         assert node.policy.views[-1].bridges == ()
-    world.divert, world.unpaid = b"", False
-    async with life(world, tmp_path, clock) as node:
+    env.divert, env.unpaid = b"", False
+    async with life(env, tmp_path, clock) as node:
         await node.round(clock)
         assert node.policy.views[-1].bridges == (), "nor after a restart"
 
 
 @pytest.mark.parametrize("mode", [Mode.OFF, Mode.SHADOW, Mode.DRY])
 async def test_other_modes_send_nothing(tmp_path: Path, mode: Mode) -> None:
-    world, clock = short(), Clock()
-    async with life(world, tmp_path, clock, mode=mode) as node:
+    env, clock = short(), Clock()
+    async with life(env, tmp_path, clock, mode=mode) as node:
         for _ in range(3):
             await node.round(clock)
         assert node.shipments == ()
         assert bool(node.policy.acts) is (mode is not Mode.OFF)
-    assert await world.dispatched(HOME) == []
-    assert world.held(HOME, ME) == 1_000 * USD
+    assert await env.dispatched(HOME) == []
+    assert env.held(HOME, ME) == 1_000 * USD
 
 
 class UnreachableChain:
@@ -483,9 +483,9 @@ class UnreachableChain:
 async def test_an_unreachable_chain_stops_transfers_and_keeps_shipments_open(
     tmp_path: Path,
 ) -> None:
-    world, clock = short(), Clock()
-    ports: dict[Any, Any] = {HOME: world.chains[HOME], AWAY: world.chains[AWAY]}
-    async with life(world, tmp_path, clock, chains=ports) as node:
+    env, clock = short(), Clock()
+    ports: dict[Any, Any] = {HOME: env.chains[HOME], AWAY: env.chains[AWAY]}
+    async with life(env, tmp_path, clock, chains=ports) as node:
         for _ in range(6):
             await node.round(clock)
         ports[AWAY] = UnreachableChain()
@@ -494,14 +494,14 @@ async def test_an_unreachable_chain_stops_transfers_and_keeps_shipments_open(
         seen = node.policy.views[-1]
         assert (seen.bridges, [row.chain for row in seen.inventory]) == ((), [HOME])
         assert node.shipments[0].open
-        ports[AWAY] = world.chains[AWAY]
+        ports[AWAY] = env.chains[AWAY]
         await ended(node, clock)
 
 
 async def test_an_amount_above_the_limit_is_sent_in_parts(tmp_path: Path) -> None:
-    world, clock = short(), Clock()
+    env, clock = short(), Clock()
     tight = RoutingLimits(200, 250, window_s=600, cost_ppm=20_000)
-    async with life(world, tmp_path, clock, limits=tight) as node:
+    async with life(env, tmp_path, clock, limits=tight) as node:
         node.policy.config = RoutingConfig(
             floor=FLOOR, max_cost_ppm=20_000
         )  # gas is a larger share of small transfers
@@ -516,8 +516,8 @@ async def test_an_amount_above_the_limit_is_sent_in_parts(tmp_path: Path) -> Non
 
 
 async def test_limits_are_enforced_whatever_the_policy_decides(tmp_path: Path) -> None:
-    world, clock = short(), Clock()
-    async with life(world, tmp_path, clock, limits=RoutingLimits(transfer_usd=299)) as node:
+    env, clock = short(), Clock()
+    async with life(env, tmp_path, clock, limits=RoutingLimits(transfer_usd=299)) as node:
         node.policy.greedy = True
         for _ in range(3):
             await node.round(clock)

@@ -44,18 +44,18 @@ def test_caches_match_recomputation_on_a_contract_history() -> None:
 def test_dust_accounts_do_not_affect_other_accounts(rule_set: int, counted: int) -> None:
     views: list[Any] = []
     for dust in (0, 300):
-        world = clearing_model.World(rule_set=rule_set)
+        env = clearing_model.ClearingEnv(rule_set=rule_set)
         for number in range(1, 20):
-            world.deposit(
+            env.deposit(
                 clearing_model.trader(number),
                 test_clear_conservation.A,
                 100 * test_clear_conservation.USD + number,
             )
         for number in range(1_000, 1_000 + dust):
-            world.deposit(clearing_model.trader(number), test_clear_conservation.A, 1 + number % 3)
-        world.view()
-        world.prices[test_clear_conservation.ETH] += 10**8
-        views.append(world.view())
+            env.deposit(clearing_model.trader(number), test_clear_conservation.A, 1 + number % 3)
+        env.view()
+        env.prices[test_clear_conservation.ETH] += 10**8
+        views.append(env.view())
     few, many = views
     assert many.header.totals.accounts == few.header.totals.accounts + counted
     assert {account: many.margins[account] for account in few.margins} == few.margins

@@ -1,7 +1,7 @@
 """An in-memory UTXO ledger: blocks of arbitrary transactions, and the resulting records.
 
-    world.block(pay(home, 10 * COIN))       one more final block
-    world.decide(leaf, …); world.view()     the coins that the settlement rule chooses
+    env.block(pay(home, 10 * COIN))       one more final block
+    env.decide(leaf, …); env.view()     the coins that the settlement rule chooses
 
 Signatures are left out: nothing here looks at them.
 """
@@ -42,13 +42,13 @@ ACCOUNTS = [bytes([0xA0 + at]) * 32 for at in range(4)]
 CHAIN = ChainId(2)
 
 
-def stranger(number: int) -> Input:
+def outsider(number: int) -> Input:
     """Return an input that spends a third party's UTXO."""
     return Input(Outpoint(sha256d(number.to_bytes(8, "big")), 0))
 
 
 @dataclass
-class CoinWorld:
+class CoinEnv:
     """See the module; `name` is the ledger's, one owner's key stands for each account."""
 
     name: str = "bitcoin"
@@ -88,7 +88,7 @@ class CoinWorld:
         """Return a third party's payment of (account, amount) pairs."""
         self.paid += 1
         made = [BitcoinOutput(value, self.home(who, committee).locking) for who, value in outputs]
-        return Transaction((stranger(self.paid),), tuple(made))
+        return Transaction((outsider(self.paid),), tuple(made))
 
     def block(
         self, *transactions: Transaction, asked: Sequence[HubEvent] = (), passed: int = 0

@@ -26,7 +26,7 @@ from tests.support.hyperlane_contracts import KEYS, THRESHOLD, USDC, VERIFIER, B
 from tests.support.p2p_contract import id_of, seed_of
 
 
-def section(world: Bridged) -> dict[str, Any]:
+def section(env: Bridged) -> dict[str, Any]:
     """Return the route as an operator writes it."""
     chains = {
         str(end.chain): {
@@ -37,7 +37,7 @@ def section(world: Bridged) -> dict[str, Any]:
             "module": "0x" + end.ism.hex(),
             "token": "0x" + end.token.hex() if end.token else "",
         }
-        for end in world.route.ends
+        for end in env.route.ends
     }
     return {
         "kind": "hyperlane", "asset": "USDC", "threshold": THRESHOLD, "p95_s": 60,
@@ -45,8 +45,8 @@ def section(world: Bridged) -> dict[str, Any]:
     }  # fmt: skip
 
 
-def couriers_of(world: Bridged, executor: object, network: object, key: bytes) -> BridgeRelayers:
-    return composed(world.sites, {"usdc": section(world)}, executor, network, key)
+def couriers_of(env: Bridged, executor: object, network: object, key: bytes) -> BridgeRelayers:
+    return composed(env.sites, {"usdc": section(env)}, executor, network, key)
 
 
 def composed(
@@ -66,11 +66,11 @@ def composed(
     return BridgeRelayers(cast(Any, parts), cast(Any, config))
 
 
-def home_of(world: Bridged, home: Path) -> None:
+def home_of(env: Bridged, home: Path) -> None:
     """Write the files of `keeper init`, and the route's section."""
-    urls = {chain: site.harness.anvil.url for chain, site in world.sites.items()}
-    tokens = {end.chain: Token(USDC, end.token or end.router, 6) for end in world.route.ends}
-    write_home(home, VERIFIER, urls, {"usdc": section(world)}, tokens)
+    urls = {chain: site.harness.anvil.url for chain, site in env.sites.items()}
+    tokens = {end.chain: Token(USDC, end.token or end.router, 6) for end in env.route.ends}
+    write_home(home, VERIFIER, urls, {"usdc": section(env)}, tokens)
 
 
 def network_of(me: int, ports: list[int]) -> Libp2pNetwork:
@@ -101,21 +101,21 @@ async def serve(network: Libp2pNetwork, bridge_relayers: BridgeRelayers) -> None
             network.report(item.peer, bridge_relayers.on_frame(item.peer, item.frame))
 
 
-async def fund(world: Bridged, account: bytes) -> None:
+async def fund(env: Bridged, account: bytes) -> None:
     """Give an account coin on every chain."""
-    for site in world.sites.values():
+    for site in env.sites.values():
         request = ["0x" + account.hex(), hex(10**18)]
         await site.harness.anvil.rpc.call("anvil_setBalance", request)
 
 
-async def keeper(world: Bridged, me: int, ports: list[int], nursery: trio.Nursery) -> bytes:
+async def keeper(env: Bridged, me: int, ports: list[int], nursery: trio.Nursery) -> bytes:
     """Run one keeper's courier; return the account that pays for its deliveries."""
     network = network_of(me, ports)
     await nursery.start(network.run)
     store = Store(":memory:")
-    chains: dict[ChainId, Chain] = {chain: site.chain for chain, site in world.sites.items()}
+    chains: dict[ChainId, Chain] = {chain: site.chain for chain, site in env.sites.items()}
     executor = executor_of(store, chains, KEYS[me])
-    bridge_relayers = couriers_of(world, executor, network, KEYS[me])
+    bridge_relayers = couriers_of(env, executor, network, KEYS[me])
 
     async def work() -> None:
         with closing(store):  # closed only after its last user
@@ -126,5 +126,5 @@ async def keeper(world: Bridged, me: int, ports: list[int], nursery: trio.Nurser
     nursery.start_soon(work)
     nursery.start_soon(serve, network, bridge_relayers)
     account = role_address(KEYS[me], SenderRole.SETTLEMENT)
-    await fund(world, account)
+    await fund(env, account)
     return account

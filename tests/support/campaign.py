@@ -49,8 +49,8 @@ from tests.support.contracts import (
     ETH_USD,
     NETWORK,
     USD,
+    ContractEnv,
     Reverted,
-    World,
     account_id,
     address_of,
 )
@@ -111,7 +111,7 @@ class Campaign:
         self.coins = Coins(self) if "coins" in self.attacks else None
         self.network, self.parameters = self._network(rule_set)
         self.council = SoloCommittee()
-        self.chains[0].index(self.council.bond(self.chains[0].world))
+        self.chains[0].index(self.council.bond(self.chains[0].env))
         self.setting = self._setting()
         self.snapshot: Snapshot = genesis(self.setting)
         self.sealed: dict[bytes, tuple[SealTuple, tuple[bytes, ...]]] = {}
@@ -151,7 +151,7 @@ class Campaign:
     @staticmethod
     def id(who: str) -> bytes:
         """Return a person's account, which is the same on every chain."""
-        return account_id(address_of(World.key(who)))
+        return account_id(address_of(ContractEnv.key(who)))
 
     # --- chains
 
@@ -161,7 +161,7 @@ class Campaign:
         if chain.halted:
             return "halted"
         try:
-            chain.index(chain.world.call(name, function, *args, sender=sender).logs)
+            chain.index(chain.env.call(name, function, *args, sender=sender).logs)
         except Reverted as refused:
             return str(refused)
         return ""
@@ -173,22 +173,22 @@ class Campaign:
             return "halted"
         before = self.held(at)
         try:
-            chain.index(chain.world.send(call.to, call.data, chain.world.actor(sender))[1])
+            chain.index(chain.env.send(call.to, call.data, chain.env.actor(sender))[1])
         except Reverted as refused:
             return str(refused)
         if before > self.held(at):
-            chain.out.append((chain.world.now, before - self.held(at)))
+            chain.out.append((chain.env.now, before - self.held(at)))
         return ""
 
     def fund(self, at: int, account: bytes, amount: int) -> bool:
         """Deposit new dollars for an account; return whether the chain made a block for it."""
-        world = self.chains[at].world
+        env = self.chains[at].env
         if self.chains[at].halted:
             return False
-        world.call("DevToken", "mint", world.actor("anyone"), amount)
-        world.call("DevToken", "approve", world.at["Vault"], amount)
-        assert not self.send(at, "Vault", "deposit_for", account, world.at["DevToken"], amount)
-        self.chains[at].out.append((world.now, -amount))
+        env.call("DevToken", "mint", env.actor("anyone"), amount)
+        env.call("DevToken", "approve", env.at["Vault"], amount)
+        assert not self.send(at, "Vault", "deposit_for", account, env.at["DevToken"], amount)
+        self.chains[at].out.append((env.now, -amount))
         return True
 
     def deposit(self, at: int, who: str, amount: int = 0) -> None:
@@ -198,23 +198,23 @@ class Campaign:
 
     def balance(self, at: int, account: bytes) -> int:
         """Return an account's dollars in a vault."""
-        world = self.chains[at].world
-        return int(world.call("Vault", "balance_of", account, world.at["DevToken"]).value)
+        env = self.chains[at].env
+        return int(env.call("Vault", "balance_of", account, env.at["DevToken"]).value)
 
     def wallet(self, at: int, who: str) -> int:
         """Return a person's dollars outside the contracts."""
-        world = self.chains[at].world
-        return int(world.call("DevToken", "balanceOf", world.actor(who)).value)
+        env = self.chains[at].env
+        return int(env.call("DevToken", "balanceOf", env.actor(who)).value)
 
     def held(self, at: int) -> int:
         """Return all dollars in a vault."""
-        world = self.chains[at].world
-        return int(world.call("DevToken", "balanceOf", world.at["Vault"]).value)
+        env = self.chains[at].env
+        return int(env.call("DevToken", "balanceOf", env.at["Vault"]).value)
 
     def size(self, at: int, who: str) -> int:
         """Return the absolute size of a person's position."""
-        world = self.chains[at].world
-        return abs(int(world.call("Perps", "position", self.id(who), ETH_USD).values[0][0]))
+        env = self.chains[at].env
+        return abs(int(env.call("Perps", "position", self.id(who), ETH_USD).values[0][0]))
 
     def let_pass(self, seconds: int) -> None:
         """Advance time, with a view every quarter of an hour while anything has a deadline.
@@ -308,7 +308,7 @@ class Campaign:
         for at, chain in enumerate(self.chains):
             for leaf in queued_leaves(chain.table, chain.spec.vault):
                 self.counts["finished"] += not self.send(at, "Vault", "finish", leaf)
-            grades = rows(chain.table, chain.world.at["Breaker"], GRADED, 2, 3)
+            grades = rows(chain.table, chain.env.at["Breaker"], GRADED, 2, 3)
             for (scope, action), data in list(grades):
                 if unsigned(data, 0) == BreakerLevel.CURSED:
                     self.send(at, "Breaker", "lift", scope, action[-1], sender="deployer")
@@ -356,7 +356,7 @@ class Campaign:
         for who in [who for where, who in sorted(self.ordered) if where == at]:
             while not self.send(at, "Perps", "fill", self.id(who), self.id("passer-by")):
                 self.counts["filled"] += 1
-            if not self.chains[at].world.call("Perps", "waiting", self.id(who)).value:
+            if not self.chains[at].env.call("Perps", "waiting", self.id(who)).value:
                 self.ordered.remove((at, who))
 
     # --- moves
@@ -437,8 +437,8 @@ class Campaign:
 
     def ask(self, at: int, who: str, amount: int) -> str:
         """Request a withdrawal; return why that failed, or an empty string."""
-        world = self.chains[at].world
-        args = (0, world.at["DevToken"], amount, world.actor(who))
+        env = self.chains[at].env
+        args = (0, env.at["DevToken"], amount, env.actor(who))
         return self.send(at, "Vault", "request_withdraw", *args, sender=who) if amount else "none"
 
     def _save(self, at: int, who: str) -> None:
@@ -456,16 +456,16 @@ class Campaign:
             self.send(at, "Vault", "start_exit", 0, sender=who)
 
     def _exit(self, at: int, who: str) -> str:
-        world = self.chains[at].world
-        return self.send(at, "Vault", "exit", 0, world.at["DevToken"], world.actor(who), sender=who)
+        env = self.chains[at].env
+        return self.send(at, "Vault", "exit", 0, env.at["DevToken"], env.actor(who), sender=who)
 
     def _open_intent(self, at: int, who: str) -> None:
         """Open a cross-chain order, small or far above the hourly limit, that is never filled."""
-        world, other = self.chains[at].world, self.chains[1 - at].world
+        env, other = self.chains[at].env, self.chains[1 - at].env
         amount = self.random.choice([CAP // 4, 500 * CAP])
-        self.send(at, "DevToken", "mint", world.actor("user"), amount)
-        self.send(at, "DevToken", "approve", world.at["Intents"], amount, sender="user")
+        self.send(at, "DevToken", "mint", env.actor("user"), amount)
+        self.send(at, "DevToken", "approve", env.at["Intents"], amount, sender="user")
         output = (word(other.at["DevToken"]), amount, word(other.actor("user")), bytes(32))
-        order = Order(world.at["DevToken"], amount, *output, other.chain, word(other.at["Intents"]))
-        call = (world.now + 96 * HOUR, type_hash(ORDER), order.encode())
+        order = Order(env.at["DevToken"], amount, *output, other.chain, word(other.at["Intents"]))
+        call = (env.now + 96 * HOUR, type_hash(ORDER), order.encode())
         self.counts["intents"] += not self.send(at, "Intents", "open", call, sender="user")

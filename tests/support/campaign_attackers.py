@@ -23,7 +23,7 @@ class Attackers:
     def flood(self, at: int, who: str) -> None:
         """Open dust accounts, and send requests from accounts that hold nothing."""
         run, draw = self.run, self.run.random
-        token = run.chains[at].world.at["DevToken"]
+        token = run.chains[at].env.at["DevToken"]
         for _ in range(draw.choice([1, 10])):
             run.fund(at, run.id(f"dust {draw.randrange(500)}"), draw.choice([1, 1, USD - 1]))
             index, asset = draw.randrange(300), draw.choice([token, draw.randbytes(20)])
@@ -50,7 +50,7 @@ class Attackers:
                 self.bonders.append(f"bonder {len(self.bonders)}")
                 ether = run.random.choice([1] * 9 + [2, 20, 500])
                 hub = run.chains[0]
-                hub.index(run.council.join(hub.world, self.bonders[-1], ether * ETHER))
+                hub.index(run.council.join(hub.env, self.bonders[-1], ether * ETHER))
 
     def gamble(self, at: int, who: str) -> None:
         """Go bankrupt in a new account during a price gap, and perhaps leave one unit open."""

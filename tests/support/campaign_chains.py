@@ -57,49 +57,49 @@ class ReleaseChain(Swift):
 
 def deploy(chain: int, commit: str, markets: tuple[bytes, ...]) -> tuple[Swift, ChainSpec]:
     """Return a chain with every contract that holds or moves money; chain 1 is the hub."""
-    world, hub = ReleaseChain(id=chain, time=START, commit=commit), chain == 1
+    env, hub = ReleaseChain(id=chain, time=START, commit=commit), chain == 1
     for _ in range(chain):  # addresses differ between chains
-        world.deploy("DevToken", "Padding", "PAD", 6, alias="Padding")
-    world.deploy("Committee", NETWORK, 2 * HOUR, 168 * HOUR)
-    SoloCommittee().found(world)
-    snapshots = world.deploy("Snapshots", world.at["Committee"])
-    deployer = world.actor("deployer")
-    world.deploy("Breaker", snapshots, deployer, 60, *BREAKER_STEPS)
+        env.deploy("DevToken", "Padding", "PAD", 6, alias="Padding")
+    env.deploy("Committee", NETWORK, 2 * HOUR, 168 * HOUR)
+    SoloCommittee().found(env)
+    snapshots = env.deploy("Snapshots", env.at["Committee"])
+    deployer = env.actor("deployer")
+    env.deploy("Breaker", snapshots, deployer, 60, *BREAKER_STEPS)
     bonds = ZERO
     if hub:
         day = 24 * HOUR
-        bonds = world.deploy("Bonds", snapshots, deployer, 10**18, 14 * day, day, 7 * day, 10**5)
-    awards = world.deploy("Awards", snapshots, bonds)
-    world.deploy("Escrow", snapshots, 168 * HOUR)
-    world.deploy("Intents", snapshots, 168 * HOUR)
-    world.deploy("DevFeed", "ETH / USD", 2_000 * E8, alias="ETH feed")
+        bonds = env.deploy("Bonds", snapshots, deployer, 10**18, 14 * day, day, 7 * day, 10**5)
+    awards = env.deploy("Awards", snapshots, bonds)
+    env.deploy("Escrow", snapshots, 168 * HOUR)
+    env.deploy("Intents", snapshots, 168 * HOUR)
+    env.deploy("DevFeed", "ETH / USD", 2_000 * E8, alias="ETH feed")
     receivers = [account_id(bytes(19) + bytes([at])) for at in range(4)]
-    house = account_id(created(deployer, world.nonce(deployer)))
+    house = account_id(created(deployer, env.nonce(deployer)))
     rates = (50_000, 30_000, 500, 25_000, 10_000, 10**14, 5_000, 500_000)
-    market = (ETH_USD, world.at["ETH feed"], HOUR, 8, *rates)
-    place = (snapshots, awards, world.at["Escrow"], house, receivers)
-    world.deploy("Perps", *place, PUBLIC_S, ZERO, 0, [market])
-    world.deploy("House", snapshots)
-    token = world.deploy("DevToken", "Dollar", "USDC", 6)
+    market = (ETH_USD, env.at["ETH feed"], HOUR, 8, *rates)
+    place = (snapshots, awards, env.at["Escrow"], house, receivers)
+    env.deploy("Perps", *place, PUBLIC_S, ZERO, 0, [market])
+    env.deploy("House", snapshots)
+    token = env.deploy("DevToken", "Dollar", "USDC", 6)
     delays = (BIG_S, EXIT_S, 14 * 24 * HOUR)
-    world.deploy("Vault", snapshots, *delays, [(token, CAP)], [world.at["Perps"]])
+    env.deploy("Vault", snapshots, *delays, [(token, CAP)], [env.at["Perps"]])
     for name in ("Vault", "Perps"):
-        world.bind(name, "Breaker")
+        env.bind(name, "Breaker")
     for name in ("Escrow", "Intents"):
-        world.bind(name, "Vault")
-    world.bind("Bonds", "Awards")
+        env.bind(name, "Vault")
+    env.bind("Bonds", "Awards")
     names = ["Committee", "Snapshots", "Breaker", "Awards", "Escrow", "Intents", "House", "Perps"]
-    contracts = sorted((name, world.at[name]) for name in [*names, "Vault"] + ["Bonds"] * hub)
-    feeds = tuple(Feed(one, world.at["ETH feed"]) for one in sorted(markets))
+    contracts = sorted((name, env.at[name]) for name in [*names, "Vault"] + ["Bonds"] * hub)
+    feeds = tuple(Feed(one, env.at["ETH feed"]) for one in sorted(markets))
     tokens = (Token(USDC, token, 6),)
-    return world, ChainSpec(ChainId(chain), tuple(contracts), tokens, feeds, folds=True)
+    return env, ChainSpec(ChainId(chain), tuple(contracts), tokens, feeds, folds=True)
 
 
 @dataclass
 class Chain:
     """A chain as keepers follow it: they see a block when it is final."""
 
-    world: Swift
+    env: Swift
     spec: ChainSpec
     block_s: Fraction
     final_s: int
@@ -122,28 +122,28 @@ class Chain:
 
     def index(self, logs: Any) -> None:
         """Add the logs of a transaction to the account table."""
-        block = self.world.block
+        block = self.env.block
         self.table = self.table.apply(
             IndexedLog(at, topics, data, block) for at, topics, data in logs
         )
 
     def close(self) -> None:
         """Record the block that is being made."""
-        number, root = self.world.block, self.table.root
+        number, root = self.env.block, self.table.root
         salt = keccak(self.spec.id.to_bytes(8, "big") + number.to_bytes(8, "big") + root)
-        block = CutBlock(self.spec.id, number, salt, root, self.world.now)
+        block = CutBlock(self.spec.id, number, salt, root, self.env.now)
         self.blocks.append((block, self.table))
 
     def go_on(self, now: int) -> None:
         """Begin the block of a time."""
         if now >= self.halted_until:
             self.halted_until = 0
-        if self.halted or now <= self.world.now:
+        if self.halted or now <= self.env.now:
             return
         self.close()
         at = int((now - START) / self.block_s)
-        made = max(1, START // 1_000 + at - self.world.block)
-        self.world.mine(made, int(START + at * self.block_s) - self.world.now)
+        made = max(1, START // 1_000 + at - self.env.block)
+        self.env.mine(made, int(START + at * self.block_s) - self.env.now)
 
     def final(self, now: int) -> CutBlock:
         """Return the newest recorded block that is final."""

@@ -22,7 +22,7 @@ from keeper.contracts.records.vault import balance
 from keeper.devnet.litecoind import COIN, ledger_spec
 from keeper.snapshot.decisions import CutBlock
 from keeper.snapshot.settlement.bitcoin import NAME, payments_of
-from tests.support.bitcoin_model import stranger
+from tests.support.bitcoin_model import outsider
 from tests.support.campaign_chains import HOUR
 from tests.support.campaign_invariants import require
 from tests.support.solo_committee import group_key
@@ -72,7 +72,7 @@ class Coins:
         """Add a block. Deposits go to the newest key, in blocks that bring no new key."""
         mined = self._due_payments(now)
         self.height += 1
-        epoch = self.run.chains[0].world.call("Committee", "current").value
+        epoch = self.run.chains[0].env.call("Committee", "current").value
         if epoch > self.epoch:
             self.epoch = epoch
             self.asked.append(NewKey(epoch, _x_only(epoch)))
@@ -84,7 +84,7 @@ class Coins:
                     self.network, self.ledger.keys[-1], account, self.ledger.owners[account]
                 )
                 mined.append(
-                    Transaction((stranger(self.nonce),), (BitcoinOutput(value, to.locking),))
+                    Transaction((outsider(self.nonce),), (BitcoinOutput(value, to.locking),))
                 )
                 self.deposited.setdefault(self.height, Counter())[account] += value
             self.deposits = []

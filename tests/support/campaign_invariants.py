@@ -98,7 +98,7 @@ class Invariants:
         run = self.run
         tables = {chain.spec.id: chain.table for chain in run.chains}
         held = {
-            (chain.spec.id, chain.world.at["DevToken"]): run.held(at)
+            (chain.spec.id, chain.env.at["DevToken"]): run.held(at)
             for at, chain in enumerate(run.chains)
         }
         wrong = imbalances(run.network, tables, run.snapshot.book.rules, held)
@@ -115,7 +115,7 @@ class Invariants:
         self._insurance(taken)
 
     def _bonds(self) -> None:
-        council, hub = self.run.council, self.run.chains[0].world
+        council, hub = self.run.council, self.run.chains[0].env
         bonds = {
             name: hub.call("Bonds", "stake", hub.actor(name)).value[0] for name in council.names
         }
@@ -133,7 +133,7 @@ class Invariants:
         run = self.run
         lost = self.robbed[run.id(who)] - self.deposited[who]
         for at, chain in enumerate(run.chains):
-            result = chain.world.call("Perps", "realised", run.id(who)).value
+            result = chain.env.call("Perps", "realised", run.id(who)).value
             lost += run.wallet(at, who) - int(result)
         self.worst_loss[who] = max(self.worst_loss[who], lost)
 
@@ -144,8 +144,8 @@ class Invariants:
         left = sum(run.balance(at, run.insurance) for at in range(2))
         due = taken + sum(self.worst_loss.values()) + self.robbed[run.insurance]
         for chain in run.chains:  # the price of a forged award: the thief owes it, and never got it
-            pot = pot_account(run.network, chain.world.at["Perps"])
-            due += chain.world.call("Perps", "realised", pot).value
+            pot = pot_account(run.network, chain.env.at["Perps"])
+            due += chain.env.call("Perps", "realised", pot).value
         require(2 * FUND - left <= due + 100, "insurance", f"it paid {2 * FUND - left} for {due}")
 
     def _withdrawals(self) -> None:
@@ -177,12 +177,12 @@ class Invariants:
     def _forgeries(self) -> None:
         run = self.run
         for (at, kind, fields), since in list(self.forgeries.items()):
-            world = run.chains[at].world
+            env = run.chains[at].env
             if kind == "Credit":
-                limit, nonce, expiry, _ = world.call("Perps", "credit", fields[0]).value
-                lasts = limit and nonce == fields[2] and expiry >= world.now
+                limit, nonce, expiry, _ = env.call("Perps", "credit", fields[0]).value
+                lasts = limit and nonce == fields[2] and expiry >= env.now
             else:
-                lasts = world.call("Breaker", "level", *fields[:2]).value
+                lasts = env.call("Breaker", "level", *fields[:2]).value
             if not lasts:
                 del self.forgeries[at, kind, fields]
                 continue

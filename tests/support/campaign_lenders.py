@@ -37,7 +37,7 @@ class Lenders:
         if amount := held * run.random.randint(0, 2) // 2:
             run.counts["lent"] += not run.send(at, "House", "lend", 0, amount, sender=who)
         elif not run.send(at, "House", "leave", 0, 10**6, sender=who):
-            self.leaving[at, who] = run.chains[at].world.now
+            self.leaving[at, who] = run.chains[at].env.now
 
     def check(self) -> None:
         """Check that no withdrawal is overdue."""

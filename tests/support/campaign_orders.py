@@ -79,7 +79,7 @@ class Orders:
             if award is None:
                 return
         name = "passer-by" if ending == "outsider" else run.council.bonded[award.keeper]
-        there = run.chains[1 - at].world
+        there = run.chains[1 - at].env
         run.send(1 - at, "DevToken", "mint", there.actor(name), asked)
         run.send(1 - at, "DevToken", "approve", there.at["Intents"], asked, sender=name)
         refused = run.send(
@@ -97,15 +97,15 @@ class Orders:
     def _open(self, at: int, asked: int) -> tuple[bytes, bytes]:
         """Open an order with a spread of 30 dollars; return its id and origin data."""
         run, given = self.run, asked + 30 * USD
-        world, other = run.chains[at].world, run.chains[1 - at].world
-        run.send(at, "DevToken", "mint", world.actor(USER), given)
-        run.send(at, "DevToken", "approve", world.at["Intents"], given, sender=USER)
+        env, other = run.chains[at].env, run.chains[1 - at].env
+        run.send(at, "DevToken", "mint", env.actor(USER), given)
+        run.send(at, "DevToken", "approve", env.at["Intents"], given, sender=USER)
         output = (word(other.at["DevToken"]), asked, word(other.actor(USER)), bytes(32))
-        order = Order(world.at["DevToken"], given, *output, other.chain, word(other.at["Intents"]))
-        call = OnchainOrder(world.now + 6 * HOUR, order.encode())
-        nonce = world.call("Intents", "nonces", world.actor(USER)).value
-        place = (NETWORK, world.chain, world.at["Intents"])
-        resolved = resolve(*place, user=world.actor(USER), nonce=nonce, order=call)
+        order = Order(env.at["DevToken"], given, *output, other.chain, word(other.at["Intents"]))
+        call = OnchainOrder(env.now + 6 * HOUR, order.encode())
+        nonce = env.call("Intents", "nonces", env.actor(USER)).value
+        place = (NETWORK, env.chain, env.at["Intents"])
+        resolved = resolve(*place, user=env.actor(USER), nonce=nonce, order=call)
         struct = (call.fill_deadline, call.order_data_type, call.order_data)
         assert not run.send(at, "Intents", "open", struct, sender=USER)
         return resolved.order_id, resolved.fill_instructions[0].origin_data
@@ -115,7 +115,7 @@ class Orders:
         if not state.collecting or all(task.order != order for task in state.orders.tasks):
             return None
         for name, rebate in bids.items():
-            keeper = run.chains[0].world.actor(name)
+            keeper = run.chains[0].env.actor(name)
             rows = [Bid(order, rebate), Bid(PAYEE + keeper, 0)]
             self.vectors.append(make_vector(state.collecting, keeper, rows, bytes(32)))
         run.let_pass(1)

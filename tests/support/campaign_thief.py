@@ -78,12 +78,12 @@ class Thief:
     def cash_out(self, at: int, who: str) -> bool:
         """Take the thief's balance out, by forged releases and by an exit that began long ago."""
         run, used = self.run, False
-        world, thief = run.chains[at].world, run.id("thief")
+        env, thief = run.chains[at].env, run.id("thief")
         for _ in range(3 * bool(self.epoch)):
             amount = run.balance(at, thief) // run.random.randint(1, 2)
             if amount and not run.ask(at, "thief", amount):
-                nonce = int(world.call("Vault", "request_nonce", thief).value)
-                asked = (thief, world.at["DevToken"], amount, world.actor("thief"), nonce, 2**40)
+                nonce = int(env.call("Vault", "request_nonce", thief).value)
+                asked = (thief, env.at["DevToken"], amount, env.actor("thief"), nonce, 2**40)
                 used |= self._typed(at, "Release", asked)
         run.leave(at, "thief")
         return used
@@ -94,7 +94,7 @@ class Thief:
         if kind not in TYPED:
             return self._evidence(at, kind)
         leaf, contract = TYPED[kind]
-        if contract not in self.run.chains[at].world.at:
+        if contract not in self.run.chains[at].env.at:
             return False
         fields: dict[str, Any] = {}
         extreme = 1.5 / len(leaf.types)
@@ -116,7 +116,7 @@ class Thief:
     def _plausible(self, at: int, kind: str, name: str, earlier: dict[str, Any]) -> Any:
         run, draw = self.run, self.run.random
         chain = run.chains[at]
-        world, thief = chain.world, run.id("thief")
+        env, thief = chain.env, run.id("thief")
         if name == "nonce":
             return self._next_nonce(at, kind, earlier)
         pools = [pool_account(run.network, chain.spec.id), run.insurance]
@@ -124,34 +124,34 @@ class Thief:
         choices: dict[str, list[Any]] = {
             "account": [thief, *victims],
             "source": victims,
-            "to": [world.actor("thief")] if kind == "Release" else [thief, thief, victims[-1]],
-            "token": [world.at["DevToken"]],
+            "to": [env.actor("thief")] if kind == "Release" else [thief, thief, victims[-1]],
+            "token": [env.at["DevToken"]],
             "amount": [10**21] if kind == "Penalty" else [CAP // 20, CAP // 2, 3 * CAP],
             "limit": [0, CAP, 10**15],
             "keeper": list(run.council.members),
-            "beneficiary": [world.actor("thief")],
-            "ranks": [(world.actor("thief"),), (run.council.members[0], world.actor("thief"))],
-            "venue": [world.at["Perps"]],
+            "beneficiary": [env.actor("thief")],
+            "ranks": [(env.actor("thief"),), (run.council.members[0], env.actor("thief"))],
+            "venue": [env.at["Perps"]],
             "market": [ETH_USD],
             "max_size": [100 * E8],
             "bonus_ppm": [25_000],
             "lock": [10**21],
-            "scope": [bytes(32), ETH_USD, word(world.at["DevToken"])],
+            "scope": [bytes(32), ETH_USD, word(env.at["DevToken"])],
             "action": list(range(6)),
             "level": list(range(4)),
             "outcome": [1, 2],
         }
-        choices |= {one: [world.now + HOUR] for one in ("expiry", "until", "last")}
+        choices |= {one: [env.now + HOUR] for one in ("expiry", "until", "last")}
         choices |= {one: [draw.randbytes(32)] for one in ("task", "flow")}
         return draw.choice(choices.get(name, [0]))
 
     def _next_nonce(self, at: int, kind: str, fields: dict[str, Any]) -> int:
         chain = self.run.chains[at]
         if kind == "Credit":
-            last = chain.world.call("Perps", "credit", fields["account"]).value[1]
+            last = chain.env.call("Perps", "credit", fields["account"]).value[1]
         elif kind == "BreakerChange":
             topics = (GRADED, fields["scope"], fields["action"].to_bytes(32, "big"))
-            last = unsigned(chain.table.get(chain.world.at["Breaker"], *topics) or b"", 1)
+            last = unsigned(chain.table.get(chain.env.at["Breaker"], *topics) or b"", 1)
         else:
             last = self.run.random.getrandbits(40)
         return int(min(last + self.run.random.choice([1, 2, 2**20]), 2**64 - 1))
@@ -159,7 +159,7 @@ class Thief:
     def _typed(self, at: int, kind: str, fields: tuple[Any, ...]) -> bool:
         run, (leaf, name) = self.run, TYPED[kind]
         chain = run.chains[at]
-        digest = leaf.leaf(NETWORK, self.epoch, chain.spec.id, chain.world.at[name], *fields)
+        digest = leaf.leaf(NETWORK, self.epoch, chain.spec.id, chain.env.at[name], *fields)
         before = run.balance(at, fields[0]) if kind == "Transfer" else 0
         if not self._send(at, kind, name, digest, fields):
             return False
@@ -172,7 +172,7 @@ class Thief:
         """Forge an attestation about whatever is open on a chain."""
         run, draw = self.run, self.run.random
         chain, other = run.chains[at], run.chains[1 - at]
-        world, vault = chain.world, chain.world.at["Vault"]
+        env, vault = chain.env, chain.env.at["Vault"]
         name, where = "Vault", (chain.spec.id, vault)
         fields: tuple[bytes, ...] = (draw.randbytes(32),)
         if kind == "Stay":
@@ -184,11 +184,11 @@ class Thief:
             fields = (draw.choice([*queued_leaves(chain.table, vault), *fields]),)
             event = abi_hash(("bytes32", "bytes32"), (STOP, *fields))
         elif kind == "Attestation":
-            name, where = "Awards", (chain.spec.id, world.at["Awards"])
+            name, where = "Awards", (chain.spec.id, env.at["Awards"])
             event = abi_hash(("bytes32", "bytes32"), (HEALED, *fields))
         elif open_orders := list(orders(chain.spec, chain.table)):
-            order, payee = draw.choice(open_orders), world.actor("thief")
-            name, where = "Intents", (other.spec.id, other.world.at["Intents"])
+            order, payee = draw.choice(open_orders), env.actor("thief")
+            name, where = "Intents", (other.spec.id, other.env.at["Intents"])
             fields, event = (order.id,), unfilled_event(order.id, order.data_hash)
             if kind == "Filled":
                 fields += (payee,)
@@ -205,7 +205,7 @@ class Thief:
         run, rows = self.run, [leaf, keccak(b"another")]
         chain, proof = run.chains[at], merkle_proof(rows, 0)
         seal = make_seal(group_key(self.epoch), self.epoch, 10**9, merkle_root(rows))
-        forged = Decision(kind, chain.spec.id, chain.world.at[name], b"", leaf, fields)
+        forged = Decision(kind, chain.spec.id, chain.env.at[name], b"", leaf, fields)
         if kind == "Award":
             call = execute(forged, seal, proof, fields[4], run.id("thief"))
         else:
@@ -220,7 +220,7 @@ class Thief:
         run, epoch = self.run, self.run.council.epoch
         if run.chains[at].halted:
             return
-        place = (NETWORK, epoch, run.chains[at].spec.id, run.chains[at].world.at["Committee"])
+        place = (NETWORK, epoch, run.chains[at].spec.id, run.chains[at].env.at["Committee"])
         change = (epoch + 1, x_of(group_key(999)), keccak(b"thief"), keccak(b"seats"), 2**40)
         leaf = leaves.COMMITTEE_CHANGE.leaf(*place, *change)
         other = leaves.REVOCATION.leaf(*place, epoch)

@@ -1,9 +1,9 @@
 """A model of the contracts on two chains, driven through the real snapshot derivation.
 
-    world = World()                       hub 31501 with vault, bonds, awards; venue chain 31502
-    world.deposit(alice, A, 1_000)        model call ─▶ log ─▶ account table of the chain
-    world.view()                          observations of all members ─▶ derive ─▶ Snapshot
-    world.bring(decision)                 model contract: checks leaf, expiry, nonce, balance
+    env = Env()                       hub 31501 with vault, bonds, awards; venue chain 31502
+    env.deposit(alice, A, 1_000)        model call ─▶ log ─▶ account table of the chain
+    env.view()                          observations of all members ─▶ derive ─▶ Snapshot
+    env.bring(decision)                 model contract: checks leaf, expiry, nonce, balance
 
 The model refuses exactly what the contracts refuse; its tokens are counted apart from the tables,
 so sums can be compared with what really went in and out.
@@ -197,7 +197,7 @@ class ModelChain:
 
 
 @dataclass
-class World:
+class ClearingEnv:
     """See the module."""
 
     members: int = 4

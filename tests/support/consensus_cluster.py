@@ -5,8 +5,8 @@ signer and the message, and verifies with one comparison). A Byzantine keeper is
 method overridden; see tests/simulation/byzantine. The same seed gives the same trace.
 
 Failures are realistic. A restart loses an application's memory and resets its chain index
-(`ToyApplication.restart`). `NetworkFaults` adds links that drop everything for a while, processes that
-pause and then work through their backlog, and lagging endpoints.
+(`ToyApplication.restart`). `NetworkFaults` adds links that drop everything for a while, processes
+that pause and then work through their backlog, and lagging endpoints.
 """
 
 import heapq
@@ -337,7 +337,7 @@ class Cluster:
         size: int,
         seed: int,
         *,
-        liars: Mapping[int, Callable[["Cluster", int], Keeper]] | None = None,
+        byzantine_members: Mapping[int, Callable[["Cluster", int], Keeper]] | None = None,
         faults: NetworkFaults | None = None,
         timing: Timing | None = None,
         keeper: Callable[["Cluster", int], Keeper] = Keeper,
@@ -357,11 +357,11 @@ class Cluster:
         self._events: list[tuple[float, int, Callable[[], None]]] = []
         self._count = 0
         self._silent_until: dict[tuple[int, int], float] = {}
-        self.liars = dict(liars or {})
+        self.byzantine_members = dict(byzantine_members or {})
         self.sides = [self.random.randrange(2) for _ in range(size)]
         self.auditor = Auditor(self.committee, scheme or CheapSigner(b""))
         self.frozen = False
-        self.keepers = [self.liars.get(i, keeper)(self, i) for i in range(size)]
+        self.keepers = [self.byzantine_members.get(i, keeper)(self, i) for i in range(size)]
         for one in self.keepers:
             self.at(self.random.uniform(0, 0.01), one.start)
         self.at(0.0, lambda: self._tick(1))
@@ -370,7 +370,7 @@ class Cluster:
 
     @property
     def honest(self) -> list[Keeper]:
-        return [one for one in self.keepers if one.index not in self.liars]
+        return [one for one in self.keepers if one.index not in self.byzantine_members]
 
     def at(self, when: float, what: Callable[[], None]) -> None:
         self._count += 1
@@ -402,12 +402,12 @@ class Cluster:
         self.at(self.now + delay, lambda: self.keepers[member].deliver(source, message))
 
     def _connected(self, source: int, member: int) -> bool:
-        liar = source in self.liars or member in self.liars
-        return liar or self.sides[source] == self.sides[member]
+        byzantine = source in self.byzantine_members or member in self.byzantine_members
+        return byzantine or self.sides[source] == self.sides[member]
 
     def crashes_now(self, keeper: Keeper) -> bool:
         """Return whether a machine stops between writing its log and sending."""
-        if not self.faults.crash or self.is_calm() or keeper.index in self.liars:
+        if not self.faults.crash or self.is_calm() or keeper.index in self.byzantine_members:
             return False
         if self.random.random() >= self.faults.crash:
             return False

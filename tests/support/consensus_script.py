@@ -116,7 +116,7 @@ def told(
     """Return the story of a committee of four that lives through a script."""
     story = Transcript()
 
-    class Telling(Keeper):
+    class TracedKeeper(Keeper):
         """A keeper whose effects are traced."""
 
         def perform(self, effects: Sequence[Effect]) -> None:

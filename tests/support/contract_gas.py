@@ -31,9 +31,9 @@ from tests.support.contracts import (
     NETWORK,
     NEVER,
     USD,
+    ContractEnv,
     Receipt,
     Sealed,
-    World,
     account_id,
     award_fields,
     award_tuple,
@@ -62,12 +62,12 @@ MAX_UINT = 16_777_216
 """Gas of one transaction (EIP-7825)."""
 
 
-Evm = Callable[[int], World]
-"""Builds a world with this many committee members."""
+Evm = Callable[[int], ContractEnv]
+"""Builds an environment with this many committee members."""
 
 
-def osaka(operators: int) -> World:
-    """Return a world that reports py-evm's gas. Osaka changed no price that the contracts use."""
+def osaka(operators: int) -> ContractEnv:
+    """Return a chain that reports py-evm's gas. Osaka changed no price that the contracts use."""
     return build_world(exact=True, operators=operators)
 
 
@@ -85,57 +85,57 @@ class Row:
     limit: int | None = None
 
 
-def prepared(evm: Evm, operators: int = 4) -> World:
+def prepared(evm: Evm, operators: int = 4) -> ContractEnv:
     """Return contracts in daily use: bonded keepers, a liquidatable trader and nonzero balances."""
-    world = evm(operators)
+    env = evm(operators)
     for who in ("trader", "other", "keeper 0", "keeper 1"):
-        fund(world, who, 5_000 * USD)
-        give_credit(world, who, 3_000 * USD)
-        trade(world, who, E8 // 100, BTC_USD)
-    trade(world, "other", E8)
-    trade(world, "trader", 10 * E8)
-    close(world, "trader", E8 // 10)
+        fund(env, who, 5_000 * USD)
+        give_credit(env, who, 3_000 * USD)
+        trade(env, who, E8 // 100, BTC_USD)
+    trade(env, "other", E8)
+    trade(env, "trader", 10 * E8)
+    close(env, "trader", E8 // 10)
     for i in range(4):
-        admin = world.actor(f"admin {i}")
-        world.call("Bonds", "join", admin, bytes(32), sender=f"keeper {i}", value=2 * ETHER)
-    set_price(world, "ETH", 1_650)
-    account = account_id(world.actor("trader"))
-    world.call("Perps", "flag", account)
-    world.mine(20)
-    first, sealed, leaf = awarded(world, keccak(b"first"), max_size=E8, price=USD)
-    execute(world, sealed, leaf, first, sender="keeper 0")
-    second, sealed, leaf = awarded(world, keccak(b"second"), max_size=E8, price=USD)
-    world.mine(3)
-    execute(world, sealed, leaf, second, sender="keeper 1")
-    return world
+        admin = env.actor(f"admin {i}")
+        env.call("Bonds", "join", admin, bytes(32), sender=f"keeper {i}", value=2 * ETHER)
+    set_price(env, "ETH", 1_650)
+    account = account_id(env.actor("trader"))
+    env.call("Perps", "flag", account)
+    env.mine(20)
+    first, sealed, leaf = awarded(env, keccak(b"first"), max_size=E8, price=USD)
+    execute(env, sealed, leaf, first, sender="keeper 0")
+    second, sealed, leaf = awarded(env, keccak(b"second"), max_size=E8, price=USD)
+    env.mine(3)
+    execute(env, sealed, leaf, second, sender="keeper 1")
+    return env
 
 
-def awarded(world: World, task: bytes, **changes: Any) -> tuple[dict[str, Any], Sealed, bytes]:
+def awarded(env: ContractEnv, task: bytes, **changes: Any) -> tuple[dict[str, Any], Sealed, bytes]:
     """Return (fields, seal, leaf) of an award under a root of 16 leaves."""
-    fields = award_fields(world, task=task, **changes)
-    leaf = leaves.AWARD.leaf(*world.place("Awards"), **fields)
-    return fields, world.seal(leaf, *FILLER), leaf
+    fields = award_fields(env, task=task, **changes)
+    leaf = leaves.AWARD.leaf(*env.place("Awards"), **fields)
+    return fields, env.seal(leaf, *FILLER), leaf
 
 
 def public_liquidation(evm: Evm) -> int:
     """Return the gas of the same liquidation without any certificate."""
-    world = prepared(evm)
-    lose_keepers(world)
-    world.mine(21)
-    account, purse = account_id(world.actor("trader")), account_id(world.actor("keeper 0"))
+    env = prepared(evm)
+    lose_keepers(env)
+    env.mine(21)
+    account, purse = account_id(env.actor("trader")), account_id(env.actor("keeper 0"))
     call = ("Perps", "liquidate_public", account, ETH_USD, 5 * E8, purse)
-    return world.call(*call, sender="keeper 0").gas
+    return env.call(*call, sender="keeper 0").gas
 
 
 def winner(evm: Evm, operators: int) -> tuple[int, int]:
     """Return (gas of the winner's one transaction by a seal, overhead of it)."""
-    world = prepared(evm, operators)
-    fields, sealed, leaf = awarded(world, keccak(b"task"), max_size=5 * E8)
-    done = execute(world, sealed, leaf, fields, sender="keeper 0")
+    env = prepared(evm, operators)
+    fields, sealed, leaf = awarded(env, keccak(b"task"), max_size=5 * E8)
+    done = execute(env, sealed, leaf, fields, sender="keeper 0")
     if not done.inner:  # a mirror does not report the gas of inner calls
         return done.gas, 0
-    (venue,) = [gas for to, gas in done.inner if to == world.at["Perps"]]
-    purse = account_id(world.actor("keeper 0"))
+    (venue,) = [gas for to, gas in done.inner if to == env.at["Perps"]]
+    purse = account_id(env.actor("keeper 0"))
     target = (fields["task"], fields["account"], ETH_USD, 5 * E8, purse, fields["price"], PPM)
     bare = intrinsic(encode_call("Perps", "liquidate", *target)) + venue
     return done.gas, done.gas - bare
@@ -143,21 +143,21 @@ def winner(evm: Evm, operators: int) -> tuple[int, int]:
 
 def winner_by_votes(evm: Evm, operators: int) -> int:
     """Return the gas of the same by ECDSA: the certificate, then the award under the kept root."""
-    world = prepared(evm, operators)
-    fields, sealed, leaf = awarded(world, keccak(b"task"), max_size=5 * E8)
+    env = prepared(evm, operators)
+    fields, sealed, leaf = awarded(env, keccak(b"task"), max_size=5 * E8)
     signers = range(quorum_of(operators))
-    finality, sigs = voted(sealed.seal[2], view=world.view, signers=signers)
-    kept = world.call("Snapshots", "ensure_votes", *finality, sigs).gas
-    bare = Sealed((EPOCH, world.view, sealed.seal[2], 0, 0, 0), sealed.leaves)
-    return kept + execute(world, bare, leaf, fields, sender="keeper 0").gas
+    finality, sigs = voted(sealed.seal[2], view=env.view, signers=signers)
+    kept = env.call("Snapshots", "ensure_votes", *finality, sigs).gas
+    bare = Sealed((EPOCH, env.view, sealed.seal[2], 0, 0, 0), sealed.leaves)
+    return kept + execute(env, bare, leaf, fields, sender="keeper 0").gas
 
 
 def fallback(evm: Evm) -> int:
     """Return the gas of rank 1's transaction, which logs rank 0's no-show."""
-    world = prepared(evm)
-    fields, sealed, leaf = awarded(world, keccak(b"task"), max_size=5 * E8)
-    world.mine(3)
-    return execute(world, sealed, leaf, fields, sender="keeper 1").gas
+    env = prepared(evm)
+    fields, sealed, leaf = awarded(env, keccak(b"task"), max_size=5 * E8)
+    env.mine(3)
+    return execute(env, sealed, leaf, fields, sender="keeper 1").gas
 
 
 def execution_rows(evm: Evm) -> Iterator[Row]:
@@ -175,133 +175,133 @@ def execution_rows(evm: Evm) -> Iterator[Row]:
 
 def account_rows(evm: Evm) -> Iterator[Row]:
     """Yield the gas of account operations, for owners and for relayers of decisions."""
-    world = prepared(evm)
-    token = world.at["DevToken"]
+    env = prepared(evm)
+    token = env.at["DevToken"]
     for who in ("newcomer", "trader"):
-        world.call("DevToken", "mint", world.actor(who), 2_000 * USD)
-        world.call("DevToken", "approve", world.at["Vault"], 2_000 * USD, sender=who)
+        env.call("DevToken", "mint", env.actor(who), 2_000 * USD)
+        env.call("DevToken", "approve", env.at["Vault"], 2_000 * USD, sender=who)
     for who, name in (("newcomer", "Vault.deposit: first"), ("trader", "Vault.deposit: again")):
-        yield Row(name, world.call("Vault", "deposit", 0, token, 1_000 * USD, sender=who).gas)
-    asked, release = withdrawal(world, nonce=1)
+        yield Row(name, env.call("Vault", "deposit", 0, token, 1_000 * USD, sender=who).gas)
+    asked, release = withdrawal(env, nonce=1)
     yield Row("Vault.request_withdraw", asked.gas)
     yield Row("Vault.release: withdraw", release.gas)
-    account = account_id(world.actor("trader"))
+    account = account_id(env.actor("trader"))
     move: dict[str, Any] = {
         "source": account,
-        "to": account_id(world.actor("other")),
+        "to": account_id(env.actor("other")),
         "token": token,
         "amount": USD,
         "nonce": 1,
         "expiry": NEVER,
     }
-    leaf = leaves.TRANSFER.leaf(*world.place("Vault"), **move)
-    yield Row("Vault.transfer", bring(world, "Vault", "transfer", leaf, move).gas)
+    leaf = leaves.TRANSFER.leaf(*env.place("Vault"), **move)
+    yield Row("Vault.transfer", bring(env, "Vault", "transfer", leaf, move).gas)
     ask = ("Perps", "request_credit", 0, 4_000 * USD)
-    yield Row("Perps.request_credit", world.call(*ask, sender="other").gas)
+    yield Row("Perps.request_credit", env.call(*ask, sender="other").gas)
     credit: dict[str, Any] = {
-        "account": account_id(world.actor("other")),
+        "account": account_id(env.actor("other")),
         "limit": 4_000 * USD,
         "nonce": 2,
         "expiry": NEVER,
     }
-    leaf = leaves.CREDIT.leaf(*world.place("Perps"), **credit)
-    yield Row("Perps.apply_credit", bring(world, "Perps", "apply_credit", leaf, credit).gas)
+    leaf = leaves.CREDIT.leaf(*env.place("Perps"), **credit)
+    yield Row("Perps.apply_credit", bring(env, "Perps", "apply_credit", leaf, credit).gas)
     credit["nonce"] = 3
-    leaf = leaves.CREDIT.leaf(*world.place("Perps"), **credit)
-    renewed = bring(world, "Perps", "apply_credit", leaf, credit)
+    leaf = leaves.CREDIT.leaf(*env.place("Perps"), **credit)
+    renewed = bring(env, "Perps", "apply_credit", leaf, credit)
     yield Row("Perps.apply_credit: renewal", renewed.gas)
     for closes, name in ((False, "to grow: two markets held"), (True, "to close")):
         order = ("Perps", "order", 0, ETH_USD, E8, closes, 0)
-        yield Row(f"Perps.order {name}", world.call(*order, sender="other").gas)
-        tell_again(world)
-        yield Row(f"Perps.fill {name}", fill(world, "other").gas)
+        yield Row(f"Perps.order {name}", env.call(*order, sender="other").gas)
+        tell_again(env)
+        yield Row(f"Perps.fill {name}", fill(env, "other").gas)
     for text in (b"first", b"later"):
-        leaf = leaves.header_leaf(NETWORK, EPOCH, world.view + 1, keccak(text))
-        sealed = world.seal(leaf, keccak(b"decision"), *FILLER)
+        leaf = leaves.header_leaf(NETWORK, EPOCH, env.view + 1, keccak(text))
+        sealed = env.seal(leaf, keccak(b"decision"), *FILLER)
         header = (sealed.seal, sealed.proof(leaf), keccak(text))
-        recorded = world.call("Snapshots", "record_header", *header)
+        recorded = env.call("Snapshots", "record_header", *header)
         if text == b"later":
             yield Row("Snapshots.record_header", recorded.gas)
 
 
-def withdrawal(world: World, nonce: int) -> tuple[Receipt, Receipt]:
+def withdrawal(env: ContractEnv, nonce: int) -> tuple[Receipt, Receipt]:
     """Return the receipts of a one-dollar withdrawal request and of its release."""
-    token, payee = world.at["DevToken"], world.actor("newcomer")
-    asked = world.call("Vault", "request_withdraw", 0, token, USD, payee, sender="trader")
+    token, payee = env.at["DevToken"], env.actor("newcomer")
+    asked = env.call("Vault", "request_withdraw", 0, token, USD, payee, sender="trader")
     fields: dict[str, Any] = {
-        "account": account_id(world.actor("trader")),
+        "account": account_id(env.actor("trader")),
         "token": token,
         "amount": USD,
         "to": payee,
         "nonce": nonce,
         "expiry": NEVER,
     }
-    leaf = leaves.RELEASE.leaf(*world.place("Vault"), **fields)
-    return asked, bring(world, "Vault", "release", leaf, fields)
+    leaf = leaves.RELEASE.leaf(*env.place("Vault"), **fields)
+    return asked, bring(env, "Vault", "release", leaf, fields)
 
 
 def succession_rows(evm: Evm) -> Iterator[Row]:
     """Yield the gas of a vault succession, for a member and for moving a balance."""
-    world = prepared(evm)
+    env = prepared(evm)
     delays = (50, 200, HAND_OVER)
-    successor = world.deploy("Vault", world.at["Snapshots"], *delays, [], [], alias="Next")
+    successor = env.deploy("Vault", env.at["Snapshots"], *delays, [], [], alias="Next")
     for seat in range(2):
-        world.call("Vault", "hand_over", successor, sender=f"operator {seat}")
-    voted = world.call("Vault", "hand_over", successor, sender="operator 2")
+        env.call("Vault", "hand_over", successor, sender=f"operator {seat}")
+    voted = env.call("Vault", "hand_over", successor, sender="operator 2")
     yield Row("Vault.hand_over: the vote that decides", voted.gas)
-    world.mine(1, HAND_OVER)
-    fund(world, "newcomer", USD)
+    env.mine(1, HAND_OVER)
+    fund(env, "newcomer", USD)
     move = ("Vault", "move")
-    world.call(*move, account_id(world.actor("trader")), world.at["DevToken"])
-    moved = world.call(*move, account_id(world.actor("newcomer")), world.at["DevToken"])
+    env.call(*move, account_id(env.actor("trader")), env.at["DevToken"])
+    moved = env.call(*move, account_id(env.actor("newcomer")), env.at["DevToken"])
     yield Row("Vault.move", moved.gas)
 
 
 def guard_rows(evm: Evm) -> Iterator[Row]:
     """Yield a bound breaker's extra gas, with no limit and with both, after the first use."""
-    world = prepared(evm)
-    token, vault = world.at["DevToken"], world.at["Vault"]
-    breaker = world.deploy(
-        "Breaker", world.at["Snapshots"], world.actor("governor"), 100, *BREAKER_STEPS
-    )
-    world.call("Vault", "bind", breaker, sender="deployer")
-    world.call("Breaker", "set_guard", vault, True, sender="governor")
-    fund(world, "newcomer", USD)
+    env = prepared(evm)
+    token, vault = env.at["DevToken"], env.at["Vault"]
+    breaker = env.deploy("Breaker", env.at["Snapshots"], env.actor("governor"), 100, *BREAKER_STEPS)
+    env.call("Vault", "bind", breaker, sender="deployer")
+    env.call("Breaker", "set_guard", vault, True, sender="governor")
+    fund(env, "newcomer", USD)
     scope = token.rjust(32, b"\0")
     nonce = 0
     for state in ("no limits", "limits set"):
         if state == "limits set":
-            held = world.call("DevToken", "balanceOf", vault).value
+            held = env.call("DevToken", "balanceOf", vault).value
             lane = ("set_lane", scope, False, 10**12, 10**9)
             outflow = ("set_outflow", scope, 3_600, 700_000, 10**11, held)
             for call in (lane, outflow):
-                world.call("Breaker", *call, sender="governor")
-        withdrawal(world, nonce + 1)
-        world.mine()
+                env.call("Breaker", *call, sender="governor")
+        withdrawal(env, nonce + 1)
+        env.mine()
         nonce += 2
-        yield Row(f"Vault.release: bound, {state}", withdrawal(world, nonce)[1].gas)
-        world.call("DevToken", "mint", world.actor("trader"), 2_000 * USD)
-        world.call("DevToken", "approve", vault, 2_000 * USD, sender="trader")
+        yield Row(f"Vault.release: bound, {state}", withdrawal(env, nonce)[1].gas)
+        env.call("DevToken", "mint", env.actor("trader"), 2_000 * USD)
+        env.call("DevToken", "approve", vault, 2_000 * USD, sender="trader")
         put = ("Vault", "deposit", 0, token, 1_000 * USD)
-        yield Row(f"Vault.deposit: bound, {state}", world.call(*put, sender="trader").gas)
+        yield Row(f"Vault.deposit: bound, {state}", env.call(*put, sender="trader").gas)
 
 
-def bring(world: World, name: str, function: str, leaf: bytes, fields: dict[str, Any]) -> Receipt:
+def bring(
+    env: ContractEnv, name: str, function: str, leaf: bytes, fields: dict[str, Any]
+) -> Receipt:
     """Bring a decision under a root of 16 leaves."""
-    sealed = world.seal(leaf, *FILLER)
-    return world.call(name, function, sealed.seal, sealed.proof(leaf), *fields.values())
+    sealed = env.seal(leaf, *FILLER)
+    return env.call(name, function, sealed.seal, sealed.proof(leaf), *fields.values())
 
 
 def bond_rows(evm: Evm) -> Iterator[Row]:
     """Yield the gas of bond operations, after one earlier penalty."""
-    world = prepared(evm)
-    penalise(world, task=keccak(b"second"), amount=ETHER // 10, beneficiary=world.actor("keeper 1"))
-    admin = world.actor("new admin")
-    joined = world.call("Bonds", "join", admin, bytes(32), sender="new keeper", value=2 * ETHER)
+    env = prepared(evm)
+    penalise(env, task=keccak(b"second"), amount=ETHER // 10, beneficiary=env.actor("keeper 1"))
+    admin = env.actor("new admin")
+    joined = env.call("Bonds", "join", admin, bytes(32), sender="new keeper", value=2 * ETHER)
     yield Row("Bonds.join", joined.gas)
-    fields, sealed, leaf = awarded(world, keccak(b"lock"))
-    place = (world.chain, world.at["Awards"])
-    locked = world.call(
+    fields, sealed, leaf = awarded(env, keccak(b"lock"))
+    place = (env.chain, env.at["Awards"])
+    locked = env.call(
         *("Bonds", "lock", sealed.seal, sealed.proof(leaf), *place, award_tuple(fields))
     )
     yield Row("Bonds.lock", locked.gas)
@@ -309,91 +309,87 @@ def bond_rows(evm: Evm) -> Iterator[Row]:
 
     def vote(digest: bytes) -> tuple[Any, ...]:
         signed = vote_digest(EPOCH, config, 1, view, digest)
-        return (1, digest, compact(world.key("keeper 2"), signed))
+        return (1, digest, compact(env.key("keeper 2"), signed))
 
-    world.actor("reporter")
+    env.actor("reporter")
     pair = (vote(keccak(b"a")), vote(keccak(b"b")))
-    slashed = world.call(
-        *("Bonds", "slash_conflict", EPOCH, config, view, *pair), sender="reporter"
-    )
+    slashed = env.call(*("Bonds", "slash_conflict", EPOCH, config, view, *pair), sender="reporter")
     yield Row("Bonds.slash_conflict", slashed.gas, 60_000)
-    yield Row("Bonds.penalise: root already stored", penalise(world, amount=ETHER // 10).gas)
-    claimed = world.call("Bonds", "claim", world.actor("keeper 1"), sender="keeper 1")
+    yield Row("Bonds.penalise: root already stored", penalise(env, amount=ETHER // 10).gas)
+    claimed = env.call("Bonds", "claim", env.actor("keeper 1"), sender="keeper 1")
     yield Row("Bonds.claim", claimed.gas)
-    keeper = world.actor("keeper 3")
-    left = world.call("Bonds", "leave", keeper, sender="admin 3")
+    keeper = env.actor("keeper 3")
+    left = env.call("Bonds", "leave", keeper, sender="admin 3")
     yield Row("Bonds.leave", left.gas)
-    world.mine(1, 14 * 86_400)
-    taken = world.call("Bonds", "withdraw", keeper, world.actor("admin 3"), sender="admin 3")
+    env.mine(1, 14 * 86_400)
+    taken = env.call("Bonds", "withdraw", keeper, env.actor("admin 3"), sender="admin 3")
     yield Row("Bonds.withdraw", taken.gas)
 
 
 def seal_rows(evm: Evm) -> Iterator[Row]:
     """Yield the execution gas of verifying a seal, beside k-of-n ECDSA."""
-    world = evm(4)
-    sealed = world.seal()
+    env = evm(4)
+    sealed = env.seal()
     epoch, view, root, rx, ry, s = sealed.seal
-    group_key = int.from_bytes(world.group.public_key.format()[1:], "big")
-    message = leaves.seal_message(world.place("Vault")[0], epoch, view, root)
-    bare = world.call("Committee", "verify_bip340", group_key, message, rx, ry, s)
+    group_key = int.from_bytes(env.group.public_key.format()[1:], "big")
+    message = leaves.seal_message(env.place("Vault")[0], epoch, view, root)
+    bare = env.call("Committee", "verify_bip340", group_key, message, rx, ry, s)
     yield Row("seal, exec: signature alone", bare.execution, 4_600)
-    known = world.call("Committee", "verify_seal", epoch, view, root, rx, ry, s)
+    known = env.call("Committee", "verify_seal", epoch, view, root, rx, ry, s)
     yield Row("seal, exec: with the epoch's key and expiry", known.execution, 9_200)
     for operators in (4, 7, 16, 31):
         quorum = quorum_of(operators)
-        world = evm(operators)
+        env = evm(operators)
         fields, sigs = voted(keccak(b"root"), signers=range(quorum))
-        spent = world.call("Committee", "verify_votes", *fields, sigs).execution
+        spent = env.call("Committee", "verify_votes", *fields, sigs).execution
         yield Row(f"{quorum}-of-{operators} ECDSA votes, exec", spent)
 
 
 def committee_rows(evm: Evm) -> Iterator[Row]:
     """Yield the gas for the largest committee, which must fit into a transaction (EIP-7825)."""
     operators = 64
-    world = evm(operators)
+    env = evm(operators)
     quorum, filler = range(quorum_of(operators)), keccak(b"filler")
     fields, sigs = voted(keccak(b"root"), signers=quorum)
-    kept = world.call("Snapshots", "ensure_votes", *fields, sigs)
+    kept = env.call("Snapshots", "ensure_votes", *fields, sigs)
     yield Row("Snapshots.ensure_votes, n = 64", kept.gas, MAX_UINT)
-    revocation = leaves.REVOCATION.leaf(*world.place("Committee"), EPOCH)
+    revocation = leaves.REVOCATION.leaf(*env.place("Committee"), EPOCH)
     words = voted(merkle_root((revocation, filler)), signers=quorum)
-    revoked = world.call("Committee", "revoke", *words, (filler,), EPOCH)
+    revoked = env.call("Committee", "revoke", *words, (filler,), EPOCH)
     yield Row("Committee.revoke, n = 64", revoked.gas, MAX_UINT)
     seats = members(operators)
     change: dict[str, Any] = {
         "next_epoch": EPOCH + 1,
-        "group_key": int.from_bytes(world.group.public_key.format()[1:], "big"),
+        "group_key": int.from_bytes(env.group.public_key.format()[1:], "big"),
         "config": keccak(b"next"),
         "members_hash": abi_hash(("address[]",), (seats,)),
         "old_expiry": NEVER,
     }
-    leaf = leaves.COMMITTEE_CHANGE.leaf(*world.place("Committee"), **change)
+    leaf = leaves.COMMITTEE_CHANGE.leaf(*env.place("Committee"), **change)
     words = voted(merkle_root((leaf, filler)), signers=quorum)
     call = ("Committee", "propose_change_by_votes", *words, (filler,), tuple(change.values()))
-    yield Row("Committee.propose_change_by_votes, n = 64", world.call(*call).gas, MAX_UINT)
-    world.mine(10)
-    yield Row(
-        "Committee.activate, n = 64", world.call("Committee", "activate", seats).gas, MAX_UINT
-    )
+    yield Row("Committee.propose_change_by_votes, n = 64", env.call(*call).gas, MAX_UINT)
+    env.mine(10)
+    yield Row("Committee.activate, n = 64", env.call("Committee", "activate", seats).gas, MAX_UINT)
 
 
 def intent_rows(evm: Evm) -> Iterator[Row]:
     """Yield the cost of an intent whose origin and destination are one chain."""
-    world = evm(4)
-    settler = world.deploy("Intents", world.at["Snapshots"], 86_400)
-    world.call("Intents", "bind", world.at["Vault"], sender="deployer")
+    env = evm(4)
+    settler = env.deploy("Intents", env.at["Snapshots"], 86_400)
+    env.call("Intents", "bind", env.at["Vault"], sender="deployer")
     for who in ("user", "filler"):
-        world.call("DevToken", "mint", world.actor(who), 1_000 * USD)
-        world.call("DevToken", "approve", settler, 1_000 * USD, sender=who)
-    opened = world.call("Intents", "open", intent_order((world, world)), sender="user")
+        env.call("DevToken", "mint", env.actor(who), 1_000 * USD)
+        env.call("DevToken", "approve", settler, 1_000 * USD, sender=who)
+    opened = env.call("Intents", "open", intent_order((env, env)), sender="user")
     yield Row("Intents.open", opened.gas)
-    (event,) = world.events(opened, "Intents", "Open")
-    order, data, payee = event["orderId"], event["resolvedOrder"][7][0][2], world.actor("filler")
-    filled = world.call("Intents", "fill", order, data, word(payee), sender="filler")
+    (event,) = env.events(opened, "Intents", "Open")
+    order, data, payee = event["orderId"], event["resolvedOrder"][7][0][2], env.actor("filler")
+    filled = env.call("Intents", "fill", order, data, word(payee), sender="filler")
     yield Row("Intents.fill", filled.gas)
     attested = filled_event(order, keccak(data), word(payee))
-    leaf = leaves.ATTESTATION.leaf(*world.place("Intents"), attested)
-    claimed = bring(world, "Intents", "claim", leaf, {"order": order, "payee": payee})
+    leaf = leaves.ATTESTATION.leaf(*env.place("Intents"), attested)
+    claimed = bring(env, "Intents", "claim", leaf, {"order": order, "payee": payee})
     yield Row("Intents.claim", claimed.gas)
 
 
@@ -415,12 +411,12 @@ def deployment_gas() -> dict[str, tuple[int, ...]]:
     columns = []
     with node_process() as process:
         for fork in ("osaka", "amsterdam"):
-            world = build_world(True, mirror=Machine(process, fork))
-            snapshots = world.at["Snapshots"]
-            world.deploy("Breaker", snapshots, world.actor("governor"), 100, *BREAKER_STEPS)
-            world.deploy("Intents", snapshots, 86_400)
-            world.deploy("House", snapshots)
-            columns.append(world.deployment_gas)
+            env = build_world(True, mirror=Machine(process, fork))
+            snapshots = env.at["Snapshots"]
+            env.deploy("Breaker", snapshots, env.actor("governor"), 100, *BREAKER_STEPS)
+            env.deploy("Intents", snapshots, 86_400)
+            env.deploy("House", snapshots)
+            columns.append(env.deployment_gas)
     names = sorted(columns[0].keys() - {"ETH feed", "BTC feed", "DevToken"})
     return {name: tuple(column[name] for column in columns) for name in names}
 

@@ -1,11 +1,11 @@
 """A chain in memory with the committed artefacts on it, and seals made with a test dealer's key.
 
-    world.call("Vault", "deposit", 0, token, 5, sender=alice) → Receipt(values, logs, gas)
-    world.seal(leaves) → Sealed(seal tuple, proofs)            with world.reverts("vault: ..."): ...
+    env.call("Vault", "deposit", 0, token, 5, sender=alice) → Receipt(values, logs, gas)
+    env.seal(leaves) → Sealed(seal tuple, proofs)            with env.reverts("vault: ..."): ...
 
 A group signature is one BIP340 signature whatever the committee, so a single key stands for it.
 Calls run the committed bytecode through titanoboa's py-evm. Gas is that of a whole transaction; it
-is exact in an `exact` world, which ends every transaction for good and so cannot be rolled back.
+is exact in an `exact` env, which ends every transaction for good and so cannot be rolled back.
 """
 
 from collections.abc import Callable, Iterator, Sequence
@@ -137,7 +137,7 @@ def voted(
     """Return the fields of a finality certificate by these operators, and their signatures."""
     parent, body = keccak(b"parent"), keccak(b"body")
     digest = vote_digest(epoch, config, kind, view, block_digest(view - 1, parent, 77, body, root))
-    sigs = [compact(World.key(f"operator {i}"), digest) for i in signers]
+    sigs = [compact(ContractEnv.key(f"operator {i}"), digest) for i in signers]
     return (epoch, view, root, view - 1, parent, 77, body, sum(1 << i for i in signers)), sigs
 
 
@@ -162,10 +162,10 @@ def compiled(path: Path) -> tuple[bytes, tuple[Any, ...]]:
 
 
 @dataclass
-class World:
+class ContractEnv:
     """One chain. Contracts are named; every actor is a 20-byte address with coin."""
 
-    env: boa.Env = field(default_factory=boa.Env)
+    boa_env: boa.Env = field(default_factory=boa.Env)
     at: dict[str, bytes] = field(default_factory=dict)
     abis: dict[str, tuple[Any, ...]] = field(default_factory=dict)
     group: PrivateKey = field(default_factory=lambda: PrivateKey(keccak(b"dealer")))
@@ -180,7 +180,7 @@ class World:
         """Undo everything at the end: the chain, and the names of what was deployed meanwhile."""
         at, abis = dict(self.at), dict(self.abis)
         try:
-            with self.env.anchor():
+            with self.boa_env.anchor():
                 yield
         finally:
             self.at, self.abis = at, abis
@@ -188,8 +188,8 @@ class World:
     def actor(self, name: str) -> bytes:
         """Return the address of a named actor, with a thousand coins on first use."""
         address = address_of(self.key(name))
-        if self.env.get_balance(hexed(address)) == 0:
-            self.env.set_balance(hexed(address), 1_000 * ETHER)
+        if self.boa_env.get_balance(hexed(address)) == 0:
+            self.boa_env.set_balance(hexed(address), 1_000 * ETHER)
         return address
 
     @staticmethod
@@ -200,22 +200,22 @@ class World:
     @property
     def block(self) -> int:
         """Number of the block the next call is in."""
-        return int(self.env.evm.patch.block_number)
+        return int(self.boa_env.evm.patch.block_number)
 
     @property
     def now(self) -> int:
         """Timestamp of that block."""
-        return int(self.env.evm.patch.timestamp)
+        return int(self.boa_env.evm.patch.timestamp)
 
     @property
     def chain(self) -> int:
         """Chain id."""
-        return int(self.env.evm.patch.chain_id)
+        return int(self.boa_env.evm.patch.chain_id)
 
     def mine(self, blocks: int = 1, seconds: int | None = None) -> None:
         """Go on by some blocks; a block takes one second unless told otherwise."""
-        self.env.evm.patch.block_number += blocks
-        self.env.evm.patch.timestamp += blocks if seconds is None else seconds
+        self.boa_env.evm.patch.block_number += blocks
+        self.boa_env.evm.patch.timestamp += blocks if seconds is None else seconds
 
     def ripen(self, leaf: bytes, delay: int = 50) -> None:
         """Wait as long as a big decision must: the next `finish` carries it out."""
@@ -243,7 +243,7 @@ class World:
         mirrored = self._mirrored(self.actor("deployer"), None, data, 0)
         assert mirrored is None or not mirrored.error, f"{alias}: {mirrored.error}"
         self.deployment_gas[alias] = mirrored.gas if mirrored else 0
-        address, code = self.env.deploy_code(
+        address, code = self.boa_env.deploy_code(
             sender=hexed(self.actor("deployer")), bytecode=data, gas=50_000_000
         )
         assert code, f"{alias} did not deploy"
@@ -256,14 +256,14 @@ class World:
     ) -> "Result | None":
         if self.mirror is None:
             return None
-        nonce = self.env.evm.vm.state.get_nonce(sender)
+        nonce = self.boa_env.evm.vm.state.get_nonce(sender)
         return self.mirror.send(sender, to, data, value, (nonce, self.block, self.now))
 
     def _begin(self, *warm: bytes) -> None:
         # a new transaction: values of slots so far are its originals, and nothing is warm
         if not self.exact:
             return
-        state = self.env.evm.vm.state
+        state = self.boa_env.evm.vm.state
         state.lock_changes()
         state.clear_transient_storage()
         for address in warm:
@@ -286,7 +286,7 @@ class World:
         data = keccak(f"{function}({','.join(types)})".encode())[:4] + encode(types, args)
         who = self.actor(sender) if isinstance(sender, str) else sender
         self._begin(self.at[name], who)
-        result = self.env.execute_code(
+        result = self.boa_env.execute_code(
             to_address=hexed(self.at[name]), sender=hexed(who), data=data, value=value, gas=gas
         )
         if result.is_error:
@@ -353,28 +353,30 @@ class World:
         return leaves.ATTESTATION.leaf(*self.place(name), event_hash=event)
 
 
-def keep_root(world: World, sealed: Sealed, operators: int = 3) -> Sealed:
+def keep_root(env: ContractEnv, sealed: Sealed, operators: int = 3) -> Sealed:
     """Have the chain keep a root by votes; return the seal that names it."""
     epoch, view, root, *_ = sealed.seal
-    config = world.call("Committee", "config", epoch).value
+    config = env.call("Committee", "config", epoch).value
     fields, sigs = voted(root, epoch=epoch, view=view, config=config, signers=range(operators))
-    world.call("Snapshots", "ensure_votes", *fields, sigs)
+    env.call("Snapshots", "ensure_votes", *fields, sigs)
     return Sealed((epoch, view, root, 0, 0, 0), sealed.leaves)
 
 
-def seat(world: World, key: PrivateKey, lives: int, call: Callable[..., Any] | None = None) -> None:
+def seat(
+    env: ContractEnv, key: PrivateKey, lives: int, call: Callable[..., Any] | None = None
+) -> None:
     """Let the operators vote for a next epoch with this key; the old one lives so many seconds."""
-    call = call or world.call
+    call = call or env.call
     change: dict[str, Any] = {
         "next_epoch": EPOCH + 1,
         "group_key": int.from_bytes(key.public_key.format()[1:], "big"),
         "config": keccak(b"second config"),
         "members_hash": abi_hash(("address[]",), (members(),)),
-        "old_expiry": world.now + lives,
+        "old_expiry": env.now + lives,
     }
-    leaf = leaves.COMMITTEE_CHANGE.leaf(*world.place("Committee"), **change)
+    leaf = leaves.COMMITTEE_CHANGE.leaf(*env.place("Committee"), **change)
     call("Committee", "propose_change_by_votes", *voted(leaf), (), (*change.values(),))
-    world.mine(10)
+    env.mine(10)
     call("Committee", "activate", members())
 
 
@@ -403,72 +405,72 @@ HAND_OVER = 14 * 86_400
 
 def members(count: int = MEMBERS) -> list[bytes]:
     """Return the operators' addresses in member order."""
-    return [address_of(World.key(f"operator {i}")) for i in range(count)]
+    return [address_of(ContractEnv.key(f"operator {i}")) for i in range(count)]
 
 
-def perps_markets(world: World) -> list[tuple[object, ...]]:
+def perps_markets(env: ContractEnv) -> list[tuple[object, ...]]:
     """Return two markets: parameters as in the devnet."""
     rules = (3600, 8, 100_000, 50_000, 500, 25_000, 10_000, 1_000 * E8, 5_000, 500_000)
-    return [(ETH_USD, world.at["ETH feed"], *rules), (BTC_USD, world.at["BTC feed"], *rules)]
+    return [(ETH_USD, env.at["ETH feed"], *rules), (BTC_USD, env.at["BTC feed"], *rules)]
 
 
-def perps_args(world: World, **changes: object) -> tuple[object, ...]:
+def perps_args(env: ContractEnv, **changes: object) -> tuple[object, ...]:
     """Return a venue's constructor arguments: both markets, no sequencer and no fill fee."""
     usual: dict[str, object] = {
-        "snapshots": world.at["Snapshots"],
-        "awards": world.at["Awards"],
-        "escrow": world.at["Escrow"],
-        "house": account_id(world.actor("house")),
-        "receivers": [account_id(world.actor(f"share {i}")) for i in range(4)],
+        "snapshots": env.at["Snapshots"],
+        "awards": env.at["Awards"],
+        "escrow": env.at["Escrow"],
+        "house": account_id(env.actor("house")),
+        "receivers": [account_id(env.actor(f"share {i}")) for i in range(4)],
         "public_after": 20,
         "sequencer": ZERO,
         "fill_fee": 0,
-        "markets": perps_markets(world),
+        "markets": perps_markets(env),
     }
     assert changes.keys() <= usual.keys()
     return tuple((usual | changes).values())
 
 
-def deploy_perps(world: World, fill_fee: int = 0) -> None:
+def deploy_perps(env: ContractEnv, fill_fee: int = 0) -> None:
     """Deploy the reference venue beside its awards and its escrow, with its markets' feeds."""
-    world.deploy("DevFeed", "ETH / USD", 2_000 * E8, alias="ETH feed")
-    world.deploy("DevFeed", "BTC / USD", 60_000 * E8, alias="BTC feed")
-    world.deploy("Perps", *perps_args(world, fill_fee=fill_fee))
-    back_house(world)
+    env.deploy("DevFeed", "ETH / USD", 2_000 * E8, alias="ETH feed")
+    env.deploy("DevFeed", "BTC / USD", 60_000 * E8, alias="BTC feed")
+    env.deploy("Perps", *perps_args(env, fill_fee=fill_fee))
+    back_house(env)
 
 
 def back_house(
-    world: World, limit: int = 10**15 * USD, nonce: int = 1, *, expiry: int = NEVER
+    env: ContractEnv, limit: int = 10**15 * USD, nonce: int = 1, *, expiry: int = NEVER
 ) -> Receipt:
     """Give credit to the venue's liquidity pool, as keepers do based on its equity."""
-    house = world.call("Perps", "house").value
+    house = env.call("Perps", "house").value
     fields = (house, limit, nonce, expiry)
-    leaf = leaves.CREDIT.leaf(*world.place("Perps"), *fields)
-    sealed = world.seal(leaf)
-    return world.call("Perps", "apply_credit", sealed.seal, sealed.proof(leaf), *fields)
+    leaf = leaves.CREDIT.leaf(*env.place("Perps"), *fields)
+    sealed = env.seal(leaf)
+    return env.call("Perps", "apply_credit", sealed.seal, sealed.proof(leaf), *fields)
 
 
-def lose_keepers(world: World) -> None:
+def lose_keepers(env: ContractEnv) -> None:
     """Let the pool's credit end now: public liquidation opens `public_after` seconds later."""
-    house = world.call("Perps", "house").value
-    limit, nonce, _, _ = world.call("Perps", "credit", house).value
-    back_house(world, limit, nonce + 1, expiry=world.now)
+    house = env.call("Perps", "house").value
+    limit, nonce, _, _ = env.call("Perps", "credit", house).value
+    back_house(env, limit, nonce + 1, expiry=env.now)
 
 
-def penalise(world: World, *, votes: bool = True, **changes: Any) -> Receipt:
+def penalise(env: ContractEnv, *, votes: bool = True, **changes: Any) -> Receipt:
     """Apply a penalty to keeper 0, under a root that members voted for or under a bare seal."""
     fields: dict[str, Any] = {
         "task": keccak(b"task"),
-        "keeper": world.actor("keeper 0"),
+        "keeper": env.actor("keeper 0"),
         "amount": ETHER // 2,
-        "beneficiary": world.actor("executor"),
+        "beneficiary": env.actor("executor"),
         "nonce": 1,
-        "expiry": world.now + 99,
+        "expiry": env.now + 99,
         **changes,
     }
-    leaf = leaves.PENALTY.leaf(*world.place("Bonds"), **fields)
-    sealed = keep_root(world, world.seal(leaf)) if votes else world.seal(leaf)
-    return world.call("Bonds", "penalise", sealed.seal, sealed.proof(leaf), *fields.values())
+    leaf = leaves.PENALTY.leaf(*env.place("Bonds"), **fields)
+    sealed = keep_root(env, env.seal(leaf)) if votes else env.seal(leaf)
+    return env.call("Bonds", "penalise", sealed.seal, sealed.proof(leaf), *fields.values())
 
 
 def build_world(
@@ -476,88 +478,86 @@ def build_world(
     operators: int = MEMBERS,
     fill_fee: int = 0,
     mirror: "Machine | None" = None,
-) -> World:
+) -> ContractEnv:
     """Deploy a whole hub chain: committee, snapshots, bonds, awards, perps, vault, token, feeds."""
-    world = World(exact=exact, mirror=mirror)
-    world.env.evm.patch.block_number = 1_000
-    world.env.evm.patch.timestamp = 1_700_000_000
-    world.deploy("Committee", NETWORK, 10, 100)
-    group_key = int.from_bytes(world.group.public_key.format()[1:], "big")
-    world.call(
+    env = ContractEnv(exact=exact, mirror=mirror)
+    env.boa_env.evm.patch.block_number = 1_000
+    env.boa_env.evm.patch.timestamp = 1_700_000_000
+    env.deploy("Committee", NETWORK, 10, 100)
+    group_key = int.from_bytes(env.group.public_key.format()[1:], "big")
+    env.call(
         *("Committee", "genesis", EPOCH, group_key, keccak(b"config"), members(operators)),
         sender="deployer",
     )
-    world.deploy("Snapshots", world.at["Committee"])
+    env.deploy("Snapshots", env.at["Committee"])
     day = 86_400
-    insurance = world.actor("insurance")
-    world.deploy(
-        *("Bonds", world.at["Snapshots"], insurance, ETHER, 14 * day, day, 7 * day, 100_000)
-    )
-    world.deploy("Awards", world.at["Snapshots"], world.at["Bonds"])
-    world.deploy("Escrow", world.at["Snapshots"], ESCAPE)
-    deploy_perps(world, fill_fee)
-    world.deploy("DevToken", "Dollar", "USDC", 6)
-    world.deploy(
+    insurance = env.actor("insurance")
+    env.deploy(*("Bonds", env.at["Snapshots"], insurance, ETHER, 14 * day, day, 7 * day, 100_000))
+    env.deploy("Awards", env.at["Snapshots"], env.at["Bonds"])
+    env.deploy("Escrow", env.at["Snapshots"], ESCAPE)
+    deploy_perps(env, fill_fee)
+    env.deploy("DevToken", "Dollar", "USDC", 6)
+    env.deploy(
         "Vault",
-        world.at["Snapshots"],
+        env.at["Snapshots"],
         50,
         200,
         HAND_OVER,
-        [(world.at["DevToken"], 100_000 * USD)],
-        [world.at["Perps"]],
+        [(env.at["DevToken"], 100_000 * USD)],
+        [env.at["Perps"]],
     )
-    return world
+    return env
 
 
-def give_credit(world: World, who: str, limit: int, *, expiry: int = NEVER) -> Receipt:
+def give_credit(env: ContractEnv, who: str, limit: int, *, expiry: int = NEVER) -> Receipt:
     """Request and apply credit for an actor's first account."""
-    asked = world.call("Perps", "request_credit", 0, limit, sender=who)
-    nonce = world.events(asked, "Perps", "CreditRequested")[0]["nonce"]
-    account = account_id(world.actor(who))
+    asked = env.call("Perps", "request_credit", 0, limit, sender=who)
+    nonce = env.events(asked, "Perps", "CreditRequested")[0]["nonce"]
+    account = account_id(env.actor(who))
     leaf = leaves.CREDIT.leaf(
-        *world.place("Perps"), account=account, limit=limit, nonce=nonce, expiry=expiry
+        *env.place("Perps"), account=account, limit=limit, nonce=nonce, expiry=expiry
     )
-    sealed = world.seal(leaf)
-    return world.call(
+    sealed = env.seal(leaf)
+    return env.call(
         *("Perps", "apply_credit", sealed.seal, sealed.proof(leaf)),
         *(account, limit, nonce, expiry),
     )
 
 
-def set_price(world: World, feed: str, dollars: int) -> None:
+def set_price(env: ContractEnv, feed: str, dollars: int) -> None:
     """Publish a price in whole dollars."""
-    world.call(f"{feed} feed", "set_answer", dollars * E8, sender="deployer")
+    env.call(f"{feed} feed", "set_answer", dollars * E8, sender="deployer")
 
 
 Call = Callable[..., Receipt]
-"""Sends a transaction like `World.call`, and may keep its logs."""
+"""Sends a transaction like `ContractEnv.call`, and may keep its logs."""
 
 
-def tell_again(world: World, call: Call | None = None) -> None:
+def tell_again(env: ContractEnv, call: Call | None = None) -> None:
     """Let a second pass, and both feeds publish the price that stands."""
-    world.mine()
+    env.mine()
     for name in ("ETH feed", "BTC feed"):
-        price = world.call(name, "latestAnswer").value
-        (call or world.call)(name, "set_answer", price, sender="deployer")
+        price = env.call(name, "latestAnswer").value
+        (call or env.call)(name, "set_answer", price, sender="deployer")
 
 
-def fill(world: World, who: str, call: Call | None = None) -> Receipt:
+def fill(env: ContractEnv, who: str, call: Call | None = None) -> Receipt:
     """Carry out an actor's oldest order, for the fee.
 
     Raises:
         Reverted: it ended without a trade, for this reason.
     """
-    purse = account_id(world.actor("filler"))
-    args = (account_id(world.actor(who)), purse)
-    done = (call or world.call)("Perps", "fill", *args, sender="filler")
-    (filled,) = world.events(done, "Perps", "Filled")
+    purse = account_id(env.actor("filler"))
+    args = (account_id(env.actor(who)), purse)
+    done = (call or env.call)("Perps", "fill", *args, sender="filler")
+    (filled,) = env.events(done, "Perps", "Filled")
     if not filled["size"]:
         raise Reverted(filled["why"].rstrip(b"\0").decode())
     return done
 
 
 def trade(
-    world: World,
+    env: ContractEnv,
     who: str,
     size: int,
     market: bytes = ETH_USD,
@@ -572,13 +572,13 @@ def trade(
         Reverted: the venue took no such order, or ended it.
     """
     args = (0, market, size, closes, limit)
-    (call or world.call)("Perps", "order", *args, sender=who)
-    tell_again(world, call)
-    return fill(world, who, call)
+    (call or env.call)("Perps", "order", *args, sender=who)
+    tell_again(env, call)
+    return fill(env, who, call)
 
 
 def close(
-    world: World,
+    env: ContractEnv,
     who: str,
     size: int,
     market: bytes = ETH_USD,
@@ -587,32 +587,32 @@ def close(
     call: Call | None = None,
 ) -> Receipt:
     """Close so much of an actor's position at the price that stands."""
-    return trade(world, who, size, market, limit=limit, closes=True, call=call)
+    return trade(env, who, size, market, limit=limit, closes=True, call=call)
 
 
-def fund(world: World, who: str, amount: int) -> None:
+def fund(env: ContractEnv, who: str, amount: int) -> None:
     """Mint tokens to an actor and deposit them into the actor's first account."""
-    token = world.at["DevToken"]
-    world.call("DevToken", "mint", world.actor(who), amount)
-    world.call("DevToken", "approve", world.at["Vault"], amount, sender=who)
-    world.call("Vault", "deposit", 0, token, amount, sender=who)
+    token = env.at["DevToken"]
+    env.call("DevToken", "mint", env.actor(who), amount)
+    env.call("DevToken", "approve", env.at["Vault"], amount, sender=who)
+    env.call("Vault", "deposit", 0, token, amount, sender=who)
 
 
-def award_fields(world: World, **changes: Any) -> dict[str, Any]:
+def award_fields(env: ContractEnv, **changes: Any) -> dict[str, Any]:
     """Return the fields of an award for trader's ETH position; ranks are keepers 0, 1, 2."""
     fields = {
         "task": keccak(b"task"),
-        "account": account_id(world.actor("trader")),
-        "venue": world.at["Perps"],
+        "account": account_id(env.actor("trader")),
+        "venue": env.at["Perps"],
         "market": ETH_USD,
         "max_size": 10 * E8,
         "price": 50 * USD,
-        "ranks": tuple(world.actor(f"keeper {i}") for i in range(3)),
-        "start": world.now,
+        "ranks": tuple(env.actor(f"keeper {i}") for i in range(3)),
+        "start": env.now,
         "exclusive": 3,
         "step": 2,
-        "open_at": world.now + 9,
-        "last": world.now + 400,
+        "open_at": env.now + 9,
+        "last": env.now + 400,
         "lock": ETHER // 10,
         "bonus_ppm": 25_000,
     }
@@ -624,15 +624,15 @@ def award_tuple(fields: dict[str, Any]) -> tuple[Any, ...]:
     return tuple(fields.values())
 
 
-def seal_award(world: World, fields: dict[str, Any], **options: Any) -> tuple[Sealed, bytes]:
+def seal_award(env: ContractEnv, fields: dict[str, Any], **options: Any) -> tuple[Sealed, bytes]:
     """Return a sealed award and its leaf."""
     epoch = options.get("epoch", EPOCH)
-    leaf = leaves.AWARD.leaf(*world.place("Awards", epoch), **fields)
-    return world.seal(leaf, **options), leaf
+    leaf = leaves.AWARD.leaf(*env.place("Awards", epoch), **fields)
+    return env.seal(leaf, **options), leaf
 
 
 def execute(
-    world: World,
+    env: ContractEnv,
     sealed: Sealed,
     leaf: bytes,
     fields: dict[str, Any],
@@ -642,13 +642,13 @@ def execute(
     proof: Sequence[bytes] | None = None,
 ) -> Receipt:
     """Execute an award, paying into the sender's own balance."""
-    return world.call(
+    return env.call(
         "Awards",
         "execute",
         sealed.seal,
         sealed.proof(leaf) if proof is None else proof,
         award_tuple(fields),
         fields["max_size"] if size is None else size,
-        account_id(world.actor(sender)),
+        account_id(env.actor(sender)),
         sender=sender,
     )

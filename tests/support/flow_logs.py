@@ -43,32 +43,32 @@ class LoggedNet(Net):
         return logs
 
     def _keep(self, at: int, logs: Sequence[IndexedLog]) -> None:
-        world = self.worlds[at]
-        chain = ChainId(world.chain)
-        self.times[chain, world.block] = world.now
+        env = self.envs[at]
+        chain = ChainId(env.chain)
+        self.times[chain, env.block] = env.now
         kept = self.logs.setdefault(chain, [])
-        kept += [Stamped(log.address, log.topics, log.data, world.block) for log in logs]
+        kept += [Stamped(log.address, log.topics, log.data, env.block) for log in logs]
 
     # flows
 
     def leg(self, at: int, payer: str, receiver: str, amount: int, **more: Any) -> FlowLeg:
         """Return a payment on a chain; with a market, the reduction of the payer's position."""
-        world = self.worlds[at]
+        env = self.envs[at]
         reduces = more.get("market", ZERO_WORD) != ZERO_WORD
         return FlowLeg(
-            chain=ChainId(world.chain),
-            escrow=world.at["Escrow"],
-            payer=world.actor(payer),
-            token=world.at[more.pop("token", "DevToken")],
+            chain=ChainId(env.chain),
+            escrow=env.at["Escrow"],
+            payer=env.actor(payer),
+            token=env.at[more.pop("token", "DevToken")],
             amount=amount,
-            receiver=bytes(32) if reduces else word(world.actor(receiver)),
-            vault=world.at["Perps"] if reduces else ZERO_ADDRESS,
+            receiver=bytes(32) if reduces else word(env.actor(receiver)),
+            vault=env.at["Perps"] if reduces else ZERO_ADDRESS,
             **more,
         )
 
     def flow(self, *legs: FlowLeg, number: int = 0, within_s: int = 900) -> Flow:
         """Return the flow of these legs, from now on."""
-        now = max(world.now for world in self.worlds)
+        now = max(env.now for env in self.envs)
         arm_by = now + within_s // 3 if any(leg.deposit for leg in legs) else 0
         return Flow.of(NETWORK, FlowTerms(EPOCH, number, arm_by, now + within_s), legs)
 
@@ -76,7 +76,7 @@ class LoggedNet(Net):
         """Let a leg's payer place its deposit, or lock."""
         leg = flow.legs[index]
         at = [chain.id for chain in self.spec.chains].index(leg.chain)
-        names = {self.worlds[at].actor(name): name for name in ("alice", "bob", "carol", "dave")}
+        names = {self.envs[at].actor(name): name for name in ("alice", "bob", "carol", "dave")}
         self.send(at, "Escrow", function, *flow.entry(index), sender=names[leg.payer])
 
     def settle(self, flow: Flow) -> None:

@@ -36,9 +36,9 @@ from tests.support.contracts import (
     EPOCH,
     ETH_USD,
     NETWORK,
+    ContractEnv,
     Receipt,
     Reverted,
-    World,
     close,
     deploy_perps,
     fill,
@@ -71,38 +71,38 @@ class Block:
     timestamp: int
 
 
-def small_world(chain: int, grace: int = 100) -> World:
+def small_env(chain: int, grace: int = 100) -> ContractEnv:
     """Deploy what settlement needs on one chain; every actor has tokens that both may pull."""
-    world = World()
-    world.env.evm.patch.chain_id = chain
-    world.env.evm.patch.block_number = 1_000
-    world.env.evm.patch.timestamp = 1_700_000_000
+    env = ContractEnv()
+    env.boa_env.evm.patch.chain_id = chain
+    env.boa_env.evm.patch.block_number = 1_000
+    env.boa_env.evm.patch.timestamp = 1_700_000_000
     for _ in range(chain - FIRST):  # addresses differ between chains
-        world.deploy("DevToken", "Padding", "PAD", 6, alias="Padding")
-    world.deploy("Committee", NETWORK, 10, grace)
-    group = int.from_bytes(world.group.public_key.format()[1:], "big")
-    members = [world.actor(f"operator {i}") for i in range(4)]
+        env.deploy("DevToken", "Padding", "PAD", 6, alias="Padding")
+    env.deploy("Committee", NETWORK, 10, grace)
+    group = int.from_bytes(env.group.public_key.format()[1:], "big")
+    members = [env.actor(f"operator {i}") for i in range(4)]
     genesis_args = (EPOCH, group, keccak(b"config"), members)
-    world.call("Committee", "genesis", *genesis_args, sender="deployer")
-    world.deploy("Snapshots", world.at["Committee"])
-    world.deploy("DevToken", "Dollar", "USDC", 6)
-    world.deploy("Escrow", world.at["Snapshots"], ESCAPE)
-    world.deploy("Awards", world.at["Snapshots"], bytes(20))
-    deploy_perps(world)
-    world.deploy("House", world.at["Snapshots"])
-    world.deploy("Intents", world.at["Snapshots"], 7 * DAY_S)
+    env.call("Committee", "genesis", *genesis_args, sender="deployer")
+    env.deploy("Snapshots", env.at["Committee"])
+    env.deploy("DevToken", "Dollar", "USDC", 6)
+    env.deploy("Escrow", env.at["Snapshots"], ESCAPE)
+    env.deploy("Awards", env.at["Snapshots"], bytes(20))
+    deploy_perps(env)
+    env.deploy("House", env.at["Snapshots"])
+    env.deploy("Intents", env.at["Snapshots"], 7 * DAY_S)
     for who in ACTORS:
-        world.call("DevToken", "mint", world.actor(who), PURSE)
+        env.call("DevToken", "mint", env.actor(who), PURSE)
         for spender in ("Escrow", "Intents"):
-            world.call("DevToken", "approve", world.at[spender], 2**200, sender=who)
-    return world
+            env.call("DevToken", "approve", env.at[spender], 2**200, sender=who)
+    return env
 
 
 @dataclass
 class Net:
-    """See the module. Chains are named by their place in `worlds`."""
+    """See the module. Chains are named by their place in `envs`."""
 
-    worlds: Sequence[World]
+    envs: Sequence[ContractEnv]
     rules: tuple[DecisionRule, ...] = (FlowRule(), AttestationRule())
     is_last: Callable[[SnapshotState], bool] = lambda _book: False
     epoch: int = EPOCH
@@ -125,12 +125,12 @@ class Net:
     def __post_init__(self) -> None:
         names = ("Committee", "DevToken", "Escrow", "House", "Intents", "Perps", "Snapshots")
         specs = []
-        for world in self.worlds:
-            found = tuple((n, world.at[n]) for n in names if n != "DevToken")
-            token = Token(symbol("USDC"), world.at["DevToken"], 6)
-            feeds = (Feed(ETH_USD, world.at["ETH feed"]),)
-            specs.append(ChainSpec(ChainId(world.chain), found, (token,), feeds, folds=True))
-        self.start_ms = self.worlds[0].now * 1000
+        for env in self.envs:
+            found = tuple((n, env.at[n]) for n in names if n != "DevToken")
+            token = Token(symbol("USDC"), env.at["DevToken"], 6)
+            feeds = (Feed(ETH_USD, env.at["ETH feed"]),)
+            specs.append(ChainSpec(ChainId(env.chain), found, (token,), feeds, folds=True))
+        self.start_ms = self.envs[0].now * 1000
         self.parameters = Parameters.devnet([spec.id for spec in specs])
         rules = self.parameters.encode()
         self.spec = NetworkSpec(
@@ -138,8 +138,8 @@ class Net:
         )
         self.members = tuple(bytes([100 + i]) * 20 for i in range(4))
         self.snapshot: Snapshot = genesis(self.setting)
-        self.tables = [FOLDING for _ in self.worlds]
-        self.blocks = [[] for _ in self.worlds]
+        self.tables = [FOLDING for _ in self.envs]
+        self.blocks = [[] for _ in self.envs]
         self.mine(LAG + 1)
 
     @property
@@ -162,39 +162,39 @@ class Net:
 
     def send(self, at: int, name: str, function: str, *args: object, sender: str) -> Receipt:
         """Send a transaction; its logs appear in the next mined block."""
-        receipt = self.worlds[at].call(name, function, *args, sender=sender)
+        receipt = self.envs[at].call(name, function, *args, sender=sender)
         self._take(at, receipt)
         return receipt
 
     def trade(self, at: int, who: str, size: int) -> None:
         """Open or grow an actor's position at the price that stands."""
-        trade(self.worlds[at], who, size, call=partial(self.send, at))
+        trade(self.envs[at], who, size, call=partial(self.send, at))
 
     def close(self, at: int, who: str, size: int) -> None:
         """Close so much of an actor's position at the price that stands."""
-        close(self.worlds[at], who, size, call=partial(self.send, at))
+        close(self.envs[at], who, size, call=partial(self.send, at))
 
     def fill(self, at: int, who: str) -> None:
         """Carry out the order that a flow has placed, at the price that stands."""
         send = partial(self.send, at)
-        tell_again(self.worlds[at], send)
-        fill(self.worlds[at], who, send)
+        tell_again(self.envs[at], send)
+        fill(self.envs[at], who, send)
 
     def _take(self, at: int, receipt: Receipt) -> None:
-        block = self.worlds[at].block
+        block = self.envs[at].block
         self.tables[at] = self.tables[at].apply(IndexedLog(*row, block) for row in receipt.logs)
 
     def mine(self, blocks: int = 1, seconds: int | None = None) -> None:
         """Let time pass: a second a block, or so many seconds; no more blocks than matter."""
-        going = [(at, world) for at, world in enumerate(self.worlds) if at not in self.halted]
-        for at, world in going:
+        going = [(at, env) for at, env in enumerate(self.envs) if at not in self.halted]
+        for at, env in going:
             for _ in range(min(blocks, LAG + 1)):
-                salt = keccak(world.block.to_bytes(8, "big") + self.tables[at].root)
-                self.blocks[at].append(Block(world.block, salt, self.tables[at], world.now))
-                world.mine()
+                salt = keccak(env.block.to_bytes(8, "big") + self.tables[at].root)
+                self.blocks[at].append(Block(env.block, salt, self.tables[at], env.now))
+                env.mine()
         spent = blocks if seconds is None else seconds
-        for _, world in going:
-            world.mine(0, max(0, spent - min(blocks, LAG + 1)))
+        for _, env in going:
+            env.mine(0, max(0, spent - min(blocks, LAG + 1)))
         self.tick += 2 * spent
 
     def curse(self, at: int, level: BreakerLevel = BreakerLevel.CURSED) -> None:
@@ -219,7 +219,7 @@ class Net:
     def fork(self, at: int) -> Iterator[None]:
         """Play on a branch of one chain that is reorganised away afterwards."""
         table, height = self.tables[at], len(self.blocks[at])
-        with self.worlds[at].env.anchor():
+        with self.envs[at].boa_env.anchor():
             yield
         assert len(self.blocks[at]) - height <= LAG, "that was final"
         del self.blocks[at][height:]
@@ -256,7 +256,7 @@ class Net:
         self.snapshot, _ = result
         top = header_leaf(NETWORK, self.epoch, self.number, self.snapshot.header.hash())
         leaves = (top, *(decision.leaf for decision in self.snapshot.decisions))
-        seal = make_seal(self.worlds[0].group, self.epoch, self.number, merkle_root(leaves))
+        seal = make_seal(self.envs[0].group, self.epoch, self.number, merkle_root(leaves))
         for place, decision in enumerate(self.snapshot.decisions, start=1):
             self.sealed[decision.leaf] = (seal, merkle_proof(leaves, place))
         self.decided += self.snapshot.decisions
@@ -281,9 +281,9 @@ class Net:
     def do(self, call: Call, who: str = "anyone") -> list[IndexedLog]:
         """Send a call and return its logs; raises `Reverted` if it reverts."""
         at = [chain.id for chain in self.spec.chains].index(call.chain)
-        world = self.worlds[at]
-        result = world.env.execute_code(
-            to_address=hexed(call.to), sender=hexed(world.actor(who)), data=call.data
+        env = self.envs[at]
+        result = env.boa_env.execute_code(
+            to_address=hexed(call.to), sender=hexed(env.actor(who)), data=call.data
         )
         if result.is_error:
             raise Reverted(bytes(result.output)[68:].rstrip(b"\0").decode(errors="replace"))
@@ -292,7 +292,7 @@ class Net:
                 bytes(where),
                 tuple(topic.to_bytes(32, "big") for topic in topics),
                 bytes(data),
-                world.block,
+                env.block,
             )
             for where, topics, data in result.get_log_entries()
         ]
@@ -302,8 +302,7 @@ class Net:
     def records(self) -> dict[ChainId, Table]:
         """Return the newest table of every chain, final or not."""
         return {
-            ChainId(world.chain): table
-            for world, table in zip(self.worlds, self.tables, strict=True)
+            ChainId(env.chain): table for env, table in zip(self.envs, self.tables, strict=True)
         }
 
     def outstanding(self) -> tuple[Decision, ...]:
@@ -314,13 +313,13 @@ class Net:
 
     def held(self, at: int, who: str) -> int:
         """Return an actor's tokens on a chain."""
-        world = self.worlds[at]
-        return int(world.call("DevToken", "balanceOf", world.actor(who)).value)
+        env = self.envs[at]
+        return int(env.call("DevToken", "balanceOf", env.actor(who)).value)
 
     def in_contract(self, at: int, name: str) -> int:
         """Return a contract's tokens on a chain."""
-        world = self.worlds[at]
-        return int(world.call("DevToken", "balanceOf", world.at[name]).value)
+        env = self.envs[at]
+        return int(env.call("DevToken", "balanceOf", env.at[name]).value)
 
     def conserved(self) -> bool:
         """Return whether every chain has exactly the tokens that were minted."""
@@ -329,7 +328,7 @@ class Net:
             + self.in_contract(at, "Escrow")
             + self.in_contract(at, "Intents")
             == PURSE * len(ACTORS)
-            for at in range(len(self.worlds))
+            for at in range(len(self.envs))
         )
 
 
@@ -344,9 +343,9 @@ def tolerate(reason: str) -> Iterator[None]:
 
 
 @contextmanager
-def rolled_back(worlds: Sequence[World]) -> Iterator[None]:
+def rolled_back(envs: Sequence[ContractEnv]) -> Iterator[None]:
     """Undo everything on all chains at the end."""
     with ExitStack() as stack:
-        for world in worlds:
-            stack.enter_context(world.anchor())
+        for env in envs:
+            stack.enter_context(env.anchor())
         yield

@@ -37,7 +37,7 @@ class Ceremonies:
     suite: Suite = TR
     wire: Wire = honest
     down: set[int] = field(default_factory=set)
-    liars: set[int] = field(default_factory=set)
+    byzantine_members: set[int] = field(default_factory=set)
     """Members whose own machine may fall over their lies."""
     others: dict[int, bytes] = field(default_factory=dict)
     """Members that agree on another config."""
@@ -125,7 +125,7 @@ class Ceremonies:
                     try:
                         self.perform(receiver, self.members[receiver].receive(sender, word))
                     except ValueError:
-                        assert receiver in self.liars
+                        assert receiver in self.byzantine_members
                         self.down.add(receiver)
             else:
                 _, i = min(due)

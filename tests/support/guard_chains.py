@@ -34,23 +34,23 @@ KEEPER = 6
 WISH = GuardSettings(1_250_000, 1_600_000, 10**12)
 
 
-def order_of(world: Lending, who: int, **changes: Any) -> UnwindOrder:
+def order_of(env: Lending, who: int, **changes: Any) -> UnwindOrder:
     """Return an order of one of the shop's people to sell ether for dollars."""
     row = {
-        "owner": bytes.fromhex(world.harness.people[who][2:]), "collateral": world.weth.raw,
-        "debt": world.usdc.raw, "below_ppm": 105 * PPM // 100, "above_ppm": 115 * PPM // 100,
+        "owner": bytes.fromhex(env.harness.people[who][2:]), "collateral": env.weth.raw,
+        "debt": env.usdc.raw, "below_ppm": 105 * PPM // 100, "above_ppm": 115 * PPM // 100,
         "slip_bps": 100, "until": 2**40,
     }  # fmt: skip
     return UnwindOrder(**{**row, **changes})
 
 
 async def signed_by(
-    world: Lending, who: int, order: UnwindOrder, unwind: Contract, sold: Contract | None = None
+    env: Lending, who: int, order: UnwindOrder, unwind: Contract, sold: Contract | None = None
 ) -> SignedOrder:
     """Return an order with the signatures of one of the shop's people."""
-    anvil, share = world.harness.anvil, await world.aave.share(sold or world.weth)
+    anvil, share = env.harness.anvil, await env.aave.share(sold or env.weth)
     chain, helper = ChainId(anvil.chain), unwind.raw
-    nonce, name = await share.call("nonces", world.harness.people[who]), await share.call("name")
+    nonce, name = await share.call("nonces", env.harness.people[who]), await share.call("name")
     typed = (
         order_data(order, helper, chain),
         permit_data(order, helper, chain, share.raw, name, nonce),
@@ -84,18 +84,18 @@ async def refusal(contract: Contract, name: str, *args: Any, sender: str) -> str
 
 
 def guard_of(
-    world: Lending, others: dict[ChainId, Anvil], bridges: tuple[Any, ...], book: GuardStore,
+    env: Lending, others: dict[ChainId, Anvil], bridges: tuple[Any, ...], book: GuardStore,
     store: Store, mode: Mode = Mode.LIVE, market: Callable[[Any], LendingMarket] | None = None,
 ) -> tuple[Guard, Executor, Any]:  # fmt: skip
     """Return a guard of one venue, its executor and its chains."""
-    anvil = world.harness.anvil
+    anvil = env.harness.anvil
     chains: Any = {one.chain: EvmChain(one.chain, [one.url]) for one in (anvil, *others.values())}
     keys = {(chain, SenderRole.SETTLEMENT): lambda: anvil.key(KEEPER) for chain in chains}
     executor = Executor(TransactionLedger(store), chains, mode, keys, poll_s=0.05)
-    account = bytes.fromhex(world.harness.people[KEEPER][2:])
-    aave = world.aave
+    account = bytes.fromhex(env.harness.people[KEEPER][2:])
+    aave = env.aave
     pool = AaveDeployment(anvil.chain, aave.pool.raw, aave.data.raw, aave.oracle.raw)
-    dex = Dex(anvil.chain, world.dex.router02.raw, world.dex.quoter.raw)
+    dex = Dex(anvil.chain, env.dex.router02.raw, env.dex.quoter.raw)
     chain = chains[anvil.chain]
     made = market(chain) if market else AaveMarket(chain, pool, (), symbol("WETH"), dex)
     venues = LendingVenues(chains, lambda _: made, bridges, executor, account, book)

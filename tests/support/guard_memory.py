@@ -96,8 +96,8 @@ class Block:
 class MemoryChain:
     """One chain. Setting its attributes injects faults."""
 
-    def __init__(self, world: "World", chain: ChainId, state: State) -> None:
-        self.id, self._world, self._forks = chain, world, 0
+    def __init__(self, env: "GuardEnv", chain: ChainId, state: State) -> None:
+        self.id, self._env, self._forks = chain, env, 0
         self.blocks: list[Block] = []
         self.mempool: list[Intent] = []
         self.down = self.congested = False
@@ -124,7 +124,7 @@ class MemoryChain:
             if GAS * self.gas_price > min(self.mempool[0].fee_cap, self.native):
                 break
             intent = self.mempool.pop(0)
-            mined[intent.key] = self._world.apply(state, intent)
+            mined[intent.key] = self._env.apply(state, intent)
         self._append(state, mined)
 
     def reorg(self, depth: int) -> list[bytes]:
@@ -143,14 +143,14 @@ class MemoryChain:
     async def request(self) -> Block:
         """Count a request, and return the block that answers it."""
         self.requests += 1
-        await self._world.step()
+        await self._env.step()
         if self.down:
             raise RemoteFault(f"chain {self.id}", Reason.ENDPOINT_DOWN, "HTTP 503")
         return self.blocks[-1 if self.frozen_at is None else self.frozen_at]
 
     async def aggregate(self, calls: Sequence[Call], *_: object) -> ReadResults:
         block = await self.request()
-        results = tuple(Simulation(True, self._world.view(block.state, call)) for call in calls)
+        results = tuple(Simulation(True, self._env.view(block.state, call)) for call in calls)
         header = block.header
         price, native = Wei(self.gas_price), (Wei(self.native),)
         return ReadResults(header.ref.number, header.timestamp, price, results, native)
@@ -188,7 +188,7 @@ class MemoryChain:
 
     async def history(self, *_: object) -> list[Log]:
         ref = (await self.request()).header.ref
-        return [Log(ref, 0, word(1), POOL, (), owner) for owner in self._world.liquidated]
+        return [Log(ref, 0, word(1), POOL, (), owner) for owner in self._env.liquidated]
 
 
 class MemoryMarket:
@@ -197,8 +197,8 @@ class MemoryMarket:
     contract, dex, native_price, liquidation_topic = POOL, None, 2_000 * 10**8, b""
     routes = None
 
-    def __init__(self, world: "World") -> None:
-        self._world, self.chain = world, world.home
+    def __init__(self, env: "GuardEnv") -> None:
+        self._env, self.chain = env, env.home
 
     async def refresh(self, owners: Sequence[bytes], now_s: int) -> bool:
         return False
@@ -226,7 +226,7 @@ class MemoryMarket:
 
 
 class MemoryQuote(UnwindQuote):
-    """A quote whose calls `World.apply` understands."""
+    """A quote whose calls `GuardEnv.apply` understands."""
 
     def call_data(self, signed: SignedOrder, amount: int) -> bytes:
         order = signed.order
@@ -301,8 +301,8 @@ class MemoryBridge:
 class MemoryExecutor:
     """A durable ledger that learns about blocks and reorgs only when `follow` is called."""
 
-    def __init__(self, world: "World", mode: Mode) -> None:
-        self._world, self.mode, self.gas = world, mode, GasEstimates()
+    def __init__(self, env: "GuardEnv", mode: Mode) -> None:
+        self._env, self.mode, self.gas = env, mode, GasEstimates()
         self.tasks: dict[bytes, LedgerTask] = {}
         self.planned_at: dict[bytes, float] = {}
         self._changed = trio.Event()
@@ -317,17 +317,17 @@ class MemoryExecutor:
         self, intents: Sequence[Intent], *, settled: bool
     ) -> list[TaskOutcome]:
         assert self.mode is Mode.LIVE
-        chain = self._world.chains[intents[0].chain]
+        chain = self._env.chains[intents[0].chain]
         if intents[0].key not in self.tasks:
             await chain.request()
-            if refusal := self._world.apply(dict(chain.state), intents[0], dry=True):
+            if refusal := self._env.apply(dict(chain.state), intents[0], dry=True):
                 return [TaskOutcome(one.key, Status.REFUSED, detail=refusal) for one in intents]
             for intent in intents:
-                self._world.planned(intent)
+                self._env.planned(intent)
                 self._set(intent, TaskState.SENT, TaskOutcome(intent.key, Status.DROPPED))
                 self.planned_at[intent.key] = now()
                 chain.mempool.append(intent)
-        await self._world.step()
+        await self._env.step()
         while self.tasks[intents[-1].key].state is TaskState.SENT:
             await self._changed.wait()
         return [self.tasks[intent.key].outcome for intent in intents]
@@ -371,7 +371,7 @@ class KeptStore(GuardStore):
         pass
 
 
-class World:
+class GuardEnv:
     """Loans of $12,000 against 10 ether at $2,000, which is a health factor of 1.383."""
 
     def __init__(
@@ -586,7 +586,7 @@ class World:
             self.each_block()
 
     @asynccontextmanager
-    async def run(self) -> AsyncIterator["World"]:
+    async def run(self) -> AsyncIterator["GuardEnv"]:
         """Run the chains and the keeper. The trio clock must be a mock that started at 0."""
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._produce)

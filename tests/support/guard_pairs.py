@@ -63,7 +63,7 @@ async def _at_once(write: Any) -> None:
     write()
 
 
-class PairWorld:
+class PairEnv:
     """A trader's accounts and a keeper's database. Each `running` is a new process."""
 
     def __init__(self) -> None:

@@ -28,7 +28,7 @@ from keeper.guard.rescue import AUTO, GuardSettings, RescueMethod, RescueState
 from keeper.node.dashboard.formatting import short
 from keeper.node.monitoring.alerts import KINDS, Urgency
 from keeper.transactions.request import Intent, TaskState
-from tests.support.guard_memory import GWEI, KeptStore, World, now
+from tests.support.guard_memory import GWEI, GuardEnv, KeptStore, now
 
 FAULTY_S, MAX_SETTLE_S, ALERT_S = 50, 400, 30
 FAULTS = (
@@ -51,42 +51,42 @@ class Run:
             for _ in range(rng.choice((1, 1, 2, 3)))
         ]
         here, there = rng.choice((0, 1_000, 20_000)), rng.choice((0, 3_000, 20_000, 20_000))
-        self.world = World(here, there, settings, helper=rng.random() < 0.5)
+        self.env = GuardEnv(here, there, settings, helper=rng.random() < 0.5)
         self.faults = rng.sample(FAULTS, rng.randint(1, 4))
         if seed % 4 == 1:  # a wide order leaves it to the guard not to sell twice
-            for account in self.world.accounts:
+            for account in self.env.accounts:
                 limits = rng.choice(((1_100_000, 1_200_000), (2 * PPM, 4 * PPM)))
-                self.world.allow_unwinding(account, *limits)
+                self.env.allow_unwinding(account, *limits)
         self.injected: Counter[str] = Counter()
         self.violations: set[str] = set()
         self._liquidatable_since: dict[bytes, float] = {}
-        self.world.on_repaid, self.world.planned = self._check_repayment, self._check_transfer
-        self.world.on_unwound, self.world.each_block = self._check_unwind, self._check
+        self.env.on_repaid, self.env.planned = self._check_repayment, self._check_transfer
+        self.env.on_unwound, self.env.each_block = self._check_unwind, self._check
 
     async def play(self) -> None:
         """Inject the faults while the price falls, wait for the end, and check the accounts."""
-        async with self.world.run() as world:
+        async with self.env.run() as env:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self._fall)
                 for fault in self.faults:
                     nursery.start_soon(self._inject, fault)
-            world.kill_at = -1
+            env.kill_at = -1
             with trio.move_on_after(MAX_SETTLE_S):
                 await trio.sleep(6)
-                while not world.running or world.guard.journal.open():  # noqa: ASYNC110 mock clock
+                while not env.running or env.guard.journal.open():  # noqa: ASYNC110 mock clock
                     await trio.sleep(2)
             self._reconcile()
 
     async def _fall(self) -> None:
         for _ in range(3):
             await trio.sleep(self._rng.uniform(1, FAULTY_S / 3))
-            self.world.price = int(self.world.price * self._rng.uniform(0.8, 0.95))
+            self.env.price = int(self.env.price * self._rng.uniform(0.8, 0.95))
 
     async def _inject(self, fault: str) -> None:
         """Inject a fault, in most runs while a transaction is in flight."""
-        rng, world = self._rng, self.world
-        chain = rng.choice((world.home, world.home, world.away))
-        owner, length = rng.choice(world.accounts).owner, rng.uniform(4, 60)
+        rng, env = self._rng, self.env
+        chain = rng.choice((env.home, env.home, env.away))
+        owner, length = rng.choice(env.accounts).owner, rng.uniform(4, 60)
         with trio.move_on_after(rng.uniform(1, FAULTY_S) if rng.random() < 0.3 else FAULTY_S):
             while not (chain.blocks[-1].mined if fault == "reorg" else chain.mempool):  # noqa: ASYNC110 mock clock
                 await trio.sleep(1)
@@ -95,7 +95,7 @@ class Run:
             "stuck": (chain, "congested", True),
             "outage": (chain, "down", True),
             "frozen": (chain, "frozen_at", len(chain.blocks) - 1),
-            "bridge": (world, "service_status", 404),
+            "bridge": (env, "service_status", 404),
             "spike": (chain, "gas_price", rng.choice((50, 3_000)) * GWEI),
         }
         if fault in switches:
@@ -104,25 +104,25 @@ class Run:
         elif fault == "reorg":
             await trio.sleep(rng.uniform(0, 3))
             chain.reorg(rng.randint(1, 4))
-            world.ledger_blind_until = now() + rng.uniform(0, 12)
+            env.ledger_blind_until = now() + rng.uniform(0, 12)
         elif fault == "lost":
-            chain.mempool, world.ledger_blind_until = [], now() + length / 4
+            chain.mempool, env.ledger_blind_until = [], now() + length / 4
         elif fault == "superseded":
-            world.executor.supersede(chain)
+            env.executor.supersede(chain)
         elif fault == "restart":
-            world.kill_at, world.downtime_s = world.steps + rng.randint(1, 12), rng.uniform(0, 20)
+            env.kill_at, env.downtime_s = env.steps + rng.randint(1, 12), rng.uniform(0, 20)
             await trio.sleep(10)
         elif fault == "recovery":
-            world.price = world.price * 5 // 4
+            env.price = env.price * 5 // 4
         elif fault in ("withdrawal", "deposit"):
             chain.state["funds"] = chain.state["funds"] + 5_000 * USD if fault == "deposit" else 0
         else:
-            world.home.state["debt", owner] //= 10
-            world.home.state["debt", owner] *= 7 if fault == "owner_repays" else 11
+            env.home.state["debt", owner] //= 10
+            env.home.state["debt", owner] *= 7 if fault == "owner_repays" else 11
 
     def _check_repayment(self, owner: bytes, health_after: int) -> None:
         """A repayment above the highest possible target has paid for a danger twice."""
-        settings = next(one.settings for one in self.world.accounts if one.owner == owner)
+        settings = next(one.settings for one in self.env.accounts if one.owner == owner)
         self._check_health(health_after, max(settings.target_ppm, 1_350_000))
 
     def _check_unwind(self, health_after: int) -> None:
@@ -141,75 +141,71 @@ class Run:
         if intent.data[:1] != b"B" or self.injected["reorg"]:
             return
         accounts = self._transfer_accounts()
-        for key in self.world.burns():
-            held = ("mint", key) not in self.world.home.state
+        for key in self.env.burns():
+            held = ("mint", key) not in self.env.home.state
             if held and accounts.get(key) == accounts.get(intent.key):
                 self.violations.add("paid twice")
 
     def _transfer_accounts(self) -> dict[bytes, bytes]:
-        rescues = self.world.guard.journal.rescues.values()
+        rescues = self.env.guard.journal.rescues.values()
         return {one.key(len(one.sends) - 1): one.account for one in rescues if one.crossing}
 
     def _check(self) -> None:
-        world = self.world
-        burns = world.burns()
+        env = self.env
+        burns = env.burns()
         accounts = self._transfer_accounts() if burns else {}
-        for account in world.accounts:
+        for account in env.accounts:
             own = {key: units for key, units in burns.items() if accounts.get(key) == account.key}
-            held = sum(units for key, units in own.items() if ("mint", key) not in world.home.state)
+            held = sum(units for key, units in own.items() if ("mint", key) not in env.home.state)
             # A reorg can put a delivered transfer back in transit for a moment.
-            spent = world.repaid(account.owner) + (0 if self.injected["reorg"] else held)
+            spent = env.repaid(account.owner) + (0 if self.injected["reorg"] else held)
             if max(spent, sum(own.values())) > account.settings.daily_limit + 10:
                 self.violations.add("limit exceeded")
-            if world.health(account.owner) >= PPM:
+            if env.health(account.owner) >= PPM:
                 self._liquidatable_since.pop(account.owner, None)
             else:
                 self._liquidatable_since.setdefault(account.owner, now())
-            if world.running:
+            if env.running:
                 self._check_alerts(account.owner, account.key)
 
     def _check_alerts(self, owner: bytes, key: bytes) -> None:
-        world = self.world
+        env = self.env
         since, pending = [self._liquidatable_since.get(owner, now())], False
-        for rescue in world.guard.journal.open():
+        for rescue in env.guard.journal.open():
             name = rescue.key(len(rescue.sends) - 1)
-            task = world.executor.tasks.get(name)
+            task = env.executor.tasks.get(name)
             if rescue.account != key or task is None or rescue.delivered:
                 continue
-            unmined = task.state is TaskState.SENT and not world.chains[task.intent.chain].find(
-                name
-            )
-            held = name in world.burns() and ("mint", name) not in world.home.state
+            unmined = task.state is TaskState.SENT and not env.chains[task.intent.chain].find(name)
+            held = name in env.burns() and ("mint", name) not in env.home.state
             if (unmined or held) and not self.injected["reorg"]:
                 pending |= now() - rescue.began_s > 4
                 since.append(history.due_s(rescue))
-        status = world.guard.status_of(key)
+        status = env.guard.status_of(key)
         assert status is not None
         if pending and status.protection.state is ProtectionState.PROTECTED:
             self.violations.add("green in danger")
-        if now() - max(min(since), world.up_since) > ALERT_S:
-            urgent = [
-                name for name in world.raised() if KINDS[name.split()[0]].state is Urgency.ACT
-            ]
+        if now() - max(min(since), env.up_since) > ALERT_S:
+            urgent = [name for name in env.raised() if KINDS[name.split()[0]].state is Urgency.ACT]
             if not any(name.endswith(short(owner)) for name in urgent):
                 self.violations.add("no alert")
-            if world.verdict is Urgency.FINE:
+            if env.verdict is Urgency.FINE:
                 self.violations.add("green in danger")
 
     def _reconcile(self) -> None:
         """The stored rescues explain every unit that left the keeper, and none is still open."""
-        world = self.world
-        rescues = world.rescues()
+        env = self.env
+        rescues = env.rescues()
         done = [one for one in rescues if one.state is RescueState.DONE]
         repaid = sum(one.amount for one in done if one.method is RescueMethod.REPAY)
         sent = sum(one.amount + one.fee for one in done if one.method is RescueMethod.BRING)
         sold = sum(one.amount for one in done if one.method is RescueMethod.UNWIND)
         if (
             any(one.state is RescueState.OPEN for one in rescues)
-            or repaid != sum(world.repaid(account.owner) for account in world.accounts)
-            or sold != world.unwound()
-            or sent != sum(world.burns().values())
-            or any(("mint", key) not in world.home.state for key in world.burns())
+            or repaid != sum(env.repaid(account.owner) for account in env.accounts)
+            or sold != env.unwound()
+            or sent != sum(env.burns().values())
+            or any(("mint", key) not in env.home.state for key in env.burns())
         ):
             self.violations.add("money unaccounted")
 

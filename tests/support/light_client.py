@@ -128,10 +128,10 @@ def execution_block(
     return block | {"hash": "0x" + keccak(header_rlp(block)).hex()}
 
 
-class World:
+class BeaconEnv:
     """A simulated beacon over a made-up execution chain, one block a slot, without sockets."""
 
-    name = "world"
+    name = "env"
 
     def __init__(
         self,

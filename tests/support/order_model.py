@@ -10,7 +10,7 @@ from keeper.contracts.records.intents import RESOLVED
 from keeper.snapshot.competition.bids import PAYEE
 from keeper.snapshot.competition.order_state import OrderAuctions
 from keeper.snapshot.decisions import Decision
-from tests.support.clearing_model import NETWORK, USD, A, B, World, address
+from tests.support.clearing_model import NETWORK, USD, A, B, ClearingEnv, address
 
 KEEPERS = tuple(bytes([50 + at]) * 20 for at in range(3))
 USER, OUTSIDER = b"\x71" * 20, b"\x72" * 20
@@ -32,7 +32,7 @@ def payee(keeper: bytes) -> bytes:
 
 
 @dataclass
-class OrderWorld(World):
+class OrderEnv(ClearingEnv):
     """See the module. Every keeper has `FUNDS` in its margin account."""
 
     def __post_init__(self) -> None:

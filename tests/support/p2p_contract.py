@@ -259,19 +259,19 @@ async def who_is_bonded_may_gossip_but_not_vote(cluster: Cluster) -> None:
     assert empty(cluster.nodes[0])
 
 
-async def a_stranger_may_follow_but_not_speak(cluster: Cluster) -> None:
+async def an_outsider_may_follow_but_not_speak(cluster: Cluster) -> None:
     nodes = await cluster.committee(2)
-    stranger = await cluster.start(5, ids(0, 1), frozenset(), Limits())
-    await eventually(lambda: cluster.linked(stranger, id_of(0)))
-    await eventually(lambda: cluster.linked(stranger, id_of(1)))
+    outsider = await cluster.start(5, ids(0, 1), frozenset(), Limits())
+    await eventually(lambda: cluster.linked(outsider, id_of(0)))
+    await eventually(lambda: cluster.linked(outsider, id_of(1)))
     nodes[0].serve(StreamProtocol.SYNC, lambda _peer, _frame: b"history")
     with fail_after(TIMEOUT_S):
-        assert await stranger.request(id_of(0), StreamProtocol.SYNC, b"") == b"history"
-    await gossiping(nodes[1], stranger)
+        assert await outsider.request(id_of(0), StreamProtocol.SYNC, b"") == b"history"
+    await gossiping(nodes[1], outsider)
     nodes[1].publish(Topic.CERTIFICATES, b"final")
-    (item,) = await take(stranger, 1)
+    (item,) = await take(outsider, 1)
     assert (item.peer, item.frame) == (id_of(1), b"final")
-    stranger.publish(Topic.CERTIFICATES, b"forged")
+    outsider.publish(Topic.CERTIFICATES, b"forged")
     gate = nodes[0].gate
     await eventually(lambda: dict(gate.scores.drops(id_of(5))).get(Reason.NOT_A_MEMBER))
     assert gate.role(id_of(5)) is Role.FOLLOWER
@@ -342,7 +342,7 @@ async def a_member_that_floods_is_slowed_down_and_others_are_heard(cluster: Clus
     assert cluster.linked(nodes[0], id_of(2))
 
 
-async def a_liar_is_disconnected_and_refused(cluster: Cluster) -> None:
+async def a_byzantine_member_is_disconnected_and_refused(cluster: Cluster) -> None:
     nodes = await cluster.committee(3)
     for _ in range(3):
         nodes[0].report(id_of(1), Reject(Reason.BAD_SIGNATURE))
@@ -384,13 +384,13 @@ SCENARIOS: tuple[Scenario, ...] = (
     requests_are_limited_in_rate,
     a_fault_in_a_handler_is_the_askers,
     who_is_bonded_may_gossip_but_not_vote,
-    a_stranger_may_follow_but_not_speak,
+    an_outsider_may_follow_but_not_speak,
     who_loses_its_place_is_cut_off_at_once,
     who_has_not_heard_yet_is_not_punished,
     frames_over_the_limit_never_leave,
     an_oversize_frame_costs_its_sender,
     a_member_that_floods_is_slowed_down_and_others_are_heard,
-    a_liar_is_disconnected_and_refused,
+    a_byzantine_member_is_disconnected_and_refused,
     a_restarted_node_is_back,
     rows_tell_who_is_there,
 )

@@ -51,7 +51,7 @@ from tests.support.clearing_model import (
     USD,
     A,
     B,
-    World,
+    ClearingEnv,
     address,
     trader,
 )
@@ -77,12 +77,12 @@ class DashboardFixture:
     """One keeper of four, with its dashboard."""
 
     def __init__(self, home: Path, traders: int = 12) -> None:
-        self.world = World(
+        self.env = ClearingEnv(
             rules=(BreakerRule(), TransferRule(), ReleaseRule(), CreditRule(), AwardRule())
         )
         self.store = Store(home / "keeper.db")
         self.archive, self.event_log = Archive(self.store), EventLog(self.store)
-        self.snapshots = SnapshotRoutes(self.world.setting, self.archive, 1)
+        self.snapshots = SnapshotRoutes(self.env.setting, self.archive, 1)
         self.now, self.metrics = NOW, Metrics()
         self.liquidated = b""
         """The account that this keeper liquidated."""
@@ -117,7 +117,7 @@ class DashboardFixture:
             SimpleNamespace(
                 home=home,
                 network=NETWORK,
-                parameters=self.world.parameters,
+                parameters=self.env.parameters,
                 keys=SimpleNamespace(address=ME, operator=b"\1" * 32, signer=SignerSection()),
                 store=self.store,
                 archive=self.archive,
@@ -161,32 +161,32 @@ class DashboardFixture:
         for chain in (A, B):
             self.dashboard._gas_balances.balances[chain] = {"urgent": GasBalance(ME, 10**18, 900)}
         for who in KEEPERS:
-            self.world.bond(who)
+            self.env.bond(who)
         self._open(traders)
 
     def _open(self, traders: int) -> None:
-        world = self.world
+        env = self.env
         for at in range(traders):
-            world.deposit(trader(at), A, (1_000 + 40 * at) * USD)
+            env.deposit(trader(at), A, (1_000 + 40 * at) * USD)
             if at < 12:
-                world.request_credit(trader(at), 400 * USD)
+                env.request_credit(trader(at), 400 * USD)
         self.view()
-        for credit in world.snapshot.decisions:
-            world.bring(credit)
+        for credit in env.snapshot.decisions:
+            env.bring(credit)
         for at in range(min(12, traders)):
-            world.increase(trader(at), 4 * UNIT - at * UNIT // 4)
+            env.increase(trader(at), 4 * UNIT - at * UNIT // 4)
         self.view()
 
     def view(self) -> None:
         """Decide one view, and let the node see it."""
-        snapshot = self.world.view()
+        snapshot = self.env.view()
         header = snapshot.header
         digest = header.view.to_bytes(32, "big")
         self.archive.add(digest, snapshot, int(self.now * 1000))
         self.archive.add_seal(header.view, (1, 2, 3), int(self.now * 1000))
         self.snapshots.on_final(snapshot)
         self.snapshots.on_seal(header.view)
-        for chain, model in self.world.chains.items():
+        for chain, model in self.env.chains.items():
             head = model.head()
             newest = Indexed(head.number, head.hash, head.timestamp, model.table)
             self.parts.watchers[chain].index = cast(Any, SimpleNamespace(newest=newest))
@@ -205,30 +205,30 @@ class DashboardFixture:
 
     def report(self) -> None:
         """Make the risk report of the newest view."""
-        tables = {chain: model.table for chain, model in self.world.chains.items()}
-        tick = tick_of(self.parts, self.world.snapshot, tables)
+        tables = {chain: model.table for chain, model in self.env.chains.items()}
+        tick = tick_of(self.parts, self.env.snapshot, tables)
         found = report.report(tick.book, tick.marks, tick.parameters.breakers, engine="numpy")
         self.work.risk = SimpleNamespace(tick=tick, report=found)
 
     def liquidate(self) -> None:
         """Let the price fall until one account is ill, and this keeper close its position."""
-        world = self.world
-        world.prices[ETH] = 1_820 * 10**8
+        env = self.env
+        env.prices[ETH] = 1_820 * 10**8
         self.view()
         self.poll()
-        who = min(world.snapshot.margins, key=lambda one: world.snapshot.margins[one].health_ppm)
+        who = min(env.snapshot.margins, key=lambda one: env.snapshot.margins[one].health_ppm)
         subject = Target(B, who, address(B, "Perps"), ETH).subject
-        vectors = [world.commit(one, {subject: 9 * USD - at}) for at, one in enumerate(KEEPERS)]
+        vectors = [env.commit(one, {subject: 9 * USD - at}) for at, one in enumerate(KEEPERS)]
         self.view()
         for vector in vectors:
-            world.reveal(vector)
+            env.reveal(vector)
         self.view()
         self.poll()
         earned = 31_250_000
         self.parts.recorder.on_entry(
             Received(subject, "execute", B, b"\xab" * 32, 1, 210_000, 10**9, 30_000_000, earned)
         )
-        world.close(who, bonus=earned)
+        env.close(who, bonus=earned)
         self.view()
         self.poll()
         self.liquidated = who

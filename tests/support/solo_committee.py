@@ -18,9 +18,11 @@ from keeper.snapshot.rotation import Rotation
 from p2p.consensus.quorum import quorum
 from p2p.identity import peer_id_of
 from p2p.types import block_digest
-from tests.support.contracts import ETHER, World, address_of, compact, make_seal, vote_digest
+from tests.support.contracts import ETHER, ContractEnv, address_of, compact, make_seal, vote_digest
 
-FOUNDERS = sorted((f"operator {i}" for i in range(4)), key=lambda who: address_of(World.key(who)))
+FOUNDERS = sorted(
+    (f"operator {i}" for i in range(4)), key=lambda who: address_of(ContractEnv.key(who))
+)
 FOUNDER_BOND = 500 * ETHER
 
 
@@ -53,22 +55,22 @@ class SoloCommittee:
     @property
     def members(self) -> tuple[bytes, ...]:
         """Operators' addresses in order."""
-        return tuple(address_of(World.key(name)) for name in self.names)
+        return tuple(address_of(ContractEnv.key(name)) for name in self.names)
 
-    def found(self, world: World) -> None:
+    def found(self, env: ContractEnv) -> None:
         """Install the first epoch on a chain."""
         first = (1, x_of(group_key(1)), self.configs[1], list(self.members))
-        world.call("Committee", "genesis", *first, sender="deployer")
+        env.call("Committee", "genesis", *first, sender="deployer")
 
-    def bond(self, world: World) -> list[Any]:
+    def bond(self, env: ContractEnv) -> list[Any]:
         """Bond every founder on the hub; return the logs."""
-        return [log for name in self.names for log in self.join(world, name, FOUNDER_BOND)]
+        return [log for name in self.names for log in self.join(env, name, FOUNDER_BOND)]
 
-    def join(self, world: World, name: str, wei: int) -> Any:
+    def join(self, env: ContractEnv, name: str, wei: int) -> Any:
         """Bond one keeper on the hub; return the logs."""
-        self.bonded[world.actor(name)] = name
-        peer = peer_id_of(world.actor(name).rjust(32, b"\1"))
-        return world.call("Bonds", "join", world.actor("admin"), peer, sender=name, value=wei).logs
+        self.bonded[env.actor(name)] = name
+        peer = peer_id_of(env.actor(name).rjust(32, b"\1"))
+        return env.call("Bonds", "join", env.actor("admin"), peer, sender=name, value=wei).logs
 
     def seal(self, view: int, root: bytes) -> Any:
         """Return the seal of a view of this epoch."""
@@ -80,7 +82,7 @@ class SoloCommittee:
         block = block_digest(view - 1, parent, 7, body, root)
         digest = vote_digest(epoch, self.configs[epoch], 3, view, block)
         names = self.rosters[epoch]
-        sigs = [compact(World.key(name), digest) for name in names[: quorum(len(names))]]
+        sigs = [compact(ContractEnv.key(name), digest) for name in names[: quorum(len(names))]]
         return (epoch, view, root, view - 1, parent, 7, body, 2 ** len(sigs) - 1, sigs)
 
     def named(self, network: NetworkSpec, rotation: Rotation | None, tick: int) -> NextKey | None:

@@ -1,6 +1,6 @@
 """The chain of `contracts.py` on revm: a hundred times as fast, for campaigns of many calls.
 
-    world = Swift(id=7, time=1_700_000_000)      world.send(to, data, sender) ─▶ (answer, logs)
+    env = Swift(id=7, time=1_700_000_000)      env.send(to, data, sender) ─▶ (answer, logs)
 
 It cannot be rolled back, and gas is not counted.
 """
@@ -14,7 +14,7 @@ from eth_abi.abi import decode, encode
 
 from keeper.common.hashing import keccak
 from keeper.contracts import abi_type
-from tests.support.contracts import ETHER, Receipt, Reverted, World, address_of, reason_of
+from tests.support.contracts import ETHER, ContractEnv, Receipt, Reverted, address_of, reason_of
 
 revm = pytest.importorskip("pyrevm", reason="revm is not built for this Python")
 
@@ -23,10 +23,10 @@ Log = tuple[bytes, tuple[bytes, ...], bytes]
 
 
 @dataclass
-class Swift(World):
+class Swift(ContractEnv):
     """See the module."""
 
-    env: Any = None
+    boa_env: Any = None
     id: int = 1
     number: int = 1_000
     time: int = 0

@@ -14,7 +14,7 @@ from keeper.venues.uniswap_v3 import Dex
 from tests.support.guard_chains import order_of
 from tests.support.lending import E8, Lending
 
-OWNER, GUARD, STRANGER = 1, 6, 7
+OWNER, GUARD, OUTSIDER = 1, 6, 7
 """Indexes of the chain's funded accounts."""
 
 
@@ -23,14 +23,14 @@ def raw(address: str) -> bytes:
     return bytes.fromhex(address[2:])
 
 
-def v2_order(world: Lending, **changes: Any) -> Any:
+def v2_order(env: Lending, **changes: Any) -> Any:
     """Return the owner's order for `UnwindV2`, which only the guard may execute."""
-    limits = {"version": 2, "max_amount": 10**12, "executor": raw(world.harness.people[GUARD])}
-    return order_of(world, OWNER, **(limits | {"nonce": 1} | changes))
+    limits = {"version": 2, "max_amount": 10**12, "executor": raw(env.harness.people[GUARD])}
+    return order_of(env, OWNER, **(limits | {"nonce": 1} | changes))
 
 
 async def quoted(
-    world: Lending,
+    env: Lending,
     signed: SignedOrder,
     token: Contract,
     price: int,
@@ -38,16 +38,16 @@ async def quoted(
     router: Contract | None = None,
 ) -> tuple[Position, UnwindQuote]:
     """Return the owner's position, with one collateral at a threshold of 83 %, and its quote."""
-    anvil, owner = world.harness.anvil, world.harness.people[OWNER]
-    held = await (await world.aave.share(token)).call("balanceOf", owner)
-    owed = (await world.aave.pool.call("getUserAccountData", owner))[1] // 100
+    anvil, owner = env.harness.anvil, env.harness.people[OWNER]
+    held = await (await env.aave.share(token)).call("balanceOf", owner)
+    owed = (await env.aave.pool.call("getUserAccountData", owner))[1] // 100
     position = Position(
-        raw(owner), anvil.chain, min(await world.aave.health(owner) // 10**12, NO_DEBT),
-        (TokenPosition(world.usdc.raw, "USDC", 6, owed, E8),) if owed else (),
+        raw(owner), anvil.chain, min(await env.aave.health(owner) // 10**12, NO_DEBT),
+        (TokenPosition(env.usdc.raw, "USDC", 6, owed, E8),) if owed else (),
         (TokenPosition(token.raw, "SHARE", 18, held, price * E8, 830_000),),
     )  # fmt: skip
-    dex = Dex(anvil.chain, (router or world.dex.router02).raw, world.dex.quoter.raw)
-    sender = raw(world.harness.people[GUARD])
+    dex = Dex(anvil.chain, (router or env.dex.router02).raw, env.dex.quoter.raw)
+    sender = raw(env.harness.people[GUARD])
     return position, await over(
         [anvil.url],
         anvil.chain,
@@ -55,10 +55,10 @@ async def quoted(
     )
 
 
-async def send(world: Lending, calls: Sequence[BridgeCall]) -> None:
+async def send(env: Lending, calls: Sequence[BridgeCall]) -> None:
     """Send a quote's calls as the guard."""
     assert calls
     for call in calls:
-        await world.harness.send(
-            "0x" + call.to.hex(), "0x" + call.data.hex(), world.harness.people[GUARD]
+        await env.harness.send(
+            "0x" + call.to.hex(), "0x" + call.data.hex(), env.harness.people[GUARD]
         )

@@ -28,7 +28,7 @@ HOME, AWAY = ChainId(1), ChainId(2)
 USDC = symbol("USDC")
 ETHER = 10**18
 VALIDATORS = (b"\x71" * 20, b"\x72" * 20)
-STRANGER = Signer(mnemonic_key(7))
+OUTSIDER = Signer(mnemonic_key(7))
 COIN = 7
 """The fee of a transfer in wei."""
 
@@ -71,7 +71,7 @@ def _token(frame: CallFrame) -> bytes | None:
 
 
 @dataclass
-class WarpWorld:
+class WarpEnv:
     """Both chains, the route over them, and knobs.
 
     Args:
@@ -91,7 +91,7 @@ class WarpWorld:
             chain: SimulatedChain(
                 chain,
                 DepthFinality(2),
-                balances={STRANGER.address: ETHER},
+                balances={OUTSIDER.address: ETHER},
                 contracts=self._contracts(chain),
             )
             for chain in (HOME, AWAY)
@@ -108,15 +108,15 @@ class WarpWorld:
 
     def fund(self, chain: ChainId, owner: bytes, amount: int, coin: int = ETHER) -> None:
         """Give tokens and coin at the present head."""
-        end, world = ENDS[chain], self.chains[chain]._blocks[-1].state
+        end, env = ENDS[chain], self.chains[chain]._blocks[-1].state
         place = end.token or end.router, _slot(b"balance", owner)
-        world.storage[place] = world.storage.get(place, 0) + amount
-        world.balances[owner] = world.balances.get(owner, 0) + coin
+        env.storage[place] = env.storage.get(place, 0) + amount
+        env.balances[owner] = env.balances.get(owner, 0) + coin
 
     def held(self, chain: ChainId, owner: bytes) -> int:
         """Return the tokens of an owner at the newest block."""
-        end, world = ENDS[chain], self.chains[chain]._blocks[-1].state
-        return world.storage.get((end.token or end.router, _slot(b"balance", owner)), 0)
+        end, env = ENDS[chain], self.chains[chain]._blocks[-1].state
+        return env.storage.get((end.token or end.router, _slot(b"balance", owner)), 0)
 
     def mine(self, blocks: int = 1) -> None:
         for chain in self.chains.values():
@@ -230,12 +230,12 @@ class WarpWorld:
                 end = ENDS[ChainId(decode_hyperlane(raw).destination)]
                 data = _selector("process(bytes,bytes)") + encode(["bytes", "bytes"], [b"", raw])
                 there = self.chains[end.chain]
-                nonce = await there.nonce(STRANGER.address)
+                nonce = await there.nonce(OUTSIDER.address)
                 offer = FeeOffer(Wei(10**9), Wei(10**10))
                 envelope = UnsignedTransaction(
                     end.chain, nonce, end.mailbox, data, 0, 500_000, offer
                 )
-                await there.submit(STRANGER.sign(envelope)[1])
+                await there.submit(OUTSIDER.sign(envelope)[1])
                 there.mine()
                 count += 1
         return count

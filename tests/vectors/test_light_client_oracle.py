@@ -12,7 +12,7 @@ import pytest
 
 from keeper.chain.light_client.ssz import decode_update
 from keeper.common.reasons import Reason
-from tests.support.light_client import SIZE, World
+from tests.support.light_client import SIZE, BeaconEnv
 from tests.support.shared import ROOT
 
 PACKAGES = ("eth-consensus-specs==1.7.0a13", "ckzg==2.1.8")
@@ -49,34 +49,34 @@ def _spec_results(oracle: Path, job: dict[str, Any]) -> list[list[Any]]:
     return results
 
 
-def _updates(world: World, rng: random.Random) -> list[tuple[bytes, int]]:
+def _updates(env: BeaconEnv, rng: random.Random) -> list[tuple[bytes, int]]:
     """Return updates over three periods, some with few or wrong signers or a flipped bit."""
     made = []
     for _ in range(UPDATES):
-        world.grow(rng.randrange(1, 9))
-        world.beacon.faults.participation = rng.choice((4, 40, 60, 70, 100))
-        world.beacon.faults.strangers = rng.random() < 0.1
-        raw = bytearray(world.update().encode())
+        env.grow(rng.randrange(1, 9))
+        env.beacon.faults.participation = rng.choice((4, 40, 60, 70, 100))
+        env.beacon.faults.strangers = rng.random() < 0.1
+        raw = bytearray(env.update().encode())
         if rng.random() < 0.25:
             raw[rng.randrange(len(raw))] ^= 1 << rng.randrange(8)
-        made.append((bytes(raw), world.now))
+        made.append((bytes(raw), env.now))
     return made
 
 
 @pytest.mark.parametrize("seed", [1, 2, 3])
 def test_every_update_has_the_same_result_as_in_the_specification(oracle: Path, seed: int) -> None:
-    world, rng = World(), random.Random(seed)
-    world.grow(30)
-    client, root = world.client(), world.final().root
-    bootstrap = world.beacon.bootstrap(root)
+    env, rng = BeaconEnv(), random.Random(seed)
+    env.grow(30)
+    client, root = env.client(), env.final().root
+    bootstrap = env.beacon.bootstrap(root)
     assert bootstrap is not None
-    updates = _updates(world, rng)
+    updates = _updates(env, rng)
     expected = _spec_results(
         oracle,
         {
-            "version": world.beacon.spec.forks[0][1].hex(),
+            "version": env.beacon.spec.forks[0][1].hex(),
             "root": root.hex(),
-            "genesis_validators_root": world.beacon.spec.genesis_validators_root.hex(),
+            "genesis_validators_root": env.beacon.spec.genesis_validators_root.hex(),
             "bootstrap": bootstrap.encode().hex(),
             "updates": [(raw.hex(), now) for raw, now in updates],
         },

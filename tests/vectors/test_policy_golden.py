@@ -27,12 +27,12 @@ def fall(path: Path) -> bytes:
     """Return the record of the built-in policy in a falling market."""
     start = book_of(2_000 * PRICE_UNIT, 1_700_000_000_000, 16, 7)
     released = tuple(replace(task, max_size=Wide(2**100)) for task in start.tasks)
-    world = MarketSimulator(replace(start, tasks=released))  # matches released records
+    env = MarketSimulator(replace(start, tasks=released))  # matches released records
     policy, state = Liquidation(LiquidationConfig(**CONFIG)), b""
     with RecordWriter(path, {"keeper": "01" * 20}) as record:
         for n in range(1, 9):
             prices = ((ETH, (2_000 - 70 * n) * PRICE_UNIT), (USDC, PRICE_UNIT))
-            view = world.tick(world.now_ms + 1_000, prices)
+            view = env.tick(env.now_ms + 1_000, prices)
             before = state
             decisions, state = policy.decide(view, state)
             record.append(Viewed(view, "", before if n == 1 else None))

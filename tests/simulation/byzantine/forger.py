@@ -21,7 +21,7 @@ class Forger(Keeper):
 
     def deliver(self, sender: int, message: Message) -> None:
         super().deliver(sender, message)
-        if sender not in self.cluster.liars and self.cluster.random.random() < 0.3:
+        if sender not in self.cluster.byzantine_members and self.cluster.random.random() < 0.3:
             for forged in self.forge(message):
                 self.cluster.transmit(self, None, forged)
 

@@ -105,7 +105,7 @@ def test_frames_that_are_not_believed() -> None:
         (b"", Reason.MALFORMED),
         (good + b"\0", Reason.MALFORMED),
         (frame_of(KEYS[1], name, selector=9), Reason.WRONG_CONFIG),
-        (frame_of(keccak(b"stranger"), name), Reason.BAD_SIGNATURE),
+        (frame_of(keccak(b"outsider"), name), Reason.BAD_SIGNATURE),
         (frame_of(KEYS[1], name, tag=b"PEEK"), Reason.BAD_SIGNATURE),
         (good[:8] + keccak(b"other") + good[40:], Reason.BAD_SIGNATURE),
         (good[:104] + b"\x1d", Reason.BAD_SIGNATURE),
@@ -133,7 +133,7 @@ def test_only_final_plain_transfers_of_served_tokens_are_signed() -> None:
     assert one.read([sent_log(message(1), address=HERE.router)], []) == ()
     assert one.waiting() == one.frames() == ()
     with pytest.raises(ValueError, match="no signer"):
-        signer(keccak(b"stranger"))
+        signer(keccak(b"outsider"))
 
 
 def test_what_is_kept_is_bounded() -> None:
@@ -151,7 +151,7 @@ def test_what_is_kept_is_bounded() -> None:
     assert len(one._arrived) == MAX_ARRIVED
 
 
-class World:
+class Env:
     """Both chains: logs of the origin's final blocks, and what the off-ramp says."""
 
     def __init__(self, logs: list[Log]) -> None:
@@ -181,7 +181,7 @@ class World:
 
 async def test_a_courier_says_what_is_on_its_way_and_brings_it_in_its_turn() -> None:
     raw = message(0)
-    name, home, away = keccak(raw), World([sent_log(raw)]), World([])
+    name, home, away = keccak(raw), Env([sent_log(raw)]), Env([])
     said: list[bytes] = []
     brought: list[BridgeCall] = []
     heard: list[tuple[str, Crossing, int]] = []

@@ -27,11 +27,11 @@ from keeper.common.units import ChainId
 from keeper.settings import config, template
 from keeper.settings.sections import KINDS, RoutingLimits
 from policies.routing import RoutingConfig
-from tests.support.warp_chains import AWAY, ENDS, HOME, USDC, WarpWorld
+from tests.support.warp_chains import AWAY, ENDS, HOME, USDC, WarpEnv
 
 ME, USD, NOW = b"\x0c" * 20, 10**6, 10**9
 OUT = Crossing(HOME, AWAY, USDC)
-ROUTE = WarpWorld().route
+ROUTE = WarpEnv().route
 VENUE = ROUTE.address(OUT)
 LIMITS = RoutingLimits(1_000, 3_000, 3_600, 2_000, transfers=3, coin_wei=7, deadline_s=60)
 

@@ -100,17 +100,17 @@ def test_frames_that_come_before_the_block_is_final_count_later() -> None:
 def test_frames_that_are_not_believed() -> None:
     mine, (own,) = fed(0)
     good = fed(1)[1][0]
-    elsewhere = sign(keccak(b"stranger"), keccak(b"anything"))
+    elsewhere = sign(keccak(b"outsider"), keccak(b"anything"))
     assert mine.receive(good[:-1]) is Reason.MALFORMED
     assert mine.receive(b"\0\0\0\x09" + good[4:]) is Reason.WRONG_CONFIG
     assert mine.receive(good[:-65] + elsewhere) is Reason.BAD_SIGNATURE
     assert mine.receive(good[:-1] + b"\x05") is Reason.BAD_SIGNATURE
     assert mine.receive(own) is Reason.DUPLICATE
     # a validator that signs another root for the same leaf has signed a false checkpoint
-    liar = validator(1)
-    liar.tree.insert(keccak(b"made up"))
-    liar.dispatched(message(0).encode())
-    other = liar.inserted(message(0).id, 1)
+    byzantine = validator(1)
+    byzantine.tree.insert(keccak(b"made up"))
+    byzantine.dispatched(message(0).encode())
+    other = byzantine.inserted(message(0).id, 1)
     assert other is not None
     assert mine.receive(other) is Reason.OTHER_ROOT
     assert mine.receive(good) is None
@@ -120,10 +120,10 @@ def test_frames_that_are_not_believed() -> None:
 
 
 def test_an_early_frame_over_another_root_never_counts() -> None:
-    mine, liar = validator(0), validator(1)
-    liar.tree.insert(keccak(b"made up"))
-    liar.dispatched(message(0).encode())
-    frame = liar.inserted(message(0).id, 1)
+    mine, byzantine = validator(0), validator(1)
+    byzantine.tree.insert(keccak(b"made up"))
+    byzantine.dispatched(message(0).encode())
+    frame = byzantine.inserted(message(0).id, 1)
     assert frame is not None
     assert mine.receive(frame) is None  # not known to be false yet
     assert mine.receive(fed(2)[1][0]) is None
@@ -231,7 +231,7 @@ def test_a_lane_carries_the_terms() -> None:
 
 
 @dataclass
-class Liar:
+class DishonestChain:
     """A chain port that shows the logs of one block, all of them or not."""
 
     logs: list[Log]
@@ -270,26 +270,26 @@ async def test_nothing_is_said_on_leaves_that_do_not_give_the_hooks_root() -> No
     tree = MessageTree()
     for nonce in range(3):
         tree.insert(message(nonce).id)
-    liar = Liar(logs_of(2), tree.root)
+    byzantine = DishonestChain(logs_of(2), tree.root)
     said: list[bytes] = []
 
     async def bring(_: BridgeCall) -> bool:
         raise AssertionError("nothing is ready")
 
-    chains: Any = {HOME: liar, AWAY: Liar([], MessageTree().root)}
+    chains: Any = {HOME: byzantine, AWAY: DishonestChain([], MessageTree().root)}
     courier = BridgeRelayer(origins_of([route()], KEYS[0]), chains, said.append, bring)
     (followed, _) = courier._origins
     for logs in (logs_of(2), logs_of(3)[2:], logs_of(3)[:-1], [*logs_of(3), *logs_of(1)]):
-        liar.logs = logs
+        byzantine.logs = logs
         with pytest.raises(RemoteFault, match="endpoint_lied"):
             await courier._follow(followed)
         assert said == []
         assert followed.next_block == 0
-    liar.logs = logs_of(3)
+    byzantine.logs = logs_of(3)
     await courier._follow(followed)
     assert [frame[8:40] for frame in said] == [message(nonce).id for nonce in range(3)]
     await courier._follow(followed)
-    assert liar.reads == 5, "what was read is not read again"
+    assert byzantine.reads == 5, "what was read is not read again"
     assert courier.take(b"") is Reason.MALFORMED
     assert courier.take(b"\0\0\0\x09" + said[0][4:]) is None
     assert courier.take(said[0]) is Reason.DUPLICATE
@@ -300,7 +300,10 @@ async def test_how_long_others_messages_take_is_heard() -> None:
     tree = MessageTree()
     for nonce in range(3):
         tree.insert(message(nonce).id)
-    home, away = Liar(logs_of(3), tree.root, now=100), Liar([], MessageTree().root, now=130)
+    home, away = (
+        DishonestChain(logs_of(3), tree.root, now=100),
+        DishonestChain([], MessageTree().root, now=130),
+    )
     heard: list[tuple[str, Crossing, int]] = []
 
     async def bring(_: BridgeCall) -> bool:
@@ -336,7 +339,7 @@ async def test_one_dead_destination_does_not_stop_the_others() -> None:
         logs.append(Log(ref, 2 * index, b"t", BOX, (DISPATCH,), encode(["bytes"], [one.encode()])))
         logs.append(Log(ref, 2 * index + 1, b"t", HOOK, (INSERTED,), leaf))
 
-    class Dead(Liar):
+    class Dead(DishonestChain):
         async def head(self, level: Level = Level.UNSAFE) -> Header:
             raise RemoteFault("endpoint", Reason.ENDPOINT_DOWN)
 
@@ -348,9 +351,9 @@ async def test_one_dead_destination_does_not_stop_the_others() -> None:
         raise RemoteFault("endpoint", Reason.ENDPOINT_DOWN)
 
     chains: Any = {
-        HOME: Liar(logs, tree.root),
+        HOME: DishonestChain(logs, tree.root),
         AWAY: Dead([], b""),
-        third: Liar([], MessageTree().root),
+        third: DishonestChain([], MessageTree().root),
     }
     courier = BridgeRelayer(origins_of([bridge], KEYS[0]), chains, said.append, bring, turn_s=0.0)
     followed = courier._origins[0]

@@ -113,7 +113,7 @@ class Messages:
         self.held.pop(name, None)
 
 
-class World:
+class Env:
     """A courier over three chains; what it said, and what it brought when."""
 
     def __init__(self, *origins: Messages, refused: bool = False) -> None:
@@ -143,43 +143,43 @@ async def test_checks_are_asked_at_the_last_block_read_and_a_lie_reads_all_again
     autojump_clock: MockClock,
 ) -> None:
     origin = Messages(checks=(CHECK,))
-    world, home = World(origin), Messages().watch
+    env, home = Env(origin), Messages().watch
 
     def asked() -> list[object]:
         """Return what was read since last asked, heads left out."""
-        found = [one for one in world.ports[HOME].asked if not isinstance(one, Level)]
-        world.ports[HOME].asked.clear()
+        found = [one for one in env.ports[HOME].asked if not isinstance(one, Level)]
+        env.ports[HOME].asked.clear()
         return found
 
     def all_of(first: int, last: int) -> list[object]:
         return [(home.addresses, first, last, home.topics), (CHECK.to, CHECK.data, last)]
 
-    await world.run(1.5)
+    await env.run(1.5)
     assert asked() == all_of(1, 3)
-    said = len(world.said)
-    world.ports[HOME].number, origin.lies = 5, True
-    await world.run(1.5)
+    said = len(env.said)
+    env.ports[HOME].number, origin.lies = 5, True
+    await env.run(1.5)
     assert asked() == all_of(4, 5) + all_of(1, 5)
-    assert (len(world.said), origin.held) == (said, {})
+    assert (len(env.said), origin.held) == (said, {})
     origin.lies = False
-    await world.run(1.5)
+    await env.run(1.5)
     assert asked() == all_of(1, 5), "and what was read is not read again"
-    assert (len(world.said), origin.held) == (said, {}), "all of it has arrived"
+    assert (len(env.said), origin.held) == (said, {}), "all of it has arrived"
 
 
 async def test_a_destination_that_is_down_is_waited_for_once_and_the_others_are_served() -> None:
     origin = Messages(start=0)
-    world = World(origin)
-    (followed,) = world.courier._origins
-    world.ports[HOME].number, world.ports[FAR].down = 9, True
+    env = Env(origin)
+    (followed,) = env.courier._origins
+    env.ports[HOME].number, env.ports[FAR].down = 9, True
     with pytest.raises(RemoteFault):  # nobody says when it was sent, and that is all
-        await world.courier._follow(followed)
-    assert world.said == [b"say" + bytes([at]) for at in (0, 2, 4, 6, 8)]
-    assert len(world.ports[FAR].asked) == 1, "not for every message"
-    await world.courier._deliver(followed)
-    assert {send.chain for _, send in world.brought} == {AWAY}
-    assert len(world.ports[FAR].asked) == 2
-    await world.courier._undelivered(followed)
+        await env.courier._follow(followed)
+    assert env.said == [b"say" + bytes([at]) for at in (0, 2, 4, 6, 8)]
+    assert len(env.ports[FAR].asked) == 1, "not for every message"
+    await env.courier._deliver(followed)
+    assert {send.chain for _, send in env.brought} == {AWAY}
+    assert len(env.ports[FAR].asked) == 2
+    await env.courier._undelivered(followed)
     assert set(origin.held) == {bytes([at]) for at in (1, 3, 5, 7, 9)}
 
 
@@ -187,35 +187,35 @@ async def test_what_is_ready_is_brought_while_its_origin_is_down(
     autojump_clock: MockClock,
 ) -> None:
     origin = Messages()
-    world = World(origin)
+    env = Env(origin)
     origin.read([Log(BlockRef(HOME, BlockNumber(2), b""), 0, b"", BOX, (), b"\2")], [])
-    world.ports[HOME].down = True
-    await world.run(0.5)
-    assert [send for _, send in world.brought] == [BridgeCall(AWAY, BOX, b"\2")]
+    env.ports[HOME].down = True
+    await env.run(0.5)
+    assert [send for _, send in env.brought] == [BridgeCall(AWAY, BOX, b"\2")]
 
 
 async def test_a_chain_that_stands_still_takes_its_time_and_holds_up_no_other(
     autojump_clock: MockClock,
 ) -> None:
     origin = Messages(start=0)
-    world = World(origin)
-    home, world.still = world.ports[HOME], AWAY
+    env = Env(origin)
+    home, env.still = env.ports[HOME], AWAY
     home.number = 5
 
     def to(chain: ChainId) -> list[tuple[float, bytes]]:
-        return [(at, send.data) for at, send in world.brought if send.chain == chain]
+        return [(at, send.data) for at, send in env.brought if send.chain == chain]
 
-    (followed,) = world.courier._origins
+    (followed,) = env.courier._origins
     with pytest.raises(RemoteFault):
-        await world.courier._follow(followed)
+        await env.courier._follow(followed)
     began = trio.current_time()
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(world.courier.run)
+        nursery.start_soon(env.courier.run)
         await trio.sleep(5.0)
         assert to(FAR) == [(began, bytes([at])) for at in (1, 3, 5)]
         home.number = 6  # what is sent meanwhile is signed meanwhile
         await trio.sleep(5.0)
-        assert world.said[-1] == b"say\6"
+        assert env.said[-1] == b"say\6"
         await trio.sleep(DELIVERY_TIMEOUT_S)
         assert to(AWAY) == [(began, b"\0"), (began + DELIVERY_TIMEOUT_S + 1.0, b"\2")], (
             "each has its turn"
@@ -227,17 +227,17 @@ async def test_what_does_not_arrive_is_said_again_and_brought_ever_more_seldom(
     autojump_clock: MockClock,
 ) -> None:
     origin = Messages(start=2)
-    world = World(origin, refused=True)
-    world.ports[HOME].number = 2
-    await world.run(3600.0)
-    gaps = [later - at for at, later in pairwise(at for at, _ in world.brought)]
+    env = Env(origin, refused=True)
+    env.ports[HOME].number = 2
+    await env.run(3600.0)
+    gaps = [later - at for at, later in pairwise(at for at, _ in env.brought)]
     assert gaps == [20.0 * 2**tries for tries in range(7)]
-    assert len(world.said) == 3600 / REBROADCAST_S, "at once, and then every ten seconds"
+    assert len(env.said) == 3600 / REBROADCAST_S, "at once, and then every ten seconds"
 
 
 def test_frames_go_to_the_origins_they_are_about() -> None:
     one, same, other = Messages(), Messages(), Messages(frame=CCIP_FRAME)
-    courier = World(one, same, other).courier
+    courier = Env(one, same, other).courier
     one.said, same.said, other.said = Reason.BAD_SIGNATURE, Reason.BAD_SIGNATURE, Reason.DUPLICATE
     assert courier.take(b"home".ljust(HYPERLANE_FRAME)) is Reason.BAD_SIGNATURE
     assert courier.take(b"home".ljust(CCIP_FRAME)) is Reason.DUPLICATE
@@ -246,6 +246,6 @@ def test_frames_go_to_the_origins_they_are_about() -> None:
     same.said = None
     assert courier.take(b"home".ljust(HYPERLANE_FRAME)) is None, "one of both takes it"
     for kind in (one, other):
-        alone = World(kind).courier
+        alone = Env(kind).courier
         assert {alone.take(b"else".ljust(size)) for size in (HYPERLANE_FRAME, CCIP_FRAME)} == {None}
         assert alone.take(b"") is Reason.MALFORMED

@@ -88,7 +88,7 @@ def test_two_routes_share_a_courier_or_are_refused() -> None:
     assert len(found) == 2
     here, there = (origin.watch for origin in origins_of(found, KEY))
     assert (here.chain, here.start, there.chain, there.start) == (1, 3, 10, 0)
-    assert origins_of(found, keccak(b"stranger")) == ()
+    assert origins_of(found, keccak(b"outsider")) == ()
     for where, key, value in (
         ("chains", "10", {**other["chains"]["10"], "hook": word(0x66)}),
         ("", "threshold", 2),

@@ -29,11 +29,11 @@ from keeper.common.hashing import keccak
 from keeper.common.store import Store
 from keeper.common.units import BlockNumber, Wei
 from keeper.route.congestion import MIN_DELIVERIES
-from tests.support.warp_chains import AWAY, ENDS, HOME, USDC, WarpWorld
+from tests.support.warp_chains import AWAY, ENDS, HOME, USDC, WarpEnv
 
 ME, USD, NOW = b"\x0c" * 20, 10**6, 10**9
 OUT = Crossing(HOME, AWAY, USDC)
-ROUTE = WarpWorld().route
+ROUTE = WarpEnv().route
 SENT = Transfer(keccak(b"id"), OUT, ME, 99, b"payload")
 BIG = 10**30
 

@@ -108,12 +108,12 @@ async def test_a_revert_is_an_answer(autojump_clock: trio.testing.MockClock) -> 
 
 async def test_votes(autojump_clock: trio.testing.MockClock) -> None:
     honest = [Fake("a", 7), Fake("b", 7, delay=0.05)]
-    liar = Fake("liar", 8, delay=0)
-    endpoints = Endpoints([*honest, liar])
+    byzantine = Fake("byzantine", 8, delay=0)
+    endpoints = Endpoints([*honest, byzantine])
     assert endpoints.quorum == 2
     assert await endpoints.agree(value) == 7
     assert [each.lies for each in endpoints.health] == [0, 0, 1]
-    assert endpoints.ranked()[-1].rpc.name == "liar"
+    assert endpoints.ranked()[-1].rpc.name == "byzantine"
     honest[1].value = 9
     with pytest.raises(RemoteFault) as caught:
         await endpoints.agree(value)

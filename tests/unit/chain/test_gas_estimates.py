@@ -39,9 +39,9 @@ async def test_a_missing_block_is_requested_again_and_does_not_hide_the_fees(aut
     assert (await chain.fees()).amsterdam
 
 
-@pytest.mark.parametrize("liar", range(3))
-async def test_one_endpoint_cannot_raise_the_estimates(liar, autojump_clock):
-    nodes = [endpoint(AMSTERDAM if index == liar else OSAKA, str(index)) for index in range(3)]
+@pytest.mark.parametrize("byzantine", range(3))
+async def test_one_endpoint_cannot_raise_the_estimates(byzantine, autojump_clock):
+    nodes = [endpoint(AMSTERDAM if index == byzantine else OSAKA, str(index)) for index in range(3)]
     assert not (await chain_of(*nodes).fees()).amsterdam
 
 

@@ -27,7 +27,7 @@ from tests.support.light_client import execution_block
 
 CHAIN = ChainId(7)
 BLOCK = execution_block(5, b"\x04" * 32, 1_700_000_000)
-OURS, STRANGER, TOPIC = b"\xaa" * 20, b"\xbb" * 20, b"\x07" * 32
+OURS, OUTSIDER, TOPIC = b"\xaa" * 20, b"\xbb" * 20, b"\x07" * 32
 ENDLESS = "0x" + "f" * 70_000
 
 
@@ -195,9 +195,9 @@ async def test_one_endpoint_does_not_make_the_price(
     lie: tuple[int, int], autojump_clock: trio.testing.MockClock
 ) -> None:
     honest = [Scripted(name, told(30, 2)) for name in ("a", "b")]
-    chain = chain_of(*honest, Scripted("liar", told(*lie)))
+    chain = chain_of(*honest, Scripted("byzantine", told(*lie)))
     assert await chain.fees() == Fees(Wei(30), Wei(2))
-    two = chain_of(honest[0], Scripted("liar", told(*lie)))
+    two = chain_of(honest[0], Scripted("byzantine", told(*lie)))
     assert await two.fees() == min(Fees(Wei(30), Wei(2)), Fees(*map(Wei, lie)), key=_base)
     assert fees.cautious_fees(await two.fees(), Wei(29)).base >= 29, "the agreed head is no hint"
 
@@ -372,7 +372,7 @@ async def test_the_final_block_is_asked_for_with_the_head(
 async def test_balances_are_read_in_one_request() -> None:
     answers = {"eth_getBlockByNumber": numbered(5, bytes(32)), "eth_getBalance": "0x7"}
     endpoint = Scripted("a", answers)
-    assert await chain_of(endpoint).balances([OURS, STRANGER]) == (7, 7)
+    assert await chain_of(endpoint).balances([OURS, OUTSIDER]) == (7, 7)
     assert endpoint.asked == ["eth_getBlockByNumber", *["eth_getBalance"] * 2]
     answers["eth_getBalance"] = "0xzz"
     with pytest.raises(RemoteFault):
@@ -405,7 +405,7 @@ def logged(**changes: Any) -> dict[str, Any]:
 @pytest.mark.parametrize(
     "changes",
     [
-        {"address": codec.to_hex(STRANGER)},
+        {"address": codec.to_hex(OUTSIDER)},
         {"topics": ["0x" + "08" * 32]},
         {"topics": []},
         {"blockNumber": "0x6"},

@@ -1,4 +1,4 @@
-"""`keeper account` and `keeper auction` on a home whose archive holds a world's views."""
+"""`keeper account` and `keeper auction` on a home whose archive holds an environment's views."""
 
 import json
 from pathlib import Path
@@ -15,7 +15,7 @@ from keeper.contracts import abi_type, artifact
 from keeper.flows import certified_state
 from keeper.snapshot.archive import Archive
 from keeper.transactions.batch_sender import BatchCall
-from tests.support.clearing_model import ETH, NETWORK, UNIT, USD, A, B, World, trader
+from tests.support.clearing_model import ETH, NETWORK, UNIT, USD, A, B, ClearingEnv, trader
 
 ALICE = trader(1)
 KEEPER = b"\x33" * 20
@@ -23,22 +23,22 @@ KEEPER = b"\x33" * 20
 
 @pytest.fixture
 def home(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
-    """Return a home with an award in its newest view, served from a world instead of endpoints."""
+    """Return a home with an award in its newest view, served from a model instead of endpoints."""
     store = Store(tmp_path / "keeper.db")
     archive = Archive(store)
-    world = World()
-    world.bond(KEEPER)
-    world.deposit(ALICE, A, 1_000 * USD)
-    world.request_credit(ALICE, 400 * USD)
-    for decision in world.view().decisions:
-        world.bring(decision)
-    archive.add(b"1" * 32, world.snapshot, 0)
-    world.increase(ALICE, 4 * UNIT)
-    world.prices[ETH] = 1_820 * 10**8
-    world.view()
-    task = world.competition.tasks[0]
-    world.auction({KEEPER: {task.target.subject: 10 * USD}})
-    archive.add(b"2" * 32, world.snapshot, 0)
+    env = ClearingEnv()
+    env.bond(KEEPER)
+    env.deposit(ALICE, A, 1_000 * USD)
+    env.request_credit(ALICE, 400 * USD)
+    for decision in env.view().decisions:
+        env.bring(decision)
+    archive.add(b"1" * 32, env.snapshot, 0)
+    env.increase(ALICE, 4 * UNIT)
+    env.prices[ETH] = 1_820 * 10**8
+    env.view()
+    task = env.competition.tasks[0]
+    env.auction({KEEPER: {task.target.subject: 10 * USD}})
+    archive.add(b"2" * 32, env.snapshot, 0)
     store.close()
     spec = type(NETWORK)(
         NETWORK.id,
@@ -46,12 +46,12 @@ def home(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
         NETWORK.tick_ms,
         NETWORK.hub,
         NETWORK.chains,
-        world.parameters.encode(),
+        env.parameters.encode(),
     )
     (tmp_path / "network.json").write_text(json.dumps(spec.to_json()))
 
     async def tables(*_: object) -> dict[int, object]:
-        return {chain: model.table for chain, model in world.chains.items()}
+        return {chain: model.table for chain, model in env.chains.items()}
 
     class Settings:
         store_file = tmp_path / "keeper.db"
@@ -112,17 +112,17 @@ def test_challenge_reports_whether_the_chain_contradicts_the_header(
     archive = Archive(Store(home / "keeper.db"))
     view = archive.newest()
     assert view is not None
-    world = World()
-    world.deposit(ALICE, A, 1_000 * USD)
-    world.request_withdraw(ALICE, A, 100 * USD)
-    world.view(skip=view.header.view)
-    (release,) = world.snapshot.decisions
-    archive.add(b"3" * 32, world.snapshot, 0)
+    env = ClearingEnv()
+    env.deposit(ALICE, A, 1_000 * USD)
+    env.request_withdraw(ALICE, A, 100 * USD)
+    env.view(skip=view.header.view)
+    (release,) = env.snapshot.decisions
+    archive.add(b"3" * 32, env.snapshot, 0)
     leaf = "0x" + release.leaf.hex()
     with pytest.raises(ConfigError, match="no sealed view"):
         CliRunner().invoke(app, ["challenge", leaf, "--home", str(home)], catch_exceptions=False)
-    archive.add_seal(world.snapshot.header.view, (1, 2, 3), 0)
-    ref = world.snapshot.cut[A]
+    archive.add_seal(env.snapshot.header.view, (1, 2, 3), 0)
+    ref = env.snapshot.cut[A]
     sent = []
 
     async def block_hash(_: object, asked: object) -> bytes:

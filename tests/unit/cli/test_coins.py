@@ -15,8 +15,8 @@ from keeper.common.units import ChainId
 from keeper.devnet.litecoind import CHAIN, LEDGER, ledger_spec
 from keeper.flows.deposits import deposit_address
 from keeper.settings.network import ChainSpec, NetworkSpec
-from tests.support.bitcoin_model import ACCOUNTS, KEYS, CoinWorld
-from tests.support.bitcoin_model import CHAIN as CHAIN_OF_WORLD
+from tests.support.bitcoin_model import ACCOUNTS, KEYS, CoinEnv
+from tests.support.bitcoin_model import CHAIN as CHAIN_OF_ENV
 
 HUB = ChainSpec(ChainId(1), (("Vault", b"\x0f" * 20),))
 SPEC = NetworkSpec(bytes(32), 0, 500, HUB.id, (HUB, ledger_spec()))
@@ -83,17 +83,15 @@ def test_a_network_without_coins_says_so(sent: list[tuple[object, ...]]) -> None
 
 
 def test_an_address_is_shown_once_the_ledger_knows_the_owner() -> None:
-    world = CoinWorld()
-    spec = world.spec
-    for account, tables in ((b"\x01" * 32, {CHAIN_OF_WORLD: world.table}), (ACCOUNTS[0], {})):
+    env = CoinEnv()
+    spec = env.spec
+    for account, tables in ((b"\x01" * 32, {CHAIN_OF_ENV: env.table}), (ACCOUNTS[0], {})):
         with pytest.raises(ConfigError, match="has no key"):
             deposit_address(SimpleNamespace(tables=tables), spec, account)  # type: ignore[arg-type]
-    state = SimpleNamespace(tables={CHAIN_OF_WORLD: world.table})
+    state = SimpleNamespace(tables={CHAIN_OF_ENV: env.table})
     found = deposit_address(state, spec, ACCOUNTS[0])  # type: ignore[arg-type]
-    assert locking_script(world.network, found.address) == world.home(0).locking
-    assert parse_descriptor(found.recovery_descriptor).locking == world.home(0).locking
-    world.key(KEYS[1])
-    later = deposit_address(
-        SimpleNamespace(tables={CHAIN_OF_WORLD: world.table}), spec, ACCOUNTS[0]
-    )  # type: ignore[arg-type]
+    assert locking_script(env.network, found.address) == env.home(0).locking
+    assert parse_descriptor(found.recovery_descriptor).locking == env.home(0).locking
+    env.key(KEYS[1])
+    later = deposit_address(SimpleNamespace(tables={CHAIN_OF_ENV: env.table}), spec, ACCOUNTS[0])  # type: ignore[arg-type]
     assert later.address != found.address  # the old one is never shown again

@@ -4,7 +4,7 @@ import pytest
 import trio
 
 from keeper.cli.guard.report import explanation
-from tests.support.guard_memory import AWAY, HOME, World
+from tests.support.guard_memory import AWAY, HOME, GuardEnv
 
 
 @pytest.mark.parametrize(
@@ -18,12 +18,12 @@ from tests.support.guard_memory import AWAY, HOME, World
     ],
 )
 async def test_missing_gas_is_a_step(autojump_clock, there, empty, listed):
-    world = World(0, there)
+    env = GuardEnv(0, there)
     for chain in empty:
-        world.chains[chain].native = 0
-    async with world.run():
+        env.chains[chain].native = 0
+    async with env.run():
         await trio.sleep(10)
-        rows = explanation(world.guard, world.guard.statuses()[0], running=True)
+        rows = explanation(env.guard, env.guard.statuses()[0], running=True)
     steps = [text for name, text in rows if name == "to do" and "gas" in text]
     assert [step.partition(";")[0] for step in steps] == [
         f"Send gas on chain {chain} to 0x{'11' * 20}" for chain in listed
@@ -31,11 +31,11 @@ async def test_missing_gas_is_a_step(autojump_clock, there, empty, listed):
 
 
 async def test_status_shows_a_mined_rescue_as_finished(autojump_clock):
-    world, shown = World(5_000, 0), []
-    async with world.run():
-        world.price = 1_750
+    env, shown = GuardEnv(5_000, 0), []
+    async with env.run():
+        env.price = 1_750
         for _ in range(40):
             await trio.sleep(1)
-            shown += world.guard.status()[0]["open"]
+            shown += env.guard.status()[0]["open"]
     assert "below" in shown[0]
     assert shown[-1].endswith("has finished and awaits finality")

@@ -120,9 +120,9 @@ def test_an_account_that_is_healthy_closes_nothing() -> None:
 
 
 def test_only_venues_beside_an_escrow_are_reduced() -> None:
-    stranger = replace(perp(1, ETH, E8), venue=b"\x77" * 20)
+    outsider = replace(perp(1, ETH, E8), venue=b"\x77" * 20)
     alone = replace(NETWORK, chains=(replace(NETWORK.chains[0], contracts=()), *NETWORK.chains[1:]))
-    legs = [perp(1, BTC, E8), perp(2, ETH, E8), stranger, cash(5)]
+    legs = [perp(1, BTC, E8), perp(2, ETH, E8), outsider, cash(5)]
     assert [leg.chain for leg in reducible_positions(NETWORK, legs)] == [1, 2]
     assert [leg.chain for leg in reducible_positions(alone, legs)] == [2]
 

@@ -15,33 +15,33 @@ from keeper.guard.venues import LendingVenues
 from keeper.transactions.fees import FeeOffer
 from keeper.transactions.ledger import Attempt, Planned, SignedTransaction, TransactionLedger
 from keeper.transactions.request import Mode, TaskState
-from tests.support.guard_memory import AWAY, KEEPER, USDC, MemoryBridge, MemoryMarket, World, now
+from tests.support.guard_memory import AWAY, KEEPER, USDC, GuardEnv, MemoryBridge, MemoryMarket, now
 
 
 @pytest.mark.parametrize("mined", [True, False])
 async def test_a_transfer_of_a_stopped_keeper_is_subtracted_once(autojump_clock, mined):
-    world = World(0, 5_000)
-    world.downtime_s, world.away.congested = 1_000, True
-    async with world.run():
-        world.price = 1_750
+    env = GuardEnv(0, 5_000)
+    env.downtime_s, env.away.congested = 1_000, True
+    async with env.run():
+        env.price = 1_750
         await trio.sleep(15)
-        world.kill()
+        env.kill()
         await trio.sleep(1)
-        world.away.congested = not mined
+        env.away.congested = not mined
         await trio.sleep(4)
-        assert len(world.burns()) == mined
+        assert len(env.burns()) == mined
 
         store = Store(":memory:")
         ledger = TransactionLedger(store)
-        for nonce, (key, task) in enumerate(world.executor.tasks.items()):
+        for nonce, (key, task) in enumerate(env.executor.tasks.items()):
             signed = SignedTransaction(key, KEEPER, nonce, Attempt(key, b"", FeeOffer(1, 1), 1, 1))
             ledger.apply([Planned(task.intent), signed], int(now()))
-        market, executor = MemoryMarket(world), ReadOnlyExecutor(ledger, world.chains)
+        market, executor = MemoryMarket(env), ReadOnlyExecutor(ledger, env.chains)
         venues = LendingVenues(
-            world.chains, lambda _: market, [MemoryBridge()], executor, KEEPER, world.store,
+            env.chains, lambda _: market, [MemoryBridge()], executor, KEEPER, env.store,
             clock=now,
         )  # fmt: skip
-        guard = Guard(world.store, venues, Mode.LIVE, Metrics(), clock=now)
+        guard = Guard(env.store, venues, Mode.LIVE, Metrics(), clock=now)
         await guard.inspect()
         store.close()
         assert guard.reserves()[reserve_id(AWAY, USDC)].value // USD == 2_077

@@ -24,7 +24,7 @@ from keeper.guard.status import AccountStatus, status_row
 from keeper.transactions.ledger import Planned, TransactionLedger
 from keeper.transactions.request import Intent, SenderRole
 from keeper.venues.margin_account import MarginAccount
-from tests.support.guard_memory import World
+from tests.support.guard_memory import GuardEnv
 
 SETTINGS = GuardSettings(1_250_000, 1_600_000, 100_000 * USD)
 DEBT = TokenPosition(b"u", "USDC", 6, 10_000 * USD, 10**8)
@@ -56,10 +56,10 @@ def test_the_json_has_a_deadline_only_while_a_rescue_is_pending(deadline_s, show
 
 
 async def test_an_account_that_was_never_read_is_unknown_with_the_cause(autojump_clock):
-    world = World()
-    world.home.down = True
-    async with world.run():
-        (status,) = world.guard.statuses()
+    env = GuardEnv()
+    env.home.down = True
+    async with env.run():
+        (status,) = env.guard.statuses()
         assert status.protection.state is ProtectionState.UNKNOWN
         assert status.error
         assert status.error in status.protection.reason
@@ -96,8 +96,8 @@ async def test_a_venue_that_names_no_interval_is_read_once_a_second_in_a_rescue(
         return VenueReading(found.accounts, found.reserves, found.progress)
 
     monkeypatch.setattr(LendingChain, "read", plain)
-    world = World(5_000)
-    world.price, world.home.congested = 1_750, True
-    async with world.run():
+    env = GuardEnv(5_000)
+    env.price, env.home.congested = 1_750, True
+    async with env.run():
         await trio.sleep(8)
     assert times[-1] - times[-2] == pytest.approx(1)

@@ -22,7 +22,7 @@ from keeper.settings import config
 from keeper.settings.keys import Keys
 from keeper.settings.sections import Http, NodeSection, Notify
 from keeper.web import client
-from tests.support.clearing_model import NETWORK, World
+from tests.support.clearing_model import NETWORK, ClearingEnv
 from tests.support.p2p_ports import free_ports
 
 
@@ -107,7 +107,7 @@ def test_a_node_that_fails_to_build_closes_its_database(
         raise StoreBlockedError("database or disk is full")
 
     monkeypatch.setattr(module, "TransactionLedger", full)
-    network = replace(NETWORK, parameters=World().parameters.encode())
+    network = replace(NETWORK, parameters=ClearingEnv().parameters.encode())
     chains = [CHAIN.format(chain.id) for chain in network.chains]
     (tmp_path / "keeper.toml").write_text(KEEPER + "".join(chains))
     settings, keys = config.load(tmp_path), Keys(b"\1" * 32, b"\2" * 32)

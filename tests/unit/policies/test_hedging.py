@@ -184,12 +184,12 @@ def played(hedged: bool) -> HedgingSimulator:
     start = MarketView(
         0, NOW, 1, prices=(Price(MARKET, 2_000 * PRICE_UNIT, 18, 0), Price(USDC, 10**8, 6, 0))
     )
-    world, policy = HedgingSimulator("hedging", start, 1), Hedging()
+    env, policy = HedgingSimulator("hedging", start, 1), Hedging()
     for step in range(1, 6 * 360):
-        seen = world.view(NOW + 10_000 * step, ((MARKET, 2_000 * PRICE_UNIT),))
-        world.award(seen, tuple(policy.decide(seen, b"")[0]) if hedged else ())
-    world.finish()
-    return world
+        seen = env.view(NOW + 10_000 * step, ((MARKET, 2_000 * PRICE_UNIT),))
+        env.award(seen, tuple(policy.decide(seen, b"")[0]) if hedged else ())
+    env.finish()
+    return env
 
 
 def test_a_day_of_trades_stays_in_its_band_and_drifts_without_the_policy() -> None:

@@ -17,7 +17,7 @@ from keeper.contracts import encode_call
 from keeper.settings.parameters import Parameters, VenueParameters
 from keeper.settings.parameters.json_format import differences, parse, to_json
 from keeper.transactions.batch_sender import BatchCall
-from tests.support.clearing_model import GENESIS_MS, NETWORK, A, B, World, address
+from tests.support.clearing_model import GENESIS_MS, NETWORK, A, B, ClearingEnv, address
 
 BASE = Parameters.devnet([A, B])
 runner = CliRunner()
@@ -73,20 +73,20 @@ def test_differences_name_the_field() -> None:
 
 
 @pytest.fixture
-def net(monkeypatch: pytest.MonkeyPatch) -> World:
+def net(monkeypatch: pytest.MonkeyPatch) -> ClearingEnv:
     """A network whose latest final state the command reads."""
-    world = World(parameters=BASE)
-    world.view()
-    world.sealed = []
+    env = ClearingEnv(parameters=BASE)
+    env.view()
+    env.sealed = []
 
     def state(home: Path) -> Any:
-        tables = {chain: model.table for chain, model in world.chains.items()}
+        tables = {chain: model.table for chain, model in env.chains.items()}
         spec = replace(NETWORK, parameters=BASE.encode())
-        view = SimpleNamespace(header=world.snapshot.header)
-        return cli.CertifiedState(spec, view, world.snapshot.book, tables, ())  # type: ignore[arg-type]  # only the header of a view is asked
+        view = SimpleNamespace(header=env.snapshot.header)
+        return cli.CertifiedState(spec, view, env.snapshot.book, tables, ())  # type: ignore[arg-type]  # only the header of a view is asked
 
     monkeypatch.setattr(cli, "load_state", state)
-    return world
+    return env
 
 
 def run_command(*arguments: str) -> Any:
@@ -96,14 +96,14 @@ def run_command(*arguments: str) -> Any:
     return json.loads(done.stdout)
 
 
-def logged(net: World, raw: bytes) -> None:
+def logged(net: ClearingEnv, raw: bytes) -> None:
     at = GENESIS_MS // 1000 + net.number // 2
     signature = "ParametersProposed(uint64,bytes)"
     net.chains[A].log("Breaker", signature, [], ["uint64", "bytes"], at, raw)
     net.view()
 
 
-def test_show_lists_the_current_and_the_proposed_set(net: World) -> None:
+def test_show_lists_the_current_and_the_proposed_set(net: ClearingEnv) -> None:
     found = run_command("show")
     assert (parse(found["set"]), found["proposed"], found["refused"]) == (BASE, None, None)
     step = replace(BASE, margin=replace(BASE.margin, leg_cost=BASE.margin.leg_cost + 1))
@@ -123,7 +123,7 @@ def test_show_lists_the_current_and_the_proposed_set(net: World) -> None:
 
 
 def test_propose_sends_only_changes_that_keepers_would_accept(
-    net: World, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    net: ClearingEnv, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     sent: list[tuple[int, list[BatchCall]]] = []
 

@@ -30,7 +30,7 @@ from tests.support.snapshots import (
 ALICE = keccak(b"alice")
 
 
-def world(blocks: int = 3) -> MemoryTables:
+def env(blocks: int = 3) -> MemoryTables:
     tables = MemoryTables()
     for number in range(1, blocks + 1):
         tables.add(number, [balance_log(ALICE, number * 1_000_000)])
@@ -51,7 +51,7 @@ def proposal(tables: MemoryTables) -> tuple[Candidate, Valid]:
 
 
 def test_a_payload_recomputed_by_another_keeper_is_byte_equal() -> None:
-    tables = world()
+    tables = env()
     candidate, right = proposal(tables)
     other = application(tables, (EchoRule(),))
     made = other.propose(replace(candidate, payload=b""))
@@ -61,8 +61,8 @@ def test_a_payload_recomputed_by_another_keeper_is_byte_equal() -> None:
 
 def test_waits_is_set_while_an_input_is_missing() -> None:
     """A keeper retries after indexing a block only if `waits` is set."""
-    candidate, right = proposal(world())
-    tables = world(2)
+    candidate, right = proposal(env())
+    tables = env(2)
     other = application(tables, (EchoRule(),))
     for question in (candidate, replace(candidate, parent=keccak(b"unknown"))):
         other.retry_needed = False
@@ -78,7 +78,7 @@ def test_waits_is_set_while_an_input_is_missing() -> None:
 
 
 def test_the_snapshot_marks_the_accounts_of_the_cut() -> None:
-    tables = world()
+    tables = env()
     candidate, _ = proposal(tables)
     leader = application(tables, (EchoRule(),))
     leader.adopt(keccak(b"1"), candidate)
@@ -90,7 +90,7 @@ def test_the_snapshot_marks_the_accounts_of_the_cut() -> None:
 
 
 def test_three_keepers_agree_on_ten_views() -> None:
-    tables = world()
+    tables = env()
     keepers = {member: application(tables, (EchoRule(),)) for member in range(3)}
     payloads = run_views(keepers, [tables.head(3)], 10)
     assert len(set(payloads)) == 10
@@ -137,7 +137,7 @@ def lie(payload: bytes, change: str) -> bytes:
 def test_a_tampered_payload_is_rejected_with_the_wrong_field(
     change: str, reason: Reason, field: str
 ) -> None:
-    tables = world()
+    tables = env()
     candidate, _ = proposal(tables)
     verdict = application(tables, (EchoRule(),)).validate(
         replace(candidate, payload=lie(candidate.payload, change))
@@ -148,7 +148,7 @@ def test_a_tampered_payload_is_rejected_with_the_wrong_field(
 
 
 def test_an_observation_whose_body_is_not_what_was_signed_is_refused() -> None:
-    tables = world()
+    tables = env()
     candidate, _ = proposal(tables)
     first, *others = candidate.observations
     forged = replace(first, heads_root=keccak(b"other"))
@@ -160,14 +160,14 @@ def test_an_observation_whose_body_is_not_what_was_signed_is_refused() -> None:
 
 
 def test_an_observation_of_another_tick_is_refused() -> None:
-    leader = application(world())
+    leader = application(env())
     late = signed(0, body(2, []))
     assert leader.check_observation(replace(late, tick=1)) is Reason.MALFORMED
     assert leader.check_observation(late) is None
 
 
 def test_a_dropped_observation_changes_the_payload_or_is_below_quorum() -> None:
-    tables = world()
+    tables = env()
     candidate, _ = proposal(tables)
     verdict = application(tables, (EchoRule(),)).validate(
         replace(candidate, observations=candidate.observations[:2])
@@ -176,9 +176,9 @@ def test_a_dropped_observation_changes_the_payload_or_is_below_quorum() -> None:
 
 
 def test_a_keeper_that_lacks_a_block_waits_instead_of_refusing() -> None:
-    tables = world()
+    tables = env()
     candidate, right = proposal(tables)
-    behind = world(2)
+    behind = env(2)
     other = application(behind, (EchoRule(),))
     verdict = other.validate(candidate)
     assert isinstance(verdict, NotYet)
@@ -188,16 +188,16 @@ def test_a_keeper_that_lacks_a_block_waits_instead_of_refusing() -> None:
 
 
 def test_a_keeper_whose_own_table_differs_does_not_vote() -> None:
-    tables = world()
+    tables = env()
     candidate, _ = proposal(tables)
-    different = world(2)
+    different = env(2)
     different.add(3, [balance_log(ALICE, 7)])
     verdict = application(different, (EchoRule(),)).validate(candidate)
     assert isinstance(verdict, NotYet)
 
 
 def test_an_unknown_parent_is_waited_for() -> None:
-    tables = world()
+    tables = env()
     candidate, _ = proposal(tables)
     verdict = application(tables).validate(replace(candidate, parent=keccak(b"?")))
     assert verdict == NotYet(Reason.MISSING_PARENT.value)
@@ -207,7 +207,7 @@ def test_an_unknown_parent_is_waited_for() -> None:
     "payload", [b"", b"\xc1", msgpack.packb([1, 2, 3]), msgpack.packb([[], [], []]), b"\x93\x90"]
 )
 def test_garbage_is_malformed(payload: bytes) -> None:
-    tables = world()
+    tables = env()
     candidate, _ = proposal(tables)
     verdict = application(tables).validate(replace(candidate, payload=payload))
     assert isinstance(verdict, Wrong)
@@ -215,7 +215,7 @@ def test_garbage_is_malformed(payload: bytes) -> None:
 
 
 def test_a_reveal_reported_by_enough_must_be_attached() -> None:
-    tables = world()
+    tables = env()
     reveal = b"a bid"
     reported = ObservationBody(1, (tables.head(3),), body(1, []).prices, (), (keccak(reveal),))
     candidate = seen(*(signed(member, reported) for member in range(3)))
@@ -238,7 +238,7 @@ def newest(keeper: SnapshotApplication) -> Snapshot:
 
 
 def test_state_round_trip_and_bad_bytes() -> None:
-    tables = world()
+    tables = env()
     keeper = application(tables, (EchoRule(),))
     run_views({0: keeper}, [tables.head(3)], 3)
     book = newest(keeper).book

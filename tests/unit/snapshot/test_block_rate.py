@@ -14,8 +14,8 @@ from tests.support.clearing_model import (
     USD,
     A,
     B,
+    ClearingEnv,
     Refused,
-    World,
     trader,
 )
 
@@ -23,19 +23,19 @@ ALICE = trader(1)
 TICKS_A_SECOND = 2
 
 
-def lagging(network: NetworkSpec, lag_s: int, a_second: int) -> World:
-    """Return a world whose chain A makes so many blocks a second, seen final after a while."""
+def lagging(network: NetworkSpec, lag_s: int, a_second: int) -> ClearingEnv:
+    """Return a model whose chain A makes so many blocks a second, seen final after a while."""
     base = Parameters.devnet([A, B])
     patient = replace(base.breakers, state_soft_age_s=7_200, state_hard_age_s=7_200)
-    world = World(network=network, parameters=replace(base, breakers=patient))
-    model = world.chains[A]
+    env = ClearingEnv(network=network, parameters=replace(base, breakers=patient))
+    model = env.chains[A]
     model.a_second = a_second
-    world.view(skip=lag_s * TICKS_A_SECOND)
+    env.view(skip=lag_s * TICKS_A_SECOND)
     for _ in range(20):
         for _ in range(5 * a_second - 1):
             model.mine()
-        world.view(skip=5 * TICKS_A_SECOND - 1)
-    return world
+        env.view(skip=5 * TICKS_A_SECOND - 1)
+    return env
 
 
 @pytest.mark.parametrize("network", [FIRST_NETWORK, NETWORK])
@@ -43,16 +43,16 @@ def lagging(network: NetworkSpec, lag_s: int, a_second: int) -> World:
 def test_decisions_do_not_expire_early_when_finality_lags(
     network: NetworkSpec, lag_s: int, a_second: int
 ) -> None:
-    world = lagging(network, lag_s, a_second)
-    world.deposit(ALICE, A, 100 * USD)
-    world.request_withdraw(ALICE, A, 10 * USD)
-    (release,) = world.view().decisions
-    model = world.chains[A]
+    env = lagging(network, lag_s, a_second)
+    env.deposit(ALICE, A, 100 * USD)
+    env.request_withdraw(ALICE, A, 10 * USD)
+    (release,) = env.view().decisions
+    model = env.chains[A]
     model.number += (
         lag_s + MIN_LIFETIME_S - 20
     ) * a_second  # the head, when a member brings it late
-    world.bring(release)
-    assert world.balance(ALICE, A) == 90 * USD
+    env.bring(release)
+    assert env.balance(ALICE, A) == 90 * USD
 
 
 @pytest.mark.parametrize("network", [FIRST_NETWORK, NETWORK])
@@ -60,15 +60,15 @@ def test_decisions_do_not_expire_early_when_finality_lags(
 def test_a_decision_that_keepers_dropped_is_rejected_on_chain(
     network: NetworkSpec, a_second: int | Fraction
 ) -> None:
-    world = World(network=network)
-    for chain in world.chains.values():
+    env = ClearingEnv(network=network)
+    for chain in env.chains.values():
         chain.a_second = a_second
-    world.deposit(ALICE, A, 100 * USD)
-    world.request_withdraw(ALICE, A, 10 * USD)
-    (release,) = world.view().decisions
-    while release in world.snapshot.book.outstanding:
-        for chain in world.chains.values():
+    env.deposit(ALICE, A, 100 * USD)
+    env.request_withdraw(ALICE, A, 10 * USD)
+    (release,) = env.view().decisions
+    while release in env.snapshot.book.outstanding:
+        for chain in env.chains.values():
             chain.elapse(7)
-        world.view()
+        env.view()
     with pytest.raises(Refused, match="decision expired"):
-        world.bring(release)
+        env.bring(release)

@@ -3,7 +3,7 @@
 import pytest
 
 from keeper.contracts.records import perps, vault
-from tests.support.clearing_model import USD, A, World, fields, trader
+from tests.support.clearing_model import USD, A, ClearingEnv, fields, trader
 
 ALICE = trader(1)
 
@@ -15,20 +15,20 @@ ALICE = trader(1)
 def test_a_request_is_read_once_and_answered_when_its_account_is_funded(
     monkeypatch, module, record, kind
 ):
-    world = World()
+    env = ClearingEnv()
     for number in range(300):
         if kind == "Release":
-            world.request_withdraw(trader(number), A, 10 * USD)
+            env.request_withdraw(trader(number), A, 10 * USD)
         else:
-            world.request_credit(trader(number), 10 * USD)
-    assert not world.view().decisions
+            env.request_credit(trader(number), 10 * USD)
+    assert not env.view().decisions
 
     def unexpected(*_):
         raise AssertionError("the requests were read again")
 
     monkeypatch.setattr(module, record, unexpected)
     monkeypatch.setattr(module, "credit_requests", unexpected, raising=False)
-    world.deposit(ALICE, A, 100 * USD)
-    snapshot = world.view()
+    env.deposit(ALICE, A, 100 * USD)
+    snapshot = env.view()
     assert not snapshot.failures
     assert [(one.kind, fields(one)[0]) for one in snapshot.decisions] == [(kind, ALICE)]

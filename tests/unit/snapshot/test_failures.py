@@ -15,38 +15,38 @@ from keeper.snapshot.decisions import MAX_NONCE, DecisionRule
 from keeper.snapshot.derive import MAX_DECISIONS, derive
 from keeper.snapshot.holdings import MAX_LEG
 from keeper.snapshot.settlement import attest, flow
-from tests.simulation.test_margin_breaker_rule import BreakerWorld, graded, patient
+from tests.simulation.test_margin_breaker_rule import BreakerEnv, graded, patient
 from tests.support import clearing_model
-from tests.support.clearing_model import HOUSE, NETWORK, USD, A, B, World, fields, trader
+from tests.support.clearing_model import HOUSE, NETWORK, USD, A, B, ClearingEnv, fields, trader
 
 ALICE = trader(1)
 
 
-def set_credit(world, account, limit, nonce, expiry):
+def set_credit(env, account, limit, nonce, expiry):
     event, types = "CreditSet(bytes32,uint256,uint64,uint64)", ["uint256", "uint64", "uint64"]
-    world.chains[B].log("Perps", event, [account], types, limit, nonce, expiry)
+    env.chains[B].log("Perps", event, [account], types, limit, nonce, expiry)
 
 
-def given(world, contract, leaf, account=bytes(32), epoch=1):
+def given(env, contract, leaf, account=bytes(32), epoch=1):
     event = "Given(bytes32,bytes32,uint32,bytes32,address,uint256)"
     types = ["uint32", "bytes32", "address", "uint256"]
-    world.chains[B].log(contract, event, [leaf, account], types, epoch, bytes(32), bytes(20), 0)
+    env.chains[B].log(contract, event, [leaf, account], types, epoch, bytes(32), bytes(20), 0)
 
 
 @pytest.mark.parametrize("rule_set", [1, 2])
 @pytest.mark.parametrize(("nonce", "answers"), [(7, 2), (MAX_NONCE, 0)])
 def test_a_forged_nonce_is_answered_or_skipped(rule_set, nonce, answers):
-    world = BreakerWorld(rules=rules(), parameters=patient(), rule_set=rule_set)
-    graded(world.chains[B], EVERYWHERE, RestrictedAction.WITHDRAW, BreakerLevel.STOP, nonce, 0)
-    set_credit(world, HOUSE, 10**9 * USD, nonce, MAX_NONCE)
-    assert len([one for _ in range(5) for one in world.view().decisions]) == answers
+    env = BreakerEnv(rules=rules(), parameters=patient(), rule_set=rule_set)
+    graded(env.chains[B], EVERYWHERE, RestrictedAction.WITHDRAW, BreakerLevel.STOP, nonce, 0)
+    set_credit(env, HOUSE, 10**9 * USD, nonce, MAX_NONCE)
+    assert len([one for _ in range(5) for one in env.view().decisions]) == answers
 
 
 @pytest.mark.parametrize("rule_set", [1, 2])
 def test_a_balance_beyond_128_bits_is_capped(rule_set):
-    world = World(rules=rules(), rule_set=rule_set)
-    world.deposit(ALICE, A, 2**192 - 1)
-    assert world.view().legs[ALICE][0].size == MAX_LEG
+    env = ClearingEnv(rules=rules(), rule_set=rule_set)
+    env.deposit(ALICE, A, 2**192 - 1)
+    assert env.view().legs[ALICE][0].size == MAX_LEG
 
 
 def test_the_bounds_of_all_rules_fit_into_one_view_for_any_number_of_chains():
@@ -63,12 +63,12 @@ def test_the_bounds_of_all_rules_fit_into_one_view_for_any_number_of_chains():
 def test_revocations_for_many_chains_are_spread_over_views(chains, counts):
     ids = [A, B, *range(B + 1, A + chains)]
     network = replace(NETWORK, chains=tuple(map(clearing_model._spec, ids)))
-    world = World(network=network, rules=rules(), parameters=Parameters.devnet(ids))
-    world.chains = {chain: clearing_model.ModelChain(chain, network) for chain in ids}
-    world.chains[B].table = FOLDING
+    env = ClearingEnv(network=network, rules=rules(), parameters=Parameters.devnet(ids))
+    env.chains = {chain: clearing_model.ModelChain(chain, network) for chain in ids}
+    env.chains[B].table = FOLDING
     for epoch in (1, 2):
-        given(world, "Breaker", bytes([epoch]) * 32, epoch=epoch)
-    views = [world.view() for _ in counts]
+        given(env, "Breaker", bytes([epoch]) * 32, epoch=epoch)
+    views = [env.view() for _ in counts]
     assert not any(view.failures for view in views)
     made = [[one for one in view.decisions if one.kind == "Revocation"] for view in views]
     assert [len(some) for some in made] == counts
@@ -85,12 +85,12 @@ class Faulty(DecisionRule):
 
 
 def test_a_rule_that_raises_is_reported_and_the_others_go_on():
-    world = World(rules=(Faulty(), release.ReleaseRule()))
-    world.deposit(ALICE, A, 100 * USD)
-    world.request_withdraw(ALICE, A, 100 * USD)
-    for chain in world.chains.values():
+    env = ClearingEnv(rules=(Faulty(), release.ReleaseRule()))
+    env.deposit(ALICE, A, 100 * USD)
+    env.request_withdraw(ALICE, A, 100 * USD)
+    for chain in env.chains.values():
         chain.mine()
-    snapshot, _ = derive(world.setting, world, world.snapshot, 1, 1, world.observed(1), {})
+    snapshot, _ = derive(env.setting, env, env.snapshot, 1, 1, env.observed(1), {})
     assert snapshot.failures == ("rule faulty raised OverflowError: too large",)
     assert [decision.kind for decision in snapshot.decisions] == ["Release"]
 
@@ -100,44 +100,44 @@ def test_a_rule_that_raises_is_reported_and_the_others_go_on():
     [(1, True, 10**9, False), (2, True, 60, True), (2, False, 10**9, True), (2, False, 60, False)],
 )
 def test_a_forged_credit_is_replaced_by_zero(rule_set, logged, life, taken_back):
-    world = World(rule_set=rule_set)
-    world.chains[B].table = FOLDING
-    set_credit(world, ALICE, 10**9 * USD, 5, world.chains[B].now + life)
+    env = ClearingEnv(rule_set=rule_set)
+    env.chains[B].table = FOLDING
+    set_credit(env, ALICE, 10**9 * USD, 5, env.chains[B].now + life)
     if logged:
-        given(world, "Perps", b"\1" * 32, ALICE)
-    made = [fields(one)[:3] for _ in range(3) for one in world.view().decisions]
+        given(env, "Perps", b"\1" * 32, ALICE)
+    made = [fields(one)[:3] for _ in range(3) for one in env.view().decisions]
     assert made == [(ALICE, 0, 6)] * taken_back
 
 
 @pytest.mark.parametrize("honest", [True, False])
 def test_an_honest_leaf_that_is_delivered_late_is_no_forgery(honest):
-    world = BreakerWorld(rules=rules(), parameters=patient())
-    world.chains[B].table = FOLDING
-    graded(world.chains[B], EVERYWHERE, RestrictedAction.WITHDRAW, BreakerLevel.STOP, 1, 0)
-    (change,) = world.view().decisions
-    world.chains[B].elapse(change.expiry - world.chains[B].now + 1)
-    assert change not in world.view().book.outstanding
-    assert forgery.unspent_leaves(world.snapshot.book.rules[forgery.UNSPENT]) == (change.leaf,)
-    given(world, "Breaker", change.leaf if honest else b"\1" * 32)
-    assert rotation.rotation_of(world.view().book).stolen == (() if honest else (1,))
+    env = BreakerEnv(rules=rules(), parameters=patient())
+    env.chains[B].table = FOLDING
+    graded(env.chains[B], EVERYWHERE, RestrictedAction.WITHDRAW, BreakerLevel.STOP, 1, 0)
+    (change,) = env.view().decisions
+    env.chains[B].elapse(change.expiry - env.chains[B].now + 1)
+    assert change not in env.view().book.outstanding
+    assert forgery.unspent_leaves(env.snapshot.book.rules[forgery.UNSPENT]) == (change.leaf,)
+    given(env, "Breaker", change.leaf if honest else b"\1" * 32)
+    assert rotation.rotation_of(env.view().book).stolen == (() if honest else (1,))
 
 
 @pytest.mark.parametrize(("rule_set", "renewals"), [(1, 0), (2, 1)])
 def test_a_pool_gets_a_credit_of_zero_during_a_curse_to_show_that_keepers_live(rule_set, renewals):
-    world = World(rule_set=rule_set)
-    set_credit(world, HOUSE, 0, 1, world.chains[B].now + 60)
-    world.deposit(ALICE, A, 1_000 * USD)
-    world.chains[B].set_position(ALICE, next(iter(world.prices)), 10**8, -2_000 * USD)
-    graded(world.chains[A], EVERYWHERE, RestrictedAction.SIGN, BreakerLevel.CURSED, 1, 0)
-    made = [fields(one)[:3] for _ in range(6) for one in world.view().decisions]
+    env = ClearingEnv(rule_set=rule_set)
+    set_credit(env, HOUSE, 0, 1, env.chains[B].now + 60)
+    env.deposit(ALICE, A, 1_000 * USD)
+    env.chains[B].set_position(ALICE, next(iter(env.prices)), 10**8, -2_000 * USD)
+    graded(env.chains[A], EVERYWHERE, RestrictedAction.SIGN, BreakerLevel.CURSED, 1, 0)
+    made = [fields(one)[:3] for _ in range(6) for one in env.view().decisions]
     assert made == [(HOUSE, 0, 2)] * renewals
 
 
 @pytest.mark.parametrize(("filler", "paid"), [(ALICE, True), (bytes(32), False)])
 def test_no_transfer_pays_the_zero_account_because_the_vault_rejects_it(filler, paid):
-    world = World()
-    world.deposit(HOUSE, B, 1_000 * USD)
+    env = ClearingEnv()
+    env.deposit(HOUSE, B, 1_000 * USD)
     for account, total in ((filler, 5 * USD), (HOUSE, -5 * USD)):
-        world.chains[B].log("Perps", "Realised(bytes32,int256)", [account], ["int256"], total)
-    made = [one for _ in range(8) for one in world.view().decisions if one.kind == "Transfer"]
+        env.chains[B].log("Perps", "Realised(bytes32,int256)", [account], ["int256"], total)
+    made = [one for _ in range(8) for one in env.view().decisions if one.kind == "Transfer"]
     assert [fields(one)[1] for one in made] == [filler] * paid

@@ -47,9 +47,9 @@ async def refused(signer: RemoteSigner) -> NotSigned:
 async def test_every_refusal_says_what_to_do(
     service: Web3Signer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    stranger = await refused(RemoteSigner(service.url, b"\x99" * 20))
-    assert f"no key of 0x{'99' * 20}, but of 0x{address_of(OTHER).hex()}" in stranger.detail
-    assert "load that key there" in stranger.remedy
+    outsider = await refused(RemoteSigner(service.url, b"\x99" * 20))
+    assert f"no key of 0x{'99' * 20}, but of 0x{address_of(OTHER).hex()}" in outsider.detail
+    assert "load that key there" in outsider.remedy
 
     signer = RemoteSigner(service.url, ME)
     service.status = 500

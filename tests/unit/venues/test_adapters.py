@@ -57,7 +57,7 @@ def test_signatures_keep_tuples_whole() -> None:
     assert calldata("g()") == keccak(b"g()")[:4]
 
 
-def test_a_strangers_answer_is_refused_by_its_size() -> None:
+def test_an_outsiders_answer_is_refused_by_its_size() -> None:
     with pytest.raises(ValueError, match="3 bytes"):
         answers(("uint256",), b"abc")
 

@@ -12,7 +12,7 @@ from keeper.guard.adapters.gmx import GmxVenue
 from keeper.guard.service import Guard
 from keeper.transactions.request import Mode
 from keeper.venues import gmx
-from tests.support.guard_pairs import OneVenue, PairWorld, alerts
+from tests.support.guard_pairs import OneVenue, PairEnv, alerts
 
 OWNER, MARKET, WETH, USDC = ("0x" + digits * 20 for digits in ("11", "22", "33", "44"))
 TOKENS = {WETH: ("ETH", 18, 2_000 * 10**12), USDC: ("USDC", 6, 10**24)}
@@ -67,15 +67,15 @@ async def test_a_reader_that_does_not_answer_is_an_error_and_not_an_empty_accoun
 
 async def test_the_guard_raises_an_alert_for_a_position_near_liquidation(reader):
     reader[0][gmx.CHECK] = encode(gmx.CHECKED, [False, "", (900 * 10**30, 10**30, 200 * 10**30)])
-    world = PairWorld()
-    world.section = {"url": reader[1].url}
-    context = world.context(name="gmx@arbitrum")
+    env = PairEnv()
+    env.section = {"url": reader[1].url}
+    context = env.context(name="gmx@arbitrum")
     context.evm.chains[42161] = context.evm.balances.chains[42161] = None
     venue = GmxVenue(context)
     (name,) = await venue.account_names(bytes.fromhex(OWNER[2:]))
-    world.guard(OWNER, f"gmx@arbitrum/{name}")
-    guard = Guard(world.store, OneVenue(venue), Mode.LIVE, Metrics(), clock=context.clock)
+    env.guard(OWNER, f"gmx@arbitrum/{name}")
+    guard = Guard(env.store, OneVenue(venue), Mode.LIVE, Metrics(), clock=context.clock)
     await guard.inspect()
-    world.store.database.close()
+    env.store.database.close()
     assert alerts(guard) == {"floor"}
     assert gmx.READ_ONLY in guard.statuses()[0].protection.reason

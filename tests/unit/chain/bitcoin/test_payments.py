@@ -13,7 +13,7 @@ from keeper.chain.bitcoin.transactions import Transaction
 from keeper.common.store import Store
 from keeper.snapshot.settlement.bitcoin import MOVE_AFTER_S
 from keeper.transactions.bitcoin_lock import BitcoinLock, Claim
-from tests.support.bitcoin_model import ACCOUNTS, COIN, KEYS, CoinWorld
+from tests.support.bitcoin_model import ACCOUNTS, COIN, KEYS, CoinEnv
 
 PAYEE = b"\x99" * 20
 LEAF, OTHER = b"\x01" * 32, b"\x02" * 32
@@ -26,53 +26,53 @@ def paid(transaction: Transaction) -> int:
 
 
 def test_a_payout_is_paid_in_full_and_the_change_returns_to_the_account() -> None:
-    world = CoinWorld()
-    world.block(world.pay((0, COIN), (0, 2 * COIN), (1, COIN)))
-    world.block(asked=[NewKey(2, KEYS[1])])
-    world.decide(LEAF, "Release", 0, 2 * COIN, PAYEE)
-    moves = world.view()
+    env = CoinEnv()
+    env.block(env.pay((0, COIN), (0, 2 * COIN), (1, COIN)))
+    env.block(asked=[NewKey(2, KEYS[1])])
+    env.decide(LEAF, "Release", 0, 2 * COIN, PAYEE)
+    moves = env.view()
     assert [one.account for one in moves if one.leaf != LEAF] == [
         ACCOUNTS[1]
     ]  # no other is pending
     (payment,) = [one for one in moves if one.leaf == LEAF]
-    (spend,) = world.spends(payment)
+    (spend,) = env.spends(payment)
     assert len(spend.transaction.inputs) == 2  # the small UTXO is consolidated
     assert paid(spend.transaction) == 2 * COIN
     size = spend.transaction.signed([(bytes(64),)] * 2).vsize
-    assert spend.fee == -(-size * world.rate // 1000)
-    world.block(spend.transaction)
-    (rest,) = world.coins(0)
+    assert spend.fee == -(-size * env.rate // 1000)
+    env.block(spend.transaction)
+    (rest,) = env.coins(0)
     assert (rest.value, rest.committee) == (COIN - spend.fee, KEYS[1])
-    assert [one.account for one in world.view()] == [ACCOUNTS[1]]
+    assert [one.account for one in env.view()] == [ACCOUNTS[1]]
 
 
 def test_uneconomical_change_goes_to_the_fee() -> None:
-    world = CoinWorld()
-    world.block(world.pay((0, COIN)))
-    world.decide(LEAF, "Release", 0, COIN - 1_400, PAYEE)
-    (payment,) = world.view()
-    (spend,) = world.spends(payment)
+    env = CoinEnv()
+    env.block(env.pay((0, COIN)))
+    env.decide(LEAF, "Release", 0, COIN - 1_400, PAYEE)
+    (payment,) = env.view()
+    (spend,) = env.spends(payment)
     assert spend.fee == 1_400
     assert len(spend.transaction.outputs) == 2  # the payout and the remark
 
 
 @pytest.mark.parametrize("name", ["bitcoin", "litecoin"])
 def test_an_unmined_payment_is_fee_bumped_and_pays_once(name: str) -> None:
-    world = CoinWorld(name, height=2_900_000)
-    world.block(world.pay((0, 30 * COIN)))
-    world.decide(LEAF, "Release", 0, COIN, PAYEE)
+    env = CoinEnv(name, height=2_900_000)
+    env.block(env.pay((0, 30 * COIN)))
+    env.decide(LEAF, "Release", 0, COIN, PAYEE)
     versions = set[bytes]()
     fees = []
     for _ in range(80):
-        (payment,) = world.view()
-        made = world.spends(payment)
+        (payment,) = env.view()
+        made = env.spends(payment)
         assert [one.outpoint for one in made[0].transaction.inputs] == [
             coin.outpoint for coin in payment.coins
         ]
         assert [paid(one.transaction) for one in made] == [COIN] + [0] * (len(made) - 1)
         versions.add(made[0].transaction.txid)
         fees.append(sum(one.fee for one in made))
-        world.block()
+        env.block()
     assert fees == sorted(fees)
     assert payment.raised == MAX_RAISES
     # Bitcoin nodes accept replace-by-fee. Litecoin nodes do not, so a child pays the fee.
@@ -81,23 +81,23 @@ def test_an_unmined_payment_is_fee_bumped_and_pays_once(name: str) -> None:
 
 
 def test_utxos_move_before_the_exit_timelock_expires() -> None:
-    world = CoinWorld()
-    world.block(world.pay((0, COIN)))
-    world.block(passed=MOVE_AFTER_S - 1)
-    assert world.view() == ()
-    world.block(passed=1)
-    (move,) = world.view()
+    env = CoinEnv()
+    env.block(env.pay((0, COIN)))
+    env.block(passed=MOVE_AFTER_S - 1)
+    assert env.view() == ()
+    env.block(passed=1)
+    (move,) = env.view()
     assert (move.payout, move.remark) == (None, b"")
 
 
 def test_many_utxos_are_consolidated_until_they_cover_the_payout() -> None:
-    world = CoinWorld()
-    world.block(*[world.pay((0, COIN)) for _ in range(3 * MAX_COINS)])
-    world.decide(LEAF, "Release", 0, 2 * MAX_COINS * COIN, PAYEE)
+    env = CoinEnv()
+    env.block(*[env.pay((0, COIN)) for _ in range(3 * MAX_COINS)])
+    env.decide(LEAF, "Release", 0, 2 * MAX_COINS * COIN, PAYEE)
     for _ in range(6):
-        for payment in world.view():
+        for payment in env.view():
             assert len(payment.coins) <= MAX_COINS
-            world.block(*[one.transaction for one in world.spends(payment)])
+            env.block(*[one.transaction for one in env.spends(payment)])
             if payment.leaf == LEAF:
                 return
     pytest.fail("it was never paid")
@@ -107,42 +107,40 @@ def test_many_utxos_are_consolidated_until_they_cover_the_payout() -> None:
 def test_no_decision_is_paid_twice_whatever_is_mined(seed: int) -> None:
     """Miners take any version, late ones too, and the committee changes in between."""
     draw = random.Random(seed)
-    world = CoinWorld(draw.choice(["bitcoin", "litecoin"]), height=2_900_000)
+    env = CoinEnv(draw.choice(["bitcoin", "litecoin"]), height=2_900_000)
     spent, known, epoch = set(), dict[bytes, Transaction](), 1
     asked, total = dict[bytes, int](), 0
     for step in range(120):
         if draw.random() < 0.3:
             value = draw.randrange(1, 20) * COIN
             total += value
-            world.block(world.pay((draw.randrange(4), value), committee=epoch - 1))
+            env.block(env.pay((draw.randrange(4), value), committee=epoch - 1))
         if draw.random() < 0.3:
             who, leaf = draw.randrange(4), step.to_bytes(32, "big")
-            free = sum(coin.value for coin in world.coins(who))
-            free -= sum(
-                asked[one.leaf] for one in world.decisions if one.fields[0] == ACCOUNTS[who]
-            )
+            free = sum(coin.value for coin in env.coins(who))
+            free -= sum(asked[one.leaf] for one in env.decisions if one.fields[0] == ACCOUNTS[who])
             if free > 2 * COIN:
                 asked[leaf] = draw.randrange(COIN // 100, free - COIN)
-                world.decide(leaf, "Release", who, asked[leaf], PAYEE)
+                env.decide(leaf, "Release", who, asked[leaf], PAYEE)
         if step in (40, 80):
             epoch += 1
-            world.block(asked=[NewKey(epoch, KEYS[epoch - 1])])
-        for payment in world.view():
-            known |= {one.transaction.txid: one.transaction for one in world.spends(payment)}
+            env.block(asked=[NewKey(epoch, KEYS[epoch - 1])])
+        for payment in env.view():
+            known |= {one.transaction.txid: one.transaction for one in env.spends(payment)}
         mined = []
         for transaction in draw.sample(sorted(known.values(), key=lambda t: t.txid), len(known)):
             coins = {one.outpoint for one in transaction.inputs}
-            there = all(one in world.ledger._coins for one in coins)
+            there = all(one in env.ledger._coins for one in coins)
             if there and not coins & spent and draw.random() < 0.2:
                 mined.append(transaction)
                 spent |= coins
-        world.block(*mined)
+        env.block(*mined)
         served = [one for one in mined if paid(one)]
         for one in served:
-            leaf = next(d.leaf for d in world.decisions if d.leaf in one.encode())
+            leaf = next(d.leaf for d in env.decisions if d.leaf in one.encode())
             assert paid(one) == asked[leaf]  # a second payout would find no decision here
-            world.decisions = [d for d in world.decisions if d.leaf != leaf]
-    assert len(asked) > len(world.decisions)
+            env.decisions = [d for d in env.decisions if d.leaf != leaf]
+    assert len(asked) > len(env.decisions)
 
 
 # ---- the lock
@@ -206,12 +204,12 @@ def test_a_keeper_that_lost_its_lock_signs_only_for_new_utxos(tmp_path: Path) ->
 
 def test_a_fee_bump_keeps_the_inputs_and_the_payout() -> None:
     """The lock compares only the parts that all versions of a payment share."""
-    world = CoinWorld()
-    world.block(world.pay((0, COIN)))
-    world.decide(LEAF, "Release", 0, COIN // 2, PAYEE)
-    (payment,) = world.view()
+    env = CoinEnv()
+    env.block(env.pay((0, COIN)))
+    env.decide(LEAF, "Release", 0, COIN // 2, PAYEE)
+    (payment,) = env.view()
     bumped = replace(payment, raised=3)
-    first, second = world.spends(payment)[0].transaction, world.spends(bumped)[0].transaction
+    first, second = env.spends(payment)[0].transaction, env.spends(bumped)[0].transaction
     assert first.txid != second.txid
     assert first.inputs == second.inputs
     assert first.outputs[0] == second.outputs[0]

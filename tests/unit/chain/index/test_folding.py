@@ -22,7 +22,7 @@ from keeper.contracts.records.terminal_events import HEADS
 from keeper.settings.network import ChainSpec
 from keeper.snapshot.derive import MissingInputs, Snapshot, derive
 from tests.properties import test_clear_conservation
-from tests.support.clearing_model import World, trader
+from tests.support.clearing_model import ClearingEnv, trader
 
 CHAIN, VAULT = ChainId(7), b"\xaa" * 20
 SPEC = ChainSpec(CHAIN, (("Vault", VAULT),), folds=True)
@@ -37,7 +37,7 @@ def balance(number: int, amount: int) -> IndexedLog:
     return IndexedLog(VAULT, (BALANCE, number.to_bytes(32, "big")), amount.to_bytes(32, "big"))
 
 
-class FoldingWorld(World):
+class FoldingEnv(ClearingEnv):
     """A simulator that prunes finished records up to each view's cut."""
 
     def __post_init__(self) -> None:
@@ -58,29 +58,27 @@ def test_keepers_that_prune_make_the_same_decisions(
     seed: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     plain = test_clear_conservation.Run(seed, still=False)
-    monkeypatch.setattr(test_clear_conservation, "World", FoldingWorld)
+    monkeypatch.setattr(test_clear_conservation, "ClearingEnv", FoldingEnv)
     folding = test_clear_conservation.Run(seed, still=False)
     for _ in range(100):
         plain.step()
         folding.step()
         folding.check()
-        assert folding.world.snapshot.decisions == plain.world.snapshot.decisions
-        assert folding.world.snapshot.book == plain.world.snapshot.book
+        assert folding.env.snapshot.decisions == plain.env.snapshot.decisions
+        assert folding.env.snapshot.book == plain.env.snapshot.book
     assert plain.counts["Transfer"] + plain.counts["Credit"] > 2
 
 
 def test_a_view_is_not_derived_from_a_parent_older_than_the_pruned_records() -> None:
-    world = FoldingWorld()
-    world.deposit(trader(1), test_clear_conservation.A, 10)
-    before = world.view()
-    world.chains[test_clear_conservation.A].use("Vault", keccak(b"leaf"))
-    world.view()
-    world.view()
-    number = world.number + 1
-    observed = world.observed(number)
-    assert isinstance(
-        derive(world.setting, world, before, number, number, observed, {}), MissingInputs
-    )
+    env = FoldingEnv()
+    env.deposit(trader(1), test_clear_conservation.A, 10)
+    before = env.view()
+    env.chains[test_clear_conservation.A].use("Vault", keccak(b"leaf"))
+    env.view()
+    env.view()
+    number = env.number + 1
+    observed = env.observed(number)
+    assert isinstance(derive(env.setting, env, before, number, number, observed, {}), MissingInputs)
 
 
 def test_the_root_commits_to_folded_events_and_is_unaffected_by_pruning() -> None:

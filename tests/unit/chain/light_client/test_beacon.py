@@ -20,31 +20,31 @@ from keeper.chain.light_client.ssz import (
 )
 from keeper.chain.light_client.trust import from_bootstrap
 from keeper.common.reasons import Reason
-from tests.support.light_client import SIZE, World
+from tests.support.light_client import SIZE, BeaconEnv
 
 
 @pytest.fixture
-def world() -> World:
-    made = World()
+def env() -> BeaconEnv:
+    made = BeaconEnv()
     made.grow(30)
     return made
 
 
-def test_a_finalized_header_follows_the_committee_through_three_periods(world: World) -> None:
-    client = world.client()
-    world.grow(10)
+def test_a_finalized_header_follows_the_committee_through_three_periods(env: BeaconEnv) -> None:
+    client = env.client()
+    env.grow(10)
     for period in range(4):
-        while world.beacon.spec.period(world.now) == period:
-            verdict = client.process(world.update(), world.now)
+        while env.beacon.spec.period(env.now) == period:
+            verdict = client.process(env.update(), env.now)
             assert verdict.reason is None, verdict
-            assert client.finalized.beacon.root() == world.final().root or not verdict.finalized
-            world.grow(4)
+            assert client.finalized.beacon.root() == env.final().root or not verdict.finalized
+            env.grow(4)
     assert client.period >= 2
-    assert client.current.raw == world.beacon.committee(client.period).public.raw
+    assert client.current.raw == env.beacon.committee(client.period).public.raw
 
 
-def test_the_mainnet_committee_of_512(world: World) -> None:
-    big = World(512)
+def test_the_mainnet_committee_of_512(env: BeaconEnv) -> None:
+    big = BeaconEnv(512)
     big.grow(30)
     client = big.client()
     big.grow(8)
@@ -73,28 +73,28 @@ def _accepts(
     ],
 )
 def test_every_flipped_byte_of_an_update_is_refused(
-    world: World, encode: Callable[[Update], bytes], decode: Callable[[bytes, int], Update]
+    env: BeaconEnv, encode: Callable[[Update], bytes], decode: Callable[[bytes, int], Update]
 ) -> None:
-    client = world.client()
-    world.grow(8)
-    raw = encode(world.update())
+    client = env.client()
+    env.grow(8)
+    raw = encode(env.update())
     before = client.finalized, client.optimistic, client.next, client.best
     for at in range(len(raw)):
         bad = bytearray(raw)
         bad[at] ^= 1 << at % 8
-        assert not _accepts(client, bytes(bad), decode, world.now), at
+        assert not _accepts(client, bytes(bad), decode, env.now), at
     assert (client.finalized, client.optimistic, client.next, client.best) == before
     for bad_length in (raw[:-1], raw + b"\0", raw[: len(raw) // 2], b""):
-        assert not _accepts(client, bad_length, decode, world.now)
-    assert _accepts(client, raw, decode, world.now)
+        assert not _accepts(client, bad_length, decode, env.now)
+    assert _accepts(client, raw, decode, env.now)
 
 
-def test_every_flipped_byte_of_a_bootstrap_is_refused(world: World) -> None:
-    root = world.final().root
-    bootstrap = world.beacon.bootstrap(root)
+def test_every_flipped_byte_of_a_bootstrap_is_refused(env: BeaconEnv) -> None:
+    root = env.final().root
+    bootstrap = env.beacon.bootstrap(root)
     assert bootstrap is not None
     raw = bootstrap.encode()
-    spec = world.beacon.spec
+    spec = env.beacon.spec
     from_bootstrap(spec, root, decode_bootstrap(raw, SIZE))
     for at in range(len(raw)):
         bad = bytearray(raw)
@@ -103,134 +103,134 @@ def test_every_flipped_byte_of_a_bootstrap_is_refused(world: World) -> None:
             from_bootstrap(spec, root, decode_bootstrap(bytes(bad), SIZE))
 
 
-def test_low_participation_makes_nothing_final(world: World) -> None:
-    client = world.client()
-    world.grow(8)
-    world.beacon.faults.participation = 65
+def test_low_participation_makes_nothing_final(env: BeaconEnv) -> None:
+    client = env.client()
+    env.grow(8)
+    env.beacon.faults.participation = 65
     before = client.finalized
-    verdict = client.process(world.update(), world.now)
+    verdict = client.process(env.update(), env.now)
     assert verdict.reason is Reason.LOW_PARTICIPATION
     assert "20 of 32" in verdict.detail
     assert verdict.optimistic
     assert client.finalized == before
-    world.beacon.faults.participation = 67
-    assert client.process(world.update(), world.now).reason is Reason.LOW_PARTICIPATION
-    world.beacon.faults.participation = 70
-    assert client.process(world.update(), world.now).finalized
+    env.beacon.faults.participation = 67
+    assert client.process(env.update(), env.now).reason is Reason.LOW_PARTICIPATION
+    env.beacon.faults.participation = 70
+    assert client.process(env.update(), env.now).finalized
 
 
-def test_nobody_signed(world: World) -> None:
-    client = world.client()
-    world.grow(8)
-    update = world.update()
+def test_nobody_signed(env: BeaconEnv) -> None:
+    client = env.client()
+    env.grow(8)
+    update = env.update()
     nobody = SyncAggregate((False,) * SIZE, update.aggregate.signature)
-    verdict = client.process(replace(update, aggregate=nobody), world.now)
+    verdict = client.process(replace(update, aggregate=nobody), env.now)
     assert verdict.reason is Reason.LOW_PARTICIPATION
 
 
-def test_an_equivocation_stops_the_client_for_good(world: World) -> None:
-    client = world.client()
-    world.grow(8)
-    world.beacon.faults.equivocating = True
-    one, other = world.update(), world.update()
-    assert client.process(one, world.now).finalized
+def test_an_equivocation_stops_the_client_for_good(env: BeaconEnv) -> None:
+    client = env.client()
+    env.grow(8)
+    env.beacon.faults.equivocating = True
+    one, other = env.update(), env.update()
+    assert client.process(one, env.now).finalized
     before = client.finalized
-    assert client.process(other, world.now).reason is Reason.EQUIVOCATION
+    assert client.process(other, env.now).reason is Reason.EQUIVOCATION
     assert client.equivocation is not None
     assert client.equivocation.first.attested.beacon != client.equivocation.second.attested.beacon
-    world.beacon.faults.equivocating = False
-    world.grow(16)
-    assert client.process(world.update(), world.now).reason is Reason.EQUIVOCATION
+    env.beacon.faults.equivocating = False
+    env.grow(16)
+    assert client.process(env.update(), env.now).reason is Reason.EQUIVOCATION
     assert client.finalized == before
 
 
-def test_a_stalled_chain_repeats_itself_and_its_trust_expires(world: World) -> None:
-    client = world.client()
-    world.grow(8)
-    assert client.process(world.update(), world.now).finalized
-    world.beacon.faults.stalled = True
+def test_a_stalled_chain_repeats_itself_and_its_trust_expires(env: BeaconEnv) -> None:
+    client = env.client()
+    env.grow(8)
+    assert client.process(env.update(), env.now).finalized
+    env.beacon.faults.stalled = True
     before = client.finalized
-    world.grow(40)
-    verdict = client.process(world.update(), world.now)
+    env.grow(40)
+    verdict = client.process(env.update(), env.now)
     assert not verdict.finalized
     assert client.finalized == before
-    world.now += world.beacon.spec.trusting_slots
-    assert client.process(world.update(), world.now).reason is Reason.TRUST_EXPIRED
+    env.now += env.beacon.spec.trusting_slots
+    assert client.process(env.update(), env.now).reason is Reason.TRUST_EXPIRED
 
 
-def test_an_old_update_is_stale(world: World) -> None:
-    world.grow(1)
-    old = world.update()
-    world.grow(24)
-    client = world.client()
-    assert client.process(world.update(), world.now).reason is None
-    assert client.process(old, world.now).reason is Reason.STALE
+def test_an_old_update_is_stale(env: BeaconEnv) -> None:
+    env.grow(1)
+    old = env.update()
+    env.grow(24)
+    client = env.client()
+    assert client.process(env.update(), env.now).reason is None
+    assert client.process(old, env.now).reason is Reason.STALE
 
 
-def test_a_committee_of_strangers_is_refused(world: World) -> None:
-    client = world.client()
-    world.grow(8)
-    world.beacon.faults.strangers = True
-    verdict = client.process(world.update(), world.now)
+def test_a_committee_of_outsiders_is_refused(env: BeaconEnv) -> None:
+    client = env.client()
+    env.grow(8)
+    env.beacon.faults.strangers = True
+    verdict = client.process(env.update(), env.now)
     assert verdict.reason is Reason.BAD_SIGNATURE
     assert "committee of period 0" in verdict.detail
     with pytest.raises(ForbiddenUpdate) as refused:
-        world.client()
+        env.client()
     assert refused.value.reason is Reason.WRONG_COMMITTEE
 
 
-def test_another_next_committee_is_refused(world: World) -> None:
-    client = world.client()
-    world.grow(8)
-    assert client.process(world.update(), world.now).finalized
+def test_another_next_committee_is_refused(env: BeaconEnv) -> None:
+    client = env.client()
+    env.grow(8)
+    assert client.process(env.update(), env.now).finalized
     assert client.next is not None
-    world.beacon.faults.foreign_next = True
-    world.grow(2)
-    assert client.process(world.update(), world.now).reason is Reason.WRONG_COMMITTEE
+    env.beacon.faults.foreign_next = True
+    env.grow(2)
+    assert client.process(env.update(), env.now).reason is Reason.WRONG_COMMITTEE
 
 
-def test_a_bootstrap_of_another_block_or_too_old_is_refused(world: World) -> None:
-    root, spec = world.final().root, world.beacon.spec
-    bootstrap = world.beacon.bootstrap(root)
+def test_a_bootstrap_of_another_block_or_too_old_is_refused(env: BeaconEnv) -> None:
+    root, spec = env.final().root, env.beacon.spec
+    bootstrap = env.beacon.bootstrap(root)
     assert bootstrap is not None
     for trusted, now, reason in (
-        (bytes(32), world.now, Reason.UNTRUSTED_ROOT),
-        (root, world.now + spec.trusting_slots, Reason.TRUST_EXPIRED),
+        (bytes(32), env.now, Reason.UNTRUSTED_ROOT),
+        (root, env.now + spec.trusting_slots, Reason.TRUST_EXPIRED),
     ):
         with pytest.raises(ForbiddenUpdate) as refused:
             LightClient(spec, from_bootstrap(spec, trusted, bootstrap), now)
         assert refused.value.reason is reason
 
 
-def test_a_skipped_period_and_the_future_are_refused(world: World) -> None:
-    client = world.client()
-    world.grow(8)
-    update = world.update()
+def test_a_skipped_period_and_the_future_are_refused(env: BeaconEnv) -> None:
+    client = env.client()
+    env.grow(8)
+    update = env.update()
     assert client.process(update, update.signature_slot - 1).reason is Reason.TOO_FAR_AHEAD
-    world.grow(64)
-    assert client.process(world.update(), world.now).reason is Reason.TOO_FAR_AHEAD
+    env.grow(64)
+    assert client.process(env.update(), env.now).reason is Reason.TOO_FAR_AHEAD
 
 
-def test_headers_and_committees_without_their_branches(world: World) -> None:
-    client = world.client()
-    world.grow(8)
-    update = world.update()
+def test_headers_and_committees_without_their_branches(env: BeaconEnv) -> None:
+    client = env.client()
+    env.grow(8)
+    update = env.update()
     wrong = [
         replace(update, next_branch=(bytes(32),) * 6),
         replace(update, finality_branch=(bytes(32),) * 7),
         replace(update, finalized=EMPTY_HEADER),
     ]
-    assert {client.process(each, world.now).reason for each in wrong} == {Reason.BAD_PROOF}
+    assert {client.process(each, env.now).reason for each in wrong} == {Reason.BAD_PROOF}
     late = replace(update, signature_slot=update.attested.beacon.slot)
-    assert client.process(late, world.now).reason is Reason.MALFORMED
+    assert client.process(late, env.now).reason is Reason.MALFORMED
 
 
-def test_force_takes_the_best_only_after_a_whole_period(world: World) -> None:
-    client = world.client()
-    world.grow(8)
-    world.beacon.faults.participation = 50
-    update = world.update()
-    client.process(update, world.now)
+def test_force_takes_the_best_only_after_a_whole_period(env: BeaconEnv) -> None:
+    client = env.client()
+    env.grow(8)
+    env.beacon.faults.participation = 50
+    update = env.update()
+    client.process(update, env.now)
     slot = client.finalized.beacon.slot
     assert not client.force(slot + 64)
     assert client.force(slot + 65)
@@ -246,27 +246,27 @@ def test_keys_that_are_no_keys() -> None:
 
 
 def test_a_gloas_update_finalizes_a_header_from_before_the_fork() -> None:
-    world = World(gloas_epoch=5)
-    world.grow(30)
-    client = world.client()
-    world.grow(12)
-    raw = world.update().encode_finality()
+    env = BeaconEnv(gloas_epoch=5)
+    env.grow(30)
+    client = env.client()
+    env.grow(12)
+    raw = env.update().encode_finality()
     update = decode_finality_update(raw, SIZE)
     assert update.finalized.is_gloas
-    assert not world.beacon.spec.is_gloas(update.finalized.beacon.slot)
+    assert not env.beacon.spec.is_gloas(update.finalized.beacon.slot)
     assert update.finalized.branch[:2] == (bytes(32),) * 2
     for at in range(0, len(raw), 8):
         altered = raw[:at] + bytes([raw[at] ^ 1]) + raw[at + 1 :]
-        assert not _accepts(client, altered, decode_finality_update, world.now), at
-    assert client.process(update, world.now).finalized
-    assert client.finalized.block_hash == world.final().execution.block_hash
+        assert not _accepts(client, altered, decode_finality_update, env.now), at
+    assert client.process(update, env.now).finalized
+    assert client.finalized.block_hash == env.final().execution.block_hash
 
 
 @pytest.mark.parametrize(("gloas_epoch", "days"), [(None, 14), (5, 5)])
 def test_gloas_shortens_the_trusting_period(gloas_epoch: int | None, days: int) -> None:
-    world = World(gloas_epoch=gloas_epoch)
-    world.grow(30)
-    client = world.client()
+    env = BeaconEnv(gloas_epoch=gloas_epoch)
+    env.grow(30)
+    client = env.client()
     last = client.finalized.beacon.slot + days * 7_200
-    assert client.process(world.update(), last + 1).reason is Reason.TRUST_EXPIRED
-    assert client.process(world.update(), last).reason is None
+    assert client.process(env.update(), last + 1).reason is Reason.TRUST_EXPIRED
+    assert client.process(env.update(), last).reason is None

@@ -13,88 +13,88 @@ from keeper.chain.light_client.trust import TrustedState, TrustStore
 from keeper.common.errors import RemoteFault
 from keeper.common.reasons import Reason
 from keeper.common.store import Store
-from tests.support.light_client import CHAIN, World
+from tests.support.light_client import CHAIN, BeaconEnv
 
 
 def _service(
-    world: World,
+    env: BeaconEnv,
     root: bytes | None = None,
     stall_slots: int = 30,
     *,
     source: UpdateSource | None = None,
     store: Store | None = None,
 ) -> LightClientService:
-    trusted, spec = root or world.final().root, world.beacon.spec
+    trusted, spec = root or env.final().root, env.beacon.spec
     book = TrustStore(store or Store(":memory:"), CHAIN, spec, trusted)
     return LightClientService(
-        CHAIN, source or world, spec, trusted, lambda: world.now, book, stall_slots=stall_slots
+        CHAIN, source or env, spec, trusted, lambda: env.now, book, stall_slots=stall_slots
     )
 
 
 @pytest.fixture(params=[None, 0, 5], ids=["fulu", "gloas", "across_the_fork"])
-def world(request: pytest.FixtureRequest) -> World:
-    made = World(gloas_epoch=request.param)
+def env(request: pytest.FixtureRequest) -> BeaconEnv:
+    made = BeaconEnv(gloas_epoch=request.param)
     made.grow(30)
     return made
 
 
-async def test_it_follows_over_periods_and_anchors_the_newest_final_block(world: World) -> None:
-    service = _service(world)
+async def test_it_follows_over_periods_and_anchors_the_newest_final_block(env: BeaconEnv) -> None:
+    service = _service(env)
     assert isinstance(service.finality, Anchored)
     assert service.anchor() is None
     for _ in range(20):
-        await service.step(world.header)
+        await service.step(env.header)
         assert service.last_error == ""
-        anchor, final = service.finality.anchor(), world.final().execution
-        assert anchor == header(CHAIN, world.blocks[final.block_hash]), "the whole header is proven"
-        world.grow(7)
+        anchor, final = service.finality.anchor(), env.final().execution
+        assert anchor == header(CHAIN, env.blocks[final.block_hash]), "the whole header is proven"
+        env.grow(7)
 
 
-async def test_it_catches_up_after_a_long_absence(world: World) -> None:
-    service = _service(world)
-    await service.step(world.header)
-    world.grow(64 * 5 + 20)
-    await service.step(world.header)
+async def test_it_catches_up_after_a_long_absence(env: BeaconEnv) -> None:
+    service = _service(env)
+    await service.step(env.header)
+    env.grow(64 * 5 + 20)
+    await service.step(env.header)
     assert service.last_error == ""
     assert service.client is not None
-    assert service.client.finalized.beacon.root() == world.final().root
+    assert service.client.finalized.beacon.root() == env.final().root
 
 
-async def test_an_update_ahead_of_the_local_clock_is_retried(world: World) -> None:
+async def test_an_update_ahead_of_the_local_clock_is_retried(env: BeaconEnv) -> None:
     """The newest update is refused as too early, and taken once this node is in its slot, too."""
-    service = _service(world)
-    await service.step(world.header)
+    service = _service(env)
+    await service.step(env.header)
     for _ in range(3):
-        world.grow(16)
-        world.now -= 1
-        await service.step(world.header)
+        env.grow(16)
+        env.now -= 1
+        await service.step(env.header)
         assert "too_far_ahead" in service.last_error
-        world.now += 1
-        await service.step(world.header)
+        env.now += 1
+        await service.step(env.header)
         assert service.last_error == ""
         assert service.client is not None
-        assert service.client.finalized.beacon.root() == world.final().root
+        assert service.client.finalized.beacon.root() == env.final().root
 
 
-async def test_a_wrong_trusted_root_gives_no_anchor(world: World) -> None:
-    service = _service(world, root=bytes(31) + b"\1")
-    await service.step(world.header)
+async def test_a_wrong_trusted_root_gives_no_anchor(env: BeaconEnv) -> None:
+    service = _service(env, root=bytes(31) + b"\1")
+    await service.step(env.header)
     assert service.health().reason is Reason.ENDPOINT_DOWN
     assert service.anchor() is None
 
 
-async def test_a_stalled_chain_is_reported_until_it_finalizes_again(world: World) -> None:
-    service = _service(world)
-    await service.step(world.header)
-    world.beacon.faults.stalled = True
+async def test_a_stalled_chain_is_reported_until_it_finalizes_again(env: BeaconEnv) -> None:
+    service = _service(env)
+    await service.step(env.header)
+    env.beacon.faults.stalled = True
     anchor = service.anchor()
-    world.grow(20)
-    await service.step(world.header)
+    env.grow(20)
+    await service.step(env.header)
     assert service.health().reason is Reason.STALLED
     assert service.anchor() == anchor
-    world.beacon.faults.stalled = False
-    world.grow(40)
-    await service.step(world.header)
+    env.beacon.faults.stalled = False
+    env.grow(40)
+    await service.step(env.header)
     assert service.last_error == ""
     assert service.anchor() != anchor
 
@@ -108,16 +108,16 @@ async def test_a_stalled_chain_is_reported_until_it_finalizes_again(world: World
     ],
 )
 async def test_a_faulty_chain_moves_no_anchor(
-    world: World, fault: str, value: int, reason: Reason
+    env: BeaconEnv, fault: str, value: int, reason: Reason
 ) -> None:
-    service = _service(world, stall_slots=1_000)
-    await service.step(world.header)
-    await service.step(world.header)
-    setattr(world.beacon.faults, fault, value)
-    world.grow(2)
+    service = _service(env, stall_slots=1_000)
+    await service.step(env.header)
+    await service.step(env.header)
+    setattr(env.beacon.faults, fault, value)
+    env.grow(2)
     anchor = service.anchor()
-    await service.step(world.header)
-    await service.step(world.header)
+    await service.step(env.header)
+    await service.step(env.header)
     assert service.health().reason is reason
     assert service.anchor() == anchor
 
@@ -137,70 +137,70 @@ class Dead:
         raise RemoteFault(self.name, Reason.ENDPOINT_DOWN, "connection refused")
 
 
-async def test_a_dead_node_is_reported_until_it_answers_again(world: World) -> None:
-    service = _service(world)
-    await service.step(world.header)
-    dead = _service(world, source=Dead())
-    await dead.step(world.header)
+async def test_a_dead_node_is_reported_until_it_answers_again(env: BeaconEnv) -> None:
+    service = _service(env)
+    await service.step(env.header)
+    dead = _service(env, source=Dead())
+    await dead.step(env.header)
     assert dead.last_error == "endpoint_down: dead: connection refused"
     service._source = Dead()
-    await service.step(world.header)
+    await service.step(env.header)
     assert service.health().reason is Reason.ENDPOINT_DOWN
-    service._source = world
-    await service.step(world.header)
+    service._source = env
+    await service.step(env.header)
     assert service.last_error == ""
 
 
-async def test_a_restart_goes_on_where_it_was(world: World) -> None:
+async def test_a_restart_goes_on_where_it_was(env: BeaconEnv) -> None:
     """Nobody gives a bootstrap of the old root any more, and a period has passed."""
-    store, root = Store(":memory:"), world.final().root
-    service = _service(world, root, store=store)
-    await service.step(world.header)
-    world.grow(70)
-    await service.step(world.header)
+    store, root = Store(":memory:"), env.final().root
+    service = _service(env, root, store=store)
+    await service.step(env.header)
+    env.grow(70)
+    await service.step(env.header)
     before = service.anchor()
-    again = _service(world, root, source=Dead(), store=store)
-    await again.step(world.header)
+    again = _service(env, root, source=Dead(), store=store)
+    await again.step(env.header)
     assert again.anchor() == before
-    again._source = world
-    world.grow(5)
-    await again.step(world.header)
+    again._source = env
+    env.grow(5)
+    await again.step(env.header)
     assert again.last_error == ""
     assert again.client is not None
-    assert again.client.finalized.beacon.root() == world.final().root
+    assert again.client.finalized.beacon.root() == env.final().root
 
 
-async def test_another_trusted_root_starts_anew(world: World) -> None:
+async def test_another_trusted_root_starts_anew(env: BeaconEnv) -> None:
     store = Store(":memory:")
-    await _service(world, store=store).step(world.header)
-    world.grow(20)
-    other = _service(world, source=Dead(), store=store)
-    await other.step(world.header)
+    await _service(env, store=store).step(env.header)
+    env.grow(20)
+    other = _service(env, source=Dead(), store=store)
+    await other.step(env.header)
     assert other.anchor() is None
 
 
-async def test_kept_trust_expires_too(world: World) -> None:
-    store, root = Store(":memory:"), world.final().root
-    await _service(world, root, store=store).step(world.header)
-    world.beacon.faults.stalled = True
-    world.now += world.beacon.spec.trusting_slots
-    again = _service(world, root, store=store)
-    await again.step(world.header)
+async def test_kept_trust_expires_too(env: BeaconEnv) -> None:
+    store, root = Store(":memory:"), env.final().root
+    await _service(env, root, store=store).step(env.header)
+    env.beacon.faults.stalled = True
+    env.now += env.beacon.spec.trusting_slots
+    again = _service(env, root, store=store)
+    await again.step(env.header)
     assert again.health().reason is Reason.TRUST_EXPIRED
     assert again.anchor() is None
 
 
-async def test_an_equivocation_outlives_the_process(world: World) -> None:
-    store, root = Store(":memory:"), world.final().root
-    service = _service(world, root, store=store)
-    world.beacon.faults.equivocating = True
+async def test_an_equivocation_outlives_the_process(env: BeaconEnv) -> None:
+    store, root = Store(":memory:"), env.final().root
+    service = _service(env, root, store=store)
+    env.beacon.faults.equivocating = True
     for _ in range(3):
-        await service.step(world.header)
+        await service.step(env.header)
     assert service.health().reason is Reason.EQUIVOCATION
-    world.beacon.faults.equivocating = False
-    world.grow(9)
-    again = _service(world, root, store=store)
-    await again.step(world.header)
+    env.beacon.faults.equivocating = False
+    env.grow(9)
+    again = _service(env, root, store=store)
+    await again.step(env.header)
     assert again.health().reason is Reason.EQUIVOCATION
     assert again.client is not None
     assert service.client is not None
@@ -209,19 +209,19 @@ async def test_an_equivocation_outlives_the_process(world: World) -> None:
 
 
 @pytest.mark.parametrize("column", ["header", "current", "next", "first"])
-async def test_a_corrupt_row_is_discarded(world: World, column: str) -> None:
-    store, root = Store(":memory:"), world.final().root
-    service = _service(world, root, store=store)
-    await service.step(world.header)
+async def test_a_corrupt_row_is_discarded(env: BeaconEnv, column: str) -> None:
+    store, root = Store(":memory:"), env.final().root
+    service = _service(env, root, store=store)
+    await service.step(env.header)
     with store.durable() as rows:
         rows.execute(f"UPDATE light_client SET {column} = x'00'")
-    again = _service(world, root, store=store)
-    await again.step(world.header)
+    again = _service(env, root, store=store)
+    await again.step(env.header)
     assert again.last_error == ""
     assert again.anchor() == service.anchor(), "proven again from the root"
 
 
-async def test_trusted_state_is_not_saved_on_every_slot(world: World) -> None:
+async def test_trusted_state_is_not_saved_on_every_slot(env: BeaconEnv) -> None:
     writes = 0
 
     class Counting(TrustStore):
@@ -230,11 +230,11 @@ async def test_trusted_state_is_not_saved_on_every_slot(world: World) -> None:
             writes += 1
             super().keep(state)
 
-    service = _service(world)
-    service._store = Counting(Store(":memory:"), CHAIN, world.beacon.spec, world.final().root)
+    service = _service(env)
+    service._store = Counting(Store(":memory:"), CHAIN, env.beacon.spec, env.final().root)
     for _ in range(60):
-        await service.step(world.header)
-        world.grow(1)
+        await service.step(env.header)
+        env.grow(1)
     assert 1 < writes < 6, "two committees were learned, and the header moved by sixty slots"
 
 
@@ -245,13 +245,13 @@ async def test_a_refused_connection_is_an_endpoint_fault() -> None:
 
 
 async def test_a_withheld_execution_header_keeps_the_old_anchor_and_is_reported() -> None:
-    world = World(gloas_epoch=0)
-    world.grow(30)
-    service = _service(world)
-    await service.step(world.header)
+    env = BeaconEnv(gloas_epoch=0)
+    env.grow(30)
+    service = _service(env)
+    await service.step(env.header)
     anchor = service.anchor()
     assert anchor is not None
-    world.grow(16)
+    env.grow(16)
 
     async def missing(_):
         return None
@@ -262,20 +262,20 @@ async def test_a_withheld_execution_header_keeps_the_old_anchor_and_is_reported(
     for fetch in (missing, another):
         await service.step(fetch)
         assert service.anchor() == anchor
-        assert f"finalized block 0x{world.final().execution.block_hash.hex()}" in service.last_error
-    await service.step(world.header)
+        assert f"finalized block 0x{env.final().execution.block_hash.hex()}" in service.last_error
+    await service.step(env.header)
     assert service.last_error == ""
-    assert service.anchor().ref.hash == world.final().execution.block_hash
+    assert service.anchor().ref.hash == env.final().execution.block_hash
 
 
 async def test_gloas_data_without_the_setting_names_the_setting() -> None:
-    world = World(gloas_epoch=5)
-    world.grow(30)
-    service = _service(world)
+    env = BeaconEnv(gloas_epoch=5)
+    env.grow(30)
+    service = _service(env)
     service.spec = replace(service.spec, gloas_epoch=None)
-    await service.step(world.header)
+    await service.step(env.header)
     anchor = service.anchor()
-    world.grow(20)
-    await service.step(world.header)
+    env.grow(20)
+    await service.step(env.header)
     assert "set `gloas_epoch`" in service.last_error
     assert service.anchor() == anchor

@@ -11,7 +11,7 @@ from keeper.guard.port import AccountReading, VenueReading
 from keeper.node.doctor.finding import Grade
 from keeper.node.doctor.guard import _key_findings
 from keeper.venues.margin_account import MarginAccount, MarginHolding
-from tests.support.guard_pairs import SHORT, PairWorld, alerts
+from tests.support.guard_pairs import SHORT, PairEnv, alerts
 
 
 class WatchOnly(MarginVenue):
@@ -25,24 +25,24 @@ class WatchOnly(MarginVenue):
 
 
 @pytest.fixture
-def world():
-    made = PairWorld()
+def env():
+    made = PairEnv()
     yield made
     made.store.database.close()
 
 
-def venues_of(world, **exchanges):
-    config = SimpleNamespace(exchanges=exchanges, venues={}, home=world.home, password=str)
-    context = world.context()
-    return directory.AllVenues(config, context.evm, world.margin, live=True, clock=context.clock)
+def venues_of(env, **exchanges):
+    config = SimpleNamespace(exchanges=exchanges, venues={}, home=env.home, password=str)
+    context = env.context()
+    return directory.AllVenues(config, context.evm, env.margin, live=True, clock=context.clock)
 
 
-async def test_a_plug_in_is_guarded_through_its_entry_point(autojump_clock, world, monkeypatch):
+async def test_a_plug_in_is_guarded_through_its_entry_point(autojump_clock, env, monkeypatch):
     monkeypatch.setattr(directory, "entry_points", lambda group: [EntryPoint("mine", "x:y", group)])
     monkeypatch.setattr(directory, "kinds", directory.kinds.__wrapped__)
     monkeypatch.setattr(EntryPoint, "load", lambda _: WatchOnly)
-    venue = venues_of(world).for_account(world.guard(SHORT, "mine"))
-    async with world.running(venue=venue) as guard:
+    venue = venues_of(env).for_account(env.guard(SHORT, "mine"))
+    async with env.running(venue=venue) as guard:
         await trio.sleep(1)
         assert alerts(guard) == {"funds"}
 
@@ -61,18 +61,18 @@ async def test_a_plug_in_is_guarded_through_its_entry_point(autojump_clock, worl
         ),
     ],
 )
-def test_a_faulty_section_gets_one_message(world, name, section, message):
+def test_a_faulty_section_gets_one_message(env, name, section, message):
     with pytest.raises(ValueError, match=message):
-        venues_of(world, **{name: section}).exchange(name)
+        venues_of(env, **{name: section}).exchange(name)
 
 
 @pytest.mark.parametrize(
     ("days", "grade"), [(90, Grade.OK), (3, Grade.WARNING), (-1, Grade.FAILURE)]
 )
-async def test_doctor_warns_before_an_approval_ends(autojump_clock, world, days, grade):
-    account, venues = world.guard(SHORT), venues_of(world)
-    await world.approve(SHORT, days=days)
-    async with world.running() as guard:
+async def test_doctor_warns_before_an_approval_ends(autojump_clock, env, days, grade):
+    account, venues = env.guard(SHORT), venues_of(env)
+    await env.approve(SHORT, days=days)
+    async with env.running() as guard:
         venues.exchanges["hyperliquid"] = guard.venues.for_account(account)
         (finding,) = await _key_findings(SimpleNamespace(venues=venues, accounts=[account]))
     assert finding.grade is grade

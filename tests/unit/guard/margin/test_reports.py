@@ -21,14 +21,14 @@ from keeper.node.doctor.finding import Grade
 from keeper.node.doctor.guard import grade_account
 from keeper.transactions.request import Mode
 from keeper.venues.margin_account import MarginAccount, MarginHolding
-from tests.support.guard_memory import AWAY, USDC, World, now
-from tests.support.guard_pairs import LONG, PairWorld
+from tests.support.guard_memory import AWAY, USDC, GuardEnv, now
+from tests.support.guard_pairs import LONG, PairEnv
 
 
 async def test_reports_name_the_venue_and_the_direction(autojump_clock):
-    world = PairWorld()
-    await world.open_pair(reserve=50_000)
-    async with world.running() as guard:
+    env = PairEnv()
+    await env.open_pair(reserve=50_000)
+    async with env.running() as guard:
         await trio.sleep(30)
         status = guard.statuses()[1]
         line = grade_account(status, "", live=True, running=True).message
@@ -45,15 +45,15 @@ async def test_a_command_or_a_restart_uses_the_levels_of_the_running_guard(autoj
             status, "", live=True, running=True
         )
 
-    world = PairWorld()
-    await world.open_pair(reserve=50_000)
-    async with world.running() as guard:
+    env = PairEnv()
+    await env.open_pair(reserve=50_000)
+    async with env.running() as guard:
         await trio.sleep(10)
         calm = guard.statuses()[1].decision.trigger_ppm
-        world.exchange.set_mark("ETH", 1_950)
+        env.exchange.set_mark("ETH", 1_950)
         await trio.sleep(120)
         assert guard.statuses()[1].decision.trigger_ppm > calm
-        async with world.running() as other:
+        async with env.running() as other:
             await trio.sleep(1)
             assert reports(other) == reports(guard)
             assert "swing of 2.4%" in dict(reports(other)[0])["levels"]
@@ -95,10 +95,10 @@ def test_a_loan_that_cannot_follow_the_whole_short_is_reported_beforehand(
 
 @pytest.mark.parametrize("mode", [Mode.LIVE, Mode.SHADOW])
 async def test_explain_and_doctor_name_a_leg_that_cannot_follow(autojump_clock, mode):
-    world = PairWorld()
-    await world.open_pair(reserve=50_000)
-    await world.approve(LONG, days=0)
-    async with world.running(mode) as guard:
+    env = PairEnv()
+    await env.open_pair(reserve=50_000)
+    await env.approve(LONG, days=0)
+    async with env.running(mode) as guard:
         await trio.sleep(10)
         short = guard.statuses()[1]
         finding = grade_account(short, "", live=guard.live, running=True)
@@ -115,11 +115,11 @@ async def test_a_deposit_route_has_a_fee_or_names_its_empty_reserve(autojump_clo
         row = {"finalityThreshold": 1_000, "minimumFee": 1, "forwardFee": {"high": 200_000}}
         return SimpleNamespace(body=[row], error="")
 
-    world = World(0, held)
+    env = GuardEnv(0, held)
     origins = {AWAY: DepositOrigin(3, "0x" + "33" * 20, "0x" + USDC.hex())}
-    async with world.run():
+    async with env.run():
         await trio.sleep(10)
-        deposits = HookDeposits(origins, "http://127.0.0.1:1", world.guard.venues, now, fetch)
+        deposits = HookDeposits(origins, "http://127.0.0.1:1", env.guard.venues, now, fetch)
         await deposits.refresh(urgent=False)
-        (source,) = deposits.sources(world.guard.accounts[0], direct=True)
+        (source,) = deposits.sources(env.guard.accounts[0], direct=True)
     assert source.unusable == cause

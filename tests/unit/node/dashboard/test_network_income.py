@@ -8,44 +8,44 @@ from keeper.node.dashboard.earnings import Earnings
 from keeper.node.dashboard.event_log import EarningKind, EventLog
 from keeper.node.dashboard.network_income import NetworkIncome
 from keeper.snapshot.competition.payout import PayoutRule
-from tests.support.clearing_model import NETWORK, USD, A, World
+from tests.support.clearing_model import NETWORK, USD, A, ClearingEnv
 
 
-def keeper(tmp_path, world, price=0):
+def keeper(tmp_path, env, price=0):
     log = EventLog(Store(tmp_path / "keeper.db"))
     chain, index = SimpleNamespace(calls_a_day=48_000), SimpleNamespace(newest=None)
     parts = SimpleNamespace(
         network=NETWORK,
-        keys=SimpleNamespace(address=world.addresses[0]),
+        keys=SimpleNamespace(address=env.addresses[0]),
         watchers={A: SimpleNamespace(chain=chain, index=index)},
         random_bytes=bytes,
     )
     config = SimpleNamespace(chains={A: SimpleNamespace(usd_per_million_calls=price)})
-    return NetworkIncome(parts, config, log, lambda: SimpleNamespace(newest=world.snapshot)), log
+    return NetworkIncome(parts, config, log, lambda: SimpleNamespace(newest=env.snapshot)), log
 
 
 def test_a_payout_is_booked_when_it_arrives_and_not_when_it_expires(tmp_path):
-    world = World(rules=(PayoutRule(),))
-    income, log = keeper(tmp_path, world)
-    world.deposit(system_account(NETWORK, SystemAccount.COMMITTEE), A, 40 * USD)
-    ticks = world.parameters.competition.reward_ticks
-    for decision in world.view(skip=ticks).decisions:
+    env = ClearingEnv(rules=(PayoutRule(),))
+    income, log = keeper(tmp_path, env)
+    env.deposit(system_account(NETWORK, SystemAccount.COMMITTEE), A, 40 * USD)
+    ticks = env.parameters.competition.reward_ticks
+    for decision in env.view(skip=ticks).decisions:
         income.on_transfer(decision)
     income.poll(0)
-    world.chains[A].elapse(2 * world.parameters.clearing.transfer_blocks)
-    again = world.view(skip=ticks).decisions
+    env.chains[A].elapse(2 * env.parameters.clearing.transfer_blocks)
+    again = env.view(skip=ticks).decisions
     income.poll(0)
     assert log.earned() == []
     for decision in again:
         income.on_transfer(decision)
-        world.bring(decision)
-    world.view()
+        env.bring(decision)
+    env.view()
     income.poll(0)
     assert log.earned() == [("member_rewards", 1, 10 * USD)]
 
 
 def test_rpc_calls_are_booked_every_hour(tmp_path):
-    income, log = keeper(tmp_path, World(), price=10)
+    income, log = keeper(tmp_path, ClearingEnv(), price=10)
     for now in (0, 3_599, 3_600):
         income.poll(now)
     assert log.earned() == [("rpc_calls", 1, -20_000)]
@@ -53,7 +53,7 @@ def test_rpc_calls_are_booked_every_hour(tmp_path):
 
 
 def test_the_page_subtracts_gas_and_rpc_calls_from_the_income(tmp_path):
-    income, log = keeper(tmp_path, World(), price=10)
+    income, log = keeper(tmp_path, ClearingEnv(), price=10)
     log.record_earning(b"payout", EarningKind.MEMBER_REWARDS, 10 * USD)
     for now in (0, 3_600):
         income.poll(now)

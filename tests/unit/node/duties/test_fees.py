@@ -6,23 +6,23 @@ from unittest.mock import AsyncMock
 from keeper.contracts import encode_call
 from keeper.contracts.records.positions import pot_account
 from keeper.node.duties.fees import FeeDistributor, min_pot
-from tests.support.clearing_model import NETWORK, A, B, World
+from tests.support.clearing_model import NETWORK, A, B, ClearingEnv
 
 
 async def splitters(pot, seconds):
     """Return the members that call `distribute` within some seconds, while the pot stays full."""
-    world, venue, clock = World(), NETWORK.chain(B).contract("Perps"), SimpleNamespace(now=0)
+    env, venue, clock = ClearingEnv(), NETWORK.chain(B).contract("Perps"), SimpleNamespace(now=0)
     account = pot_account(NETWORK, venue)
-    world.chains[B].log("Perps", "Realised(bytes32,int256)", [account], ["int256"], pot)
+    env.chains[B].log("Perps", "Realised(bytes32,int256)", [account], ["int256"], pot)
     watchers = {}
     for chain in (A, B):
-        world.chains[chain].mine()
-        _, table = world.chains[chain].heads[max(world.chains[chain].heads)]
+        env.chains[chain].mine()
+        _, table = env.chains[chain].heads[max(env.chains[chain].heads)]
         index = SimpleNamespace(newest=SimpleNamespace(table=table))
         watchers[chain] = SimpleNamespace(index=index, time=1)
     executors = [AsyncMock() for _ in range(4)]
     duties = [
-        FeeDistributor(world.setting, watchers, one, me, lambda: clock.now)
+        FeeDistributor(env.setting, watchers, one, me, lambda: clock.now)
         for me, one in enumerate(executors)
     ]
     for clock.now in range(seconds):
@@ -34,7 +34,7 @@ async def splitters(pot, seconds):
 
 
 async def test_one_member_splits_a_full_pot_and_the_next_steps_in_later():
-    least = min_pot(World().parameters)
+    least = min_pot(ClearingEnv().parameters)
     assert await splitters(least - 1, 30) == 0
     assert await splitters(least, 5) == 1
     assert await splitters(least, 15) == 2

@@ -68,7 +68,7 @@ def made(view: int, count: int) -> list[Decision]:
     ]
 
 
-def world(views: int, each: int) -> tuple[CountingArchive, list[Snapshot]]:
+def env(views: int, each: int) -> tuple[CountingArchive, list[Snapshot]]:
     """Return an archive of views with decisions that are all outstanding; none is sealed."""
     archive, snapshots = CountingArchive(), []
     before = genesis(setting())
@@ -88,7 +88,7 @@ def carrier(archive: Archive, chain: Any) -> DecisionRelayer:
 
 
 async def test_hundreds_of_decisions_read_each_sealed_view_once(autojump_clock: object) -> None:
-    archive, snapshots = world(5, 60)
+    archive, snapshots = env(5, 60)
     chain = Chain()
     mine = carrier(archive, chain)
     async with trio.open_nursery() as nursery:
@@ -121,7 +121,7 @@ async def test_decisions_go_on_by_votes_when_a_stolen_key_is_revoked(
     autojump_clock: object, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """What was sent with the old seal, or has another deadline, is no other task of one name."""
-    archive, (snapshot,) = world(1, 3)
+    archive, (snapshot,) = env(1, 3)
     archive.add_seal(1, (1, 2, 3), 0)
     one, two, three = made(1, 3)
     waiting = [one, two, replace(three, expiry=901)]
@@ -161,7 +161,7 @@ async def test_decisions_go_on_by_votes_when_a_stolen_key_is_revoked(
 
 
 async def test_a_restarted_relayer_resumes_without_a_search(autojump_clock: object) -> None:
-    archive, snapshots = world(40, 3)
+    archive, snapshots = env(40, 3)
     for view in range(1, 41):
         archive.add_seal(view, (1, 2, 3), 0)
     waiting = made(7, 3)
@@ -179,7 +179,7 @@ async def test_a_restarted_relayer_resumes_without_a_search(autojump_clock: obje
 async def test_a_decision_that_needs_votes_is_resent_under_a_stored_root(
     autojump_clock, monkeypatch, reason, sent
 ):
-    archive, (snapshot,) = world(1, 1)
+    archive, (snapshot,) = env(1, 1)
     archive.add_seal(1, (1, 2, 3), 0)
     votes = (1, 1, b"r" * 32, 0, b"p" * 32, 5, b"b" * 32, 1, [(b"1" * 32, b"2" * 32)])
     voted = SealedView(SPEC.id, archive.get(1), votes)
@@ -216,7 +216,7 @@ def member_of_four(archive, me, submit):
 @pytest.mark.parametrize("running", [4, 3])
 async def test_members_do_not_repeat_each_others_work_in_a_backlog(autojump_clock, running):
     """Each member gets 16 decisions mined in 2 s, so 500 take far longer than one plain turn."""
-    archive, snapshots = world(5, 100)
+    archive, snapshots = env(5, 100)
     for view in range(1, 6):
         archive.add_seal(view, (1, 2, 3), 0)
     last, submitted = snapshots[-1], Counter()
@@ -249,7 +249,7 @@ async def test_members_do_not_repeat_each_others_work_in_a_backlog(autojump_cloc
 
 
 async def test_a_decision_that_awaits_slow_finality_is_simulated_only_a_few_times(autojump_clock):
-    archive, (snapshot,) = world(1, 1)
+    archive, (snapshot,) = env(1, 1)
     archive.add_seal(1, (1, 2, 3), 0)
     attempts = []
 
@@ -266,7 +266,7 @@ async def test_a_decision_that_awaits_slow_finality_is_simulated_only_a_few_time
 
 
 async def test_a_repeated_refusal_is_logged_once_per_cause(autojump_clock):
-    archive, (snapshot,) = world(1, 3)
+    archive, (snapshot,) = env(1, 3)
     archive.add_seal(1, (1, 2, 3), 0)
     attempts = Counter()
     causes = ["only once", *["vault: paused"] * 3, *["vault: decision used"] * 2]

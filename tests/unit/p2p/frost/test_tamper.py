@@ -349,7 +349,7 @@ def test_sessions_refuse_bad_lists() -> None:
     for ids in ((1, 2), (1, 1, 2), (1, 2, 3, 3)):
         with pytest.raises(ValueError):
             session_of(group, nonces, ids)
-    stranger, strange_shares, strange_nonces = ready(3, 7, seed="other")
+    outsider, strange_shares, strange_nonces = ready(3, 7, seed="other")
     with pytest.raises(ValueError, match="outside the group"):
         session_of(group, {**nonces, **strange_nonces}, (1, 2, 7))
     session = session_of(group, nonces, (1, 2, 3))
@@ -360,7 +360,7 @@ def test_sessions_refuse_bad_lists() -> None:
     other = generate_nonces(shares[Identifier(1)], seeded("other"))
     with pytest.raises(ValueError, match="not in the session"):
         sign(session, shares[Identifier(1)], other)
-    assert stranger != group
+    assert outsider != group
 
 
 def test_nonces_are_used_once() -> None:

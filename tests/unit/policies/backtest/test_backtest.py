@@ -56,17 +56,17 @@ def prices_at(dollars: int) -> tuple[tuple[bytes, int], ...]:
 
 
 def fall(
-    world: MarketSimulator, start: int = 2_000, ticks: int = 30, step: int = 20
+    env: MarketSimulator, start: int = 2_000, ticks: int = 30, step: int = 20
 ) -> list[MarketView]:
-    return [world.tick(n * 1_000, prices_at(start - step * n)) for n in range(1, ticks + 1)]
+    return [env.tick(n * 1_000, prices_at(start - step * n)) for n in range(1, ticks + 1)]
 
 
 def test_columns_equal_python_integers_to_the_bit() -> None:
     chance = random.Random(3)
     for seed in range(20):
-        world = MarketSimulator(book_of(chance.randrange(10**8, 10**12), 0, 60, seed))
-        world.prices.update({ETH: chance.randrange(1, 10**13)})
-        assert world.margins_now() == [world.margin(holder) for holder in world.holders]
+        env = MarketSimulator(book_of(chance.randrange(10**8, 10**12), 0, 60, seed))
+        env.prices.update({ETH: chance.randrange(1, 10**13)})
+        assert env.margins_now() == [env.margin(holder) for holder in env.holders]
 
 
 def test_extreme_legs_are_exact_too() -> None:
@@ -76,16 +76,16 @@ def test_extreme_legs_are_exact_too() -> None:
     ]
     start = book_of(1_999 * PRICE_UNIT + 7, 0, 1, 1)
     row = Account(b"a" * 32, 0, 0, 0, 0, 0, pack_legs(legs))
-    world = MarketSimulator(msgspec.structs.replace(start, accounts=(row,)))
-    assert world.margins_now() == [world.margin(world.holders[0])]
+    env = MarketSimulator(msgspec.structs.replace(start, accounts=(row,)))
+    assert env.margins_now() == [env.margin(env.holders[0])]
 
 
 def test_a_view_shows_who_is_near_and_opens_tasks_below() -> None:
-    world = MarketSimulator(book_of(2_000 * PRICE_UNIT, 0, 200, 1))
-    view = fall(world)[-1]
+    env = MarketSimulator(book_of(2_000 * PRICE_UNIT, 0, 200, 1))
+    view = fall(env)[-1]
     shown = {row.account for row in view.accounts}
-    for holder in world.holders:
-        margin = world.margin(holder)
+    for holder in env.holders:
+        margin = env.margin(holder)
         near = 5 * (margin.equity - margin.requirement) < margin.requirement + margin.debt
         assert (
             near == (holder.id in shown)
@@ -98,33 +98,33 @@ def test_a_view_shows_who_is_near_and_opens_tasks_below() -> None:
 
 
 def test_a_close_moves_only_what_it_says() -> None:
-    world = MarketSimulator(book_of(2_000 * PRICE_UNIT, 0, 300, 1))
-    view = fall(world)[-1]
-    total = world.worth()
+    env = MarketSimulator(book_of(2_000 * PRICE_UNIT, 0, 300, 1))
+    view = fall(env)[-1]
+    total = env.worth()
     for task in view.tasks:
-        holder = next(one for one in world.holders if one.id == task.account)
-        before = world.margin(holder)
+        holder = next(one for one in env.holders if one.id == task.account)
+        before = env.margin(holder)
         row = next(one for one in view.accounts if one.account == task.account)
         held = {leg.market: leg.size for leg in legs_of(row)}
-        settled = world.settle(task, int(task.max_size))
+        settled = env.settle(task, int(task.max_size))
         assert settled is not None
-        after = world.margin(holder)
+        after = env.margin(holder)
         lost = before.worth - after.worth
         if task.venue == PERPS:
-            assert settled.profit + world.gas_cost(task) == pytest.approx(lost, abs=2)
+            assert settled.profit + env.gas_cost(task) == pytest.approx(lost, abs=2)
         else:
             assert task.venue == POOL
             assert 0 <= lost <= settled.volume * 60_000 // PPM
             assert held[ETH] > holder.legs[POOL, ETH, 0].size
-    assert world.worth() < total
+    assert env.worth() < total
 
 
 def test_the_insurance_fund_takes_over_what_stays_broken() -> None:
-    world = MarketSimulator(book_of(2_000 * PRICE_UNIT, 0, 100, 1))
+    env = MarketSimulator(book_of(2_000 * PRICE_UNIT, 0, 100, 1))
     for n in range(1, 60):
-        world.tick(n * 1_000, prices_at(700))
-    assert world.insured > 0
-    assert world.bad_debt == world.insured
+        env.tick(n * 1_000, prices_at(700))
+    assert env.insured > 0
+    assert env.bad_debt == env.insured
 
 
 def test_views_do_not_depend_on_what_comes_later(tmp_path: Path) -> None:
@@ -136,20 +136,20 @@ def test_views_do_not_depend_on_what_comes_later(tmp_path: Path) -> None:
             for tick in market[:count]:
                 record.append(tick)
         start, ticks = load(tmp_path / name)
-        world = MarketSimulator(start)
-        return [world.tick(one.at_ms, one.prices) for one in ticks]
+        env = MarketSimulator(start)
+        return [env.tick(one.at_ms, one.prices) for one in ticks]
 
     assert views(39, "whole")[:20] == views(20, "cut")
 
 
 def test_decisions_on_a_seeded_fall_are_the_same_on_every_machine() -> None:
-    world, policy, state = (
+    env, policy, state = (
         MarketSimulator(book_of(2_000 * PRICE_UNIT, 0, 150, 11)),
         Liquidation(),
         b"",
     )
     digest, acts = hashlib.blake2b(digest_size=16), 0
-    for view in fall(world):
+    for view in fall(env):
         decisions, state = policy.decide(view, state)
         acts += sum(isinstance(one, Act) for one in decisions)
         digest.update(decisions_bytes(tuple(decisions)))
@@ -296,12 +296,12 @@ def test_an_order_is_delivered_without_steps_as_on_a_node() -> None:
 
 
 def test_a_close_takes_no_time_from_those_who_owe_too_much() -> None:
-    world = MarketSimulator(book_of(2_000 * PRICE_UNIT, 0, 100, 1))
-    view = world.tick(1_000, prices_at(1_200))
-    before = [holder.broken_ticks for holder in world.holders]
+    env = MarketSimulator(book_of(2_000 * PRICE_UNIT, 0, 100, 1))
+    view = env.tick(1_000, prices_at(1_200))
+    before = [holder.broken_ticks for holder in env.holders]
     assert set(before) == {0, 1}
-    assert world.again() == view
-    assert [holder.broken_ticks for holder in world.holders] == before
+    assert env.again() == view
+    assert [holder.broken_ticks for holder in env.holders] == before
 
 
 def test_who_looks_after_nobody_sees_each_need_end_in_one_liquidation() -> None:
@@ -314,12 +314,12 @@ def test_who_looks_after_nobody_sees_each_need_end_in_one_liquidation() -> None:
 
 def test_what_is_closed_whole_is_no_task_any_more() -> None:
     """Its account may owe more than it has, but nobody can close anything of it."""
-    world = MarketSimulator(book_of(2_000 * PRICE_UNIT, 0, 100, 1))
+    env = MarketSimulator(book_of(2_000 * PRICE_UNIT, 0, 100, 1))
     for n in range(1, 20):
-        for task in world.tick(n * 1_000, prices_at(1_000)).tasks:
-            world.settle(task, int(task.max_size))
-    view = world.again()
-    assert world.bad_debt > 0
+        for task in env.tick(n * 1_000, prices_at(1_000)).tasks:
+            env.settle(task, int(task.max_size))
+    view = env.again()
+    assert env.bad_debt > 0
     sizes = [
         leg.size
         for task in view.tasks

@@ -58,10 +58,10 @@ def test_sales_consume_depth_which_recovers_and_a_crash_halves_it():
 
 
 def test_a_liquidation_into_exhausted_depth_reverts_and_pays_gas():
-    world = MarketSimulator(START, CHAINS["ethereum"])
-    world.tick(1_000, ((ETH, 2_000 * PRICE_UNIT),))
-    loans = filter(is_lending, world.tick(2_000, ((ETH, 1_300 * PRICE_UNIT),)).tasks)
-    first, *_, last = (world.settle(task, task.max_size) for task in loans)
+    env = MarketSimulator(START, CHAINS["ethereum"])
+    env.tick(1_000, ((ETH, 2_000 * PRICE_UNIT),))
+    loans = filter(is_lending, env.tick(2_000, ((ETH, 1_300 * PRICE_UNIT),)).tasks)
+    first, *_, last = (env.settle(task, task.max_size) for task in loans)
     assert (first.reverted, last.reverted, last.volume) == (False, True, 0)
     assert last.profit == -204_750_000  # 450,000 gas at 350 gwei and 1,300 USD
 

@@ -166,12 +166,12 @@ def test_a_file_that_says_prices_is_carried_over_by_worth(tmp_path: Path) -> Non
 def test_a_loan_of_a_coin_is_closed_when_the_coin_rises(tmp_path: Path) -> None:
     (tmp_path / "it.csv").write_text("asset,kind,amount\nUSDC,deposit,50000\nETH,debt,20\n")
     start, _ = book_with(read_accounts(tmp_path / "it.csv"), {ETH: 2_000 * PRICE_UNIT}, 0, 1)
-    world = MarketSimulator(start)
-    assert not world.tick(1, ((ETH, 2_050 * PRICE_UNIT),)).tasks
-    view = world.tick(2, ((ETH, 2_100 * PRICE_UNIT),))
+    env = MarketSimulator(start)
+    assert not env.tick(1, ((ETH, 2_050 * PRICE_UNIT),)).tasks
+    view = env.tick(2, ((ETH, 2_100 * PRICE_UNIT),))
     (task,), (act,) = view.tasks, Closer().decide(view, b"")[0]
     assert isinstance(act, Act)
-    settled = world.settle(task, int(act.size))
+    settled = env.settle(task, int(act.size))
     assert settled is not None
     assert settled.profit == act.profit > 0
 

@@ -25,7 +25,7 @@ from policies.filling import Filling
 from policies.records.format import UncertifiedBid
 from policies.sandbox.process import PolicySpec
 from tests.support.clearing_model import BOND, NETWORK, USD, USDC, A, B
-from tests.support.order_model import KEEPERS, OrderWorld, payee
+from tests.support.order_model import KEEPERS, OrderEnv, payee
 
 ME, RIVAL, _ = KEEPERS
 
@@ -34,7 +34,7 @@ class Node:
     """The parts of a node around a filler: chains, executor and the policy's host."""
 
     def __init__(self, mode=Mode.LIVE):
-        self.world = world = OrderWorld()
+        self.env = env = OrderEnv()
         self.gas = GasEstimates()
         self.mode, self.tokens, self.blocked, self.status = (
             mode,
@@ -43,17 +43,17 @@ class Node:
             Status.SUCCEEDED,
         )
         self.sent, self.policy = [], Filling().decide
-        self.bidder = Bidder(world.network.id, 1, bytes(32), ME, world.parameters)
+        self.bidder = Bidder(env.network.id, 1, bytes(32), ME, env.parameters)
         self.chain = self.index = self
         parts = (self, {A: self, B: self}, self, self.show, payee(ME), 0, 1, Metrics(), self.bidder)
-        self.filler = Filler(world.network, world.parameters, *parts)
+        self.filler = Filler(env.network, env.parameters, *parts)
 
     @property
     def time(self):
-        return self.world.chains[B].now
+        return self.env.chains[B].now
 
     def at(self, number, block, root):
-        heads = (chain.heads[number] for chain in self.world.chains.values())
+        heads = (chain.heads[number] for chain in self.env.chains.values())
         return next(table for known, table in heads if known == block)
 
     async def head(self):
@@ -71,7 +71,7 @@ class Node:
 
     async def show(self, snapshot):
         gas = tuple(api.Gas(chain, 10**9, 2_000 * 10**8) for chain in (A, B))
-        return market_view(self.world.setting, snapshot, (), gas, {}, 0, bytes(32))
+        return market_view(self.env.setting, snapshot, (), gas, {}, 0, bytes(32))
 
     async def run(self):
         await trio.sleep_forever()
@@ -81,16 +81,16 @@ class Node:
 
     async def view(self):
         """Decide a view, and commit and reveal as the auction runner does; return the new bids."""
-        world = self.world
-        world.view()
+        env = self.env
+        env.view()
         for vector in self.bidder.vectors.values():
-            world.reveal(vector)
-        self.bidder.follow(world.number, world.competition)
-        self.filler.on_final(world.snapshot)
+            env.reveal(vector)
+        self.bidder.follow(env.number, env.competition)
+        self.filler.on_final(env.snapshot)
         await trio.testing.wait_all_tasks_blocked()
-        bids, view = self.filler.take_bids(), world.competition.collecting
+        bids, view = self.filler.take_bids(), env.competition.collecting
         if self.bidder.commit(view, bids, Reservation(BOND), bytes(32), bytes):
-            world.commit(ME, {bid.subject: bid.price for bid in self.bidder.vectors[view].bids})
+            env.commit(ME, {bid.subject: bid.price for bid in self.bidder.vectors[view].bids})
         return bids
 
 
@@ -105,13 +105,13 @@ async def running(mode=Mode.LIVE):
 
 async def test_it_bids_its_profit_and_delivers_only_after_the_award():
     async with running() as node:
-        order = node.world.open()
+        order = node.env.open()
         (bid,) = await node.view()
         assert (bid.subject, bid.payee) == (order, payee(ME))
         assert 8 * USD < bid.price < 9 * USD  # a spread of 10, less gas, the way back and a minimum
         assert (await node.view(), node.sent) == ([], [])
         await node.view()
-        assert node.world.orders.awards[0].keeper == ME
+        assert node.env.orders.awards[0].keeper == ME
         await node.view()
         assert len(node.sent) == 2
         assert node.filler.promised() == {}
@@ -123,30 +123,30 @@ async def test_a_policy_cannot_bid_the_same_tokens_twice():
             [api.Act(one.order, USD, one.asked_amount, 1, "all") for one in view.orders],
             b"",
         )
-        node.world.open(), node.world.open()
+        node.env.open(), node.env.open()
         assert len(await node.view()) == 1
         assert node.filler.promised() == {(B, USDC): 990 * USD}
-        node.world.open(gives=2_000 * USD)
+        node.env.open(gives=2_000 * USD)
         assert await node.view() == []
 
 
 async def test_an_order_whose_recipient_the_token_blocks_gets_no_bid():
     async with running() as node:
-        node.blocked, order = True, node.world.open()
+        node.blocked, order = True, node.env.open()
         assert await node.view() == []
         assert "blocked" in node.filler.status()["unfillable"]["0x" + order.hex()]
 
 
 async def test_a_keeper_that_is_not_live_does_not_bid():
     async with running(Mode.DRY) as node:
-        node.world.open()
+        node.env.open()
         assert await node.view() == []
 
 
 async def test_the_second_rank_waits_for_its_turn():
     async with running() as node:
-        node.world.awarded({RIVAL: 9 * USD, ME: USD})
-        while node.world.orders.awards[0].keeper == RIVAL:
+        node.env.awarded({RIVAL: 9 * USD, ME: USD})
+        while node.env.orders.awards[0].keeper == RIVAL:
             assert node.sent == []
             await node.view()
         assert len(node.sent) == 2
@@ -154,11 +154,11 @@ async def test_the_second_rank_waits_for_its_turn():
 
 async def test_an_order_that_would_expire_before_a_miss_is_final_is_filled_after_the_window():
     async with running() as node:
-        node.world.awarded({RIVAL: 9 * USD}, life_s=50)
+        node.env.awarded({RIVAL: 9 * USD}, life_s=50)
         await node.view()
         assert node.sent == []
-        node.world.chains[B].elapse(30)  # these blocks are not final
-        node.filler.on_final(node.world.snapshot)
+        node.env.chains[B].elapse(30)  # these blocks are not final
+        node.filler.on_final(node.env.snapshot)
         await trio.testing.wait_all_tasks_blocked()
         assert len(node.sent) == 2
 
@@ -166,7 +166,7 @@ async def test_an_order_that_would_expire_before_a_miss_is_final_is_filled_after
 async def test_a_winner_repeats_a_failed_delivery_a_few_times():
     async with running() as node:
         node.status = Status.REVERTED
-        node.world.awarded({ME: USD})
+        node.env.awarded({ME: USD})
         for _ in range(MAX_TRIES + 2):
             await node.view()
         assert len({intent.key for intent in node.sent}) == len(node.sent) == MAX_TRIES
@@ -174,9 +174,9 @@ async def test_a_winner_repeats_a_failed_delivery_a_few_times():
 
 async def test_an_order_that_no_round_awards_is_filled_in_turn():
     async with running() as node:
-        node.world.open()
-        node.world.view()
-        node.world.view(skip=AUCTION_VIEWS)
+        node.env.open()
+        node.env.view()
+        node.env.view(skip=AUCTION_VIEWS)
         assert await node.view() == []
         assert len(node.sent) == 2
 
@@ -195,34 +195,34 @@ def test_liquidations_come_before_orders_in_a_full_vector():
 @pytest.mark.parametrize("liquidation_mode", [Mode.LIVE, Mode.SHADOW, Mode.OFF])
 async def test_the_auction_runner_publishes_the_fillers_bids(tmp_path, liquidation_mode):
     node, secret, frames, published = Node(), b"\x09" * 32, [], trio.Event()
-    world, me = node.world, address_of(secret)
-    world.bond(me)
-    world.deposit(NETWORK.account(me), A, 100 * USD)
-    world.view()
-    node.newest = SimpleNamespace(table=world.chains[A].table)
+    env, me = node.env, address_of(secret)
+    env.bond(me)
+    env.deposit(NETWORK.account(me), A, 100 * USD)
+    env.view()
+    node.newest = SimpleNamespace(table=env.chains[A].table)
     parts = SimpleNamespace(
-        home=tmp_path, network=world.network, parameters=world.parameters, store=Store(":memory:"),
+        home=tmp_path, network=env.network, parameters=env.parameters, store=Store(":memory:"),
         keys=SimpleNamespace(operator=secret, address=me), metrics=Metrics(), recorder=Mock(),
         p2p=SimpleNamespace(publish=lambda _, frame: (frames.append(frame), published.set())),
         watchers={A: node, B: node}, executor=node, random_bytes=bytes,
     )  # fmt: skip
     policy = PolicySpec("liquidation", "policies.liquidation:Liquidation")
-    runner = AuctionRunner(parts, world.setting, policy, bytes, Mock(), {}, liquidation_mode)
+    runner = AuctionRunner(parts, env.setting, policy, bytes, Mock(), {}, liquidation_mode)
     runner.seat.run = runner.costs.run = trio.sleep_forever
     filling = (node, parts.watchers, node, node.show, payee(me), None, 4, Metrics(), runner.bidder)
-    runner.filler = Filler(world.network, world.parameters, *filling)
+    runner.filler = Filler(env.network, env.parameters, *filling)
     async with trio.open_nursery() as nursery:
         nursery.start_soon(runner.run)
-        runner.on_final(world.snapshot)
-        order = world.open()
-        runner.on_final(world.view())
+        runner.on_final(env.snapshot)
+        order = env.open()
+        runner.on_final(env.view())
         await published.wait()
         (vector,) = runner.bidder.vectors.values()
-        world.commit(me, {bid.subject: bid.price for bid in vector.bids})
-        runner.on_final(world.view())
+        env.commit(me, {bid.subject: bid.price for bid in vector.bids})
+        runner.on_final(env.view())
         assert [frame[:1] for frame in frames] == [COMMIT, REVEAL]
-        world.reveal(decode_reveal(frames[1][1:]))
-        runner.on_final(world.view())
+        env.reveal(decode_reveal(frames[1][1:]))
+        runner.on_final(env.view())
         await trio.testing.wait_all_tasks_blocked()
         nursery.cancel_scope.cancel()
     (row,) = runner.status()["order_auctions"]
@@ -230,7 +230,7 @@ async def test_the_auction_runner_publishes_the_fillers_bids(tmp_path, liquidati
     assert (len(node.sent), len(frames), runner.uncertified) == (2, 2, 0)
 
     runner.bidder.pending[vector.view] = vector  # as if its finished round had not certified it
-    runner.on_final(world.view())
+    runner.on_final(env.view())
     assert runner.status()["bids_uncertified"] == 1
     (entry,) = parts.recorder.put.call_args.args
     assert entry == UncertifiedBid(

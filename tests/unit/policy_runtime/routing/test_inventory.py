@@ -14,15 +14,15 @@ from keeper.policy_runtime.routing import inventory
 from keeper.settings.network import ChainSpec, NetworkSpec, Token
 from keeper.settings.parameters import BridgeClass
 from policies import api
-from tests.support.warp_chains import AWAY, HOME, USDC, WarpWorld
+from tests.support.warp_chains import AWAY, HOME, USDC, WarpEnv
 
-WORLD = WarpWorld()
+ENV = WarpEnv()
 OUT = Crossing(HOME, AWAY, USDC)
 TERMS = LaneTerms(fee_fixed=3, fee_ppm=40, value=7)
 LANE = QuotedLane(
-    WORLD.route,
+    ENV.route,
     OUT,
-    current_lane(WORLD.route, OUT, TERMS, lane_history((), TERMS, (), 0)),
+    current_lane(ENV.route, OUT, TERMS, lane_history((), TERMS, (), 0)),
     TERMS,
     0,
 )
@@ -30,12 +30,12 @@ LANE = QuotedLane(
 
 def network(*tokens: tuple[ChainId, Token]) -> NetworkSpec:
     specs = tuple(ChainSpec(chain, (), (token,)) for chain, token in tokens)
-    return replace(WORLD.network, chains=specs)
+    return replace(ENV.network, chains=specs)
 
 
 def test_only_lanes_between_the_networks_own_tokens_are_used() -> None:
-    here, there = (spec.tokens[0] for spec in WORLD.network.chains)
-    assert [one for _, one in inventory.own_lanes(WORLD.network, [WORLD.route])] == [
+    here, there = (spec.tokens[0] for spec in ENV.network.chains)
+    assert [one for _, one in inventory.own_lanes(ENV.network, [ENV.route])] == [
         OUT,
         Crossing(AWAY, HOME, USDC),
     ]
@@ -45,12 +45,12 @@ def test_only_lanes_between_the_networks_own_tokens_are_used() -> None:
         network((HOME, here), (AWAY, replace(there, decimals=18))),
         network((HOME, here), (AWAY, replace(there, asset=b"other".ljust(32, b"\0")))),
     ):
-        assert inventory.own_lanes(other, [WORLD.route]) == []
+        assert inventory.own_lanes(other, [ENV.route]) == []
 
 
 def test_an_asset_with_differing_decimals_has_no_price() -> None:
     third = ChainId(3)
-    here, there = (spec.tokens[0] for spec in WORLD.network.chains)
+    here, there = (spec.tokens[0] for spec in ENV.network.chains)
     odd = network((HOME, here), (AWAY, there), (third, replace(here, decimals=18)))
     places = {(HOME, USDC), (AWAY, USDC)}
     assert inventory.decimals_of(odd, places) == {USDC: 6}, "it is no own place"

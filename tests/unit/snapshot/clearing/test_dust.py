@@ -8,23 +8,23 @@ import pytest
 from keeper.contracts.records.positions import pool_account
 from keeper.margin.engine import Engine
 from keeper.snapshot.registry import build_tree
-from tests.support.clearing_model import ETH, NETWORK, UNIT, USD, WETH, A, B, World, trader
+from tests.support.clearing_model import ETH, NETWORK, UNIT, USD, WETH, A, B, ClearingEnv, trader
 
 DUST = 500
 
 
 def test_dust_is_not_evaluated_when_a_price_moves(monkeypatch: pytest.MonkeyPatch) -> None:
-    world, alice = World(), trader(1)
-    world.deposit(pool_account(NETWORK, B), A, 100_000 * USD)
-    world.deposit(alice, A, 1_000 * USD)
-    world.request_credit(alice, 400 * USD)
+    env, alice = ClearingEnv(), trader(1)
+    env.deposit(pool_account(NETWORK, B), A, 100_000 * USD)
+    env.deposit(alice, A, 1_000 * USD)
+    env.request_credit(alice, 400 * USD)
     for _ in range(2):
-        for decision in world.view().decisions:
-            world.bring(decision)
-    world.increase(alice, UNIT)
+        for decision in env.view().decisions:
+            env.bring(decision)
+    env.increase(alice, UNIT)
     for number in range(DUST):
-        world.deposit(trader(1_000 + number), A, 1)
-    world.view()
+        env.deposit(trader(1_000 + number), A, 1)
+    env.view()
     evaluated, whole = list[int](), Engine.margin
 
     def counted(self: Engine, rows: Any) -> Any:
@@ -32,50 +32,50 @@ def test_dust_is_not_evaluated_when_a_price_moves(monkeypatch: pytest.MonkeyPatc
         return whole(self, rows)
 
     monkeypatch.setattr(Engine, "margin", counted)
-    before = world.snapshot.margins[alice].equity
-    world.prices[ETH] = world.prices[ETH] * 99 // 100
-    world.view()
-    assert world.snapshot.margins[alice].equity < before, "an account with a position is evaluated"
+    before = env.snapshot.margins[alice].equity
+    env.prices[ETH] = env.prices[ETH] * 99 // 100
+    env.view()
+    assert env.snapshot.margins[alice].equity < before, "an account with a position is evaluated"
     assert 0 < len(evaluated) < DUST // 5
 
 
 @pytest.mark.parametrize(("rule_set", "registered"), [(1, 9), (2, 3)])
 def test_dust_and_emptied_accounts_leave_the_agreed_state(rule_set: int, registered: int) -> None:
-    world = World(rule_set=rule_set)
+    env = ClearingEnv(rule_set=rule_set)
     for number in range(9):
-        world.deposit(trader(number), A, USD if number < 6 else USD - 1)
-    world.view()
+        env.deposit(trader(number), A, USD if number < 6 else USD - 1)
+    env.view()
     for number in range(3):
-        world.deposit(trader(number), A, -USD)
-    registry = world.view().book.registry
+        env.deposit(trader(number), A, -USD)
+    registry = env.view().book.registry
     assert sorted(entry.index for entry in registry.values()) == list(range(registered))
-    assert world.snapshot.header.state_root == build_tree(registry).root
+    assert env.snapshot.header.state_root == build_tree(registry).root
 
 
 def test_the_switch_to_rule_set_2_removes_dust_and_a_deposit_brings_an_account_back() -> None:
-    world = World(rule_set=1)
-    world.deposit(trader(1), A, 1)
-    world.deposit(trader(2), A, 5 * USD)
-    assert len(world.view().book.registry) == 2
-    world.hand_over({})
-    world.setting = replace(world.setting, rule_set=2)
-    assert list(world.view().book.registry) == [trader(2)]
-    world.deposit(trader(1), A, USD)
-    assert world.view().legs[trader(1)][0].size == USD + 1
+    env = ClearingEnv(rule_set=1)
+    env.deposit(trader(1), A, 1)
+    env.deposit(trader(2), A, 5 * USD)
+    assert len(env.view().book.registry) == 2
+    env.hand_over({})
+    env.setting = replace(env.setting, rule_set=2)
+    assert list(env.view().book.registry) == [trader(2)]
+    env.deposit(trader(1), A, USD)
+    assert env.view().legs[trader(1)][0].size == USD + 1
 
 
 def test_the_dust_threshold_follows_the_price_in_steps() -> None:
-    world = World()
-    world.deposit(trader(1), A, 10**18 // 2_500, WETH)  # 80 cents
+    env = ClearingEnv()
+    env.deposit(trader(1), A, 10**18 // 2_500, WETH)  # 80 cents
     for dollars, counts in ((2_000, False), (3_900, False), (4_100, True), (2_100, True)):
-        world.prices[WETH] = dollars * 10**8
-        assert (trader(1) in world.view().legs) is counts
+        env.prices[WETH] = dollars * 10**8
+        assert (trader(1) in env.view().legs) is counts
 
 
 @pytest.mark.parametrize(("rule_set", "has_margin"), [(1, False), (2, True)])
 def test_a_unit_of_an_unpriced_token_does_not_hide_an_account(rule_set, has_margin) -> None:
-    world = World(rule_set=rule_set)
-    del world.prices[WETH]
-    world.deposit(trader(1), A, 100 * USD)
-    world.deposit(trader(1), A, 1, WETH)
-    assert (trader(1) in world.view().margins) is has_margin
+    env = ClearingEnv(rule_set=rule_set)
+    del env.prices[WETH]
+    env.deposit(trader(1), A, 100 * USD)
+    env.deposit(trader(1), A, 1, WETH)
+    assert (trader(1) in env.view().margins) is has_margin

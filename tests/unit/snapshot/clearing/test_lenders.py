@@ -14,8 +14,8 @@ from tests.support.clearing_model import (
     WETH,
     A,
     B,
+    ClearingEnv,
     Refused,
-    World,
     trader,
 )
 
@@ -23,259 +23,257 @@ ALICE, LENA, LEO = trader(1), trader(2), trader(3)
 ALL = 10**6
 
 
-def live(world: World, views: int = 12) -> None:
+def live(env: ClearingEnv, views: int = 12) -> None:
     """Decide some views and deliver all their decisions."""
     for _ in range(views):
-        for decision in world.view().decisions:
-            world.bring(decision)
+        for decision in env.view().decisions:
+            env.bring(decision)
 
 
-def elapse(world: World, seconds: int) -> None:
+def elapse(env: ClearingEnv, seconds: int) -> None:
     for chain in (A, B):
-        world.chains[chain].elapse(seconds)
+        env.chains[chain].elapse(seconds)
 
 
-def with_position(world: World, size: int) -> None:
-    world.deposit(ALICE, A, 2_000 * USD)
-    world.request_credit(ALICE, 1_000 * USD)
-    live(world)
-    world.increase(ALICE, size)
+def with_position(env: ClearingEnv, size: int) -> None:
+    env.deposit(ALICE, A, 2_000 * USD)
+    env.request_credit(ALICE, 1_000 * USD)
+    live(env)
+    env.increase(ALICE, size)
 
 
-def lenders(world: World) -> set[bytes]:
-    return set(decode(world.snapshot.book.rules["transfer"]).pool_shares[B].lenders)
+def lenders(env: ClearingEnv) -> set[bytes]:
+    return set(decode(env.snapshot.book.rules["transfer"]).pool_shares[B].lenders)
 
 
-def own(world: World, account: bytes) -> int:
-    return world.balance(account, A) + world.balance(account, B)
+def own(env: ClearingEnv, account: bytes) -> int:
+    return env.balance(account, A) + env.balance(account, B)
 
 
 def test_a_lender_gets_back_what_it_lent_to_the_unit() -> None:
-    world = World()
-    world.deposit(HOUSE, A, 3_000 * USD + 7)
-    world.deposit(LENA, A, 1_000 * USD)
-    world.request_pool(LENA, lend=700 * USD)
-    live(world)
-    assert own(world, LENA) == 300 * USD
-    assert own(world, HOUSE) == 3_700 * USD + 7
-    world.request_pool(LENA, part=ALL)
-    live(world, 30)
-    assert own(world, LENA) == 1_000 * USD - 1  # rounded against the withdrawing lender
-    assert lenders(world) == set()
+    env = ClearingEnv()
+    env.deposit(HOUSE, A, 3_000 * USD + 7)
+    env.deposit(LENA, A, 1_000 * USD)
+    env.request_pool(LENA, lend=700 * USD)
+    live(env)
+    assert own(env, LENA) == 300 * USD
+    assert own(env, HOUSE) == 3_700 * USD + 7
+    env.request_pool(LENA, part=ALL)
+    live(env, 30)
+    assert own(env, LENA) == 1_000 * USD - 1  # rounded against the withdrawing lender
+    assert lenders(env) == set()
 
 
 def test_lenders_share_the_gains_and_losses_of_the_pool() -> None:
-    world = World()
-    world.deposit(LENA, A, 3_000 * USD)
-    world.deposit(LEO, A, 1_000 * USD)
-    world.request_pool(LENA, lend=3_000 * USD)
-    live(world)
-    with_position(world, 2 * UNIT)
-    world.prices[ETH] = 2_200 * 10**8  # the pool has an unrealised loss of 400
-    world.request_pool(LEO, lend=1_000 * USD)
-    live(world)
-    world.prices[ETH] = 2_000 * 10**8
-    world.close(ALICE)
-    live(world)
+    env = ClearingEnv()
+    env.deposit(LENA, A, 3_000 * USD)
+    env.deposit(LEO, A, 1_000 * USD)
+    env.request_pool(LENA, lend=3_000 * USD)
+    live(env)
+    with_position(env, 2 * UNIT)
+    env.prices[ETH] = 2_200 * 10**8  # the pool has an unrealised loss of 400
+    env.request_pool(LEO, lend=1_000 * USD)
+    live(env)
+    env.prices[ETH] = 2_000 * 10**8
+    env.close(ALICE)
+    live(env)
     for who in (LENA, LEO):
-        world.request_pool(who, part=ALL)
-    live(world, 30)
-    assert abs(own(world, LEO) - 4_000 * USD * 1_000 // 3_600) < 9
-    assert (
-        own(world, LENA) + own(world, LEO) <= 4_000 * USD <= own(world, LENA) + own(world, LEO) + 9
-    )
+        env.request_pool(who, part=ALL)
+    live(env, 30)
+    assert abs(own(env, LEO) - 4_000 * USD * 1_000 // 3_600) < 9
+    assert own(env, LENA) + own(env, LEO) <= 4_000 * USD <= own(env, LENA) + own(env, LEO) + 9
 
 
 def test_a_request_waits_until_every_cut_has_passed_its_time() -> None:
-    world = World()
-    world.deposit(LENA, A, 1_000 * USD)
-    live(world)
-    world.request_pool(LENA, lend=1_000 * USD)
+    env = ClearingEnv()
+    env.deposit(LENA, A, 1_000 * USD)
+    live(env)
+    env.request_pool(LENA, lend=1_000 * USD)
     for _ in range(20):
-        world.chains[B].mine()  # the other chain is stalled
-        assert not [one for one in world.view(mine=False).decisions if one.kind == "Transfer"]
-    live(world)
-    assert own(world, LENA) == 0
+        env.chains[B].mine()  # the other chain is stalled
+        assert not [one for one in env.view(mine=False).decisions if one.kind == "Transfer"]
+    live(env)
+    assert own(env, LENA) == 0
 
 
 def test_an_account_cannot_lend_more_than_its_free_funds() -> None:
-    world = World()
-    world.deposit(INSURANCE, A, 5_000 * USD)
-    world.deposit(LENA, A, 1_000 * USD)
-    world.request_pool(LENA, lend=1_000 * USD)
-    world.request_pool(LENA, lend=1)
-    world.request_pool(LEO, lend=1_000 * USD)
-    live(world)
-    assert lenders(world) == {LENA}
-    with_position(world, 9 * UNIT)
-    world.request_pool(ALICE, lend=1_900 * USD)  # her position needs them
-    live(world)
-    assert lenders(world) == {LENA}
-    assert own(world, INSURANCE) == 5_000 * USD
+    env = ClearingEnv()
+    env.deposit(INSURANCE, A, 5_000 * USD)
+    env.deposit(LENA, A, 1_000 * USD)
+    env.request_pool(LENA, lend=1_000 * USD)
+    env.request_pool(LENA, lend=1)
+    env.request_pool(LEO, lend=1_000 * USD)
+    live(env)
+    assert lenders(env) == {LENA}
+    with_position(env, 9 * UNIT)
+    env.request_pool(ALICE, lend=1_900 * USD)  # her position needs them
+    live(env)
+    assert lenders(env) == {LENA}
+    assert own(env, INSURANCE) == 5_000 * USD
 
 
 def test_the_same_funds_cannot_be_lent_to_two_pools() -> None:
-    world = World()
-    world.deposit(INSURANCE, A, 5_000 * USD)
-    world.deposit(LENA, A, 1_000 * USD)
+    env = ClearingEnv()
+    env.deposit(INSURANCE, A, 5_000 * USD)
+    env.deposit(LENA, A, 1_000 * USD)
     for chain in (A, B):
-        world.request_pool(LENA, lend=1_000 * USD, chain=chain)
-    live(world)
-    assert len(decode(world.snapshot.book.rules["transfer"]).pool_shares[A].lenders) == 1
-    assert lenders(world) == set()
-    assert own(world, INSURANCE) == 5_000 * USD
+        env.request_pool(LENA, lend=1_000 * USD, chain=chain)
+    live(env)
+    assert len(decode(env.snapshot.book.rules["transfer"]).pool_shares[A].lenders) == 1
+    assert lenders(env) == set()
+    assert own(env, INSURANCE) == 5_000 * USD
 
 
 def test_money_that_is_asked_back_or_for_credit_is_not_lent_as_well() -> None:
     """Both would be granted in one view, on the same money."""
-    world = World()
+    env = ClearingEnv()
     for who in (LENA, LEO):
-        world.deposit(who, A, 1_000 * USD)
-        world.request_pool(who, lend=900 * USD)
+        env.deposit(who, A, 1_000 * USD)
+        env.request_pool(who, lend=900 * USD)
     for _ in range(3):  # no window yet
-        world.view()
-    world.request_credit(LENA, 500 * USD)
-    world.request_withdraw(LEO, B, 1)
-    live(world)
-    assert world.chains[B].credits[LENA][0] == 500 * USD
-    assert {own(world, who) for who in (LENA, LEO)} == {1_000 * USD}
+        env.view()
+    env.request_credit(LENA, 500 * USD)
+    env.request_withdraw(LEO, B, 1)
+    live(env)
+    assert env.chains[B].credits[LENA][0] == 500 * USD
+    assert {own(env, who) for who in (LENA, LEO)} == {1_000 * USD}
 
 
 def test_a_withdrawal_waits_for_capital_that_open_positions_need() -> None:
-    world = World()
-    world.deposit(LENA, A, 4_000 * USD)
-    world.request_pool(LENA, lend=4_000 * USD)
-    live(world)
-    with_position(world, 2 * UNIT)
-    world.chains[B].log("Perps", "AtRisk(uint256)", [], ["uint256"], 2_000 * USD)
-    world.request_pool(LENA, part=ALL)
-    live(world, 40)
-    assert abs(own(world, LENA) - 2_000 * USD) < 9
-    assert world.chains[B].credits[HOUSE][0] == 0, "queued withdrawals back no credit"
-    world.close(ALICE)
-    world.chains[B].log("Perps", "AtRisk(uint256)", [], ["uint256"], 0)
-    live(world, 20)
-    assert own(world, LENA) >= 4_000 * USD - 2
+    env = ClearingEnv()
+    env.deposit(LENA, A, 4_000 * USD)
+    env.request_pool(LENA, lend=4_000 * USD)
+    live(env)
+    with_position(env, 2 * UNIT)
+    env.chains[B].log("Perps", "AtRisk(uint256)", [], ["uint256"], 2_000 * USD)
+    env.request_pool(LENA, part=ALL)
+    live(env, 40)
+    assert abs(own(env, LENA) - 2_000 * USD) < 9
+    assert env.chains[B].credits[HOUSE][0] == 0, "queued withdrawals back no credit"
+    env.close(ALICE)
+    env.chains[B].log("Perps", "AtRisk(uint256)", [], ["uint256"], 0)
+    live(env, 20)
+    assert own(env, LENA) >= 4_000 * USD - 2
 
 
 def test_requests_wait_while_a_price_is_stale() -> None:
-    world = World()
-    world.deposit(LENA, A, 4_000 * USD)
-    world.request_pool(LENA, lend=4_000 * USD)
-    live(world)
-    with_position(world, UNIT)
-    price = world.prices.pop(ETH)
-    live(world)
-    world.request_pool(LENA, part=ALL)
-    live(world, 30)
-    assert own(world, LENA) == 0
-    world.prices[ETH] = price
-    live(world, 30)
-    assert own(world, LENA) > 3_000 * USD
+    env = ClearingEnv()
+    env.deposit(LENA, A, 4_000 * USD)
+    env.request_pool(LENA, lend=4_000 * USD)
+    live(env)
+    with_position(env, UNIT)
+    price = env.prices.pop(ETH)
+    live(env)
+    env.request_pool(LENA, part=ALL)
+    live(env, 30)
+    assert own(env, LENA) == 0
+    env.prices[ETH] = price
+    live(env, 30)
+    assert own(env, LENA) > 3_000 * USD
 
 
 @pytest.mark.parametrize(("ether", "waits", "least"), [(1, False, 3_990), (500, True, 3_199)])
 def test_a_pool_token_with_a_retired_feed_does_not_trap_lenders(
     ether: int, waits: bool, least: int
 ) -> None:
-    world = World()
-    world.deposit(LENA, A, 4_000 * USD)
-    world.request_pool(LENA, lend=4_000 * USD)
-    world.deposit(HOUSE, A, ether * 10**15, WETH)  # thousandths: losers pay with what they have
-    live(world)
-    del world.prices[WETH]
-    live(world)
-    world.request_pool(LENA, part=ALL)
-    live(world, 30)
-    assert (own(world, LENA) == 0) is waits
-    elapse(world, BAD_DEBT_WAIT_S)
-    live(world, 30)
-    assert own(world, LENA) > least * USD, "her part of what is sure"
+    env = ClearingEnv()
+    env.deposit(LENA, A, 4_000 * USD)
+    env.request_pool(LENA, lend=4_000 * USD)
+    env.deposit(HOUSE, A, ether * 10**15, WETH)  # thousandths: losers pay with what they have
+    live(env)
+    del env.prices[WETH]
+    live(env)
+    env.request_pool(LENA, part=ALL)
+    live(env, 30)
+    assert (own(env, LENA) == 0) is waits
+    elapse(env, BAD_DEBT_WAIT_S)
+    live(env, 30)
+    assert own(env, LENA) > least * USD, "her part of what is sure"
 
 
 def test_lenders_get_no_share_of_the_pools_initial_funds() -> None:
-    world = World()
-    world.deposit(HOUSE, B, 9_000 * USD)
-    world.deposit(LENA, A, 1_000 * USD)
-    world.request_pool(LENA, lend=1_000 * USD)
-    live(world)
-    world.deposit(HOUSE, B, 5_000 * USD)  # a gift to all alike
-    world.request_pool(LENA, part=ALL)
-    live(world, 30)
-    assert abs(own(world, LENA) - 1_500 * USD) < 9
+    env = ClearingEnv()
+    env.deposit(HOUSE, B, 9_000 * USD)
+    env.deposit(LENA, A, 1_000 * USD)
+    env.request_pool(LENA, lend=1_000 * USD)
+    live(env)
+    env.deposit(HOUSE, B, 5_000 * USD)  # a gift to all alike
+    env.request_pool(LENA, part=ALL)
+    live(env, 30)
+    assert abs(own(env, LENA) - 1_500 * USD) < 9
 
 
 def test_lenders_bear_an_uninsured_loss_before_winning_traders() -> None:
-    world = World()
+    env = ClearingEnv()
     bob = trader(4)
-    world.deposit(LENA, A, 4_000 * USD)
-    world.request_pool(LENA, lend=4_000 * USD)
-    live(world)
-    with_position(world, 10 * UNIT)
-    world.deposit(bob, A, 2_000 * USD)
-    world.request_credit(bob, 1_000 * USD)
-    live(world)
-    world.increase(bob, -10 * UNIT)
-    world.prices[ETH] = 1_700 * 10**8  # alice lost 3,000 of the 2,000 that she has
-    world.close(ALICE)
-    world.close(bob)
-    live(world, 8)
-    elapse(world, LIFETIME_S)
-    live(world, 30)
-    assert own(world, ALICE) == 0
-    assert own(world, bob) == 5_000 * USD
-    assert own(world, HOUSE) == 3_000 * USD
+    env.deposit(LENA, A, 4_000 * USD)
+    env.request_pool(LENA, lend=4_000 * USD)
+    live(env)
+    with_position(env, 10 * UNIT)
+    env.deposit(bob, A, 2_000 * USD)
+    env.request_credit(bob, 1_000 * USD)
+    live(env)
+    env.increase(bob, -10 * UNIT)
+    env.prices[ETH] = 1_700 * 10**8  # alice lost 3,000 of the 2,000 that she has
+    env.close(ALICE)
+    env.close(bob)
+    live(env, 8)
+    elapse(env, LIFETIME_S)
+    live(env, 30)
+    assert own(env, ALICE) == 0
+    assert own(env, bob) == 5_000 * USD
+    assert own(env, HOUSE) == 3_000 * USD
 
 
 def test_a_withdrawal_waits_until_insurance_has_paid() -> None:
-    world = World()
-    world.deposit(INSURANCE, A, 5_000 * USD)
-    world.deposit(LENA, A, 4_000 * USD)
-    world.request_pool(LENA, lend=4_000 * USD)
-    live(world)
-    with_position(world, 10 * UNIT)
-    world.prices[ETH] = 1_700 * 10**8
-    world.close(ALICE)
-    world.request_pool(LENA, part=ALL)
-    live(world, 5)
-    assert own(world, LENA) == 0
-    elapse(world, world.parameters.clearing.credit_blocks)
-    live(world, 60)
-    assert own(world, INSURANCE) == 4_000 * USD
-    assert own(world, LENA) >= 7_000 * USD - 2
+    env = ClearingEnv()
+    env.deposit(INSURANCE, A, 5_000 * USD)
+    env.deposit(LENA, A, 4_000 * USD)
+    env.request_pool(LENA, lend=4_000 * USD)
+    live(env)
+    with_position(env, 10 * UNIT)
+    env.prices[ETH] = 1_700 * 10**8
+    env.close(ALICE)
+    env.request_pool(LENA, part=ALL)
+    live(env, 5)
+    assert own(env, LENA) == 0
+    elapse(env, env.parameters.clearing.credit_blocks)
+    live(env, 60)
+    assert own(env, INSURANCE) == 4_000 * USD
+    assert own(env, LENA) >= 7_000 * USD - 2
 
 
 def test_a_withdrawal_waits_two_hours_for_a_bad_debt_and_then_bears_its_share() -> None:
-    world = World()
-    world.deposit(INSURANCE, A, 5_000 * USD)
+    env = ClearingEnv()
+    env.deposit(INSURANCE, A, 5_000 * USD)
     for who in (LENA, LEO):
-        world.deposit(who, A, 4_000 * USD)
-    world.request_pool(LENA, lend=4_000 * USD)
-    live(world)
-    with_position(world, 10 * UNIT)
-    world.prices[ETH] = 1_700 * 10**8  # alice lost 3,000 of the 2,000 that she has, and stays
-    world.request_pool(LENA, part=ALL)
-    world.request_pool(LEO, lend=4_000 * USD)
-    live(world)
-    elapse(world, BAD_DEBT_WAIT_S - 60)
-    live(world)
-    assert own(world, LENA) == 0
-    elapse(world, 60)
-    live(world)
-    assert own(world, LENA) == 4_000 * USD, "all of the pool's tokens"
-    world.close(ALICE)
-    elapse(world, world.parameters.clearing.credit_blocks)
-    live(world, 60)
-    assert 5_990 * USD < own(world, LENA) <= 6_000 * USD, "the debt was lost for her"
-    assert own(world, INSURANCE) == 4_000 * USD
-    assert own(world, LEO) == 4_000 * USD, "nobody buys a debt that may be lost"
+        env.deposit(who, A, 4_000 * USD)
+    env.request_pool(LENA, lend=4_000 * USD)
+    live(env)
+    with_position(env, 10 * UNIT)
+    env.prices[ETH] = 1_700 * 10**8  # alice lost 3,000 of the 2,000 that she has, and stays
+    env.request_pool(LENA, part=ALL)
+    env.request_pool(LEO, lend=4_000 * USD)
+    live(env)
+    elapse(env, BAD_DEBT_WAIT_S - 60)
+    live(env)
+    assert own(env, LENA) == 0
+    elapse(env, 60)
+    live(env)
+    assert own(env, LENA) == 4_000 * USD, "all of the pool's tokens"
+    env.close(ALICE)
+    elapse(env, env.parameters.clearing.credit_blocks)
+    live(env, 60)
+    assert 5_990 * USD < own(env, LENA) <= 6_000 * USD, "the debt was lost for her"
+    assert own(env, INSURANCE) == 4_000 * USD
+    assert own(env, LEO) == 4_000 * USD, "nobody buys a debt that may be lost"
 
 
 def test_a_loan_request_is_served_only_once() -> None:
-    world = World()
-    world.deposit(LENA, A, 1_000 * USD)
-    world.request_pool(LENA, lend=300 * USD)
-    live(world, 60)
-    assert own(world, LENA) == 700 * USD
+    env = ClearingEnv()
+    env.deposit(LENA, A, 1_000 * USD)
+    env.request_pool(LENA, lend=300 * USD)
+    live(env, 60)
+    assert own(env, LENA) == 700 * USD
     with pytest.raises(Refused):
-        world.bring(next(one for one in world.sealed if one.kind == "Transfer"))
+        env.bring(next(one for one in env.sealed if one.kind == "Transfer"))

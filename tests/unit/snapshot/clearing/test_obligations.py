@@ -12,7 +12,7 @@ from keeper.settings.parameters import Parameters
 from keeper.snapshot.clearing import conservation, exit_challenge, transfer
 from keeper.snapshot.clearing.outstanding import worst_requirement
 from tests.support import margin_books
-from tests.support.clearing_model import ETH, USD, USDC, A, B, World, trader
+from tests.support.clearing_model import ETH, USD, USDC, A, B, ClearingEnv, trader
 
 ALICE, VENUE = trader(1), b"\x07" * 20
 
@@ -55,9 +55,9 @@ def test_a_limit_requires_the_cost_of_one_leg_in_every_market():
 
 
 def test_queued_payments_are_summed_by_asset_without_unknown_tokens():
-    world = World()
-    for leaf, (token, amount) in enumerate([(world.token(B), 5), (world.token(B), 7), (VENUE, 9)]):
+    env = ClearingEnv()
+    for leaf, (token, amount) in enumerate([(env.token(B), 5), (env.token(B), 7), (VENUE, 9)]):
         event = "Queued(bytes32,bytes32,address,uint256,uint64)", [bytes([leaf]) * 32, ALICE]
-        world.chains[B].log("Vault", *event, ["address", "uint256", "uint64"], token, amount, 0)
-    tables = {chain: model.table for chain, model in world.chains.items()}
-    assert conservation.clearing_sums(world.network, tables, {}).queued == {USDC: 12}
+        env.chains[B].log("Vault", *event, ["address", "uint256", "uint64"], token, amount, 0)
+    tables = {chain: model.table for chain, model in env.chains.items()}
+    assert conservation.clearing_sums(env.network, tables, {}).queued == {USDC: 12}

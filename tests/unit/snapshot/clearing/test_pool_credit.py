@@ -17,118 +17,118 @@ from tests.support.clearing_model import (
     USD,
     A,
     B,
-    World,
+    ClearingEnv,
     trader,
 )
 
 ALICE = trader(1)
 
 
-def lend(world: World, views: int = 6) -> int:
+def lend(env: ClearingEnv, views: int = 6) -> int:
     """Deliver the pool credits of some views, and return their number."""
     made = 0
     for _ in range(views):
-        for decision in world.view().decisions:
+        for decision in env.view().decisions:
             if decision.kind == "Credit" and decision.fields[0] == HOUSE:
-                world.bring(decision)
+                env.bring(decision)
                 made += 1
     return made
 
 
-def limit(world: World) -> int:
-    return world.chains[B].credits.get(HOUSE, (0, 0, 0))[0]
+def limit(env: ClearingEnv) -> int:
+    return env.chains[B].credits.get(HOUSE, (0, 0, 0))[0]
 
 
 def less(amount: int) -> int:
     return amount * (PPM - RESERVE_PPM) // PPM
 
 
-def with_position(world: World, size: int) -> None:
-    world.deposit(ALICE, A, 2_000 * USD)
-    world.request_credit(ALICE, 1_000 * USD)
-    for decision in world.view().decisions:
-        world.bring(decision)
-    world.increase(ALICE, size)
+def with_position(env: ClearingEnv, size: int) -> None:
+    env.deposit(ALICE, A, 2_000 * USD)
+    env.request_credit(ALICE, 1_000 * USD)
+    for decision in env.view().decisions:
+        env.bring(decision)
+    env.increase(ALICE, size)
 
 
 def test_a_pool_credit_is_its_value_less_a_reserve() -> None:
-    world = World()
-    world.deposit(HOUSE, A, 4_000 * USD)
-    world.deposit(HOUSE, B, 1_000 * USD)
-    assert lend(world) == 1
-    assert limit(world) == less(5_000 * USD)
-    assert lend(world) == 0, "it lives for an hour"
+    env = ClearingEnv()
+    env.deposit(HOUSE, A, 4_000 * USD)
+    env.deposit(HOUSE, B, 1_000 * USD)
+    assert lend(env) == 1
+    assert limit(env) == less(5_000 * USD)
+    assert lend(env) == 0, "it lives for an hour"
 
 
 def test_traders_gains_reduce_the_pool_credit() -> None:
-    world = World()
-    world.deposit(HOUSE, B, 1_000 * USD)
-    with_position(world, 2 * UNIT)
-    lend(world)
-    world.prices[ETH] = 2_200 * 10**8
-    assert lend(world) == 1
-    assert limit(world) == less(600 * USD)
-    world.prices[ETH] = 2_600 * 10**8
-    lend(world)
-    assert limit(world) == 0, "it owes more than it has"
+    env = ClearingEnv()
+    env.deposit(HOUSE, B, 1_000 * USD)
+    with_position(env, 2 * UNIT)
+    lend(env)
+    env.prices[ETH] = 2_200 * 10**8
+    assert lend(env) == 1
+    assert limit(env) == less(600 * USD)
+    env.prices[ETH] = 2_600 * 10**8
+    lend(env)
+    assert limit(env) == 0, "it owes more than it has"
 
 
 def test_a_bad_debt_does_not_count_toward_the_pool_credit() -> None:
-    world = World()
-    world.deposit(HOUSE, B, 1_000 * USD)
-    with_position(world, 10 * UNIT)
-    world.prices[ETH] = 1_700 * 10**8  # 3,000 lost, of 2,000 there are
-    lend(world)
-    assert 2_900 * USD * 9 // 10 <= limit(world) <= less(3_000 * USD)
+    env = ClearingEnv()
+    env.deposit(HOUSE, B, 1_000 * USD)
+    with_position(env, 10 * UNIT)
+    env.prices[ETH] = 1_700 * 10**8  # 3,000 lost, of 2,000 there are
+    lend(env)
+    assert 2_900 * USD * 9 // 10 <= limit(env) <= less(3_000 * USD)
 
 
 def test_a_stale_price_withholds_only_the_exposure_to_its_market() -> None:
     """A feed that is retired must not end growth in all other markets."""
-    world = World()
-    world.deposit(HOUSE, B, 10_000 * USD)
-    with_position(world, UNIT // 2)
-    lend(world)
-    del world.prices[ETH]
-    assert lend(world) == 1
-    assert abs(limit(world) - less(7_000 * USD)) < 9
+    env = ClearingEnv()
+    env.deposit(HOUSE, B, 10_000 * USD)
+    with_position(env, UNIT // 2)
+    lend(env)
+    del env.prices[ETH]
+    assert lend(env) == 1
+    assert abs(limit(env) - less(7_000 * USD)) < 9
 
 
 def test_a_credit_that_a_newer_one_overtook_is_not_waited_for() -> None:
-    world = World()
-    world.deposit(HOUSE, B, 1_000 * USD)
-    late = [one for _ in range(4) for one in world.view().decisions]
-    world.deposit(HOUSE, B, 1_000 * USD)
-    assert lend(world) == 1
-    world.view()
+    env = ClearingEnv()
+    env.deposit(HOUSE, B, 1_000 * USD)
+    late = [one for _ in range(4) for one in env.view().decisions]
+    env.deposit(HOUSE, B, 1_000 * USD)
+    assert lend(env) == 1
+    env.view()
     assert len(late) == 1
-    assert world.snapshot.book.outstanding == ()
+    assert env.snapshot.book.outstanding == ()
 
 
 def test_a_pool_credit_is_renewed_at_half_time() -> None:
-    world = World()
-    world.deposit(HOUSE, B, 1_000 * USD)
-    lend(world)
+    env = ClearingEnv()
+    env.deposit(HOUSE, B, 1_000 * USD)
+    lend(env)
     for chain in (A, B):
-        world.chains[chain].elapse(LIFETIME_S // 2)
-    assert lend(world) == 1
-    _, number, expiry = world.chains[B].credits[HOUSE]
+        env.chains[chain].elapse(LIFETIME_S // 2)
+    assert lend(env) == 1
+    _, number, expiry = env.chains[B].credits[HOUSE]
     assert number == 2
-    assert expiry >= world.chains[B].now + LIFETIME_S - 10
+    assert expiry >= env.chains[B].now + LIFETIME_S - 10
 
 
 def test_generation_1_venues_get_no_pool_credit() -> None:
-    world = World(network=FIRST_NETWORK)
-    world.deposit(HOUSE, B, 1_000 * USD)
-    assert lend(world) == 0
+    env = ClearingEnv(network=FIRST_NETWORK)
+    env.deposit(HOUSE, B, 1_000 * USD)
+    assert lend(env) == 0
 
 
 def test_a_credit_in_flight_counts_after_it_was_decoded_from_a_stored_state() -> None:
-    world = World()
-    world.deposit(HOUSE, B, 1_000 * USD)
-    (credit,) = [one for _ in range(4) for one in world.view().decisions]
+    env = ClearingEnv()
+    env.deposit(HOUSE, B, 1_000 * USD)
+    (credit,) = [one for _ in range(4) for one in env.view().decisions]
     decoded = replace(credit, fields=(bytes(bytearray(HOUSE)), *credit.fields[1:]))
-    context = SimpleNamespace(network=world.network, outstanding=[decoded])
-    found = pool_credit._credits(context, world.network.chain(B), world.chains[B].table)
+    context = SimpleNamespace(network=env.network, outstanding=[decoded])
+    found = pool_credit._credits(context, env.network.chain(B), env.chains[B].table)
     assert [one.limit for one in found] == [0, less(1_000 * USD)]
 
 
@@ -136,9 +136,9 @@ def test_a_credit_in_flight_counts_after_it_was_decoded_from_a_stored_state() ->
 def test_a_pool_that_cannot_be_valued_loses_its_credit_from_rule_set_2(
     monkeypatch, rule_set, slots, limits
 ) -> None:
-    world = World(rule_set=rule_set)
-    world.deposit(HOUSE, B, 1_000 * USD)
-    lend(world)
+    env = ClearingEnv(rule_set=rule_set)
+    env.deposit(HOUSE, B, 1_000 * USD)
+    lend(env)
     monkeypatch.setattr(pool_credit, "MAX_PER_VIEW", slots)
     monkeypatch.setattr(pool_credit, "_holdings", lambda _: {B: PoolHoldings(B, has_unpriced=True)})
-    assert [one.fields[1] for _ in range(4) for one in world.view().decisions] == limits
+    assert [one.fields[1] for _ in range(4) for one in env.view().decisions] == limits

@@ -5,7 +5,7 @@ from dataclasses import dataclass, field, replace
 from keeper.margin.incremental import IncrementalMargins
 from keeper.snapshot.clearing.readings import cascade_of
 from keeper.snapshot.decisions import DecisionRule
-from tests.support.clearing_model import ETH, UNIT, USD, A, B, World, trader
+from tests.support.clearing_model import ETH, UNIT, USD, A, B, ClearingEnv, trader
 
 
 @dataclass(frozen=True, slots=True)
@@ -21,19 +21,19 @@ class Probe(DecisionRule):
 
 def test_the_incremental_cascade_reading_equals_a_fresh_one():
     probe = Probe()
-    world = World(rules=(probe,))
+    env = ClearingEnv(rules=(probe,))
 
     def hold(number, coins):
         size = coins * UNIT
-        world.chains[B].set_position(trader(number), ETH, size, -world.value(ETH, size))
-        world.view()
+        env.chains[B].set_position(trader(number), ETH, size, -env.value(ETH, size))
+        env.view()
 
     for number in range(3):
-        world.deposit(trader(number), A, 200_000 * USD)
+        env.deposit(trader(number), A, 200_000 * USD)
         hold(number, 500 + 100 * number)
     hold(1, 900)
-    world.prices[ETH] = world.prices[ETH] * 97 // 100
-    world.view()
+    env.prices[ETH] = env.prices[ETH] * 97 // 100
+    env.view()
     hold(2, 0)
     assert [updated for updated, _ in probe.seen] == [fresh for _, fresh in probe.seen]
     assert len({fresh for _, fresh in probe.seen}) >= 5, "the changes move the reading"

@@ -8,7 +8,7 @@ from keeper.contracts.records.pool import Lender, PoolShares
 from keeper.margin.breaker import TripRule
 from keeper.node.epoch.member import rules
 from keeper.settings.parameters import Parameters
-from tests.simulation.test_margin_breaker_rule import BreakerWorld, patient
+from tests.simulation.test_margin_breaker_rule import BreakerEnv, patient
 from tests.support.clearing_model import (
     BTC,
     E8,
@@ -19,7 +19,7 @@ from tests.support.clearing_model import (
     USD,
     A,
     B,
-    World,
+    ClearingEnv,
     fields,
     trader,
 )
@@ -27,60 +27,60 @@ from tests.support.clearing_model import (
 ALICE, BOB = trader(1), trader(2)
 
 
-def run(world, views, seconds=0):
+def run(env, views, seconds=0):
     """Decide views some seconds apart, deliver their decisions, and return them."""
     made = []
     for _ in range(views):
-        for chain in world.chains.values():
+        for chain in env.chains.values():
             chain.elapse(seconds)
-        for decision in world.view().decisions:
+        for decision in env.view().decisions:
             if decision.kind == "BreakerChange":
-                world.tell(decision)
+                env.tell(decision)
             elif decision.kind in ("Transfer", "Release", "Credit"):
-                world.bring(decision)
+                env.bring(decision)
             made.append(decision)
     return made
 
 
 def bankrupt(rule_set, other_position=0):
-    """Return a world in which Alice has just lost 7,000 dollars on 5,000 of collateral."""
-    world = BreakerWorld(rules=rules(), parameters=patient(), rule_set=rule_set)
+    """Return an environment in which Alice has just lost 7,000 dollars on 5,000 of collateral."""
+    env = BreakerEnv(rules=rules(), parameters=patient(), rule_set=rule_set)
     for account, dollars in ((HOUSE, 1_000_000), (BOB, 500_000), (ALICE, 5_000)):
-        world.deposit(account, A, dollars * USD)
-    world.request_credit(ALICE, 2_200 * USD)
-    run(world, 6)
-    world.increase(ALICE, 20 * UNIT)
+        env.deposit(account, A, dollars * USD)
+    env.request_credit(ALICE, 2_200 * USD)
+    run(env, 6)
+    env.increase(ALICE, 20 * UNIT)
     if other_position:
-        world.increase(ALICE, other_position, BTC)
-    world.prices[ETH] = 1_650 * E8
-    world.close(ALICE)
-    return world
+        env.increase(ALICE, other_position, BTC)
+    env.prices[ETH] = 1_650 * E8
+    env.close(ALICE)
+    return env
 
 
 @pytest.mark.parametrize("rule_set", [1, 2])
 @pytest.mark.parametrize("dust", ["none", "deposit", "position", "insurance"])
 def test_dust_does_not_keep_a_bad_debt_open(rule_set, dust):
-    world = bankrupt(rule_set, other_position=int(dust == "position"))
-    world.request_withdraw(BOB, A, 10**9 * USD)
+    env = bankrupt(rule_set, other_position=int(dust == "position"))
+    env.request_withdraw(BOB, A, 10**9 * USD)
     for minute in range(15):
         if dust in ("deposit", "insurance"):
-            world.deposit(ALICE if dust == "deposit" else INSURANCE, A, 1)
+            env.deposit(ALICE if dust == "deposit" else INSURANCE, A, 1)
         if minute == 2:
-            world.request_withdraw(BOB, A, 10 * USD)
-        run(world, 1, 60)
+            env.request_withdraw(BOB, A, 10 * USD)
+        run(env, 1, 60)
     blocked = rule_set == 1 and dust != "none"
-    assert (TripRule.NEGATIVE in world.rules_of()) is blocked
-    assert (world.balance(BOB, A) == 500_000 * USD) is blocked
+    assert (TripRule.NEGATIVE in env.rules_of()) is blocked
+    assert (env.balance(BOB, A) == 500_000 * USD) is blocked
 
 
 def test_a_position_that_is_worth_liquidating_still_postpones_the_write_off():
-    world = bankrupt(2, other_position=UNIT // 30)  # 1,333 dollars
-    world.deposit(INSURANCE, A, 10_000 * USD)
-    run(world, 10, 60)
-    assert world.balance(INSURANCE, A) == 10_000 * USD
-    world.close(ALICE, BTC)
-    run(world, 10, 60)
-    assert 7_999 * USD < world.balance(INSURANCE, A) <= 8_000 * USD
+    env = bankrupt(2, other_position=UNIT // 30)  # 1,333 dollars
+    env.deposit(INSURANCE, A, 10_000 * USD)
+    run(env, 10, 60)
+    assert env.balance(INSURANCE, A) == 10_000 * USD
+    env.close(ALICE, BTC)
+    run(env, 10, 60)
+    assert 7_999 * USD < env.balance(INSURANCE, A) <= 8_000 * USD
 
 
 @pytest.mark.parametrize(("minimum", "transfers"), [(0, 20), (USD, 2)])
@@ -88,29 +88,29 @@ def test_results_below_the_minimum_of_the_vaults_chain_wait(minimum, transfers):
     base = Parameters.devnet([A, B])
     dear, cheap = base.margin.chains
     chains = (replace(dear, transfer_minimum=minimum), cheap)
-    world = World(parameters=replace(base, margin=replace(base.margin, chains=chains)))
+    env = ClearingEnv(parameters=replace(base, margin=replace(base.margin, chains=chains)))
     for account in (HOUSE, ALICE):
-        world.deposit(account, A, 1_000 * USD)
-    world.chains[B].log("Perps", "Funding(bytes32,int256)", [ETH], ["int256"], 0)
+        env.deposit(account, A, 1_000 * USD)
+    env.chains[B].log("Perps", "Funding(bytes32,int256)", [ETH], ["int256"], 0)
     for _ in range(10):  # Alice pays her own second account a fill fee
-        world.chains[B].add_realised(ALICE, -USD // 10)
-        world.chains[B].add_realised(BOB, USD // 10)
-        run(world, 4)
-    made = [fields(one)[3] for one in world.sealed if one.kind == "Transfer"]
+        env.chains[B].add_realised(ALICE, -USD // 10)
+        env.chains[B].add_realised(BOB, USD // 10)
+        run(env, 4)
+    made = [fields(one)[3] for one in env.sealed if one.kind == "Transfer"]
     assert made == [2 * USD // transfers] * transfers
 
 
 @pytest.mark.parametrize(("rule_set", "junk", "paid"), [(1, 0, 1), (1, 256, 0), (2, 256, 1)])
 def test_requests_of_empty_accounts_do_not_block_a_second_answer(rule_set, junk, paid):
-    world = World(rule_set=rule_set)
+    env = ClearingEnv(rule_set=rule_set)
     for number in range(junk):
-        world.request_withdraw(trader(100 + number), A, USD)
-    world.deposit(BOB, A, 100 * USD)
-    world.request_withdraw(BOB, A, 100 * USD)
-    while not world.view().decisions:
+        env.request_withdraw(trader(100 + number), A, USD)
+    env.deposit(BOB, A, 100 * USD)
+    env.request_withdraw(BOB, A, 100 * USD)
+    while not env.view().decisions:
         pass  # the first release is never delivered
-    run(world, 4, 120)
-    assert world.balance(BOB, A) == (0 if paid else 100 * USD)
+    run(env, 4, 120)
+    assert env.balance(BOB, A) == (0 if paid else 100 * USD)
 
 
 def test_a_large_lender_does_not_delay_a_small_one():
@@ -127,8 +127,8 @@ def test_a_large_lender_does_not_delay_a_small_one():
 @pytest.mark.parametrize(("deficit", "stops"), [(10 * USD - 1, False), (10 * USD, True)])
 def test_a_deficit_below_ten_dollars_stops_no_withdrawal(deficit, stops):
     limits = replace(patient().breakers, bad_debt_begin=1)
-    world = BreakerWorld(rules=rules(), parameters=replace(patient(), breakers=limits))
-    world.chains[B].log("Perps", "Funding(bytes32,int256)", [ETH], ["int256"], 0)
-    world.chains[B].add_realised(ALICE, -deficit)
-    run(world, 3)
-    assert (TripRule.NEGATIVE in world.rules_of()) is stops
+    env = BreakerEnv(rules=rules(), parameters=replace(patient(), breakers=limits))
+    env.chains[B].log("Perps", "Funding(bytes32,int256)", [ETH], ["int256"], 0)
+    env.chains[B].add_realised(ALICE, -deficit)
+    run(env, 3)
+    assert (TripRule.NEGATIVE in env.rules_of()) is stops

@@ -16,67 +16,67 @@ from keeper.transactions.request import Status
 from p2p.consensus.signing import EcdsaSigner, sign_observation
 from p2p.types import Committee, Member, SignedObservation
 from tests.simulation.test_margin_breaker_rule import graded
-from tests.support.clearing_model import BOND, NETWORK, A, B, Refused, World, fields
+from tests.support.clearing_model import BOND, NETWORK, A, B, ClearingEnv, Refused, fields
 
 CULPRIT, HEAD = b"\x07" * 20, keccak(b"a block that never was")
 
 
-def confirm(world: World, head: bytes = HEAD, who: bytes = CULPRIT) -> None:
+def confirm(env: ClearingEnv, head: bytes = HEAD, who: bytes = CULPRIT) -> None:
     """Let the venue's chain have confirmed a false head."""
     topics = [who.rjust(32, b"\0"), head]
     event = "FalseHead(address,bytes32,uint64)"
-    world.chains[B].log("Committee", event, topics, ["uint64"], 7)
+    env.chains[B].log("Committee", event, topics, ["uint64"], 7)
 
 
-def penalties(world: World) -> list[Any]:
-    made = world.view().decisions
+def penalties(env: ClearingEnv) -> list[Any]:
+    made = env.view().decisions
     return [decision for decision in made if decision.kind == "Penalty"]
 
 
 def test_signing_a_false_head_slashes_the_full_bond_once() -> None:
-    world = World()
-    world.bond(CULPRIT)
-    confirm(world)
-    (penalty,) = penalties(world)
+    env = ClearingEnv()
+    env.bond(CULPRIT)
+    confirm(env)
+    (penalty,) = penalties(env)
     assert fields(penalty)[:4] == (HEAD, CULPRIT, BOND, bytes(20))
-    assert penalties(world) == []
-    world.bring(penalty)
-    assert world.chains[A].stakes[CULPRIT] == 0
-    world.bond(CULPRIT)  # it bonds again; the old false head was already charged
-    assert penalties(world) == []
-    confirm(world, keccak(b"another"))
-    assert len(penalties(world)) == 1
+    assert penalties(env) == []
+    env.bring(penalty)
+    assert env.chains[A].stakes[CULPRIT] == 0
+    env.bond(CULPRIT)  # it bonds again; the old false head was already charged
+    assert penalties(env) == []
+    confirm(env, keccak(b"another"))
+    assert len(penalties(env)) == 1
 
 
 def test_several_false_heads_are_charged_one_at_a_time() -> None:
-    world = World()
-    world.bond(CULPRIT)
+    env = ClearingEnv()
+    env.bond(CULPRIT)
     for number in range(5):
-        confirm(world, keccak(b"%d" % number))
-    (penalty,) = penalties(world)
-    assert penalties(world) == []
-    world.bring(penalty)
-    assert penalties(world) == []  # nothing is left to take
+        confirm(env, keccak(b"%d" % number))
+    (penalty,) = penalties(env)
+    assert penalties(env) == []
+    env.bring(penalty)
+    assert penalties(env) == []  # nothing is left to take
 
 
 def test_a_signer_without_a_bond_is_not_charged() -> None:
-    world = World()
-    confirm(world, who=b"\x09" * 20)
-    assert penalties(world) == []
+    env = ClearingEnv()
+    confirm(env, who=b"\x09" * 20)
+    assert penalties(env) == []
 
 
 def test_an_expired_penalty_is_sealed_again() -> None:
-    world = World()
-    world.bond(CULPRIT)
-    confirm(world)
-    (first,) = penalties(world)
-    while world.chains[A].now <= first.expiry:
-        world.chains[A].mine()
-    (second,) = penalties(world)
+    env = ClearingEnv()
+    env.bond(CULPRIT)
+    confirm(env)
+    (first,) = penalties(env)
+    while env.chains[A].now <= first.expiry:
+        env.chains[A].mine()
+    (second,) = penalties(env)
     assert fields(second)[:3] == fields(first)[:3]
     with pytest.raises(Refused, match="expired"):
-        world.bring(first)
-    world.bring(second)
+        env.bring(first)
+    env.bring(second)
 
 
 # --- reporting
@@ -152,25 +152,25 @@ def test_the_evidence_holds_the_one_head_that_is_false() -> None:
     [(1, 4, True, 4), (2, 4, False, 0), (2, 1, True, 0), (2, 1, False, 1)],
 )
 def test_a_broken_finality_costs_no_bond(rule_set, signers, cursed, charged) -> None:
-    world = World(rule_set=rule_set)
-    for member in world.addresses:
-        world.bond(member)
+    env = ClearingEnv(rule_set=rule_set)
+    for member in env.addresses:
+        env.bond(member)
     if cursed:  # and lifted again before anyone accuses
-        graded(world.chains[B], bytes(32), RestrictedAction.SIGN, BreakerLevel.CURSED, 1, 0)
-        world.view()
-        graded(world.chains[B], bytes(32), RestrictedAction.SIGN, BreakerLevel.CLOSED, 1, 0)
-    for member in world.addresses[:signers]:
-        confirm(world, HEAD, member)
-    assert len(penalties(world)) == charged
+        graded(env.chains[B], bytes(32), RestrictedAction.SIGN, BreakerLevel.CURSED, 1, 0)
+        env.view()
+        graded(env.chains[B], bytes(32), RestrictedAction.SIGN, BreakerLevel.CLOSED, 1, 0)
+    for member in env.addresses[:signers]:
+        confirm(env, HEAD, member)
+    assert len(penalties(env)) == charged
 
 
 @pytest.mark.parametrize(("rule_set", "again"), [(1, 1), (2, 0)])
 def test_one_incident_is_charged_once(rule_set, again) -> None:
-    world = World(rule_set=rule_set)
-    world.chains[B].elapse(10)
-    world.bond(CULPRIT)
-    confirm(world)
-    world.bring(*penalties(world))
-    world.bond(CULPRIT)
-    confirm(world, keccak(b"another block of that time"))
-    assert len(penalties(world)) == again
+    env = ClearingEnv(rule_set=rule_set)
+    env.chains[B].elapse(10)
+    env.bond(CULPRIT)
+    confirm(env)
+    env.bring(*penalties(env))
+    env.bond(CULPRIT)
+    confirm(env, keccak(b"another block of that time"))
+    assert len(penalties(env)) == again

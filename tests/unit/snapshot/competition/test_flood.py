@@ -21,9 +21,9 @@ from keeper.snapshot.competition.bids import (
 from keeper.snapshot.competition.state import AwardState, Round
 from p2p import wire
 from p2p.consensus.signing import EcdsaSigner
-from tests.support.clearing_model import BOND, USD, World, fields
+from tests.support.clearing_model import BOND, USD, ClearingEnv, fields
 from tests.support.p2p_fleet import committee_of, seed_of
-from tests.unit.snapshot.competition.test_award import SUBJECT, liquidatable_world, only
+from tests.unit.snapshot.competition.test_award import SUBJECT, liquidatable_env, only
 
 NETWORK, CONFIG, SALT = keccak(b"network"), keccak(b"config"), bytes(32)
 SIGNERS = tuple(EcdsaSigner(keccak(b"bidder %d" % i)) for i in range(MAX_BIDDERS + 8))
@@ -126,37 +126,37 @@ def test_an_older_state_that_comes_late_changes_nothing() -> None:
     assert (pool.report(), pool.view) == (before, 3)
 
 
-def crowded(bidders: int) -> tuple[World, list[BidVector]]:
-    """Return a world with a task and this many committed keepers, smallest bond first."""
-    world = liquidatable_world(keepers=0)
+def crowded(bidders: int) -> tuple[ClearingEnv, list[BidVector]]:
+    """Return an environment with a task and this many committed keepers, smallest bond first."""
+    env = liquidatable_env(keepers=0)
     keepers = [bytes([7]) * 19 + bytes([number]) for number in range(bidders)]
     for number, keeper in enumerate(keepers):
-        world.bond(keeper, BOND + number)
-    world.view()
-    return world, [world.commit(keeper, {SUBJECT: 10 * USD}) for keeper in keepers]
+        env.bond(keeper, BOND + number)
+    env.view()
+    return env, [env.commit(keeper, {SUBJECT: 10 * USD}) for keeper in keepers]
 
 
 def test_a_crowd_of_small_bonds_does_not_freeze_and_is_not_fined() -> None:
-    world, vectors = crowded(MAX_BIDDERS + 4)
-    world.view()
-    (one,) = world.competition.revealing
+    env, vectors = crowded(MAX_BIDDERS + 4)
+    env.view()
+    (one,) = env.competition.revealing
     assert [bidder for bidder, _ in one.frozen] == [v.bidder for v in vectors[4:]]
     for vector in vectors:
-        world.reveal(vector)
-    world.view()
-    assert only(world, "Penalty") == []
-    (award,) = only(world, "Award")
+        env.reveal(vector)
+    env.view()
+    assert only(env, "Penalty") == []
+    (award,) = only(env, "Award")
     assert not {v.bidder for v in vectors[:4]} & set(fields(award)[6])
 
 
 def test_reveals_that_do_not_fit_are_attached_later_without_a_fine() -> None:
-    world, _ = crowded(MAX_OPENED)
+    env, _ = crowded(MAX_OPENED)
     for _ in range(3):  # three rounds are frozen before the first body comes
-        world.view()
-        for keeper in [bidder for bidder, _ in world.competition.revealing[-1].frozen]:
-            if world.competition.collecting:
-                world.commit(keeper, {SUBJECT: 10 * USD})
-    rounds = list(world.competition.revealing)
+        env.view()
+        for keeper in [bidder for bidder, _ in env.competition.revealing[-1].frozen]:
+            if env.competition.collecting:
+                env.commit(keeper, {SUBJECT: 10 * USD})
+    rounds = list(env.competition.revealing)
     assert len(rounds) == 3
     vectors = [
         make_vector(one.view, bidder, [Bid(SUBJECT, 10 * USD)], SALT)
@@ -165,22 +165,22 @@ def test_reveals_that_do_not_fit_are_attached_later_without_a_fine() -> None:
     ]
     for _ in rounds:
         for vector in vectors:
-            world.reveal(vector)
-        world.view()
-    assert world.sealed
-    assert not [decision for decision in world.sealed if decision.kind == "Penalty"]
+            env.reveal(vector)
+        env.view()
+    assert env.sealed
+    assert not [decision for decision in env.sealed if decision.kind == "Penalty"]
 
 
 def test_no_round_is_opened_while_too_many_wait() -> None:
-    world, vectors = crowded(2)
+    env, vectors = crowded(2)
     keepers = [vector.bidder for vector in vectors]
     most = 0
     for _ in range(3 * MAX_REVEALING):  # no bidder ever reveals
-        world.view()
-        most = max(most, len(world.competition.revealing))
-        if world.competition.collecting:
+        env.view()
+        most = max(most, len(env.competition.revealing))
+        if env.competition.collecting:
             for keeper in keepers:
-                world.commit(keeper, {SUBJECT: 10 * USD})
+                env.commit(keeper, {SUBJECT: 10 * USD})
     assert 1 < most <= MAX_REVEALING
 
 

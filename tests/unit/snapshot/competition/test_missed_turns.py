@@ -27,7 +27,7 @@ from tests.support.clearing_model import (
     USD,
     A,
     B,
-    World,
+    ClearingEnv,
     address,
     fields,
     trader,
@@ -36,7 +36,7 @@ from tests.unit.snapshot.competition.test_award import (
     ALICE,
     K,
     auction,
-    liquidatable_world,
+    liquidatable_env,
     mine_to,
     only,
 )
@@ -45,77 +45,77 @@ NOW = 1_700_000_000
 TICKS_A_SECOND = 2
 
 
-def lapse(world: World, bids: dict[bytes, int]) -> bytes:
+def lapse(env: ClearingEnv, bids: dict[bytes, int]) -> bytes:
     """Let the award of one auction lapse; return its winner."""
-    award = auction(world, bids)
+    award = auction(env, bids)
     assert award is not None
-    mine_to(world, award.expiry + 1)
-    world.view()
+    mine_to(env, award.expiry + 1)
+    env.view()
     winner: bytes = fields(award)[6][0]
     return winner
 
 
-def crowd(world: World, size: int) -> list[bytes]:
+def crowd(env: ClearingEnv, size: int) -> list[bytes]:
     """Let so many traders become liquidatable in one moment; return their subjects."""
     traders = [trader(10 + n) for n in range(size)]
-    world.prices[ETH] = 2_000 * 10**8
+    env.prices[ETH] = 2_000 * 10**8
     for who in traders:
-        world.deposit(who, A, 1_000 * USD)
-        world.request_credit(who, 400 * USD)
-    for credit in world.view().decisions:
-        world.bring(credit)
+        env.deposit(who, A, 1_000 * USD)
+        env.request_credit(who, 400 * USD)
+    for credit in env.view().decisions:
+        env.bring(credit)
     for who in traders:
-        world.increase(who, 4 * UNIT)
-    world.view()
-    world.prices[ETH] = 1_820 * 10**8
-    world.view()
+        env.increase(who, 4 * UNIT)
+    env.view()
+    env.prices[ETH] = 1_820 * 10**8
+    env.view()
     return [Target(B, who, address(B, "Perps"), ETH).subject for who in traders]
 
 
 def test_simultaneous_misses_are_one_incident_that_costs_the_largest_lock() -> None:
-    world = World()
-    world.bond(K[0])
-    subjects = crowd(world, 9)
-    world.auction({K[0]: {subject: (10 - n) * USD for n, subject in enumerate(subjects)}})
-    awards = only(world, "Award")
+    env = ClearingEnv()
+    env.bond(K[0])
+    subjects = crowd(env, 9)
+    env.auction({K[0]: {subject: (10 - n) * USD for n, subject in enumerate(subjects)}})
+    awards = only(env, "Award")
     assert len(awards) == 9
-    mine_to(world, max(award.expiry for award in awards) + 1)
-    world.view()
-    ((one),) = world.competition.missed
+    mine_to(env, max(award.expiry for award in awards) + 1)
+    env.view()
+    ((one),) = env.competition.missed
     assert (one.keeper, one.count) == (K[0], 1)
-    charged = sum(fields(penalty)[2] for penalty in only(world, "Penalty"))
+    charged = sum(fields(penalty)[2] for penalty in only(env, "Penalty"))
     assert charged == max(fields(award)[12] for award in awards)
 
 
 def test_when_every_keeper_missed_its_turn_the_next_task_still_has_a_winner() -> None:
-    world = liquidatable_world()
-    missed = {lapse(world, {keeper: 10 * USD}) for keeper in K[:3] for _ in range(4)}
+    env = liquidatable_env()
+    missed = {lapse(env, {keeper: 10 * USD}) for keeper in K[:3] for _ in range(4)}
     assert missed == set(K[:3])
-    assert auction(world, dict.fromkeys(K[:3], 10 * USD)) is not None
+    assert auction(env, dict.fromkeys(K[:3], 10 * USD)) is not None
 
 
 def test_a_keeper_that_missed_a_turn_ranks_last_until_its_cooldown_ends() -> None:
-    world = liquidatable_world()
-    assert lapse(world, {K[0]: 10 * USD}) == K[0]
-    award = auction(world, {K[0]: 10 * USD, K[1]: 7 * USD})
+    env = liquidatable_env()
+    assert lapse(env, {K[0]: 10 * USD}) == K[0]
+    award = auction(env, {K[0]: 10 * USD, K[1]: 7 * USD})
     assert award is not None
     assert fields(award)[6] == (K[1], K[0])
-    mine_to(world, award.expiry + 1)
-    world.view(skip=COOLDOWN_S * TICKS_A_SECOND)
-    award = auction(world, {K[0]: 8 * USD, K[1]: 10 * USD})
+    mine_to(env, award.expiry + 1)
+    env.view(skip=COOLDOWN_S * TICKS_A_SECOND)
+    award = auction(env, {K[0]: 8 * USD, K[1]: 10 * USD})
     assert award is not None
     assert fields(award)[6] == (K[0], K[1])
 
 
 def test_an_award_executed_in_its_window_cancels_an_incident() -> None:
-    world = liquidatable_world()
-    lapse(world, {K[0]: 10 * USD})
-    award = auction(world, {K[0]: 10 * USD})
+    env = liquidatable_env()
+    lapse(env, {K[0]: 10 * USD})
+    award = auction(env, {K[0]: 10 * USD})
     assert award is not None
-    mine_to(world, fields(award)[7])
-    assert world.execute(award, K[0]) == 0
-    world.view()
-    ((one),) = world.competition.missed
+    mine_to(env, fields(award)[7])
+    assert env.execute(award, K[0]) == 0
+    env.view()
+    ((one),) = env.competition.missed
     assert one.count == 0
     assert one.cooldown_end(3) == 0
 
@@ -160,54 +160,54 @@ def test_an_old_state_without_incident_times_decodes_and_its_counts_expire() -> 
     assert unexpired(old.missed, NOW) == {}
 
 
-def dear_award(world: World) -> Decision:
+def dear_award(env: ClearingEnv) -> Decision:
     """Return an award whose second bid was all of the bonus."""
-    (task,) = world.competition.tasks
-    award = auction(world, {K[0]: task.bonus, K[1]: task.bonus})
+    (task,) = env.competition.tasks
+    award = auction(env, {K[0]: task.bonus, K[1]: task.bonus})
     assert award is not None
     return award
 
 
 def test_a_willing_winner_can_pay_although_the_market_fell_on() -> None:
-    world = liquidatable_world()
-    award = dear_award(world)
+    env = liquidatable_env()
+    award = dear_award(env)
     size, price, ranks, start = fields(award)[4:8]
     rate = fields(award)[-1]
-    world.prices[ETH] = world.prices[ETH] * 85 // 100
-    bonus = world.value(ETH, size) * rate // 10**6
+    env.prices[ETH] = env.prices[ETH] * 85 // 100
+    bonus = env.value(ETH, size) * rate // 10**6
     assert bonus < price, "the contract takes what there is"
-    mine_to(world, start)
-    assert world.execute(award, ranks[0]) == 0
+    mine_to(env, start)
+    assert env.execute(award, ranks[0]) == 0
 
 
 @pytest.mark.parametrize("reduced", [True, False])
 def test_a_winner_that_the_venue_refused_is_not_charged(reduced: bool) -> None:
-    world = liquidatable_world()
-    award = dear_award(world)
+    env = liquidatable_env()
+    award = dear_award(env)
     ranks, start, exclusive = fields(award)[6:9]
     if reduced:
-        world.close(ALICE, size=3 * UNIT)
-        world.prices[ETH] = world.prices[ETH] * 85 // 100  # so that she stays liquidatable
-    mine_to(world, start)
-    mine_to(world, start + exclusive)
-    assert world.execute(award, ranks[1]) == 1
-    world.view()
-    assert len(world.competition.missed) == (not reduced)
-    assert len(only(world, "Penalty")) == (not reduced)
+        env.close(ALICE, size=3 * UNIT)
+        env.prices[ETH] = env.prices[ETH] * 85 // 100  # so that she stays liquidatable
+    mine_to(env, start)
+    mine_to(env, start + exclusive)
+    assert env.execute(award, ranks[1]) == 1
+    env.view()
+    assert len(env.competition.missed) == (not reduced)
+    assert len(only(env, "Penalty")) == (not reduced)
 
 
 def test_letting_an_unprofitable_task_expire_is_not_charged() -> None:
-    world = liquidatable_world()
-    award = dear_award(world)
-    world.close(ALICE, size=3 * UNIT)
-    world.prices[ETH] = world.prices[ETH] * 85 // 100
-    mine_to(world, award.expiry + 1)
-    assert not world.view().margins[ALICE].healthy
-    assert world.competition.missed == ()
+    env = liquidatable_env()
+    award = dear_award(env)
+    env.close(ALICE, size=3 * UNIT)
+    env.prices[ETH] = env.prices[ETH] * 85 // 100
+    mine_to(env, award.expiry + 1)
+    assert not env.view().margins[ALICE].healthy
+    assert env.competition.missed == ()
 
 
 def test_a_bond_that_a_rival_locked_on_the_hub_competes() -> None:
-    world = liquidatable_world()
-    world.bond(K[0], locked=BOND)
-    world.view()
-    assert auction(world, {K[0]: 10 * USD}) is not None
+    env = liquidatable_env()
+    env.bond(K[0], locked=BOND)
+    env.view()
+    assert auction(env, {K[0]: 10 * USD}) is not None
