@@ -27,7 +27,7 @@ from keeper.common.durations import parse_duration
 from keeper.common.errors import ConfigError, LocalError
 from keeper.common.units import PPM
 from keeper.devnet import control, playground
-from keeper.devnet.cluster import patient
+from keeper.devnet.cluster import scaled_timeout
 from keeper.devnet.feeds import published_prices
 from keeper.settings import keys
 
@@ -113,7 +113,7 @@ async def _shock(running: control.Control, market: str, change_ppm: int) -> tupl
         before = prices[market]
         after = before * (PPM + change_ppm) // PPM
         control.request_price(running.folder, market, after)
-        with trio.move_on_after(patient(SHOCK_S)):
+        with trio.move_on_after(scaled_timeout(SHOCK_S)):
             while prices[market] != after:
                 await trio.sleep(0.25)
                 prices = await published_prices(chains, rpcs)

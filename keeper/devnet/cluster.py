@@ -29,7 +29,7 @@ from keeper.web.client import get_json
 STOP_S = 10.0
 
 
-def patient(seconds: float) -> float:
+def scaled_timeout(seconds: float) -> float:
     """Return a timeout scaled by the machine's load, so that a busy machine causes no failure."""
     return seconds * max(1.0, os.getloadavg()[0] / (os.cpu_count() or 1))
 
@@ -161,7 +161,7 @@ class Cluster:
         """
         chosen = self.keepers if keepers is None else keepers
         seen: dict[int, dict[str, Any]] = {}
-        seconds = patient(seconds)
+        seconds = scaled_timeout(seconds)
         with trio.move_on_after(seconds):
             while True:
                 seen = {}

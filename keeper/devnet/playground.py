@@ -21,7 +21,7 @@ from keeper.contracts import artifact
 from keeper.contracts.records.positions import pool_account
 from keeper.devnet.cctp_attester import CctpAttester
 from keeper.devnet.chains import free_port
-from keeper.devnet.cluster import Cluster, patient
+from keeper.devnet.cluster import Cluster, scaled_timeout
 from keeper.devnet.contract_calls import creation, transaction, view
 from keeper.devnet.contract_harness import Contract, ContractHarness
 from keeper.settings.keys import address_of
@@ -149,7 +149,7 @@ async def fund(cluster: Cluster) -> None:
                 pool = pool_account(cluster.spec, chain.id)
                 calls += deposit_calls(chain, wallet.address, pool, POOL_TOKENS)
             nursery.start_soon(wallet.send, *calls)
-    with trio.move_on_after(patient(POOL_CREDIT_S)):
+    with trio.move_on_after(scaled_timeout(POOL_CREDIT_S)):
         for chain in venues:
             while not await _pool_credit(cluster, chain):  # noqa: ASYNC110  # the chain is polled
                 await trio.sleep(0.5)

@@ -18,7 +18,7 @@ from keeper.chain.concurrent import gather
 from keeper.common.errors import LocalError
 from keeper.common.units import PPM, ChainId, ceil_div, symbol
 from keeper.contracts import decode_result, encode_call
-from keeper.devnet.cluster import Cluster, patient
+from keeper.devnet.cluster import Cluster, scaled_timeout
 from keeper.settings.network import ChainSpec
 from keeper.transactions.batch_sender import BatchCall, BatchSender, MinedCall, broadcast
 
@@ -240,7 +240,7 @@ class TraderActions:
         self.cluster.price_wanted = True
         rpc = self.cluster.chains[self.venue.id].rpc
         left = [trader.account for trader in traders]
-        with trio.move_on_after(patient(FILLED_S)):
+        with trio.move_on_after(scaled_timeout(FILLED_S)):
             while True:
                 asked, left = left[:POLLED], left[POLLED:]
                 answers = await self._ask("waiting", asked)

@@ -22,7 +22,7 @@ from keeper.common.errors import FlowkeeperError
 from keeper.contracts import decode_result, encode_call
 from keeper.contracts.records.bonds import SLASHED, BondStatus
 from keeper.devnet.chains import ensure_anvil, mnemonic_key
-from keeper.devnet.cluster import patient
+from keeper.devnet.cluster import scaled_timeout
 from keeper.devnet.control import Control, read
 from keeper.devnet.launch import PASSWORD
 from keeper.devnet.traders import FIRST_ACCOUNT
@@ -59,7 +59,7 @@ def kept(folder: Path) -> Iterator[Control]:
             [sys.executable, "-m", "keeper", *command, str(folder)], cwd=ROOT, stdout=out
         )
     try:
-        deadline = time.monotonic() + patient(UP_S)
+        deadline = time.monotonic() + scaled_timeout(UP_S)
         while "running in" not in said.read_text():
             assert process.poll() is None, "the devnet ended"
             assert time.monotonic() < deadline, said.read_text()
@@ -72,7 +72,7 @@ def kept(folder: Path) -> Iterator[Control]:
 
 async def until(what: str, ask: Callable[[], Awaitable[Any]], seconds: float) -> Any:
     """Ask again until the answer is true, for at most so many seconds."""
-    deadline = time.monotonic() + patient(seconds)
+    deadline = time.monotonic() + scaled_timeout(seconds)
     while time.monotonic() < deadline:
         answer = await ask()
         if answer:

@@ -20,7 +20,7 @@ from keeper.common.store import Store
 from keeper.common.units import PPM, ChainId
 from keeper.contracts.port import Call
 from keeper.devnet.chains import Anvil
-from keeper.devnet.cluster import Cluster, KeeperProcess, patient
+from keeper.devnet.cluster import Cluster, KeeperProcess, scaled_timeout
 from keeper.devnet.drill.aave import DrillTarget, drill, target_of
 from keeper.devnet.drill.report import Drill
 from keeper.devnet.launch import run_cluster
@@ -351,7 +351,7 @@ def toml(sections: dict[str, dict[str, Any]]) -> str:
 async def liquidated_on(keeper: KeeperProcess, *venues: str) -> Any:
     """Return the status of each venue by name, once all of `venues` have had a liquidation."""
     desks: dict[str, Any] = {}
-    with trio.move_on_after(patient(60)):
+    with trio.move_on_after(scaled_timeout(60)):
         while not all(desks.get(name, {}).get("acts", {}).get("succeeded") for name in venues):
             await trio.sleep(0.3)
             found = await keeper.status() or {}

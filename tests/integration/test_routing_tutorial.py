@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 import trio
 
-from keeper.devnet.cluster import patient
+from keeper.devnet.cluster import scaled_timeout
 from keeper.devnet.scenarios import rebate_policy
 from keeper.settings import config
 from keeper.web.client import get_json
@@ -31,7 +31,7 @@ class Reader(Shell):
     async def until(self, find):
         """Return the first thing that `find` finds in the status of the reader's keeper."""
         port = config.load(self.folder / "net/joiner").http.port
-        with trio.move_on_after(patient(60)):
+        with trio.move_on_after(scaled_timeout(60)):
             while True:
                 status = await get_json("127.0.0.1", port, "/status") or {}
                 if found := "order_auctions" in status and find(status):
@@ -73,7 +73,7 @@ async def test_the_readers_policies_win_auctions(tmp_path):
         assert row["keeper"] == me
         assert 0 < row["rebate_uusd"] < 5 * 10**6
         assert "USDC" in await reader.types(account)
-        with trio.fail_after(patient(60)):
+        with trio.fail_after(scaled_timeout(60)):
             while "arrived" not in await reader.types(shipments):  # noqa: ASYNC110
                 await trio.sleep(2)
         row = await reader.orders(large)

@@ -12,7 +12,7 @@ from contextlib import ExitStack
 
 import pytest
 
-from keeper.devnet.cluster import patient
+from keeper.devnet.cluster import scaled_timeout
 from keeper.flows.client import Client
 from tests.support.anvil import anvil_binary
 from tests.support.shared import ROOT
@@ -25,7 +25,7 @@ PAYEE = "0x70997970C51812dc3A010C7d01b50e0d17dc79C8"
 
 
 def until(what, check, seconds=90):
-    deadline = time.monotonic() + patient(seconds)
+    deadline = time.monotonic() + scaled_timeout(seconds)
     while not (found := check()):
         assert time.monotonic() < deadline, f"timed out waiting for {what}"
         time.sleep(0.5)
@@ -46,7 +46,7 @@ class Reader:
     def run(self, line, check=True):
         done = subprocess.run(
             self.argv(line), cwd=self.folder, env=self.environment, stdin=subprocess.DEVNULL,
-            capture_output=True, text=True, timeout=patient(150), check=False,
+            capture_output=True, text=True, timeout=scaled_timeout(150), check=False,
         )  # fmt: skip
         print(f"{time.strftime('%X')} $ {line}\n{done.stderr}{done.stdout}", flush=True)
         assert not check or done.returncode == 0, done.stderr

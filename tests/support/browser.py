@@ -16,7 +16,7 @@ from typing import Any
 import pytest
 
 from keeper.devnet.chains import free_port
-from keeper.devnet.cluster import patient
+from keeper.devnet.cluster import scaled_timeout
 
 FLAGS = [
     "--headless=new", "--disable-gpu", "--disable-quic", "--no-first-run", "--disable-sync",
@@ -70,7 +70,7 @@ class Browser:
 
     def wait(self, script: str, *arguments: Any) -> Any:
         """Poll a JavaScript expression and return its first truthy result."""
-        end = time.monotonic() + patient(TIMEOUT_S)
+        end = time.monotonic() + scaled_timeout(TIMEOUT_S)
         while time.monotonic() < end:
             found = self.run(script, *arguments)
             if found:
@@ -85,7 +85,7 @@ class Browser:
 
 def _when_up(ask: Callable[[], Any]) -> Any:
     """Return the first answer; the driver takes a moment to listen."""
-    end = time.monotonic() + patient(TIMEOUT_S)
+    end = time.monotonic() + scaled_timeout(TIMEOUT_S)
     while True:
         try:
             return ask()

@@ -13,7 +13,7 @@ import trio
 
 from keeper.common.errors import LocalError, RemoteFault
 from keeper.common.reasons import Reason
-from keeper.devnet.cluster import patient
+from keeper.devnet.cluster import scaled_timeout
 from p2p.gater import Gate
 from p2p.identity import peer_id_of
 from p2p.port import Inbound, Limits, Network, Role, StreamProtocol, Topic
@@ -47,7 +47,7 @@ async def eventually(fact: Callable[[], Any], within: float = TIMEOUT_S) -> None
     Raises:
         AssertionError: it did not in time.
     """
-    with trio.move_on_after(patient(within)):
+    with trio.move_on_after(scaled_timeout(within)):
         while not fact():  # noqa: ASYNC110  # facts about a network raise no event
             await trio.sleep(POLL_S)
         return
@@ -113,7 +113,7 @@ class Cluster:
 async def take(node: Node, count: int, within: float = TIMEOUT_S) -> list[Inbound]:
     """Return the next frames of a node's inbox."""
     items: list[Inbound] = []
-    with trio.move_on_after(patient(within)):
+    with trio.move_on_after(scaled_timeout(within)):
         while len(items) < count:
             item = await node.inbox.receive()
             if item.frame != PROBE:

@@ -11,7 +11,7 @@ from typing import Any
 
 import trio
 
-from keeper.devnet.cluster import patient
+from keeper.devnet.cluster import scaled_timeout
 
 
 class Shell:
@@ -43,7 +43,7 @@ class Shell:
         with log.open("wb") as output:
             process = await trio.lowlevel.open_process(words, stdout=output, **self.shell)
         try:
-            with trio.fail_after(patient(seconds)):
+            with trio.fail_after(scaled_timeout(seconds)):
                 while ready not in log.read_text():
                     assert process.returncode is None, log.read_text()
                     await trio.sleep(0.2)

@@ -4,9 +4,9 @@ from contextlib import AbstractContextManager
 
 import trio
 
-from keeper.devnet.cluster import patient
+from keeper.devnet.cluster import scaled_timeout
 
 
 def fail_after(seconds: float) -> AbstractContextManager[trio.CancelScope]:
     """Raise TooSlowError when the block takes longer than on any machine that does its work."""
-    return trio.fail_after(patient(seconds))
+    return trio.fail_after(scaled_timeout(seconds))

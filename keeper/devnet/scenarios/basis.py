@@ -26,7 +26,7 @@ from eth_utils.address import to_checksum_address
 from keeper.common.errors import LocalError
 from keeper.common.units import ChainId
 from keeper.devnet.chains import AnvilSpec, ensure_anvil, free_port, run_anvil
-from keeper.devnet.cluster import KeeperProcess, patient
+from keeper.devnet.cluster import KeeperProcess, scaled_timeout
 from keeper.devnet.contract_harness import Contract, ContractHarness, mining_at_once
 from keeper.devnet.hyperliquid import forwarder
 from keeper.devnet.hyperliquid.exchange import StandInExchange
@@ -205,7 +205,7 @@ async def _healths(keeper: KeeperProcess) -> list[str]:
 async def _hold_price(stage: BasisStage, keeper: KeeperProcess, before: list[str]) -> None:
     """Wait for one step, and on a busy machine until both health factors show the new price."""
     earliest = trio.current_time() + STEP_S
-    with trio.move_on_after(patient(STEP_S)):
+    with trio.move_on_after(scaled_timeout(STEP_S)):
         while True:
             await trio.sleep(STEP_S / 10)
             await stage.delta()
@@ -216,7 +216,7 @@ async def _hold_price(stage: BasisStage, keeper: KeeperProcess, before: list[str
 
 async def _settled(stage: BasisStage, keeper: KeeperProcess) -> float:
     """Wait until the guard has read both legs and is idle; return the open delta then."""
-    with trio.move_on_after(patient(STEP_LIMIT_S)):
+    with trio.move_on_after(scaled_timeout(STEP_LIMIT_S)):
         while True:
             rows = (await keeper.status() or {}).get("guards") or [{"protection": "unknown"}]
             busy = any(row["protection"] in ("rescuing", "overdue", "unknown") for row in rows)

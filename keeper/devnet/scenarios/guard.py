@@ -27,7 +27,7 @@ from keeper.common.units import PPM, ChainId
 from keeper.devnet.aave import Aave, deploy_aave
 from keeper.devnet.cctp_attester import CctpAttester
 from keeper.devnet.chains import Anvil, AnvilSpec, ensure_anvil, free_port, run_anvil
-from keeper.devnet.cluster import KeeperProcess, keeper_command, patient
+from keeper.devnet.cluster import KeeperProcess, keeper_command, scaled_timeout
 from keeper.devnet.contract_harness import Contract, ContractHarness, mining_at_once
 from keeper.devnet.flaky_rpc.profile import Profile
 from keeper.devnet.flaky_rpc.socket import serve_provider
@@ -330,7 +330,7 @@ async def _play(
     lowest_health = 100 * ETHER
     for dollars in script.steps:
         announce(f"ether is at {dollars} dollars")
-        end = trio.current_time() + patient(REPLAY_PAUSE_S)
+        end = trio.current_time() + scaled_timeout(REPLAY_PAUSE_S)
         async with trio.open_nursery() as nursery:
             for stage in stages:
                 nursery.start_soon(stage.price, dollars)
@@ -338,9 +338,11 @@ async def _play(
         health = await stages[0].aave.health(stages[0].harness.people[GUARDED])
         lowest_health = min(lowest_health, health)
         # A replay's pause includes the time that the prices took.
-        await trio.sleep_until(end if script.is_replay else trio.current_time() + patient(PAUSE_S))
+        await trio.sleep_until(
+            end if script.is_replay else trio.current_time() + scaled_timeout(PAUSE_S)
+        )
         if dollars == min(script.steps):  # the last rescue and the liquidations need some blocks
-            await trio.sleep(patient(2 * PAUSE_S))
+            await trio.sleep(scaled_timeout(2 * PAUSE_S))
     status = await one.status() or {}
     predicted = sum(row.get("predicted_uusd", 0) for row in status.get("desks", ()))
     announce("reading the chains")
@@ -367,7 +369,7 @@ async def _withdraw(
 
 
 async def _ready(one: KeeperProcess) -> None:
-    with trio.move_on_after(patient(READY_S)):
+    with trio.move_on_after(scaled_timeout(READY_S)):
         while True:
             readiness = await one.ready()
             if readiness is not None and readiness["ready"]:

@@ -15,7 +15,7 @@ import trio
 from keeper.chain.concurrent import gather
 from keeper.common.errors import LocalError
 from keeper.common.units import PPM, symbol
-from keeper.devnet.cluster import Cluster, patient
+from keeper.devnet.cluster import Cluster, scaled_timeout
 from keeper.devnet.feeds import Feeds, publishing_prices
 from keeper.devnet.results import read_chains, read_events, read_store
 from keeper.devnet.scenarios.report import RunRecord, make_report, unhealthy
@@ -163,7 +163,7 @@ async def until(what: str, holds: Callable[[], Any], seconds: float) -> None:
     Raises:
         LocalError: it did not in time.
     """
-    seconds = patient(seconds)
+    seconds = scaled_timeout(seconds)
     with trio.move_on_after(seconds):
         async for _ in _polls():
             if await holds():

@@ -24,7 +24,7 @@ from keeper.contracts.records.bonds import SLASHED
 from keeper.contracts.records.events import unsigned
 from keeper.contracts.records.intents import CLOSED, FILLED, OPEN
 from keeper.devnet import playground
-from keeper.devnet.cluster import Cluster, patient
+from keeper.devnet.cluster import Cluster, scaled_timeout
 from keeper.devnet.feeds import publishing_prices
 from keeper.devnet.operators import Operator
 from keeper.devnet.results import read_chains, read_store
@@ -100,7 +100,7 @@ class OrdersScenario:
 
     async def _row(self, order: str, holds: Callable[[Row], bool], what: str) -> Row:
         """Poll the first keeper until an order's row meets a condition."""
-        with trio.move_on_after(patient(90)):
+        with trio.move_on_after(scaled_timeout(90)):
             while True:
                 status = await self.cluster.keepers[0].status() or {}
                 self.rows |= {row["order"]: row for row in status.get("order_auctions", ())}
