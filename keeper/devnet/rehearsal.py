@@ -79,7 +79,7 @@ class Rehearsal:
         text = text.replace("# timelock_s = 172_800", f"timelock_s = {wait_s}")
         for chain in self.contracts:
             feeds = {
-                symbol_text(one.market): to_checksum_address(one.address) for one in chain.feeds
+                symbol_text(feed.market): to_checksum_address(feed.address) for feed in chain.feeds
             }
             token = to_checksum_address(chain.tokens[0].address)
             rows = {

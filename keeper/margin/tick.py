@@ -95,7 +95,7 @@ def assess(book: Positions, marks: Marks, engine: str = PYTHON) -> Tick:
 
 def by_risk(accounts: Iterable[Watched]) -> list[Watched]:
     """Return accounts riskiest first: exact health, then larger MMR, then account id."""
-    ordered = sorted(accounts, key=lambda one: (one.health_ppm, one.account))
+    ordered = sorted(accounts, key=lambda account: (account.health_ppm, account.account))
     out: list[Watched] = []
     start = 0
     for at in range(1, len(ordered) + 1):

@@ -52,4 +52,4 @@ def shuffled(
 ) -> list[Request]:
     """Return the requests in a pseudo-random order that changes with every view."""
     view = context.view.to_bytes(8, "big")
-    return sorted(requests, key=lambda one: keccak(view + name(one)))
+    return sorted(requests, key=lambda request: keccak(view + name(request)))

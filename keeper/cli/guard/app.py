@@ -166,15 +166,18 @@ def list_(home: Home = Path(), as_json: JsonFlag = False) -> None:
         accounts, orders = store.guarded_accounts(), store.orders()
     rows = [
         {
-            "account": to_checksum_address(one.owner),
-            "venue": one.venue,
-            "floor": ratio(one.settings.floor_ppm),
-            "target": "auto" if one.settings.target_ppm == AUTO else ratio(one.settings.target_ppm),
-            "max": dollars(one.settings.daily_limit),
-            "from": ", ".join(f"{at}:{symbol_text(asset)}" for at, asset in one.sources) or "all",
-            "unwinds": "yes" if one.key in orders else "no order",
+            "account": to_checksum_address(account.owner),
+            "venue": account.venue,
+            "floor": ratio(account.settings.floor_ppm),
+            "target": "auto"
+            if account.settings.target_ppm == AUTO
+            else ratio(account.settings.target_ppm),
+            "max": dollars(account.settings.daily_limit),
+            "from": ", ".join(f"{at}:{symbol_text(asset)}" for at, asset in account.sources)
+            or "all",
+            "unwinds": "yes" if account.key in orders else "no order",
         }
-        for one in accounts
+        for account in accounts
     ]
     _print_list(rows, "Under guard", "no account is guarded; `keeper guard add` adds one", as_json)
 
@@ -212,32 +215,32 @@ def rehearse(
     assert status.planned is not None
     assert status.decision is not None
     state = status.planned.state
-    failed = any(one.error and not one.source.unusable for one in results)
+    failed = any(result.error and not result.source.unusable for result in results)
     covered = covered_fall(state, 0 if failed else status.decision.available)
-    ok = bool(results) and not any(one.error for one in results)
+    ok = bool(results) and not any(result.error for result in results)
     if as_json:
         steps = [
             {
-                "method": one.source.method.value,
-                "source": one.source.name,
-                "amount_uusd": one.amount,
-                "cost_uusd": one.source.cost(one.amount),
-                "seconds": one.source.seconds,
-                "error": one.error or None,
+                "method": result.source.method.value,
+                "source": result.source.name,
+                "amount_uusd": result.amount,
+                "cost_uusd": result.source.cost(result.amount),
+                "seconds": result.source.seconds,
+                "error": result.error or None,
             }
-            for one in results
+            for result in results
         ]
         print_json({"ok": ok, "covered_fall_ppm": covered, "rescues": steps})
     else:
         rows = [
             (
-                one.source.name,
-                f"would fail: {one.error}"
-                if one.error
-                else f"works: {dollars(one.amount)} within {duration(one.source.seconds)},"
-                f" at a cost of {dollars(one.source.cost(one.amount))}",
+                result.source.name,
+                f"would fail: {result.error}"
+                if result.error
+                else f"works: {dollars(result.amount)} within {duration(result.source.seconds)},"
+                f" at a cost of {dollars(result.source.cost(result.amount))}",
             )
-            for one in results
+            for result in results
         ] or [("funds", "no funding source has funds; see `keeper wallet balances`")]
         without = percent(covered_fall(state, 0))
         rows.append(("covered", f"a price fall of {percent(covered)}; {without} without the guard"))

@@ -228,7 +228,7 @@ def _leg(guard: GuardContext, running: Guard, text: str) -> tuple[str, PairLeg, 
 def drop_pairs(store: GuardStore, matches: Callable[[Pair], bool], *added: Pair) -> int:
     """Delete the pairs that match and add others; return how many were deleted."""
     stored = MarginStore(store.database)
-    deleted = [one for one in stored.pairs() if matches(one)]
+    deleted = [pair for pair in stored.pairs() if matches(pair)]
     stored.replace_pairs(added, deleted)
     return len(deleted)
 
@@ -287,22 +287,22 @@ def pairs(home: Home = Path(), as_json: JsonFlag = False) -> None:
     async def rows_of(running: Guard) -> list[dict[str, Any]]:
         def unread(pair: Pair) -> str:
             statuses = (running.status_of(leg.account) for leg in pair.legs)
-            return "; ".join(one.error for one in statuses if one and one.error)
+            return "; ".join(status.error for status in statuses if status and status.error)
 
         return [
             {
-                "id": one.pair.id.hex(),
-                "pair": one.pair.name,
+                "id": status.pair.id.hex(),
+                "pair": status.pair.name,
                 "declared": " / ".join(
-                    size_text(leg.size, one.pair.underlying) for leg in one.pair.legs
+                    size_text(leg.size, status.pair.underlying) for leg in status.pair.legs
                 ),
-                "size_ppm": one.pair.matched_ppm,
-                "delta_uusd": None if unread(one.pair) else one.delta,
-                "band_uusd": one.pair.band,
-                "max_reduce_ppm": one.pair.max_reduce_ppm,
-                "state": unread(one.pair) or one.text or one.weakness or "matched",
+                "size_ppm": status.pair.matched_ppm,
+                "delta_uusd": None if unread(status.pair) else status.delta,
+                "band_uusd": status.pair.band,
+                "max_reduce_ppm": status.pair.max_reduce_ppm,
+                "state": unread(status.pair) or status.text or status.weakness or "matched",
             }
-            for one in running.hedging.statuses
+            for status in running.hedging.statuses
         ]
 
     rows = GuardContext(home).inspect(rows_of)
@@ -332,9 +332,9 @@ def unpair(
     """Delete a pair. Its accounts stay guarded, and no order is sent for them."""
     with GuardContext(home).book() as store:
         named = [
-            one
-            for one in MarginStore(store.database).pairs()
-            if name.lower() in (one.id.hex(), *one.name.lower().split(" / "))
+            pair
+            for pair in MarginStore(store.database).pairs()
+            if name.lower() in (pair.id.hex(), *pair.name.lower().split(" / "))
         ]
         if len(named) != 1:
             problem = "several pairs match" if named else "no pair matches"

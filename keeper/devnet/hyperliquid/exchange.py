@@ -182,7 +182,7 @@ class StandInExchange(ExchangeLedger):
         match action["type"]:
             case "order":
                 statuses = [self._order(user, order) for order in action["orders"]]
-                self.executed += [action] if any("filled" in one for one in statuses) else []
+                self.executed += [action] if any("filled" in status for status in statuses) else []
                 return {"type": "order", "data": {"statuses": statuses}}
             case "updateIsolatedMargin":
                 coin, amount = self._coin(action["asset"]), Decimal(action["ntli"]).scaleb(-6)

@@ -44,7 +44,9 @@ async def _key_findings(guard: Guard) -> list[Finding]:
     for name, venue in (
         guard.venues.exchanges.items() if isinstance(guard.venues, AllVenues) else ()
     ):
-        accounts = [one for one in guard.accounts if one.venue.partition("/")[0] == name]
+        accounts = [
+            account for account in guard.accounts if account.venue.partition("/")[0] == name
+        ]
         try:
             checks = await venue.check_keys(accounts) if isinstance(venue, MarginVenue) else []
         except RemoteFault as fault:

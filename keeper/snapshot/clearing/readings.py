@@ -201,7 +201,9 @@ def cascade_of(context: Context) -> CascadeReading:
     engine, system = context.engine, system_accounts(context.network)
     traders = [account for account in context.exposed_margins if account not in system]
     exposed = _exposures(context)
-    margins = cascade.margins_of([(context.margins[one], *exposed[one]) for one in traders])
+    margins = cascade.margins_of(
+        [(context.margins[trader], *exposed[trader]) for trader in traders]
+    )
     sizes = cascade.sizes(leg for account in traders for leg in context.legs[account])
     return cascade.reading(
         cascade.curves(margins),

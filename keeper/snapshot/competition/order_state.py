@@ -133,14 +133,17 @@ class OrderAuctions:
         """Return the bond that each keeper has locked for orders."""
         found: dict[bytes, int] = {}
         held = [(award.keeper, award.lock) for award in self.awards]
-        for keeper, lock in (*held, *((one.result.keeper, one.lock) for one in self.rebates)):
+        for keeper, lock in (
+            *held,
+            *((rebate.result.keeper, rebate.lock) for rebate in self.rebates),
+        ):
             found[keeper] = found.get(keeper, 0) + lock
         return found
 
     def rebates_promised(self, keeper: bytes) -> int:
         """Return the rebates that a keeper may come to owe, or owes and has not sent."""
         ranks = (rank for award in self.awards for rank in award.ranks[award.turn :])
-        owed = (one.result for one in self.rebates if not one.leaf)
+        owed = (rebate.result for rebate in self.rebates if not rebate.leaf)
         return sum(rank.rebate for rank in ranks if rank.keeper == keeper) + sum(
             result.rebate for result in owed if result.keeper == keeper
         )

@@ -64,7 +64,7 @@ def after_failure(context: Context, before: OrderAuctions) -> OrderAuctions:
     return replace(
         before,
         awards=tuple(replace(award, liable=False) for award in before.awards),
-        rebates=tuple(one for one in before.rebates if one.leaf not in paid),
+        rebates=tuple(rebate for rebate in before.rebates if rebate.leaf not in paid),
     )
 
 
@@ -183,16 +183,16 @@ class OrderStep:
         paid = {decision.leaf for decision in self.context.executed}
         in_flight = {decision.leaf for decision in self.context.outstanding}
         remaining = []
-        for one in self.state.rebates:
-            if one.leaf in paid:
-                self._record(one.result)
-            elif one.leaf in in_flight:
-                remaining.append(one)
-            elif (after := self.payer.send(replace(one, leaf=b""))) is not None:
+        for rebate in self.state.rebates:
+            if rebate.leaf in paid:
+                self._record(rebate.result)
+            elif rebate.leaf in in_flight:
+                remaining.append(rebate)
+            elif (after := self.payer.send(replace(rebate, leaf=b""))) is not None:
                 remaining.append(after)
             else:
-                self._defaulted(Charge(one.id, one.result.keeper, one.lock, one.user))
-                self._record(replace(one.result, outcome=AwardOutcome.UNPAID))
+                self._defaulted(Charge(rebate.id, rebate.result.keeper, rebate.lock, rebate.user))
+                self._record(replace(rebate.result, outcome=AwardOutcome.UNPAID))
         self.state = replace(self.state, rebates=tuple(remaining))
 
     def _record(self, result: OrderResult) -> None:
@@ -332,6 +332,6 @@ class OrderStep:
         Anyone can open orders, and they must not use up the bond that liquidations need.
         """
         held = sum(award.keeper == keeper for award in self.state.awards)
-        held += sum(one.result.keeper == keeper for one in self.state.rebates)
+        held += sum(rebate.result.keeper == keeper for rebate in self.state.rebates)
         locked = self.state.locks().get(keeper, 0) + lock
         return held < self._rules.open_awards and locked <= free_bonds.free.get(keeper, 0) - lock
