@@ -1,5 +1,6 @@
 """The consensus specification's light-client vectors, and responses from a mainnet node."""
 
+from hashlib import sha256
 from typing import Any
 
 import pytest
@@ -14,8 +15,9 @@ from keeper.chain.light_client.ssz import (
     decode_optimistic_update,
     decode_update,
 )
-from keeper.chain.light_client.trust import from_bootstrap
+from keeper.chain.light_client.trust import TrustStore, from_bootstrap
 from keeper.common.reasons import Reason
+from keeper.common.store import Store
 from tests.support.light_client import SIZE, Case, from_hex
 from tests.support.shared import shared_path
 
@@ -100,6 +102,20 @@ def test_mainnet_answers_pass_and_altered_copies_are_rejected(period: int) -> No
     _rejects_altered_updates(client, raw, now)
     assert client.process(update, now).reason is None
     assert client.next == update.next_committee
+
+
+def test_a_row_in_the_released_format_opens() -> None:
+    """Releases before Gloas stored the header and the committee as their SSZ bytes."""
+    raw = (shared_path("vectors/beacon/mainnet") / "bootstrap_1422.ssz").read_bytes()
+    header, committee = raw[int.from_bytes(raw[:4], "little") :], raw[4 : 4 + 513 * 48]
+    bootstrap, store = decode_bootstrap(raw, 512), Store(":memory:")
+    root = bootstrap.header.beacon.root()
+    trust = TrustStore(store, 1, MAINNET, root)
+    with store.durable() as rows:
+        source = sha256(MAINNET.genesis_validators_root + root).digest()
+        row = (1, source, header, committee, b"", b"", b"")
+        rows.execute("INSERT INTO light_client VALUES (?,?,?,?,?,?,?)", row)
+    assert trust.load() == from_bootstrap(MAINNET, root, bootstrap)
 
 
 def test_no_vector_is_left_out() -> None:
