@@ -254,7 +254,7 @@ async def _up(
                 sections=neutral.SECTIONS if scenario == "neutral" else "",
                 hourly=upgrade.HOURLY if scenario == "upgrade" else HOURLY,
                 playground=keep or scenario == "orders",
-            ) as cluster, mining(() if scenario == "bitcoin" else cluster.coins):  # fmt: skip
+            ) as cluster, mining(cluster.coins):  # fmt: skip
                 control.write(cluster)
                 page = page_of("127.0.0.1", cluster.keepers[0].http_port)
                 progress.announce(f"look at keeper 0: {page}")

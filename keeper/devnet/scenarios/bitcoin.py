@@ -53,8 +53,6 @@ DEPOSIT = 200 * COIN
 LEVERAGE_PPM = 5_000_000
 """Leverage on the coins' full value. Their haircut allows at most six."""
 SHOCK_PPM = -140_000
-BLOCK_S = 2.0
-"""The block interval. On the real chain it is 150 s."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -68,16 +66,9 @@ class VaultMovements:
 
 
 async def run(cluster: Cluster, announce: Announce) -> dict[str, Any]:
-    """Run the scenario on a cluster with a UTXO chain and return its report."""
-    async with publishing_prices(cluster) as (feeds, nursery):
-        nursery.start_soon(_mine, cluster)
+    """Run the scenario on a cluster whose UTXO chain is `mining`, and return its report."""
+    async with publishing_prices(cluster) as (feeds, _):
         return await _Play(cluster, feeds, announce).play()
-
-
-async def _mine(cluster: Cluster) -> None:
-    while True:
-        await cluster.coins[0].mine()
-        await trio.sleep(BLOCK_S)
 
 
 class _Play:
