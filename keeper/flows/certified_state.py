@@ -28,6 +28,7 @@ from keeper.common.legs import Leg
 from keeper.common.store import Store
 from keeper.common.units import BlockNumber, ChainId, ceil_div
 from keeper.contracts.records.positions import funding
+from keeper.flows.log_ranges import raw_logs
 from keeper.margin.engine import AccountMargin, Engine
 from keeper.margin.marks import Marks, Unpriced
 from keeper.settings import config, network
@@ -39,7 +40,7 @@ from keeper.snapshot.decisions import CutBlock
 from keeper.snapshot.state import SnapshotState
 
 LOG_SPAN = 5_000
-"""Blocks per log query, as public endpoints allow."""
+"""Blocks per log query, unless the provider allows fewer."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -137,12 +138,9 @@ async def _read_logs(
     rpc: Endpoints, contracts: Iterable[bytes], first: int, last: BlockRef
 ) -> tuple[Log, ...]:
     """Return the logs of one span, which ends at `last` at the latest."""
-    query = {
-        "address": ["0x" + address.hex() for address in contracts],
-        "fromBlock": hex(first),
-        "toBlock": hex(min(last.number, first + LOG_SPAN - 1)),
-    }
-    return codec.logs(last.chain, await rpc.call("eth_getLogs", [query]))
+    query = {"address": ["0x" + address.hex() for address in contracts]}
+    end = min(last.number, first + LOG_SPAN - 1)
+    return codec.logs(last.chain, await raw_logs(rpc, query, first, end))
 
 
 async def _rebuild_tables(

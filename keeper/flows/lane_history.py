@@ -22,6 +22,7 @@ from keeper.contracts.records.escrow import PREPARED, SETTLED
 from keeper.flows.certified_state import LOG_SPAN, CertifiedState
 from keeper.flows.lane_statistics import Block, deliveries, flows_by_lane
 from keeper.flows.lanes import MakerOffer
+from keeper.flows.log_ranges import raw_logs
 from keeper.route.congestion import SeenDelivery
 from keeper.settings import config
 from keeper.settings.network import ChainSpec
@@ -92,8 +93,7 @@ async def _escrow_logs(rpc: Endpoints, chain: ChainSpec, ref: CutBlock) -> list[
     ):
         last = min(ref.number, first + LOG_SPAN - 1)
         query = {"address": "0x" + escrow.hex(), "topics": [topics]}
-        query |= {"fromBlock": hex(first), "toBlock": hex(last)}
-        rows = await rpc.call("eth_getLogs", [query])
+        rows = await raw_logs(rpc, query, first, last)
         try:
             logs += [_parse_log(row) for row in rows]
         except (AttributeError, KeyError, TypeError, ValueError) as error:

@@ -11,10 +11,12 @@ from eth_utils.address import to_checksum_address
 
 from keeper.chain.evm import codec
 from keeper.chain.port import Log
+from keeper.chain.provider_limits import SMALLER, refusal_of
 from keeper.common.errors import ConfigError, UnreachableError
 from keeper.common.units import ChainId, symbol_text
 from keeper.contracts import decode_result, encode_call
 from keeper.flows.client.errors import RefusedError, StillPendingError, refusal
+from keeper.flows.log_ranges import narrower
 from keeper.settings.network import ChainSpec, NetworkSpec, Token
 
 if TYPE_CHECKING:
@@ -232,20 +234,30 @@ class Connection:
         Each call reads only new blocks and the last few, which may have been reorganised.
         """
         found: list[Log] = []
-        start = max(0, first)
+        start, width = max(0, first), LOG_SPAN
 
         def poll() -> list[Log]:
-            nonlocal start
+            nonlocal start, width
             last = int(self.request(chain, "eth_blockNumber"), 16)
-            logs = [log for log in found if log.block.number < start]
-            for begin in range(start, last + 1, LOG_SPAN):
+            logs, begin = [log for log in found if log.block.number < start], start
+            while begin <= last:
+                end = min(last, begin + width - 1)
                 query = {
                     "address": hex_of(address),
                     "topics": [hex_of(topic) for topic in topics],
                     "fromBlock": hex(begin),
-                    "toBlock": hex(min(last, begin + LOG_SPAN - 1)),
+                    "toBlock": hex(end),
                 }
-                logs += codec.logs(chain, self.request(chain, "eth_getLogs", query))
+                try:
+                    logs += codec.logs(chain, self.request(chain, "eth_getLogs", query))
+                except UnreachableError as error:
+                    # web3 drops the message of an HTTP 400, with which some providers refuse.
+                    too_wide = refusal_of(0, str(error)) in SMALLER or "HTTP 400" in str(error)
+                    if not too_wide or end == begin:
+                        raise
+                    width = narrower(end - begin + 1)
+                else:
+                    begin = end + 1
             found[:], start = logs, max(start, last - 64)
             return logs
 

@@ -1,0 +1,55 @@
+"""Commands read logs from providers that limit the range of a query."""
+
+from types import SimpleNamespace
+
+import pytest
+
+from keeper.chain.rpc import RpcError
+from keeper.common.errors import UnreachableError
+from keeper.flows.client.connection import Connection
+from keeper.flows.log_ranges import raw_logs
+
+REFUSAL = "eth_getLogs is limited to a 10 block range"
+
+
+def blocks_of(query):
+    return range(int(query["fromBlock"], 16), int(query["toBlock"], 16) + 1)
+
+
+@pytest.mark.parametrize(("limit", "most_calls"), [(5_000, 1), (10, 105), (1, 1_010)])
+async def test_every_block_is_read_once(limit, most_calls):
+    calls = []
+
+    async def call(method, params):
+        calls.append(blocks_of(params[0]))
+        if len(calls[-1]) > limit:
+            raise RpcError("node", -32602, REFUSAL)
+        return list(calls[-1])
+
+    assert await raw_logs(SimpleNamespace(call=call), {}, 7, 1_006) == list(range(7, 1_007))
+    assert len(calls) <= most_calls
+
+
+@pytest.mark.parametrize("message", [REFUSAL, "internal error"])
+async def test_an_endpoint_that_refuses_every_range_is_reported(message):
+    async def call(method, params):
+        raise RpcError("node", -32602, message)
+
+    with pytest.raises(RpcError, match=message):
+        await raw_logs(SimpleNamespace(call=call), {}, 0, 99)
+
+
+@pytest.mark.parametrize("failure", [REFUSAL, "HTTP 400"])
+def test_the_traders_client_narrows_its_range_too(failure):
+    read = []
+
+    def request(chain, method, query=None):
+        if method == "eth_blockNumber":
+            return hex(99)
+        if len(blocks_of(query)) > 10:
+            raise UnreachableError(f"no endpoint answered {method}: {failure}")
+        read.extend(blocks_of(query))
+        return []
+
+    assert Connection.watch(SimpleNamespace(request=request), 1, b"\1" * 20, (), 0)() == []
+    assert read == list(range(100))
