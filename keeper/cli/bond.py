@@ -137,6 +137,12 @@ def join_bond(home: Path, admin: str, amount: str) -> str:
     """Send a home's `join` transaction and return its hash."""
     owner, value = address_of(admin, "--admin"), wei_of(amount)
     bonds = _Bonds(home)
+    minimum = ask(bonds.settings, bonds.spec.hub, bonds.contract, "Bonds", "parameters")[0]
+    if value < minimum:
+        raise ConfigError(
+            f"the bond of {amount} is below the minimum of {Decimal(minimum) / 10**18:f}",
+            remedy="post at least that much of the hub's native token",
+        )
     return bonds.send(bonds.keys.operator, "join", owner, bonds.keys.peer_id, value=value)
 
 
@@ -164,6 +170,26 @@ def fund_senders(home: Path, amount: str) -> None:
         ]
         if sends:
             send(bonds.settings, chain, operator, sends)
+
+
+def check_posted(home: Path, admin: str, amount: str) -> None:
+    """Compare an existing bond with the options of a repeated `keeper join`.
+
+    Raises:
+        ConfigError: the bond has another admin, which cannot be changed.
+    """
+    bonds = _Bonds(home)
+    actual = to_checksum_address(bonds.ask("admin", bonds.keys.address))
+    if actual != to_checksum_address(address_of(admin, "--admin")):
+        raise ConfigError(
+            f"this keeper already has a bond, and its admin is {actual}, not {admin}",
+            where="--admin",
+            remedy=f"give that address, or start the keeper with `keeper run --home {home}`",
+        )
+    posted = bonds.ask("stake", bonds.keys.address)[0]
+    if posted != wei_of(amount, "--bond"):
+        held = f"This keeper already has a bond of {Decimal(posted) / 10**18:f}"
+        typer.echo(f"{held}, so --bond is ignored. `keeper bond post` adds to it.", err=True)
 
 
 def has_bond(home: Path) -> bool:

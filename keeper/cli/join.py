@@ -14,7 +14,7 @@ import typer
 from eth_utils.address import to_checksum_address
 
 from keeper.chain.http import HttpRpc
-from keeper.cli.bond import BOND, fund_senders, has_bond, join_bond, wei_of
+from keeper.cli.bond import BOND, check_posted, fund_senders, has_bond, join_bond, wei_of
 from keeper.cli.common.output import console, print_rows
 from keeper.cli.init import Address, parse_endpoints
 from keeper.cli.run import run
@@ -167,7 +167,9 @@ def _post_bond(home: Path, descriptor: Path, bond: str, admin: str, gas: str) ->
         )
     if gas:
         wei_of(gas, "--gas")  # refuse a mistake before anything is sent
-    if not has_bond(home):
+    if has_bond(home):
+        check_posted(home, admin, bond)
+    else:
         join_bond(home, admin, bond)
         typer.echo(f"The bond of {bond} is posted. Only {admin} can withdraw it.", err=True)
     if gas:

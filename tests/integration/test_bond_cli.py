@@ -9,7 +9,9 @@ import pytest
 import trio
 from typer.testing import CliRunner
 
+from keeper.cli.bond import check_posted
 from keeper.cli.main import app
+from keeper.common.errors import ConfigError
 from keeper.common.hashing import keccak
 from keeper.common.units import ChainId
 from keeper.contracts import encode_call
@@ -80,7 +82,7 @@ class Desk:
         return str(result.exception)
 
 
-async def test_a_bond_is_posted_and_withdrawn(anvil_binary: Path, tmp_path: Path) -> None:
+async def test_a_bond_is_posted_and_withdrawn(anvil_binary: Path, tmp_path: Path, capsys) -> None:
     async with chain_of(anvil_binary, HUB) as anvil:
         spec = await deployed(anvil)
         desk = Desk(anvil, tmp_path, spec)
@@ -88,10 +90,18 @@ async def test_a_bond_is_posted_and_withdrawn(anvil_binary: Path, tmp_path: Path
         await anvil.rpc.call("anvil_setBalance", funds)
         admin = BatchSender(anvil.rpc, HUB, anvil.key(3)).address
         assert (await desk.invoke("status"))["status"] == "none"
+        too_small = await desk.refused("join", "--admin", "0x" + admin.hex(), "--amount", "0.5")
+        assert "below the minimum of 1" in too_small
         joined = await desk.invoke("join", "--admin", "0x" + admin.hex(), "--amount", "2.5")
         assert (joined["status"], joined["bond_wei"]) == ("active", 5 * ETHER // 2)
         assert joined["competes"] is True
         assert joined["admin"].lower() == "0x" + admin.hex()
+        check = partial(trio.to_thread.run_sync, check_posted, desk.home)
+        with pytest.raises(ConfigError, match=f"its admin is {joined['admin']}"):
+            await check("0x" + "11" * 20, "2.5")
+        for amount in ("2.5", "4"):
+            await check(joined["admin"], amount)
+            assert ("--bond is ignored" in capsys.readouterr().err) == (amount == "4")
         posted = await desk.invoke("post", "--amount", "0.5")
         assert posted["bond_wei"] == 3 * ETHER
         key = ("--admin-key", str(desk.admin))
