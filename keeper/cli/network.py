@@ -12,7 +12,7 @@ Repeat an interrupted deployment to resume it.
 import json
 import os
 from collections.abc import Mapping
-from dataclasses import replace
+from dataclasses import astuple, replace
 from functools import partial
 from pathlib import Path
 from typing import Annotated, Any
@@ -25,7 +25,7 @@ from keeper.chain.evm.connect import over
 from keeper.cli import first_committee
 from keeper.cli.common.onchain import read_secret
 from keeper.cli.common.output import JsonFlag, console, print_json, print_rows
-from keeper.cli.network_contracts import contract_versions, describe_seats
+from keeper.cli.network_contracts import contract_versions, describe_seats, plan_changes
 from keeper.cli.network_costs import costs
 from keeper.cli.status import fetch
 from keeper.common.errors import ConfigError, LocalError
@@ -99,13 +99,16 @@ def _checked(plan: NetworkPlan) -> tuple[dict[ChainId, BlockTiming], Parameters]
     """Return the chains' measured block timings and the parameter set.
 
     Raises:
-        ConfigError: the parameters do not work on one of the chains.
+        ConfigError: a token, a feed or the parameters do not work on one of the chains.
     """
     timings = trio.run(_block_timings, plan)
     numbers = network_plan.parameters(plan, timings)
     wrong = list(network_plan.faults(plan, timings, numbers))
     if wrong:
-        raise ConfigError("; ".join(wrong), remedy="change the parameters, or remove the chain")
+        remedy = "correct the plan's feeds or parameters, or remove the chain"
+        raise ConfigError("; ".join(wrong), remedy=remedy)
+    for chain in plan.chains:
+        trio.run(over, chain.rpc, chain.id, partial(_given, plan=chain))
     return timings, numbers
 
 
@@ -113,7 +116,11 @@ def _checked(plan: NetworkPlan) -> tuple[dict[ChainId, BlockTiming], Parameters]
 def verify(
     path: File,
     strict: Annotated[
-        bool, typer.Option("--strict", help="Exit with status 1 if a known defect can lose funds.")
+        bool,
+        typer.Option(
+            "--strict",
+            help="Exit with status 1 unless the plan is deployed and no known defect loses funds.",
+        ),
     ] = False,
     as_json: JsonFlag = False,
 ) -> None:
@@ -131,13 +138,19 @@ def verify(
         plan.committee_size, numbers.rotation.seats, plan.min_bond, descriptor.RULE_SETS[-1]
     )
     rows["bond value"] = network_plan.describe_bond_value(plan, timings, numbers)
-    made, unsafe = _descriptor(path), None
+    made, unsafe, problem = _descriptor(path), None, "not deployed yet"
+    if _begun(path).exists():
+        problem = "interrupted: repeat `keeper network deploy` to finish it"
     if made.exists():
         spec = descriptor.load(made)
+        if {chain.id for chain in plan.chains} != {chain.id for chain in spec.chains}:
+            raise ConfigError("the plan names other chains than were deployed", where=str(made))
         deployed = Parameters.decode(spec.parameters)
         rows["bond value"] = f"{network_plan.bond_value(deployed)}, as deployed"
         versions = trio.run(_versions, plan, spec)
-        hub = next(chain for chain in plan.chains if chain.id == plan.hub)
+        hub = next(chain for chain in plan.chains if chain.id == spec.hub)
+        changed = trio.run(over, hub.rpc, hub.id, partial(plan_changes, plan=plan, spec=spec))
+        problem = f"differs from the plan: {'; '.join(changed)}" if changed else ""
         seats = partial(describe_seats, spec=spec)
         rows["a third of the seats"] = trio.run(over, hub.rpc, hub.id, seats)
         rows["contracts"] = f"{sum(len(chain.contracts) for chain in spec.chains)}, as released"
@@ -150,13 +163,15 @@ def verify(
         unsafe = any(
             one.loses_funds for found in versions.values() for one in releases.defects(found)
         )
+    rows["deployment"] = problem or "complete"
     if as_json:
         print_json(rows | {"unsafe_contracts": unsafe})
     else:
         print_rows(plan.name, rows.items())
     if unsafe:
         console(err=as_json).print(f"[bold red]{UNSAFE}[/]", soft_wrap=True)
-        raise typer.Exit(int(strict))
+    if strict and (unsafe or problem):
+        raise typer.Exit(1)
 
 
 async def _versions(plan: NetworkPlan, spec: NetworkSpec) -> dict[ChainId, dict[str, int]]:
@@ -171,6 +186,16 @@ def _descriptor(path: Path) -> Path:
     return path.with_suffix(".json")
 
 
+def _begun(path: Path) -> Path:
+    return path.with_suffix(".begun")
+
+
+def _digest(plan: NetworkPlan) -> str:
+    """Return a hash of everything in a plan that the deployment depends on."""
+    chains = tuple(replace(chain, rpc=()) for chain in plan.chains)
+    return keccak(repr(astuple(replace(plan, chains=chains, folder=Path()))).encode()).hex()
+
+
 @app.command()
 def deploy(path: File, key: Key) -> None:
     """Deploy the contracts on every chain and write the descriptor, FILE with .json.
@@ -183,11 +208,22 @@ def deploy(path: File, key: Key) -> None:
             "the network is already deployed", where=str(made), remedy="keeper network verify"
         )
     timings, numbers = _checked(plan)
-    typer.echo(f"bond value: {network_plan.describe_bond_value(plan, timings, numbers)}", err=True)
-    secret, notes = read_secret(key), path.with_suffix(".begun")
+    secret, notes = read_secret(key), _begun(path)
+    deployer = BatchSender.account(secret)
+    same = {"plan": _digest(plan), "key": deployer.hex()}
     if not notes.exists():
-        notes.write_text(json.dumps(trio.run(_begin, plan, BatchSender.account(secret))) + "\n")
+        start = trio.run(_begin, plan, deployer) | {"parameters": numbers.encode().hex()}
+        notes.write_text(json.dumps(start | same) + "\n")
     started = json.loads(notes.read_text())
+    if other := [name for name, value in same.items() if started.get(name, value) != value]:
+        raise ConfigError(
+            f"the interrupted deployment had another {' and '.join(other)}",
+            where=str(notes),
+            remedy="restore it, or delete this file to pay for a new deployment",
+        )
+    if "parameters" in started:  # they depend on measurements, and sent contracts contain some
+        numbers = Parameters.decode(bytes.fromhex(started["parameters"]))
+    typer.echo(f"bond value: {network_plan.describe_bond_value(plan, timings, numbers)}", err=True)
     spec = trio.run(_deploy, plan, timings, numbers, secret, started)
     made.write_text(json.dumps(spec.to_json(), indent=2) + "\n")
     notes.unlink()
@@ -280,7 +316,8 @@ async def _given(port: EvmChain, plan: ChainPlan) -> ExistingContracts:
     tokens, prices = [], []
     for token in plan.tokens:
         decimals = await read_view(w3, token.address, "decimals", "uint8")
-        if decimals is None or decimals > 36:
+        supply = await read_view(w3, token.address, "totalSupply", "uint256")  # a feed has none
+        if decimals is None or decimals > 36 or supply is None:
             raise ConfigError(
                 f"{token.symbol} at 0x{token.address.hex()} is not an ERC-20 token",
                 where=str(port.id),

@@ -6,10 +6,14 @@ from eth_utils.address import to_checksum_address
 
 from keeper.chain.evm.client import EvmChain
 from keeper.common.errors import LocalError
+from keeper.common.units import symbol
 from keeper.contracts import artifact
 from keeper.contracts.releases import CURRENT, release_of
+from keeper.devnet.contract_calls import view
+from keeper.devnet.network_plan import NetworkPlan
 from keeper.node.doctor.seats import seat_cost
-from keeper.settings.network import ChainSpec, NetworkSpec
+from keeper.settings.network import SECONDS, ChainSpec, NetworkSpec
+from keeper.settings.parameters import Parameters
 
 _BINDINGS = (
     ("Vault", "breaker", "Breaker"),
@@ -54,15 +58,41 @@ async def contract_versions(port: EvmChain, chain: ChainSpec) -> dict[str, int]:
 
 async def describe_seats(hub: EvmChain, spec: NetworkSpec) -> str:
     """Return what a third of the seats costs with today's bonds, under the rule set in force."""
-    from keeper.chain.trio_web3 import plain_web3
-
-    eth = plain_web3(hub.endpoints).eth
 
     async def read(address: bytes, name: str, function: str, *args: object) -> tuple[Any, ...]:
-        contract = eth.contract(to_checksum_address(address), abi=artifact(name).abi)
-        view = contract.functions[function](*args)
-        result = await view.call()
-        return (result,) if len(view.abi["outputs"]) == 1 else tuple(result)
+        result = await view(hub.endpoints, name, address, function, *args)
+        outputs = artifact(name).entry("function", function)["outputs"]
+        return (result,) if len(outputs) == 1 else tuple(result)
 
     found = await seat_cost(spec, read)
     return "; ".join(text for one in found for text in (one.message, one.remedy) if text)
+
+
+async def plan_changes(hub: EvmChain, plan: NetworkPlan, spec: NetworkSpec) -> list[str]:
+    """Return the plan's main values that are not the deployed ones; both have the same chains."""
+    contract = spec.chain(spec.hub).contract
+    min_bond = (await view(hub.endpoints, "Bonds", contract("Bonds"), "parameters"))[0]
+    pairs: dict[str, tuple[object, object]] = {
+        "hub": (plan.hub, spec.hub),
+        "tick_ms": (plan.tick_ms, spec.tick_ms),
+        "committee_size": (plan.committee_size, spec.committee_size),
+        "min_bond": (plan.min_bond / 10**18, min_bond / 10**18),
+    }
+    if spec.generation == SECONDS:  # version 1 counts its timelock in blocks
+        timelock = await view(hub.endpoints, "Committee", contract("Committee"), "timelock")
+        pairs["timelock_s"] = plan.timelock_s, timelock
+    if plan.set == "main" and spec.rule_set >= 2:  # older releases had no such key
+        ticks = Parameters.decode(spec.parameters).competition.reward_ticks
+        if ticks != 1000 * plan.payout_s // spec.tick_ms:
+            pairs["payout_s"] = plan.payout_s, ticks * spec.tick_ms // 1000
+    changes = [f"{key} is {real}, not {own}" for key, (own, real) in pairs.items() if own != real]
+    for chain in plan.chains:
+        deployed = spec.chain(chain.id)
+        tokens = {(symbol(one.symbol), one.address) for one in chain.tokens}
+        feeds = {(symbol(one.symbol), one.feed) for one in chain.tokens}
+        feeds |= {(one.symbol, one.feed) for one in chain.markets}
+        if tokens != {(one.asset, one.address) for one in deployed.tokens}:
+            changes.append(f"chain {chain.id} has other tokens")
+        if feeds != {(one.market, one.address) for one in deployed.feeds}:
+            changes.append(f"chain {chain.id} has other feeds")
+    return changes

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any
 
 from eth_utils.address import is_hex_address, to_checksum_address
 
+from keeper.chain.endpoints import Endpoints
 from keeper.chain.rpc import Rpc
 from keeper.contracts import artifact
 from keeper.transactions.batch_sender import BatchCall
@@ -55,7 +56,9 @@ def transaction(
     return BatchCall(to, bytes.fromhex(data[2:]), value, gas)
 
 
-async def view(rpc: Rpc, name: str, to: bytes | None, function: str, *args: object) -> Any:
+async def view(
+    rpc: Rpc | Endpoints, name: str, to: bytes | None, function: str, *args: object
+) -> Any:
     """Return a view function's result at the head: one value, or a list of several."""
     from keeper.chain.trio_web3 import plain_web3
 

@@ -34,6 +34,7 @@ from keeper.devnet.deploy import (
     THRESHOLD_PPM,
     Delays,
 )
+from keeper.settings.feed_check import wrong_feed
 from keeper.settings.parameters import ChainParameters, Parameters
 from keeper.settings.parameters.json_format import parse
 
@@ -47,6 +48,7 @@ MIN_GAS_MULTIPLE = 20
 _OPTIONAL = {"min_bond", "payout_s", "timelock_s", "native_usd"}
 _WEI_PER_UNIT_E8 = 10 ** (18 + PRICE_DECIMALS) // PPM
 """Divided by a native token's price in 10**-8 dollars, this gives the wei worth one µUSD."""
+_DESCRIPTION = keccak(b"description()")[:4]
 _SPAN = 1_000
 """The number of blocks over which the block time is measured."""
 _MARGIN_S = 120
@@ -176,6 +178,8 @@ class BlockTiming:
     has_block_history: bool = True
     silent_s: Mapping[bytes, int | None] = field(default_factory=dict)
     prices_e8: Mapping[bytes, int] = field(default_factory=dict)
+    descriptions: Mapping[bytes, str] = field(default_factory=dict)
+    """The name that each feed gives itself, if it has one."""
 
 
 def _address(text: object, what: str) -> bytes:
@@ -314,9 +318,9 @@ async def measure(chain: EvmChain, feeds: Sequence[bytes] = ()) -> BlockTiming:
     (old,) = await chain.by_number([head.ref.number - span])
     block_ms = 1000 * (head.timestamp - old.timestamp) // max(1, span)
     has_history = await _reports_block_hashes(chain, int(old.ref.number), old.ref.hash)
-    reads = [Call(feed, view) for feed in feeds for view in (LATEST_ROUND, DECIMALS)]
+    reads = [Call(feed, view) for feed in feeds for view in (LATEST_ROUND, DECIMALS, _DESCRIPTION)]
     answers = await chain.calls(reads, head.ref) if feeds else ()
-    rounds, scales = answers[::2], answers[1::2]
+    rounds, scales = answers[::3], answers[1::3]
     silent_s = {
         feed: head.timestamp - int.from_bytes(one.output[96:128], "big")
         if one.ok and len(one.output) == 160
@@ -330,9 +334,13 @@ async def measure(chain: EvmChain, feeds: Sequence[bytes] = ()) -> BlockTiming:
         for answer in (int.from_bytes(one.output[32:64], "big", signed=True),)
         if (price := answer * 10**PRICE_DECIMALS // 10 ** scale.output[31]) > 0
     }
-    return BlockTiming(
-        max(1, block_ms), head.timestamp - final.timestamp, has_history, silent_s, prices
-    )
+    names = {
+        feed: one.output[64:128].rstrip(b"\0").decode(errors="replace")  # after offset and length
+        for feed, one in zip(feeds, answers[2::3], strict=True)
+        if one.ok
+    }
+    final_s = head.timestamp - final.timestamp
+    return BlockTiming(max(1, block_ms), final_s, has_history, silent_s, prices, names)
 
 
 async def _reports_block_hashes(chain: EvmChain, number: int, block_hash: bytes) -> bool:
@@ -454,6 +462,8 @@ def describe_bond_value(
         source = "the set's bond_per_unit"
     elif plan.native_e8:
         source = "native_usd"
+        if feed_e8 := native_price(dataclasses.replace(plan, native_e8=0), timings):
+            source += f"; the plan's feed reports ${feed_e8 / 10**PRICE_DECIMALS:,.6g}"
     elif native_price(plan, timings):
         source = "the plan's feed"
     else:
@@ -503,6 +513,9 @@ def faults(
         feeds = [(one.symbol, one.feed, one.heartbeat_s) for one in chain.tokens]
         feeds += [(symbol_text(one.symbol), one.feed, one.heartbeat_s) for one in chain.markets]
         for name, feed, heartbeat in feeds:
+            reported = timing.descriptions.get(feed, ""), timing.prices_e8.get(feed, 0)
+            if wrong := wrong_feed(numbers.margin, name, *reported):
+                yield f"{where}: {wrong}"
             silent = timing.silent_s.get(feed, 0)
             if silent is None:
                 yield f"{where}: 0x{feed.hex()} is no feed of {name}"

@@ -12,6 +12,7 @@ from typer.testing import CliRunner
 
 from keeper.cli import network as verbs
 from keeper.cli.main import app
+from keeper.common.errors import LocalError
 from keeper.common.units import symbol
 from keeper.contracts import deploy_data, encode_call
 from keeper.contracts.records.committee import committee_of
@@ -38,12 +39,12 @@ async def invoke(*words: str, code: int = 0) -> str:
     return result.output if code == 0 else str(result.exception)
 
 
-async def others(anvil: Anvil) -> tuple[str, str]:
+async def others(anvil: Anvil, name: str = "USDC", dollars: int = 1) -> tuple[str, str]:
     """Put a token and a feed on a chain, as somebody else's."""
     wallet = BatchSender(anvil.rpc, anvil.chain, anvil.key(5))
     token, feed = await wallet.send(
         BatchCall(None, deploy_data("DevToken", "A dollar", "USDC", 6)),
-        BatchCall(None, deploy_data("DevFeed", "USDC", 10**8)),
+        BatchCall(None, deploy_data("DevFeed", name, dollars * 10**8)),
     )
     assert token.contract is not None
     assert feed.contract is not None
@@ -90,6 +91,41 @@ async def found_by_record(hub, spec, found, monkeypatch):
     assert "already has the first key" in await invoke(*found, code=1)
 
 
+async def deploy_with_an_interruption(file, key, monkeypatch):
+    text, deploy, real = (
+        file.read_text(),
+        ("deploy", str(file), "--key", str(key)),
+        verbs.deploy_chain,
+    )
+    edited = text.replace('# min_bond = "1"', 'min_bond = "5"').replace(
+        "# payout_s = 86_400", "payout_s = 60"
+    )
+
+    async def hub_only(wallet, *args, **options):
+        if wallet.chain != HUB:
+            raise LocalError("interrupted")
+        return await real(wallet, *args, **options)
+
+    async def state(code):
+        words = ["network", "verify", str(file), "--strict", "--json"]
+        done = await trio.to_thread.run_sync(CliRunner().invoke, app, words)
+        assert done.exit_code == code
+        return json.loads(done.stdout)["deployment"]
+
+    with monkeypatch.context() as patch:
+        patch.setattr(verbs, "deploy_chain", hub_only)
+        await invoke(*deploy, code=1)
+    assert (await state(1)).startswith("interrupted")
+    file.write_text(edited)
+    assert "had another plan" in await invoke(*deploy, code=1)
+    file.write_text(text)
+    await invoke(*deploy)
+    assert await state(0) == "complete"
+    file.write_text(edited)
+    assert "min_bond is 1.0, not 5.0; payout_s is 86400, not 60" in await state(1)
+    file.write_text(text)
+
+
 async def old_contracts_are_unsafe(hub, spec, file):
     assert (
         json.loads(await invoke("verify", file, "--strict", "--json"))["unsafe_contracts"] is False
@@ -123,21 +159,28 @@ async def test_a_network_is_deployed_from_one_file(
             row = f'USDC = {{ address = "{token}", feed = "{feed}" }}\n'
             head, mark, tail = text.partition(f"[chains.{anvil.chain}.tokens]\n")
             text = head + mark + row + tail
-        _, feed = await others(venue)
+        dollar_feed = feed
+        _, feed = await others(venue, "ETH / USD", 4_000)
         text += f'ETH-USD = {{ feed = "{feed}", heartbeat_s = 3_600 }}\n'
+        for wrong, cause in (
+            (text.replace(feed, dollar_feed), "the feed of ETH-USD describes itself as 'USDC'"),
+            (text.replace(token, dollar_feed), "is not an ERC-20 token"),
+        ):
+            file.write_text(wrong)
+            assert cause in await invoke("verify", str(file), code=1)
         file.write_text(text)
         assert "final after" in await invoke("verify", str(file))
-        await invoke("deploy", str(file), "--key", str(key))
+        await deploy_with_an_interruption(file, key, monkeypatch)
         spec = network.load(tmp_path / "mine.json")
         assert (spec.hub, [one.id for one in spec.chains]) == (HUB, [HUB, VENUE])
         assert spec.chain(spec.hub).contract("Bonds")
-        assert Parameters.decode(spec.parameters).competition.bond_per_unit == 10**12, "ether at $1"
+        assert Parameters.decode(spec.parameters).competition.bond_per_unit == 250_000_000
         assert [feed.heartbeat_s for feed in spec.chains[1].feeds] == [3_600, 86_400]
         assert [feed.market for feed in spec.chains[1].feeds] == [symbol("ETH-USD"), symbol("USDC")]
         verified = await invoke("verify", str(file))
         assert "as released" in verified
         assert "contract version 3" in verified
-        assert "no bonded members yet" in verified
+        assert "no committee with bonded members" in verified
         await old_contracts_are_unsafe(hub, spec, str(file))
         assert "already deployed" in await invoke("deploy", str(file), "--key", str(key), code=1)
         monkeypatch.setattr(verbs, "fetch", lambda *_: {"generated": None})

@@ -31,6 +31,7 @@ from keeper.contracts.records.bonds import BondStatus
 from keeper.contracts.releases import release_of
 from keeper.guard.wiring import roles_of
 from keeper.margin.breaker import EVERYWHERE, BreakerLevel, RestrictedAction
+from keeper.node.doctor.feeds import check_feeds
 from keeper.node.doctor.finding import Finding, failure, ok, warning
 from keeper.node.doctor.pinned_call import check_pinned_call
 from keeper.node.doctor.releases import check_releases
@@ -463,6 +464,8 @@ async def _check_contracts_and_accounts(
             (levels[action],) = await _read(call, at, "Breaker", "level", EVERYWHERE, int(action))
         (paused,) = await _read(call, at, "Breaker", "paused", EVERYWHERE)
         found.append(breakers(chain.id, levels, paused))
+    if chain.contracts:
+        found += await check_feeds(spec, chain, partial(_read, call))
     if chain.id == spec.hub and sizes.get("Bonds") and sizes.get("Committee"):
         found += await seat_cost(spec, partial(_read, call))
     if keys is None:

@@ -53,8 +53,8 @@ async def seat_cost(spec: NetworkSpec, read: Read) -> list[Finding]:
     if not amounts:
         amounts = [min_bond] * spec.committee_size
         members_have = (
-            f"there are no bonded members yet, so this assumes {len(amounts)} with the minimum"
-            f" of {min_bond / 10**18:g}"
+            f"no committee with bonded members is registered, so this assumes {len(amounts)}"
+            f" with the minimum of {min_bond / 10**18:g}"
         )
     in_force = await _rule_set(spec, read, epoch, members)
     rule_set = in_force or spec.rule_set

@@ -11,14 +11,16 @@ ETHEREUM, POLYGON = 1, 137
 
 
 def planned(folder, hub, token, extra=""):
-    """Return the wei per µUSD, its description and the faults, with a feed at $4,000."""
+    """Return the wei per µUSD, its description and the faults, with ether at $4,000."""
     (folder / "plan").write_text(
         f'name = "x"\nset = "main"\ntick_ms = 1000\ncommittee_size = 4\nhub = {hub}\n{extra}\n'
         f'[chains.{hub}]\nrpc = ["/ipc"]\n[chains.{hub}.tokens]\n'
         f'{token} = {{ address = "0x{"01" * 20}", feed = "0x{FEED.hex()}" }}\n'
     )
     plan = network_plan.read(folder / "plan")
-    timings = {hub: BlockTiming(2_000, 60, prices_e8={FEED: 4_000 * 10**8})}
+    timings = {
+        hub: BlockTiming(2_000, 60, prices_e8={FEED: (1 if token == "USDC" else 4_000) * 10**8})
+    }
     numbers = network_plan.parameters(plan, timings)
     return (
         numbers.competition.bond_per_unit,
@@ -31,7 +33,7 @@ def planned(folder, hub, token, extra=""):
     ("hub", "token", "extra", "wei", "price", "source"),
     [
         (ETHEREUM, "WETH", "", 250_000_000, "$4,000 ", "the plan's feed"),
-        (ETHEREUM, "WETH", 'native_usd = "2000"', 500_000_000, "$2,000 ", "native_usd"),
+        (ETHEREUM, "WETH", 'native_usd = "2000"', 500_000_000, "$2,000 ", "feed reports $4,000"),
         (ETHEREUM, "USDC", "", 400_000_000, "$2,500 ", "an assumption"),
         (POLYGON, "WETH", "native_usd = 0.25", 4 * 10**12, "$0.25 ", "native_usd"),
     ],

@@ -52,4 +52,4 @@ async def test_without_bonded_members_the_cost_assumes_minimum_bonds():
     (finding,) = await seat_cost(spec, read)
     minimum = world.call("Bonds", "parameters").values[0] / ETHER
     assert f"outsider {2 * minimum:g} in bonds" in finding.message
-    assert "no bonded members yet" in finding.message
+    assert "no committee with bonded members" in finding.message

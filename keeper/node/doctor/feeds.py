@@ -1,0 +1,36 @@
+"""Check that each price feed of a network belongs to the asset that it prices."""
+
+from eth_abi.exceptions import DecodingError
+
+from keeper.common.errors import RemoteFault
+from keeper.common.reasons import Reason
+from keeper.common.units import PRICE_DECIMALS, symbol_text
+from keeper.node.doctor.finding import Finding, warning
+from keeper.node.doctor.seats import Read
+from keeper.settings.feed_check import wrong_feed
+from keeper.settings.network import ChainSpec, NetworkSpec
+from keeper.settings.parameters import Parameters
+
+
+async def check_feeds(spec: NetworkSpec, chain: ChainSpec, read: Read) -> list[Finding]:
+    """Return a warning for each feed of another asset."""
+    found = []
+    for feed in chain.feeds if spec.parameters else ():
+        answers = []
+        for function, unknown in (
+            ("description", ("",)),
+            ("latestRoundData", (0, 0)),
+            ("decimals", (PRICE_DECIMALS,)),
+        ):
+            try:
+                answers.append(await read(feed.address, "DevFeed", function))
+            except (RemoteFault, DecodingError, UnicodeDecodeError) as error:
+                if isinstance(error, RemoteFault) and error.reason is not Reason.REVERTED:
+                    raise
+                answers.append(unknown)
+        (description,), (_, answer, *_), (decimals,) = answers
+        margin, price = Parameters.decode(spec.parameters).margin, answer * 10**PRICE_DECIMALS
+        if text := wrong_feed(margin, symbol_text(feed.market), description, price // 10**decimals):
+            remedy = "do not bond or deposit in this network: its margins use a wrong price"
+            found.append(warning(f"chain_{chain.id}_feed", text, remedy))
+    return found

@@ -1,0 +1,35 @@
+"""Detect a price feed that belongs to another asset than the one it is configured for."""
+
+import re
+
+from keeper.common.units import PRICE_DECIMALS, symbol_text
+from keeper.settings.parameters.margin import MarginParameters
+
+DOLLAR = "USD"
+DOLLAR_RANGE_E8 = range(10**PRICE_DECIMALS // 2, 2 * 10**PRICE_DECIMALS)
+"""A dollar token outside this range has the wrong feed, or is unfit as collateral."""
+
+
+def wrong_feed(margin: MarginParameters, name: str, description: str, price_e8: int) -> str:
+    """Return why a feed cannot be the dollar price of an asset or market, or an empty text.
+
+    Args:
+        margin: names the known assets and their underlyings.
+        name: the symbol for which the feed is used.
+        description: the feed's own, such as "ETH / USD". Unknown names in it prove nothing.
+        price_e8: its latest price, or 0 if that is unknown.
+    """
+    rows = [(one.symbol, one.symbol) for one in margin.underlyings]
+    rows += [(one.symbol, one.underlying) for one in margin.assets]
+    rows += [(one.symbol, one.underlying) for one in margin.markets]
+    underlying = {symbol_text(own).upper(): symbol_text(base) for own, base in rows}
+    ours = underlying.get(name.upper())
+    if ours is None:
+        return ""
+    base, quote, *_ = [*re.findall(r"[A-Z0-9]+", description.upper()), "", ""]
+    other_base = base != DOLLAR and underlying.get(base, ours) != ours
+    if other_base or underlying.get(quote, DOLLAR) != DOLLAR:
+        return f"the feed of {name} describes itself as {description[:40]!r}"
+    if ours == DOLLAR and price_e8 and price_e8 not in DOLLAR_RANGE_E8:
+        return f"the feed of the dollar token {name} reports ${price_e8 / 10**PRICE_DECIMALS:,.6g}"
+    return ""
