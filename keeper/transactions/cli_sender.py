@@ -187,11 +187,7 @@ class CliSender:
                 await self._submit(raw, name)
             except RemoteFault as fault:
                 if fault.reason is Reason.TX_REFUSED and _NO_FUNDS.search(fault.detail):
-                    detail = (
-                        f"{fault.detail}; send more of the native token to"
-                        f" 0x{self.signer.address.hex()} on chain {self.chain.id}, then repeat"
-                    )
-                    raise RemoteFault(fault.culprit, fault.reason, detail) from fault
+                    raise self._unfunded(fault) from fault
                 tries += 1
                 clash = fault.reason is Reason.TX_REFUSED and _NONCE_CLASH.search(fault.detail)
                 if not clash or tries == _NONCE_TRIES:
@@ -238,7 +234,20 @@ class CliSender:
         """Simulate a call at the head."""
         assert one.to is not None, "an owner deploys nothing"
         call = Call(one.to, one.data, self.signer.address, one.value)
-        return await self.chain.simulate(call, head.ref)
+        try:
+            return await self.chain.simulate(call, head.ref)
+        except RemoteFault as fault:
+            if _NO_FUNDS.search(fault.detail):
+                raise self._unfunded(fault) from fault
+            raise
+
+    def _unfunded(self, fault: RemoteFault) -> RemoteFault:
+        """Return a node's error about missing funds, with the account to fund."""
+        detail = (
+            f"{fault.detail}; send more of the native token to"
+            f" 0x{self.signer.address.hex()} on chain {self.chain.id}, then repeat"
+        )
+        return RemoteFault(fault.culprit, fault.reason, detail)
 
     async def _mined(self, raws: Sequence[bytes]) -> list[Receipt]:
         hashes = [keccak(raw) for raw in raws]

@@ -92,6 +92,8 @@ async def test_a_bond_is_posted_and_withdrawn(anvil_binary: Path, tmp_path: Path
         assert (await desk.invoke("status"))["status"] == "none"
         too_small = await desk.refused("join", "--admin", "0x" + admin.hex(), "--amount", "0.5")
         assert "below the minimum of 1" in too_small
+        too_large = await desk.refused("join", "--admin", "0x" + admin.hex(), "--amount", "11")
+        assert f"send more of the native token to {funds[0]}" in too_large
         joined = await desk.invoke("join", "--admin", "0x" + admin.hex(), "--amount", "2.5")
         assert (joined["status"], joined["bond_wei"]) == ("active", 5 * ETHER // 2)
         assert joined["competes"] is True
