@@ -50,7 +50,7 @@ from tests.support.contracts import (
     Receipt,
     Reverted,
     account_id,
-    build_world,
+    build_env,
     close,
     hexed,
     keep_root,
@@ -71,7 +71,7 @@ RATES = (50_000, 30_000, 500, 25_000, 10_000)
 class Net:
     """One in-memory chain (`env`) with the production snapshot derivation."""
 
-    env: ContractEnv = field(default_factory=build_world)
+    env: ContractEnv = field(default_factory=build_env)
     table: Table = FOLDING
     number: int = 0
     tick: int = 0

@@ -16,7 +16,7 @@ from tests.support.contracts import (
     ContractEnv,
     Receipt,
     account_id,
-    build_world,
+    build_env,
     hexed,
 )
 
@@ -38,7 +38,7 @@ def word(raw: bytes) -> bytes:
 @pytest.fixture
 def chains(env: ContractEnv) -> Chains:
     """An origin and a destination, a settler each; 1,000 for the user here, the filler there."""
-    other = build_world()
+    other = build_env()
     other.boa_env.evm.patch.chain_id = env.chain + 1
     other.deploy("DevToken", "Padding", "PAD", 6, alias="Padding")
     for chain, who in ((env, "user"), (other, "filler")):

@@ -42,7 +42,7 @@ from tests.support.contracts import (
     account_id,
     award_fields,
     award_tuple,
-    build_world,
+    build_env,
     compact,
     hexed,
     keep_root,
@@ -71,7 +71,7 @@ went: Counter[str] = Counter()
 
 def hostile_env() -> ContractEnv:
     """A hub chain with two hostile tokens, on which every user has approved the vault."""
-    env = build_world()
+    env = build_env()
     env.deploy_source("FeeToken", HOSTILE / "FeeToken.vy", 1)
     env.deploy_source("ReentrantToken", HOSTILE / "ReentrantToken.vy")
     for token in TOKENS:

@@ -15,7 +15,7 @@ from tests.support.contracts import (
     account_id,
     award_fields,
     award_tuple,
-    build_world,
+    build_env,
     fund,
     keep_root,
     make_seal,
@@ -93,7 +93,7 @@ def test_a_penalty_leaf_is_consumed(env: ContractEnv) -> None:
     assert env.events(used, "Bonds", "LeafUsed") == [{"leaf": leaf}]
 
 
-_ENV = build_world()
+_ENV = build_env()
 _ENV.call("Bonds", "join", _ENV.actor("admin"), b"peer", sender="keeper 0", value=10**18)
 
 

@@ -15,7 +15,7 @@ from tests.support.contracts import (
     Reverted,
     account_id,
     back_house,
-    build_world,
+    build_env,
     close,
     fill,
     give_credit,
@@ -94,7 +94,7 @@ def test_without_a_new_round_a_trade_pays_the_deviation_threshold(
 
 def test_an_unfillable_order_ends_and_pays_its_filler() -> None:
     """An order that kept waiting for a better price would be a free option against the pool."""
-    env = build_world(fill_fee=FEE)
+    env = build_env(fill_fee=FEE)
     give_credit(env, "trader", 300 * USD)
     order(env, "trader", E8)
     env.mine()
@@ -108,7 +108,7 @@ def test_an_unfillable_order_ends_and_pays_its_filler() -> None:
 
 
 def test_fees_of_orders_never_exceed_the_credit() -> None:
-    env = build_world(fill_fee=FEE)
+    env = build_env(fill_fee=FEE)
     give_credit(env, "trader", 3 * FEE)
     order(env, "trader", 1)
     order(env, "trader", 1)
@@ -213,7 +213,7 @@ class Market:
 
 @pytest.mark.parametrize("seed", range(3))
 def test_every_order_has_the_price_that_follows_from_the_rounds(seed: int) -> None:
-    env = build_world()
+    env = build_env()
     market, random = Market(env, Random(seed)), Random(100 + seed)
     give_credit(env, "trader", 10**9 * USD)
     waits: tuple[int, int] | None = None
@@ -239,7 +239,7 @@ def test_every_order_has_the_price_that_follows_from_the_rounds(seed: int) -> No
 
 
 def test_a_fill_with_too_little_gas_does_not_cancel_the_order() -> None:
-    env = build_world()
+    env = build_env()
     give_credit(env, "trader", 10_500 * USD)
     order(env, "trader", E8)
     tell_again(env)

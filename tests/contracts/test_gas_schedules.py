@@ -8,7 +8,7 @@ import pytest
 from keeper.contracts import artifact, deploy_data
 from tests.support.amsterdam import Machine, node_process
 from tests.support.contract_gas import fallback, intent_rows, osaka, withdrawal
-from tests.support.contracts import BREAKER_STEPS, HAND_OVER, USD, build_world, fund
+from tests.support.contracts import BREAKER_STEPS, HAND_OVER, USD, build_env, fund
 from tests.support.released_contracts import released_creation
 
 pytestmark = pytest.mark.npm
@@ -34,12 +34,12 @@ def deposit_and_release(env):
 
 @pytest.mark.parametrize("fork", ["osaka", "amsterdam"])
 def test_the_first_deposit_is_counted_and_can_be_released(process, fork):
-    env = build_world(exact=True, mirror=Machine(process, fork))
+    env = build_env(exact=True, mirror=Machine(process, fork))
     assert deposit_and_release(env) == 149_999 * USD
 
 
 def test_the_released_vault_fails_that_test_under_amsterdam(process):
-    env = build_world(exact=True, mirror=Machine(process, "amsterdam"))
+    env = build_env(exact=True, mirror=Machine(process, "amsterdam"))
     data = deploy_data("Vault", env.at["Snapshots"], 50, 200, HAND_OVER, [], [])
     data = data.replace(artifact("Vault").bytecode, released_creation("Vault", 2))
     env._deploy("Vault", data, artifact("Vault").abi)
@@ -49,7 +49,7 @@ def test_the_released_vault_fails_that_test_under_amsterdam(process):
 
 def test_trades_a_liquidation_and_an_intent_work_under_amsterdam(process):
     def amsterdam(size):
-        return build_world(True, size, mirror=Machine(process, "amsterdam"))
+        return build_env(True, size, mirror=Machine(process, "amsterdam"))
 
     assert fallback(amsterdam) > 0
     assert next(intent_rows(amsterdam)).gas > next(intent_rows(osaka)).gas
@@ -57,6 +57,6 @@ def test_trades_a_liquidation_and_an_intent_work_under_amsterdam(process):
 
 
 def test_both_evms_charge_the_same_under_osaka(process):
-    mirrored = intent_rows(lambda size: build_world(True, size, mirror=Machine(process, "osaka")))
+    mirrored = intent_rows(lambda size: build_env(True, size, mirror=Machine(process, "osaka")))
     for ours, theirs in zip(intent_rows(osaka), mirrored, strict=True):
         assert ours.gas == pytest.approx(theirs.gas, abs=200)  # seals have random zero bytes

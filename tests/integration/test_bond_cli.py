@@ -47,7 +47,7 @@ async def deployed(anvil: Anvil) -> NetworkSpec:
     return NetworkSpec(NETWORK, 0, 500, HUB, (spec,), parameters.encode())
 
 
-class Desk:
+class Operator:
     """An operator at its shell."""
 
     def __init__(self, anvil: Anvil, folder: Path, spec: NetworkSpec) -> None:
@@ -85,39 +85,39 @@ class Desk:
 async def test_a_bond_is_posted_and_withdrawn(anvil_binary: Path, tmp_path: Path, capsys) -> None:
     async with chain_of(anvil_binary, HUB) as anvil:
         spec = await deployed(anvil)
-        desk = Desk(anvil, tmp_path, spec)
-        funds = ["0x" + desk.made.address.hex(), hex(10 * ETHER)]
+        operator = Operator(anvil, tmp_path, spec)
+        funds = ["0x" + operator.made.address.hex(), hex(10 * ETHER)]
         await anvil.rpc.call("anvil_setBalance", funds)
         admin = BatchSender(anvil.rpc, HUB, anvil.key(3)).address
-        assert (await desk.invoke("status"))["status"] == "none"
-        too_small = await desk.refused("join", "--admin", "0x" + admin.hex(), "--amount", "0.5")
+        assert (await operator.invoke("status"))["status"] == "none"
+        too_small = await operator.refused("join", "--admin", "0x" + admin.hex(), "--amount", "0.5")
         assert "below the minimum of 1" in too_small
-        too_large = await desk.refused("join", "--admin", "0x" + admin.hex(), "--amount", "11")
+        too_large = await operator.refused("join", "--admin", "0x" + admin.hex(), "--amount", "11")
         assert f"send more of the native token to {funds[0]}" in too_large
-        joined = await desk.invoke("join", "--admin", "0x" + admin.hex(), "--amount", "2.5")
+        joined = await operator.invoke("join", "--admin", "0x" + admin.hex(), "--amount", "2.5")
         assert (joined["status"], joined["bond_wei"]) == ("active", 5 * ETHER // 2)
         assert joined["competes"] is True
         assert joined["admin"].lower() == "0x" + admin.hex()
-        check = partial(trio.to_thread.run_sync, check_posted, desk.home)
+        check = partial(trio.to_thread.run_sync, check_posted, operator.home)
         with pytest.raises(ConfigError, match=f"its admin is {joined['admin']}"):
             await check("0x" + "11" * 20, "2.5")
         for amount in ("2.5", "4"):
             await check(joined["admin"], amount)
             assert ("--bond is ignored" in capsys.readouterr().err) == (amount == "4")
-        posted = await desk.invoke("post", "--amount", "0.5")
+        posted = await operator.invoke("post", "--amount", "0.5")
         assert posted["bond_wei"] == 3 * ETHER
-        key = ("--admin-key", str(desk.admin))
-        assert "reverted" in await desk.refused("unjail", *key)
-        left = await desk.invoke("leave", *key)
+        key = ("--admin-key", str(operator.admin))
+        assert "reverted" in await operator.refused("unjail", *key)
+        left = await operator.invoke("leave", *key)
         assert (left["status"], left["competes"]) == ("leaving", False)
         payee = "0x" + keccak(b"payee")[:20].hex()
-        assert "reverted" in await desk.refused("withdraw", *key, "--to", payee)
+        assert "reverted" in await operator.refused("withdraw", *key, "--to", payee)
         await anvil.rpc.call("evm_increaseTime", [UNBONDING_S])
         await anvil.mine()
-        gone = await desk.invoke("withdraw", *key, "--to", payee)
+        gone = await operator.invoke("withdraw", *key, "--to", payee)
         assert (gone["status"], gone["bond_wei"]) == ("none", 0)
         assert int(await anvil.rpc.call("eth_getBalance", [payee, "latest"]), 16) == 3 * ETHER
-        assert "reverted" in await desk.refused("claim", "--to", payee)
+        assert "reverted" in await operator.refused("claim", "--to", payee)
 
 
 async def test_a_pending_transaction_is_not_sent_twice(
@@ -125,37 +125,41 @@ async def test_a_pending_transaction_is_not_sent_twice(
 ) -> None:
     """A slow chain and a person who tries again: the bond is posted once."""
     async with chain_of(anvil_binary, HUB) as anvil:
-        desk = Desk(anvil, tmp_path, await deployed(anvil))
-        await anvil.rpc.call("anvil_setBalance", ["0x" + desk.made.address.hex(), hex(10 * ETHER)])
+        operator = Operator(anvil, tmp_path, await deployed(anvil))
+        await anvil.rpc.call(
+            "anvil_setBalance", ["0x" + operator.made.address.hex(), hex(10 * ETHER)]
+        )
         admin = BatchSender(anvil.rpc, HUB, anvil.key(4)).address
-        await desk.invoke("join", "--admin", "0x" + admin.hex(), "--amount", "1")
+        await operator.invoke("join", "--admin", "0x" + admin.hex(), "--amount", "1")
         await anvil.rpc.call("evm_setAutomine", [False])
         monkeypatch.setattr(cli_sender, "WAIT_S", 0.5)
         for _ in range(2):
-            said = await desk.refused("post", "--amount", "2")
+            said = await operator.refused("post", "--amount", "2")
             assert "not mined in" in said
             assert "nothing is sent twice" in said
         monkeypatch.undo()
         await anvil.rpc.call("evm_setAutomine", [True])
         await anvil.mine()
-        assert (await desk.invoke("post", "--amount", "2"))["bond_wei"] == 3 * ETHER
-        assert (await desk.invoke("post", "--amount", "2"))["bond_wei"] == 5 * ETHER, "another one"
+        assert (await operator.invoke("post", "--amount", "2"))["bond_wei"] == 3 * ETHER
+        assert (await operator.invoke("post", "--amount", "2"))["bond_wei"] == 5 * ETHER, (
+            "another one"
+        )
 
 
 async def test_only_the_admin_takes_a_bond_out(anvil_binary: Path, tmp_path: Path) -> None:
     async with chain_of(anvil_binary, HUB) as anvil:
         spec = await deployed(anvil)
-        desk = Desk(anvil, tmp_path, spec)
-        funds = ["0x" + desk.made.address.hex(), hex(10 * ETHER)]
+        operator = Operator(anvil, tmp_path, spec)
+        funds = ["0x" + operator.made.address.hex(), hex(10 * ETHER)]
         await anvil.rpc.call("anvil_setBalance", funds)
         admin = BatchSender(anvil.rpc, HUB, anvil.key(4)).address
-        await desk.invoke("join", "--admin", "0x" + admin.hex(), "--amount", "1")
-        stranger = ("--admin-key", str(desk.admin))
-        assert "reverted" in await desk.refused("leave", *stranger)
+        await operator.invoke("join", "--admin", "0x" + admin.hex(), "--amount", "1")
+        stranger = ("--admin-key", str(operator.admin))
+        assert "reverted" in await operator.refused("leave", *stranger)
         bonds = spec.chain(HUB).contract("Bonds")
-        leave = encode_call("Bonds", "leave", desk.made.address)
+        leave = encode_call("Bonds", "leave", operator.made.address)
         await BatchSender(anvil.rpc, HUB, anvil.key(4)).send(BatchCall(bonds, leave))
-        assert (await desk.invoke("status"))["status"] == "leaving"
+        assert (await operator.invoke("status"))["status"] == "leaving"
 
 
 @pytest.mark.parametrize(

@@ -37,7 +37,7 @@ from tests.support.contracts import (
     account_id,
     award_fields,
     award_tuple,
-    build_world,
+    build_env,
     close,
     compact,
     execute,
@@ -68,7 +68,7 @@ Evm = Callable[[int], ContractEnv]
 
 def osaka(operators: int) -> ContractEnv:
     """Return a chain that reports py-evm's gas. Osaka changed no price that the contracts use."""
-    return build_world(exact=True, operators=operators)
+    return build_env(exact=True, operators=operators)
 
 
 def quorum_of(operators: int) -> int:
@@ -402,7 +402,7 @@ def measure(evm: Evm = osaka) -> list[Row]:
 def measure_amsterdam() -> list[Row]:
     """Return all rows under Amsterdam's prices. The goals are defined for Osaka only."""
     with node_process() as process:
-        rows = measure(lambda size: build_world(True, size, mirror=Machine(process, "amsterdam")))
+        rows = measure(lambda size: build_env(True, size, mirror=Machine(process, "amsterdam")))
     return [Row(row.name, row.gas) for row in rows]
 
 
@@ -411,7 +411,7 @@ def deployment_gas() -> dict[str, tuple[int, ...]]:
     columns = []
     with node_process() as process:
         for fork in ("osaka", "amsterdam"):
-            env = build_world(True, mirror=Machine(process, fork))
+            env = build_env(True, mirror=Machine(process, fork))
             snapshots = env.at["Snapshots"]
             env.deploy("Breaker", snapshots, env.actor("governor"), 100, *BREAKER_STEPS)
             env.deploy("Intents", snapshots, 86_400)

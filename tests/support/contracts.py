@@ -473,7 +473,7 @@ def penalise(env: ContractEnv, *, votes: bool = True, **changes: Any) -> Receipt
     return env.call("Bonds", "penalise", sealed.seal, sealed.proof(leaf), *fields.values())
 
 
-def build_world(
+def build_env(
     exact: bool = False,
     operators: int = MEMBERS,
     fill_fee: int = 0,

@@ -68,10 +68,10 @@ class VaultMovements:
 async def run(cluster: Cluster, announce: Announce) -> dict[str, Any]:
     """Run the scenario on a cluster whose UTXO chain is `mining`, and return its report."""
     async with publishing_prices(cluster) as (feeds, _):
-        return await _Play(cluster, feeds, announce).play()
+        return await _Scenario(cluster, feeds, announce).play()
 
 
-class _Play:
+class _Scenario:
     """The scenario's steps for one trader whose only collateral is coins."""
 
     def __init__(self, cluster: Cluster, feeds: Feeds, announce: Announce) -> None:
@@ -79,8 +79,8 @@ class _Play:
         self.spec = next(chain for chain in cluster.spec.chains if chain.ledger)
         self.vault = self.spec.contract("Vault") or b""
         self.rules, self.daemon = NETWORKS[LEDGER], cluster.coins[0]
-        worth = DEPOSIT * FIRST_PRICE // 10**10
-        made = make_trader(cluster, 0, worth, LEVERAGE_PPM, feeds.prices[MARKET])
+        value = DEPOSIT * FIRST_PRICE // 10**10
+        made = make_trader(cluster, 0, value, LEVERAGE_PPM, feeds.prices[MARKET])
         self.trader: Trader = replace(made, on_hub=0)
         self.exit_key = PrivateKey().public_key.format()[1:]
         self.pool = pool_account(cluster.spec, venue_chain(cluster).id)
@@ -123,14 +123,14 @@ class _Play:
 
     async def _quiet(self) -> None:
         """Wait until the first committee's members have nothing open."""
-        calm = 0
+        idle_polls = 0
         names = ("unhealthy", "tasks", "awards", "outstanding", "unsettled")
 
         def idle(seen: Mapping[int, dict[str, Any]]) -> bool:
-            nonlocal calm
+            nonlocal idle_polls
             busy = any(value.get(name, 1) for value in seen.values() for name in names)
-            calm = 0 if busy else calm + 1
-            return calm >= QUIET_POLLS
+            idle_polls = 0 if busy else idle_polls + 1
+            return idle_polls >= QUIET_POLLS
 
         await self.cluster.wait("everything cleared", idle, 240, self.members)
 
@@ -294,24 +294,24 @@ class _Play:
             for account in accounts
             for owner in (NO_EXIT_KEY, self.exit_key)
         }
-        ours, paid_in, paid_out, fees = dict[tuple[str, int], int](), 0, 0, 0
+        vault_outputs, paid_in, paid_out, fees = dict[tuple[str, int], int](), 0, 0, 0
         for height in range(self.begin + 1, await daemon.ask("getblockcount") + 1):
             block = await daemon.ask("getblock", await daemon.ask("getblockhash", height), 2)
             for mined in block["tx"][1:]:
                 places = [(spent.get("txid", ""), spent.get("vout", 0)) for spent in mined["vin"]]
-                spent = sum(ours.pop(place, 0) for place in places)
+                spent = sum(vault_outputs.pop(place, 0) for place in places)
                 kept = total = 0
                 for output in mined["vout"]:
                     value = amount_of(output["value"])
                     total += value
                     if output["scriptPubKey"]["hex"] in scripts:
-                        ours[mined["txid"], output["n"]] = value
+                        vault_outputs[mined["txid"], output["n"]] = value
                         kept += value
                 if spent:
                     paid_out, fees = paid_out + total - kept, fees + spent - total
                 else:
                     paid_in += kept
-        return VaultMovements(paid_in, paid_out, fees, sum(ours.values()))
+        return VaultMovements(paid_in, paid_out, fees, sum(vault_outputs.values()))
 
 
 async def _credited(actions: TraderActions) -> bool:

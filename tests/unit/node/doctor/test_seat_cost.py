@@ -10,7 +10,7 @@ from keeper.node.doctor.seats import seat_cost
 from keeper.settings.parameters import Parameters
 from p2p.types import Member
 from tests.support.clearing_model import NETWORK, A, B
-from tests.support.contracts import ETHER, build_world, members
+from tests.support.contracts import ETHER, build_env, members
 
 
 @pytest.mark.parametrize(
@@ -25,17 +25,17 @@ from tests.support.contracts import ETHER, build_world, members
 async def test_the_cost_follows_the_members_bonds_and_the_rule_set_in_force(
     first, in_force, peer, ether, grade
 ):
-    world = build_world()
+    env = build_env()
     for number in range(len(members())):
-        join = ("Bonds", "join", world.actor("admin"), peer)
-        world.call(*join, sender=f"operator {number}", value=100 * ETHER)
+        join = ("Bonds", "join", env.actor("admin"), peer)
+        env.call(*join, sender=f"operator {number}", value=100 * ETHER)
     spec = replace(NETWORK, parameters=Parameters.devnet([A, B]).encode(), rule_set=first)
     seated = tuple(Member(address, b"peer") for address in members())
 
     async def read(address, name, function, *args):
         if function == "config":
             return (committee_of(spec, FIRST_EPOCH, seated, in_force).config,)
-        return world.call(name, function, *args).values
+        return env.call(name, function, *args).values
 
     (finding,) = await seat_cost(spec, read)
     assert (finding.grade, f"outsider {ether} in bonds" in finding.message) == (grade, True)
@@ -43,13 +43,13 @@ async def test_the_cost_follows_the_members_bonds_and_the_rule_set_in_force(
 
 
 async def test_without_bonded_members_the_cost_assumes_minimum_bonds():
-    world = build_world()
+    env = build_env()
 
     async def read(address, name, function, *args):
-        return world.call(name, function, *args).values
+        return env.call(name, function, *args).values
 
     spec = replace(NETWORK, parameters=Parameters.devnet([A, B]).encode(), rule_set=2)
     (finding,) = await seat_cost(spec, read)
-    minimum = world.call("Bonds", "parameters").values[0] / ETHER
+    minimum = env.call("Bonds", "parameters").values[0] / ETHER
     assert f"outsider {2 * minimum:g} in bonds" in finding.message
     assert "no committee with bonded members" in finding.message
