@@ -17,6 +17,7 @@ from functools import partial
 import numpy as np
 
 from keeper.chain.concurrent import gather
+from keeper.chain.gas_estimates import CallKind
 from keeper.chain.port import BlockRef, Chain, Header, Log, Receipt
 from keeper.common.plan import Step
 from keeper.common.units import PPM
@@ -27,7 +28,7 @@ from keeper.venues.block_reader import BlockReader
 from keeper.venues.candidates import MARGIN, CandidateSelector, top
 from keeper.venues.close_contract import Helper
 from keeper.venues.collateral_sales import Pair, Sales
-from keeper.venues.port import WATCH_PPM, Near, OpenTasks, Whole, counted, gas_of, named
+from keeper.venues.port import WATCH_PPM, Near, OpenTasks, Whole, counted, named, urgent_price
 from keeper.venues.position_book import HealthScores, PositionBook, UnitValue
 from keeper.venues.routes.port import Swap
 from keeper.venues.uniswap_v3 import Asset
@@ -68,6 +69,7 @@ class IndexedVenue(ABC):
         """The gas of one liquidation with its sale: an assumption until one has been simulated."""
         self.separate_gas_units = 0
         """The gas of the last liquidation and sale that were mined separately; 0 if none was."""
+        self._amsterdam = False
         self.gas_cost_uusd = 0
         self.helper = Helper()
         self._tasks = OpenTasks(place)
@@ -258,7 +260,12 @@ class IndexedVenue(ABC):
 
     async def _read_slow(self, reader: BlockReader) -> None:
         async def fees() -> int:
-            return (await gas_of(self.chain, 0)).price_wei
+            found = await self.chain.fees()
+            if found.amsterdam and not self._amsterdam:
+                self._amsterdam = True
+                self.gas_units = self.scaled(self.gas_units)
+                self.separate_gas_units = self.scaled(self.separate_gas_units)
+            return urgent_price(found)
 
         async def terms() -> int:
             await self._read_terms(reader, None)
@@ -315,6 +322,11 @@ class IndexedVenue(ABC):
             return []
         sandbox, amount = close_contract.sandbox_address(sender), counted(steps[1], "amount")
         return await self._sales.swaps(_pair(steps[1]), amount, sandbox, sender)
+
+    def scaled(self, osaka_gas: int) -> int:
+        """Return gas under the chain's schedule, by the ratio of the measured liquidation."""
+        measured = CallKind.LIQUIDATION.measured
+        return osaka_gas * measured(self._amsterdam) // measured(False)
 
     def note_gas(self, gas_used: int) -> None:
         """Learn the gas of an act's single call from its simulation or its receipt."""

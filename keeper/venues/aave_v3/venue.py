@@ -12,6 +12,7 @@ from dataclasses import replace
 import numpy as np
 
 from keeper.chain.concurrent import gather
+from keeper.chain.gas_estimates import CallKind
 from keeper.chain.port import Chain, Header, Log, Receipt
 from keeper.common.legs import LegKind
 from keeper.common.plan import Step, StepKind
@@ -24,7 +25,7 @@ from keeper.venues.aave_v3 import events
 from keeper.venues.aave_v3.deferred_sales import DeferredSales
 from keeper.venues.aave_v3.pool_reader import PoolReader
 from keeper.venues.aave_v3.pool_state import Borrower, PoolState
-from keeper.venues.aave_v3.tasks import UNLIMITED, TaskBuilder
+from keeper.venues.aave_v3.tasks import TWO_STEP_GAS, UNLIMITED, TaskBuilder
 from keeper.venues.block_reader import BlockReader
 from keeper.venues.candidates import MAX_CANDIDATES, top
 from keeper.venues.close_contract import FlashLoanSource
@@ -47,7 +48,8 @@ from keeper.venues.uniswap_v3 import Asset
 from policies import api
 from policies.api import Account, MarketView, Wide
 
-ASSUMED_GAS = 470_000
+ASSUMED_GAS = round(CallKind.LIQUIDATION.measured(amsterdam=False) + 5_000, -4)
+"""The measured figure, rounded up to ten thousand."""
 SWAP_SECONDS = 600
 BASES_S = 3600
 """How often the feeds behind derived prices are read again; governance changes them rarely."""
@@ -101,7 +103,8 @@ class AaveVenue(IndexedVenue):
             state.morpho_liquidity.values()
         )
         atomic = self._sales is not None and (bool(self.helper) or (self.shadow and lends))
-        return TaskBuilder(state, self._deferred, atomic, self.gas_units, self.separate_gas_units)
+        separate = self.separate_gas_units or self.scaled(TWO_STEP_GAS)
+        return TaskBuilder(state, self._deferred, atomic, self.gas_units, separate)
 
     @property
     def _native_price(self) -> int:

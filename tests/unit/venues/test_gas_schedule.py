@@ -1,0 +1,22 @@
+"""A venue's first gas estimate follows the chain's schedule."""
+
+from unittest.mock import AsyncMock
+
+import pytest
+
+from keeper.chain.gas_estimates import CallKind
+from keeper.chain.port import Fees
+from keeper.venues.block_reader import BlockReader
+from tests.unit.venues.test_aave_venue import aave, venue_of
+
+__all__ = ["aave"]
+
+
+@pytest.mark.parametrize("amsterdam", [False, True])
+async def test_the_assumed_gas_is_scaled_once(aave, monkeypatch, amsterdam):
+    fees = AsyncMock(return_value=Fees(1, 1, amsterdam=amsterdam))
+    monkeypatch.setattr(aave.chain, "fees", fees)
+    venue = await venue_of(aave)
+    for _ in range(2):
+        await venue._read_slow(BlockReader(aave.chain, aave.chain.mine()))
+        assert venue.gas_units == pytest.approx(CallKind.LIQUIDATION.measured(amsterdam), rel=0.025)
