@@ -108,7 +108,7 @@ class Gate:
         metrics: Metrics,
         clock: Callable[[], float],
         cut: Callable[[bytes, Reason], None],
-        book: ScoreStore | None = None,
+        score_store: ScoreStore | None = None,
     ) -> None:
         """Create a gate.
 
@@ -118,11 +118,11 @@ class Gate:
             metrics: where drops are counted.
             clock: unix time in seconds, monotonic within a process.
             cut: called when a peer must be disconnected now.
-            book: persistent storage for scores; None keeps them in memory.
+            score_store: persistent storage for scores; None keeps them in memory.
         """
         self.me, self.limits, self.clock = me, limits, clock
-        self._cut, self._store = cut, book
-        self.scores = Scores(book.load() if book is not None else ())
+        self._cut, self._store = cut, score_store
+        self.scores = Scores(score_store.load() if score_store is not None else ())
         self.committee: frozenset[bytes] = frozenset()
         self.former: frozenset[bytes] = frozenset()
         """Members of the previous committee, which may not know yet that they were replaced."""

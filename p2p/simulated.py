@@ -125,7 +125,7 @@ class SimulatedNetwork:
         seed: bytes,
         limits: Limits | None = None,
         metrics: Metrics | None = None,
-        book: ScoreStore | None = None,
+        score_store: ScoreStore | None = None,
     ) -> None:
         """Create a simulated node, which is online while `run` runs.
 
@@ -134,7 +134,7 @@ class SimulatedNetwork:
             seed: the 32-byte identity seed.
             limits: the same as for a real node.
             metrics: this node's metrics.
-            book: persistent storage for peer scores.
+            score_store: persistent storage for peer scores.
         """
         self.me = peer_id_of(seed)
         self.limits = limits or Limits()
@@ -145,7 +145,7 @@ class SimulatedNetwork:
             metrics or Metrics(),
             trio.current_time,
             lambda _peer, _reason: None,
-            book,
+            score_store,
         )
         self.inbox = self.gate.inbox
         self._handlers: dict[StreamProtocol, Handler] = {}

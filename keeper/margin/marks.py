@@ -1,5 +1,8 @@
 """Resolve a tick's inputs to one rate per (kind, chain, venue, market), shared by all accounts.
 
+Marks are the prices and other market inputs at one moment (a tick). A rate holds the constants that
+value one kind of leg: a collateral balance, a debt or a position.
+
     prices, funding, ages ─┐
     MarginParameters ──────┴─▶ Marks ─▶ Rate (plain integers) ─▶ engine.py, batch.py
 

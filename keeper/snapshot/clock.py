@@ -1,5 +1,8 @@
 """Convert times to the clock that contracts use: seconds, or blocks in contract generation 1.
 
+A chain's cut is its newest final block that the keepers agreed on. A view is one round of
+consensus.
+
     time of the view ── + lifetime ─▶ until()       the expiry of a leaf
     the chain's cut ────────────────▶ at_cut()      the time that has passed on that chain
     seconds ────────────────────────▶ duration()    the same duration on this clock

@@ -1,5 +1,8 @@
 """The snapshot header, which lets a third party verify one account against one seal.
 
+A seal is the committee's threshold signature of the decision root. The cut is the agreed final
+block of each chain, and a leg is one balance, position or debt.
+
     decision root ─┬─ Header leaf ─ header hash ─┬─ price root ── market prices
                    ├─ decision leaves            ├─ state root ── legs of every account
                    └─ …                          ├─ watch root ── accounts with health < 1.2

@@ -1,5 +1,8 @@
 """Maintain the accounts of the state tree, their sequence numbers, and the tree itself.
 
+The state tree is a Merkle tree with one leaf per account. The leaf hashes the account's legs, which
+are its balances, positions and debts.
+
 legs of this view ─┬─ unchanged ───▶ the same entry, nothing is hashed
                    ├─ changed ─────▶ sequence + 1, new leaf
                    ├─ new account ─▶ next index, in id order

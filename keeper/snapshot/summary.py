@@ -1,5 +1,7 @@
 """Summarize a sealed snapshot, and build proofs of single facts for third parties.
 
+A snapshot is sealed once the committee has threshold-signed its Merkle root.
+
 account ─▶ state leaf (and watch leaf, if near its limit) ─▶ root in the header ─▶ seal
 """
 

@@ -1,9 +1,9 @@
-"""Precomputed nonces, so that a seal takes one round trip.
+"""Precomputed nonces, so that a threshold signature takes one round trip.
 
     signer       NoncePool          secret pairs in RAM, each promised to one coordinator
       │  NonceBatch(boot, first, commitments)        published ahead
       ▼
-    coordinator  CommitmentBook     public points it may still spend, per signer
+    coordinator  CommitmentStore    public points it may still spend, per signer
 
 A pair exists only in memory and is removed before use, so it cannot be reused after a crash. `boot`
 increases with every start of a signer, so a coordinator drops the commitments of earlier runs. Each

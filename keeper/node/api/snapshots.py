@@ -1,4 +1,7 @@
-"""Serve a node's latest finalized snapshot, and proofs from its latest sealed one."""
+"""Serve a node's latest finalized snapshot, and proofs from its latest sealed one.
+
+A snapshot is sealed once the committee has threshold-signed it, so that others can verify proofs.
+"""
 
 from collections.abc import Mapping
 from typing import Any

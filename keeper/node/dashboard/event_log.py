@@ -1,8 +1,8 @@
 """The keeper's persistent event history, open alerts and earnings.
 
-happenings   events with increasing ids, deduplicated by key; the latest KEPT
+happenings   events with increasing ids, deduplicated by key; the latest MAX_EVENTS
 told         alerts that were announced and are not resolved yet
-earned       µUSD per transaction or penalty, by kind; the latest BOOKED, and sums of older ones
+earned       µUSD per transaction or penalty, by kind; older ones only as sums
 """
 
 import json

@@ -1,5 +1,8 @@
 """Choose the proof that a contract needs for a decision.
 
+A seal is the committee's threshold signature of the decisions of one consensus round (a view). The
+members' individual finality votes are a stronger proof, which a stolen key cannot produce.
+
 committee change or revocation ────────────────────▶ the finality votes of the deciding view
 the key is revoked, or "seal: needs votes" ────────▶ store the root by votes, then refer to it
 otherwise ─────────────────────────────────────────▶ the seal

@@ -1,5 +1,7 @@
 """Move from epoch to epoch: find the current one, and run this keeper's role in it.
 
+An epoch is the term of one committee and its threshold key, which a key ceremony generates.
+
 nothing registered ─▶ candidates ─▶ ceremony ─▶ wait for the registration
 archive: latest snapshot ─┬─ none, or left behind ─▶ the latest registered epoch
                           ├─ of epoch e            ─▶ e continues

@@ -1,5 +1,7 @@
 """Conservation invariants: in every snapshot, each unit of value is counted exactly once.
 
+A leg is one balance, position or debt of an account. A result is a profit or loss at a venue.
+
     per chain    Σ vault balances + Σ queued      = tokens the vault holds
     per venue    Σ realised                       = 0      the pool takes the other side
     per venue    Σ settled                        = 0      a transfer moves two entries

@@ -1,5 +1,9 @@
 """Credit: let an account open positions at a venue against its collateral on any chain.
 
+A credit is a limit on the margin and losses that an account may have at one venue. The venue cannot
+see collateral on other chains, so the committee grants the limit. An exit is a withdrawal that
+needs no keeper.
+
     CreditRequested(account, limit, nonce) on the venue's chain
         └─ free collateral with this limit counted ≥ 0, no exit under way, breakers allow
              └─▶ Credit(account, limit, nonce, expiry) ─▶ Perps

@@ -1,5 +1,8 @@
 """Serve requests to lend to a venue's liquidity pool and to withdraw from it.
 
+A chain's cut is its newest final block that the keepers agreed on. `Wished` is the event of a
+request.
+
     Wished(at) ─▶ every chain's cut passes `at` ─┬─ lend:  the lender owes the amount ─▶ committed
                                                  └─ leave: the shares join the withdrawal queue
     committed ─▶ every chain's cut passes that moment ─▶ shares at the pool's value then

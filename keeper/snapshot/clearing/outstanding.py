@@ -1,5 +1,8 @@
 """Compute an account's free collateral after the decisions that are in flight.
 
+A decision (a credit limit, withdrawal or transfer) is in flight from the consensus round that makes
+it until it is executed or expires. A leg is one balance, position or debt of an account.
+
     tokens    a release or transfer in flight counts as already gone from its vault
     limits    a credit counts as fully used until it expires, whether or not it has arrived;
               the part that a flow's leg reserves counts until the leg is executed or returned

@@ -5,6 +5,8 @@
     margins ─▶ bad debt, cascades        legs ─▶ collateral behind each bridge class
 
 `keeper.margin.breaker` evaluates these readings, and `breakers.py` sends the result to the chains.
+
+The cut is the agreed final block of each chain. A curse is the stop after a chain broke finality.
 """
 
 from collections.abc import Iterable, Mapping, Sequence
@@ -214,7 +216,7 @@ def cascade_of(context: Context) -> CascadeReading:
 
 
 def _exposures(context: Context) -> Mapping[bytes, tuple[int, int]]:
-    """Return the exposures of `stakes`. Only accounts that changed are evaluated again."""
+    """Return the accounts' price exposures. Only accounts that changed are evaluated again."""
 
     def renew(
         known: Mapping[bytes, tuple[int, int]], changed: frozenset[bytes]

@@ -1,5 +1,7 @@
 """Recover what forged decisions moved: the receiver owes the tokens or the bonus that it got.
 
+A decision is forged if it was signed with a stolen committee key and not agreed in consensus.
+
     forged   victim ─ 100 ─▶ thief ─ 60 ─▶ friend
     ledger     +100           −40           −60      cleared like a result at a venue
 

@@ -1,5 +1,8 @@
 """Release: pay out a withdrawal from a vault if the account does not need the collateral.
 
+A decision is in flight from the consensus round that makes it until its contract executes it or it
+expires.
+
     WithdrawRequested(account, token, amount, to, nonce)
         └─ the vault holds it after every decision in flight        local rule
         └─ free collateral without it ≥ 0                           certified rule

@@ -1,5 +1,8 @@
 """Veto a forged large decision while it waits in a vault's queue. The decision kind is `Stop`.
 
+A decision reaches a contract as a Merkle leaf under the committee's threshold signature (a seal).
+It is forged if it was signed with a stolen key and not agreed in consensus.
+
     a vault shows Queued(leaf) ─▶ was the leaf outstanding here? ─ yes ─▶ let it wait
                                         └─ no ─▶ Attestation(Stop(leaf)) ─▶ Vault.stop, put back
 

@@ -1,5 +1,8 @@
 """Compute each keeper's free bond, so that the sum of its locks never exceeds its bond.
 
+An award gives a keeper a liquidation to execute, and locks part of its bond until it has done so.
+The hub is the chain that holds the bonds.
+
     free = bond − locks of open awards − penalties in flight
 
 The agreed state tracks every lock and releases it when its award ends. The locks on the hub are

@@ -1,4 +1,4 @@
-"""The competition's decisions as leaves: awards, voids of healed tasks, penalties.
+"""Encode the auction's decisions as Merkle leaves: awards, cancellations and penalties.
 
 Award        Awards.execute on the target chain, Bonds.lock on the hub
 Attestation  Awards.void: keccak(abi.encode(keccak("Healed(bytes32 task)"), task))

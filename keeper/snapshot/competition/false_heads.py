@@ -1,5 +1,8 @@
 """Slash a member that signed a final block which its chain does not have.
 
+Each member signs observations that list its newest final blocks (heads). A cut is the block that
+the committee agreed on, and the hub is the chain that holds the bonds.
+
     observation in a final view ─▶ its head ≠ our final block of that number ─▶ evidence
     evidence ─▶ Committee.accuse_head on that chain ─▶ FalseHead(member, head, number)
     FalseHead final ─▶ charge of the member's whole bond ─▶ Penalty on the hub
