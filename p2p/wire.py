@@ -13,7 +13,7 @@ import msgpack
 
 from keeper.common.errors import RemoteFault
 from keeper.common.hashing import keccak
-from keeper.common.memoize import once
+from keeper.common.memoize import memoize_by_identity
 from keeper.common.reasons import Reason
 from p2p.types import (
     VERSION,
@@ -326,5 +326,5 @@ def _digest_of(proposal: Proposal) -> bytes:
     )
 
 
-digest_of = once(_digest_of, BLOCKS_HELD)
+digest_of = memoize_by_identity(_digest_of, BLOCKS_HELD)
 """Return the digest that a proposal's votes sign."""

@@ -4,6 +4,9 @@
     results = policies.run("sample", "closer", "liquidation")
 
 docs/how-to/backtest.md shows the rest. What a policy itself imports is `policies.api`.
+
+A view is a snapshot of prices, accounts and tasks. A task is a position that can be liquidated. A
+decision is an `Act`, which bids on a task or lists steps to execute, or a `Skip`.
 """
 
 from typing import TYPE_CHECKING, Any

@@ -80,27 +80,27 @@ class Deleverage:
 
     def decide(self, view: MarketView, state: bytes) -> tuple[Sequence[Decision], bytes]:
         """Return one decision per configured account whose health is below the start level."""
-        books = ViewIndex(view)
+        index = ViewIndex(view)
         found: list[Decision] = [
-            self._reduce(books, account)
-            for account in sorted(view.accounts, key=lambda one: one.account)
+            self._reduce(index, account)
+            for account in sorted(view.accounts, key=lambda account: account.account)
             if account.account in self._mine
             and account.equity * PPM < self.config.start_ppm * account.requirement
         ]
         return found, state
 
-    def _reduce(self, books: ViewIndex, account: Account) -> Decision:
+    def _reduce(self, index: ViewIndex, account: Account) -> Decision:
         task = task_of(account.account)
         legs = [leg for leg in legs_of(account) if leg.kind == PERP and leg.size]
         if not legs:
             return Skip(task, "the account holds no position to reduce")
-        fault = books.price_fault({leg.market for leg in legs}, self.config.max_age_ms)
+        fault = index.price_fault({leg.market for leg in legs}, self.config.max_age_ms)
         if fault:
             return Skip(task, fault)
         steps: list[PlanStep] = []
         equity, requirement = account.equity, account.requirement
-        for leg in sorted(legs, key=lambda one: (-_notional(books, one), one.market, one.venue)):
-            notional = _notional(books, leg)
+        for leg in sorted(legs, key=lambda leg: (-_notional(index, leg), leg.market, leg.venue)):
+            notional = _notional(index, leg)
             value = sizing.min_close(
                 equity,
                 requirement,
@@ -111,7 +111,7 @@ class Deleverage:
             )
             if value <= 0:
                 break
-            price = books.prices[leg.market]
+            price = index.prices[leg.market]
             size = min(abs(leg.size), sizing.size_for(value, price.price, price.decimals))
             equity -= ppm_ceil(value, self.config.cost_ppm)
             requirement -= value * self.config.margin_ppm // PPM
@@ -131,6 +131,6 @@ class Deleverage:
         return Act(task, 0, Wide(size), 5_000, why, 0, tuple(steps))
 
 
-def _notional(books: ViewIndex, leg: Leg) -> int:
-    price = books.prices[leg.market]
+def _notional(index: ViewIndex, leg: Leg) -> int:
+    price = index.prices[leg.market]
     return sizing.value_ceil(abs(leg.size), price.price, price.decimals)

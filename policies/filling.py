@@ -1,7 +1,7 @@
 """The built-in filling policy: fill orders that pay more than they cost.
 
-    orders ─▶ in time? enough here? priced? ─▶ given − asked − gas − way back − time ─▶ worth it?
-    those that an account needs soon come first, and are done for less
+    orders ─▶ in time? enough here? priced? ─▶ payment − delivery − gas − return − time ─▶ profit
+    orders that an account needs soon come first, and are filled for a smaller profit
 
 An order locks its payment on the origin chain. The keepers' attestation releases it to the filler
 that delivered on the destination chain. A filler therefore needs funds at the destination, is paid
@@ -88,90 +88,94 @@ class Filling:
             for row in view.inventory
         }
         everywhere = [row for row in view.breakers if row.scope == bytes(32) and row.level >= STOP]
-        worth = {order.order: self._profit(view, order) for order in view.orders}
+        profits = {order.order: self._profit(view, order) for order in view.orders}
 
         def first(one: Order) -> tuple[bool, int, int, bytes]:
-            return (one.needed_ms == 0, one.needed_ms, -(worth[one.order] or 0), one.order)
+            return (one.needed_ms == 0, one.needed_ms, -(profits[one.order] or 0), one.order)
 
         decisions: list[Decision] = []
         for one in sorted(view.orders, key=first):
             if everywhere:
                 decisions.append(Skip(one.order, "a breaker stops everything"))
             else:
-                decisions.append(self._one(view, one, worth[one.order], left))
+                decisions.append(self._decide_order(view, one, profits[one.order], left))
         return decisions, b""
 
-    def _one(
-        self, view: MarketView, one: Order, profit: int | None, left: dict[tuple[int, bytes], int]
+    def _decide_order(
+        self, view: MarketView, order: Order, profit: int | None, left: dict[tuple[int, bytes], int]
     ) -> Decision:
-        name = f"{one.asked_amount} {symbol_text(one.asked)} on chain {one.destination}"
+        name = f"{order.asked_amount} {symbol_text(order.asked)} on chain {order.destination}"
         if profit is None:
-            return Skip(one.order, "an asset or the gas of its chain has no price")
-        if one.deadline_ms - view.now_ms < self.config.spare_ms:
-            return Skip(one.order, f"{one.deadline_ms - view.now_ms} ms are too few to deliver")
-        value = self._value(view, one) or 0
+            return Skip(order.order, "an asset or the gas of its chain has no price")
+        if order.deadline_ms - view.now_ms < self.config.spare_ms:
+            return Skip(order.order, f"{order.deadline_ms - view.now_ms} ms are too few to deliver")
+        value = self._value(view, order) or 0
         if value > self.config.most_value:
-            return Skip(one.order, f"{value} µUSD is more than one order may take")
-        least = max(self.config.least_profit, ceil_div(value * self.config.least_profit_ppm, PPM))
-        if one.needed_ms:
-            least = ceil_div(least * self.config.rescue_ppm, PPM)
-        if profit < least:
-            return Skip(one.order, f"{name} would bring {profit} µUSD, less than {least}")
-        key = (one.destination, one.asked)
-        if left.get(key, 0) < one.asked_amount:
-            return Skip(one.order, f"{name} is more than the {left.get(key, 0)} held there")
-        if one.turn_ms > view.now_ms:
-            return Defer(one.order, one.turn_ms, "another keeper's turn")
-        left[key] -= one.asked_amount
+            return Skip(order.order, f"{value} µUSD is more than one order may take")
+        min_profit = max(
+            self.config.least_profit, ceil_div(value * self.config.least_profit_ppm, PPM)
+        )
+        if order.needed_ms:
+            min_profit = ceil_div(min_profit * self.config.rescue_ppm, PPM)
+        if profit < min_profit:
+            return Skip(order.order, f"{name} would bring {profit} µUSD, less than {min_profit}")
+        key = (order.destination, order.asked)
+        if left.get(key, 0) < order.asked_amount:
+            return Skip(order.order, f"{name} is more than the {left.get(key, 0)} held there")
+        if order.turn_ms > view.now_ms:
+            return Defer(order.order, order.turn_ms, "another keeper's turn")
+        left[key] -= order.asked_amount
         step = PlanStep(
             "fill",
-            one.destination,
+            order.destination,
             "fill",
-            one.settler,
-            (("amount", one.asked_amount),),
-            (("order", one.order), ("asset", one.asked)),
+            order.settler,
+            (("amount", order.asked_amount),),
+            (("order", order.order), ("asset", order.asked)),
         )
-        ttl = one.deadline_ms - view.now_ms
-        why = f"deliver {name} for {one.given_amount} {symbol_text(one.given)} on {one.origin}"
-        if one.needed_ms:
+        ttl = order.deadline_ms - view.now_ms
+        why = (
+            f"deliver {name} for {order.given_amount} {symbol_text(order.given)} on {order.origin}"
+        )
+        if order.needed_ms:
             why += ", which an account needs"
-        rebate = min(profit - least, one.max_rebate)
-        if rebate < profit - least and one.auctioned:
+        rebate = min(profit - min_profit, order.max_rebate)
+        if rebate < profit - min_profit and order.auctioned:
             why += f"; its account can pay a rebate of only {rebate} µUSD"
-        return Act(one.order, rebate, Wide(one.asked_amount), ttl, why, profit, (step,))
+        return Act(order.order, rebate, Wide(order.asked_amount), ttl, why, profit, (step,))
 
-    def _value(self, view: MarketView, one: Order) -> int | None:
+    def _value(self, view: MarketView, order: Order) -> int | None:
         """Return the value delivered in µUSD, rounded up, or None without a price."""
-        asked = next((row for row in view.prices if row.market == one.asked), None)
+        asked = next((row for row in view.prices if row.market == order.asked), None)
         if asked is None or asked.price <= 0:
             return None
-        return sizing.value_ceil(one.asked_amount, asked.price, asked.decimals)
+        return sizing.value_ceil(order.asked_amount, asked.price, asked.decimals)
 
-    def _profit(self, view: MarketView, one: Order) -> int | None:
+    def _profit(self, view: MarketView, order: Order) -> int | None:
         """Return the payment in µUSD after all costs, rounded against this keeper."""
-        given = next((row for row in view.prices if row.market == one.given), None)
-        gas = next((row for row in view.gas if row.chain == one.destination), None)
-        value = self._value(view, one)
+        given = next((row for row in view.prices if row.market == order.given), None)
+        gas = next((row for row in view.gas if row.chain == order.destination), None)
+        value = self._value(view, order)
         if given is None or gas is None or value is None:
             return None
-        income = sizing.value_floor(one.given_amount, given.price, given.decimals)
-        gas_units = max(self.config.gas_units, one.gas_units)
+        income = sizing.value_floor(order.given_amount, given.price, given.decimals)
+        gas_units = max(self.config.gas_units, order.gas_units)
         cost = ceil_div(gas_units * gas.price_wei * gas.coin_price, 10**20)
-        back = self._way_back(view, one, income)
+        back = self._return_cost(view, order, income)
         rate = self.config.holding_ppm_per_day * self.config.settle_ms
         return income - value - cost - back - ceil_div(value * rate, PPM * DAY_MS)
 
-    def _way_back(self, view: MarketView, one: Order, income: int) -> int:
+    def _return_cost(self, view: MarketView, order: Order, income: int) -> int:
         """Return µUSD that bringing the income back costs over the cheapest lane."""
-        if one.origin == one.destination:
+        if order.origin == order.destination:
             return 0
-        given = next(row for row in view.prices if row.market == one.given)
+        given = next(row for row in view.prices if row.market == order.given)
         fees = [
             ceil_div(income * lane.fee_ppm, PPM)
             + sizing.value_ceil(lane.fee_fixed + lane.coin_cost, given.price, given.decimals)
             for lane in view.bridges
             if (lane.origin, lane.destination, lane.asset)
-            == (one.origin, one.destination, one.given)
-            and lane.capacity >= one.given_amount
+            == (order.origin, order.destination, order.given)
+            and lane.capacity >= order.given_amount
         ]
         return min(fees, default=ceil_div(income * self.config.return_ppm, PPM))

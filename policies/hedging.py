@@ -44,8 +44,8 @@ Place = tuple[bytes, int, bytes, bytes]
 """(account, chain, venue, market)."""
 
 
-def _ppm(text: str, most: int = PPM) -> msgspec.Meta:
-    return msgspec.Meta(ge=0, le=most, description=text, extra_json_schema={"updatable": True})
+def _ppm(text: str, maximum: int = PPM) -> msgspec.Meta:
+    return msgspec.Meta(ge=0, le=maximum, description=text, extra_json_schema={"updatable": True})
 
 
 def _number(text: str) -> msgspec.Meta:
@@ -124,15 +124,15 @@ class Exposure:
                 self.sizes[place_of(venue)] = self.sizes.get(place_of(venue), 0) + int(
                     venue.waiting
                 )
-        for held in view.inventory if inventory else ():
-            self._add(held.asset, int(held.available) + int(held.in_flight))
+        for exposure in view.inventory if inventory else ():
+            self._add(exposure.asset, int(exposure.available) + int(exposure.in_flight))
 
     def _add(self, market: bytes, size: int) -> None:
         price = self.prices.get(market)
         if price is None or price.price <= 0:
             self.unknown |= {market} if size else set()
             return
-        coin, worth = coin_of(price), sizing.value_floor(size, price.price, price.decimals)
+        coin, worth = underlying_of(price), sizing.value_floor(size, price.price, price.decimals)
         self.net[coin] = self.net.get(coin, 0) + worth
 
     def size_at(self, venue: Venue) -> int:
@@ -154,7 +154,7 @@ def place_of(venue: Venue) -> Place:
     return venue.account, venue.chain, venue.venue, venue.market
 
 
-def coin_of(price: Price) -> bytes:
+def underlying_of(price: Price) -> bytes:
     """Return the underlying asset of a price."""
     return price.coin or price.market
 
@@ -185,32 +185,36 @@ class Hedging:
 
     def decide(self, view: MarketView, state: bytes) -> tuple[Sequence[Decision], bytes]:
         """Return a decision per asset that some venue trades. The policy keeps no state."""
-        books, held = ViewIndex(view), Exposure(view, self._accounts, self.config.inventory)
+        index, exposure = ViewIndex(view), Exposure(view, self._accounts, self.config.inventory)
         coins: dict[bytes, list[Venue]] = {}
         for venue in view.venues:
-            price = books.prices.get(venue.market)
-            coins.setdefault(coin_of(price) if price else venue.market, []).append(venue)
-        return [self._coin(books, held, coin, coins[coin]) for coin in sorted(coins)], state
+            price = index.prices.get(venue.market)
+            coins.setdefault(underlying_of(price) if price else venue.market, []).append(venue)
+        return [
+            self._hedge_asset(index, exposure, coin, coins[coin]) for coin in sorted(coins)
+        ], state
 
-    def _coin(self, books: ViewIndex, held: Exposure, coin: bytes, venues: list[Venue]) -> Decision:
+    def _hedge_asset(
+        self, index: ViewIndex, exposure: Exposure, coin: bytes, venues: list[Venue]
+    ) -> Decision:
         """Return the trades for an asset, or the reason for making none."""
         config, task, name = self.config, task_of(coin), symbol_text(coin)
-        fault = books.price_fault(
-            {venue.market for venue in venues} | held.unknown, config.max_age_ms
+        fault = index.price_fault(
+            {venue.market for venue in venues} | exposure.unknown, config.max_age_ms
         )
         if fault:
             return Skip(task, fault)
-        net = held.net.get(coin, 0)
+        net = exposure.net.get(coin, 0)
         state = f"{name} is {_usd(net)} USD {'short' if net < 0 else 'long'}"
         if abs(net) * PPM <= config.band * config.start_ppm:
             return Skip(task, f"{state}, within its band of {_usd(config.band)}")
         side, need = (1 if net < 0 else -1), abs(net) - config.band * config.target_ppm // PPM
-        choices, faults = self._choices(books, held, venues, side, need)
+        choices, faults = self._choices(index, exposure, venues, side, need)
         steps: list[PlanStep] = []
         words: list[str] = []
         for choice in choices[:MAX_TRADES]:
             worth = min(need, choice.max_value)
-            step = _step(len(steps), choice, held, worth, side)
+            step = _step(len(steps), choice, exposure, worth, side)
             if step is not None:
                 need -= worth
                 steps.append(step)
@@ -224,21 +228,21 @@ class Hedging:
         return Act(task, 0, Wide(size), 60_000, why, 0, tuple(steps))
 
     def _choices(
-        self, books: ViewIndex, held: Exposure, venues: list[Venue], side: int, need: int
+        self, index: ViewIndex, exposure: Exposure, venues: list[Venue], side: int, need: int
     ) -> tuple[list[HedgeOption], list[str]]:
         """Return the possible trades, best first, and the reasons that rule out the others."""
         found, faults = list[HedgeOption](), list[str]()
-        sizes = [held.size_at(venue) for venue in venues]
+        sizes = [exposure.size_at(venue) for venue in venues]
         longs, shorts = (sum(max(0, way * size) for size in sizes) for way in (1, -1))
         basis = 0 < max(longs, shorts) <= BASIS * min(longs, shorts)
         closable = any(size * side < 0 for size in sizes)
         for venue, size in sorted(
             zip(venues, sizes, strict=True), key=lambda one: place_of(one[0])
         ):
-            if venue.account not in held.counted:
+            if venue.account not in exposure.counted:
                 continue
             twice = closable and basis == (size * side < 0)
-            choice = self._choice(books, held, venue, size, side, need, twice=twice)
+            choice = self._choice(index, exposure, venue, size, side, need, twice=twice)
             if isinstance(choice, str):
                 faults.append(f"chain {venue.chain}: {choice}")
             else:
@@ -248,8 +252,8 @@ class Hedging:
 
     def _choice(
         self,
-        books: ViewIndex,
-        held: Exposure,
+        index: ViewIndex,
+        exposure: Exposure,
         venue: Venue,
         size: int,
         side: int,
@@ -262,29 +266,29 @@ class Hedging:
         The fee counts `twice` where a trade is to be undone one day: a basis that is left, or a
         position beside one of the other side that could be closed.
         """
-        config, view, price = self.config, books.view, books.prices[venue.market]
+        config, view, price = self.config, index.view, index.prices[venue.market]
         closes = size * side < 0
         worth = sizing.value_floor(abs(size), price.price, price.decimals)
         action = REDUCE if closes else INCREASE
-        if books.stopped(action, venue.chain, venue.market, venue.account):
+        if index.stopped(action, venue.chain, venue.market, venue.account):
             return "a breaker stops it"
-        if held.crossed(venue, side):
+        if exposure.crossed(venue, side):
             return "it would meet an own position or order there"
         if not closes and (size - int(venue.waiting)) * side < 0:
             return "the position there is being closed"
         if closes:
-            most = worth + 1
+            max_value = worth + 1
         elif venue.until_ms <= view.now_ms + venue.latency_ms:
             return "no credit that lasts"
         else:
-            most = min(venue.room, config.most_value - worth)
-        if most <= 0:
+            max_value = min(venue.room, config.most_value - worth)
+        if max_value <= 0:
             return "the limit is reached"
-        value = min(need, most)
-        gas = books.gas_cost(venue.chain, config.gas_units)
+        value = min(need, max_value)
+        gas = index.gas_cost(venue.chain, config.gas_units)
         if gas is None:
             return "the price of gas is not known"
-        impact = self._impact(books, venue, sizing.size_for(value, price.price, price.decimals))
+        impact = self._impact(index, venue, sizing.size_for(value, price.price, price.decimals))
         if impact is None:
             return "the market is too thin"
         cost = venue.fee_ppm * (1 + twice) + impact + ceil_div((venue.fee_fixed + gas) * PPM, value)
@@ -292,26 +296,26 @@ class Hedging:
         cost += ceil_div(config.waiting_ppm * venue.latency_ms, HOUR_MS)
         if cost > config.max_cost_ppm:
             return f"it costs {cost} ppm"
-        return HedgeOption(venue, closes, most, cost)
+        return HedgeOption(venue, closes, max_value, cost)
 
-    def _impact(self, books: ViewIndex, venue: Venue, size: int) -> int | None:
+    def _impact(self, index: ViewIndex, venue: Venue, size: int) -> int | None:
         """Return a trade's price impact in ppm. A venue without a depth curve has none."""
         curves = [
             depth
-            for depth in books.depth.get((venue.chain, venue.market), ())
+            for depth in index.depth.get((venue.chain, venue.market), ())
             if depth.venue == venue.venue
         ]
         return sizing.impact_ppm(curves[0].points, size) if curves else 0
 
 
 def _step(
-    number: int, choice: HedgeOption, held: Exposure, worth: int, side: int
+    number: int, choice: HedgeOption, exposure: Exposure, worth: int, side: int
 ) -> PlanStep | None:
     """Return the step of a trade, or nothing where it is less than one unit."""
-    venue, price = choice.venue, held.prices[choice.venue.market]
+    venue, price = choice.venue, exposure.prices[choice.venue.market]
     size = sizing.size_within(worth, price.price, price.decimals)
     if choice.closes:
-        size = min(size, abs(held.size_at(venue)))
+        size = min(size, abs(exposure.size_at(venue)))
     if not size:
         return None
     kind, signed = ("reduce", size) if choice.closes else ("open", side * size)

@@ -8,6 +8,8 @@
 The bid is a share of the expected profit. Auctions are second-price, so a high share costs little.
 The remainder covers estimation errors. Venues differ only in their terms: a perpetual pays a bonus
 on the closed notional, and a lending market pays in collateral that must be sold.
+
+A task is a position that can be liquidated. Keepers bid for the right to execute it.
 """
 
 from collections.abc import Sequence
@@ -27,7 +29,7 @@ def _ppm(text: str) -> msgspec.Meta:
     return msgspec.Meta(ge=0, le=PPM, description=text, extra_json_schema=_LIVE)
 
 
-def _least(text: str) -> msgspec.Meta:
+def _non_negative(text: str) -> msgspec.Meta:
     return msgspec.Meta(ge=0, description=text, extra_json_schema=_LIVE)
 
 
@@ -51,13 +53,15 @@ class LiquidationConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True)
         ),
     ] = False
     bid_share_ppm: Annotated[int, _ppm("Share of the profit above min_profit to bid.")] = 800_000
-    min_profit: Annotated[int, _least("Least profit to keep, µUSD.")] = 1_000_000
+    min_profit: Annotated[int, _non_negative("Least profit to keep, µUSD.")] = 1_000_000
     max_impact_ppm: Annotated[int, _ppm("Largest price impact of one close.")] = 20_000
-    max_volume: Annotated[int, _least("µUSD of one market closed per window; 0: no cap.")] = 0
+    max_volume: Annotated[
+        int, _non_negative("µUSD of one market closed per window; 0: no cap.")
+    ] = 0
     window_ms: Annotated[
         int, msgspec.Meta(ge=1_000, le=86_400_000, description="Length of the volume window.")
     ] = 60_000
-    max_age_ms: Annotated[int, _least("Oldest price to act on, in milliseconds.")] = 60_000
+    max_age_ms: Annotated[int, _non_negative("Oldest price to act on, in milliseconds.")] = 60_000
     no_show_ppm: Annotated[int, _ppm("How often an award is missed; prices the lock.")] = 2_000
     ttl_ms: Annotated[
         int, msgspec.Meta(ge=100, le=600_000, description="How long a bid stands.")
@@ -104,20 +108,20 @@ class Liquidation:
         """Return one decision per distinct open task, most urgent first."""
         if not view.tasks:
             return (), state
-        books = ViewIndex(view)
+        index = ViewIndex(view)
         spending = Spending(state, view.now_ms - self.config.window_ms, view.bond_free)
         tasks = {task.task: task for task in view.tasks}
         decisions = [
-            self._decide(books, task, spending)
-            for task in sorted(tasks.values(), key=lambda one: urgency(books, one))
+            self._decide(index, task, spending)
+            for task in sorted(tasks.values(), key=lambda task: urgency(index, task))
         ]
         return decisions, spending.pack()
 
-    def _decide(self, books: ViewIndex, task: Task, spending: Spending) -> Decision:
-        offer = self._offer(books, task, spending)
+    def _decide(self, index: ViewIndex, task: Task, spending: Spending) -> Decision:
+        offer = self._offer(index, task, spending)
         if isinstance(offer, str):
             return Skip(task.task, offer)
-        gas = books.gas_cost(task.chain, task.gas_units)
+        gas = index.gas_cost(task.chain, task.gas_units)
         if gas is None:
             return Skip(task.task, f"no gas price for chain {task.chain}")
         slash = ceil_div(task.lock * self.config.no_show_ppm, PPM)
@@ -131,25 +135,25 @@ class Liquidation:
             )
         spending.bond -= task.lock
         if self.config.max_volume:
-            spending.remember(task.market, books.view.now_ms, offer.value)
+            spending.remember(task.market, index.view.now_ms, offer.value)
         if is_lending(task) and not task.loan:
             key = (task.chain, task.market)
             spending.funds[key] = spending.funds.get(key, 0) + offer.size
-        why = f"{offer.how}; profit {profit} µUSD before the price"
+        why = f"{offer.description}; profit {profit} µUSD before the price"
         return Act(task.task, price, Wide(offer.size), self.config.ttl_ms, why, profit, offer.steps)
 
-    def _offer(self, books: ViewIndex, task: Task, spending: Spending) -> CloseOffer | str:
+    def _offer(self, index: ViewIndex, task: Task, spending: Spending) -> CloseOffer | str:
         """Return the best offer, or the reason of the first check that fails."""
-        account = books.accounts.get(task.account)
+        account = index.accounts.get(task.account)
         if account is None:
             return "the account is not in the view"
-        if 0 < task.deadline_ms <= books.view.now_ms:
+        if 0 < task.deadline_ms <= index.view.now_ms:
             return "the task is past its deadline"
         if task.lock > spending.bond:
             return f"needs a bond lock of {task.lock} µUSD, {spending.bond} is free"
-        legs = books.legs_at(account, task)
+        legs = index.legs_at(account, task)
         markets = {task.market, *(leg.market for leg in legs)}
-        fault = books.breaker_fault(task) or books.price_fault(markets, self.config.max_age_ms)
+        fault = index.breaker_fault(task) or index.price_fault(markets, self.config.max_age_ms)
         if fault:
             return fault
         volume_left = None
@@ -158,7 +162,7 @@ class Liquidation:
         funds = None
         if is_lending(task):
             spent = spending.funds.get((task.chain, task.market), 0)
-            funds = books.free(task.chain, task.market) - spent
+            funds = index.free(task.chain, task.market) - spent
         limits = OfferLimits(
             self.config.target_ppm,
             self.config.max_impact_ppm,
@@ -166,10 +170,10 @@ class Liquidation:
             funds,
             self.config.close_most,
         )
-        return best_offer(books, task, account, legs, limits)
+        return best_offer(index, task, account, legs, limits)
 
 
-def urgency(books: ViewIndex, task: Task) -> tuple[int, bytes]:
+def urgency(index: ViewIndex, task: Task) -> tuple[int, bytes]:
     """Return the sort key of a task: largest requirement first, then its id."""
-    account = books.accounts.get(task.account)
+    account = index.accounts.get(task.account)
     return (0 if account is None else -account.mmr, task.task)

@@ -177,7 +177,7 @@ class Routing:
             return Skip(mark, f"{name} is {wanted} short and no lane brings it within the limits")
         _, rate, _, _, amount, lane = best
         left[(lane.origin, lane.asset)] -= amount
-        least = amount - ceil_div(amount * lane.fee_ppm, PPM) - lane.fee_fixed
+        min_out = amount - ceil_div(amount * lane.fee_ppm, PPM) - lane.fee_fixed
         step = PlanStep(
             "move",
             lane.origin,
@@ -186,7 +186,7 @@ class Routing:
             (
                 ("amount", Wide(amount)),
                 ("destination", Wide(lane.destination)),
-                ("least_out", Wide(least)),
+                ("least_out", Wide(min_out)),
             ),
             (("asset", lane.asset),),
         )

@@ -13,7 +13,7 @@ import structlog
 
 from keeper.bridges.port import Bridge, BridgeRead, Crossing, LaneTerms, build_lane
 from keeper.chain.port import BlockRef, Call, Chain, Level
-from keeper.common.abi import answers, calldata
+from keeper.common.abi import calldata, decode_output
 from keeper.common.errors import RemoteFault
 from keeper.common.reasons import Reason
 from keeper.common.units import ChainId
@@ -48,7 +48,7 @@ async def read_ticks(
     head = await _calls(chain, [Call(pool, calldata(name)) for name, _ in _HEAD], at)
     try:
         (price, tick, *_), (liquidity,), (spacing,), (fee,) = (
-            answers(types, data) for (_, types), data in zip(_HEAD, head, strict=True)
+            decode_output(types, data) for (_, types), data in zip(_HEAD, head, strict=True)
         )
         if spacing <= 0:
             raise ValueError(f"a spacing of {spacing}")
@@ -56,7 +56,7 @@ async def read_ticks(
         last = min(tick + window, MAX_TICK) // spacing // _WORD
         words = range(first, last + 1)
         reads = [Call(pool, calldata("tickBitmap(int16)", word)) for word in words]
-        maps = [answers(("uint256",), data)[0] for data in await _calls(chain, reads, at)]
+        maps = [decode_output(("uint256",), data)[0] for data in await _calls(chain, reads, at)]
         ticks = [
             (word * _WORD + bit) * spacing
             for word, bits in zip(words, maps, strict=True)
@@ -66,7 +66,7 @@ async def read_ticks(
         if len(ticks) > max_ticks:
             raise ValueError(f"{len(ticks)} ticks are more than {max_ticks}")
         reads = [Call(pool, calldata("ticks(int24)", tick)) for tick in ticks]
-        nets = [answers(_TICK, data)[1] for data in await _calls(chain, reads, at)]
+        nets = [decode_output(_TICK, data)[1] for data in await _calls(chain, reads, at)]
         crossings = tuple(zip(ticks, nets, strict=True))
         return TickBook(spacing, fee, price, tick, liquidity, crossings, first, last)
     except ValueError as error:

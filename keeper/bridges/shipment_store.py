@@ -62,15 +62,21 @@ class ShipmentStore:
             return done.rowcount
 
 
-def _body(one: Shipment) -> bytes:
-    sent = one.transfer
+def _body(shipment: Shipment) -> bytes:
+    sent = shipment.transfer
     packed: bytes = msgpack.packb(
         [
-            *(one.id, one.task, one.crossing.origin, one.crossing.destination),
-            *(one.crossing.asset, one.bridge, one.verifier),
-            *(str(number) for number in (one.amount, one.quoted_out, one.value)),
-            *(one.decided_ms, one.p95_ms, one.first_block, one.why, one.state.value),
-            *(one.left_ms, one.ended_ms, one.latency_measured, one.warned),
+            *(shipment.id, shipment.task, shipment.crossing.origin, shipment.crossing.destination),
+            *(shipment.crossing.asset, shipment.bridge, shipment.verifier),
+            *(str(number) for number in (shipment.amount, shipment.quoted_out, shipment.value)),
+            *(
+                shipment.decided_ms,
+                shipment.p95_ms,
+                shipment.first_block,
+                shipment.why,
+                shipment.state.value,
+            ),
+            *(shipment.left_ms, shipment.ended_ms, shipment.latency_measured, shipment.warned),
             None if sent is None else [sent.id, sent.recipient, str(sent.amount), sent.payload],
         ]
     )

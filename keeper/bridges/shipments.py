@@ -143,18 +143,18 @@ class ShipmentObservation:
 NO_OBSERVATION = ShipmentObservation()
 
 
-def has_left(one: Shipment, observed: ShipmentObservation) -> bool:
+def has_left(shipment: Shipment, observed: ShipmentObservation) -> bool:
     """Return whether the funds are no longer in the origin's balance."""
-    return observed.left or observed.succeeded or one.state is ShipmentState.SENT
+    return observed.left or observed.succeeded or shipment.state is ShipmentState.SENT
 
 
 def transfer_of(
-    one: Shipment, bridge: Bridge, receipt: Receipt | None, account: bytes
+    shipment: Shipment, bridge: Bridge, receipt: Receipt | None, account: bytes
 ) -> Transfer | None:
     """Return the transfer to the keeper's account that a receipt shows, or None."""
-    if one.transfer is not None or receipt is None or not receipt.succeeded:
-        return one.transfer
-    for transfer in bridge.sent(one.crossing, receipt.logs):
+    if shipment.transfer is not None or receipt is None or not receipt.succeeded:
+        return shipment.transfer
+    for transfer in bridge.sent(shipment.crossing, receipt.logs):
         if (
             transfer.recipient == account
             and transfer.amount > 0
@@ -192,30 +192,30 @@ def advance(
     return one
 
 
-def _ended(one: Shipment, state: ShipmentState, now_ms: int, why: str) -> Shipment:
-    text = f"{one.why}; {why}" if why else one.why
-    return replace(one, state=state, ended_ms=now_ms, why=text)
+def _ended(shipment: Shipment, state: ShipmentState, now_ms: int, why: str) -> Shipment:
+    text = f"{shipment.why}; {why}" if why else shipment.why
+    return replace(shipment, state=state, ended_ms=now_ms, why=text)
 
 
 def delay_reason(
-    one: Shipment, observed: ShipmentObservation, now_ms: int, late_multiple: int
+    shipment: Shipment, observed: ShipmentObservation, now_ms: int, late_multiple: int
 ) -> str:
     """Return a warning about an open shipment, or an empty string.
 
     Args:
-        one: the shipment.
+        shipment: the shipment.
         observed: the newest observation.
         now_ms: the node's clock.
         late_multiple: it is late after this multiple of the lane's 95th percentile.
     """
-    if not one.open:
+    if not shipment.open:
         return ""
     if observed.final_stage is Stage.ARRIVED and observed.paid is False:
         return "the bridge says it arrived, and no log shows that it was paid"
-    if observed.succeeded and observed.receipt is not None and one.transfer is None:
+    if observed.succeeded and observed.receipt is not None and shipment.transfer is None:
         return "its transaction succeeded, and no log shows a transfer to this keeper"
-    since = one.left_ms or one.decided_ms
-    if now_ms - since > late_multiple * one.p95_ms:
+    since = shipment.left_ms or shipment.decided_ms
+    if now_ms - since > late_multiple * shipment.p95_ms:
         return (
             f"it takes {(now_ms - since) // 1000} s, more than {late_multiple} times its usual most"
         )
@@ -264,14 +264,16 @@ def inventories(
     }
 
 
-def balance_changes(one: Shipment, observed: ShipmentObservation) -> tuple[int, int]:
+def balance_changes(shipment: Shipment, observed: ShipmentObservation) -> tuple[int, int]:
     """Return the amounts that a shipment removed at its origin and added at its destination."""
-    never_left = one.state is ShipmentState.FORGOTTEN and one.left_ms == 0
-    refunded = one.state in (ShipmentState.DROPPED, ShipmentState.RETURNED) or never_left
-    destination = one.open and has_left(one, observed) and observed.head_stage is Stage.ARRIVED
+    never_left = shipment.state is ShipmentState.FORGOTTEN and shipment.left_ms == 0
+    refunded = shipment.state in (ShipmentState.DROPPED, ShipmentState.RETURNED) or never_left
+    destination = (
+        shipment.open and has_left(shipment, observed) and observed.head_stage is Stage.ARRIVED
+    )
     return (
-        0 if refunded else one.amount,
-        one.expected_out if destination or one.state is ShipmentState.ARRIVED else 0,
+        0 if refunded else shipment.amount,
+        shipment.expected_out if destination or shipment.state is ShipmentState.ARRIVED else 0,
     )
 
 

@@ -20,7 +20,7 @@ from keeper.chain.concurrent import gather
 from keeper.chain.port import Chain
 from keeper.chain.provider_limits import RESTS, EndpointRefusal
 from keeper.chain.rate_limit import Priority, RateLimiter, current_priority
-from keeper.chain.rpc import Request, Rpc, RpcError, down
+from keeper.chain.rpc import Request, Rpc, RpcError, endpoint_down
 from keeper.common.metrics import Metrics
 from keeper.common.units import ChainId
 
@@ -146,7 +146,7 @@ class AdaptiveBatcher:
         timeout_s = request_timeout_s.get()
         with trio.move_on_after(timeout_s):
             return await send(requests)
-        raise down(self.name, f"no answer within {timeout_s} s")
+        raise endpoint_down(self.name, f"no answer within {timeout_s} s")
 
 
 def _rate_limited(answer: Any) -> bool:

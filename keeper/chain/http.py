@@ -101,7 +101,9 @@ class HttpRpc:
             self.name, answer.status, "HTTP status", None, self._context(answer)
         )
         raise (
-            rpc_error if rpc_error.refusal else rpc.down(self.name, f"HTTP status {answer.status}")
+            rpc_error
+            if rpc_error.refusal
+            else rpc.endpoint_down(self.name, f"HTTP status {answer.status}")
         )
 
     async def aclose(self) -> None:
@@ -122,7 +124,7 @@ class HttpRpc:
                     return await self._use(self._free.pop(), body, kept=True)
                 except _StaleConnection as error:
                     if not again:
-                        raise rpc.down(self.name, "connection closed") from error
+                        raise rpc.endpoint_down(self.name, "connection closed") from error
             return await self._use(await self._connect(), body, kept=False)
         finally:
             self._limit.release()
@@ -139,9 +141,11 @@ class HttpRpc:
         except _StaleConnection as error:
             if kept:
                 raise
-            raise rpc.down(self.name, "connection closed") from error
+            raise rpc.endpoint_down(self.name, "connection closed") from error
         except (trio.BrokenResourceError, OSError, h11.RemoteProtocolError) as error:
-            raise rpc.down(self.name, self._at.hide(str(error)) or type(error).__name__) from None
+            raise rpc.endpoint_down(
+                self.name, self._at.hide(str(error)) or type(error).__name__
+            ) from None
         finally:
             if reusable:
                 http.start_next_cycle()
@@ -203,7 +207,7 @@ async def dial(at: endpoint_url.EndpointUrl, tls: ssl.SSLContext | None) -> trio
                 raise
             stream = wrapped
     except (OSError, trio.BrokenResourceError, ssl.SSLError) as error:
-        raise rpc.down(at.name, str(error)) from error
+        raise rpc.endpoint_down(at.name, str(error)) from error
     return stream
 
 

@@ -98,7 +98,7 @@ class Poke(Protocol):
         ...
 
 
-def down(endpoint: str, why: str) -> RemoteFault:
+def endpoint_down(endpoint: str, why: str) -> RemoteFault:
     """Return the fault of an endpoint that does not answer."""
     return RemoteFault(endpoint, Reason.ENDPOINT_DOWN, why)
 
@@ -167,7 +167,7 @@ def outcome(endpoint: str, answer: Any, context: ResponseContext = PLAIN) -> Any
         text = str(error or answer.get("message") or "HTTP status")
         rpc_error = refused(endpoint, context.status, text, None, context)
         if context.status >= 500 and rpc_error.refusal is None:
-            raise down(endpoint, f"HTTP status {context.status}: {rpc_error.message}")
+            raise endpoint_down(endpoint, f"HTTP status {context.status}: {rpc_error.message}")
         return rpc_error
     if error is not None:
         if not isinstance(error, dict):

@@ -134,15 +134,15 @@ async def _websocket(at: EndpointUrl, tls: ssl.SSLContext | None) -> AsyncIterat
                     )
                 yield WebsocketLink(connection)
             except trio.TooSlowError:
-                fault = rpc.down(at.name, f"no websocket within {_OPEN_S:g} s")
+                fault = rpc.endpoint_down(at.name, f"no websocket within {_OPEN_S:g} s")
             except Exception as error:  # noqa: BLE001 raised below; in here it would become a group
                 fault = error
             nursery.cancel_scope.cancel()
     except* trio_websocket.ConnectionRejected as refusals:
         status = getattr(refusals.exceptions[0], "status_code", 0)
-        fault = rpc.down(at.name, f"HTTP status {status} instead of a websocket")
+        fault = rpc.endpoint_down(at.name, f"HTTP status {status} instead of a websocket")
     except* Exception as group:  # noqa: BLE001 the library's reader: all it stumbles over is sent
-        fault = rpc.down(at.name, f"no websocket: {group.exceptions[0]}")
+        fault = rpc.endpoint_down(at.name, f"no websocket: {group.exceptions[0]}")
     finally:
         if stream is not None:
             await trio.aclose_forcefully(stream)
@@ -282,13 +282,13 @@ class SocketRpc:
             await self._link.send(body)
             await event.wait()
         except _BROKEN as error:
-            raise rpc.down(
+            raise rpc.endpoint_down(
                 self.name, printable(self._hide(str(error))) or type(error).__name__
             ) from error
         finally:
             self._waiting.pop(number, None)
         if not box:
-            raise rpc.down(self.name, self._why)
+            raise rpc.endpoint_down(self.name, self._why)
         return box[0]
 
     async def call(self, method: str, params: Sequence[Any] = ()) -> Any:

@@ -78,9 +78,9 @@ class EventStream:
         try:
             async with events as response:
                 if response.status_code != 200:
-                    raise rpc.down(self.name, f"HTTP status {response.status_code}")
+                    raise rpc.endpoint_down(self.name, f"HTTP status {response.status_code}")
                 opened()
                 await read_body(response, feed)
         except ValueError as error:
             raise rpc.malformed(self.name, str(error)) from error
-        raise rpc.down(self.name, "the stream ended")
+        raise rpc.endpoint_down(self.name, "the stream ended")

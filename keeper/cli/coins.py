@@ -129,8 +129,8 @@ def ask(
             " characters",
         )
     units = parse_coins(amount)
-    if units < rules.least:
-        remedy = f"ask for {coins_text(rules.least)} at least"
+    if units < rules.min_deposit:
+        remedy = f"ask for {coins_text(rules.min_deposit)} at least"
         raise ConfigError(f"{amount} is not worth its fee", where="AMOUNT", remedy=remedy)
     _request_on_hub(home, wallet, index, spec.tokens[0].address, units, locking[2:], as_json)
 

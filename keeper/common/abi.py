@@ -43,7 +43,7 @@ def _types(text: str) -> list[str]:
     return [*found, text[start:]] if text else []
 
 
-def answers(types: Sequence[str], data: bytes) -> tuple[Any, ...]:
+def decode_output(types: Sequence[str], data: bytes) -> tuple[Any, ...]:
     """Decode the return data of a call.
 
     Raises:

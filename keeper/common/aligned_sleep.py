@@ -12,7 +12,7 @@ import trio
 ALIGNMENT_S = 0.5
 
 
-async def rest(seconds: float) -> None:
+async def aligned_sleep(seconds: float) -> None:
     """Sleep for about `seconds`, until the nearest multiple of `ALIGNMENT_S`."""
     intervals = round((trio.current_time() + seconds) / ALIGNMENT_S)
     await trio.sleep_until(intervals * ALIGNMENT_S)

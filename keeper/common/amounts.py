@@ -32,7 +32,7 @@ def parse_units(text: str, decimals: int, where: str) -> int:
     )
 
 
-def figure(units: int, decimals: int) -> str:
+def format_units(units: int, decimals: int) -> str:
     """Return an amount in its smallest unit as a decimal number, such as `1,250.5`."""
     whole, fraction = divmod(abs(units), 10**decimals)
     digits = f"{whole:,}.{fraction:0{decimals}}".rstrip("0").removesuffix(".")

@@ -38,7 +38,7 @@ from typing import (
 
 import msgspec
 
-from keeper.common.memoize import once
+from keeper.common.memoize import memoize_by_identity
 
 T = TypeVar("T")
 
@@ -203,7 +203,7 @@ class _Compiler:
         if _Marker.KEPT in markers:
             form = self._form(kind)
             # Cache the values of the parent view, this view and competing proposals.
-            name = self._name(once(_raw(self._function(form.pack("v"))), most=4))
+            name = self._name(memoize_by_identity(_raw(self._function(form.pack("v"))), most=4))
             return form._replace(pack=(name + "({})").format)
         if _Marker.TEXT in markers:
             return _Form(str, "str({})".format, "int({})".format)

@@ -27,7 +27,7 @@ class _ByIdentity(Generic[T]):
         return isinstance(other, _ByIdentity) and self.value is other.value
 
 
-def once(make: Callable[[T], Result], most: int) -> Callable[[T], Result]:
+def memoize_by_identity(make: Callable[[T], Result], most: int) -> Callable[[T], Result]:
     """Wrap `make` in an LRU cache, keyed by identity, that holds up to `most` results."""
 
     @lru_cache(maxsize=most)

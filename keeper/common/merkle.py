@@ -30,7 +30,7 @@ def _tree(leaves: Sequence[bytes]) -> list[bytes]:
     return nodes
 
 
-class KeptTree:
+class IncrementalTree:
     """A Merkle tree that supports updates by rehashing only the paths of changed leaves."""
 
     def __init__(self, leaves: Sequence[bytes]) -> None:
@@ -41,9 +41,9 @@ class KeptTree:
         """The root, equal to `merkle_root` of the leaves."""
         return self._nodes[0]
 
-    def changed(self, leaves: Mapping[int, bytes]) -> "KeptTree":
+    def changed(self, leaves: Mapping[int, bytes]) -> "IncrementalTree":
         """Return a copy of the tree with the leaves at the given indices replaced."""
-        after = KeptTree(())
+        after = IncrementalTree(())
         after._nodes = nodes = list(self._nodes)
         waiting = [index + 1 - len(nodes) for index in leaves]  # the last nodes first
         for index, leaf in leaves.items():

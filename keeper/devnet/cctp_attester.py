@@ -18,7 +18,7 @@ import trio
 
 from keeper.bridges.cctp.lane import SENT
 from keeper.bridges.cctp.message import BODY, FAST, FINALIZED, HEAD, decode
-from keeper.common.abi import answers
+from keeper.common.abi import decode_output
 from keeper.common.ecdsa import sign
 from keeper.common.hashing import keccak
 from keeper.common.units import ceil_div
@@ -97,7 +97,7 @@ class CctpAttester:
 
     def _attest(self, logs: Sequence[Mapping[str, str]]) -> None:
         for log in logs:
-            (raw,) = answers(("bytes",), bytes.fromhex(log["data"][2:]))
+            (raw,) = decode_output(("bytes",), bytes.fromhex(log["data"][2:]))
             message = bytearray(raw)
             name = keccak(f"{log['transactionHash']}{log['logIndex']}".encode())
             amount = int.from_bytes(raw[HEAD + 68 : HEAD + 100], "big")

@@ -20,7 +20,7 @@ from keeper.devnet.control import take_price_requests
 from keeper.devnet.litecoind import FIRST_PRICE
 from keeper.settings.network import ChainSpec
 from keeper.transactions.batch_sender import BatchSender
-from policies.data.series import Reading, read
+from policies.data.series import ReadOptions, read
 
 FRESH_S = 15.0
 """How often an unchanged price is republished. Keepers reject prices older than two minutes."""
@@ -102,7 +102,7 @@ def read_series(path: Path) -> list[int]:
         ConfigError: the file cannot be read, or holds no series.
     """
     try:
-        found = read(path, Reading(timed=False))
+        found = read(path, ReadOptions(timed=False))
     except (OSError, ValueError) as error:
         raise ConfigError(f"cannot read the prices: {error}", where=str(path)) from error
     if len(found) > 1:

@@ -281,13 +281,13 @@ async def fund(cluster: Cluster, keepers: Sequence[KeeperProcess]) -> None:
     """Fund every sender account of these keepers on every chain."""
     transfers = [
         BatchCall(
-            role_address(keeper.keys.operator, lane),
-            value=KEEPER_FUNDS_WEI if lane is SenderRole.URGENT else LANE_FUNDS_WEI,
+            role_address(keeper.keys.operator, role),
+            value=KEEPER_FUNDS_WEI if role is SenderRole.URGENT else LANE_FUNDS_WEI,
             gas=21_000,
         )
         for keeper in keepers
         if keeper.keys is not None
-        for lane in SenderRole
+        for role in SenderRole
     ]
     await gather([partial(wallet.send, *transfers) for wallet in cluster.wallets.values()])
 

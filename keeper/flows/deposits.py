@@ -48,4 +48,4 @@ def deposit_address(state: CertifiedState, spec: ChainSpec, account: bytes) -> D
         )
     rules = NETWORKS[spec.ledger]
     output = vault_address(rules, committee_key[:32], account, exit_key)
-    return DepositAddress(address(rules, output.locking), output.descriptor, rules.least)
+    return DepositAddress(address(rules, output.locking), output.descriptor, rules.min_deposit)

@@ -145,13 +145,13 @@ class _Loan:
         if not PPM <= health < NO_DEBT:
             self.lost, self.wake_price, self.next_s = health < PPM, 0, NEVER
             self.waited_late = any(
-                self._due_s.get(one.id, 0) - one.began_s >= LATE_S for one in self._rescues
+                self._due_s.get(rescue.id, 0) - rescue.began_s >= LATE_S for rescue in self._rescues
             )
             return
         progress = {
-            one.id: RescueProgress(one, Phase.IN_TRANSIT)
-            for one in self._rescues
-            if one.method is RescueMethod.BRING and one.id in self._due_s
+            rescue.id: RescueProgress(rescue, Phase.IN_TRANSIT)
+            for rescue in self._rescues
+            if rescue.method is RescueMethod.TRANSFER and rescue.id in self._due_s
         }
         position = Position(
             b"", ChainId(0), health, (TokenPosition(USDC, "USDC", 6, self._debt, 10**8),),
@@ -166,7 +166,7 @@ class _Loan:
             self._start(action, health, now)
         # The decision stays the same at higher prices, until money moves or the limit renews.
         self.wake_price = min(price, self._price_at(self._trigger))
-        renewal = min((one.began_s for one in self._rescues), default=NEVER) + DAY_S
+        renewal = min((rescue.began_s for rescue in self._rescues), default=NEVER) + DAY_S
         self.next_s = min(self._due_s.values(), default=renewal)
 
     def _sources(self, position: Position, blocked: str) -> list[FundingSource]:
@@ -174,7 +174,15 @@ class _Loan:
         sources = [
             FundingSource(RescueMethod.REPAY, "here", "", debt, seconds, "here", USD // 10),
             FundingSource(
-                RescueMethod.BRING, "far", "", debt, BRIDGE_S + seconds, "far", USD, 1_000, blocked
+                RescueMethod.TRANSFER,
+                "far",
+                "",
+                debt,
+                BRIDGE_S + seconds,
+                "far",
+                USD,
+                1_000,
+                blocked,
             ),
         ]
         if self._case.has_unwind_order:
@@ -192,7 +200,7 @@ class _Loan:
         totals, due = self.moved[source.method], now + REACTION_S + self._effect_s
         if source.method is RescueMethod.REPAY:
             self._local_funds -= amount
-        elif source.method is RescueMethod.BRING:
+        elif source.method is RescueMethod.TRANSFER:
             self._remote_funds -= amount
             due += self._case.latency[totals.count % len(self._case.latency)]
         totals.count, totals.amount = totals.count + 1, totals.amount + amount
@@ -212,7 +220,7 @@ class _Loan:
             if self._due_s.get(rescue.id, NEVER) <= now:
                 del self._due_s[rescue.id]
                 repaid = min(rescue.amount, self._debt)
-                if rescue.method is RescueMethod.BRING:
+                if rescue.method is RescueMethod.TRANSFER:
                     self._local_funds += rescue.amount
                 else:
                     self._debt -= repaid

@@ -37,7 +37,7 @@ LIFETIME_S = 300
 """A transaction that is not mined within this time is cancelled, and the guard decides again."""
 _KINDS = {
     RescueMethod.REPAY: CallKind.REPAYMENT,
-    RescueMethod.BRING: CallKind.BRIDGE_SEND,
+    RescueMethod.TRANSFER: CallKind.BRIDGE_SEND,
     RescueMethod.UNWIND: CallKind.UNWIND,
 }
 POLL_S, SLOW_POLL_S = 1.0, 10.0

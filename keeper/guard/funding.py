@@ -86,7 +86,9 @@ class SourceFinder:
             if (chain, asset) not in origins and chain != self._chain:
                 name = f"{symbol_text(asset)} from {chain_name(chain)}"
                 reason = "no configured bridge delivers it as a token that the account owes"
-                found.append(FundingSource(RescueMethod.BRING, name, name, 0, 0, unusable=reason))
+                found.append(
+                    FundingSource(RescueMethod.TRANSFER, name, name, 0, 0, unusable=reason)
+                )
         return found
 
     def _reserve(self, chain: ChainId, token: bytes, units: int, debt: TokenPosition) -> str:
@@ -122,7 +124,7 @@ class SourceFinder:
                 offers.append(_Offer(self._transfer(route, debt), origin))
             elif reason := token_mismatch(bridge, crossing, debt.token, debt.symbol):
                 source = FundingSource(
-                    RescueMethod.BRING, route.id, route.name, 0, 0, unusable=reason
+                    RescueMethod.TRANSFER, route.id, route.name, 0, 0, unusable=reason
                 )
                 offers.append(_Offer(source, origin))
         return offers
@@ -130,7 +132,7 @@ class SourceFinder:
     def _transfer(self, route: BridgeRoute, debt: TokenPosition) -> FundingSource:
         balances, crossing, quote = self._balances, route.crossing, route.quote
         token, origin_funds = route.bridge.tokens(crossing)[0], balances.funds[crossing.origin]
-        source = FundingSource(RescueMethod.BRING, route.id, route.name, 0, 0)
+        source = FundingSource(RescueMethod.TRANSFER, route.id, route.name, 0, 0)
         if token in origin_funds.tokens:
             reserve = self._reserve(crossing.origin, token, origin_funds.tokens[token], debt)
             source = replace(source, reserve=reserve)

@@ -50,7 +50,7 @@ class Usage:
 def due_s(rescue: Rescue) -> int:
     """Return the time after which a pending rescue is overdue."""
     allowed = max(LATE_FACTOR * rescue.seconds, MIN_LATE_S)
-    if rescue.method is not RescueMethod.BRING:
+    if rescue.method is not RescueMethod.TRANSFER:
         allowed = max(min(allowed, MAX_LATE_S), rescue.seconds)
     return rescue.began_s + allowed
 
@@ -77,7 +77,7 @@ def usage_of(
             continue
         if is_pending and (pending is None or due_s(rescue) < due_s(pending)):
             pending = rescue
-        if rescue.method is not RescueMethod.BRING:
+        if rescue.method is not RescueMethod.TRANSFER:
             acting |= is_pending
             repaid += rescue.amount if rescue.method is RescueMethod.REPAY else 0
             continue
@@ -101,7 +101,7 @@ def backoff(
     failures: dict[str, tuple[int, Rescue]] = {}
     for rescue in rescues:
         phase = phase_of(rescue, progress)
-        if phase in (Phase.FAILED, Phase.REVERTED) and rescue.state is not RescueState.TOLD:
+        if phase in (Phase.FAILED, Phase.REVERTED) and rescue.state is not RescueState.RECORDED:
             failures[rescue.source] = failures.get(rescue.source, (0, rescue))[0] + 1, rescue
         elif phase in (Phase.APPLIED, Phase.DONE):
             failures.pop(rescue.source, None)
@@ -134,7 +134,7 @@ def route_record(
     blocked: dict[str, str] = {}
     times: dict[str, list[int]] = {}
     for rescue in rescues:
-        if rescue.method is not RescueMethod.BRING or rescue.outgoing:
+        if rescue.method is not RescueMethod.TRANSFER or rescue.outgoing:
             continue
         age = now_s - rescue.began_s
         if rescue.arrived_s and age < DAY_S:

@@ -9,7 +9,7 @@ import trio
 
 from keeper.bridges.settings import bridges_of_home
 from keeper.chain.evm.client import EvmChain
-from keeper.chain.evm.connect import over_all
+from keeper.chain.evm.connect import with_chains
 from keeper.chain.port import Chain
 from keeper.common.errors import RemoteFault, StoreError
 from keeper.common.metrics import Metrics
@@ -93,7 +93,7 @@ async def inspect(
                 await guard.inspect()
             return await work(guard)
 
-    found: T = await over_all(config.endpoints, read)
+    found: T = await with_chains(config.endpoints, read)
     return found
 
 

@@ -67,7 +67,9 @@ class RescueJournal:
         """Return the oldest closed rescues beyond `MAX_CLOSED` that no daily limit depends on."""
         if len(self.rescues) <= MAX_CLOSED:
             return []
-        closed = [one for one in self.rescues.values() if one.state is not RescueState.OPEN]
+        closed = [
+            rescue for rescue in self.rescues.values() if rescue.state is not RescueState.OPEN
+        ]
         return [
             rescue.id
             for rescue in closed[:-MAX_CLOSED]

@@ -190,7 +190,9 @@ class LendingChain:
     ) -> list[list[bytes]]:
         """Update positions, funds and allowances; return the arrival outputs of each rescue."""
         balances = self._services.balances
-        owners = {market: [one.owner for one in accounts] for market, accounts in groups.items()}
+        owners = {
+            market: [account.owner for account in accounts] for market, accounts in groups.items()
+        }
         market_reads = [market.reads(owners[market]) for market in groups]
         arrival_reads = [self._services.tracker.arrival_reads(rescue) for rescue in rescues]
         spenders = list(self._allowances)
@@ -357,7 +359,7 @@ class LendingChain:
         free = {reserve_id(self.chain, token): units for token, units in self._funds.tokens.items()}
         largest: dict[str, int] = {}
         for draft in drafts:
-            if draft.method is RescueMethod.BRING:
+            if draft.method is RescueMethod.TRANSFER:
                 route = routes.by_id[draft.source]
                 token = route.bridge.tokens(route.crossing)[1]
                 debt = funding.find_token(self._positions[draft.account][1].debts, token)
@@ -378,7 +380,7 @@ class LendingChain:
     def _repayment(
         self, draft: Rescue, market: LendingMarket, position: Position, free: dict[str, int]
     ) -> Rescue:
-        debt = next(one for one in position.debts if funding.repay_id(one.token) == draft.source)
+        debt = next(debt for debt in position.debts if funding.repay_id(debt.token) == draft.source)
         reserve = reserve_id(self.chain, debt.token)
         units = min(funding.units_to_repay(debt, draft.amount), free[reserve])
         if units <= 0:

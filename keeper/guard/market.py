@@ -79,7 +79,7 @@ class LendingMarket(Protocol):
 
 async def read_outputs(chain: Chain, calls: Sequence[Call]) -> list[bytes]:
     """Read views at the latest block. A view that fails has an empty output."""
-    return [one.output if one.ok else b"" for one in (await read(chain, calls)).results]
+    return [result.output if result.ok else b"" for result in (await read(chain, calls)).results]
 
 
 async def read_position(market: LendingMarket, owner: bytes) -> Position:

@@ -145,7 +145,7 @@ def _ranked(account: PlannedAccount, reserves: Mapping[str, int]) -> list[Fundin
         level = state.rule.level(source.seconds + REACTION_S)
         # A route in a slower tier would need an earlier trigger, so it ranks behind faster ones.
         return (
-            source.method is RescueMethod.BRING,
+            source.method is RescueMethod.TRANSFER,
             level,
             source.cost(size) * PPM // size,
             source.id,
@@ -183,7 +183,7 @@ def _full_rescue(draft: _Draft) -> int:
 
 def _allocate(drafts: Sequence[_Draft], reserves: dict[str, int]) -> None:
     """Serve every account's first source, then every account's second source, and so on."""
-    for method in (RescueMethod.REPAY, RescueMethod.BRING):
+    for method in (RescueMethod.REPAY, RescueMethod.TRANSFER):
         queues = [[one for one in draft.ranked if one.method is method] for draft in drafts]
         for rank in range(max(map(len, queues), default=0)):
             claims: dict[str, list[tuple[_Draft, FundingSource, int]]] = defaultdict(list)
@@ -208,12 +208,14 @@ def _missing(draft: _Draft, source: FundingSource, level_ppm: int) -> int:
 def _claim(draft: _Draft, source: FundingSource) -> int:
     """Return the amount that an account would take from a source with an unlimited reserve."""
     usage, allowed = draft.account.usage, draft.remaining_limit
-    if source.method is RescueMethod.BRING:
+    if source.method is RescueMethod.TRANSFER:
         safe_ppm = draft.trigger + draft.account.state.rule.step_ppm
         # A transfer is not worth its fee if this round's funds already restore a full step.
         if usage.incoming or (draft.actions and not _missing(draft, source, safe_ppm)):
             return 0
-        repaying = sum(one.amount for one in draft.actions if one.source.method is CASH.method)
+        repaying = sum(
+            action.amount for action in draft.actions if action.source.method is CASH.method
+        )
         allowed -= max(usage.unused - repaying, 0)
         allowed -= source.cost(max(allowed, 0))
     wanted = _missing(draft, source, draft.target)
@@ -257,10 +259,10 @@ def _grant(draft: _Draft, source: FundingSource, amount: int) -> int:
             draft.obstacles.append((Shortage.SOURCE, text))
             return 0
         # A second repayment waits for the next reading, which shows the effect of the first.
-        if source.method is RescueMethod.BRING or not draft.actions:
+        if source.method is RescueMethod.TRANSFER or not draft.actions:
             draft.actions.append(Action(source, amount))
     draft.covered += amount
-    draft.committed += amount + (cost if source.method is RescueMethod.BRING else 0)
+    draft.committed += amount + (cost if source.method is RescueMethod.TRANSFER else 0)
     return amount
 
 
@@ -269,8 +271,8 @@ def _add_unwind(draft: _Draft) -> None:
     state = draft.account.state
     if any(action.source.method is RescueMethod.REPAY for action in draft.actions):
         return
-    orders = [one for one in draft.account.sources if one.method is RescueMethod.UNWIND]
-    for source in sorted(orders, key=lambda one: one.cost(state.debt)):
+    orders = [source for source in draft.account.sources if source.method is RescueMethod.UNWIND]
+    for source in sorted(orders, key=lambda order: order.cost(state.debt)):
         below = min(state.rule.unwind_below_ppm, source.below_ppm)
         if source.unusable or source.capacity <= 0 or not draft.endangered:
             continue
@@ -346,7 +348,7 @@ def describe(state: AccountState, action: Action) -> str:
     """Return an action as a clause with its amount and cost."""
     source, amount = action.source, dollars(action.amount)
     cost = f"cost {dollars(source.cost(action.amount))}"
-    if source.method is RescueMethod.BRING:
+    if source.method is RescueMethod.TRANSFER:
         return f"transfer {amount} of {source.name} ({cost})"
     after = ratio(state.after(source, action.amount))
     what = (source.wording or "repay {amount} with {name}").format(amount=amount, name=source.name)

@@ -99,7 +99,7 @@ def assess(
     endangered, deadline = health < decision.trigger_ppm, due_s(pending) if pending else 0
     shortage = decision.shortage
     if pending is not None:
-        what = {RescueMethod.BRING: "a transfer", RescueMethod.UNWIND: "an unwind"}
+        what = {RescueMethod.TRANSFER: "a transfer", RescueMethod.UNWIND: "an unwind"}
         payment = "a top-up" if pending.venue else "a repayment"
         subject = f"{what.get(pending.method, payment)} of {dollars(pending.amount)}"
         known = progress.get(pending.id)

@@ -57,7 +57,7 @@ class RescueMethod(StrEnum):
 
     REPAY = "repay"
     """Pay with the keeper's funds at the venue: repay debt or add margin."""
-    BRING = "bring"
+    TRANSFER = "bring"
     """Transfer the keeper's funds from elsewhere."""
     UNWIND = "unwind"
     """Reduce the position with its own collateral."""
@@ -69,7 +69,7 @@ class RescueState(StrEnum):
     OPEN = "open"
     DONE = "done"
     FAILED = "failed"
-    TOLD = "told"
+    RECORDED = "told"
     """Recorded and not sent, because the keeper is not in live mode."""
 
 

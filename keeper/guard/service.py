@@ -22,7 +22,7 @@ from keeper.guard.formatting import dollars
 from keeper.guard.history import backoff, phase_of, route_record, usage_of
 from keeper.guard.journal import Blocking, RescueJournal
 from keeper.guard.margin.hedging import HedgeMonitor
-from keeper.guard.margin.pairs import HedgeFacts
+from keeper.guard.margin.pairs import HedgeInputs
 from keeper.guard.margin.store import MarginStore
 from keeper.guard.planner import AccountPlan, PlannedAccount, plan
 from keeper.guard.port import (
@@ -314,7 +314,7 @@ class Guard:
         reserves = self.reserves(watch.reading if watch else None)
         values = {key: reserve.value for key, reserve in reserves.items()}
         fresh = {key for key in inputs if now_s - self._known[key].read_at <= STALE_S}
-        facts = HedgeFacts(now_s, readings, fresh, self.journal.rescues.values())
+        facts = HedgeInputs(now_s, readings, fresh, self.journal.rescues.values())
         inputs, decisions = self.hedging.plan(inputs, values, facts)
         for key, decision in decisions.items():
             self._known[key].planned, self._known[key].decision = inputs[key], decision
@@ -343,7 +343,7 @@ class Guard:
             rescue
             for rescue in (self.journal.open() if keys else ())
             if rescue.account in keys
-            and rescue.method is not RescueMethod.BRING
+            and rescue.method is not RescueMethod.TRANSFER
             and phase_of(rescue, self.progress) in (Phase.APPLIED, Phase.REVERTED)
         ]
         confirmed = await watch.venue.confirm(earlier) if earlier else set()
@@ -368,7 +368,7 @@ class Guard:
             assert known.decision is not None
             for action in known.decision.actions:
                 method = action.source.method
-                if (method is RescueMethod.BRING) is transfers and method not in known.recorded:
+                if (method is RescueMethod.TRANSFER) is transfers and method not in known.recorded:
                     drafts.append(draft_of(self._status(known), action, now_s))
                     known.recorded |= set() if self.live else {method}
         if not drafts:
@@ -383,7 +383,7 @@ class Guard:
             ]
         else:
             result = f"mode {self.mode.value}: nothing was sent"
-            rescues = [draft.ended(RescueState.TOLD, now_s, result) for draft in drafts]
+            rescues = [draft.ended(RescueState.RECORDED, now_s, result) for draft in drafts]
         await self.journal.save(rescues, now_s)
         for rescue in rescues:
             known_now = self._known.get(rescue.account)

@@ -10,7 +10,7 @@ from eth_utils.exceptions import ValidationError
 
 from keeper.chain.evm.client import EvmChain
 from keeper.chain.port import Call
-from keeper.common.abi import answers, calldata
+from keeper.common.abi import calldata, decode_output
 from keeper.common.units import ChainId
 from keeper.guard.position import Position, TokenPosition
 from keeper.guard.unwind_order import (
@@ -136,7 +136,8 @@ async def signing_of(
     permit_nonce, allowance, order_nonce = (int.from_bytes(raw, "big") for raw in numbers)
     code = str(await chain.endpoints.call("eth_getCode", ("0x" + owner.hex(), "latest")))
     return Signing(
-        chain.id, helper, max(deployed), sold, owed, a_token, str(answers(("string",), name)[0]),
+        chain.id, helper, max(deployed), sold, owed, a_token, str(decode_output(("string",),
+        name)[0]),
         permit_nonce, allowance, order_nonce, code != "0x" and not code.startswith(_DELEGATION),
     )  # fmt: skip
 

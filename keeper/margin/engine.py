@@ -19,7 +19,7 @@ from dataclasses import dataclass
 from typing import Protocol
 
 from keeper.common.legs import Leg, LegKind
-from keeper.common.memoize import once
+from keeper.common.memoize import memoize_by_identity
 from keeper.common.units import PPM, ChainId
 from keeper.margin.latency import root_up
 from keeper.margin.marks import Marks, Rate
@@ -137,7 +137,7 @@ def ratios(rate: Rate, size: int) -> tuple[int, int]:
     return keep + rate.latency, open_ + rate.latency
 
 
-_scenarios = once(Scenarios, 8)
+_scenarios = memoize_by_identity(Scenarios, 8)
 
 
 class Engine:

@@ -16,7 +16,7 @@ from keeper.chain.index.observation import SeenHead
 from keeper.chain.index.store import IndexStore
 from keeper.chain.index.watcher import Watcher
 from keeper.chain.port import Chain
-from keeper.common.aligned_sleep import rest
+from keeper.common.aligned_sleep import aligned_sleep
 from keeper.common.errors import ConfigError
 from keeper.common.units import ChainId
 from keeper.node.api.margins import MarginsRoute
@@ -255,7 +255,7 @@ class Node(BaseNode):
         """Keep the admitted peers equal to the registry's members and bonded keepers."""
         while True:
             self._admit_now()
-            await rest(ADMIT_S)
+            await aligned_sleep(ADMIT_S)
 
     def _admit_now(self) -> None:
         bonded = self.epochs.registry.bonded_peers()

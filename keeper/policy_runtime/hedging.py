@@ -44,7 +44,7 @@ from keeper.transactions.profiles import HEDGE
 from keeper.transactions.request import Mode, SenderRole
 from policies import api
 from policies.api import Act, PlanStep, Venue, Wide
-from policies.hedging import coin_of
+from policies.hedging import underlying_of
 
 log = structlog.get_logger(__name__)
 
@@ -166,7 +166,9 @@ class Hedger(PolicyLoop):
         view = msgspec.structs.replace(
             base_view,
             inventory=tuple(sorted(funds, key=lambda one: (one.chain, one.asset))),
-            venues=tuple(sorted(venues, key=lambda one: (one.account, one.chain, one.market))),
+            venues=tuple(
+                sorted(venues, key=lambda venue: (venue.account, venue.chain, venue.market))
+            ),
         )
         outcome = await self._policy.decide(view)
         self._last_view, self._decisions = view, tuple(outcome.decisions)
@@ -403,9 +405,11 @@ class Hedger(PolicyLoop):
             return {"coins": [], "places": [], "trades": []}
         prices = {price.market: price for price in view.prices}
         coins = sorted(
-            {coin_of(prices[venue.market]) for venue in view.venues if venue.market in prices}
+            {underlying_of(prices[venue.market]) for venue in view.venues if venue.market in prices}
         )
-        steps = [one.steps if isinstance(one, Act) else () for one in self._decisions]
+        steps = [
+            decision.steps if isinstance(decision, Act) else () for decision in self._decisions
+        ]
         return {
             "coins": [
                 {"coin": symbol_text(coin), "says": one.why, "trades": len(todo)}

@@ -16,7 +16,7 @@ import structlog
 import trio
 
 from keeper.chain.port import Chain, Receipt
-from keeper.common.aligned_sleep import rest
+from keeper.common.aligned_sleep import aligned_sleep
 from keeper.common.errors import RemoteFault
 from keeper.common.metrics import Metrics
 from keeper.common.units import ChainId, ceil_div
@@ -101,7 +101,7 @@ class CompetitionRecorder:
                 entries = [await self._queue.receive(), *self._drain_queue()]
                 with trio.CancelScope(shield=True):  # dequeued entries must be written
                     await trio.to_thread.run_sync(self._write, entries)
-                await rest(GATHER_S)
+                await aligned_sleep(GATHER_S)
         finally:
             self._write(self._drain_queue())
             if self._folder is not None:

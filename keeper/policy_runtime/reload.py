@@ -13,7 +13,7 @@ from typing import Any
 import structlog
 import trio
 
-from keeper.common.aligned_sleep import rest
+from keeper.common.aligned_sleep import aligned_sleep
 from keeper.common.errors import ConfigError
 from keeper.settings import config
 from policies.sandbox.discovery import describe, fields_of
@@ -29,7 +29,7 @@ async def follow_settings(host: PolicyHost, home: Path, kind: str) -> None:
     """Reload a host whenever its section of `keeper.toml` changes, until cancelled."""
     seen = _stamp(home)
     while True:
-        await rest(POLL_S)
+        await aligned_sleep(POLL_S)
         stamp = _stamp(home)
         if stamp != seen:
             seen = stamp

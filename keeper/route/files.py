@@ -36,10 +36,10 @@ def read_graph(path: Path) -> Graph:
         raise ConfigError(f"cannot be read: {error.strerror}", where=str(path)) from error
     except ValueError as error:
         raise ConfigError(f"cannot be read: {error}", where=str(path)) from error
-    return graph_of(text, str(path))
+    return parse_graph(text, str(path))
 
 
-def graph_of(text: str, where: str) -> Graph:
+def parse_graph(text: str, where: str) -> Graph:
     """Return the graph of a JSON text.
 
     Raises:
@@ -60,7 +60,7 @@ def graph_of(text: str, where: str) -> Graph:
 
 
 def lane_to_json(lane: Lane) -> dict[str, Any]:
-    """Return a lane as `graph_of` reads it."""
+    """Return a lane as `parse_graph` reads it."""
     return {
         "bridge": "0x" + lane.bridge.hex(),
         "origin": lane.origin,
@@ -80,7 +80,7 @@ def lane_to_json(lane: Lane) -> dict[str, Any]:
 
 
 def swap_to_json(swap: SwapPool | TickSwap) -> dict[str, Any]:
-    """Return a pool as `graph_of` reads it."""
+    """Return a pool as `parse_graph` reads it."""
     first, second = (symbol_text(asset) for asset in swap.assets)
     row: dict[str, Any] = {
         "chain": swap.chain,

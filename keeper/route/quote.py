@@ -92,7 +92,7 @@ def usable(graph: Graph, request: RouteRequest) -> tuple[Graph, tuple[tuple[str,
             why.append((name_of(swap), fault))
         else:
             swaps.append(swap)
-    for lane in sorted(graph.lanes, key=lambda one: edges_of(one)[0].key()):
+    for lane in sorted(graph.lanes, key=lambda lane: edges_of(lane)[0].key()):
         fault = _fault(lane, request)
         if fault:
             why.append((name_of(lane), fault))

@@ -23,7 +23,7 @@ def min_payment(spec: ChainSpec) -> int:
         return 0
     from keeper.chain.bitcoin.networks import NETWORKS  # slow import, needed only with Bitcoin
 
-    return NETWORKS[spec.ledger].least
+    return NETWORKS[spec.ledger].min_deposit
 
 
 def fee_reserve(spec: ChainSpec) -> int:

@@ -19,7 +19,7 @@ from typing import Protocol
 
 from keeper.chain.index.table import Table
 from keeper.common.legs import Leg
-from keeper.common.merkle import KeptTree, merkle_root
+from keeper.common.merkle import IncrementalTree, merkle_root
 from keeper.common.units import ChainId
 from keeper.contracts.leaves import header_leaf
 from keeper.contracts.records.committee import last_moment
@@ -454,7 +454,7 @@ def _watch_leaf(epoch: int, account: bytes, margin: AccountMargin) -> bytes:
     return watch_leaf(account, margin.equity, margin.imr, margin.mmr, margin.health_ppm, epoch)
 
 
-Watch = tuple[Mapping[bytes, int], KeptTree]
+Watch = tuple[Mapping[bytes, int], IncrementalTree]
 """Each account's index among the leaves, and their Merkle tree."""
 
 
@@ -464,7 +464,7 @@ def watch_root(context: Context) -> bytes:
 
     def make() -> Watch:
         leaves = watch_leaves(parameters, epoch, margins)
-        return {account: at for at, account in enumerate(sorted(margins))}, KeptTree(leaves)
+        return {account: at for at, account in enumerate(sorted(margins))}, IncrementalTree(leaves)
 
     def renew(cache: Watch, changed: frozenset[bytes]) -> Watch:
         indices, tree = cache

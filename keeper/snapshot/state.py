@@ -14,7 +14,7 @@ from dataclasses import dataclass
 
 from keeper.common.codec import Codec, Kept, Named, Spread
 from keeper.common.hashing import keccak
-from keeper.common.memoize import once
+from keeper.common.memoize import memoize_by_identity
 from keeper.snapshot.decisions import AgreedPrice, Decision
 
 MAX_OUTSTANDING = 4096
@@ -52,6 +52,6 @@ EMPTY_STATE = SnapshotState({}, {}, {}, ())
 
 
 _CODEC = Codec[SnapshotState](SnapshotState)
-_encoded = once(_CODEC.encode, 4)  # a view hashes its state, then stores it
+_encoded = memoize_by_identity(_CODEC.encode, 4)  # a view hashes its state, then stores it
 decode_state = _CODEC.decode
 """Decode an agreed state. The caller compares its `hash()` with a sealed header."""

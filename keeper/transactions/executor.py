@@ -156,7 +156,7 @@ class Executor:
             ValueError: the intents have different senders.
             LocalError, RemoteFault: as in `submit`.
         """
-        if len({(each.chain, each.role) for each in intents}) != 1:
+        if len({(intent.chain, intent.role) for intent in intents}) != 1:
             raise ValueError("intents that are sent together need the same chain and sender")
         return await self._submit(intents, None, settled, None)
 
@@ -168,12 +168,12 @@ class Executor:
         on_simulated: Callable[[Simulation, Fees], None] | None,
     ) -> list[TaskOutcome]:
         if not self._capabilities.accepts:
-            return [TaskOutcome(each.key, Status.REFUSED, Reason.MODE_OFF) for each in intents]
+            return [TaskOutcome(intent.key, Status.REFUSED, Reason.MODE_OFF) for intent in intents]
         if not self._capabilities.rehearses:
-            return [self._not_sent(each, Status.RECORDED) for each in intents]
+            return [self._not_sent(intent, Status.RECORDED) for intent in intents]
         first, prepared = intents[0], None
         worker = self._workers.get((first.chain, first.role))
-        stored = [await self._journal.task(each.key) for each in intents]
+        stored = [await self._journal.task(intent.key) for intent in intents]
         if stored[0] is None:
             with priority(Priority.EXECUTOR):
                 if worker is not None and certified is None:
@@ -184,11 +184,11 @@ class Executor:
                     on_simulated(ran, prepared.state.fees if prepared else await chain.fees())
             if not ran.ok:
                 return [
-                    TaskOutcome(each.key, Status.REFUSED, Reason.REVERTED, detail=ran.reason)
-                    for each in intents
+                    TaskOutcome(intent.key, Status.REFUSED, Reason.REVERTED, detail=ran.reason)
+                    for intent in intents
                 ]
         if not self._capabilities.sends:
-            return [self._not_sent(each, Status.REHEARSED) for each in intents]
+            return [self._not_sent(intent, Status.REHEARSED) for intent in intents]
         if worker is None:
             raise ConfigError(f"no account for role {first.role.value} on chain {first.chain}")
         for index, (each, task) in enumerate(zip(intents, stored, strict=True)):
@@ -204,7 +204,7 @@ class Executor:
                 )
         await self._journal.write(*map(self._planned, intents))
         worker.hurry()
-        return [await self.wait(each.key, settled=settled) for each in intents]
+        return [await self.wait(intent.key, settled=settled) for intent in intents]
 
     def _planned(self, intent: Intent) -> Planned:
         label = self.gas.label(intent.chain, intent.kind, intent.bridge, intent.data)

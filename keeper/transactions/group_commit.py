@@ -36,7 +36,7 @@ class _Write:
 
 
 @dataclass(slots=True, eq=False)
-class _Waiter:
+class _TaskWaiter:
     holds: Callable[[LedgerTask], bool]
     done: trio.Event = field(default_factory=trio.Event)
     task: LedgerTask | None = None
@@ -55,7 +55,7 @@ class GroupCommit:
         self._gathered: list[_Write] = []
         self._work = trio.Event()
         self._limit = trio.CapacityLimiter(1)
-        self._waiters: dict[bytes, list[_Waiter]] = {}
+        self._waiters: dict[bytes, list[_TaskWaiter]] = {}
 
     async def run(self) -> None:
         """Write until cancelled."""
@@ -120,7 +120,7 @@ class GroupCommit:
         Raises:
             LocalError: there is no such task.
         """
-        waiter = _Waiter(holds)
+        waiter = _TaskWaiter(holds)
         self._waiters.setdefault(key, []).append(waiter)
         try:
             task = await self.task(key)

@@ -18,7 +18,7 @@ from keeper.chain.port import Fees, Receipt
 from keeper.common.reasons import Reason
 from keeper.transactions.fees import FeeOffer, Schedule, bump, first_offer, min_bump, within_cap
 from keeper.transactions.ledger import Attempt, LedgerTask, NonceReleased, StateChange
-from keeper.transactions.request import TaskState, passed
+from keeper.transactions.request import TaskState, deadline_passed
 
 MAX_IN_FLIGHT = 16
 """Unmined transactions per sender. This is reth's limit per account, the lowest of all clients."""
@@ -120,7 +120,7 @@ def _released(
 ) -> Action:
     """Cancel only if no task has taken the nonce, and it blocks later ones or has expired."""
     blocks_others = any(other > nonce for other in observed.held)
-    expired = passed(task.intent.deadline, observed.head, observed.time)
+    expired = deadline_passed(task.intent.deadline, observed.head, observed.time)
     if nonce not in observed.held and (blocks_others or expired):
         return Cancel(bump(schedule, observed.market, task.attempts[-1].offer))
     return NoAction()
@@ -145,7 +145,7 @@ def _pending(task: LedgerTask, observed: ChainObservation, schedule: Schedule) -
     last = task.attempts[-1]
     age = observed.head - last.block
     line = observed.nonce == task.nonce
-    if passed(task.intent.deadline, observed.head, observed.time) and not last.cancels:
+    if deadline_passed(task.intent.deadline, observed.head, observed.time) and not last.cancels:
         return Cancel(bump(schedule, observed.market, last.offer))
     if not (observed.known or observed.accepted) and last.offer.max_fee >= observed.market.base:
         return Resend(last)

@@ -37,7 +37,7 @@ class Prepared:
 
 
 @dataclass(slots=True, eq=False)
-class _Waiter:
+class _PreparationRequest:
     intent: Intent
     dependents: Sequence[Intent]
     result: Prepared | RemoteFault | None = None
@@ -49,7 +49,7 @@ class Preparer:
 
     def __init__(self, chain: Chain, sender: bytes) -> None:
         self._chain, self._sender = chain, sender
-        self._queue: list[_Waiter] = []
+        self._queue: list[_PreparationRequest] = []
         self._slots = trio.Semaphore(_CONCURRENT)
 
     async def all(
@@ -61,12 +61,12 @@ class Preparer:
             RemoteFault: the chain cannot be read.
         """
         sequences = {
-            each.key: in_sequence(self._sender, map(self._call, (each, *later)))
-            for each in intents
-            if (later := (dependents or {}).get(each.key))
+            intent.key: in_sequence(self._sender, map(self._call, (intent, *later)))
+            for intent in intents
+            if (later := (dependents or {}).get(intent.key))
         }
         calls = [*map(self._call, intents), *sequences.values()]
-        effects = {each.key: each.effect for each in intents if each.effect is not None}
+        effects = {intent.key: intent.effect for intent in intents if intent.effect is not None}
         views = [Call(effect.to, effect.data) for effect in effects.values()]
         state = await preflight(self._chain, self._sender, calls, views)
         gas = {
@@ -96,7 +96,7 @@ class Preparer:
             RemoteFault: the chain cannot be read.
         """
         while True:
-            waiter = _Waiter(intent, dependents)
+            waiter = _PreparationRequest(intent, dependents)
             self._queue.append(waiter)
             try:
                 async with self._slots:

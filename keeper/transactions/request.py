@@ -20,7 +20,7 @@ Block numbers occur in ledgers of the first release, and where a contract counts
 """
 
 
-def passed(deadline: int, number: int, timestamp: int) -> bool:
+def deadline_passed(deadline: int, number: int, timestamp: int) -> bool:
     """Return whether a block's number or time has reached a deadline."""
     return (timestamp if deadline >= MIN_TIMESTAMP else number) >= deadline
 

@@ -36,7 +36,14 @@ from keeper.transactions.ledger import (
 )
 from keeper.transactions.observer import SenderObserver
 from keeper.transactions.preparation import Prepared, Preparer
-from keeper.transactions.request import Intent, SenderRole, Status, TaskOutcome, TaskState, passed
+from keeper.transactions.request import (
+    Intent,
+    SenderRole,
+    Status,
+    TaskOutcome,
+    TaskState,
+    deadline_passed,
+)
 from keeper.transactions.signer import Sender, UnsignedTransaction
 
 log = structlog.get_logger(__name__)
@@ -447,7 +454,7 @@ def _refusal(
     intent: Intent, simulation: Simulation | None, offer: FeeOffer | None, done: bool, head: Header
 ) -> StateChange | None:
     """Return why a task will never be signed. Fees above its cap are no reason: they may fall."""
-    if passed(intent.deadline, head.ref.number, head.timestamp):
+    if deadline_passed(intent.deadline, head.ref.number, head.timestamp):
         too_expensive = simulation is not None and simulation.ok and offer is None
         reason = Reason.OVER_CAP if too_expensive else Reason.PAST_DEADLINE
         return StateChange(intent.key, TaskState.DROPPED, reason)

@@ -231,7 +231,7 @@ def accounts_of(
             total = info["result"]["list"][0]["totalMaintenanceMargin"]
             if not total:
                 raise ValueError("Bybit's isolated margin mode is not supported")
-            other = max(decimal_of(total) - sum(one.margin()[0] for one in holdings), ZERO)
+            other = max(decimal_of(total) - sum(holding.margin()[0] for holding in holdings), ZERO)
         found.append(
             MarginAccount(
                 venue, name, tuple(holdings), equity, other, free, unsupported=unsupported

@@ -16,7 +16,7 @@ from eth_abi.abi import encode
 from keeper.chain.concurrent import gather
 from keeper.chain.port import Call, Chain
 from keeper.chain.reads import read
-from keeper.common.abi import answers, calldata
+from keeper.common.abi import calldata, decode_output
 from keeper.common.errors import RemoteFault
 from keeper.common.hashing import keccak
 from keeper.common.reasons import Reason
@@ -115,12 +115,12 @@ async def read_positions(
         reader = bytes.fromhex(gmx.reader[2:])
         calls = [Call(reader, calldata(signature, gmx.data_store, *row)) for row in rows]
         results = (await read(chain, calls, gas=_GAS)).results
-        if not all(one.ok and one.output for one in results):
+        if not all(result.ok and result.output for result in results):
             raise ValueError(f"{signature.partition('(')[0]} of GMX's Reader {gmx.reader} failed")
-        return [one.output for one in results]
+        return [result.output for result in results]
 
     (listed,) = await call(LIST, [(owner, 0, MAX_POSITIONS + 1)])
-    (positions,) = answers((POSITIONS,), listed)
+    (positions,) = decode_output((POSITIONS,), listed)
     if len(positions) > MAX_POSITIONS:
         raise ValueError(f"the account has more than {MAX_POSITIONS} positions")
     if not positions:
@@ -135,7 +135,7 @@ async def read_positions(
 
     jobs: list[Any] = [partial(_tokens, gmx.url), read_markets]
     tokens: dict[str, _Token] = (await gather(jobs))[0]
-    markets = [answers((MARKET,), output)[0] for output in outputs]
+    markets = [decode_output((MARKET,), output)[0] for output in outputs]
     rows = []
     for (addresses, _, (long,)), market in zip(positions, markets, strict=True):
         if missing := [token for token in market[1:] if token.lower() not in tokens]:
@@ -144,7 +144,7 @@ async def read_positions(
         prices = tuple(tokens[token.lower()].prices for token in market[1:])
         rows.append((gmx.referrals, key, market, prices, True, True))
     return [
-        _account(venue, position, market, answers(CHECKED, output)[2], tokens)
+        _account(venue, position, market, decode_output(CHECKED, output)[2], tokens)
         for position, market, output in zip(
             positions, markets, await call(CHECK, rows), strict=True
         )

@@ -116,20 +116,22 @@ class MarginAccount:
     @cached_property
     def maintenance(self) -> Decimal:
         """Its maintenance margin."""
-        return sum((one.margin()[0] for one in self.holdings), self.other_margin)
+        return sum((holding.margin()[0] for holding in self.holdings), self.other_margin)
 
     @cached_property
     def exposure(self) -> Decimal:
         """The absolute value of its holdings, without stablecoins."""
-        return sum((abs(one.value) for one in self.holdings if one.underlying), ZERO)
+        return sum((abs(holding.value) for holding in self.holdings if holding.underlying), ZERO)
 
     @cached_property
     def adverse(self) -> dict[str, Decimal]:
         """By underlying, the direction that lowers the surplus: 1 for a rise and −1 for a fall."""
         slopes: dict[str, Decimal] = defaultdict(Decimal)
-        for one in self.holdings:
-            if one.underlying:
-                slopes[one.underlying] += one.value - abs(one.value) * one.margin()[1]
+        for holding in self.holdings:
+            if holding.underlying:
+                slopes[holding.underlying] += (
+                    holding.value - abs(holding.value) * holding.margin()[1]
+                )
         return {name: -ONE if slope > 0 else ONE for name, slope in slopes.items()}
 
     def adverse_moves(self, fraction: Decimal) -> dict[str, Decimal]:
@@ -139,18 +141,20 @@ class MarginAccount:
     def surplus(self, moves: Moves) -> Decimal:
         """Return equity minus maintenance margin after price moves."""
         total = self.equity - self.other_margin
-        for one in self.holdings:
-            move = moves.get(one.underlying, ZERO)
-            total += one.value * move - one.margin(move)[0]
+        for holding in self.holdings:
+            move = moves.get(holding.underlying, ZERO)
+            total += holding.value * move - holding.margin(move)[0]
         return total
 
     def moved(self, moves: Moves) -> "MarginAccount":
         """Return the account after price moves."""
         holdings = tuple(
-            replace(one, price=one.price * (1 + moves.get(one.underlying, ZERO)))
-            for one in self.holdings
+            replace(holding, price=holding.price * (1 + moves.get(holding.underlying, ZERO)))
+            for holding in self.holdings
         )
-        gain = sum((one.value for one in holdings), ZERO) - sum(one.value for one in self.holdings)
+        gain = sum((holding.value for holding in holdings), ZERO) - sum(
+            holding.value for holding in self.holdings
+        )
         return replace(self, holdings=holdings, equity=self.equity + gain)
 
     def _root(self, directions: Moves) -> Decimal | None:
@@ -162,10 +166,13 @@ class MarginAccount:
         for _ in range(_MAX_TIERS):
             moves = {name: direction * fraction for name, direction in directions.items()}
             slope = sum(
-                directions[one.underlying]
-                * (one.value - abs(one.value) * one.margin(moves[one.underlying])[1])
-                for one in self.holdings
-                if one.underlying in directions
+                directions[holding.underlying]
+                * (
+                    holding.value
+                    - abs(holding.value) * holding.margin(moves[holding.underlying])[1]
+                )
+                for holding in self.holdings
+                if holding.underlying in directions
             )
             if slope >= 0:
                 return None
@@ -195,17 +202,19 @@ class MarginAccount:
 
     def size_of(self, underlying: str) -> Decimal:
         """Return its net size in an underlying."""
-        return sum((one.size for one in self.holdings if one.underlying == underlying), ZERO)
+        return sum(
+            (holding.size for holding in self.holdings if holding.underlying == underlying), ZERO
+        )
 
     def reconciled(self) -> "MarginAccount":
         """Compare with the venue's liquidation prices, and follow those on a mismatch."""
         surplus, wrong = self.surplus({}), []
-        for one in self.holdings:
-            if one.reported is None or (not one.reported and one.size < 0):
+        for holding in self.holdings:
+            if holding.reported is None or (not holding.reported and holding.size < 0):
                 continue
-            error = surplus + one.gain(one.reported / one.price - 1)
-            if (abs(error) if one.reported else -error) > TOLERANCE * self.exposure:
-                wrong.append((abs(one.reported / one.price - 1), error, one))
+            error = surplus + holding.gain(holding.reported / holding.price - 1)
+            if (abs(error) if holding.reported else -error) > TOLERANCE * self.exposure:
+                wrong.append((abs(holding.reported / holding.price - 1), error, holding))
         if not wrong:
             return self
         _, error, nearest = min(wrong, key=lambda row: row[0])
@@ -221,8 +230,8 @@ def net_delta(accounts: Iterable[MarginAccount]) -> dict[str, tuple[Decimal, Dec
     """Return (net size, net value) by underlying, the largest value first."""
     totals: dict[str, tuple[Decimal, Decimal]] = {}
     for account in accounts:
-        for one in account.holdings:
-            if one.underlying:
-                size, value = totals.get(one.underlying, (ZERO, ZERO))
-                totals[one.underlying] = size + one.size, value + one.value
+        for holding in account.holdings:
+            if holding.underlying:
+                size, value = totals.get(holding.underlying, (ZERO, ZERO))
+                totals[holding.underlying] = size + holding.size, value + holding.value
     return dict(sorted(totals.items(), key=lambda row: -abs(row[1][1])))

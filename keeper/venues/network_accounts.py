@@ -47,7 +47,7 @@ def _account(venue: str, row: Any) -> MarginAccount:
     exposure = sum(abs(size * price) for _, underlying, size, price, _ in legs if underlying)
     rate = margin / exposure if exposure else ZERO
     holdings = tuple(MarginHolding(*leg, ((rate if leg[1] else ZERO, ZERO),)) for leg in legs)
-    at_risk = any(one.kind != "collateral" for one in holdings)
+    at_risk = any(holding.kind != "collateral" for holding in holdings)
     return MarginAccount(
         venue, f"account {row['number']}", holdings, equity, can_be_liquidated=at_risk
     )

@@ -17,7 +17,7 @@ import msgspec
 
 from keeper.common import endpoint_url
 from keeper.common.abi import address as plain
-from keeper.common.abi import answers
+from keeper.common.abi import decode_output
 from keeper.common.hashing import keccak
 from keeper.common.sections import Section, about
 from keeper.common.units import PPM, symbol
@@ -117,11 +117,11 @@ def _prices_of(text: str, feeds: Container[bytes]) -> dict[bytes, int]:
     """Return feed → new answer of one call; ValueError where it is something else."""
     if len(text) > 2 * MAX_CALL or not text.startswith("0x" + FORWARD.hex()):
         return {}
-    to, inner = answers(("address", "bytes"), bytes.fromhex(text[10:]))
+    to, inner = decode_output(("address", "bytes"), bytes.fromhex(text[10:]))
     feed = plain(to)
     if feed not in feeds or inner[:4] != TRANSMIT:
         return {}
-    report: Any = answers(_TRANSMIT_TYPES, inner[4:])[1]
-    observed = answers(_REPORT, report)[2]
+    report: Any = decode_output(_TRANSMIT_TYPES, inner[4:])[1]
+    observed = decode_output(_REPORT, report)[2]
     median = observed[len(observed) // 2] if observed else 0
     return {feed: int(median)} if median > 0 else {}

@@ -4,7 +4,7 @@ from collections.abc import Iterable
 
 from keeper.chain.port import BlockRef, Chain
 from keeper.chain.port import Call as Read
-from keeper.common.abi import answers, balance_of, calldata
+from keeper.common.abi import balance_of, calldata, decode_output
 from keeper.venues.port import outputs
 
 MAX_SYMBOL_LENGTH = 20
@@ -24,7 +24,9 @@ def symbol_read(token: bytes) -> Read:
 def symbol_of(data: bytes) -> str:
     """Return a token's symbol in ASCII; old tokens return 32 bytes, and some return nothing."""
     try:
-        text = answers(("string",), data)[0] if len(data) > 32 else data.rstrip(b"\0").decode()
+        text = (
+            decode_output(("string",), data)[0] if len(data) > 32 else data.rstrip(b"\0").decode()
+        )
     except ValueError:
         return ""
     plain = "".join(letter for letter in str(text) if letter.isascii() and letter.isprintable())

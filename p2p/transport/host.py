@@ -32,7 +32,7 @@ from libp2p.stream_muxer.yamux.yamux import PROTOCOL_ID as YAMUX
 from libp2p.tools.anyio_service import background_trio_service
 from multiaddr import Multiaddr  # type: ignore[import-untyped]  # ships no types
 
-from keeper.common.aligned_sleep import rest
+from keeper.common.aligned_sleep import aligned_sleep
 from keeper.common.errors import LocalError, RemoteFault
 from keeper.common.metrics import Metrics
 from keeper.common.reasons import Reason
@@ -275,13 +275,13 @@ class Libp2pNetwork:
 
     async def _keep_scores(self) -> None:
         while True:
-            await rest(SAVE_S)
+            await aligned_sleep(SAVE_S)
             await trio.to_thread.run_sync(self.gate.save)
 
     async def _beat(self) -> None:
         while True:
             self.gate.beat()
-            await rest(BEAT_S)
+            await aligned_sleep(BEAT_S)
 
     # admission
 

@@ -262,9 +262,9 @@ def clocks_in(source: str | bytes) -> list[str]:
     """The full name behind each imported name."""
     for node in ast.walk(tree):
         if isinstance(node, ast.Import):
-            known |= {one.asname: one.name for one in node.names if one.asname}
+            known |= {name.asname: name.name for name in node.names if name.asname}
         elif isinstance(node, ast.ImportFrom):
-            known |= {one.asname or one.name: f"{node.module}.{one.name}" for one in node.names}
+            known |= {name.asname or name.name: f"{node.module}.{name.name}" for name in node.names}
     found = []
     for node in ast.walk(tree):
         if isinstance(node, ast.Call):
@@ -406,7 +406,9 @@ async def check_policy(
     await checker.judge("schema", described, "every field has a range, a default, a description")
     await checker.judge("budget", quick, "p99 is within the budget")
     answers = reference[0].answers if reference else ()
-    acted = any(isinstance(one, api.Act) for answer in answers for one in answer.decisions)
+    acted = any(
+        isinstance(decision, api.Act) for answer in answers for decision in answer.decisions
+    )
     await checker.judge("acts", possible, "every act could be carried out" if acted else NO_ACTS)
     boot_ms = reference[0].boot_ms if reference else 0.0
     return CheckReport(

@@ -11,7 +11,7 @@ import msgspec
 
 from policies.api import BridgeQuote, Gas, Holding, MarketView, Order, Venue, Wide
 from policies.backtest.simulators.market import MarketSimulator
-from policies.data.initial_state import CHAIN, ETH, PRICE_UNIT, USDC, book_of
+from policies.data.initial_state import CHAIN, ETH, PRICE_UNIT, USDC, generate_view
 
 OTHER = 10
 """A second chain, where this keeper's funds are spare."""
@@ -24,7 +24,7 @@ USD = 10**6
 
 def crash(count: int = VIEWS, accounts: int = ACCOUNTS) -> list[MarketView]:
     """Return the views of a fall by a quarter, one a second."""
-    simulator = MarketSimulator(book_of(2_000 * PRICE_UNIT, 1_700_000_000_000, accounts, 7))
+    simulator = MarketSimulator(generate_view(2_000 * PRICE_UNIT, 1_700_000_000_000, accounts, 7))
     views = []
     for step in range(count):
         prices = ((ETH, (2_000 - 12 * step) * PRICE_UNIT), (USDC, PRICE_UNIT))

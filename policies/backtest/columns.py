@@ -82,9 +82,11 @@ class Columns:
         self._low = prices - prices * BAND_PPM // PPM
         self._high = prices + prices * BAND_PPM // PPM
         ends = [_parts(self._table, price) for price in (self._low, self._high)]
-        least = np.minimum(ends[0][0], ends[1][0])
-        most_need, most_debt = (np.maximum(ends[0][row], ends[1][row]) for row in (1, 2))
-        bounds = np.add.reduceat(np.stack((least, most_need, most_debt)), self._starts, axis=1)
+        min_equity = np.minimum(ends[0][0], ends[1][0])
+        max_requirement, max_debt = (np.maximum(ends[0][row], ends[1][row]) for row in (1, 2))
+        bounds = np.add.reduceat(
+            np.stack((min_equity, max_requirement, max_debt)), self._starts, axis=1
+        )
         chosen = is_near(*bounds)
         self.accounts = np.flatnonzero(chosen)
         self._near = self._table[:, np.repeat(chosen, self._counts)]

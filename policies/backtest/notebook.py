@@ -29,7 +29,7 @@ from policies.backtest.simulators.deleverage import own_accounts
 from policies.backtest.trial import Settings, load
 from policies.data import export
 from policies.data.export import Columns
-from policies.data.series import Reading
+from policies.data.series import ReadOptions
 from policies.data.sources import Opening, as_record, notes_in
 from policies.sandbox.discovery import describe, fields_of, spec_of
 from policies.sandbox.host import PolicySpec
@@ -125,7 +125,7 @@ def run(
     seeds: int = 1,
     settings: Settings | None = None,
     decisions: bool = False,
-    how: Reading | None = None,
+    how: ReadOptions | None = None,
     opening: Opening | None = None,
     data: Path | str = "",
     accounts: int | Path | str = 0,

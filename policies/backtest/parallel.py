@@ -19,7 +19,7 @@ import msgspec
 import trio
 
 from policies import api
-from policies.backtest.runner import job_of, run_policy, run_row
+from policies.backtest.runner import job_of, run_policy, run_sequence
 from policies.backtest.score import Score
 from policies.backtest.trial import Settings
 from policies.backtest.worker import TrialFinished
@@ -76,8 +76,10 @@ async def run_local(
     fault: list[Exception] = []
 
     async def whole(place: int, run: Run) -> None:
-        told = partial(_report_progress, progress, place)
-        score = await run_policy(run.policy, record, run.settings, ticks, told, decisions=decisions)
+        report = partial(_report_progress, progress, place)
+        score = await run_policy(
+            run.policy, record, run.settings, ticks, report, decisions=decisions
+        )
         found(place, score)
 
     async def work(nursery: trio.Nursery) -> None:
@@ -86,7 +88,7 @@ async def run_local(
                 for place, run in waiting:
                     await whole(place, run)
             else:
-                await run_row(
+                await run_sequence(
                     (
                         (place, run.policy, job_of(run.policy, record, run.settings, ticks))
                         for place, run in waiting

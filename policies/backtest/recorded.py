@@ -5,8 +5,10 @@
 A node's record is history, so the policy's decisions do not change later views. The policy wins a
 task if it bids at least the best price that another keeper revealed, or the award's price if no bid
 was received. It pays that price at the time of the recorded award, and is credited the profit that
-it predicted. On a venue without auctions (`desk`), the first action on a task counts and costs
+it predicted. On a venue without auctions, the first action on a task counts and costs
 nothing.
+
+A task is a position that can be liquidated, and an award names the winner of its auction.
 """
 
 import hashlib
@@ -99,16 +101,16 @@ def length_of(path: Path | str, venue: str) -> tuple[int, int]:
 
 
 def max_profit_of(view: MarketView, account: Account | None, task: Task) -> int:
-    """Return the most one execution of a task could bring, before any price, µUSD."""
-    auctions = ViewIndex(view)
-    price, gas = auctions.prices.get(task.market), auctions.gas_cost(task.chain, task.gas_units)
+    """Return the maximum profit of one execution of a task before the bid, in µUSD."""
+    index = ViewIndex(view)
+    price, gas = index.prices.get(task.market), index.gas_cost(task.chain, task.gas_units)
     if price is None or gas is None or not task.terms:
         return 0
     size = int(task.max_size)
     if account is not None:
         held = [
             abs(leg.size)
-            for leg in auctions.legs_at(account, task)
+            for leg in index.legs_at(account, task)
             if leg.market == task.market and leg.kind >= DEBT
         ]
         size = min(size, max(held, default=0) * task.close_ppm // PPM)
@@ -143,8 +145,8 @@ class RecordedAuctions:
             if task.task not in self.shown:
                 score.tasks += 1
             self.shown[task.task] = task
-            limit = max_profit_of(view, accounts.get(task.account), task) - task.reserve
-            self.best[task.task] = max(self.best.get(task.task, 0), limit)
+            max_profit = max_profit_of(view, accounts.get(task.account), task) - task.reserve
+            self.best[task.task] = max(self.best.get(task.task, 0), max_profit)
         acts, refused = executable_acts(view, decisions, external=not self.competes)
         score.refused += refused
         self.acts |= acts

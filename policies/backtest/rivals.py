@@ -20,7 +20,7 @@ from keeper.common.units import PPM
 from policies.api import Account, MarketView, Task
 from policies.records.format import RecordedBid, Viewed, entries_in
 
-_Least = Annotated[int, msgspec.Meta(ge=0)]
+_NonNegative = Annotated[int, msgspec.Meta(ge=0)]
 
 
 class Rival(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -35,9 +35,9 @@ class Rival(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """
 
     name: str
-    share_ppm: _Least
-    spread_ppm: _Least = 0
-    delay: _Least = 0
+    share_ppm: _NonNegative
+    spread_ppm: _NonNegative = 0
+    delay: _NonNegative = 0
     missed_ppm: Annotated[int, msgspec.Meta(ge=0, le=PPM)] = 0
 
 
@@ -89,15 +89,15 @@ class RivalBidders:
         self._rivals, self._seed = rivals, seed.to_bytes(8, "big", signed=True)
         self._plans: dict[bytes, tuple[tuple[int, int, str], ...]] = {}
 
-    def bid(self, task: Task, most: int, tick: int) -> tuple[int, str] | None:
-        """Return the highest bid and its bidder on a task whose profit is now at most `most`."""
+    def bid(self, task: Task, max_profit: int, tick: int) -> tuple[int, str] | None:
+        """Return the highest bid and its bidder on a task that can earn `max_profit`."""
         plans = self._plans.get(task.task)
         if plans is None:
             plans = tuple(self._plan(rival, task.task, tick) for rival in self._rivals)
             self._plans[task.task] = plans
-        bids = [(most * share // PPM, name) for start, share, name in plans if start <= tick]
+        bids = [(max_profit * share // PPM, name) for start, share, name in plans if start <= tick]
         best = max(bids, default=None)
-        return best if best is not None and most > 0 and best[0] >= task.reserve else None
+        return best if best is not None and max_profit > 0 and best[0] >= task.reserve else None
 
     def forget(self, task: bytes) -> None:
         """Discard the random draws of a finished task."""
@@ -150,20 +150,20 @@ def _bids(
     """Yield (bidder, share of the profit, views waited) per bid, and an empty bidder per task."""
     shown: dict[bytes, tuple[int, int]] = {}
     views = 0
-    heard: set[tuple[bytes, str]] = set()
+    seen_bids: set[tuple[bytes, str]] = set()
     for entry in entries_in(path):
         if isinstance(entry, Viewed) and not entry.desk:
             views += 1
             accounts = {account.account: account for account in entry.view.accounts}
             for task in entry.view.tasks:
-                most = best_of(entry.view, accounts.get(task.account), task)
+                max_profit = best_of(entry.view, accounts.get(task.account), task)
                 first = shown.get(task.task, (views, 0))[0]
                 if task.task not in shown:
                     yield "", 0, 0
-                shown[task.task] = (first, most)
+                shown[task.task] = (first, max_profit)
         elif isinstance(entry, RecordedBid) and entry.bidder and entry.task in shown:
-            first, most = shown[entry.task]
-            who = entry.bidder.hex()[:12]
-            if most > 0 and (entry.task, who) not in heard:
-                heard.add((entry.task, who))
-                yield who, min(PPM, entry.price * PPM // most), views - first
+            first, max_profit = shown[entry.task]
+            bidder = entry.bidder.hex()[:12]
+            if max_profit > 0 and (entry.task, bidder) not in seen_bids:
+                seen_bids.add((entry.task, bidder))
+                yield bidder, min(PPM, entry.price * PPM // max_profit), views - first

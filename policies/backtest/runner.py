@@ -58,7 +58,7 @@ async def run_policy(
         async with trio.open_nursery() as nursery:
             nursery.start_soon(child.drain)
             job = job_of(spec, path, settings, ticks, closes=closes, decisions=decisions)
-            found = await _played(child, job, lambda done: progress(spec.name, done))
+            found = await _run_job(child, job, lambda done: progress(spec.name, done))
             await child.close_input()
             nursery.cancel_scope.deadline = trio.current_time() + EXIT_OUTPUT_S
     finally:
@@ -69,7 +69,7 @@ async def run_policy(
     return found
 
 
-async def run_row(
+async def run_sequence(
     jobs: Iterator[tuple[int, PolicySpec, TrialJob]], found: Callable[[int, Score], None]
 ) -> None:
     """Run backtests in sequence in one process, and pass each score to `found` with its index.
@@ -82,7 +82,7 @@ async def run_row(
     try:
         for place, spec, job in jobs:
             child = child or await Child.stage(spec, quiet=True)
-            score = await _played(child, job)
+            score = await _run_job(child, job)
             if isinstance(score, Exception):
                 raise score
             found(place, score)
@@ -116,7 +116,7 @@ def job_of(
     )
 
 
-async def _played(
+async def _run_job(
     child: Child, job: TrialJob, progress: Callable[[int], None] = lambda _done: None
 ) -> Score | PolicyFault | RecordError:
     try:
@@ -124,10 +124,10 @@ async def _played(
         await child.load(TRIAL_BOOT_S)
     except PolicyFault as fault:
         return RecordError(fault.detail) if fault.cause == "record" else fault
-    return await _followed(child, progress)
+    return await _receive_score(child, progress)
 
 
-async def _followed(
+async def _receive_score(
     child: Child, progress: Callable[[int], None]
 ) -> Score | PolicyFault | RecordError:
     """Return a backtest's score with all rows that it sent, or the error that ended it."""

@@ -30,7 +30,7 @@ from policies.backtest.score import Score
 from policies.backtest.trial import Settings
 from policies.data import export
 from policies.data.export import Columns
-from policies.data.series import Reading
+from policies.data.series import ReadOptions
 from policies.data.sources import Opening, as_record, notes_in
 from policies.sandbox.discovery import describe, fields_of, source_of, spec_of, value_of
 
@@ -160,7 +160,7 @@ def sweep(
     rivals: str = "one",
     settings: Settings | None = None,
     opening: Opening | None = None,
-    how: Reading | None = None,
+    how: ReadOptions | None = None,
     data: Path | str = "",
     accounts: int | Path | str = 0,
     random_path: bool = False,

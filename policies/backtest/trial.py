@@ -22,7 +22,7 @@ from policies.backtest.costs import ChainCosts, costs_of
 from policies.backtest.rivals import Rival, RivalBidders
 from policies.backtest.score import AwardResult, MarketScore, Score
 from policies.backtest.simulators.market import MarketSimulator, Settled
-from policies.data.initial_state import USDC, name_of, open_book, reopened
+from policies.data.initial_state import USDC, name_of, open_accounts, reopened
 from policies.lib import sizing
 from policies.lib.view_index import is_lending
 from policies.records.format import (
@@ -83,7 +83,7 @@ class _Pending(msgspec.Struct, frozen=True):
     bid: int
     by: str
     act: Act | None = None
-    shows: bool = True
+    executes: bool = True
 
 
 def load(path: Path | str) -> tuple[MarketView, Iterator[RecordedMarket]]:
@@ -99,7 +99,9 @@ def load(path: Path | str) -> tuple[MarketView, Iterator[RecordedMarket]]:
     raise RecordError(f"{path}: holds no book of accounts; make one with `keeper policy convert`")
 
 
-def opened(path: Path | str, settings: Settings) -> tuple[MarketView, Iterator[RecordedMarket]]:
+def load_with_settings(
+    path: Path | str, settings: Settings
+) -> tuple[MarketView, Iterator[RecordedMarket]]:
     """Return where a trial starts and its ticks, as the settings ask.
 
     Raises:
@@ -115,7 +117,7 @@ def opened(path: Path | str, settings: Settings) -> tuple[MarketView, Iterator[R
         if OWN in head_of(path):
             start = reopened(start, prices, first.at_ms)
         else:
-            start = open_book(prices, first.at_ms, len(start.accounts), start.seed)
+            start = open_accounts(prices, first.at_ms, len(start.accounts), start.seed)
     if settings.funds:
         known = {price.market: price for price in start.prices}
         own = tuple(
@@ -144,10 +146,10 @@ class Trial:
         self.score = Score(name, capital=_worth_of(start))
         self.settings = settings
         usual = (Rival("rival", settings.rival_ppm),) if settings.rival_ppm else ()
-        self._field = RivalBidders(settings.rivals or usual, settings.seed)
+        self._rivals = RivalBidders(settings.rivals or usual, settings.seed)
         self._rng = random.Random(settings.seed)
         self._pending: dict[bytes, _Pending] = {}
-        self._most: dict[bytes, int] = {}
+        self._max_profit: dict[bytes, int] = {}
         """The maximum profit of each open task at the current prices."""
         self._best: dict[bytes, int] = {}
         self._earned: dict[bytes, int] = {}
@@ -164,10 +166,10 @@ class Trial:
             del self._pending[pending.task.task]
             self._settle(pending)
         if due:
-            view = self.simulator.again()
-        self._most = {task.task: self.simulator.best_profit(task) for task in view.tasks}
+            view = self.simulator.current_view()
+        self._max_profit = {task.task: self.simulator.best_profit(task) for task in view.tasks}
         for task in view.tasks:
-            self._offer(task, self._most[task.task] - task.reserve)
+            self._offer(task, self._max_profit[task.task] - task.reserve)
         score.worst_bad_debt = max(score.worst_bad_debt, self.simulator.bad_debt)
         if not self._pending:
             return view
@@ -175,7 +177,7 @@ class Trial:
         inventory = tuple(self._held(holding) for holding in view.inventory)
         return msgspec.structs.replace(view, tasks=open_tasks, inventory=inventory)
 
-    def _offer(self, task: Task, worth: int) -> None:
+    def _offer(self, task: Task, profit: int) -> None:
         """Record a task's potential profit, and count the task if it is new."""
         place = self._places.get(task.task)
         if place is None:
@@ -185,9 +187,9 @@ class Trial:
             self._best[task.task] = 0
             self.score.tasks += 1
             place.tasks += 1
-        if worth > self._best[task.task]:
-            place.possible += worth - self._best[task.task]
-            self._best[task.task] = worth
+        if profit > self._best[task.task]:
+            place.possible += profit - self._best[task.task]
+            self._best[task.task] = profit
 
     def _held(self, holding: api.Holding) -> api.Holding:
         """Return a holding less the repayments of open awards."""
@@ -207,7 +209,7 @@ class Trial:
 
     def _settle(self, pending: _Pending) -> None:
         score, task, act = self.score, pending.task, pending.act
-        if not pending.shows:
+        if not pending.executes:
             score.no_shows += 1
             score.earn(-task.lock)
             self._note(pending, "no-show", profit=-task.lock)
@@ -286,13 +288,13 @@ class Trial:
         for task in view.tasks:
             act = acts.get(task.task)
             ours = act.price if act is not None and act.price >= task.reserve else None
-            rival = self._field.bid(task, self._most[task.task], self.score.ticks)
+            rival = self._rivals.bid(task, self._max_profit[task.task], self.score.ticks)
             bid = 0 if ours is None else ours
             if act is not None and ours is not None and (rival is None or ours >= rival[0]):
-                shows = self._rng.randrange(PPM) >= self.settings.no_show_ppm
+                executes = self._rng.randrange(PPM) >= self.settings.no_show_ppm
                 price = task.reserve if rival is None else rival[0]
                 self._pending[task.task] = _Pending(
-                    due, task, int(act.size), price, bid, self.score.policy, act, shows
+                    due, task, int(act.size), price, bid, self.score.policy, act, executes
                 )
             elif rival is not None:
                 price, name = rival

@@ -29,7 +29,7 @@ from policies.backtest.score import MAX_POINTS, AwardResult, ReportedDecision, S
 from policies.backtest.simulators.deleverage import DeleverageSimulator
 from policies.backtest.simulators.hedging import HedgingSimulator
 from policies.backtest.simulators.inventory import InventorySimulator
-from policies.backtest.trial import Settings, Trial, opened
+from policies.backtest.trial import Settings, Trial, load_with_settings
 from policies.records.format import RecordedMarket, RecordError, decisions_bytes
 from policies.sandbox import worker
 from policies.sandbox.diagnosis import missing_size, rejected
@@ -181,7 +181,7 @@ class _PolicyCaller:
         longest = max(len(memoryview(raw)) for raw in self._sized(reply).decisions)
         if longest > api.MAX_DECISION_BYTES:
             return f"a decision of {longest} bytes"
-        steps = sum(len(one.steps) for one in decisions if isinstance(one, Act))
+        steps = sum(len(decision.steps) for decision in decisions if isinstance(decision, Act))
         return f"more than {api.MAX_ALL_STEPS} steps" if steps > api.MAX_ALL_STEPS else ""
 
 
@@ -213,7 +213,7 @@ def _run(job: TrialJob, current: memoryview) -> None:
     pipe = worker.Pipe()
     sys.path[:] = job.path.split(os.pathsep)
     try:
-        start, market = opened(job.record, job.settings)
+        start, market = load_with_settings(job.record, job.settings)
         simulator = simulator_for(job.name, start, job.settings)
     except (RecordError, ValueError, LookupError) as error:
         pipe.send(api.Fault("record", str(error)))

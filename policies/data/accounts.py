@@ -4,8 +4,8 @@
     JSON           the same rows, or holdings within their account
     a record       of a node: every account that it saw near its limit, as it was then
 
-If a file gives an asset's price, `book_with` scales its sizes to keep their value, so an account
-starts as healthy as it was.
+If a file gives an asset's price, `view_with_accounts` scales its sizes to keep their value, so an
+account starts as healthy as it was.
 """
 
 from collections.abc import Collection, Iterator, Mapping, Sequence
@@ -32,7 +32,7 @@ from policies.data.initial_state import (
     PRICE_UNIT,
     USDC,
     name_of,
-    open_book,
+    open_accounts,
     with_coin_loans,
 )
 from policies.records.format import MAGIC, StartingBook, Viewed, entries_in
@@ -78,7 +78,7 @@ def read_accounts(path: Path, decimal: str = "") -> HoldingsFile:
     return own
 
 
-def book_with(
+def view_with_accounts(
     own: HoldingsFile, prices: Mapping[bytes, int], at_ms: int, seed: int
 ) -> tuple[MarketView, list[str]]:
     """Return the accounts at the first prices of a backtest, and the omitted entries.
@@ -128,7 +128,7 @@ def book_with(
         for name, legs in accounts.items()
     )
     owed = {key[1] for legs in accounts.values() for key in legs if key[2] == DEBT} - {USDC}
-    start = replace(open_book(prices, at_ms, 0, seed), accounts=rows)
+    start = replace(open_accounts(prices, at_ms, 0, seed), accounts=rows)
     start = with_coin_loans(start, sorted(owed))
     short = {task.account for task in MarketSimulator(start).tick(at_ms, ()).tasks}
     notes = [f"{own.name}: left out, as there are no prices of {names}: {_some(missing)}"]
@@ -157,12 +157,12 @@ def _recorded(path: Path) -> Iterator[AccountHolding]:
             seen.add(account.account)
             for leg in legs:
                 price = prices[leg.market]
-                size = leg.size * 10 ** decimals_of(_coin(leg.market)) // 10**price.decimals
+                size = leg.size * 10 ** decimals_of(_base_asset(leg.market)) // 10**price.decimals
                 quote = leg.quote if leg.kind == PERP else None
                 yield AccountHolding(
-                    account.account, _coin(leg.market), leg.kind, size, quote, price.price
+                    account.account, _base_asset(leg.market), leg.kind, size, quote, price.price
                 )
 
 
-def _coin(market: bytes) -> bytes:
+def _base_asset(market: bytes) -> bytes:
     return market_of(market.rstrip(b"\0").decode("ascii", "replace"))

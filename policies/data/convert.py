@@ -17,10 +17,10 @@ from typing import Any
 import numpy as np
 
 from keeper.common.units import symbol, symbol_text
-from policies.data.accounts import MAX_ACCOUNTS, HoldingsFile, book_with
-from policies.data.initial_state import ETH, PRICE_UNIT, USDC, open_book
+from policies.data.accounts import MAX_ACCOUNTS, HoldingsFile, view_with_accounts
+from policies.data.initial_state import ETH, PRICE_UNIT, USDC, open_accounts
 from policies.data.paths import random_path, straight_path
-from policies.data.series import Candle, Reading, Rows, Series, read, usual_step
+from policies.data.series import Candle, ReadOptions, Rows, Series, read, usual_step
 from policies.records.format import (
     MAX_BODY,
     NOTES,
@@ -171,10 +171,10 @@ def write(
     """
     count = max(int(np.sum(-(-_lengths(one.rows) // step_ms))) for one in series)
     if count > MAX_TICKS:
-        least = -(-step_ms * count // MAX_TICKS // 1000)
+        min_step_s = -(-step_ms * count // MAX_TICKS // 1000)
         raise ValueError(
             f"{name} would become {count:,} ticks, more than {MAX_TICKS:,}; take a step of at"
-            f" least {least} s, or look at its first and last time"
+            f" least {min_step_s} s, or look at its first and last time"
         )
     if out.exists() and out.stat().st_size:
         try:
@@ -209,11 +209,11 @@ def write_ticks(
         raise ValueError("there is no time at which all markets have prices")
     prices = {market: price for market, price in first.prices if market != USDC}
     if isinstance(accounts, HoldingsFile):
-        book, more = book_with(accounts, prices, first.at_ms, head["seed"])
+        book, more = view_with_accounts(accounts, prices, first.at_ms, head["seed"])
         head, notes = {**head, OWN: accounts.name}, [*notes, *more]
     else:
-        book = open_book(prices, first.at_ms, accounts, head["seed"])
-    if sum(len(one.legs) + ACCOUNT_BYTES for one in book.accounts) > MAX_BODY:
+        book = open_accounts(prices, first.at_ms, accounts, head["seed"])
+    if sum(len(account.legs) + ACCOUNT_BYTES for account in book.accounts) > MAX_BODY:
         raise ValueError(f"{len(book.accounts):,} accounts are too many; take a part of them")
     head = {**head, "accounts": len(book.accounts)} | ({NOTES: list(notes)} if notes else {})
     beside = out.with_name(out.name + ".part")
@@ -232,12 +232,12 @@ def write_ticks(
 
 
 def convert(
-    series: Path, out: Path, accounts: int, seed: int, step_ms: int, how: Reading | None = None
+    series: Path, out: Path, accounts: int, seed: int, step_ms: int, how: ReadOptions | None = None
 ) -> int:
     """Write the record of a series file and return how many ticks it has.
 
     Raises:
         ValueError: the file has too few rows, or is no series.
     """
-    found = merge_by_market(read(series, how or Reading()))
+    found = merge_by_market(read(series, how or ReadOptions()))
     return write(found, out, accounts, seed, step_ms, series.name)

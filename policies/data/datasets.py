@@ -18,7 +18,7 @@ import numpy as np
 
 from policies.data.initial_state import PRICE_UNIT
 from policies.data.market_names import MARKET
-from policies.data.series import Reading, Series, read
+from policies.data.series import ReadOptions, Series, read
 
 SOURCE = "github.com/zelos-alpha/demeter, folder tests/data (MIT license)"
 _PACKED = ("", ".xz", ".gz", ".bz2", ".zip")
@@ -82,7 +82,7 @@ def series_of(name: str, data: Path | str = "") -> Series:
         for ending in _PACKED:
             path = Path(data) / (file + ending)
             if path.exists():
-                return read(path, Reading(MARKET))[0]
+                return read(path, ReadOptions(MARKET))[0]
     why = f"{name} needs this file of {SOURCE}; save it, and name its folder with --data"
     raise FileNotFoundError(ENOENT, why, str(Path(data) / files[0]))
 

@@ -48,12 +48,12 @@ def _lots(market: bytes, price: int) -> int:
     return _LOT if market == ETH else max(1, _LOT * _LOT_PRICE // price)
 
 
-def book_of(price: int, at_ms: int, accounts: int, seed: int) -> MarketView:
+def generate_view(price: int, at_ms: int, accounts: int, seed: int) -> MarketView:
     """Return accounts opened at a price of ETH."""
-    return open_book({ETH: price}, at_ms, accounts, seed)
+    return open_accounts({ETH: price}, at_ms, accounts, seed)
 
 
-def open_book(prices: Mapping[bytes, int], at_ms: int, accounts: int, seed: int) -> MarketView:
+def open_accounts(prices: Mapping[bytes, int], at_ms: int, accounts: int, seed: int) -> MarketView:
     """Return accounts opened at the prices of one or more markets, in 10**-8 USD."""
     rng = random.Random(seed)
     markets = sorted(prices)

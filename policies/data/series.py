@@ -124,7 +124,7 @@ class Series:
 
 
 @dataclass(frozen=True, slots=True)
-class Reading:
+class ReadOptions:
     """The user's choices for reading an ambiguous file.
 
     Args:
@@ -142,7 +142,7 @@ class Reading:
     timed: bool = True
 
 
-_PLAIN = Reading()
+_PLAIN = ReadOptions()
 
 
 def _folded(name: str) -> str:
@@ -238,7 +238,7 @@ class _Bars:
         self.found.setdefault(market, array("q")).extend((at_ms, *(prices * (4 // len(prices)))))
 
 
-def read(path: Path, how: Reading = _PLAIN) -> tuple[Series, ...]:
+def read(path: Path, how: ReadOptions = _PLAIN) -> tuple[Series, ...]:
     """Return the series of a file, one per market, by name.
 
     Raises:
@@ -251,7 +251,7 @@ def read(path: Path, how: Reading = _PLAIN) -> tuple[Series, ...]:
         raise ValueError(f"{path}: {error}") from error
 
 
-def _read(path: Path, how: Reading) -> tuple[Series, ...]:
+def _read(path: Path, how: ReadOptions) -> tuple[Series, ...]:
     table = table_reader.read(path, partial(_is_header, timed=how.timed))
     layout, header = _layout(table.header), table.header
     if layout.time is None and how.timed:
@@ -335,8 +335,8 @@ def _price(names: Sequence[str], row: Sequence[str], at: int, layout: _Layout, m
 
 
 def _of_market(
-    told: Callable[[], str],
-    how: Reading,
+    default_name: Callable[[], str],
+    how: ReadOptions,
     found: Mapping[str, "array[int]"],
     notes: list[str],
     *,
@@ -344,16 +344,16 @@ def _of_market(
     bare: bool,
 ) -> tuple[Series, ...]:
     """Return the series sorted by market, or only the requested market."""
-    wished = market_named(how.market) if how.market else ""
+    requested = market_named(how.market) if how.market else ""
     if not found:
         raise ValueError("no row has a price")
-    if len(found) > 1 and wished:
-        if wished not in found:
-            raise ValueError(f"has no {wished}, but {', '.join(sorted(found))}")
-        found = {wished: found[wished]}
+    if len(found) > 1 and requested:
+        if requested not in found:
+            raise ValueError(f"has no {requested}, but {', '.join(sorted(found))}")
+        found = {requested: found[requested]}
     series = []
     for market, flat in sorted(found.items()):
-        name = wished or market or told()
+        name = requested or market or default_name()
         rows = np.frombuffer(flat, dtype=np.int64).reshape(-1, 5)
         rows, more = _ordered(_in_order(rows) if bare else rows, single=single)
         series.append(Series(name, rows, (*notes, *more, *_wick_warnings(rows)), straight=single))
@@ -404,10 +404,10 @@ def _ordered(rows: Rows, *, single: bool) -> tuple[Rows, list[str]]:
             rows = rows[::-1]
         rows = rows[np.argsort(rows[:, 0], kind="stable")]
         notes.append("rows put in the order of their times")
-    again = np.flatnonzero(np.all(rows[1:] == rows[:-1], axis=1)) + 1
-    if len(again):
-        rows = np.delete(rows, again, axis=0)
-        notes.append(f"{len(again)} doubled rows left out")
+    duplicates = np.flatnonzero(np.all(rows[1:] == rows[:-1], axis=1)) + 1
+    if len(duplicates):
+        rows = np.delete(rows, duplicates, axis=0)
+        notes.append(f"{len(duplicates)} doubled rows left out")
     twice = np.flatnonzero(rows[1:, 0] == rows[:-1, 0])
     if len(twice):
         at, one, other = rows[twice[0], 0], rows[twice[0], 4], rows[twice[0] + 1, 4]

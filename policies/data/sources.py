@@ -20,7 +20,7 @@ from policies.data.convert import merge_by_market, write, write_ticks
 from policies.data.datasets import DAYS, series_of
 from policies.data.holdings import market_of
 from policies.data.initial_state import USDC
-from policies.data.series import Reading, read
+from policies.data.series import ReadOptions, read
 from policies.records.format import (
     MAGIC,
     NOTES,
@@ -45,7 +45,7 @@ class Opening:
 @contextmanager
 def as_record(
     source: Path | str,
-    how: Reading | None = None,
+    how: ReadOptions | None = None,
     opening: Opening | None = None,
     data: Path | str = "",
     accounts: int | Path | str = 0,
@@ -89,7 +89,7 @@ def as_record(
             opening = opening or Opening(day.accounts, day.seed, day.step_s)
             series = [series_of(str(source), data)]
         elif path.exists():
-            series = merge_by_market(read(path, how or Reading()))
+            series = merge_by_market(read(path, how or ReadOptions()))
         else:
             names = ", ".join(DAYS)
             raise ValueError(f"there is no file {source}, and no scenario of that name ({names})")

@@ -59,18 +59,18 @@ class CloseOffer(msgspec.Struct, frozen=True):
     size: int
     gross: int
     steps: tuple[PlanStep, ...]
-    how: str
+    description: str
 
 
 def best_offer(
-    books: ViewIndex, task: Task, account: Account, legs: list[Leg], limits: OfferLimits
+    index: ViewIndex, task: Task, account: Account, legs: list[Leg], limits: OfferLimits
 ) -> CloseOffer | str:
     """Return the most profitable offer, or the reason why there is none. Prices must be present."""
     if not task.terms:
         return "the task names no terms"
     if is_lending(task):
-        return _lending(books, task, legs, limits)
-    return _perp(books, task, account, legs, limits)
+        return _lending(index, task, legs, limits)
+    return _perp(index, task, account, legs, limits)
 
 
 def _liquidate(task: Task, size: int, collateral: bytes | None = None) -> PlanStep:
@@ -96,12 +96,12 @@ def _allowed(task: Task, held: int, price: Price, limits: OfferLimits) -> int:
 
 
 def _perp(
-    books: ViewIndex, task: Task, account: Account, legs: list[Leg], limits: OfferLimits
+    index: ViewIndex, task: Task, account: Account, legs: list[Leg], limits: OfferLimits
 ) -> CloseOffer | str:
     leg = next((leg for leg in legs if leg.kind == PERP and leg.market == task.market), None)
     if leg is None or leg.size == 0:
         return "the account holds nothing in this market"
-    price, term, held = books.prices[task.market], task.terms[0], abs(leg.size)
+    price, term, held = index.prices[task.market], task.terms[0], abs(leg.size)
     sized = term.threshold_ppm >= PPM
     if not sized and account.equity >= account.requirement:
         return "the account is healthy"
@@ -114,7 +114,7 @@ def _perp(
         limits.target_ppm,
     )
     allowed = _allowed(task, held, price, limits)
-    curves = books.depth.get((task.chain, task.market))
+    curves = index.depth.get((task.chain, task.market))
     if curves:
         headroom = max(
             sizing.largest_within(curve.points, limits.max_impact_ppm) for curve in curves
@@ -136,12 +136,12 @@ def _perp(
 
 
 def _lending(
-    books: ViewIndex, task: Task, legs: list[Leg], limits: OfferLimits
+    index: ViewIndex, task: Task, legs: list[Leg], limits: OfferLimits
 ) -> CloseOffer | str:
     terms = {term.asset: term for term in task.terms}
     debt, weighted, owed = 0, 0, 0
     for leg in legs:
-        price = books.prices[leg.market]
+        price = index.prices[leg.market]
         if leg.kind == DEBT:
             debt += sizing.value_ceil(leg.size, price.price, price.decimals)
             owed += leg.size if leg.market == task.market else 0
@@ -152,7 +152,7 @@ def _lending(
         return "the account owes nothing in this market"
     if weighted >= debt * PPM:
         return "the account is healthy"
-    allowed = _allowed(task, owed, books.prices[task.market], limits)
+    allowed = _allowed(task, owed, index.prices[task.market], limits)
     if limits.funds is not None:
         allowed = min(allowed, max(limits.funds, task.loan))
         if allowed <= 0:
@@ -162,11 +162,11 @@ def _lending(
     offers = [
         offer
         for leg in held
-        for offer in _seizures(books, task, leg, terms[leg.market], limits, sums)
+        for offer in _seizures(index, task, leg, terms[leg.market], limits, sums)
     ]
     if not offers:
         return _why_none(task, [(leg, terms[leg.market]) for leg in held])
-    return max(offers, key=lambda one: (one.gross, one.how))
+    return max(offers, key=lambda offer: (offer.gross, offer.description))
 
 
 def _why_none(task: Task, held: Sequence[tuple[Leg, Term]]) -> str:
@@ -180,7 +180,7 @@ def _why_none(task: Task, held: Sequence[tuple[Leg, Term]]) -> str:
 
 
 def _seizures(
-    books: ViewIndex,
+    index: ViewIndex,
     task: Task,
     leg: Leg,
     term: Term,
@@ -189,7 +189,7 @@ def _seizures(
 ) -> list[CloseOffer]:
     """Return offers against one collateral: at the target size, and at each depth point."""
     debt, weighted, owed, allowed = sums
-    paid, sold = books.prices[task.market], books.prices[leg.market]
+    paid, sold = index.prices[task.market], index.prices[leg.market]
     value = sizing.min_repay(debt, weighted, term.threshold_ppm, term.bonus_ppm, limits.target_ppm)
 
     def cover(seized: int) -> int:
@@ -207,7 +207,7 @@ def _seizures(
         partial = min(owed - task.min_left, cover(max(0, leg.size - term.min_left)))
     wanted = owed if limits.close_most else sizing.size_for(value, paid.price, paid.decimals)
     size = sizing.without_dust(min(wanted, allowed, whole), whole, partial, allowed)
-    curves: list[Depth] | list[None] = books.sales(task, leg.market) or [None]
+    curves: list[Depth] | list[None] = index.sales(task, leg.market) or [None]
     offers = []
     for curve in curves:
         for point in _repays(curve, size, paid, sold, term, limits):
@@ -247,9 +247,9 @@ def _sale(
         return None
     cost = sizing.value_ceil(repay, paid.price, paid.decimals)
     bonus = term.bonus_ppm * (PPM - term.fee_ppm) // PPM
-    most = leg.size * (PPM + bonus) // (PPM + term.bonus_ppm)
+    max_seized = leg.size * (PPM + bonus) // (PPM + term.bonus_ppm)
     given = cost * (PPM + bonus) // PPM
-    seized = min(most, sizing.size_within(given, sold.price, sold.decimals))
+    seized = min(max_seized, sizing.size_within(given, sold.price, sold.decimals))
     worth = sizing.value_floor(seized, sold.price, sold.decimals)
     steps = [_liquidate(task, repay, leg.market)]
     loss = 0

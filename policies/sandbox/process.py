@@ -349,11 +349,11 @@ class Child:
             except BrokenPipeError:
                 raise PolicyFault("exit", await self._ending()) from None
 
-    async def _receive(self, most: int) -> bytes:
+    async def _receive(self, max_bytes: int) -> bytes:
         while True:
             await trio.lowlevel.wait_readable(self._from)
             with contextlib.suppress(BlockingIOError):
-                return os.read(self._from, most)
+                return os.read(self._from, max_bytes)
 
     async def _ending(self) -> str:
         with trio.move_on_after(1):

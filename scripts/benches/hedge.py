@@ -18,7 +18,7 @@ from scipy.sparse import coo_matrix
 from keeper.common.units import PPM
 from policies.api import MarketView
 from policies.backtest.simulators.hedging import BAND, GAS_UNITS, VENUE_CAPACITY, HedgingSimulator
-from policies.backtest.trial import Settings, opened
+from policies.backtest.trial import Settings, load_with_settings
 from policies.data.initial_state import ETH
 from policies.data.sources import Opening, as_record
 from policies.hedging import DAY_MS, Hedging
@@ -32,7 +32,7 @@ UNIT = 10**18
 def played(seed: int) -> tuple[HedgingSimulator, list[MarketView]]:
     """Return a day as the policy plays it, and the views it saw."""
     with as_record("sample", opening=Opening(1, 1, STEP_S)) as record:
-        start, ticks = opened(record, Settings())
+        start, ticks = load_with_settings(record, Settings())
         env, policy, views = (
             HedgingSimulator("hedging", start, seed),
             Hedging(),

@@ -22,7 +22,7 @@ from keeper.policy_runtime.filling.runner import TURN_MS, Filler
 from keeper.settings.parameters import Parameters
 from keeper.snapshot.decisions import AgreedPrice
 from keeper.snapshot.derive import Snapshot
-from keeper.snapshot.settlement.deliverable import Deliverable, deliverable
+from keeper.snapshot.settlement.deliverable import Deliverable, deliverable_orders
 from keeper.transactions.request import Intent, Mode, SenderRole, Status, TaskOutcome
 from policies import api
 from policies.api import MarketView
@@ -48,7 +48,7 @@ def net(deployed: list[ContractEnv]) -> Iterator[Net]:
 
 
 def seen(net: Net) -> list[Deliverable]:
-    return list(deliverable(net.spec, net.records()))
+    return list(deliverable_orders(net.spec, net.records()))
 
 
 def test_an_order_filled_with_its_calls_is_paid(net: Net) -> None:

@@ -12,7 +12,7 @@ from keeper.bridges.hyperlane.multisig import MessageTree, metadata_of
 from keeper.bridges.message import checkpoint_digest
 from keeper.bridges.port import BridgeCall, Stage, Transfer, build_lane, step_calls
 from keeper.bridges.reader import read_lanes
-from keeper.common.abi import answers, calldata, word
+from keeper.common.abi import calldata, decode_output, word
 from keeper.common.ecdsa import sign
 from keeper.common.hashing import keccak
 from keeper.common.plan import Step, StepKind
@@ -111,7 +111,7 @@ async def test_the_real_multisig_takes_t_ordered_signatures_and_nothing_less(
 
 
 def _parts(sent: BridgeCall, message: bytes) -> tuple[bytes, bytes]:
-    metadata, _ = answers(("bytes", "bytes"), sent.data[4:])
+    metadata, _ = decode_output(("bytes", "bytes"), sent.data[4:])
     return metadata, message
 
 

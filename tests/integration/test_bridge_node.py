@@ -15,7 +15,7 @@ from keeper.bridges.port import LaneTerms, Stage
 from keeper.cli.main import app
 from keeper.common.errors import ConfigError
 from keeper.common.reasons import Reason
-from keeper.route.files import graph_of
+from keeper.route.files import parse_graph
 from p2p.scoring import ACCEPT, Ignore, Reject
 from tests.support.anvil import anvil_binary
 from tests.support.bridge_node import couriers_of, home_of, keeper
@@ -49,7 +49,7 @@ async def test_lanes_are_shown_as_the_contracts_have_them(
         assert "sound" in await shown()
         graph = tmp_path / "graph.json"
         graph.write_text(await shown("--json"))
-        assert graph_of(graph.read_text(), "graph").lanes[0].bridge == env.route.ends[0].router
+        assert parse_graph(graph.read_text(), "graph").lanes[0].bridge == env.route.ends[0].router
         await env.synthetic.tx("enrollRemoteRouter", CHAINS[0], b"\x66" * 32)
         await env.sites[CHAINS[1]].harness.anvil.mine(3)
         assert [row["cursed"] for row in json.loads(await shown("--json"))["lanes"]] == [True, True]

@@ -185,7 +185,7 @@ async def test_a_bridged_rescue_repays_within_the_fill(anvil_binary: Path, tmp_p
         await fill(there, there_pool, here_pool, env.usdc, relayer)
         (delivery_call,) = await until(book, 1)
         assert (delivery_call.method, delivery_call.state, delivery_call.repays_on_arrival) == (
-            RescueMethod.BRING,
+            RescueMethod.TRANSFER,
             RescueState.DONE,
             True,
         )

@@ -20,7 +20,7 @@ from keeper.chain.finality import DepthFinality
 from keeper.cli.main import app
 from keeper.common.errors import ConfigError, RemoteFault
 from keeper.common.units import ChainId, symbol
-from keeper.route.files import graph_of, lane_to_json
+from keeper.route.files import lane_to_json, parse_graph
 from keeper.route.ticks import TickBook, sell, sqrt_ratio, tick_at
 from keeper.settings import template
 from keeper.settings.network import ChainSpec, NetworkSpec, Token
@@ -205,7 +205,7 @@ async def test_pools_are_read_into_a_graph_and_quoted_to_the_wei(
         assert isinstance(outsider.exception, ConfigError)
         assert "no token of chain" in str(outsider.exception)
         graph.write_text((await pools(tokens)).output)
-        kept = graph_of(graph.read_text(), "graph")
+        kept = parse_graph(graph.read_text(), "graph")
         assert kept.lanes == (lane_of(1),)
         for down in (True, False):
             start, end = ("AAA", "BBB") if down else ("BBB", "AAA")

@@ -133,7 +133,15 @@ async def test_usdc_is_bridged_withdrawn_and_its_key_exported(
         # The guard was stopped, and its account removed, before it delivered a transfer.
         crossing = Crossing(ARBITRUM, BASE, symbol("USDC"))
         sent = Rescue(
-            bytes(32), bytes(32), RescueMethod.BRING, 2_229 * USD, 0, "", 0, 30, crossing=crossing
+            bytes(32),
+            bytes(32),
+            RescueMethod.TRANSFER,
+            2_229 * USD,
+            0,
+            "",
+            0,
+            30,
+            crossing=crossing,
         )
         with closing(open_store(config.load(path.parent))) as store:
             store.save([sent])

@@ -62,7 +62,7 @@ async def test_shadow_mode_records_and_sends_nothing(autojump_clock, env):
     await env.open_pair(reserve=1_000)
     async with env.running(Mode.SHADOW) as guard:
         await env.drift(2_000, 2_140)
-    assert {one.state for one in guard.journal.rescues.values()} == {RescueState.TOLD}
+    assert {one.state for one in guard.journal.rescues.values()} == {RescueState.RECORDED}
     assert not env.exchange.executed
 
 
@@ -273,7 +273,7 @@ async def test_profit_for_another_venue_is_withdrawn_once_to_the_listed_address(
 async def test_a_deposit_counts_only_when_the_margin_account_shows_it(
     autojump_clock, env, dex, phase
 ):
-    draft = Rescue(b"1", b"", RescueMethod.BRING, 999 * USD, 0, "", int(now()), 40, fee=USD)
+    draft = Rescue(b"1", b"", RescueMethod.TRANSFER, 999 * USD, 0, "", int(now()), 40, fee=USD)
     rescue = with_action(draft, {"user": SHORT, "since_ms": 0, "standard": True})
     env.exchange.deposit(SHORT, 5_000)
     if dex is not None:

@@ -22,4 +22,4 @@ def test_the_guard_stays_within_its_spending_limit() -> None:
     for _ in range(3):
         ended = play(draw(chance), wish)
         assert 0 < ended.moved[RescueMethod.REPAY].amount <= 1_000 * USD
-        assert ended.moved[RescueMethod.BRING].amount <= 1_000 * USD
+        assert ended.moved[RescueMethod.TRANSFER].amount <= 1_000 * USD

@@ -323,7 +323,7 @@ async def test_shadow_mode_records_each_danger_once_and_sends_nothing(autojump_c
     async with GuardEnv(5_000, mode=Mode.SHADOW).run() as env:
         for env.price in (FALL, 1_700, 2_000, FALL):
             await trio.sleep(12)
-        assert [one.state for one in env.rescues()] == [RescueState.TOLD] * 2
+        assert [one.state for one in env.rescues()] == [RescueState.RECORDED] * 2
         assert not env.executor.tasks
         assert "floor" in kinds(env)
 

@@ -198,7 +198,7 @@ class Run:
         rescues = env.rescues()
         done = [one for one in rescues if one.state is RescueState.DONE]
         repaid = sum(one.amount for one in done if one.method is RescueMethod.REPAY)
-        sent = sum(one.amount + one.fee for one in done if one.method is RescueMethod.BRING)
+        sent = sum(one.amount + one.fee for one in done if one.method is RescueMethod.TRANSFER)
         sold = sum(one.amount for one in done if one.method is RescueMethod.UNWIND)
         if (
             any(one.state is RescueState.OPEN for one in rescues)

@@ -110,7 +110,7 @@ class DashboardFixture:
         self.work = Mock(spec=MemberWork)
         self.work.risk, self.work.hedger = SimpleNamespace(tick=None, report=None), None
         self.work.auction = SimpleNamespace(
-            seat=SimpleNamespace(host=SimpleNamespace(faults={})), recent=[]
+            policy=SimpleNamespace(host=SimpleNamespace(faults={})), recent=[]
         )
         self.parts = cast(
             NodeComponents,
@@ -122,7 +122,7 @@ class DashboardFixture:
                 store=self.store,
                 archive=self.archive,
                 p2p=SimpleNamespace(peers=lambda: self.peers),
-                recorder=SimpleNamespace(heard=None),
+                recorder=SimpleNamespace(on_entry=None),
                 executor=SimpleNamespace(unsigned=dict, gas=GasEstimates()),
                 watchers={chain: Watched(chain, self.active_alerts) for chain in (A, B)},
             ),

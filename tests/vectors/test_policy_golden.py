@@ -12,7 +12,7 @@ from msgspec.structs import replace
 
 from policies.api import Act, Skip, Wide
 from policies.backtest.simulators.market import MarketSimulator
-from policies.data.initial_state import ETH, PRICE_UNIT, USDC, book_of
+from policies.data.initial_state import ETH, PRICE_UNIT, USDC, generate_view
 from policies.liquidation import Liquidation, LiquidationConfig
 from policies.records.format import Decided, RecordReader, RecordWriter, Viewed, state_hash
 from policies.records.replay import replay
@@ -25,7 +25,7 @@ CONFIG = {"max_volume": 40_000_000_000, "window_ms": 4_000}
 
 def fall(path: Path) -> bytes:
     """Return the record of the built-in policy in a falling market."""
-    start = book_of(2_000 * PRICE_UNIT, 1_700_000_000_000, 16, 7)
+    start = generate_view(2_000 * PRICE_UNIT, 1_700_000_000_000, 16, 7)
     released = tuple(replace(task, max_size=Wide(2**100)) for task in start.tasks)
     env = MarketSimulator(replace(start, tasks=released))  # matches released records
     policy, state = Liquidation(LiquidationConfig(**CONFIG)), b""

@@ -31,7 +31,7 @@ from keeper.bridges.port import (
 )
 from keeper.bridges.services import Fetch, ServiceQuote
 from keeper.chain.port import Call, Log
-from keeper.common.abi import answers, calldata, word
+from keeper.common.abi import calldata, decode_output, word
 from keeper.common.hashing import keccak, type_hash
 from keeper.common.units import ChainId, ceil_div
 from keeper.settings.parameters import BridgeClass
@@ -132,7 +132,7 @@ class Across(DeployedBridge[AcrossEnd]):
         fixed, ppm = self._fee
         try:
             (no_deposits,), (longest,), (no_fills,), (wrapped,) = (
-                answers((kind,), reply)
+                decode_output((kind,), reply)
                 for kind, reply in zip(("bool", "uint32", "bool", "bytes32"), replies, strict=True)
             )
         except ValueError:
@@ -235,7 +235,7 @@ class Across(DeployedBridge[AcrossEnd]):
                 to,
                 exclusive_relayer,
                 message,
-            ) = answers(_DEPOSITED, log.data)
+            ) = decode_output(_DEPOSITED, log.data)
             if (target, input_token, output_token) != (
                 destination.chain,
                 word(origin.token),
@@ -270,8 +270,8 @@ class Across(DeployedBridge[AcrossEnd]):
     def stage(self, transfer: Transfer, replies: Sequence[bytes]) -> Stage:
         """Return ARRIVED once the deposit is filled, and RETURNED once it has expired."""
         try:
-            (status,), (now,) = (answers(("uint256",), reply) for reply in replies)
-            relay, _ = answers((_RELAY, "uint256"), transfer.payload)
+            (status,), (now,) = (decode_output(("uint256",), reply) for reply in replies)
+            relay, _ = decode_output((_RELAY, "uint256"), transfer.payload)
         except ValueError:
             return Stage.SENT
         if status == _PAID:
@@ -285,7 +285,7 @@ class Across(DeployedBridge[AcrossEnd]):
     def delivery(self, transfer: Transfer, logs: Sequence[Log]) -> Delivery | None:
         """Return the transaction that filled the deposit."""
         destination = self._ends[transfer.crossing.destination]
-        relay, _ = answers((_RELAY, "uint256"), transfer.payload)
+        relay, _ = decode_output((_RELAY, "uint256"), transfer.payload)
         expected_topics = tuple(relay[place].to_bytes(32, "big") for place in (7, 8))
         for log in logs:
             if log.address == destination.pool and log.topics[:3] == (FILLED, *expected_topics):

@@ -14,7 +14,7 @@ from collections.abc import Mapping, Sequence
 from keeper.bridges.message import EVM2ANY
 from keeper.bridges.port import BridgeCall, BridgeRead, Stage
 from keeper.chain.port import Call, Log
-from keeper.common.abi import answers, calldata
+from keeper.common.abi import calldata, decode_output
 from keeper.common.ecdsa import ORDER
 from keeper.common.hashing import keccak, type_hash
 from keeper.common.units import ChainId
@@ -55,7 +55,7 @@ def message_of(on_ramp: bytes, selector: int, log: Log) -> bytes:
     if int.from_bytes(log.topics[1], "big") != selector:
         return b""
     try:
-        raw: bytes = answers(_SENT, log.data)[2]
+        raw: bytes = decode_output(_SENT, log.data)[2]
     except ValueError:
         return b""
     return raw if keccak(raw) == log.topics[3] else b""
@@ -100,7 +100,7 @@ def state_read(chain: ChainId, off_ramp: bytes, message: bytes) -> BridgeRead:
 def stage_of(answer: bytes) -> Stage:
     """Return ARRIVED once the message was executed; what failed may be executed again."""
     try:
-        done = answers(("uint8",), answer)[0] == EXECUTED
+        done = decode_output(("uint8",), answer)[0] == EXECUTED
     except ValueError:
         return Stage.SENT
     return Stage.ARRIVED if done else Stage.SENT

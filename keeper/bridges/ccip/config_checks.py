@@ -18,7 +18,7 @@ from typing import Any
 from keeper.bridges.ccip.calls import cursed_read
 from keeper.bridges.port import BridgeRead
 from keeper.chain.port import Call
-from keeper.common.abi import address, answers, calldata, word
+from keeper.common.abi import address, calldata, decode_output, word
 from keeper.common.units import ChainId
 
 LOCKING_POOL = "LockReleaseTokenPool 2.0.0"
@@ -96,7 +96,7 @@ class ConfigCheck:
         if len(answer) > MAX_RESPONSE_BYTES:
             return _UNEXPECTED_RESPONSE
         try:
-            result = answers(self.abi_types, answer)
+            result = decode_output(self.abi_types, answer)
         except ValueError:
             return _UNEXPECTED_RESPONSE
         return "" if self.is_expected(result) else self.fault

@@ -40,7 +40,7 @@ from keeper.bridges.port import (
     Transfer,
 )
 from keeper.chain.port import Call, Log
-from keeper.common.abi import answers, balance_of, calldata, word
+from keeper.common.abi import balance_of, calldata, decode_output, word
 from keeper.common.hashing import type_hash
 from keeper.settings.parameters import BridgeClass
 
@@ -131,12 +131,12 @@ class Ccip(DeployedBridge[CcipEnd]):
         fault = next(filter(None, faults), "")
         try:
             (value,), (*_, bps, _) = (
-                answers(("uint256",), figures[0]),
-                answers(_POOL_FEE, figures[1]),
+                decode_output(("uint256",), figures[0]),
+                decode_output(_POOL_FEE, figures[1]),
             )
             headroom = min(_rate_limit(figures[2], 0), _rate_limit(figures[3], 1))
             if destination.lock_box:
-                headroom = min(headroom, answers(("uint256",), figures[5])[0])
+                headroom = min(headroom, decode_output(("uint256",), figures[5])[0])
             if bps >= BPS:
                 raise ValueError(f"a fee of {bps} basis points")
         except ValueError:
@@ -278,7 +278,7 @@ def _rate_limit(reply: bytes, place: int) -> int:
     Raises:
         ValueError: it is no pair of buckets.
     """
-    tokens, _, is_enabled, size, _ = answers((_BUCKET, _BUCKET), reply)[place]
+    tokens, _, is_enabled, size, _ = decode_output((_BUCKET, _BUCKET), reply)[place]
     return min(tokens, size) if is_enabled else UNBOUNDED
 
 

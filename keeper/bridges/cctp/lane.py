@@ -30,7 +30,7 @@ from keeper.bridges.port import (
 )
 from keeper.bridges.services import Fetch, ServiceQuote
 from keeper.chain.port import Call, Log
-from keeper.common.abi import address, answers, calldata, word
+from keeper.common.abi import address, calldata, decode_output, word
 from keeper.common.hashing import keccak, type_hash
 from keeper.common.units import ChainId, ceil_div
 from keeper.settings.parameters import BridgeClass
@@ -120,7 +120,8 @@ class Cctp(DeployedBridge[CctpEnd]):
         kinds = ("bytes32", "bytes32", "address", "bool", "bool")
         try:
             out, back, transmitter, *paused = (
-                answers((kind,), reply)[0] for kind, reply in zip(kinds, replies[:5], strict=True)
+                decode_output((kind,), reply)[0]
+                for kind, reply in zip(kinds, replies[:5], strict=True)
             )
         except ValueError:
             return LaneTerms(fault="the configured addresses are not CCTP v2 contracts")
@@ -182,7 +183,7 @@ class Cctp(DeployedBridge[CctpEnd]):
         for log in logs:
             if log.address != origin.transmitter or log.topics[:1] != (SENT,):
                 continue
-            raw = answers(("bytes",), log.data)[0]
+            raw = decode_output(("bytes",), log.data)[0]
             try:
                 burn = decode(raw)
             except ValueError:

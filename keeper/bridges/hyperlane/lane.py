@@ -30,7 +30,7 @@ from keeper.bridges.port import (
     amount_after_fees,
 )
 from keeper.chain.port import Call, Log
-from keeper.common.abi import address, answers, balance_of, calldata, word
+from keeper.common.abi import address, balance_of, calldata, decode_output, word
 from keeper.common.hashing import type_hash
 from keeper.common.units import PPM, ChainId, ceil_div
 from keeper.settings.parameters import BridgeClass
@@ -141,14 +141,16 @@ class Hyperlane(DeployedBridge[HyperlaneEnd]):
         kinds = (("uint256",), ("bytes32",), ("bytes32",), ("address",))
         try:
             (fee,), (out,), (back,), (ism,) = (
-                answers(types, data) for types, data in zip(kinds, replies, strict=False)
+                decode_output(types, data) for types, data in zip(kinds, replies, strict=False)
             )
             ppm = 0 if self.validators else _public_fee_ppm(replies[4])
             known = not self.validators or self._is_ours(replies[4])
-            headroom = answers(("uint256",), replies[5])[0] if destination.token else UNBOUNDED
+            headroom = (
+                decode_output(("uint256",), replies[5])[0] if destination.token else UNBOUNDED
+            )
             collateral = [end.token for end in (origin, destination) if end.token]
             held = [
-                answers(("address",), reply)[0]
+                decode_output(("address",), reply)[0]
                 for reply in replies[6 if destination.token else 5 :]
             ]
         except (ValueError, IndexError):
@@ -165,7 +167,7 @@ class Hyperlane(DeployedBridge[HyperlaneEnd]):
         return LaneTerms(fee_ppm=ppm, value=fee, capacity=headroom, fault=fault)
 
     def _is_ours(self, reply: bytes) -> bool:
-        validators, threshold = answers(("address[]", "uint8"), reply)
+        validators, threshold = decode_output(("address[]", "uint8"), reply)
         return (tuple(map(address, validators)), threshold) == (self.validators, self.threshold)
 
     def sends(
@@ -193,7 +195,7 @@ class Hyperlane(DeployedBridge[HyperlaneEnd]):
         for log in logs:
             if log.address != origin.mailbox or log.topics[:2] != (DISPATCH, word(origin.router)):
                 continue
-            transfer = self.read(answers(("bytes",), log.data)[0])
+            transfer = self.read(decode_output(("bytes",), log.data)[0])
             if transfer is not None and transfer.crossing == crossing:
                 found.append(transfer)
         return tuple(found)
@@ -227,7 +229,7 @@ class Hyperlane(DeployedBridge[HyperlaneEnd]):
         """Return ARRIVED once the mailbox reports the message as delivered."""
         del transfer
         try:
-            done = answers(("bool",), replies[0])[0]
+            done = decode_output(("bool",), replies[0])[0]
         except (ValueError, IndexError):
             return Stage.SENT
         return Stage.ARRIVED if done else Stage.SENT
@@ -264,7 +266,7 @@ def _public_fee_ppm(reply: bytes) -> int:
     """
     if not reply:
         return 0
-    quotes = answers(("(address,uint256)[]",), reply)[0]
+    quotes = decode_output(("(address,uint256)[]",), reply)[0]
     total = sum(amount for token, amount in quotes if any(address(token)))
     return ceil_div((total - _PROBE) * PPM, total) if total > _PROBE else 0
 

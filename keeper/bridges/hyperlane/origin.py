@@ -11,8 +11,7 @@ from keeper.bridges.hyperlane.multisig import HYPERLANE_FRAME, ProvenMessage, Va
 from keeper.bridges.origin import OriginWatch, ReadyDelivery, SignedMessage
 from keeper.bridges.port import Bridge, BridgeCall, Transfer
 from keeper.chain.port import Call, Log
-from keeper.common.abi import answers as decoded
-from keeper.common.abi import calldata
+from keeper.common.abi import calldata, decode_output
 from keeper.common.reasons import Reason
 from keeper.common.units import BlockNumber, ChainId
 
@@ -66,9 +65,9 @@ class WarpOrigin:
     def _take(self, log: Log) -> list[SignedMessage]:
         end, kind = self._end, log.topics[:1]
         if (log.address, kind) == (end.mailbox, (DISPATCH,)):
-            self._validator.dispatched(decoded(("bytes",), log.data)[0])
+            self._validator.dispatched(decode_output(("bytes",), log.data)[0])
         elif (log.address, kind) == (end.hook, (INSERTED,)):
-            message, index = decoded(("bytes32", "uint32"), log.data)
+            message, index = decode_output(("bytes32", "uint32"), log.data)
             frame = self._validator.inserted(message, index)
             return [SignedMessage(message, frame, log.block)] if frame is not None else []
         return []

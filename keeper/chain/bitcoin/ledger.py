@@ -296,7 +296,7 @@ class BitcoinLedger:
         own = self._addresses_of(receivers)
         for index, output in enumerate(transaction.outputs):
             found = own.get(output.locking) or self._addresses.get(output.locking)
-            if found is None or (not ours and output.value < self.network.least):
+            if found is None or (not ours and output.value < self.network.min_deposit):
                 continue
             committee, account, owner = found
             coin = Coin(Outpoint(txid, index), output.value, committee, owner, time)

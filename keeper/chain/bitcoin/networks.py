@@ -39,7 +39,7 @@ class BitcoinNetwork:
         stress_rate: the fee rate per virtual byte that an account must be able to pay.
         retargets: whether the difficulty changes at all.
         min_step: the minimum that a confirmation adds to the credited amount.
-        least: the smallest deposit that counts, and the smallest payment worth its fee.
+        min_deposit: the smallest deposit that counts, and the smallest payment worth its fee.
         segwit_height: the first block whose witnesses are committed to (BIP141).
         mweb: blocks may end with the transaction of Litecoin's extension block.
         bip94: testnet4's rules for minimum-difficulty blocks, retargeting and time warps.
@@ -60,7 +60,7 @@ class BitcoinNetwork:
     stress_rate: int
     retargets: bool = True
     min_step: int = 0
-    least: int = 100_000
+    min_deposit: int = 100_000
     segwit_height: int = 0
     mweb: bool = False
     bip94: bool = False

@@ -177,7 +177,7 @@ def _child(
     return Spend(child, ((at, value),))
 
 
-def choose(coins: Sequence[Coin], rate: int) -> tuple[Coin, ...]:
+def select_inputs(coins: Sequence[Coin], rate: int) -> tuple[Coin, ...]:
     """Select a payment's inputs: all UTXOs that are worth their fee, sorted by outpoint.
 
     This consolidates small UTXOs. If there are more than `MAX_COINS`, the largest are selected.

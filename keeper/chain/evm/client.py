@@ -77,7 +77,7 @@ def connect(url: str) -> Rpc:
 
 
 def _connected(endpoints: Sequence[str | Rpc]) -> list[Rpc]:
-    return [connect(each) if isinstance(each, str) else each for each in endpoints]
+    return [connect(endpoint) if isinstance(endpoint, str) else endpoint for endpoint in endpoints]
 
 
 class EvmChain:
@@ -377,7 +377,8 @@ class EvmChain:
         """Return each account's native token balance at the head."""
         ref = (await self.head()).ref
         requests = [
-            ("eth_getBalance", [codec.to_hex(one), codec.block_parameter(ref)]) for one in accounts
+            ("eth_getBalance", [codec.to_hex(account), codec.block_parameter(ref)])
+            for account in accounts
         ]
 
         async def fetch(rpc: Rpc) -> tuple[Wei, ...]:

@@ -22,10 +22,10 @@ async def over(
     Raises:
         FlowkeeperError, ValueError: raised by `work`, and not wrapped in an exception group.
     """
-    return await over_all({chain: endpoints}, lambda ports: work(ports[chain]))
+    return await with_chains({chain: endpoints}, lambda ports: work(ports[chain]))
 
 
-async def over_all(
+async def with_chains(
     endpoints: Mapping[ChainId, Sequence[str]],
     work: Callable[[dict[ChainId, EvmChain]], Awaitable[T]],
 ) -> T:

@@ -93,7 +93,9 @@ def decode(rpc: Rpc, results: Sequence[Any]) -> Fees:
         if not tip and isinstance(suggested, str):
             tip = codec.quantity(suggested)
         known = isinstance(data, str) and len(data) == 2 + 64
-        room = all(isinstance(share, int | float) and share < _FULL for share in used)
-        return Fees(Wei(base), Wei(tip), Wei(int(data, 16) if known else 0), congested=not room)
+        has_space = all(isinstance(share, int | float) and share < _FULL for share in used)
+        return Fees(
+            Wei(base), Wei(tip), Wei(int(data, 16) if known else 0), congested=not has_space
+        )
 
     return decoded(rpc, read)

@@ -25,7 +25,7 @@ from keeper.chain.port import BlockRef, Call, Simulation
 from keeper.chain.provider_limits import EndpointRefusal
 from keeper.chain.reads import ReadResults
 from keeper.chain.rpc import Request, Rpc, RpcError
-from keeper.common.abi import answers, calldata
+from keeper.common.abi import calldata, decode_output
 from keeper.common.hashing import keccak
 from keeper.common.reasons import Reason
 from keeper.common.text import printable
@@ -249,7 +249,7 @@ async def _multicall3(job: _Job, waiting: list[int]) -> None:
     for chunk, answer in zip(chunks, await job.rpc.batch(requests), strict=True):
         if isinstance(answer, RpcError) and answer.reason is Reason.REVERTED:
             continue  # out of gas as a whole
-        (rows,) = answers(["(bool,bytes)[]"], codec.data(result_or_raise(answer)))
+        (rows,) = decode_output(["(bool,bytes)[]"], codec.data(result_or_raise(answer)))
         arbitrum, *block = (data for _, data in rows[: len(prefix)])
         number, timestamp, base_fee = (int.from_bytes(data) for data in block)
         if job.accepts(_own_number(number, arbitrum), timestamp, base_fee):

@@ -38,7 +38,7 @@ from keeper.chain.port import (
     Level,
     Log,
 )
-from keeper.common.aligned_sleep import rest
+from keeper.common.aligned_sleep import aligned_sleep
 from keeper.common.errors import RemoteFault
 from keeper.common.hashing import keccak
 from keeper.common.reasons import Reason
@@ -376,7 +376,7 @@ class Watcher:
         """Audit a batch of the index periodically, and distrust the index after a mismatch."""
         asked, proven_at = -math.inf, b""
         while not self._wrong and not self.spec.ledger:  # UTXO blocks are verified in full
-            await rest(AUDIT_S)
+            await aligned_sleep(AUDIT_S)
             newest = self.index.newest
             if newest is None:
                 continue
@@ -472,7 +472,7 @@ class Watcher:
 
 def _by_block(logs: Sequence[Log]) -> dict[int, list[IndexedLog]]:
     found: dict[int, list[IndexedLog]] = {}
-    for each in logs:
-        row = IndexedLog(each.address, each.topics, each.data, each.block.number)
-        found.setdefault(each.block.number, []).append(row)
+    for log in logs:
+        row = IndexedLog(log.address, log.topics, log.data, log.block.number)
+        found.setdefault(log.block.number, []).append(row)
     return found

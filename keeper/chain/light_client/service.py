@@ -6,7 +6,8 @@
 
 The beacon node is untrusted: a dead or Byzantine node can only delay finality. From Gloas on, the
 committee proves only the execution block's hash, so the service fetches that header from the RPC
-endpoints, which can then delay finality too. `trouble` holds the current error for the status page.
+endpoints, which can then delay finality too. `last_error` holds the current error for the status
+page.
 """
 
 import time

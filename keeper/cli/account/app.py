@@ -23,7 +23,7 @@ from keeper.cli.common.output import (
     print_table,
 )
 from keeper.cli.common.trader import KeyFile, Network, Rpc, named_network, open_client
-from keeper.common.amounts import dollars, figure
+from keeper.common.amounts import dollars, format_units
 from keeper.common.errors import ConfigError
 from keeper.common.legs import Leg, LegKind
 from keeper.common.units import PPM, symbol_text
@@ -74,7 +74,7 @@ def _leg(leg: Leg) -> dict[str, Any]:
 def _size(state: CertifiedState, leg: Leg) -> str:
     table = state.parameters.margin
     known = (table.market_of if leg.kind == LegKind.PERP else table.asset_of).get(leg.market)
-    return f"{leg.size:,} base units" if known is None else figure(leg.size, known.decimals)
+    return f"{leg.size:,} base units" if known is None else format_units(leg.size, known.decimals)
 
 
 def _orders(state: CertifiedState, account: bytes) -> list[dict[str, int]]:
@@ -120,8 +120,8 @@ def _print_state(state: MarginAccountState) -> None:
         (
             one.chain,
             one.token,
-            figure(one.deposited, one.decimals),
-            figure(one.wallet, one.decimals),
+            format_units(one.deposited, one.decimals),
+            format_units(one.wallet, one.decimals),
         )
         for one in state.balances
     ]
@@ -130,7 +130,7 @@ def _print_state(state: MarginAccountState) -> None:
         (
             one.chain,
             one.market,
-            figure(one.size, one.decimals),
+            format_units(one.size, one.decimals),
             dollars(one.price_e8 // 100),
             dollars(one.profit_uusd),
         )
@@ -203,7 +203,7 @@ def _show_certified(name: str, home: Path, index: int, as_json: bool) -> None:
     rows = [("account", "0x" + account.hex()), ("view", value["view"])]
     rows += [(key, "yes" if value[key] else "no") for key in ("sealed", "certified")]
     if margin is not None:
-        health = figure(margin.health_ppm // 100, 4) if margin.requirement else "-"
+        health = format_units(margin.health_ppm // 100, 4) if margin.requirement else "-"
         rows += [
             ("equity", dollars(margin.equity)),
             ("initial margin", dollars(margin.imr)),

@@ -15,7 +15,7 @@ from keeper.bridges.quotes import RouteQuote, amount_text, check_routes
 from keeper.bridges.reader import read_heads, read_terms
 from keeper.bridges.settings import bridges_of
 from keeper.chain.evm.client import EvmChain
-from keeper.chain.evm.connect import over_all
+from keeper.chain.evm.connect import with_chains
 from keeper.cli.bridge.transfer import configured_routes, send_test_transfer
 from keeper.cli.common import reload
 from keeper.cli.common.amounts import chain_of
@@ -115,7 +115,7 @@ def _check_contracts(settings: config.Config, bridge: Bridge) -> None:
         return await read_terms(ports, routes, await read_heads(ports))
 
     endpoints = {crossing.origin: settings.endpoints[crossing.origin] for _, crossing in routes}
-    for (_, crossing), terms in zip(routes, trio.run(over_all, endpoints, read), strict=True):
+    for (_, crossing), terms in zip(routes, trio.run(with_chains, endpoints, read), strict=True):
         if terms is None or terms.fault:
             raise ConfigError(
                 terms.fault if terms else "an RPC endpoint does not answer",
@@ -158,7 +158,7 @@ def list_(home: Home = Path(), as_json: JsonFlag = False) -> None:
         asked = [(bridge, crossing, 0) for _, bridge, crossing in routes]
         gas = stored_gas_estimates(settings.store_file)
         quotes = trio.run(
-            over_all,
+            with_chains,
             settings.endpoints,
             lambda ports: check_routes(ports, asked, account, estimates=gas),
         )

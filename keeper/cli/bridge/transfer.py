@@ -27,7 +27,7 @@ from keeper.bridges.reader import read_all, read_heads
 from keeper.bridges.services import fetch_json, fetch_proof
 from keeper.bridges.settings import bridges_of_home
 from keeper.chain.evm.client import EvmChain
-from keeper.chain.evm.connect import over_all
+from keeper.chain.evm.connect import with_chains
 from keeper.cli.common.amounts import chain_of, parse_units
 from keeper.cli.common.onchain import notes_of, send
 from keeper.cli.common.output import Home, JsonFlag, console, print_value
@@ -89,7 +89,7 @@ def send_test_transfer(
         def check(units: int) -> RouteQuote:
             route, gas = [(bridge, crossing, units)], stored_gas_estimates(settings.store_file)
             quotes: list[RouteQuote] = trio.run(
-                over_all,
+                with_chains,
                 endpoints,
                 lambda ports: check_routes(ports, route, sender.address, estimates=gas),
             )
@@ -105,7 +105,7 @@ def send_test_transfer(
         relay = CliSender(ports[ends[1]], sender, notes_of(settings), console(err=True).print)
         return await _follow(ports, relay, bridge, crossing, transaction, timeout)
 
-    stage = trio.run(over_all, endpoints, follow)
+    stage = trio.run(with_chains, endpoints, follow)
     record.unlink()
     if stage is Stage.RETURNED:
         raise LocalError(

@@ -208,7 +208,7 @@ def rehearse(
     guard = GuardContext(home)
     account = guard.account(address, venue)
 
-    async def simulate(running: Guard) -> tuple[AccountStatus, list[report.Rehearsal]]:
+    async def simulate(running: Guard) -> tuple[AccountStatus, list[report.SourceSimulation]]:
         return read_status(running, account), await report.rehearse(running, account)
 
     status, results = guard.inspect(simulate)

@@ -12,7 +12,7 @@ from eth_utils.address import to_checksum_address
 
 from keeper.bridges.settings import bridges_of_home
 from keeper.chain.evm.client import EvmChain
-from keeper.chain.evm.connect import over_all
+from keeper.chain.evm.connect import with_chains
 from keeper.cli.common.endpoints import check_chain_ids
 from keeper.cli.common.output import address_of, console
 from keeper.common.errors import ConfigError, RemoteFault, UnreachableError
@@ -224,7 +224,7 @@ class GuardContext:
 
     def check_endpoints(self) -> None:
         """Raise a `ConfigError` if an endpoint serves another chain than its section names."""
-        trio.run(over_all, self.settings.endpoints, check_chain_ids)
+        trio.run(with_chains, self.settings.endpoints, check_chain_ids)
 
     def inspect(
         self, work: Callable[[Guard], Awaitable[T]], *changed: GuardedAccount, read: bool = True
@@ -243,7 +243,7 @@ class GuardContext:
             return await read_position(market, account.owner)
 
         with self._plain_errors():
-            found: Position = trio.run(over_all, self.settings.endpoints, read)
+            found: Position = trio.run(with_chains, self.settings.endpoints, read)
         return found
 
     @contextmanager

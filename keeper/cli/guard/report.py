@@ -108,7 +108,7 @@ def _steps(guard: Guard, status: AccountStatus, *, running: bool) -> list[str]:
 
 
 @dataclass(frozen=True, slots=True)
-class Rehearsal:
+class SourceSimulation:
     """The result of simulating one funding source. `error` is empty if it would work."""
 
     source: FundingSource
@@ -116,7 +116,7 @@ class Rehearsal:
     error: str
 
 
-async def rehearse(guard: Guard, account: GuardedAccount) -> list[Rehearsal]:
+async def rehearse(guard: Guard, account: GuardedAccount) -> list[SourceSimulation]:
     """Simulate one rescue from every source that has funds, at the latest block."""
     status = guard.status_of(account.key)
     assert status is not None
@@ -134,5 +134,5 @@ async def rehearse(guard: Guard, account: GuardedAccount) -> list[Rehearsal]:
             error = error or ("" if left >= USD else "the daily limit is used up")
         if not error:
             error = await venue.rehearse(draft_of(status, Action(source, amount), int(time.time())))
-        found.append(Rehearsal(source, amount, error))
+        found.append(SourceSimulation(source, amount, error))
     return found

@@ -37,7 +37,7 @@ from policies.authoring import check as checks
 from policies.authoring import sample_views, scaffold
 from policies.backtest import runner as backtests
 from policies.backtest.recorded import is_recorded
-from policies.data.series import Reading
+from policies.data.series import ReadOptions
 from policies.data.sources import as_record
 from policies.records.pretty import views_in
 from policies.sandbox import discovery
@@ -51,7 +51,7 @@ app = typer.Typer(
 
 
 def views_for(
-    record: Path | None, data: Path | str = "", how: Reading | None = None
+    record: Path | None, data: Path | str = "", how: ReadOptions | None = None
 ) -> list[MarketView]:
     """Return views to check a policy on: a node's, a converted record's, or a built-in crash."""
     if record is None:

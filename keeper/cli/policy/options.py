@@ -12,7 +12,7 @@ from rich.progress import Progress
 from keeper.cli.common.output import console
 from keeper.common.errors import ConfigError, LocalError
 from policies.backtest.score import Score
-from policies.data.series import Reading
+from policies.data.series import ReadOptions
 from policies.records.format import RecordError
 from policies.sandbox.discovery import read_settings
 from policies.sandbox.host import PolicyFault
@@ -73,9 +73,9 @@ PathOption = Annotated[
 ]
 
 
-def reading(market: str, decimal: str | None, dates: str | None, skip_bad: bool) -> Reading:
+def reading(market: str, decimal: str | None, dates: str | None, skip_bad: bool) -> ReadOptions:
     """Return how a price file is to be read."""
-    return Reading(market, decimal or "", dates or "", skip_bad)
+    return ReadOptions(market, decimal or "", dates or "", skip_bad)
 
 
 @contextmanager

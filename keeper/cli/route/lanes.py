@@ -7,7 +7,7 @@ import trio
 from keeper.bridges.port import UNBOUNDED, Bridge, LaneTerms
 from keeper.bridges.reader import read_lanes
 from keeper.bridges.settings import bridges_of
-from keeper.chain.evm.connect import over_all
+from keeper.chain.evm.connect import with_chains
 from keeper.cli.common.output import Home, JsonFlag, print_json, print_table
 from keeper.common.errors import ConfigError
 from keeper.common.units import ChainId, symbol_text
@@ -64,7 +64,7 @@ async def _read(
     settings: config.Config, bridges: tuple[Bridge, ...], joined: list[ChainId]
 ) -> tuple[tuple[Lane, LaneTerms], ...]:
     endpoints = {chain: settings.endpoints[chain] for chain in joined}
-    return await over_all(endpoints, lambda chains: read_lanes(chains, bridges))
+    return await with_chains(endpoints, lambda chains: read_lanes(chains, bridges))
 
 
 def _row(lane: Lane, terms: LaneTerms) -> tuple[str | int, ...]:

@@ -8,10 +8,10 @@ import trio
 import typer
 
 from keeper.bridges.reader import read_ticks
-from keeper.chain.evm.connect import over_all
+from keeper.chain.evm.connect import with_chains
 from keeper.chain.port import BlockRef, Chain, Level
 from keeper.cli.common.output import Home, JsonFlag, print_json, print_table
-from keeper.common.abi import answers, calldata
+from keeper.common.abi import calldata, decode_output
 from keeper.common.errors import ConfigError, RemoteFault
 from keeper.common.hex_input import read_address
 from keeper.common.reasons import Reason
@@ -84,7 +84,7 @@ async def _read(
 ) -> tuple[TickSwap, ...]:
     names = {spec.id for spec, _ in wanted}
     endpoints = {name: settings.endpoints[name] for name in sorted(names)}
-    return await over_all(endpoints, lambda chains: read_pools(chains, wanted, latency_ms))
+    return await with_chains(endpoints, lambda chains: read_pools(chains, wanted, latency_ms))
 
 
 async def read_pools(
@@ -115,7 +115,7 @@ async def read_pools(
 async def _asset(chain: Chain, spec: ChainSpec, venue: bytes, name: str, at: BlockRef) -> bytes:
     raw = await chain.call(venue, calldata(f"{name}()"), at)
     try:
-        (text,) = answers(("address",), raw)
+        (text,) = decode_output(("address",), raw)
     except ValueError as error:
         where = f"0x{venue.hex()} on chain {chain.id}"
         raise RemoteFault(where, Reason.REVERTED, f"it names no {name}") from error

@@ -11,7 +11,7 @@ from keeper.bridges.shipment_store import ShipmentStore
 from keeper.bridges.shipments import Shipment, ShipmentState
 from keeper.cli.common.output import Home, JsonFlag, print_json, print_rows, print_table
 from keeper.cli.status import fetch
-from keeper.common.amounts import figure
+from keeper.common.amounts import format_units
 from keeper.common.errors import ConfigError, StoreError, UnreachableError
 from keeper.common.store import Store
 from keeper.common.units import symbol_text
@@ -103,7 +103,7 @@ def _decimals(home: Path) -> dict[tuple[int, str], int]:
 
 
 def _amount(units: int, decimals: int | None) -> str:
-    return f"{units:,} base units" if decimals is None else figure(units, decimals)
+    return f"{units:,} base units" if decimals is None else format_units(units, decimals)
 
 
 def _read(home: Path) -> list[Shipment]:

@@ -12,10 +12,10 @@ from keeper.bridges import known
 from keeper.bridges.quotes import amount_text
 from keeper.bridges.settings import bridges_of_home
 from keeper.chain.evm.client import EvmChain
-from keeper.chain.evm.connect import over_all
+from keeper.chain.evm.connect import with_chains
 from keeper.chain.gas_estimates import CallKind, GasEstimates
 from keeper.chain.port import BlockRef, Call
-from keeper.common.abi import address, answers, balance_of, calldata
+from keeper.common.abi import address, balance_of, calldata, decode_output
 from keeper.common.errors import ConfigError, RemoteFault
 from keeper.common.hex_input import read_address
 from keeper.common.store import Store
@@ -143,7 +143,7 @@ def read_holdings(
             for port in ports.values():
                 nursery.start_soon(read, port)
 
-    trio.run(over_all, {chain: settings.endpoints[chain] for chain in chains}, read_all)
+    trio.run(with_chains, {chain: settings.endpoints[chain] for chain in chains}, read_all)
     return [holding for chain in chains for holding in found[chain]]
 
 
@@ -205,7 +205,7 @@ async def _venue_tokens(
     found = [reply[12:32] for reply in replies[len(pools) :] if reply]
     for reply in replies[: len(pools)]:
         with suppress(ValueError):
-            found += map(address, answers(("address[]",), reply)[0])
+            found += map(address, decode_output(("address[]",), reply)[0])
     return found
 
 
@@ -251,7 +251,7 @@ async def _read_chain(
 
 def _symbol(reply: bytes) -> str:
     try:
-        return printable(answers(("string",), reply)[0][:32])
+        return printable(decode_output(("string",), reply)[0][:32])
     except ValueError:
         return ""
 

@@ -18,7 +18,7 @@ from itertools import chain
 
 from keeper.common.hashing import type_hash
 from keeper.common.legs import Leg, LegKind
-from keeper.common.memoize import once
+from keeper.common.memoize import memoize_by_identity
 from keeper.common.units import ChainId
 from keeper.contracts.port import Records
 from keeper.contracts.records.events import Piece, rows, signed, unsigned, well_formed
@@ -125,7 +125,7 @@ def _requests_at(
 
 @lru_cache(maxsize=VENUES_HELD)
 def _limits_at(chain: ChainId, venue: bytes) -> Callable[[Piece], tuple[CreditLimit, ...]]:
-    return once(
+    return memoize_by_identity(
         lambda piece: tuple(
             CreditLimit(
                 chain, venue, account, unsigned(data, 0), unsigned(data, 1), unsigned(data, 2)

@@ -15,7 +15,7 @@ from enum import IntEnum
 from functools import partial
 
 from keeper.common.legs import Leg, LegKind
-from keeper.common.memoize import once
+from keeper.common.memoize import memoize_by_identity
 from keeper.common.units import ChainId
 from keeper.contracts.port import Records, Tables, VenueReader
 from keeper.contracts.records import perps, vault
@@ -59,7 +59,9 @@ def pot_account(network: NetworkSpec, venue: bytes) -> bytes:
     return network.account(venue, 1)
 
 
-@partial(once, most=8)  # by identity: hashing a descriptor costs more than most callers' work
+@partial(
+    memoize_by_identity, most=8
+)  # by identity: hashing a descriptor costs more than most callers' work
 def system_accounts(network: NetworkSpec) -> frozenset[bytes]:
     """Return the accounts that belong to no trader. They are never liquidated."""
     found = {system_account(network, which) for which in SystemAccount}

@@ -7,7 +7,7 @@ of an event is therefore built once per version of its records, from pieces that
 from collections.abc import Callable, Collection, Iterable, Mapping
 from typing import TypeVar
 
-from keeper.common.memoize import once
+from keeper.common.memoize import memoize_by_identity
 from keeper.contracts.records.events import Piece
 
 Key = TypeVar("Key")
@@ -21,7 +21,7 @@ def cached_index(
     decode: Callable[[Piece], Mapping[Key, Request]],
 ) -> Callable[[Iterable[Piece]], Mapping[Key, Request]]:
     """Return a cached function that turns the pieces of one event into a single mapping."""
-    decoded = once(decode, PIECES_HELD)
+    decoded = memoize_by_identity(decode, PIECES_HELD)
 
     def merge(pieces: Iterable[Piece]) -> Mapping[Key, Request]:
         found: dict[Key, Request] = {}
@@ -29,7 +29,7 @@ def cached_index(
             found.update(decoded(piece))
         return found
 
-    return once(merge, VERSIONS_HELD)
+    return memoize_by_identity(merge, VERSIONS_HELD)
 
 
 def among(index: Mapping[bytes, Request], accounts: Collection[bytes]) -> list[bytes]:

@@ -17,7 +17,7 @@ from typing import Protocol
 from keeper.common.abi import word
 from keeper.common.hashing import type_hash
 from keeper.common.legs import Leg, LegKind
-from keeper.common.memoize import once
+from keeper.common.memoize import memoize_by_identity
 from keeper.common.units import ChainId
 from keeper.contracts.port import Records
 from keeper.contracts.records.events import (
@@ -198,7 +198,7 @@ def _sums(piece: Sequence[tuple[tuple[bytes, ...], bytes]]) -> Mapping[bytes, in
     return found
 
 
-_kept_sums = once(_sums, most=4_096)  # enough for 250,000 balances
+_kept_sums = memoize_by_identity(_sums, most=4_096)  # enough for 250,000 balances
 
 
 def totals(spec: ChainSpec, records: Records) -> dict[bytes, int]:

@@ -26,7 +26,7 @@ from keeper.devnet.chains import Anvil, AnvilSpec, ensure_anvil, run_anvil
 from keeper.devnet.contract_calls import transaction
 from keeper.settings.network import ChainSpec, NetworkSpec
 from keeper.transactions.batch_sender import BatchSender
-from keeper.transactions.request import MIN_TIMESTAMP, passed
+from keeper.transactions.request import MIN_TIMESTAMP, deadline_passed
 
 FUNDS_WEI = 10**26
 BOND_WEI = 10**25
@@ -80,7 +80,7 @@ class ChainFork:
     async def mine_to(self, moment: int) -> None:
         """Mine until the newest block has reached this number, or this time."""
         head = await self.chain.head()
-        if passed(moment, head.ref.number, head.timestamp):
+        if deadline_passed(moment, head.ref.number, head.timestamp):
             return
         if moment < MIN_TIMESTAMP:
             await self.anvil.mine(moment - head.ref.number)

@@ -3,7 +3,7 @@
 from decimal import Decimal
 from typing import Any
 
-from keeper.common.abi import answers, word
+from keeper.common.abi import decode_output, word
 from keeper.common.hashing import type_hash
 from keeper.devnet.hyperliquid.ledger import ExchangeLedger
 from keeper.guard.adapters.hyperliquid_deposits import FORWARDER
@@ -27,7 +27,7 @@ def fees(path: str, _: object = None) -> tuple[int, Any]:
 def forward(ledger: ExchangeLedger, event: bytes) -> None:
     """Credit a burn of `DevHookMessenger`. As with Circle, a wrong field loses the funds."""
     kinds = "uint256", "uint32", "bytes32", "bytes32", "uint256", "bytes"
-    amount, domain, recipient, caller, max_fee, hook = answers(kinds, event)
+    amount, domain, recipient, caller, max_fee, hook = decode_output(kinds, event)
     addressed = (domain, recipient, caller, hook[:32]) == (
         19,
         word(FORWARDER),

@@ -8,7 +8,7 @@ from collections.abc import Iterable
 from pathlib import Path
 
 from keeper.common.errors import ConfigError
-from policies.data.series import Candle, Reading, read
+from policies.data.series import Candle, ReadOptions, read
 
 STEP_PERCENT, REBOUND_PERCENT = 1, 3
 MAX_REBOUNDS = 8
@@ -43,7 +43,7 @@ def steps_of(path: Path, start: int) -> list[int]:
         ConfigError: it cannot be read, has several markets, or falls too little or too far.
     """
     try:
-        found = read(path, Reading(timed=False))
+        found = read(path, ReadOptions(timed=False))
     except (OSError, ValueError) as error:
         raise ConfigError(f"cannot read the prices: {error}", where=str(path)) from error
     if len(found) != 1:

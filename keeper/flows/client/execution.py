@@ -61,7 +61,7 @@ class IntentExecution:
         steps = self.intent.steps
         step = next((step for step in steps if step.state != "done"), None)
         if step is None:
-            outcomes = [one.result["outcome"] for one in steps if "outcome" in one.result]
+            outcomes = [step.result["outcome"] for step in steps if "outcome" in step.result]
             self._save("completed", "; ".join(outcomes) if steps else "nothing had to be done")
         elif step.state == "refunded":
             self._save("refunded", step.result["outcome"])

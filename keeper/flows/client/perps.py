@@ -9,7 +9,7 @@ account's collateral on all chains.
 import time
 from dataclasses import dataclass, replace
 
-from keeper.common.amounts import dollars, figure
+from keeper.common.amounts import dollars, format_units
 from keeper.common.errors import ConfigError
 from keeper.common.plan import Step, StepKind
 from keeper.common.units import PPM, ChainId, ceil_div, ppm_ceil, symbol, symbol_text
@@ -56,7 +56,7 @@ class Market:
     def describe(self, size: int, close: bool) -> str:
         """Return an order in words."""
         action = "close" if close else "open a long of" if size > 0 else "open a short of"
-        return f"{action} {figure(abs(size), self.decimals)} {self.name}"
+        return f"{action} {format_units(abs(size), self.decimals)} {self.name}"
 
 
 @dataclass(frozen=True, slots=True)

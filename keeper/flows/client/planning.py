@@ -4,7 +4,13 @@ from dataclasses import dataclass, field
 
 from eth_utils.address import to_checksum_address
 
-from keeper.common.amounts import DOLLAR_TOKENS, dollars, figure, parse_units, without_dollar_sign
+from keeper.common.amounts import (
+    DOLLAR_TOKENS,
+    dollars,
+    format_units,
+    parse_units,
+    without_dollar_sign,
+)
 from keeper.common.errors import ConfigError, UnreachableError
 from keeper.common.units import PPM, ceil_div, ppm_ceil, symbol, symbol_text
 from keeper.contracts.order import Order
@@ -37,9 +43,11 @@ def order_fee_note(
     Without a planner no chain is read. The usual fee then omits gas, and includes its fixed part
     only for a dollar token.
     """
-    input_token = next((one for one in origin.tokens if one.address == order.input_token), None)
+    input_token = next(
+        (token for token in origin.tokens if token.address == order.input_token), None
+    )
     output_token = next(
-        (one for one in destination.tokens if one.address == order.output_token[12:]), None
+        (token for token in destination.tokens if token.address == order.output_token[12:]), None
     )
     if input_token is None or output_token is None or input_token.asset != output_token.asset:
         return ""
@@ -249,9 +257,11 @@ class Planner:
             raise RefusedError(
                 "the account has pending orders", remedy="wait for their fills, and try again"
             )
-        held = {one.chain: one.size for one in state.positions if one.market == name}
+        held = {
+            position.chain: position.size for position in state.positions if position.market == name
+        }
         kept = sum(abs(one) for one in held.values() if one * target > 0)
-        for market in sorted(markets, key=lambda one: one.fee_ppm):
+        for market in sorted(markets, key=lambda market: market.fee_ppm):
             position = held.get(market.chain.id, 0)
             closed = abs(position)
             if position * target > 0:
@@ -266,7 +276,7 @@ class Planner:
                 limit = perps.credit_needed(self.connection, market, more)
                 perps.check_collateral(self.connection, market.chain, limit)
             self._add_trade(market, more, slippage_ppm, buys=more > 0, close=False)
-        return self._finish("hold", f"hold {figure(target, decimals)} {name}")
+        return self._finish("hold", f"hold {format_units(target, decimals)} {name}")
 
     def _markets(self, name: str) -> list[perps.Market]:
         markets, errors = [], []
@@ -346,8 +356,9 @@ class Planner:
         )
         actions += ["reduce all positions by the same share"] * reduce
         text = (
-            f"for {duration_s} s, whenever the health is below {figure(floor_ppm, 6)}, restore"
-            f" {figure(target_ppm, 6)}: {', then '.join(actions)}"
+            f"for {duration_s} s, whenever the health is below {format_units(floor_ppm, 6)},"
+            " restore"
+            f" {format_units(target_ppm, 6)}: {', then '.join(actions)}"
         )
         terms = {
             "floor_ppm": floor_ppm, "target_ppm": target_ppm, "budget_uusd": budget_uusd,
@@ -364,7 +375,7 @@ class Planner:
             self.notes.append(note)
         self.notes.append("each deposit costs gas, and each reduction the venue's fees")
         self.notes.append("the account is protected only while this program runs")
-        return self._finish("protect", f"keep the health above {figure(floor_ppm, 6)}")
+        return self._finish("protect", f"keep the health above {format_units(floor_ppm, 6)}")
 
 
 def _name(recipient: bytes) -> str:

@@ -100,7 +100,7 @@ def _deposit(
             continue
         if balance.wallet and rate.weight:
             sources.append((rate, chain, token, balance.wallet))
-    for rate, chain, token, held in sorted(sources, key=lambda one: -one[0].weight):
+    for rate, chain, token, held in sorted(sources, key=lambda source: -source[0].weight):
         budget = step.terms["budget_uusd"] - result["deposited_uusd"]
         wanted = ceil_div(missing * PPM * rate.divisor, rate.weight * rate.price)
         amount = min(held, wanted, budget * rate.divisor // rate.price)
@@ -139,8 +139,11 @@ def _reduce(connection: Connection, step: IntentStep, inputs: MarginInputs) -> l
     if any(venue.pending_orders for venue in state.venues):
         return ["earlier orders are still pending"]
     markets = [
-        (perps.read_market(connection, connection.chain(one.chain), one.market), abs(one.size))
-        for one in state.positions
+        (
+            perps.read_market(connection, connection.chain(position.chain), position.market),
+            abs(position.size),
+        )
+        for position in state.positions
     ]
     fees = sum(market.fees(size) for market, size in markets)
     share = reduction_ppm(

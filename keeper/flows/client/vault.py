@@ -6,7 +6,7 @@ from dataclasses import dataclass, replace
 from eth_utils.address import to_checksum_address
 
 from keeper.common.abi import word
-from keeper.common.amounts import dollars, figure
+from keeper.common.amounts import dollars, format_units
 from keeper.common.units import PPM, ChainId, ppm_ceil, symbol_text
 from keeper.contracts import encode_call, topic
 from keeper.contracts.records.events import unsigned
@@ -34,7 +34,7 @@ class Withdrawal:
 
 def amount_text(amount: int, token: Token) -> str:
     """Return an amount with its token's symbol."""
-    return f"{figure(amount, token.decimals)} {symbol_text(token.asset)}"
+    return f"{format_units(amount, token.decimals)} {symbol_text(token.asset)}"
 
 
 def check_wallet(connection: Connection, chain: ChainSpec, token: Token, amount: int) -> None:

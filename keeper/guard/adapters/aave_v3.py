@@ -97,9 +97,9 @@ class AaveMarket:
         self._holdings.update(zip(due, loaded, strict=True))
         self._outdated.difference_update(due)
         reserve_ids = sum(
-            1 << one.reserve_id
-            for one in self._all_reserves.reserves
-            if one.asset == self._native_asset
+            1 << reserve.reserve_id
+            for reserve in self._all_reserves.reserves
+            if reserve.asset == self._native_asset
         )
         for holdings in self._holdings.values():
             reserve_ids |= holdings.reserve_ids
@@ -155,7 +155,9 @@ class AaveMarket:
         prices = aave_v3.prices_of(self._used_reserves, outputs[:count])
         state = aave_v3.state_of(self._used_reserves, outputs[count:shared], block_time_s)
         self.native_price = prices.get(self._native_asset, 0)
-        reserves = {one.asset: (one, symbol_text(one.asset)) for one in state.reserves}
+        reserves = {
+            reserve.asset: (reserve, symbol_text(reserve.asset)) for reserve in state.reserves
+        }
 
         def part(asset: bytes, amount: int, threshold_ppm: int = 0) -> TokenPosition:
             reserve, name = reserves[asset]
@@ -187,7 +189,7 @@ class AaveMarket:
                 tuple(debts), tuple(one for one, _ in held), held[0][1] if held else 0,
                 holdings.withdraw_first, "Aave v3",
             )  # fmt: skip
-            collateral = sum(one.value for one in position.collaterals)
+            collateral = sum(collateral.value for collateral in position.collaterals)
             matches = _matches_total(collateral, output) and _matches_total(
                 position.debt, output[32:]
             )

@@ -219,7 +219,7 @@ class ExchangeVenue(base.MarginVenue):
             orders = await self._client.call(
                 "fetch_canceled_and_closed_orders", symbol, None, None, query
             )
-            return next((one for one in orders if one["clientOrderId"] == client_id), None)
+            return next((order for order in orders if order["clientOrderId"] == client_id), None)
         try:
             return await self._client.call(
                 "fetch_order", None, symbol, {"clientOrderId": client_id}

@@ -59,7 +59,7 @@ class GmxVenue(MarginVenue):
             except (RemoteFault, ValueError) as error:
                 found |= {account.key: str(error) for account in own}
                 continue
-            by_name = {one.name: one for one in positions}
+            by_name = {position.name: position for position in positions}
             for account in own:
                 name = account_name(account)
                 state = self.observe(by_name.get(name, MarginAccount(self.name, name, (), ZERO)))

@@ -285,7 +285,7 @@ class HyperliquidVenue(base.MarginVenue):
         unusable = margin.unsupported or (blocked if margin.isolated else "")
         if markets.collateral[dex] != USDC:
             unusable = f"the margin of the dex {dex} is not USDC"
-        method = RescueMethod.BRING if margin.isolated else RescueMethod.REPAY
+        method = RescueMethod.TRANSFER if margin.isolated else RescueMethod.REPAY
         remote = (
             "" if self._keeper_key().address == self._keeper else "its key is in a remote signer"
         )
@@ -305,7 +305,7 @@ class HyperliquidVenue(base.MarginVenue):
         # A deposit arrives on the first dex; the forwarder sends it to spot for others.
         if pool.name == "cross":
             sources += self._deposits.sources(account, direct=not margin.isolated)
-        sources = [replace(one, unusable=unusable or one.unusable) for one in sources]
+        sources = [replace(source, unusable=unusable or source.unusable) for source in sources]
         if margin.isolated:
             reserve = f"{self.name}:{_user(account)}:{pool.name}"
             reserves[reserve] = Reserve(

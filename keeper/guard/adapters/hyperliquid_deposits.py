@@ -146,7 +146,7 @@ class HookDeposits:
             funds, where = balances.funds[chain], known.chain_name(chain)
             gas = balances.gas.with_approval(chain, CallKind.BRIDGE_SEND)
             source = FundingSource(
-                RescueMethod.BRING,
+                RescueMethod.TRANSFER,
                 f"deposit {chain}",
                 f"USDC on {where}",
                 BURN_LIMIT // 2,

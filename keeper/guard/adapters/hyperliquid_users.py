@@ -108,7 +108,7 @@ class HyperliquidUsers:
         """Return an address's mode, the dexes that some of its accounts need, and their reads."""
         known = self.users.get(user)
         doubtful = known is not None and any(
-            one.mismatch or one.unsupported for one in known.accounts.values()
+            account.mismatch or account.unsupported for account in known.accounts.values()
         )
         mode = str(await self.cached("userAbstraction", RECHECK_S if doubtful else MODE_S, user))
         wanted = (dex for dex in map(dex_of, names) if dex in self.markets.collateral)
@@ -151,7 +151,9 @@ class HyperliquidUsers:
 
 def _sizes(user: HyperliquidUser) -> dict[str, Decimal]:
     return {
-        one.symbol: abs(one.size) for account in user.accounts.values() for one in account.holdings
+        holding.symbol: abs(holding.size)
+        for account in user.accounts.values()
+        for holding in account.holdings
     }
 
 

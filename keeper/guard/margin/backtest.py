@@ -20,7 +20,7 @@ from scipy.ndimage import maximum_filter1d, minimum_filter1d
 from keeper.common.units import PPM
 from keeper.guard.formatting import NO_DEBT, USD
 from keeper.guard.history import Usage
-from keeper.guard.margin.pairs import HedgeFacts, Pair, PairLeg, plan_hedged
+from keeper.guard.margin.pairs import HedgeInputs, Pair, PairLeg, plan_hedged
 from keeper.guard.margin.state import MarginState
 from keeper.guard.margin.trigger import HALF_LIFE_S, WINDOW_S, rule_for
 from keeper.guard.planner import REACTION_S, PlannedAccount
@@ -33,7 +33,7 @@ NOTIONAL, RATE, FEE, SPREAD = 100_000.0, 0.02, 0.00045, 0.0002
 _KEYS = b"long", b"short"
 _SETTINGS = GuardSettings(PPM, AUTO, NO_DEBT)
 _DEPOSIT = FundingSource(
-    RescueMethod.BRING, "deposit", "", NO_DEBT, RESERVE_S, "reserve", USD, minimum=10 * USD,
+    RescueMethod.TRANSFER, "deposit", "", NO_DEBT, RESERVE_S, "reserve", USD, minimum=10 * USD,
     repays_on_arrival=True,
 )  # fmt: skip
 _CHUNK = 4_096
@@ -73,7 +73,7 @@ class PricePath:
         )
         distinct, index = np.unique(self.swings.round(3), return_inverse=True)
         rules = [rule_for(float(swing)) for swing in distinct]
-        levels = [(one.unwind_below_ppm, one.level(RESERVE_S + REACTION_S)) for one in rules]
+        levels = [(rule.unwind_below_ppm, rule.level(RESERVE_S + REACTION_S)) for rule in rules]
         self.reduce_below, self.top_up_below = (1 - PPM / np.array(levels, np.float64))[index].T
 
 
@@ -110,7 +110,7 @@ class _SimulatedPair:
 
     def settle(self, now: float, price: float, slippage: float) -> None:
         for _, leg, method, amount in (one for one in self.pending if one[0] <= now):
-            if method is RescueMethod.BRING:
+            if method is RescueMethod.TRANSFER:
                 self.cash[leg] += amount
                 continue
             whole = amount > abs(self.sizes[leg]) * 0.999
@@ -134,12 +134,12 @@ class _SimulatedPair:
                 MarginAccount("", "", (holding,) if size else (), equity), "", swing
             )
             readings[key] = AccountReading(state, (_DEPOSIT,), state.reductions())
-            coming = int(self._waiting(leg, RescueMethod.BRING) * USD)
+            coming = int(self._waiting(leg, RescueMethod.TRANSFER) * USD)
             usage = Usage(self._waiting(leg, RescueMethod.UNWIND) > 0, coming, coming)
             accounts[key] = PlannedAccount(
                 _SETTINGS, state, (_DEPOSIT, *readings[key].reductions), usage
             )
-        facts = HedgeFacts(int(now), readings, _KEYS, self.rescues)
+        facts = HedgeInputs(int(now), readings, _KEYS, self.rescues)
         _, decisions, (status,) = plan_hedged(
             accounts, {"reserve": self.reserve}, [self.pair], facts
         )
@@ -147,7 +147,7 @@ class _SimulatedPair:
         for leg, key in enumerate(_KEYS):
             for action in decisions[key].actions:
                 method, dollars = action.source.method, action.amount / USD
-                if method is RescueMethod.BRING:
+                if method is RescueMethod.TRANSFER:
                     self.reserve -= action.amount
                     self.pending.append((now + RESERVE_S, leg, method, dollars - 1))
                 else:
@@ -164,7 +164,7 @@ class _SimulatedPair:
             due = np.zeros(len(prices), bool)
             for leg in range(2):
                 funded = self.reserve >= _DEPOSIT.minimum and not self._waiting(
-                    leg, RescueMethod.BRING
+                    leg, RescueMethod.TRANSFER
                 )
                 levels = (path.top_up_below if funded else path.reduce_below)[part]
                 distances = (self.liquidation_price(leg) / prices - 1) * (2 * leg - 1)
@@ -191,7 +191,7 @@ def replay_pair(path: PricePath, start: int, terms: PairTerms) -> PairOutcome:
         run.settle(now, price, float(path.slippage[tick]))
         run.decide(now, price, float(path.swings[tick]))
         tick = run.next_tick(tick)
-    moving = sum(one[3] for one in run.pending if one[2] is RescueMethod.BRING)
+    moving = sum(one[3] for one in run.pending if one[2] is RescueMethod.TRANSFER)
     left = sum(run.cash) + sum(run.sizes) * float(path.prices[-1]) + run.reserve / USD + moving
     cost = 2 / terms.leverage + terms.reserve - left / NOTIONAL
     return PairOutcome(False, twin, min(map(abs, run.sizes)) / run.opened, cost)
@@ -217,15 +217,15 @@ def replay_pairs(
 
 def summary(outcomes: Sequence[PairOutcome]) -> dict[str, Any]:
     """Return the counts, and the mean size and cost of the survivors."""
-    alive = [one for one in outcomes if not one.liquidated]
+    alive = [outcome for outcome in outcomes if not outcome.liquidated]
     return {
         "pairs": len(outcomes),
         "guarded_liquidated": len(outcomes) - len(alive),
-        "unguarded_liquidated": sum(one.twin_liquidated for one in outcomes),
+        "unguarded_liquidated": sum(outcome.twin_liquidated for outcome in outcomes),
         "size_kept": round(fmean(one.size_kept for one in alive), 4) if alive else None,
         "cost": round(fmean(one.cost for one in alive), 6) if alive else None,
         "reduced": sum(one.size_kept < 1 for one in alive),
         "reduced_needlessly": sum(
-            one.size_kept < 1 and not one.twin_liquidated for one in outcomes
+            outcome.size_kept < 1 and not outcome.twin_liquidated for outcome in outcomes
         ),
     }

@@ -8,7 +8,7 @@ import structlog
 
 from keeper.common.errors import StoreBlockedError
 from keeper.guard.journal import Blocking
-from keeper.guard.margin.pairs import HedgeFacts, Pair, PairStatus, plan_hedged
+from keeper.guard.margin.pairs import HedgeInputs, Pair, PairStatus, plan_hedged
 from keeper.guard.margin.store import MarginStore
 from keeper.guard.planner import AccountPlan, PlannedAccount
 from keeper.guard.protection import Protection, ProtectionState
@@ -37,11 +37,13 @@ class HedgeMonitor:
         self,
         accounts: Mapping[bytes, PlannedAccount],
         reserves: Mapping[str, int],
-        hedge_inputs: HedgeFacts,
+        hedge_inputs: HedgeInputs,
     ) -> tuple[dict[bytes, PlannedAccount], dict[bytes, AccountPlan]]:
         """Return the planner's inputs and the decisions for all accounts."""
         since = {
-            one.pair.id: one.open_since_s for one in self.statuses if one.open_since_s is not None
+            status.pair.id: status.open_since_s
+            for status in self.statuses
+            if status.open_since_s is not None
         }
         inputs, decisions, self.statuses = plan_hedged(
             accounts,

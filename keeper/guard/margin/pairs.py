@@ -97,7 +97,7 @@ class PairStatus:
 
 
 @dataclass(frozen=True, slots=True)
-class HedgeFacts:
+class HedgeInputs:
     """What the pairs need besides the planner's input.
 
     Args:
@@ -137,14 +137,14 @@ def _sides(pair: Pair, accounts: Mapping[bytes, PlannedAccount]) -> list[_Side]:
         if account is None:
             sides.append(_Side(leg, Decimal(pair.matched_ppm) / PPM))
             continue
-        held = [one for one in account.holdings if one.underlying == pair.underlying]
+        held = [holding for holding in account.holdings if holding.underlying == pair.underlying]
         facts = (held[0].price, max(one.lot for one in held)) if held else ()
         sides.append(_Side(leg, account.size_of(pair.underlying) / leg.size, *facts))
     return sides
 
 
 def _reduction(pair: Pair, account: PlannedAccount) -> FundingSource | None:
-    unwinds = (one for one in account.sources if one.method is RescueMethod.UNWIND)
+    unwinds = (source for source in account.sources if source.method is RescueMethod.UNWIND)
     return next((one for one in unwinds if one.underlying in (pair.underlying, "")), None)
 
 
@@ -166,7 +166,7 @@ def plan_hedged(
     accounts: Mapping[bytes, PlannedAccount],
     reserves: Mapping[str, int],
     pairs: Sequence[Pair],
-    facts: HedgeFacts,
+    facts: HedgeInputs,
 ) -> tuple[dict[bytes, PlannedAccount], dict[bytes, AccountPlan], list[PairStatus]]:
     """Plan for all accounts; return the planner's inputs, the decisions, and the pairs' statuses.
 
@@ -181,9 +181,11 @@ def plan_hedged(
     for key, account in accounts.items():
         if reductions := {one.id for one in facts.readings[key].reductions}:
             sources = [
-                _limited(*paired[key, one.underlying], one) if one.id in reductions else one
-                for one in account.sources
-                if one.id not in reductions or (key, one.underlying) in paired
+                _limited(*paired[key, source.underlying], source)
+                if source.id in reductions
+                else source
+                for source in account.sources
+                if source.id not in reductions or (key, source.underlying) in paired
             ]
             inputs[key] = replace(account, sources=sources)
     decisions = dict(zip(inputs, plan(list(inputs.values()), reserves), strict=True))
@@ -240,7 +242,7 @@ def _match(
     sides: Sequence[_Side],
     accounts: Mapping[bytes, PlannedAccount],
     decisions: dict[bytes, AccountPlan],
-    facts: HedgeFacts,
+    facts: HedgeInputs,
 ) -> PairStatus:
     keys, now_s = [leg.account for leg in pair.legs], facts.now_s
     small, large = sorted(sides, key=lambda side: side.scale)
@@ -249,11 +251,11 @@ def _match(
     delta = micro(gap * large.leg.size * price)
     fresh = all(key in facts.fresh for key in keys)
     ours = any(
-        one.method is RescueMethod.UNWIND
-        and one.account in keys
-        and one.state in (RescueState.OPEN, RescueState.DONE)
-        and now_s - (one.ended_s or now_s) < RECENT_S
-        for one in facts.rescues
+        rescue.method is RescueMethod.UNWIND
+        and rescue.account in keys
+        and rescue.state in (RescueState.OPEN, RescueState.DONE)
+        and now_s - (rescue.ended_s or now_s) < RECENT_S
+        for rescue in facts.rescues
     )
     obstacles = [(side, _obstacle(pair, side, accounts.get(side.leg.account))) for side in sides]
     weakness = "; ".join(
@@ -286,7 +288,7 @@ def _match(
     account, source = accounts[key], _reduction(pair, accounts[key])
     assert source is not None
     busy = account.usage.acting or any(
-        action.source.method is not RescueMethod.BRING for action in decisions[key].actions
+        action.source.method is not RescueMethod.TRANSFER for action in decisions[key].actions
     )
     if not busy and (ours or now_s - since_s >= SETTLE_S):
         amount = large.value(large.scale - max(small.scale, ZERO))
@@ -305,14 +307,16 @@ def _move_profit(
     loser: PairLeg,
     account: PlannedAccount,
     decisions: dict[bytes, AccountPlan],
-    facts: HedgeFacts,
+    facts: HedgeInputs,
 ) -> None:
     """Withdraw what the losing leg will need and the reserves do not have, within the daily cap."""
     offer = facts.readings[winner.account].withdrawals.get(loser.venue.partition("/")[0])
     if offer is None or offer.source.unusable or decisions[winner.account].actions:
         return
     earlier = [
-        one for one in facts.rescues if one.outgoing and one.venue == winner.venue.partition("/")[0]
+        rescue
+        for rescue in facts.rescues
+        if rescue.outgoing and rescue.venue == winner.venue.partition("/")[0]
     ]
     pause_s = RECENT_S if earlier and earlier[-1].state is RescueState.FAILED else SETTLE_S
     if any(one.state is RescueState.OPEN or facts.now_s - one.ended_s < pause_s for one in earlier):
@@ -322,7 +326,7 @@ def _move_profit(
         for one in earlier
         if facts.now_s - one.began_s < DAY_S and (one.state is RescueState.DONE or one.missing)
     )
-    pending = [action for one in decisions.values() for action in one.actions]
+    pending = [action for decision in decisions.values() for action in decision.actions]
     spent += sum(action.amount for action in pending if action.source.id == offer.source.id)
     state = account.state
     level = state.rule.level(offer.source.seconds)

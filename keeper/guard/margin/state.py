@@ -53,7 +53,9 @@ class MarginState:
     @cached_property
     def rule(self) -> TriggerRule:
         """The levels for its swing and for the maintenance rates of its markets."""
-        weighted = sum((abs(one.value) * one.tiers[0][0] for one in self.account.holdings), ZERO)
+        weighted = sum(
+            (abs(holding.value) * holding.tiers[0][0] for holding in self.account.holdings), ZERO
+        )
         return rule_for(self.swing, float(weighted / (self.account.exposure or 1)))
 
     @property
@@ -65,14 +67,14 @@ class MarginState:
     def legs(self) -> list[DisplayedLeg]:
         """Its positions."""
         return [
-            DisplayedLeg(self.place, one.kind, holding_text(one), micro(one.value))
-            for one in self.account.holdings
+            DisplayedLeg(self.place, holding.kind, holding_text(holding), micro(holding.value))
+            for holding in self.account.holdings
         ]
 
     @property
     def liquidation_price(self) -> str:
         """The liquidation price of its largest position."""
-        main = max(self.account.holdings, key=lambda one: abs(one.value), default=None)
+        main = max(self.account.holdings, key=lambda holding: abs(holding.value), default=None)
         text = liquidation_text(self.account, main) if main else ""
         return f"{main.underlying} at ${text}" if main and text else ""
 
@@ -83,9 +85,9 @@ class MarginState:
             ValueError: it has none.
         """
         found = [
-            one
-            for one in self.account.holdings
-            if (one.underlying, one.kind) == (underlying, "perp")
+            holding
+            for holding in self.account.holdings
+            if (holding.underlying, holding.kind) == (underlying, "perp")
         ]
         if not found:
             raise ValueError(f"the account has no position in {underlying}")
@@ -116,7 +118,8 @@ class MarginState:
         closed = self.position(source.underlying)
         kept = max(1 - dollars / abs(closed.value), ZERO)
         holdings = tuple(
-            replace(one, size=one.size * kept) if one is closed else one for one in account.holdings
+            replace(holding, size=holding.size * kept) if holding is closed else holding
+            for holding in account.holdings
         )
         equity = account.equity - dollars * source.cost_ppm / PPM
         return MarginState(replace(account, holdings=holdings, equity=equity)).health_ppm
@@ -143,7 +146,7 @@ class MarginState:
                 wording=f"close {{amount}} of the {name} position",
             )
             for name in dict.fromkeys(
-                one.underlying for one in account.holdings if one.kind == "perp"
+                holding.underlying for holding in account.holdings if holding.kind == "perp"
             )
         )
 

@@ -46,7 +46,7 @@ class MarginStore:
         with self._store.durable() as rows:
             rows.executemany(
                 "UPDATE guard_pair SET body = ? WHERE id = ?",
-                [(msgspec.msgpack.encode(one), one.id) for one in pairs],
+                [(msgspec.msgpack.encode(pair), pair.id) for pair in pairs],
             )
 
     def agents(self, venue: str) -> dict[str, tuple[str, bytes]]:

@@ -163,9 +163,9 @@ class MarginVenue(ABC):
     def observe(self, account: MarginAccount, advice: str = "") -> MarginState:
         """Return the state of an account that was just read, with its markets' weighted swing."""
         weighted = sum(
-            self._swing(one.underlying, float(one.price)) * float(abs(one.value))
-            for one in account.holdings
-            if one.underlying and one.price > 0
+            self._swing(holding.underlying, float(holding.price)) * float(abs(holding.value))
+            for holding in account.holdings
+            if holding.underlying and holding.price > 0
         )
         return MarginState(account, advice, weighted / float(account.exposure or 1))
 
@@ -277,7 +277,7 @@ def withdrawals_of(
     return {
         partner: ProfitRoute(
             FundingSource(
-                RescueMethod.BRING, f"{PROFIT} {venue} {partner}", f"profit at {venue}",
+                RescueMethod.TRANSFER, f"{PROFIT} {venue} {partner}", f"profit at {venue}",
                 state.spare(), WITHDRAWAL_S, unusable=unusable,
             ),
             allowed.daily_limit * PPM,

@@ -8,7 +8,7 @@ from typing import Any
 
 from keeper.chain.port import Call, Chain
 from keeper.chain.reads import read
-from keeper.common.abi import address, answers, calldata
+from keeper.common.abi import address, calldata, decode_output
 from keeper.common.text import printable
 from keeper.common.units import PPM
 from keeper.guard.position import TokenPosition
@@ -39,13 +39,13 @@ def loan_account(
 
     holdings = [holding(part, "collateral") for part in collaterals]
     holdings += [holding(part, "debt") for part in debts]
-    equity = sum((one.value for one in holdings), ZERO)
+    equity = sum((holding.value for holding in holdings), ZERO)
     return MarginAccount(venue, name, tuple(holdings), equity, can_be_liquidated=bool(debts))
 
 
 async def _outputs(chain: Chain, calls: Sequence[Call]) -> tuple[list[bytes], int]:
     reading = await read(chain, calls, gas=_GAS)
-    return [one.output if one.ok else b"" for one in reading.results], reading.timestamp
+    return [result.output if result.ok else b"" for result in reading.results], reading.timestamp
 
 
 def _words(output: bytes, count: int, what: str) -> list[int]:
@@ -75,7 +75,10 @@ async def read_aave(
         chain, [Call(pool, calldata("getReservesList()")), totals_read]
     )
     has_loan = any(_words(totals, 2, "getUserAccountData of the pool"))
-    tokens, calls = [address(one) for one in answers(("address[]",), listed)[0]], [totals_read]
+    tokens, calls = (
+        [address(one) for one in decode_output(("address[]",), listed)[0]],
+        [totals_read],
+    )
 
     def held_read(token: bytes) -> Call:
         return Call(data, calldata("getUserReserveData(address,address)", token, owner))
@@ -118,7 +121,7 @@ async def read_aave(
     found = [loan_account(venue, "loan", collaterals, debts)] if collaterals or debts else []
     if idle:
         balance = loan_account(venue, "supplied", idle, ())
-        holdings = tuple(replace(one, kind="spot") for one in balance.holdings)
+        holdings = tuple(replace(holding, kind="spot") for holding in balance.holdings)
         found.append(replace(balance, holdings=holdings))
     return found
 

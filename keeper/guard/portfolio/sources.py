@@ -11,7 +11,7 @@ import trio
 from eth_utils.address import to_checksum_address
 
 from keeper.chain.evm.client import EvmChain
-from keeper.chain.evm.connect import over_all
+from keeper.chain.evm.connect import with_chains
 from keeper.common.errors import ConfigError, FlowkeeperError
 from keeper.common.hex_input import read_address, read_bytes
 from keeper.common.units import ChainId
@@ -183,7 +183,7 @@ async def fetch_portfolio(address: str, options: PortfolioOptions) -> Portfolio:
                 job = partial(_read_venue, name, section, owner, chain, options._clients)
                 nursery.start_soon(attempt, name, job)
 
-    await over_all({chain: urls for chain, urls in endpoints.items() if chain in used}, read_all)
+    await with_chains({chain: urls for chain, urls in endpoints.items() if chain in used}, read_all)
     ordered = [(name, results[name]) for name in selected]
     return Portfolio(
         to_checksum_address(owner),

@@ -103,15 +103,15 @@ def _account_json(account: MarginAccount, moves: Sequence[Decimal]) -> dict[str,
         "unsupported": account.unsupported or None,
         "positions": [
             {
-                "symbol": one.symbol,
-                "underlying": one.underlying or None,
-                "kind": one.kind,
-                "size": _number(one.size),
-                "price": _number(one.price),
-                "value_uusd": micro(one.value),
-                "liquidation_price": _number(account.liquidation_price(one)),
+                "symbol": holding.symbol,
+                "underlying": holding.underlying or None,
+                "kind": holding.kind,
+                "size": _number(holding.size),
+                "price": _number(holding.price),
+                "value_uusd": micro(holding.value),
+                "liquidation_price": _number(account.liquidation_price(holding)),
             }
-            for one in account.holdings
+            for holding in account.holdings
         ],
         "moves": [
             {

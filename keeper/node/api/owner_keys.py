@@ -12,7 +12,7 @@ import structlog
 
 from keeper.chain.index.watcher import Watcher
 from keeper.chain.port import BlockRef, Chain, Log
-from keeper.common.aligned_sleep import rest
+from keeper.common.aligned_sleep import aligned_sleep
 from keeper.common.errors import RemoteFault
 from keeper.common.store import Store
 from keeper.common.units import BlockNumber, ChainId
@@ -72,7 +72,7 @@ class OwnerKeyStore:
                         await self._scan(vault.vault, spec.start_block, ref)
                     except RemoteFault as error:
                         log.debug("owners_not_read", chain=spec.id, why=str(error))
-            await rest(POLL_S)
+            await aligned_sleep(POLL_S)
 
     async def _scan(self, vault: bytes, start: int, last: BlockRef) -> None:
         seen = self._store.read("SELECT block FROM account_owner_seen WHERE vault = ?", (vault,))

@@ -44,7 +44,7 @@ URGENCY = {
 }
 TOTALS = {
     RescueMethod.REPAY: "Repaid with the keeper's funds",
-    RescueMethod.BRING: "Transferred over bridges",
+    RescueMethod.TRANSFER: "Transferred over bridges",
     RescueMethod.UNWIND: "Repaid by selling collateral",
 }
 MAX_SHOWN_TRANSACTIONS = 1_000
@@ -113,11 +113,11 @@ class GuardDashboard:
 
     def _log(self, rescue: Rescue, phase: Phase, owner: bytes | None) -> None:
         name, amount = _name(owner), dollars(rescue.amount)
-        transfer = rescue.method is RescueMethod.BRING
+        transfer = rescue.method is RescueMethod.TRANSFER
         known = self._guard.progress.get(rescue.id)
         result = known.detail if known else rescue.result
         step, urgency, notify = "ended", Urgency.FINE, False
-        if rescue.state is RescueState.TOLD:
+        if rescue.state is RescueState.RECORDED:
             urgency, text = Urgency.SOON, f"{name} needed {amount}; only live mode sends it"
         elif phase is Phase.FAILED and NOT_NEEDED in result:
             urgency, text = Urgency.INFO, f"A repayment of {amount} for {name} was no longer needed"
@@ -139,7 +139,7 @@ class GuardDashboard:
             urgency, text = Urgency.INFO, f"{amount} arrived for {name}"
         else:
             how = {
-                RescueMethod.BRING: "over a bridge",
+                RescueMethod.TRANSFER: "over a bridge",
                 RescueMethod.UNWIND: "by selling collateral",
             }
             text = f"{name} was rescued: {amount} repaid {how.get(rescue.method, '')}".rstrip()
@@ -243,7 +243,7 @@ class GuardDashboard:
             source.id: source
             for status in self._guard.statuses()
             for source in (status.planned.sources if status.planned else ())
-            if source.method is RescueMethod.BRING
+            if source.method is RescueMethod.TRANSFER
         }
         return [
             {

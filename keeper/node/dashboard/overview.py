@@ -19,7 +19,7 @@ import structlog
 import trio
 
 from keeper import __version__
-from keeper.common.aligned_sleep import rest
+from keeper.common.aligned_sleep import aligned_sleep
 from keeper.common.metrics import Metrics
 from keeper.node.dashboard.accounts import Accounts
 from keeper.node.dashboard.event_log import DashboardEvent, EventLog
@@ -118,7 +118,7 @@ class Overview:
                 nursery.start_soon(self._notifier.run)
             while True:
                 self.poll(trio.current_time())
-                await rest(POLL_S)
+                await aligned_sleep(POLL_S)
 
     def poll(self, now: float) -> None:
         """Poll every source once."""

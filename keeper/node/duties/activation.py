@@ -16,7 +16,7 @@ import structlog
 
 from keeper.chain.index.accounts import Indexed
 from keeper.chain.index.watcher import Watcher
-from keeper.common.aligned_sleep import rest
+from keeper.common.aligned_sleep import aligned_sleep
 from keeper.common.errors import RemoteFault
 from keeper.common.hashing import keccak
 from keeper.common.round_robin import RoundRobin, turn_of
@@ -88,7 +88,7 @@ class Activator:
             if rotation is not None and rotation.group_key and self._may_begin(rotation):
                 for spec in [spec for spec in self._network.chains if not spec.ledger]:
                     await self._activate_if_due(spec, rotation)
-            await rest(1.0)
+            await aligned_sleep(1.0)
 
     def _may_begin(self, rotation: Rotation) -> bool:
         newest_blocks = {chain: watcher.index.newest for chain, watcher in self._watchers.items()}

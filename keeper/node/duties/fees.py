@@ -12,7 +12,7 @@ from collections.abc import Callable, Mapping
 import structlog
 
 from keeper.chain.index.watcher import Watcher
-from keeper.common.aligned_sleep import rest
+from keeper.common.aligned_sleep import aligned_sleep
 from keeper.common.errors import RemoteFault
 from keeper.common.hashing import keccak
 from keeper.common.round_robin import TURN_S, RoundRobin, turn_of
@@ -72,7 +72,7 @@ class FeeDistributor:
         """Split full pots until cancelled."""
         while True:
             await self.poll()
-            await rest(POLL_S)
+            await aligned_sleep(POLL_S)
 
     async def poll(self) -> None:
         """Split every full pot for which it is this member's turn."""

@@ -18,7 +18,7 @@ import trio
 
 from keeper.chain.index.watcher import Watcher
 from keeper.chain.port import Call
-from keeper.common.aligned_sleep import rest
+from keeper.common.aligned_sleep import aligned_sleep
 from keeper.common.errors import RemoteFault
 from keeper.common.hashing import keccak
 from keeper.common.metrics import Metrics
@@ -166,7 +166,7 @@ class TradeFiller:
             except RemoteFault as fault:
                 log.warning("orders_not_read", chain=venue.spec.id, error=str(fault))
             active_at = self._clock() if venue.queues else active_at
-            await rest(POLL_S if self._clock() - active_at < ACTIVE_S else IDLE_POLL_S)
+            await aligned_sleep(POLL_S if self._clock() - active_at < ACTIVE_S else IDLE_POLL_S)
 
     async def poll(self, venue: _Venue, nursery: trio.Nursery) -> None:
         """Start filling the orders that have a price and for which it is this member's turn."""

@@ -17,7 +17,7 @@ import trio
 
 from keeper.chain.index.table import Table
 from keeper.chain.index.watcher import Watcher
-from keeper.common.aligned_sleep import rest
+from keeper.common.aligned_sleep import aligned_sleep
 from keeper.common.errors import RemoteFault
 from keeper.common.hashing import keccak
 from keeper.common.round_robin import RoundRobin, turn_of
@@ -90,7 +90,7 @@ class VaultUpkeep:
         async with trio.open_nursery() as nursery:
             while True:
                 self.poll(nursery)
-                await rest(POLL_S)
+                await aligned_sleep(POLL_S)
 
     def poll(self, nursery: trio.Nursery) -> None:
         """Start the calls for which it is this member's turn."""

@@ -14,7 +14,7 @@ from collections.abc import Callable, Sequence
 import structlog
 import trio
 
-from keeper.common.aligned_sleep import rest
+from keeper.common.aligned_sleep import aligned_sleep
 from keeper.common.errors import RemoteFault
 from keeper.common.metrics import Metrics
 from keeper.common.reasons import Reason
@@ -216,7 +216,7 @@ class FinalState:
         """
         waited: frozenset[bytes] = frozenset()
         while True:
-            await rest(TIMEOUT_S / 2)
+            await aligned_sleep(TIMEOUT_S / 2)
             self.retry()
             missing = self.application.missing
             views = {digest: missing[digest].header.view for digest in waited & missing.keys()}

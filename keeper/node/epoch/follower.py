@@ -88,7 +88,7 @@ class FollowerWork:
             Mode(config.mode_of("liquidation")),
         )
         filler = filler_of(parts, config, self.setting, self.auction, None)
-        promised, costs = dict if filler is None else filler.promised, self.auction.costs
+        promised, costs = dict if filler is None else filler.reserved_tokens, self.auction.costs
         self.routing = routing_of(parts, config, self.setting, costs, promised, LaneTraffic())
         share_funds(filler, self.routing)
         self.award_runner: AwardRunner = AwardRunner(

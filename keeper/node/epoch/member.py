@@ -8,7 +8,7 @@ import structlog
 import trio
 
 from keeper.common.legs import LegKind
-from keeper.common.memoize import once
+from keeper.common.memoize import memoize_by_identity
 from keeper.contracts.records.positions import system_accounts
 from keeper.node.api.snapshots import SnapshotRoutes
 from keeper.node.components import NodeComponents
@@ -123,7 +123,7 @@ class MemberWork:
 
             self.payer = payer_of(parts, ((committee, share), *earlier))
         self._system_accounts = system_accounts(parts.network)
-        self._view_status = once(self._describe, 1)
+        self._view_status = memoize_by_identity(self._describe, 1)
         self.session = Session(
             parts,
             committee,
@@ -169,7 +169,7 @@ class MemberWork:
         self.deleverage = deleverage_runner(parts, config, self.session.setting, self.auction.costs)
         self.hedger = hedger_of(parts, config, setting, self.auction.costs)
         self.bridge_relayers = BridgeRelayers(parts, config)
-        promised = dict if self.filler is None else self.filler.promised
+        promised = dict if self.filler is None else self.filler.reserved_tokens
         traffic = self.bridge_relayers.traffic
         self.routing = routing_of(parts, config, setting, self.auction.costs, promised, traffic)
         share_funds(self.filler, self.routing)

@@ -17,7 +17,7 @@ import trio
 from keeper.chain.index.observation import NextKey
 from keeper.chain.index.table import Table
 from keeper.chain.index.watcher import Watcher
-from keeper.common.aligned_sleep import rest
+from keeper.common.aligned_sleep import aligned_sleep
 from keeper.common.reasons import Reason
 from keeper.common.units import ChainId
 from keeper.contracts.records.committee import rule_set_of
@@ -340,7 +340,7 @@ class Session:
                         logged.add(view)
                         self._on_effect(Noted(view, "state missing", detail=why))
                         log.warning("state_missing", view=view, why=why)
-                await rest(JOURNAL_S)
+                await aligned_sleep(JOURNAL_S)
                 if self._journal.has_pending:
                     await trio.to_thread.run_sync(self._journal.flush)
         finally:
@@ -355,7 +355,7 @@ class Session:
                 if watcher.index.newest is not None
             )
             await self.consensus.call(partial(self._set_heads, heads))
-            await rest(HEADS_S)
+            await aligned_sleep(HEADS_S)
 
     def _set_heads(self, heads: tuple[tuple[int, int], ...]) -> tuple[Effect, ...]:
         return self.core.show(heads, time.time())

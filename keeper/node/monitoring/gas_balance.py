@@ -10,7 +10,7 @@ import trio
 from keeper.chain.gas_estimates import GasEstimates
 from keeper.chain.port import Chain, Fees
 from keeper.chain.reads import ReadResults, read
-from keeper.common.aligned_sleep import rest
+from keeper.common.aligned_sleep import aligned_sleep
 from keeper.common.errors import RemoteFault
 from keeper.common.units import ChainId
 from keeper.node.dashboard.formatting import chain_name, count, gas, short
@@ -92,10 +92,10 @@ class GasBalanceMonitor:
                 for each in self.balances.get(chain.id, {}).values()
             )
             if answered and not short_of_gas and self._ahead[chain.id] <= AHEAD_S:
-                await rest(self._every_s)
+                await aligned_sleep(self._every_s)
                 healthy_at = trio.current_time()
             else:
-                await rest(min(self._every_s, max(ALERT_POLL_S, (now - healthy_at) / 4)))
+                await aligned_sleep(min(self._every_s, max(ALERT_POLL_S, (now - healthy_at) / 4)))
 
     async def _read(self, chain: Chain) -> bool:
         """Read one chain and return whether it answered. Its outage has an alert of its own."""

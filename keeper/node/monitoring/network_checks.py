@@ -93,13 +93,13 @@ class NetworkFaults:
             why = f"{missed} of its last {len(work.auction.recent)} commitments were not certified"
             step = Remedy("Check the machine's load and the round trips:", "keeper peers")
             yield Alert("uncertified", "", why, (step,))
-        faults = sum(work.auction.seat.host.faults.values())
+        faults = sum(work.auction.policy.host.faults.values())
         known, last = self._faults
         self._faults = faults, now if faults > known else last  # each epoch counts from zero
         if now - self._faults[1] < FAULT_S:
             step = Remedy("Test the policy:", "keeper policy check")
             why = f"it failed {count(faults, 'time')} in this epoch"
-            why += f"; the last: {work.auction.seat.host.last_fault}"
+            why += f"; the last: {work.auction.policy.host.last_fault}"
             yield Alert("policy", "", why[:400], (step,))
 
     def _failed_rules(self) -> Iterator[Alert]:

@@ -12,7 +12,7 @@ import structlog
 import trio
 
 from keeper.chain.index.table import Table
-from keeper.common.aligned_sleep import rest
+from keeper.common.aligned_sleep import aligned_sleep
 from keeper.common.units import ChainId, ceil_div
 from keeper.contracts.records.positions import funding
 from keeper.margin import dump, positions
@@ -52,7 +52,7 @@ class RiskReporter:
     async def run(self) -> None:
         """Report until cancelled."""
         while True:
-            await rest(EVERY_S)
+            await aligned_sleep(EVERY_S)
             snapshot = self._newest()
             if snapshot is None or snapshot.header.view == self._seen or not snapshot.legs:
                 continue

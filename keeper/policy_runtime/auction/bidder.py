@@ -220,7 +220,7 @@ class Bidder:
         won = [award for award in state.awards if award.ranks[0] == self.address]
         self._hold(won)
         orders = state.orders
-        locks = [(one.task.order, one.keeper, one.lock) for one in orders.awards]
+        locks = [(award.task.order, award.keeper, award.lock) for award in orders.awards]
         locks += [(one.result.order, one.result.keeper, one.lock) for one in orders.rebates]
         self.award_reservations |= {
             order: Reservation(lock) for order, keeper, lock in locks if keeper == self.address

@@ -16,7 +16,7 @@ import trio
 
 from keeper.chain.gas_estimates import CallKind, GasEstimates
 from keeper.chain.port import Call, Chain
-from keeper.common.aligned_sleep import rest
+from keeper.common.aligned_sleep import aligned_sleep
 from keeper.common.errors import RemoteFault
 from keeper.common.hashing import keccak
 from keeper.common.legs import Leg, LegKind
@@ -126,7 +126,7 @@ class ExecutionCosts:
                 with suppress(RemoteFault):
                     self.bonuses |= await bonuses_of(self._network, chain, self._markets)
                     asked = True
-            await rest(FEE_POLL_S)
+            await aligned_sleep(FEE_POLL_S)
 
     async def read_fees(self, chain: Chain) -> None:
         """Read one chain's fees. If it does not respond, the previous value ages."""

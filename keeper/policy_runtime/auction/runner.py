@@ -73,7 +73,7 @@ class AuctionRunner:
         for vector in self._bid_store.load(setting.epoch):
             self.bidder.restore(vector)
         self.bid_pool = BidPool(node.network.id, setting.epoch, setting.config, self._stake)
-        self.seat = PolicyInstance(
+        self.policy = PolicyInstance(
             "liquidation", "", policy, node.home, node.store, node.recorder.put, node.metrics
         )
         self._wake = trio.Event()
@@ -111,8 +111,8 @@ class AuctionRunner:
     def status(self) -> dict[str, object]:
         """Return the auction's part of the status page."""
         return {
-            "policy_faults": dict(self.seat.host.faults),
-            "policy_fault": self.seat.host.last_fault,
+            "policy_faults": dict(self.policy.host.faults),
+            "policy_fault": self.policy.host.last_fault,
             "bids": self.bids,
             "bids_uncertified": self.uncertified,
             "bids_unfunded": self.unfunded,
@@ -181,16 +181,22 @@ class AuctionRunner:
 
     def _report_uncertified(self, state: AwardState) -> None:
         """Count, log and record every published commitment that missed its round."""
-        for one in self.bidder.certifications(state):
-            if not self._publishes_bids and one.vector.payee is None:
+        for certification in self.bidder.certifications(state):
+            if not self._publishes_bids and certification.vector.payee is None:
                 continue
-            self.recent.append(not one.refused)
-            if one.refused:
+            self.recent.append(not certification.refused)
+            if certification.refused:
                 self.uncertified += 1
                 self._uncertified_total.inc()
-                log.info("bid_not_certified", round=one.vector.view, cause=one.refused)
-                for bid in one.vector.offers:
-                    entry = UncertifiedBid(one.vector.view, bid.subject, bid.price, one.refused)
+                log.info(
+                    "bid_not_certified",
+                    round=certification.vector.view,
+                    cause=certification.refused,
+                )
+                for bid in certification.vector.offers:
+                    entry = UncertifiedBid(
+                        certification.vector.view, bid.subject, bid.price, certification.refused
+                    )
                     self._node.recorder.put(entry)
 
     def _biddable_tasks(self, snapshot: Snapshot, state: AwardState) -> list[LiquidationTask]:
@@ -228,7 +234,7 @@ class AuctionRunner:
     async def run(self) -> None:
         """Let the policy decide on the newest view until cancelled."""
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(self.seat.run)
+            nursery.start_soon(self.policy.run)
             nursery.start_soon(self.costs.run)
             if self.filler is not None:
                 nursery.start_soon(self.filler.run)
@@ -246,13 +252,13 @@ class AuctionRunner:
         if len(view.gas) < len(self._node.watchers):
             await self.costs.refresh()
             view = self._market_view(self._newest)
-        return (await self.seat.decide(view)).decisions
+        return (await self.policy.decide(view)).decisions
 
     async def _order_bids(self, decisions: tuple[api.Decision, ...]) -> list[DesiredBid]:
         """Return the filler's bids, without delaying bids for liquidations by much."""
         if self.filler is None or not self._orders.tasks:
             return []
-        busy = any(isinstance(one, api.Act) for one in decisions)
+        busy = any(isinstance(decision, api.Act) for decision in decisions)
         with trio.move_on_after(ORDER_WAIT_BUSY_S if busy else ORDER_WAIT_S):
             await self.filler.decided()
         return self.filler.take_bids()

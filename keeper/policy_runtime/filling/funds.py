@@ -58,7 +58,7 @@ def rebate_funds(
     )
 
 
-async def refusal(chain: Chain, account: bytes, one: Deliverable) -> str:
+async def refusal(chain: Chain, account: bytes, deliverable: Deliverable) -> str:
     """Return why the token would reject the order's output, or an empty string.
 
     The fill cannot be simulated before the approval, so this simulates a plain transfer to the
@@ -67,7 +67,7 @@ async def refusal(chain: Chain, account: bytes, one: Deliverable) -> str:
     Raises:
         RemoteFault: the chain did not answer.
     """
-    order = one.order
+    order = deliverable.order
     receiver = address(order.vault if any(order.vault) else order.recipient)
     data = calldata("transfer(address,uint256)", receiver, order.output_amount)
     result = await chain.simulate(Call(address(order.output_token), data, account))

@@ -73,18 +73,18 @@ def needed_ms(
     parameters: Parameters,
     snapshot: Snapshot,
     prices: Mapping[bytes, int],
-    one: Deliverable,
+    deliverable: Deliverable,
     now_ms: int,
 ) -> int:
     """Return until when the account that this delivery would save stays healthy, or 0."""
-    account = one.order.recipient
+    account = deliverable.order.recipient
     margin, legs = snapshot.margins.get(account), snapshot.legs.get(account, ())
-    asset = parameters.margin.asset_of.get(one.output_asset)
+    asset = parameters.margin.asset_of.get(deliverable.output_asset)
     if (
-        not any(one.order.vault)
+        not any(deliverable.order.vault)
         or margin is None
         or asset is None
-        or one.output_asset not in prices
+        or deliverable.output_asset not in prices
     ):
         return 0
     if margin.health_ppm >= parameters.margin.near_ppm:
@@ -94,15 +94,21 @@ def needed_ms(
     )
     wanted = RequiredDeposit(
         account=account,
-        chain=one.open.destination,
-        settler=one.settler,
-        vault=address(one.order.vault),
-        token=address(one.order.output_token),
-        amount=token_amount_for(short, prices[one.output_asset], asset.decimals, asset.haircut_ppm),
+        chain=deliverable.open.destination,
+        settler=deliverable.settler,
+        vault=address(deliverable.order.vault),
+        token=address(deliverable.order.output_token),
+        amount=token_amount_for(
+            short, prices[deliverable.output_asset], asset.decimals, asset.haircut_ppm
+        ),
     )
     try:
         seconds = seconds_above(parameters.margin, prices, legs, margin, PPM)
     except KeyError:
         return 0
     now = now_ms // 1000
-    return now_ms + seconds * 1000 if covers_deposit(one.order, now, wanted, now + seconds) else 0
+    return (
+        now_ms + seconds * 1000
+        if covers_deposit(deliverable.order, now, wanted, now + seconds)
+        else 0
+    )

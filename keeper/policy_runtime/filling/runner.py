@@ -37,7 +37,7 @@ from keeper.snapshot import governance
 from keeper.snapshot.competition.order_state import NO_ORDERS, OrderAward, OrderTask
 from keeper.snapshot.competition.state import decode
 from keeper.snapshot.derive import Snapshot
-from keeper.snapshot.settlement.deliverable import Deliverable, deliverable
+from keeper.snapshot.settlement.deliverable import Deliverable, deliverable_orders
 from keeper.transactions.executor import Executor
 from keeper.transactions.profiles import FILL
 from keeper.transactions.request import Mode, TaskOutcome
@@ -130,8 +130,8 @@ class Filler(PolicyLoop):
         """Return the policy's latest bids, once, for orders that are open and funded."""
         bids, self._bids = self._bids, []
         tasks, pledged = {task.order for task in self._auctions.tasks}, self._committed_orders()
-        for one in pledged.values():
-            self._count(one)
+        for deliverable in pledged.values():
+            self._count(deliverable)
         wanted = (bid for bid in bids if bid.subject in tasks and bid.subject not in pledged)
         return [bid for bid in wanted if self._reserve(bid.subject)]
 
@@ -153,7 +153,9 @@ class Filler(PolicyLoop):
         tasks = self._tasks(snapshot)
         taken |= {*self._committed_orders(), *self._delivered, *self._failures}
         taken |= self._refused.keys() & tasks.keys()
-        candidates = {order: one for order, one in self._open.items() if order not in taken}
+        candidates = {
+            order: deliverable for order, deliverable in self._open.items() if order not in taken
+        }
         if not candidates:
             self._bids = []
             return
@@ -161,11 +163,14 @@ class Filler(PolicyLoop):
         bids: list[DesiredBid] = []
         for act in outcome.decisions:
             # The order is removed, so a repeated decision has no effect.
-            if not isinstance(act, api.Act) or (one := candidates.pop(act.task, None)) is None:
+            if (
+                not isinstance(act, api.Act)
+                or (deliverable := candidates.pop(act.task, None)) is None
+            ):
                 continue
             if (task := tasks.get(act.task)) is None:
                 if self._reserve(act.task):
-                    self._start(one, nursery)
+                    self._start(deliverable, nursery)
             elif act.price >= 0 and len(bids) < MAX_BIDS:
                 price, payee = min(act.price, task.spread), self._account
                 bids.append(DesiredBid(act.task, price, task.value, profit=act.profit, payee=payee))
@@ -182,7 +187,7 @@ class Filler(PolicyLoop):
             table = self._watchers[ref.chain].index.at(ref.number, ref.hash, ref.account_root)
             if table is not None:
                 tables[ref.chain] = table
-        self._open = {order.open.id: order for order in deliverable(self._network, tables)}
+        self._open = {order.open.id: order for order in deliverable_orders(self._network, tables)}
         self._delivered &= self._open.keys()  # a delivered order is open until its fill is final
         self._failures = Counter({k: n for k, n in self._failures.items() if k in self._open})
         self._refused = {k: why for k, why in self._refused.items() if k in self._open}
@@ -206,11 +211,11 @@ class Filler(PolicyLoop):
         The next rank's turn begins when the missed window is final. If the order would expire
         before that, any keeper may fill it once the window has ended.
         """
-        one, now = self._open.get(award.task.order), self._watchers[award.destination].time
-        if one is None or self._newest is None or now <= award.until:
+        deliverable, now = self._open.get(award.task.order), self._watchers[award.destination].time
+        if deliverable is None or self._newest is None or now <= award.until:
             return True
         finality = now - self._newest.cut[award.destination].timestamp
-        return one.open.fill_deadline > award.until + 2 * finality + 60
+        return deliverable.open.fill_deadline > award.until + 2 * finality + 60
 
     async def _view(
         self,
@@ -223,12 +228,12 @@ class Filler(PolicyLoop):
         turns = {k: int(self._turns.at(k, self._turn(k))) for k in candidates if k not in tasks}
         funds = self._rebate_funds()
         rebates = {order: min(task.spread, funds) for order, task in tasks.items()}
-        counted, reserved = set(self._committed_orders()), Counter(self.promised())
+        counted, reserved = set(self._committed_orders()), Counter(self.reserved_tokens())
         reserved.update(self.reserved_elsewhere())
         ends = {
             chain
-            for one in candidates.values()
-            for chain in (one.open.origin, one.open.destination)
+            for candidate in candidates.values()
+            for chain in (candidate.open.origin, candidate.open.destination)
         }
         chains = {chain: self._watchers[chain].chain for chain in sorted(ends)}
         rows = await holdings(self._network, chains, self._account, reserved)
@@ -240,9 +245,9 @@ class Filler(PolicyLoop):
         gas = self._executor.gas.with_approval
         orders = tuple(
             msgspec.structs.replace(
-                one, gas_units=gas(ChainId(one.destination), CallKind.FILL_ORDER)
+                order, gas_units=gas(ChainId(order.destination), CallKind.FILL_ORDER)
             )
-            for one in orders
+            for order in orders
         )
         return msgspec.structs.replace(
             base_view, inventory=rows, orders=orders, bridges=self.lanes()
@@ -255,13 +260,18 @@ class Filler(PolicyLoop):
     def _parameters_at(self, snapshot: Snapshot) -> Parameters:
         return governance.in_force(self._parameters, snapshot.book.rules.get(governance.STATE, b""))
 
-    async def _check(self, bid: DesiredBid, passed: list[DesiredBid]) -> None:
-        """Add a bid to `passed` unless the token would reject the delivery."""
-        one = self._open[bid.subject]
-        if self._free.get((one.open.destination, one.output_asset), 0) < one.order.output_amount:
+    async def _check(self, bid: DesiredBid, accepted: list[DesiredBid]) -> None:
+        """Add a bid to `accepted` unless the token would reject the delivery."""
+        deliverable = self._open[bid.subject]
+        if (
+            self._free.get((deliverable.open.destination, deliverable.output_asset), 0)
+            < deliverable.order.output_amount
+        ):
             return
         try:
-            why = await refusal(self._watchers[one.open.destination].chain, self._account, one)
+            why = await refusal(
+                self._watchers[deliverable.open.destination].chain, self._account, deliverable
+            )
         except RemoteFault as fault:
             log.warning("order_not_checked", order=bid.subject.hex(), error=str(fault))
             return
@@ -269,7 +279,7 @@ class Filler(PolicyLoop):
             self._refused[bid.subject] = why
             log.warning("order_unfillable", order=bid.subject.hex(), why=why)
         else:
-            passed.append(bid)
+            accepted.append(bid)
 
     # --- funds
 
@@ -288,48 +298,53 @@ class Filler(PolicyLoop):
             order: self._open[order] for order in mine if order in self._open
         } | self._delivering
 
-    def promised(self) -> dict[Place, int]:
+    def reserved_tokens(self) -> dict[Place, int]:
         """Return the tokens that bids and deliveries may take, by chain and asset."""
-        candidates: dict[Place, int] = {}
-        for one in self._committed_orders().values():
-            place = one.open.destination, one.output_asset
-            candidates[place] = candidates.get(place, 0) + one.order.output_amount
-        return candidates
+        reserved: dict[Place, int] = {}
+        for deliverable in self._committed_orders().values():
+            place = deliverable.open.destination, deliverable.output_asset
+            reserved[place] = reserved.get(place, 0) + deliverable.order.output_amount
+        return reserved
 
-    def _count(self, one: Deliverable) -> None:
-        if one.open.id not in self._counted:
-            place = one.open.destination, one.output_asset
-            self._free[place] = self._free.get(place, 0) - one.order.output_amount
-            self._counted.add(one.open.id)
+    def _count(self, deliverable: Deliverable) -> None:
+        if deliverable.open.id not in self._counted:
+            place = deliverable.open.destination, deliverable.output_asset
+            self._free[place] = self._free.get(place, 0) - deliverable.order.output_amount
+            self._counted.add(deliverable.open.id)
 
     def _reserve(self, order: bytes) -> bool:
         """Set an order's output aside; return False if the policy has overspent."""
-        one = self._open.get(order)
-        if one is None:
+        deliverable = self._open.get(order)
+        if deliverable is None:
             return False
-        if self._free.get((one.open.destination, one.output_asset), 0) < one.order.output_amount:
-            log.info("order_exceeds_funds", order=order.hex(), amount=one.order.output_amount)
+        if (
+            self._free.get((deliverable.open.destination, deliverable.output_asset), 0)
+            < deliverable.order.output_amount
+        ):
+            log.info(
+                "order_exceeds_funds", order=order.hex(), amount=deliverable.order.output_amount
+            )
             return False
-        self._count(one)
+        self._count(deliverable)
         return True
 
     # --- delivering
 
-    def _start(self, one: Deliverable, nursery: trio.Nursery) -> None:
-        self._delivering[one.open.id] = one
-        nursery.start_soon(self._deliver, one)
+    def _start(self, deliverable: Deliverable, nursery: trio.Nursery) -> None:
+        self._delivering[deliverable.open.id] = deliverable
+        nursery.start_soon(self._deliver, deliverable)
 
-    async def _deliver(self, one: Deliverable) -> None:
+    async def _deliver(self, deliverable: Deliverable) -> None:
         """Approve and fill. Deliveries of one token run in sequence, as their approvals must."""
-        order, chain = one.open.id, one.open.destination
-        lock = self._locks.setdefault((chain, one.output_asset), trio.Lock())
+        order, chain = deliverable.open.id, deliverable.open.destination
+        lock = self._locks.setdefault((chain, deliverable.output_asset), trio.Lock())
         deadline = self._watchers[chain].time + FILL.life_s
-        approve, fill = one.calls(self._account)
+        approve, fill = deliverable.calls(self._account)
         try:
             async with lock:
-                outcome = await self._submit(one, approve, deadline)
+                outcome = await self._submit(deliverable, approve, deadline)
                 if outcome.succeeded:
-                    outcome = await self._submit(one, fill, deadline)
+                    outcome = await self._submit(deliverable, fill, deadline)
         except RemoteFault as fault:
             log.warning("order_not_delivered", order=order.hex(), error=str(fault))
             self._attempts.labels("fault").inc()
@@ -345,8 +360,8 @@ class Filler(PolicyLoop):
             "order_delivery", order=order.hex(), status=outcome.status.value, detail=outcome.detail
         )
 
-    async def _submit(self, one: Deliverable, call: Call, deadline: int) -> TaskOutcome:
-        attempt = deadline.to_bytes(8, "big") + bytes([self._failures[one.open.id]])
-        key = keccak(b"deliver" + one.open.id + attempt + call.data)
-        intent = FILL.intent(key, call, deadline, f"deliver order {one.open.id.hex()[:16]}")
+    async def _submit(self, deliverable: Deliverable, call: Call, deadline: int) -> TaskOutcome:
+        attempt = deadline.to_bytes(8, "big") + bytes([self._failures[deliverable.open.id]])
+        key = keccak(b"deliver" + deliverable.open.id + attempt + call.data)
+        intent = FILL.intent(key, call, deadline, f"deliver order {deliverable.open.id.hex()[:16]}")
         return await self._executor.submit(intent, settled=False)

@@ -42,41 +42,43 @@ class AttestedDeliveries:
         self.proven.pop(shipment, None)
         self.delays.pop(shipment, None)
 
-    async def advance(self, one: Shipment, bridge: AttestedBridge, stage: Stage) -> None:
+    async def advance(self, shipment: Shipment, bridge: AttestedBridge, stage: Stage) -> None:
         """Take a shipment's next step, unless one is running. `stage` is that at the heads."""
-        if one.transfer is None or one.id in self._running:
+        if shipment.transfer is None or shipment.id in self._running:
             return
-        self._running.add(one.id)
+        self._running.add(shipment.id)
         try:
-            if one.id not in self.proven:
-                proven, self.delays[one.id] = await fetch_proof(bridge, one.transfer, fetch_json)
+            if shipment.id not in self.proven:
+                proven, self.delays[shipment.id] = await fetch_proof(
+                    bridge, shipment.transfer, fetch_json
+                )
                 if proven is not None:
-                    self.proven[one.id] = proven
+                    self.proven[shipment.id] = proven
             elif stage is Stage.READY:
-                await self._deliver(one, bridge)
+                await self._deliver(shipment, bridge)
         except RemoteFault as fault:
-            self.delays[one.id] = f"the delivery failed: {fault}"
+            self.delays[shipment.id] = f"the delivery failed: {fault}"
         finally:
-            self._running.discard(one.id)
+            self._running.discard(shipment.id)
 
-    async def _deliver(self, one: Shipment, bridge: AttestedBridge) -> None:
+    async def _deliver(self, shipment: Shipment, bridge: AttestedBridge) -> None:
         if self._executor.mode is not Mode.LIVE:
-            self.delays[one.id] = "it is attested, but only a live routing policy delivers it"
+            self.delays[shipment.id] = "it is attested, but only a live routing policy delivers it"
             return
-        transfer = self.proven[one.id]
+        transfer = self.proven[shipment.id]
         call = bridge.delivery_call(transfer)
         deadline = (await self._chains[call.chain].head()).timestamp + DELIVER.life_s
-        key = keccak(b"attested" + one.id + deadline.to_bytes(8, "big"))
+        key = keccak(b"attested" + shipment.id + deadline.to_bytes(8, "big"))
         intent = DELIVER.intent(
-            key, call, deadline, "deliver an own transfer", value=call.value, bridge=one.bridge
+            key, call, deadline, "deliver an own transfer", value=call.value, bridge=shipment.bridge
         )
         outcome = await self._executor.submit(intent, settled=False)
         if outcome.succeeded:
-            self.delays.pop(one.id, None)
+            self.delays.pop(shipment.id, None)
             return
-        self.delays[one.id] = f"the delivery failed: {outcome.detail}"
-        log.warning("shipment_not_delivered", shipment=one.id.hex(), detail=outcome.detail)
+        self.delays[shipment.id] = f"the delivery failed: {outcome.detail}"
+        log.warning("shipment_not_delivered", shipment=shipment.id.hex(), detail=outcome.detail)
         if url := bridge.renewal_url(transfer, outcome.detail):
-            self.proven.pop(one.id, None)
+            self.proven.pop(shipment.id, None)
             await fetch_json("POST", url)
         await trio.sleep(RETRY_S)

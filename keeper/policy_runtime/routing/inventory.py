@@ -67,10 +67,10 @@ def stop_predicate(base_view: api.MarketView) -> Callable[[QuotedLane], bool]:
     """Return a predicate: whether a global, chain, class or lane breaker stops a lane."""
     scopes = {row.scope for row in base_view.breakers if row.level >= STOPPED}
 
-    def stopped(one: QuotedLane) -> bool:
-        ends = {chain_scope(chain) for chain in _chains_of(one.crossing)}
-        kind = class_scope(one.lane.security)
-        return bool(scopes & {bytes(32), one.lane.bridge.ljust(32, b"\0"), kind, *ends})
+    def stopped(lane: QuotedLane) -> bool:
+        ends = {chain_scope(chain) for chain in _chains_of(lane.crossing)}
+        kind = class_scope(lane.lane.security)
+        return bool(scopes & {bytes(32), lane.lane.bridge.ljust(32, b"\0"), kind, *ends})
 
     return stopped
 

@@ -138,16 +138,16 @@ class ShipmentTracker:
         """The stored shipments, in the order of their decisions."""
         return tuple(self._shipments.values())
 
-    async def begin(self, one: Shipment) -> None:
+    async def begin(self, shipment: Shipment) -> None:
         """Store a shipment. This must happen before any of its transactions is sent."""
-        await trio.to_thread.run_sync(self._store.put, one)
-        self._shipments[one.id] = one
-        self._sending.add(one.id)
-        self._watched.add(one.id)
+        await trio.to_thread.run_sync(self._store.put, shipment)
+        self._shipments[shipment.id] = shipment
+        self._sending.add(shipment.id)
+        self._watched.add(shipment.id)
 
-    def handed_over(self, one: Shipment) -> None:
+    def handed_over(self, shipment: Shipment) -> None:
         """Record that sending has finished, so that the executor's task now decides its state."""
-        self._sending.discard(one.id)
+        self._sending.discard(shipment.id)
 
     def leaving(self) -> dict[Place, int]:
         """Return the amounts that are about to leave but are still in the balances."""
@@ -190,12 +190,12 @@ class ShipmentTracker:
 
     def deliver(self, poll: PollResult, nursery: trio.Nursery) -> None:
         """Start the next step of each shipment that its sender has to deliver."""
-        for one in self._shipments.values():
-            if one.state is ShipmentState.SENT and isinstance(
-                bridge := self._bridge(one), AttestedBridge
+        for shipment in self._shipments.values():
+            if shipment.state is ShipmentState.SENT and isinstance(
+                bridge := self._bridge(shipment), AttestedBridge
             ):
-                stage = poll.facts.get(one.id, NO_OBSERVATION).newest
-                nursery.start_soon(self._attested.advance, one, bridge, stage)
+                stage = poll.facts.get(shipment.id, NO_OBSERVATION).newest
+                nursery.start_soon(self._attested.advance, shipment, bridge, stage)
 
     # polling
 
@@ -230,23 +230,23 @@ class ShipmentTracker:
         await self._apply(open_shipments, observations, transfers, now_ms)
         return PollResult(heads, finals, balances, observations)
 
-    async def _mined(self, one: Shipment) -> _Mined:
+    async def _mined(self, shipment: Shipment) -> _Mined:
         """Get the executor's task and, until the transfer is known, the origin's receipt."""
-        task = await self._executor.find_task(one.main_key)
-        if one.transfer is not None or task is None or not task.attempts:
+        task = await self._executor.find_task(shipment.main_key)
+        if shipment.transfer is not None or task is None or not task.attempts:
             return _Mined(task, None)
         hashes = [attempt.hash for attempt in task.attempts if not attempt.cancels]
         try:
-            receipts = await self._chains[one.crossing.origin].receipts(hashes)
+            receipts = await self._chains[shipment.crossing.origin].receipts(hashes)
         except (RemoteFault, KeyError):  # unreachable, or no longer in the network
             return _Mined(task, None)
         return _Mined(task, next((receipt for receipt in receipts if receipt is not None), None))
 
     def _observe(
-        self, one: Shipment, mined: _Mined, heads: Mapping[ChainId, BlockRef], now_ms: int
+        self, shipment: Shipment, mined: _Mined, heads: Mapping[ChainId, BlockRef], now_ms: int
     ) -> ShipmentObservation:
-        task, receipt, head = mined.task, mined.receipt, heads.get(one.crossing.origin)
-        waiting = one.id in self._sending or now_ms - one.decided_ms < GRACE_MS
+        task, receipt, head = mined.task, mined.receipt, heads.get(shipment.crossing.origin)
+        waiting = shipment.id in self._sending or now_ms - shipment.decided_ms < GRACE_MS
         if task is None:
             return ShipmentObservation(planned=waiting)
         done = task.state is TaskState.FINAL and task.outcome.succeeded
@@ -260,17 +260,17 @@ class ShipmentTracker:
             receipt=receipt,
         )
 
-    def _transfer(self, one: Shipment, receipt: Receipt | None) -> Transfer | None:
-        bridge = self._bridge(one)
-        if one.transfer is not None or bridge is None:
-            return self._attested.proven.get(one.id, one.transfer)
+    def _transfer(self, shipment: Shipment, receipt: Receipt | None) -> Transfer | None:
+        bridge = self._bridge(shipment)
+        if shipment.transfer is not None or bridge is None:
+            return self._attested.proven.get(shipment.id, shipment.transfer)
         try:
-            return transfer_of(one, bridge, receipt, self._account)
+            return transfer_of(shipment, bridge, receipt, self._account)
         except (ValueError, IndexError):  # logs that its contract does not emit
             return None
 
-    def _bridge(self, one: Shipment) -> Bridge | None:
-        return self._bridges.get((one.bridge, one.crossing))
+    def _bridge(self, shipment: Shipment) -> Bridge | None:
+        return self._bridges.get((shipment.bridge, shipment.crossing))
 
     async def _read_at(
         self,
@@ -306,25 +306,25 @@ class ShipmentTracker:
         return stages, balances
 
     async def _is_delivery_proven(
-        self, one: Shipment, transfer: Transfer | None, last: BlockRef | None, now_ms: int
+        self, shipment: Shipment, transfer: Transfer | None, last: BlockRef | None, now_ms: int
     ) -> bool | None:
         """Return whether the logs up to a block prove a delivery; None if that is unknown.
 
         The bridge's logs identify the transaction, and the token's log in it shows the payment. A
         found delivery is rechecked only in its block. A missing one is searched with backoff.
         """
-        bridge = self._bridge(one)
+        bridge = self._bridge(shipment)
         if bridge is None or transfer is None or last is None:
             return None
         block, (due_ms, pause_ms) = (
-            self._delivery_blocks.get(one.id),
-            self._searches.get(one.id, (0, 0)),
+            self._delivery_blocks.get(shipment.id),
+            self._searches.get(shipment.id, (0, 0)),
         )
         if block is not None and block > last.number:
             return None
         if block is None and now_ms < due_ms:
             return False
-        first = BlockNumber(one.first_block if block is None else block)
+        first = BlockNumber(shipment.first_block if block is None else block)
         chain, found, receipt = self._chains[last.chain], None, None
         try:
             logs = await chain.history(bridge.delivery_contracts(transfer), first, last)
@@ -335,16 +335,16 @@ class ShipmentTracker:
         except RemoteFault as fault:
             log.debug("chain_not_read", chain=last.chain, error=str(fault))
             return None
-        coin = last.chain, bridge.tokens(one.crossing)[1]
+        coin = last.chain, bridge.tokens(shipment.crossing)[1]
         received = net_flows([receipt] if receipt else [], self._account).get(coin, 0)
         paid = received >= transfer.amount
         if found is not None and paid:
-            self._delivery_blocks[one.id] = found.block.number
+            self._delivery_blocks[shipment.id] = found.block.number
         elif (
-            self._delivery_blocks.pop(one.id, None) is None
+            self._delivery_blocks.pop(shipment.id, None) is None
         ):  # never found, as opposed to reorged out
             pause_ms = min(max(2 * pause_ms, SEARCH_MS), MAX_SEARCH_MS)
-            self._searches[one.id] = now_ms + pause_ms, pause_ms
+            self._searches[shipment.id] = now_ms + pause_ms, pause_ms
         return found is not None and paid
 
     # state changes
@@ -384,23 +384,25 @@ class ShipmentTracker:
         self._open.set(sum(shipment.open for shipment in self._shipments.values()))
         self._late.set(len(errors))
 
-    def _delay_reason(self, one: Shipment, observations: ShipmentObservation, now_ms: int) -> str:
-        if one.open and self._bridge(one) is None:
+    def _delay_reason(
+        self, shipment: Shipment, observations: ShipmentObservation, now_ms: int
+    ) -> str:
+        if shipment.open and self._bridge(shipment) is None:
             return "its bridge is no longer configured, so it is not tracked"
-        text = delay_reason(one, observations, now_ms, self._limits.late_after)
-        delay = self._attested.delays.get(one.id)
+        text = delay_reason(shipment, observations, now_ms, self._limits.late_after)
+        delay = self._attested.delays.get(shipment.id)
         return f"{text}; {delay}" if text and delay else text
 
-    def _log_end(self, one: Shipment) -> None:
+    def _log_end(self, shipment: Shipment) -> None:
         """Log and count the end of a shipment."""
         for held in (self._watched, self._sending):
-            held.discard(one.id)
-        self._delivery_blocks.pop(one.id, None)
-        self._searches.pop(one.id, None)
-        self._attested.forget(one.id)
-        self._ended.labels(one.state.value).inc()
-        emit = log.info if one.state is ShipmentState.ARRIVED else log.warning
-        emit("shipment", state=one.state.value, **_log_fields(one))
+            held.discard(shipment.id)
+        self._delivery_blocks.pop(shipment.id, None)
+        self._searches.pop(shipment.id, None)
+        self._attested.forget(shipment.id)
+        self._ended.labels(shipment.state.value).inc()
+        emit = log.info if shipment.state is ShipmentState.ARRIVED else log.warning
+        emit("shipment", state=shipment.state.value, **_log_fields(shipment))
 
     def _forget(self, now_ms: int) -> None:
         """Delete shipments that neither the limit window nor the lane statistics need."""
@@ -409,9 +411,9 @@ class ShipmentTracker:
 
     def status(self, now_ms: int) -> list[dict[str, Any]]:
         """Return the open shipments and the most recently ended ones."""
-        rows = sorted(self._shipments.values(), key=lambda one: (one.open, one.decided_ms))[
-            -MAX_STATUS_ROWS:
-        ]
+        rows = sorted(
+            self._shipments.values(), key=lambda shipment: (shipment.open, shipment.decided_ms)
+        )[-MAX_STATUS_ROWS:]
         return [
             {
                 **_log_fields(row),
@@ -423,6 +425,6 @@ class ShipmentTracker:
         ]
 
 
-def _log_fields(one: Shipment) -> dict[str, Any]:
-    route = inventory.log_fields(one.crossing)
-    return {"shipment": one.id.hex(), **route, "amount": one.amount, "why": one.why}
+def _log_fields(shipment: Shipment) -> dict[str, Any]:
+    route = inventory.log_fields(shipment.crossing)
+    return {"shipment": shipment.id.hex(), **route, "amount": shipment.amount, "why": shipment.why}

@@ -127,44 +127,52 @@ def _margin(m: MarginParameters) -> Iterator[Check]:
     yield m.watch_health_ppm > PPM, "the watch line is not above healthy"
 
 
-def _liquidation(one: LiquidationParameters) -> Iterator[Check]:
-    yield one.target_health_ppm > PPM, "the target health is not above healthy"
-    yield from _positive(one, ("close_factor_ppm", "window_blocks", "public_after_blocks"))
-    yield from _shares(one, ("close_factor_ppm", "full_health_ppm", "bonus_max_ppm"))
-    yield one.bonus_ppm <= one.bonus_max_ppm, "the bonus is above its cap"
+def _liquidation(section: LiquidationParameters) -> Iterator[Check]:
+    yield section.target_health_ppm > PPM, "the target health is not above healthy"
+    yield from _positive(section, ("close_factor_ppm", "window_blocks", "public_after_blocks"))
+    yield from _shares(section, ("close_factor_ppm", "full_health_ppm", "bonus_max_ppm"))
+    yield section.bonus_ppm <= section.bonus_max_ppm, "the bonus is above its cap"
 
 
-def _breakers(one: BreakerParameters) -> Iterator[Check]:
+def _breakers(section: BreakerParameters) -> Iterator[Check]:
     yield from _positive(
-        one, ("outflow_window_s", "slow_window_ppm", "cascade_probe_ppm", "lane_rate")
+        section, ("outflow_window_s", "slow_window_ppm", "cascade_probe_ppm", "lane_rate")
     )
     names = ("outflow_retained_ppm", "slow_window_ppm", "cascade_probe_ppm", "insurance_probe_ppm")
-    yield from _shares(one, (*names, "step_ppm"))
-    yield one.state_soft_age_s <= one.state_hard_age_s, "the soft state age is above the hard one"
-    yield one.oracle_age_s < MAX_PRICE_AGE_S, f"a price may be {MAX_PRICE_AGE_S} s old or more"
-    yield one.lane_rate < one.lane_capacity, "a lane fills in a second"
-    yield len(one.class_cap_ppm) == len(BridgeClass), "class_cap_ppm misses a class"
-    yield all(cap <= PPM for cap in one.class_cap_ppm), "a cap of a class is above one"
-    yield one.grace_s <= MAX_GRACE_S, f"the grace is above {MAX_GRACE_S} s"
-
-
-def _clearing(one: ClearingParameters, margin: MarginParameters) -> Iterator[Check]:
-    yield from _positive(
-        one, ("credit_blocks", "release_blocks", "transfer_blocks", "netting_ticks")
+    yield from _shares(section, (*names, "step_ppm"))
+    yield (
+        section.state_soft_age_s <= section.state_hard_age_s,
+        "the soft state age is above the hard one",
     )
-    yield bool(one.settlement_assets), "there is no settlement asset"
-    yield set(one.settlement_assets) <= set(margin.asset_of), "a settlement asset is no asset"
+    yield section.oracle_age_s < MAX_PRICE_AGE_S, f"a price may be {MAX_PRICE_AGE_S} s old or more"
+    yield section.lane_rate < section.lane_capacity, "a lane fills in a second"
+    yield len(section.class_cap_ppm) == len(BridgeClass), "class_cap_ppm misses a class"
+    yield all(cap <= PPM for cap in section.class_cap_ppm), "a cap of a class is above one"
+    yield section.grace_s <= MAX_GRACE_S, f"the grace is above {MAX_GRACE_S} s"
 
 
-def _competition(one: CompetitionParameters) -> Iterator[Check]:
-    yield from _positive(one, ("exclusive_blocks", "step_blocks", "ranks", "lapse_blocks"))
+def _clearing(section: ClearingParameters, margin: MarginParameters) -> Iterator[Check]:
+    yield from _positive(
+        section, ("credit_blocks", "release_blocks", "transfer_blocks", "netting_ticks")
+    )
+    yield bool(section.settlement_assets), "there is no settlement asset"
+    yield set(section.settlement_assets) <= set(margin.asset_of), "a settlement asset is no asset"
+
+
+def _competition(section: CompetitionParameters) -> Iterator[Check]:
+    yield from _positive(section, ("exclusive_blocks", "step_blocks", "ranks", "lapse_blocks"))
     names = ("bond_per_unit", "open_awards", "recent_awards", "reward_ticks")
-    yield from _positive(one, names)
-    yield one.ranks <= MAX_RANKS, f"an award has more than {MAX_RANKS} ranks"
-    parts = (one.insurance_ppm, one.committee_ppm, one.consistency_ppm, one.protocol_ppm)
+    yield from _positive(section, names)
+    yield section.ranks <= MAX_RANKS, f"an award has more than {MAX_RANKS} ranks"
+    parts = (
+        section.insurance_ppm,
+        section.committee_ppm,
+        section.consistency_ppm,
+        section.protocol_ppm,
+    )
     yield sum(parts) == PPM, "the split of a price does not sum to one"
 
 
-def _rotation(one: RotationParameters) -> Iterator[Check]:
-    yield from _positive(one, ("epoch_ticks", "settle_ticks", "ceremony_ticks"))
-    yield 4 <= one.seats <= MAX_SEATS, f"seats are not within 4 and {MAX_SEATS}"
+def _rotation(section: RotationParameters) -> Iterator[Check]:
+    yield from _positive(section, ("epoch_ticks", "settle_ticks", "ceremony_ticks"))
+    yield 4 <= section.seats <= MAX_SEATS, f"seats are not within 4 and {MAX_SEATS}"

@@ -41,7 +41,7 @@ from keeper.snapshot.competition.rebates import GRACE_S, RebateFunds, RebatePaye
 from keeper.snapshot.competition.state import Charge
 from keeper.snapshot.competition.task import bond_lock
 from keeper.snapshot.decisions import Context
-from keeper.snapshot.settlement.deliverable import Deliverable, deliverable
+from keeper.snapshot.settlement.deliverable import Deliverable, deliverable_orders
 
 MAX_TASKS = 64
 """Orders that are open for bids, those with the largest spread. Fillers take turns at the rest."""
@@ -242,7 +242,7 @@ class OrderStep:
         since = {task.order: task.view for task in self.state.tasks}
         awarded = {award.task.order for award in self.state.awards}
         found, earliest = [], dict[tuple[ChainId, ChainId], int | None]()
-        for one in deliverable(context.network, context.tables):
+        for one in deliverable_orders(context.network, context.tables):
             order = one.open
             if (lane := (order.origin, order.destination)) not in earliest:
                 usable = order.destination in context.cut and not self._broke_finality(order)

@@ -26,9 +26,9 @@ from keeper.chain.bitcoin.payments import (
     MAX_COINS,
     MAX_RAISES,
     BitcoinPayment,
-    choose,
     decided,
     name_of_move,
+    select_inputs,
     spends,
 )
 from keeper.chain.bitcoin.transactions import BitcoinOutput, Outpoint
@@ -120,7 +120,7 @@ class _Ledger:
             for group in _by_key(coins):
                 old = now - min(coin.time for coin in group) >= MOVE_AFTER_S
                 if old or group[0].committee != self.key or len(group) > MAX_COINS:
-                    chosen = choose(group, self.rate)
+                    chosen = select_inputs(group, self.rate)
                     if chosen:
                         yield self._payment(name_of_move(chosen), account, chosen, None, b"")
 
@@ -137,7 +137,7 @@ class _Ledger:
         else:
             return
         for group in _by_key(self.coins.get(account, ())):
-            chosen = choose(group, self.rate)
+            chosen = select_inputs(group, self.rate)
             if chosen:
                 yield self._payment(decision.leaf, account, chosen, BitcoinOutput(amount, to), memo)
 

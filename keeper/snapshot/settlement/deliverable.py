@@ -41,7 +41,7 @@ class Deliverable:
         return Call(chain, token, approve), Call(chain, self.settler, fill)
 
 
-def deliverable(network: NetworkSpec, tables: Tables) -> Iterator[Deliverable]:
+def deliverable_orders(network: NetworkSpec, tables: Tables) -> Iterator[Deliverable]:
     """Yield the open orders that are not filled yet and that a keeper can fill."""
     specs = {spec.id: spec for spec in network.chains}
     delivered: dict[ChainId, Collection[tuple[bytes, bytes]]] = {}

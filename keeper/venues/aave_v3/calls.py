@@ -9,7 +9,7 @@ from dataclasses import dataclass, replace
 
 from keeper.chain.port import Call as Read
 from keeper.chain.port import Log
-from keeper.common.abi import address, answers, calldata
+from keeper.common.abi import address, calldata, decode_output
 from keeper.common.hashing import type_hash
 from keeper.common.legs import Leg, LegKind
 from keeper.common.plan import Step, StepKind
@@ -99,9 +99,9 @@ class AaveDeployment:
         Raises:
             KeyError: it is not one of this market's.
         """
-        for one in self.reserves:
-            if one.asset == asset:
-                return one
+        for reserve in self.reserves:
+            if reserve.asset == asset:
+                return reserve
         raise KeyError(asset)
 
     def with_reserves(self, reserve_ids: int) -> "AaveDeployment":
@@ -124,7 +124,7 @@ def reserves_list_read(market: AaveDeployment) -> Read:
 
 def reserve_tokens_of(data: bytes) -> tuple[bytes, ...]:
     """Return the tokens' addresses, from the answer to `reserves_list_read`."""
-    (found,) = answers(("address[]",), data)
+    (found,) = decode_output(("address[]",), data)
     return tuple(address(one) for one in found)
 
 
@@ -139,7 +139,7 @@ def reserve_of(asset: bytes, token: bytes, data: bytes) -> AaveReserve:
     Raises:
         ValueError: the token is no reserve of the pool.
     """
-    stored = answers(_RESERVE_DATA, data)
+    stored = decode_output(_RESERVE_DATA, data)
     if not stored[0]:
         raise ValueError(f"0x{token.hex()} is no reserve of this pool")
     reserve = AaveReserve(asset, token, 0, 0, 0, reserve_id=stored[7], a_token=address(stored[8]))
@@ -256,7 +256,7 @@ class UserAccountData:
 
 def account_data_of(data: bytes) -> UserAccountData:
     """Return a user's totals and health factor from an `account_data_read`."""
-    held, owed, *_, factor = answers(("uint256",) * 6, data)
+    held, owed, *_, factor = decode_output(("uint256",) * 6, data)
     return UserAccountData(held, owed, min(2**62, factor // 10**12))
 
 
@@ -355,7 +355,7 @@ def legs_of(market: AaveDeployment, outputs: Sequence[bytes]) -> list[Leg]:
     """Return a user's legs from the answers to `account_reads`."""
     legs = []
     for reserve, data in zip(market.reserves, outputs, strict=True):
-        held, stable, variable, _, _, _, _, _, is_collateral = answers(
+        held, stable, variable, _, _, _, _, _, is_collateral = decode_output(
             ("uint256",) * 7 + ("uint40", "bool"), data
         )
         if held and is_collateral:
@@ -456,7 +456,9 @@ def liquidation_in(market: AaveDeployment, logs: Iterable[Log]) -> AaveLiquidati
     """Return what a receipt's liquidation did, or None when there was none."""
     for log in logs:
         if log.address == market.pool and log.topics[:1] == (LIQUIDATION_CALL,):
-            repaid, seized, _, share = answers(("uint256", "uint256", "address", "bool"), log.data)
+            repaid, seized, _, share = decode_output(
+                ("uint256", "uint256", "address", "bool"), log.data
+            )
             collateral, debt, user = (topic[12:] for topic in log.topics[1:4])
             return AaveLiquidation(collateral, debt, user, repaid, seized, share)
     return None
@@ -469,4 +471,4 @@ def source_read(oracle: bytes, token: bytes) -> Read:
 
 def source_of(data: bytes) -> bytes:
     """Return the feed's address from the answer to `source_read`."""
-    return address(answers(("address",), data)[0])
+    return address(decode_output(("address",), data)[0])

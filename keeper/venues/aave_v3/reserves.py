@@ -49,7 +49,7 @@ async def read_reserves(
     ]
     return replace(
         market,
-        reserves=tuple(sorted(reserves, key=lambda one: one.asset)),
+        reserves=tuple(sorted(reserves, key=lambda reserve: reserve.asset)),
         rules=aave_v3.rules_of(answers[2 * count :]),
     )
 

@@ -153,7 +153,7 @@ def spot_account(
             holdings.append(
                 MarginHolding(row["coin"], underlying, size * multiple, price / multiple, SPOT)
             )
-    equity = sum((one.value for one in holdings), ZERO)
+    equity = sum((holding.value for holding in holdings), ZERO)
     return MarginAccount(venue, SPOT, tuple(holdings), equity, can_be_liquidated=False)
 
 
@@ -213,9 +213,9 @@ async def read_all(client: HyperliquidClient, venue: str, owner: str) -> list[Ma
             accounts = margin_accounts(venue, state, markets)
             accounts.append(spot_account(venue, state, markets, spot_meta))
         return [
-            replace(one, name=users[user] + one.name)
-            for one in accounts
-            if one.holdings or one.equity
+            replace(account, name=users[user] + account.name)
+            for account in accounts
+            if account.holdings or account.equity
         ]
 
     found = [

@@ -128,7 +128,7 @@ def _only_lowers_risk(action: Mapping[str, Any]) -> bool:
     match action:
         case {"type": "order", "orders": [*orders], "grouping": "na", **other} if not other:
             immediate = {"limit": {"tif": "Ioc"}}
-            return all(one.get("r") is True and one.get("t") == immediate for one in orders)
+            return all(order.get("r") is True and order.get("t") == immediate for order in orders)
         case {"type": "updateIsolatedMargin", "ntli": int(amount)}:
             return amount > 0
         case _:

@@ -12,7 +12,7 @@ from dataclasses import dataclass
 
 from keeper.chain.port import Call as Read
 from keeper.chain.port import Log
-from keeper.common.abi import address, answers, calldata
+from keeper.common.abi import address, calldata, decode_output
 from keeper.common.hashing import type_hash
 from keeper.common.units import PPM, ceil_div
 
@@ -96,7 +96,7 @@ def params_read(morpho: bytes, market: bytes) -> Read:
 
 def market_of(market: bytes, data: bytes) -> MorphoMarketParams:
     """Return the market of an id."""
-    *parts, lltv = answers(_PARAMS, data)
+    *parts, lltv = decode_output(_PARAMS, data)
     loan, collateral, oracle, rates = (address(part) for part in parts)
     return MorphoMarketParams(market, loan, collateral, oracle, rates, int(lltv))
 
@@ -117,7 +117,7 @@ def rate_read(market: MorphoMarketParams, state: bytes) -> Read:
             "borrowRateView((address,address,address,address,uint256),"
             "(uint128,uint128,uint128,uint128,uint128,uint128))",
             market.params,
-            answers(_STATE, state),
+            decode_output(_STATE, state),
         ),
     )
 
@@ -125,7 +125,7 @@ def rate_read(market: MorphoMarketParams, state: bytes) -> Read:
 def pool_of(outputs: Sequence[bytes], now_s: int) -> MorphoMarketState:
     """Return a market's state now, from its totals, its price and its rate."""
     state, price, rate = outputs
-    _, _, borrowed, shares, updated, _ = answers(_STATE, state)
+    _, _, borrowed, shares, updated, _ = decode_output(_STATE, state)
     first = int.from_bytes(rate[:32], "big") * max(0, now_s - updated)
     grown = first + first * first // (2 * WAD) + first**3 // (6 * WAD * WAD)
     owed = borrowed + borrowed * grown // WAD
@@ -139,5 +139,5 @@ def position_read(morpho: bytes, market: bytes, user: bytes) -> Read:
 
 def position_of(data: bytes) -> MorphoPosition:
     """Return a position from the answer to its read."""
-    _, shares, collateral = answers(("uint256", "uint128", "uint128"), data)
+    _, shares, collateral = decode_output(("uint256", "uint128", "uint128"), data)
     return MorphoPosition(shares, collateral)

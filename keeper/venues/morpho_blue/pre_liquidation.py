@@ -9,7 +9,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 
 from keeper.chain.port import Call as Read
-from keeper.common.abi import address, answers, calldata
+from keeper.common.abi import address, calldata, decode_output
 from keeper.common.units import ceil_div
 from keeper.venues.morpho_blue.calls import WAD
 
@@ -50,7 +50,7 @@ def terms_reads(contract: bytes) -> list[Read]:
 
 def terms_of(responses: Sequence[bytes]) -> PreLiquidationTerms:
     """Return the terms from the responses to `terms_reads`."""
-    lltv, close1, close2, gain1, gain2, oracle = answers(
+    lltv, close1, close2, gain1, gain2, oracle = decode_output(
         ("uint256",) * 5 + ("address",), responses[1]
     )
     return PreLiquidationTerms(

@@ -14,7 +14,7 @@ from dataclasses import dataclass
 
 from keeper.chain.port import Call as Read
 from keeper.chain.port import Log
-from keeper.common.abi import answers, calldata
+from keeper.common.abi import calldata, decode_output
 from keeper.common.hashing import type_hash
 from keeper.common.legs import Leg, LegKind
 from keeper.common.plan import Step, StepKind
@@ -96,7 +96,7 @@ def terms_reads(market: PerpMarket) -> tuple[Read, ...]:
 
 def terms_of(outputs: Sequence[bytes]) -> PerpRatios:
     """Return the ratios; the protocol holds them in ppm."""
-    margin, penalty = (int(answers(("uint24",), data)[0]) for data in outputs)
+    margin, penalty = (int(decode_output(("uint24",), data)[0]) for data in outputs)
     return PerpRatios(margin, penalty // 2)
 
 
@@ -133,7 +133,9 @@ def feed_of(data: bytes, now_s: int) -> int:
     Raises:
         ValueError: it has no positive answer, or no recent one.
     """
-    _, answer, _, updated, _ = answers(("uint80", "int256", "uint256", "uint256", "uint80"), data)
+    _, answer, _, updated, _ = decode_output(
+        ("uint80", "int256", "uint256", "uint256", "uint80"), data
+    )
     if answer <= 0:
         raise ValueError("the native token's price feed has no positive answer")
     if now_s - updated > MAX_FEED_AGE_S:
@@ -145,7 +147,7 @@ def feed_of(data: bytes, now_s: int) -> int:
 
 def trader_of(outputs: Sequence[bytes]) -> PerpTrader:
     """Return a trader from the answers to `account_reads`; value floored, requirement as is."""
-    value, need, size, notional = (int(answers(("int256",), data)[0]) for data in outputs)
+    value, need, size, notional = (int(decode_output(("int256",), data)[0]) for data in outputs)
     return PerpTrader(value // MICRO, -(-need // MICRO), size, notional // MICRO)
 
 
@@ -168,7 +170,7 @@ def refusal_text(reason: str) -> str:
 
 def size_of(data: bytes) -> int:
     """Return a signed size."""
-    return int(answers(("int256",), data)[0])
+    return int(decode_output(("int256",), data)[0])
 
 
 def mark_read(market: PerpMarket) -> Read:
@@ -178,7 +180,7 @@ def mark_read(market: PerpMarket) -> Read:
 
 def mark_of(data: bytes) -> int:
     """Return the mark price in 10**-8 USD."""
-    return int(answers(("uint256",), data)[0]) // 10**10
+    return int(decode_output(("uint256",), data)[0]) // 10**10
 
 
 def legs_of(market: PerpMarket, trader: PerpTrader) -> list[Leg]:

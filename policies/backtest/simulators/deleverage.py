@@ -55,7 +55,7 @@ class DeleverageSimulator:
             del self._due[task.task]
             self._liquidated(task)
         if due:
-            view = self.simulator.again()
+            view = self.simulator.current_view()
         for task in view.tasks:
             if task.account in self._own and task.task not in self._due:
                 self._due[task.task] = (self.score.ticks + self._delay, task)

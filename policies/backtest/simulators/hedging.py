@@ -56,7 +56,7 @@ STOP_MS, BUSY_MS = HOUR_MS, 2 * HOUR_MS
 
 
 @dataclass(slots=True)
-class _Place:
+class _SimulatedVenue:
     """One venue, with its fees, and its positions and orders by market."""
 
     chain: int
@@ -74,7 +74,7 @@ class _Place:
     def is_stopped(self, now_ms: int) -> bool:
         return self.stopped_ms <= now_ms < self.stopped_ms + STOP_MS
 
-    def times(self, now_ms: int) -> int:
+    def congestion_factor(self, now_ms: int) -> int:
         return BUSY if self.busy_ms <= now_ms < self.busy_ms + BUSY_MS else 1
 
 
@@ -93,9 +93,9 @@ class HedgingSimulator:
         self._now, self._number = start.now_ms, start.view
         at = [start.now_ms + HOUR_MS * self._rng.randrange(2, 20) for _ in range(6)]
         self.places = [
-            _Place(CHAIN, b"\x11" * 20, 500, 20_000, at[0], at[1]),
-            _Place(10, b"\x12" * 20, 400, 45_000, at[2], at[3]),
-            _Place(42161, b"\x13" * 20, 450, 30_000, at[4], at[5]),
+            _SimulatedVenue(CHAIN, b"\x11" * 20, 500, 20_000, at[0], at[1]),
+            _SimulatedVenue(10, b"\x12" * 20, 400, 45_000, at[2], at[3]),
+            _SimulatedVenue(42161, b"\x13" * 20, 450, 30_000, at[4], at[5]),
         ]
         self._markets = {coin: MarketScore() for coin in self._coins}
         self._inside = self._counted = self._exposure = self._squares = 0
@@ -129,14 +129,14 @@ class HedgingSimulator:
         for coin in self._coins:
             self._trade(coin, span)
         for place in self.places:
-            self._pass(place, span)
-        told = any(place.is_stopped(at_ms) for place in self.places)
+            self._advance_venue(place, span)
+        is_any_stopped = any(place.is_stopped(at_ms) for place in self.places)
         for worth in self.net().values():
             self._exposure += abs(worth)
-            if not told:
+            if not is_any_stopped:
                 self._counted += 1
                 self._inside += abs(worth) <= BAND
-        return self._shown()
+        return self._build_view()
 
     def _trade(self, coin: bytes, span_ms: int) -> None:
         """Apply the next inflow or outflow of a wave. Holdings never become negative."""
@@ -149,7 +149,7 @@ class HedgingSimulator:
             size = sizing.size_within(abs(worth), price.price, price.decimals)
             self._held[coin] += size if worth > 0 else -min(size, self._held[coin])
 
-    def _pass(self, place: _Place, span_ms: int) -> None:
+    def _advance_venue(self, place: _SimulatedVenue, span_ms: int) -> None:
         """Fill a venue's due orders, charge funding, and update its rate."""
         for coin, size in place.sizes.items():
             owed = self._worth(coin, size) * place.funding_ppm * span_ms // (DAY_MS * PPM)
@@ -161,7 +161,7 @@ class HedgingSimulator:
         if self._rng.randrange(HOUR_MS) < span_ms:
             place.funding_ppm = place.funding_ppm * 9 // 10 + self._rng.randrange(-60, 61)
 
-    def _shown(self) -> MarketView:
+    def _build_view(self) -> MarketView:
         legs = [
             Leg(place.chain, place.venue, coin, PERP, size, 0, 0)
             for place in self.places
@@ -179,7 +179,7 @@ class HedgingSimulator:
             depth=(),
             prices=tuple(self._prices[price.market] for price in self._start.prices),
             gas=tuple(
-                Gas(place.chain, GAS_WEI * place.times(self._now), START_PRICE)
+                Gas(place.chain, GAS_WEI * place.congestion_factor(self._now), START_PRICE)
                 for place in self.places
             ),
             inventory=tuple(Holding(CHAIN, coin, Wide(self._held[coin])) for coin in self._coins),
@@ -191,15 +191,15 @@ class HedgingSimulator:
             venues=tuple(self._row(place, coin) for place in self.places for coin in self._coins),
         )
 
-    def _row(self, place: _Place, coin: bytes) -> Venue:
+    def _row(self, place: _SimulatedVenue, coin: bytes) -> Venue:
         waiting = sum(size for _, market, size in place.orders if market == coin)
         return Venue(
             OWN, place.chain, place.venue, coin, self._capacity(place), self._now + DAY_MS,
             place.fee_ppm, ORDER_FEE, place.funding_ppm,
-            place.latency_ms * place.times(self._now), Wide(waiting),
+            place.latency_ms * place.congestion_factor(self._now), Wide(waiting),
         )  # fmt: skip
 
-    def _capacity(self, place: _Place) -> int:
+    def _capacity(self, place: _SimulatedVenue) -> int:
         used = sum(abs(self._worth(coin, size)) for coin, size in place.sizes.items())
         return (
             VENUE_CAPACITY
@@ -229,12 +229,12 @@ class HedgingSimulator:
         if not size or beyond or step.kind not in ("open", "reduce") or place.is_stopped(self._now):
             self.score.void += 1
             return
-        times = place.times(self._now)
-        place.orders.append((self._now + place.latency_ms * times, coin, size))
-        gas = ceil_div(GAS_UNITS * GAS_WEI * times * START_PRICE, WEI_PRICE)
-        self._book(act, coin, worth, ceil_div(worth * place.fee_ppm, PPM) + ORDER_FEE, gas)
+        congestion_factor = place.congestion_factor(self._now)
+        place.orders.append((self._now + place.latency_ms * congestion_factor, coin, size))
+        gas = ceil_div(GAS_UNITS * GAS_WEI * congestion_factor * START_PRICE, WEI_PRICE)
+        self._record_trade(act, coin, worth, ceil_div(worth * place.fee_ppm, PPM) + ORDER_FEE, gas)
 
-    def _book(self, act: Act, coin: bytes, worth: int, fee: int, gas: int) -> None:
+    def _record_trade(self, act: Act, coin: bytes, worth: int, fee: int, gas: int) -> None:
         score, market = self.score, self._markets[coin]
         score.executed += 1
         score.volume += worth

@@ -32,7 +32,7 @@ GRACE_TICKS = 30
 
 
 @dataclass(slots=True)
-class Holder:
+class SimulatedAccount:
     """One account: its legs, whether a task is open, and how many it has had."""
 
     id: bytes
@@ -105,7 +105,7 @@ class MarketSimulator:
             if task.terms[0].asset == task.market
         }
         self.holders = [
-            Holder(
+            SimulatedAccount(
                 account.account,
                 {(leg.venue, leg.market, leg.kind): leg for leg in api.legs_of(account)},
             )
@@ -116,13 +116,13 @@ class MarketSimulator:
         self._busy = np.zeros(len(self.holders), dtype=bool)
         """Accounts with an open task or a negative net worth."""
         for index in range(len(self.holders)):
-            self._relevel(index)
+            self._sync_account(index)
         self.bad_debt = 0
         self.insured = 0
         self.now_ms = start.now_ms
         self.number = start.view
 
-    def _relevel(self, index: int) -> None:
+    def _sync_account(self, index: int) -> None:
         """Write an account's legs into the columns."""
         holder = self.holders[index]
         rows = [
@@ -140,7 +140,7 @@ class MarketSimulator:
         self._columns.put(index, rows)
         holder.packed = api.pack_legs(list(holder.legs.values()))
 
-    def margin(self, holder: Holder) -> Margin:
+    def margin(self, holder: SimulatedAccount) -> Margin:
         """Return an account's numbers at the current prices."""
         equity = requirement = debt = worth = 0
         for leg in holder.legs.values():
@@ -177,7 +177,7 @@ class MarketSimulator:
             self.gas, self.depth = self.conditions.gas(), self.conditions.depth()
         return self._view(1)
 
-    def again(self) -> MarketView:
+    def current_view(self) -> MarketView:
         """Return the view of the same moment after a liquidation."""
         return self._view(0)
 
@@ -187,7 +187,7 @@ class MarketSimulator:
         near = np.flatnonzero(is_near(*sums[:3]))
         indices, sums = self._columns.accounts[near], sums[:, near]
         equity, need, debt, worth = sums
-        tasks, gone = self._judge(indices, sums, (equity < need) | (worth < 0), passed)
+        tasks, gone = self._update_tasks(indices, sums, (equity < need) | (worth < 0), passed)
         shown = [self.holders[index] for index in indices.tolist()]
         accounts: Iterable[Account] = map(
             Account,
@@ -218,7 +218,7 @@ class MarketSimulator:
             depth=self.depth,
         )
 
-    def _judge(
+    def _update_tasks(
         self, indices: Ints, sums: Ints, short: "np.ndarray[Any, np.dtype[np.bool_]]", passed: int
     ) -> tuple[list[Task], set[int]]:
         """Update tasks and bad debt; return the tasks and the indices of accounts taken over."""
@@ -259,10 +259,10 @@ class MarketSimulator:
             holder.legs[key] = msgspec.structs.replace(leg, size=0, quote=0)
         holder.tasks.clear()
         holder.broken_ticks = 0
-        self._relevel(index)
+        self._sync_account(index)
         return True
 
-    def _open_tasks(self, holder: Holder, margin: Margin) -> None:
+    def _open_tasks(self, holder: SimulatedAccount, margin: Margin) -> None:
         change = msgspec.structs.replace
         for leg in holder.legs.values():
             template = self.templates.get((leg.venue, leg.market))
@@ -278,11 +278,11 @@ class MarketSimulator:
                 digest = hashlib.blake2b(name, digest_size=32).digest()
                 holder.tasks[key] = change(template, task=digest, account=holder.id)
             if leg.kind == PERP:
-                most = self._target_size(leg, margin, template)
+                max_size = self._target_size(leg, margin, template)
             else:  # older records state a fixed bound, and keep it so that their results hold
-                most = template.max_size or ceil_div(leg.size * template.close_ppm, PPM)
-            if holder.tasks[key].max_size != most:
-                holder.tasks[key] = change(holder.tasks[key], max_size=Wide(most))
+                max_size = template.max_size or ceil_div(leg.size * template.close_ppm, PPM)
+            if holder.tasks[key].max_size != max_size:
+                holder.tasks[key] = change(holder.tasks[key], max_size=Wide(max_size))
 
     def _target_size(self, leg: Leg, margin: Margin, task: Task) -> int:
         price, decimals = self.prices[leg.market], self.decimals[leg.market]
@@ -330,7 +330,7 @@ class MarketSimulator:
         gross = act(holder, task, leg, size)
         if gross is None:
             return Settled(-self.gas_cost(task), 0, healed=False, reverted=True)
-        self._relevel(index)
+        self._sync_account(index)
         after = self.margin(holder)
         healed = after.equity >= after.requirement
         if healed:
@@ -353,10 +353,10 @@ class MarketSimulator:
             size=leg.size - side * size,
             quote=leg.quote + side * value - ceil_div(value * cost_ppm, PPM),
         )
-        self._relevel(index)
+        self._sync_account(index)
         return value
 
-    def _close(self, holder: Holder, task: Task, leg: Leg, size: int) -> int:
+    def _close(self, holder: SimulatedAccount, task: Task, leg: Leg, size: int) -> int:
         price, decimals = self.prices[task.market], self.decimals[task.market]
         value = sizing.value_floor(size, price, decimals)
         bonus = value * task.terms[0].bonus_ppm // PPM
@@ -367,7 +367,7 @@ class MarketSimulator:
         )
         return bonus
 
-    def _seize(self, holder: Holder, task: Task, leg: Leg, size: int) -> int | None:
+    def _seize(self, holder: SimulatedAccount, task: Task, leg: Leg, size: int) -> int | None:
         """Repay debt, sell the most profitable collateral and return the gain; None: reverted."""
         paid = sizing.value_ceil(size, self.prices[task.market], self.decimals[task.market])
         best: tuple[int, Leg, int] | None = None

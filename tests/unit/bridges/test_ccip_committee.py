@@ -16,7 +16,7 @@ from keeper.bridges.origins import origins_of
 from keeper.bridges.port import BridgeCall, Crossing
 from keeper.bridges.relayer import BridgeRelayer
 from keeper.chain.port import BlockRef, Header, Level, Log
-from keeper.common.abi import answers
+from keeper.common.abi import decode_output
 from keeper.common.ecdsa import ORDER, sign
 from keeper.common.errors import RemoteFault
 from keeper.common.hashing import keccak
@@ -63,7 +63,7 @@ def test_the_threshold_makes_it_ready_with_signatures_by_rising_address() -> Non
     assert (ready.id, ready.turn) == (name, (3 - 5) % 4)
     assert (ready.send.chain, ready.send.to) == (THERE.chain, THERE.off_ramp)
     kinds = ("bytes", "address[]", "bytes[]", "uint32")
-    shown, verifiers, (proof,), gas = answers(kinds, ready.send.data[4:])
+    shown, verifiers, (proof,), gas = decode_output(kinds, ready.send.data[4:])
     assert (shown, verifiers, gas) == (raw, ("0x" + THERE.resolver.hex(),), 0)
     assert proof[:6] == b"KEEP" + (192).to_bytes(2, "big")
     digest = signed_digest(b"KEEP", name)

@@ -12,7 +12,7 @@ from keeper.bridges.ccip.config_checks import LOCKING_POOL, CcipEnd, VerifierCom
 from keeper.bridges.ccip.lane import PAID_OUT, Ccip
 from keeper.bridges.port import UNBOUNDED, Crossing, LaneTerms, Stage, build_lane
 from keeper.chain.port import Log
-from keeper.common.abi import answers, word
+from keeper.common.abi import decode_output, word
 from keeper.common.hashing import keccak
 from keeper.route.graph import fault_of
 from keeper.settings.parameters import BridgeClass
@@ -165,7 +165,7 @@ def test_a_list_that_unpacks_to_gigabytes_is_not_unpacked() -> None:
     blob = (60_000).to_bytes(32, "big") + bytes(60_000)
     head = [(32).to_bytes(32, "big"), size.to_bytes(32, "big")]
     bomb = b"".join([*head, *[(32 * size).to_bytes(32, "big")] * size, blob])
-    assert len(answers(("bytes[]",), bomb)[0]) == size, "240 MB of 190 kB"
+    assert len(decode_output(("bytes[]",), bomb)[0]) == size, "240 MB of 190 kB"
     place = next(place for place, reply in enumerate(good) if reply == told("bytes[]", [HERE_POOL]))
     replies = [*good[:place], bomb, *good[place + 1 :]]
     assert LANE.quoted(OUT, replies).fault == "its contracts do not answer as CCIP 2.0's do"

@@ -9,7 +9,7 @@ import trio.testing
 
 from keeper.chain.endpoints import Endpoints, TooFewAnswers
 from keeper.chain.provider_limits import EndpointRefusal
-from keeper.chain.rpc import Request, Rpc, RpcError, down
+from keeper.chain.rpc import Request, Rpc, RpcError, endpoint_down
 from keeper.common.errors import ConfigError, RemoteFault
 from keeper.common.reasons import Reason
 
@@ -34,7 +34,7 @@ class Fake:
         return [await self.call(*request) for request in requests]
 
     async def aclose(self) -> None:
-        self.value = down(self.name, "closed")
+        self.value = endpoint_down(self.name, "closed")
 
 
 async def value(rpc: Rpc) -> Any:
@@ -69,7 +69,7 @@ async def test_a_late_answer_is_hedged(autojump_clock: trio.testing.MockClock) -
 async def test_a_dead_one_is_asked_last_until_it_recovers(
     autojump_clock: trio.testing.MockClock,
 ) -> None:
-    dead, alive = Fake("dead", down("dead", "refused"), delay=0), Fake("alive")
+    dead, alive = Fake("dead", endpoint_down("dead", "refused"), delay=0), Fake("alive")
     endpoints = Endpoints([dead, alive], quorum=1)
     for _ in range(6):
         assert await endpoints.first_answer(value) == 1
@@ -83,7 +83,9 @@ async def test_a_dead_one_is_asked_last_until_it_recovers(
 
 
 async def test_all_down_says_so(autojump_clock: trio.testing.MockClock) -> None:
-    endpoints = Endpoints([Fake("a", delay=9), Fake("b", down("b", "refused"))], attempt_s=1)
+    endpoints = Endpoints(
+        [Fake("a", delay=9), Fake("b", endpoint_down("b", "refused"))], attempt_s=1
+    )
     with pytest.raises(RemoteFault) as caught:
         await endpoints.first_answer(value)
     assert caught.value.reason is Reason.ENDPOINT_DOWN

@@ -16,7 +16,7 @@ from keeper.chain.evm.client import EvmChain
 from keeper.chain.evm.mpt import EMPTY_ROOT
 from keeper.chain.finality import Anchored, DepthFinality, Tag
 from keeper.chain.port import Call, ChainEvent, Fees, Level
-from keeper.chain.rpc import Request, RpcError, down
+from keeper.chain.rpc import Request, RpcError, endpoint_down
 from keeper.chain.tracker import NeedsParent, Tracker
 from keeper.common.errors import RemoteFault
 from keeper.common.hashing import keccak
@@ -317,7 +317,7 @@ async def test_a_refusal_and_a_silence_are_no_refusal(
     refusing = {"eth_sendRawTransaction": RpcError("a", -32000, "nonce too low")}
     for other, reason in (
         ("silence", Reason.ENDPOINT_DOWN),
-        (down("b", "refused"), Reason.ENDPOINT_DOWN),
+        (endpoint_down("b", "refused"), Reason.ENDPOINT_DOWN),
         (refusing["eth_sendRawTransaction"], Reason.TX_REFUSED),
     ):
         chain = chain_of(Scripted("a", refusing), Scripted("b", {"eth_sendRawTransaction": other}))

@@ -11,7 +11,7 @@ from keeper.cli import hedge
 from keeper.common.errors import ConfigError
 
 SAYS = "ETH is 4,400.00 USD long of at most 5,000.00: open 1,400.00 short on chain 2 for 560 ppm"
-TOLD = {
+RECORDED = {
     "coins": [{"coin": "ETH", "says": SAYS, "trades": 1}],
     "places": [
         {
@@ -26,7 +26,7 @@ TOLD = {
 @pytest.fixture
 def node(monkeypatch: pytest.MonkeyPatch) -> dict[str, Any]:
     """A node that answers, without one."""
-    status: dict[str, Any] = {"hedging": TOLD}
+    status: dict[str, Any] = {"hedging": RECORDED}
     http = type("Http", (), {"host": "127.0.0.1", "port": 1})
     monkeypatch.setattr(hedge.config, "load", lambda home: type("Config", (), {"http": http}))
     monkeypatch.setattr(hedge, "fetch", lambda host, port: status)

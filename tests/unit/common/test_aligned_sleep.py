@@ -3,7 +3,7 @@
 import trio
 import trio.testing
 
-from keeper.common.aligned_sleep import ALIGNMENT_S, rest
+from keeper.common.aligned_sleep import ALIGNMENT_S, aligned_sleep
 
 
 async def test_sleeps_end_together_and_keep_their_period(
@@ -14,7 +14,7 @@ async def test_sleeps_end_together_and_keep_their_period(
     async def work(at: int, seconds: float) -> None:
         await trio.sleep(0.05 * at)
         while True:
-            await rest(seconds)
+            await aligned_sleep(seconds)
             woke[at].append(trio.current_time())
             await trio.sleep(0.001)
 

@@ -119,7 +119,7 @@ async def test_a_delivery_is_sent_again_only_if_the_last_one_had_no_effect(state
     ("method", "kind"),
     [
         (RescueMethod.REPAY, CallKind.REPAYMENT),
-        (RescueMethod.BRING, CallKind.BRIDGE_SEND),
+        (RescueMethod.TRANSFER, CallKind.BRIDGE_SEND),
         (RescueMethod.UNWIND, CallKind.UNWIND),
     ],
 )

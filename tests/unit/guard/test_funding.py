@@ -33,7 +33,7 @@ def transfers(balances, account=ACCOUNT, debt=DEBT):
     routes = RouteQuotes([MemoryBridge()], balances, float, None)
     finder = SourceFinder(HOME, balances.funds[HOME], balances, routes, 4)
     sources = finder.sources_for(account, Position(account.owner, HOME, 1_200_000, (debt,), ()))
-    return [one for one in sources if one.method is RescueMethod.BRING]
+    return [one for one in sources if one.method is RescueMethod.TRANSFER]
 
 
 def test_a_route_is_unusable_until_it_was_checked(balances):

@@ -10,7 +10,7 @@ from keeper.guard.port import Phase, RescueProgress
 from keeper.guard.rescue import GuardedAccount, GuardSettings, Rescue, RescueMethod, RescueState
 from keeper.guard.store import GuardStore
 
-REPAY, BRING, UNWIND = RescueMethod
+REPAY, TRANSFER, UNWIND = RescueMethod
 NOW = 10 * DAY_S
 
 
@@ -30,11 +30,11 @@ def rescue(method, phase, age_s=1, name=b"id", **fields):
         (rescue(REPAY, Phase.FAILED), False, 0, 0, 0),
         (rescue(REPAY, Phase.DONE, DAY_S), False, 0, 0, 0),
         (rescue(UNWIND, Phase.SENDING), True, 0, 0, 0),
-        (rescue(BRING, Phase.IN_TRANSIT, fee=1), False, 100, 101, 0),
-        (rescue(BRING, Phase.IN_TRANSIT, 2 * DAY_S), False, 0, 100, 0),
-        (rescue(BRING, Phase.DONE, fee=1), False, 0, 1, 100),
-        (rescue(BRING, Phase.DONE, missing=True), False, 0, 100, 0),
-        (rescue(BRING, Phase.DONE, repays_on_arrival=True), False, 0, 100, 0),
+        (rescue(TRANSFER, Phase.IN_TRANSIT, fee=1), False, 100, 101, 0),
+        (rescue(TRANSFER, Phase.IN_TRANSIT, 2 * DAY_S), False, 0, 100, 0),
+        (rescue(TRANSFER, Phase.DONE, fee=1), False, 0, 1, 100),
+        (rescue(TRANSFER, Phase.DONE, missing=True), False, 0, 100, 0),
+        (rescue(TRANSFER, Phase.DONE, repays_on_arrival=True), False, 0, 100, 0),
     ],
 )
 def test_what_left_the_keeper_counts_until_it_is_back(made, acting, incoming, spent, unused):
@@ -49,13 +49,13 @@ def test_what_left_the_keeper_counts_until_it_is_back(made, acting, incoming, sp
 
 @pytest.mark.parametrize("age_s", range(28, 34))
 def test_a_transfer_is_always_either_incoming_or_blocks_its_route(age_s):
-    made, progress = rescue(BRING, Phase.IN_TRANSIT, age_s)
+    made, progress = rescue(TRANSFER, Phase.IN_TRANSIT, age_s)
     blocked = route_record([made], progress, NOW).blocked
     assert bool(usage_of([made], progress, NOW).incoming) != bool(blocked)
 
 
 def test_a_route_takes_as_long_as_its_transfers_took():
-    made, _ = rescue(BRING, Phase.DONE, 500, arrived_s=NOW - 300)
+    made, _ = rescue(TRANSFER, Phase.DONE, 500, arrived_s=NOW - 300)
     assert route_record([made], {}, NOW).seconds == {"source": 200}
 
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from keeper.common.abi import answers
+from keeper.common.abi import decode_output
 from keeper.guard.adapters.morpho_blue import MorphoMarket
 from keeper.venues.morpho_blue.section import MorphoSpec
 from tests.support import stub_lenders as stub
@@ -42,7 +42,7 @@ async def test_a_repayment_goes_through_the_helper_only_if_it_has_a_bound(market
     (debt,) = (await position(market)).debts
     arguments = "(address,address,address,address,uint256)", "uint256", "uint256"
     direct = market.repay(stub.ALICE, debt, 77, None)
-    assert (direct.to, answers(arguments, direct.data[4:228])[1:]) == (stub.BLUE, (77, 0))
+    assert (direct.to, decode_output(arguments, direct.data[4:228])[1:]) == (stub.BLUE, (77, 0))
     bounded = market.repay(stub.ALICE, debt, 77, 1_100_000)
     assert bounded.to != stub.BLUE
-    assert answers(arguments[1:], bounded.data[-64:]) == (77, 11 * stub.WAD // 10)
+    assert decode_output(arguments[1:], bounded.data[-64:]) == (77, 11 * stub.WAD // 10)

@@ -15,11 +15,11 @@ from keeper.guard.protection import ProtectionState, assess
 from keeper.guard.rescue import AUTO, GuardSettings, Rescue, RescueMethod
 from keeper.guard.trigger import CORRELATED, VOLATILE
 
-REPAY, BRING, UNWIND = RescueMethod
+REPAY, TRANSFER, UNWIND = RescueMethod
 DEBT = 10_000 * USD
 HERE = FundingSource(REPAY, "here", "local USDC", DEBT, 4, "here", USD)
-FAR = FundingSource(BRING, "far", "bridged USDC", DEBT, 20, "far", 2 * USD, 1_000)
-SLOW = FundingSource(BRING, "slow", "slow USDC", DEBT, 900, "slow", USD)
+FAR = FundingSource(TRANSFER, "far", "bridged USDC", DEBT, 20, "far", 2 * USD, 1_000)
+SLOW = FundingSource(TRANSFER, "slow", "slow USDC", DEBT, 900, "slow", USD)
 SELL = FundingSource(
     UNWIND, "sell", "WETH", DEBT, 4, "", 2 * USD, 3_500, threshold_ppm=830_000,
     below_ppm=1_100_000, above_ppm=1_200_000,

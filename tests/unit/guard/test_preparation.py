@@ -6,7 +6,7 @@ from types import SimpleNamespace
 import pytest
 
 from keeper.bridges.port import BridgeCall
-from keeper.common.abi import answers
+from keeper.common.abi import decode_output
 from keeper.guard.balances import ChainFunds
 from keeper.guard.funding import repay_id
 from keeper.guard.lending import LendingChain
@@ -39,7 +39,7 @@ def draft(method, dollars):
 
 
 def approved(rescue):
-    return [answers(("address", "uint256"), call.data[4:])[1] for call in rescue.sends[:-1]]
+    return [decode_output(("address", "uint256"), call.data[4:])[1] for call in rescue.sends[:-1]]
 
 
 @pytest.mark.parametrize(

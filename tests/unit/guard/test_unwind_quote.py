@@ -5,7 +5,7 @@ from dataclasses import replace
 import pytest
 
 from keeper.chain.port import Simulation
-from keeper.common.abi import answers
+from keeper.common.abi import decode_output
 from keeper.guard.position import Position, TokenPosition
 from keeper.guard.unwind_order import UNLIMITED, SignedOrder, UnwindOrder, order_data
 from keeper.guard.unwind_quote import UnwindQuote, quote_unwind
@@ -53,7 +53,7 @@ async def quote(uniswap, position=POSITION, **changes):
 
 
 def repaid(calls):
-    return [answers(ARGUMENTS, call.data[4:])[2] for call in calls]
+    return [decode_output(ARGUMENTS, call.data[4:])[2] for call in calls]
 
 
 async def test_a_sound_order_can_repay_the_debt_through_the_direct_pool(uniswap):
@@ -67,7 +67,7 @@ async def test_a_sound_order_can_repay_the_debt_through_the_direct_pool(uniswap)
 async def test_the_simulation_comes_from_the_owner_without_health_factor_limits(uniswap):
     await quote(uniswap)
     simulation = uniswap.chain.asked[-1]
-    order, _, amount, _, _ = answers(ARGUMENTS, simulation.data[4:])
+    order, _, amount, _, _ = decode_output(ARGUMENTS, simulation.data[4:])
     assert (simulation.sender, amount) == (ALICE, UNLIMITED)
     assert min(order[3:5]) > UNLIMITED - 10**12
 
@@ -198,10 +198,10 @@ async def test_collateral_without_a_pool_is_redeemed_and_sold_in_the_senders_san
     assert found.cost_ppm == 2_506, "1.0005 / 0.998 - 1, rounded up"
     assert found.sale.collateral_for(2_000 * 10**6) == 101 * WAD // 100
     (call,) = await found.calls(IN_VAULT, 10**9)
-    (redeem, sale), action = answers(WITH_SWAPS, call.data[4:])
+    (redeem, sale), action = decode_output(WITH_SWAPS, call.data[4:])
     assert [redeem[2], sale[2]] == ["0x" + VAULT.hex(), "0x" + DEX.router.hex()]
     assert sandbox_address(KEEPER, HELPER) in redeem[4]
-    assert answers(ARGUMENTS, action[4:])[2] == 10**9
+    assert decode_output(ARGUMENTS, action[4:])[2] == 10**9
 
 
 async def test_a_route_whose_simulation_fails_is_named_and_not_used(vault):

@@ -7,7 +7,7 @@ import pytest
 from eth_abi.abi import encode
 from eth_account import Account
 
-from keeper.common.abi import answers
+from keeper.common.abi import decode_output
 from keeper.guard.position import Position, TokenPosition
 from keeper.guard.unwind_order import UNLIMITED, SignedOrder, UnwindOrder, helper_of, permit_call
 from keeper.guard.unwind_signing import signing_of
@@ -77,7 +77,7 @@ async def test_a_hardware_wallets_signatures_are_normalized_for_the_contracts():
     signed = found.signed(ORDER, *(one[:64] + bytes([one[64] - 27]) for one in (order, permit)))
     assert signed == SignedOrder(ORDER, order, found.helper, SHARE, permit)
     types = ("address", "address", "uint256", "uint256", "uint8", "bytes32", "bytes32")
-    *_, value, until, v, r, s = answers(types, permit_call(signed)[4:])
+    *_, value, until, v, r, s = decode_output(types, permit_call(signed)[4:])
     assert (value, until, r + s + bytes([v])) == (UNLIMITED, ORDER.until, permit)
 
 

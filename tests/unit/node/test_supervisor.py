@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 import trio
 
-from keeper.chain.rpc import down
+from keeper.chain.rpc import endpoint_down
 from keeper.common.errors import ConfigError, StoreBlockedError
 from keeper.common.metrics import Metrics
 from keeper.common.store import Store
@@ -177,7 +177,7 @@ class Endpoint:
 
     async def call(self, method: str, params: object = ()) -> str:
         if self.answer == "late" and trio.current_time() < 30:
-            raise down(self.name, "connection refused")
+            raise endpoint_down(self.name, "connection refused")
         if self.answer == "dead":
             await trio.sleep_forever()
         return "0x7" if self.answer == "other" else "0x5"

@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 
 from keeper.common.errors import ConfigError
 from keeper.common.units import PPM
-from keeper.route.files import graph_of
+from keeper.route.files import parse_graph
 from keeper.route.graph import Graph, Place, edges_of, output_for
 from keeper.route.quote import RouteRequest, check_quote, quote
 from keeper.route.ticks import (
@@ -99,7 +99,7 @@ def test_a_pool_with_ticks_in_a_graph_file() -> None:
         "liquidity": str(book.liquidity), "ticks": [[t, str(n)] for t, n in book.crossings],
         "words": [book.first, book.last],
     }  # fmt: skip
-    (read,) = graph_of(json.dumps({"swaps": [row]}), "here").swaps
+    (read,) = parse_graph(json.dumps({"swaps": [row]}), "here").swaps
     assert read == replace(tick_swap(0x11, 2))
     with pytest.raises(ConfigError, match="not a routing graph"):
-        graph_of(json.dumps({"swaps": [{**row, "tick": 7}]}), "here")
+        parse_graph(json.dumps({"swaps": [{**row, "tick": 7}]}), "here")

@@ -6,7 +6,7 @@ from dataclasses import replace
 import pytest
 
 from keeper.chain.port import Receipt
-from keeper.common.abi import answers, calldata
+from keeper.common.abi import calldata, decode_output
 from keeper.common.legs import LegKind
 from keeper.common.plan import Step, StepKind
 from keeper.common.units import symbol
@@ -209,7 +209,7 @@ async def test_morpho_lends_for_free_if_it_has_the_amount_and_a_margin(
     venue = await venue_of(aave)
     await venue.view([ALICE], aave.chain.header)
     data = venue.whole([liquidation(4_000), sale()]).call.data[4:]
-    job, exit_, *rest = answers((JOB, EXIT, "address", "uint256", "uint256"), data)
+    job, exit_, *rest = decode_output((JOB, EXIT, "address", "uint256", "uint256"), data)
     assert (job[4], exit_[2]) == (4_000 * 10**6, PATH)
     assert rest == ["0x" + lender.hex(), kind, (3_900 - fee) * 10**6 - 1]
 
@@ -218,7 +218,7 @@ async def test_one_call_must_earn_its_gas_and_its_tip(aave):
     venue = await venue_of(aave)
     await venue.view([ALICE], aave.chain.header)
     data = venue.whole([liquidation(4_000)], tip=WAD // 1_000).call.data[4:]
-    assert answers((JOB, EXIT, "address", "uint256", "uint256"), data)[-1] == 2_940_000
+    assert decode_output((JOB, EXIT, "address", "uint256", "uint256"), data)[-1] == 2_940_000
 
 
 @pytest.mark.parametrize(("size", "asked"), [(16_498, 16_498_000_000), (16_499, 16_531_998_001)])
@@ -269,7 +269,9 @@ async def test_collateral_that_is_lent_out_is_taken_as_shares_and_redeemed_later
         venue.call(sale(), before)
     cash[aave.weth.share] = 21 * WAD // 10
     await venue.view([ALICE], aave.chain.mine())
-    job, *_, least = answers((JOB, "address", EXIT, "uint256"), venue.call(sale(), before).data[4:])
+    job, *_, least = decode_output(
+        (JOB, "address", EXIT, "uint256"), venue.call(sale(), before).data[4:]
+    )
     assert (job[4], least) == (21 * WAD // 10, 4_116 * 10**6)
 
 
@@ -298,7 +300,7 @@ async def test_quotes_are_prepared_for_closeness_to_liquidation_before_size(aave
     aave.chain.asked.clear()
     await venue.maintain(aave.chain.header)
     quotes = [call.data[4:] for call in aave.chain.asked if call.to == DEX.quoter]
-    largest = max(answers(("bytes", "uint256"), data)[1] for data in quotes)
+    largest = max(decode_output(("bytes", "uint256"), data)[1] for data in quotes)
     assert math.isclose(largest, 2 * WAD, rel_tol=0.01)
 
 

@@ -6,7 +6,7 @@ import pytest
 from eth_abi.abi import encode
 
 from keeper.chain.port import BlockRef, Log
-from keeper.common.abi import answers, calldata
+from keeper.common.abi import calldata, decode_output
 from keeper.common.hashing import keccak
 from keeper.common.legs import Leg, LegKind
 from keeper.common.plan import Step, StepKind
@@ -59,7 +59,7 @@ def test_signatures_keep_tuples_whole() -> None:
 
 def test_an_outsiders_answer_is_refused_by_its_size() -> None:
     with pytest.raises(ValueError, match="3 bytes"):
-        answers(("uint256",), b"abc")
+        decode_output(("uint256",), b"abc")
 
 
 def test_aave_reads_legs_and_terms() -> None:

@@ -7,7 +7,7 @@ from types import SimpleNamespace
 import pytest
 
 from keeper.chain.port import BlockRef, Simulation
-from keeper.common.abi import answers
+from keeper.common.abi import decode_output
 from keeper.common.units import symbol
 from keeper.venues import close_contract
 from keeper.venues.block_reader import BlockReader
@@ -43,7 +43,7 @@ def test_every_call_carries_its_minimum_profit():
         (job, exit_): close_contract.pre_liquidate(JOB, DEX, b"", 77),
     }
     for types, call in calls.items():
-        assert answers((*types, "uint256"), call.data[4:])[-1] == 77
+        assert decode_output((*types, "uint256"), call.data[4:])[-1] == 77
 
 
 def test_the_first_helper_is_used_until_the_current_one_is_deployed():

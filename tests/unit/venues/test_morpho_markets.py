@@ -7,7 +7,7 @@ import pytest
 from eth_abi.abi import encode
 
 from keeper.chain.port import BlockRef, Call, Fees, Header, Simulation
-from keeper.common.abi import answers, word
+from keeper.common.abi import decode_output, word
 from keeper.common.hashing import keccak
 from keeper.common.plan import Step, StepKind
 from keeper.common.units import PPM, BlockNumber, ChainId, Timestamp, Wei
@@ -103,5 +103,5 @@ async def test_collateral_is_taken_whole_only_where_more_is_owed(
     args = (("account", view.tasks[0].account), ("size", size))
     whole = venue.whole([Step("a", CHAIN, StepKind.LIQUIDATE, BLUE, args)])
     assert whole is not None
-    seized, shares = answers(CLOSE, whole.call.data[4:])[3:5]
+    seized, shares = decode_output(CLOSE, whole.call.data[4:])[3:5]
     assert (seized, shares) == ((COLLATERAL, 0) if collateral else (0, OWED * 10**6))

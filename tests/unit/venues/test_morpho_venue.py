@@ -2,7 +2,7 @@
 
 import pytest
 
-from keeper.common.abi import answers
+from keeper.common.abi import decode_output
 from keeper.common.plan import Step, StepKind
 from keeper.common.units import symbol
 from keeper.transactions.profit import NATIVE, Price
@@ -137,7 +137,7 @@ async def test_all_collateral_is_seized_if_the_repayment_buys_nearly_all(
     arguments = ("account", venue.account(FIRST + ALICE)), ("size", size * 10**6)
     call = venue.whole([Step("one", CHAIN, StepKind.LIQUIDATE, BLUE, arguments)]).call
     types = ("address",) * 5 + ("uint256", "address", "uint256", "uint256", "(address,bool,bytes)")
-    *_, seized, shares, _, least = answers((*types, "uint256"), call.data[4:])
+    *_, seized, shares, _, least = decode_output((*types, "uint256"), call.data[4:])
     assert ((seized, shares), least) == (amounts, 460_000)
 
 
@@ -239,7 +239,7 @@ async def test_a_pre_liquidation_repays_at_most_its_close_factor_through_its_con
     close = Step("one", CHAIN, StepKind.LIQUIDATE, BLUE, arguments)
     sale = Step("two", CHAIN, StepKind.SWAP, DEX.router, (("least_out", 10_100 * 10**6),))
     types = "(address,address,address,address,uint256)", "(address,bool,bytes)", "uint256"
-    job, _, least = answers(types, venue.whole([close, sale]).call.data[4:])
+    job, _, least = decode_output(types, venue.whole([close, sale]).call.data[4:])
     assert (job[0], job[4], least) == ("0x" + PRE.hex(), 6_640 * 10**12, 100 * 10**6)
     change = event(BLUE, (events.LIQUIDATE, FIRST, BOB, ALICE))
     assert venue.touched([change]) == {FIRST + ALICE, PRE + ALICE}

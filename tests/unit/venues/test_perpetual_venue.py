@@ -3,7 +3,7 @@
 import pytest
 
 from keeper.chain.port import Simulation
-from keeper.common.abi import answers
+from keeper.common.abi import decode_output
 from keeper.common.legs import Leg, LegKind
 from keeper.common.plan import Step, StepKind
 from keeper.common.units import symbol
@@ -61,7 +61,7 @@ async def test_a_view_holds_traders_with_a_position_below_a_health_of_1_2(chain)
     assert (task.max_size, task.terms[0].bonus_ppm) == (4 * WAD, 12_500)
     arguments = ("account", account_of(ALICE)), ("size", WAD)
     call = venue.call(Step("one", CHAIN, StepKind.LIQUIDATE, CLEARING, arguments), ())
-    assert answers(("address", "address", "int256"), call.data[4:])[2] == -WAD
+    assert decode_output(("address", "address", "int256"), call.data[4:])[2] == -WAD
 
 
 async def test_a_liquidation_that_fails_in_simulation_gets_no_task(chain):

@@ -41,10 +41,10 @@ def test_a_small_deposit_counts_in_full_at_the_minimum_depth() -> None:
 
 def test_dust_is_neither_kept_nor_credited() -> None:
     env = CoinEnv()
-    env.block(env.pay((0, env.network.least - 1)), env.pay((1, env.network.least)))
+    env.block(env.pay((0, env.network.min_deposit - 1)), env.pay((1, env.network.min_deposit)))
     assert (env.coins(0), len(env.coins(1))) == ((), 1)
-    assert env.balance(1) == env.network.least - kept_back(env)
-    assert int.from_bytes(env.table.get(VAULT, HELD) or b"", "big") == env.network.least
+    assert env.balance(1) == env.network.min_deposit - kept_back(env)
+    assert int.from_bytes(env.table.get(VAULT, HELD) or b"", "big") == env.network.min_deposit
 
 
 def test_aged_utxos_do_not_count_until_they_move() -> None:

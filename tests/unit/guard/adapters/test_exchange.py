@@ -189,7 +189,7 @@ async def test_profit_is_withdrawn_only_to_the_configured_address(
     reading = await venue.read([CROSS, USDC_CROSS], (), urgent=False)
     usdt, usdc = (reading.accounts[one.key].withdrawals["other"] for one in (CROSS, USDC_CROSS))
     assert (usdt.source.unusable, usdc.source.unusable) == ("only USDC is withdrawn", "")
-    rescue = await prepared(venue, RescueMethod.BRING, usdc.source.id, USDC_CROSS)
+    rescue = await prepared(venue, RescueMethod.TRANSFER, usdc.source.id, USDC_CROSS)
     await venue.execute(rescue)
     assert client.calls == [
         ("transfer", "USDC", "1000.12", *wallets),

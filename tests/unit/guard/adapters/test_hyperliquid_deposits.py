@@ -7,7 +7,7 @@ import pytest
 import trio
 
 from keeper.chain.gas_estimates import CallKind
-from keeper.common.abi import answers, calldata, word
+from keeper.common.abi import calldata, decode_output, word
 from keeper.common.units import symbol
 from keeper.guard.adapters.hyperliquid_deposits import (
     FORWARDER,
@@ -25,7 +25,9 @@ from tests.support.stub_lenders import ALICE, GWEI, KEEPER, ROUTER, USDC_TOKEN, 
 
 BASE, USER = 8453, "0x" + ALICE.hex()
 ACCOUNT = GuardedAccount(ALICE, "hyperliquid", GuardSettings(0, 0, 10**12))
-DRAFT = Rescue(b"id", b"key", RescueMethod.BRING, 1_000 * USD, 0, "", 0, 40, source="deposit 8453")
+DRAFT = Rescue(
+    b"id", b"key", RescueMethod.TRANSFER, 1_000 * USD, 0, "", 0, 40, source="deposit 8453"
+)
 FUNDS = ChainFunds(base_fee=GWEI, native=WAD, tokens={USDC_TOKEN: 5_000 * USD}, error="")
 
 
@@ -120,7 +122,7 @@ async def test_a_burn_pays_the_forwarder_with_the_recipient_in_its_hook(held, se
     assert (approval.to, burn.to) == (USDC_TOKEN, ROUTER)
     assert approval.data == calldata("approve(address,uint256)", ROUTER, sent * USD)
     types = ("uint256", "uint32", "bytes32", "address", "bytes32", "uint256", "uint32", "bytes")
-    *fields, hook = answers(types, burn.data[4:])
+    *fields, hook = decode_output(types, burn.data[4:])
     forwarder = word(FORWARDER)
     assert fields == [sent * USD, 19, forwarder, "0x" + USDC_TOKEN.hex(), forwarder, fee, 1000]
     assert hook == b"cctp-forward" + bytes(19) + b"\x18" + ALICE + bytes(4)

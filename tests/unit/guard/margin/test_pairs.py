@@ -7,7 +7,7 @@ import pytest
 
 from keeper.guard.formatting import USD
 from keeper.guard.history import DAY_S, Usage
-from keeper.guard.margin.pairs import HedgeFacts, Pair, PairLeg, plan_hedged
+from keeper.guard.margin.pairs import HedgeInputs, Pair, PairLeg, plan_hedged
 from keeper.guard.margin.state import MarginState
 from keeper.guard.planner import PlannedAccount
 from keeper.guard.port import AccountReading, FundingSource, ProfitRoute
@@ -16,7 +16,7 @@ from keeper.venues.margin_account import MarginAccount, MarginHolding
 
 NOW_S = 1_800_000_000
 PAIR = Pair(b"p", "ETH", (PairLeg(b"l", "a", Decimal(50)), PairLeg(b"s", "b", Decimal(-50))), 0)
-PROFIT = FundingSource(RescueMethod.BRING, "profit a b", "profit at a", 50_000 * USD, 360)
+PROFIT = FundingSource(RescueMethod.TRANSFER, "profit a b", "profit at a", 50_000 * USD, 360)
 
 
 def plan(size, rescues=(), cap=1_000 * USD, sources=()):
@@ -30,7 +30,7 @@ def plan(size, rescues=(), cap=1_000 * USD, sources=()):
         readings[leg.account] = AccountReading(state, ())
     readings[b"l"] = replace(readings[b"l"], withdrawals={"b": ProfitRoute(PROFIT, cap)})
     reserves = {source.reserve: source.capacity for source in sources}
-    return plan_hedged(accounts, reserves, [PAIR], HedgeFacts(NOW_S, readings, accounts, rescues))
+    return plan_hedged(accounts, reserves, [PAIR], HedgeInputs(NOW_S, readings, accounts, rescues))
 
 
 @pytest.mark.parametrize(
@@ -43,7 +43,7 @@ def plan(size, rescues=(), cap=1_000 * USD, sources=()):
     ],
 )
 def test_the_cap_counts_what_left_or_may_have_left_within_a_day(age_s, state, missing, dollars):
-    earlier = Rescue(b"id", b"l", RescueMethod.BRING, 700 * USD, 0, "", NOW_S - age_s, 360)
+    earlier = Rescue(b"id", b"l", RescueMethod.TRANSFER, 700 * USD, 0, "", NOW_S - age_s, 360)
     earlier = earlier.changed(venue="a", outgoing=True, missing=missing)
     _, decisions, _ = plan(50, [earlier.ended(state, earlier.began_s + 60, "")])
     assert [action.amount for action in decisions[b"l"].actions] == [dollars * USD]
@@ -57,7 +57,7 @@ def test_a_leg_that_cannot_be_reduced_is_a_weakness_only_while_it_is_open(size, 
 
 def test_profit_is_withdrawn_only_for_what_the_reserves_lack():
     def withdrawn(reserve):
-        source = FundingSource(RescueMethod.BRING, "bring", "bring", reserve, 360, "wallet")
+        source = FundingSource(RescueMethod.TRANSFER, "bring", "bring", reserve, 360, "wallet")
         _, decisions, _ = plan(50, cap=50_000 * USD, sources=(source,))
         return sum(action.amount for action in decisions[b"l"].actions)
 

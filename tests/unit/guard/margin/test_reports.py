@@ -10,7 +10,7 @@ from keeper.cli.guard.report import explanation
 from keeper.common.units import ChainId
 from keeper.guard.adapters.hyperliquid_deposits import DepositOrigin, HookDeposits
 from keeper.guard.formatting import NO_DEBT, USD
-from keeper.guard.margin.pairs import HedgeFacts, Pair, PairLeg, plan_hedged
+from keeper.guard.margin.pairs import HedgeInputs, Pair, PairLeg, plan_hedged
 from keeper.guard.margin.state import MarginState
 from keeper.guard.planner import PlannedAccount
 from keeper.guard.port import AccountReading, FundingSource
@@ -88,7 +88,7 @@ def test_a_loan_that_cannot_follow_the_whole_short_is_reported_beforehand(
     }
     readings = {key: AccountReading(one.state, ()) for key, one in accounts.items()}
     pair = Pair(b"p", "ETH", legs, 200 * USD)
-    (status,) = plan_hedged(accounts, {}, [pair], HedgeFacts(0, readings, accounts))[2]
+    (status,) = plan_hedged(accounts, {}, [pair], HedgeInputs(0, readings, accounts))[2]
     assert warning in status.weakness
     assert bool(warning) == bool(status.weakness)
 

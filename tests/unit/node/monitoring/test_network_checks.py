@@ -44,7 +44,7 @@ def test_a_failing_policy_is_reported_in_every_epoch(tmp_path: Path) -> None:
 
     def told(faults: int) -> bool:
         host = SimpleNamespace(faults={"exit": faults}, last_fault="exit: it ended")
-        shop.work.auction.seat.host = host  # type: ignore[attr-defined]
+        shop.work.auction.policy.host = host  # type: ignore[attr-defined]
         shop.now += FAULT_S
         shop.work.state.final_at = shop.now
         return "policy" in kinds(shop, 0)

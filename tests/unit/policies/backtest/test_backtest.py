@@ -33,7 +33,7 @@ from policies.backtest.trial import Trial
 from policies.closer import Closer
 from policies.data import convert
 from policies.data.convert import path_of
-from policies.data.initial_state import ETH, PERPS, POOL, PRICE_UNIT, USDC, book_of
+from policies.data.initial_state import ETH, PERPS, POOL, PRICE_UNIT, USDC, generate_view
 from policies.data.series import read as read_series
 from policies.liquidation import Liquidation
 from policies.records.format import (
@@ -64,7 +64,7 @@ def fall(
 def test_columns_equal_python_integers_to_the_bit() -> None:
     chance = random.Random(3)
     for seed in range(20):
-        env = MarketSimulator(book_of(chance.randrange(10**8, 10**12), 0, 60, seed))
+        env = MarketSimulator(generate_view(chance.randrange(10**8, 10**12), 0, 60, seed))
         env.prices.update({ETH: chance.randrange(1, 10**13)})
         assert env.margins_now() == [env.margin(holder) for holder in env.holders]
 
@@ -74,14 +74,14 @@ def test_extreme_legs_are_exact_too() -> None:
         Leg(137, PERPS, ETH, 2, -(4 * 10**21) - 1, 7 * 10**12 + 1, 0),
         Leg(137, PERPS, USDC, 0, 1, 0, 0),
     ]
-    start = book_of(1_999 * PRICE_UNIT + 7, 0, 1, 1)
+    start = generate_view(1_999 * PRICE_UNIT + 7, 0, 1, 1)
     row = Account(b"a" * 32, 0, 0, 0, 0, 0, pack_legs(legs))
     env = MarketSimulator(msgspec.structs.replace(start, accounts=(row,)))
     assert env.margins_now() == [env.margin(env.holders[0])]
 
 
 def test_a_view_shows_who_is_near_and_opens_tasks_below() -> None:
-    env = MarketSimulator(book_of(2_000 * PRICE_UNIT, 0, 200, 1))
+    env = MarketSimulator(generate_view(2_000 * PRICE_UNIT, 0, 200, 1))
     view = fall(env)[-1]
     shown = {row.account for row in view.accounts}
     for holder in env.holders:
@@ -98,7 +98,7 @@ def test_a_view_shows_who_is_near_and_opens_tasks_below() -> None:
 
 
 def test_a_close_moves_only_what_it_says() -> None:
-    env = MarketSimulator(book_of(2_000 * PRICE_UNIT, 0, 300, 1))
+    env = MarketSimulator(generate_view(2_000 * PRICE_UNIT, 0, 300, 1))
     view = fall(env)[-1]
     total = env.worth()
     for task in view.tasks:
@@ -120,7 +120,7 @@ def test_a_close_moves_only_what_it_says() -> None:
 
 
 def test_the_insurance_fund_takes_over_what_stays_broken() -> None:
-    env = MarketSimulator(book_of(2_000 * PRICE_UNIT, 0, 100, 1))
+    env = MarketSimulator(generate_view(2_000 * PRICE_UNIT, 0, 100, 1))
     for n in range(1, 60):
         env.tick(n * 1_000, prices_at(700))
     assert env.insured > 0
@@ -132,7 +132,7 @@ def test_views_do_not_depend_on_what_comes_later(tmp_path: Path) -> None:
 
     def views(count: int, name: str) -> list[MarketView]:
         with RecordWriter(tmp_path / name) as record:
-            record.append(StartingBook(book_of(2_000 * PRICE_UNIT, 0, 50, 1)))
+            record.append(StartingBook(generate_view(2_000 * PRICE_UNIT, 0, 50, 1)))
             for tick in market[:count]:
                 record.append(tick)
         start, ticks = load(tmp_path / name)
@@ -144,7 +144,7 @@ def test_views_do_not_depend_on_what_comes_later(tmp_path: Path) -> None:
 
 def test_decisions_on_a_seeded_fall_are_the_same_on_every_machine() -> None:
     env, policy, state = (
-        MarketSimulator(book_of(2_000 * PRICE_UNIT, 0, 150, 11)),
+        MarketSimulator(generate_view(2_000 * PRICE_UNIT, 0, 150, 11)),
         Liquidation(),
         b"",
     )
@@ -248,7 +248,7 @@ class Blind(Closer):
 
 
 def played(policy: Closer, funds: int) -> Score:
-    start = book_of(2_000 * PRICE_UNIT, 0, 200, 1)
+    start = generate_view(2_000 * PRICE_UNIT, 0, 200, 1)
     (held,) = start.inventory
     own = msgspec.structs.replace(held, available=Wide(funds))
     trial, state = Trial("it", msgspec.structs.replace(start, inventory=(own,)), Settings()), b""
@@ -286,7 +286,7 @@ def test_an_act_without_steps_is_refused_on_a_lending_market_as_on_a_node() -> N
 
 
 def test_an_order_is_delivered_without_steps_as_on_a_node() -> None:
-    start = book_of(2_000 * PRICE_UNIT, 0, 10, 1)
+    start = generate_view(2_000 * PRICE_UNIT, 0, 10, 1)
     simulator, offered = InventorySimulator("it", start, Kind.FILLING, 1), 0
     for minute in range(1, 30):
         view = simulator.view(minute * 60_000, prices_at(2_000))
@@ -296,16 +296,16 @@ def test_an_order_is_delivered_without_steps_as_on_a_node() -> None:
 
 
 def test_a_close_takes_no_time_from_those_who_owe_too_much() -> None:
-    env = MarketSimulator(book_of(2_000 * PRICE_UNIT, 0, 100, 1))
+    env = MarketSimulator(generate_view(2_000 * PRICE_UNIT, 0, 100, 1))
     view = env.tick(1_000, prices_at(1_200))
     before = [holder.broken_ticks for holder in env.holders]
     assert set(before) == {0, 1}
-    assert env.again() == view
+    assert env.current_view() == view
     assert [holder.broken_ticks for holder in env.holders] == before
 
 
 def test_who_looks_after_nobody_sees_each_need_end_in_one_liquidation() -> None:
-    care = DeleverageSimulator("it", book_of(2_000 * PRICE_UNIT, 0, 100, 1), 2)
+    care = DeleverageSimulator("it", generate_view(2_000 * PRICE_UNIT, 0, 100, 1), 2)
     for n in range(1, 60):
         care.view(n * 1_000, prices_at(2_000 - 4 * min(n, 40)))
     score = care.finish()
@@ -314,11 +314,11 @@ def test_who_looks_after_nobody_sees_each_need_end_in_one_liquidation() -> None:
 
 def test_what_is_closed_whole_is_no_task_any_more() -> None:
     """Its account may owe more than it has, but nobody can close anything of it."""
-    env = MarketSimulator(book_of(2_000 * PRICE_UNIT, 0, 100, 1))
+    env = MarketSimulator(generate_view(2_000 * PRICE_UNIT, 0, 100, 1))
     for n in range(1, 20):
         for task in env.tick(n * 1_000, prices_at(1_000)).tasks:
             env.settle(task, int(task.max_size))
-    view = env.again()
+    view = env.current_view()
     assert env.bad_debt > 0
     sizes = [
         leg.size

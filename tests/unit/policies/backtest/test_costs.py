@@ -10,13 +10,13 @@ from keeper.cli.policy.app import app
 from policies.backtest.costs import CHAINS, GWEI, Conditions, costs_of
 from policies.backtest.simulators.market import MarketSimulator
 from policies.data.convert import path_of
-from policies.data.initial_state import ETH, PRICE_UNIT, USDC, book_of
+from policies.data.initial_state import ETH, PRICE_UNIT, USDC, generate_view
 from policies.data.paths import random_path
 from policies.data.series import Candle
 from policies.lib.sizing import impact_ppm
 from policies.lib.view_index import is_lending
 
-START = book_of(2_000 * PRICE_UNIT, 0, 200, 7)
+START = generate_view(2_000 * PRICE_UNIT, 0, 200, 7)
 CANDLE = (2_000_000, 1_800_000, 2_010_000, 1_950_000)
 
 

@@ -15,7 +15,7 @@ from policies.backtest.recorded import RecordedAuctions, is_recorded, length_of,
 from policies.backtest.score import Score
 from policies.backtest.simulators.market import MarketSimulator
 from policies.backtest.sweep import sweep
-from policies.data.initial_state import ETH, PRICE_UNIT, book_of
+from policies.data.initial_state import ETH, PRICE_UNIT, generate_view
 from policies.lib.view_index import is_lending
 from policies.liquidation import Liquidation
 from policies.records.folder import RecordFolder
@@ -258,7 +258,7 @@ def test_a_record_is_followed_while_files_come_and_go(
 
 
 async def test_on_a_venue_too_nobody_repays_more_than_he_has(tmp_path: Path) -> None:
-    seen = MarketSimulator(book_of(2_000 * PRICE_UNIT, 0, 100, 1)).tick(
+    seen = MarketSimulator(generate_view(2_000 * PRICE_UNIT, 0, 100, 1)).tick(
         1, ((ETH, 1_500 * PRICE_UNIT),)
     )
     poor = msgspec.structs.replace(seen, inventory=())

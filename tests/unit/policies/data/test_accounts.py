@@ -10,12 +10,12 @@ import pytest
 from keeper.common.units import symbol
 from policies.api import COLLATERAL, DEBT, PERP, Act, legs_of
 from policies.backtest.simulators.market import MarketSimulator
-from policies.backtest.trial import Settings, opened
+from policies.backtest.trial import Settings, load_with_settings
 from policies.closer import Closer
 from policies.data import convert
-from policies.data.accounts import book_with, read_accounts
-from policies.data.initial_state import ETH, PRICE_UNIT, USDC, book_of, name_of, reopened
-from policies.data.series import Reading
+from policies.data.accounts import read_accounts, view_with_accounts
+from policies.data.initial_state import ETH, PRICE_UNIT, USDC, generate_view, name_of, reopened
+from policies.data.series import ReadOptions
 from policies.data.sources import as_record, notes_in
 from policies.records.format import OWN, RecordWriter, Viewed, head_of
 
@@ -94,8 +94,10 @@ def test_thousands_of_a_short_are_thousands(tmp_path: Path) -> None:
 def test_the_decimal_mark_that_is_named_holds_for_accounts_too(tmp_path: Path) -> None:
     (tmp_path / "it.csv").write_text("asset;kind;amount\nETH;deposit;1,500\n")
     for decimal, size in (("comma", 15 * COIN // 10), ("point", 1_500 * COIN)):
-        with as_record("sample", Reading(decimal=decimal), accounts=tmp_path / "it.csv") as made:
-            (account,) = opened(made, Settings())[0].accounts
+        with as_record(
+            "sample", ReadOptions(decimal=decimal), accounts=tmp_path / "it.csv"
+        ) as made:
+            (account,) = load_with_settings(made, Settings())[0].accounts
         assert [leg.size for leg in legs_of(account)] == [size]
 
 
@@ -104,11 +106,11 @@ def test_dollars_beyond_what_a_backtest_counts_are_refused(tmp_path: Path) -> No
     (tmp_path / "it.csv").write_text(text)
     own = read_accounts(tmp_path / "it.csv")
     with pytest.raises(ValueError, match=r"has USDC worth more than .* smallest unit"):
-        book_with(own, {ETH: 2_000 * PRICE_UNIT}, 0, 1)
+        view_with_accounts(own, {ETH: 2_000 * PRICE_UNIT}, 0, 1)
 
 
 def test_an_account_of_a_record_waits_for_all_its_prices(tmp_path: Path) -> None:
-    whole = MarketSimulator(book_of(4_000 * PRICE_UNIT, 0, 50, 1)).tick(
+    whole = MarketSimulator(generate_view(4_000 * PRICE_UNIT, 0, 50, 1)).tick(
         1, ((ETH, 3_700 * PRICE_UNIT),)
     )
     part = msgspec.structs.replace(
@@ -152,7 +154,9 @@ def test_what_makes_no_sense_is_refused_with_its_place(tmp_path: Path, text: str
 def test_a_file_that_says_prices_is_carried_over_by_worth(tmp_path: Path) -> None:
     text = "asset,kind,amount,price\nETH,deposit,10,3000\nUSDC,debt,15000,1\nBTC,deposit,1,60000\n"
     (tmp_path / "me.csv").write_text(text.rpartition("BTC")[0])
-    start, notes = book_with(read_accounts(tmp_path / "me.csv"), {ETH: 2_000 * PRICE_UNIT}, 0, 1)
+    start, notes = view_with_accounts(
+        read_accounts(tmp_path / "me.csv"), {ETH: 2_000 * PRICE_UNIT}, 0, 1
+    )
     (account,) = start.accounts
     assert [leg.size for leg in legs_of(account)] == [10 * COIN * 3 // 2, 15_000 * 10**6]
     assert not notes
@@ -160,12 +164,14 @@ def test_a_file_that_says_prices_is_carried_over_by_worth(tmp_path: Path) -> Non
 
     (tmp_path / "me.csv").write_text(text)
     with pytest.raises(ValueError, match="every account holds BTC-USD, of which there are no"):
-        book_with(read_accounts(tmp_path / "me.csv"), {ETH: 2_000 * PRICE_UNIT}, 0, 1)
+        view_with_accounts(read_accounts(tmp_path / "me.csv"), {ETH: 2_000 * PRICE_UNIT}, 0, 1)
 
 
 def test_a_loan_of_a_coin_is_closed_when_the_coin_rises(tmp_path: Path) -> None:
     (tmp_path / "it.csv").write_text("asset,kind,amount\nUSDC,deposit,50000\nETH,debt,20\n")
-    start, _ = book_with(read_accounts(tmp_path / "it.csv"), {ETH: 2_000 * PRICE_UNIT}, 0, 1)
+    start, _ = view_with_accounts(
+        read_accounts(tmp_path / "it.csv"), {ETH: 2_000 * PRICE_UNIT}, 0, 1
+    )
     env = MarketSimulator(start)
     assert not env.tick(1, ((ETH, 2_050 * PRICE_UNIT),)).tasks
     view = env.tick(2, ((ETH, 2_100 * PRICE_UNIT),))
@@ -179,7 +185,7 @@ def test_a_loan_of_a_coin_is_closed_when_the_coin_rises(tmp_path: Path) -> None:
 def test_a_nodes_record_gives_its_accounts_and_a_backtest_begins_with_them(
     tmp_path: Path,
 ) -> None:
-    seen = MarketSimulator(book_of(4_000 * PRICE_UNIT, 0, 50, 1)).tick(
+    seen = MarketSimulator(generate_view(4_000 * PRICE_UNIT, 0, 50, 1)).tick(
         1, ((ETH, 3_700 * PRICE_UNIT),)
     )
     with RecordWriter(tmp_path / "node.fkrec", {"keeper": "00"}) as record:
@@ -188,14 +194,14 @@ def test_a_nodes_record_gives_its_accounts_and_a_backtest_begins_with_them(
     with as_record("sample", accounts=tmp_path / "node.fkrec") as made:
         assert head_of(made)[OWN] == "node.fkrec"
         assert any("short from the first price on" in note for note in notes_in(made))
-        start, market = opened(made, Settings())
+        start, market = load_with_settings(made, Settings())
         price = next(market).prices[0][1]
         first = MarketSimulator(start).tick(1, ())
         now, then = ({x.account: x.health_ppm for x in view.accounts} for view in (first, seen))
         assert now.keys() == then.keys()
         assert all(abs(now[name] - then[name]) < 5 for name in now)
         # A part that begins later has the same accounts, as healthy as they began.
-        later, _ = opened(made, Settings(first=4_400))
+        later, _ = load_with_settings(made, Settings(first=4_400))
         assert {x.account for x in later.accounts} == now.keys()
         assert later == reopened(start, dict(later_prices(later)), later.now_ms)
         assert price != dict(later_prices(later))[ETH]

@@ -14,7 +14,7 @@ from keeper.devnet.feeds import read_series
 from policies.data import convert, table_reader
 from policies.data.convert import merge_by_market, notes_of, path_of, ticks_of, write
 from policies.data.initial_state import ETH, PRICE_UNIT, USDC
-from policies.data.series import Reading, Series, read
+from policies.data.series import ReadOptions, Series, read
 from policies.records.format import RecordedMarket, RecordReader, StartingBook
 from tests.support.shared import shared_path
 
@@ -30,13 +30,13 @@ ROWS = [
 ]
 
 
-def rows_of(folder: Path, text: str | bytes, how: Reading | None = None) -> list[list[int]]:
+def rows_of(folder: Path, text: str | bytes, how: ReadOptions | None = None) -> list[list[int]]:
     (folder / "it").write_bytes(text if isinstance(text, bytes) else text.encode())
     return only(folder / "it", how).rows.tolist()
 
 
-def only(path: Path, how: Reading | None = None) -> Series:
-    (found,) = read(path, how or Reading())
+def only(path: Path, how: ReadOptions | None = None) -> Series:
+    (found,) = read(path, how or ReadOptions())
     return found
 
 
@@ -143,9 +143,9 @@ def test_one_price_a_row_goes_from_the_one_before(tmp_path: Path) -> None:
 
 def test_what_is_no_figure_or_date_does_not_say_how_they_are_written(tmp_path: Path) -> None:
     text = "Datum;Kurs\n;k.A.\n03.04.2024;1.234,5\n"
-    assert rows_of(tmp_path, text, Reading(skip_bad=True))[0][1] == 1_234_50000000
+    assert rows_of(tmp_path, text, ReadOptions(skip_bad=True))[0][1] == 1_234_50000000
     text = "Date,Price\nday,USD\n03/04/2024,42\n17/04/2024,43\n"
-    rows = rows_of(tmp_path, text, Reading(skip_bad=True))
+    rows = rows_of(tmp_path, text, ReadOptions(skip_bad=True))
     assert [(row[0] - rows[0][0]) // 86_400_000 for row in rows] == [0, 14]
 
 
@@ -170,11 +170,11 @@ def test_a_market_is_one_however_it_is_written(tmp_path: Path) -> None:
     (tmp_path / "it").write_text(text)
     with pytest.raises(ValueError, match=r"row 2: 'PEPE' names no market.*name it with --market"):
         read(tmp_path / "it")
-    assert only(tmp_path / "it", Reading(market="PEPE-USD")).market == "PEPE-USD"
+    assert only(tmp_path / "it", ReadOptions(market="PEPE-USD")).market == "PEPE-USD"
     (tmp_path / "ETHEUR_60.csv").write_text("time,price\n1700000000,3\n")
     with pytest.raises(ValueError, match="named after ETHEUR, which is not in dollars"):
         read(tmp_path / "ETHEUR_60.csv")
-    assert only(tmp_path / "ETHEUR_60.csv", Reading(market="ETH")).market == "ETH-USD"
+    assert only(tmp_path / "ETHEUR_60.csv", ReadOptions(market="ETH")).market == "ETH-USD"
 
 
 @pytest.mark.parametrize(
@@ -230,14 +230,14 @@ def test_an_archive_with_a_password_is_refused(tmp_path: Path) -> None:
 def test_what_was_asked_by_name_is_answered(tmp_path: Path) -> None:
     dates = "Date,Price\n01/02/2024,42\n02/02/2024,42\n"
     apart = [
-        rows_of(tmp_path, dates, Reading(dates=order)) for order in ("day-first", "month-first")
+        rows_of(tmp_path, dates, ReadOptions(dates=order)) for order in ("day-first", "month-first")
     ]
     assert [(rows[1][0] - rows[0][0]) // 86_400_000 for rows in apart] == [1, 31]
     text = "Date;Price\n2024-01-01;2,990\n2024-01-02;2,991\n"
-    assert rows_of(tmp_path, text, Reading(decimal="comma"))[0][1] == 2_99000000
-    assert rows_of(tmp_path, text, Reading(decimal="point"))[0][1] == 2_990_00000000
+    assert rows_of(tmp_path, text, ReadOptions(decimal="comma"))[0][1] == 2_99000000
+    assert rows_of(tmp_path, text, ReadOptions(decimal="point"))[0][1] == 2_990_00000000
     holed = CLEAN.replace(",2950.75\n", ",\n", 1)
-    assert rows_of(tmp_path, holed, Reading(skip_bad=True)) == [ROWS[0], ROWS[2]]
+    assert rows_of(tmp_path, holed, ReadOptions(skip_bad=True)) == [ROWS[0], ROWS[2]]
 
 
 def test_several_markets_of_one_file_or_many_tick_together(tmp_path: Path) -> None:
@@ -253,9 +253,9 @@ def test_several_markets_of_one_file_or_many_tick_together(tmp_path: Path) -> No
     assert isinstance(book, StartingBook)
     assert isinstance(first, RecordedMarket)
     assert {leg.market for leg in book.view.tasks} == {market for market, _ in first.prices}
-    assert only(tmp_path / "it", Reading(market="ETH")).market == "ETH-USD"
+    assert only(tmp_path / "it", ReadOptions(market="ETH")).market == "ETH-USD"
     with pytest.raises(ValueError, match="has no SOL-USD, but BTC-USD, ETH-USD"):
-        read(tmp_path / "it", Reading(market="SOL"))
+        read(tmp_path / "it", ReadOptions(market="SOL"))
 
 
 def test_a_gap_is_cut_and_said(tmp_path: Path) -> None:

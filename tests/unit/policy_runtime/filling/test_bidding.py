@@ -114,7 +114,7 @@ async def test_it_bids_its_profit_and_delivers_only_after_the_award():
         assert node.env.orders.awards[0].keeper == ME
         await node.view()
         assert len(node.sent) == 2
-        assert node.filler.promised() == {}
+        assert node.filler.reserved_tokens() == {}
 
 
 async def test_a_policy_cannot_bid_the_same_tokens_twice():
@@ -125,7 +125,7 @@ async def test_a_policy_cannot_bid_the_same_tokens_twice():
         )
         node.env.open(), node.env.open()
         assert len(await node.view()) == 1
-        assert node.filler.promised() == {(B, USDC): 990 * USD}
+        assert node.filler.reserved_tokens() == {(B, USDC): 990 * USD}
         node.env.open(gives=2_000 * USD)
         assert await node.view() == []
 
@@ -208,7 +208,7 @@ async def test_the_auction_runner_publishes_the_fillers_bids(tmp_path, liquidati
     )  # fmt: skip
     policy = PolicySpec("liquidation", "policies.liquidation:Liquidation")
     runner = AuctionRunner(parts, env.setting, policy, bytes, Mock(), {}, liquidation_mode)
-    runner.seat.run = runner.costs.run = trio.sleep_forever
+    runner.policy.run = runner.costs.run = trio.sleep_forever
     filling = (node, parts.watchers, node, node.show, payee(me), None, 4, Metrics(), runner.bidder)
     runner.filler = Filler(env.network, env.parameters, *filling)
     async with trio.open_nursery() as nursery:

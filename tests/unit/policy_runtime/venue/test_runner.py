@@ -10,7 +10,7 @@ import pytest
 import trio
 
 from keeper.chain.port import BlockRef
-from keeper.chain.rpc import down
+from keeper.chain.rpc import endpoint_down
 from keeper.common.errors import ConfigError
 from keeper.common.metrics import Metrics
 from keeper.common.store import Store
@@ -315,7 +315,7 @@ async def test_an_rpc_fault_of_an_act_is_cleared_by_the_next_block(
 ) -> None:
     """An endpoint that failed once must not leave a keeper unready until it next liquidates."""
     chain, blocks = ChainId(CHAIN), count(1)
-    silent = down("http://one", "no answer")
+    silent = endpoint_down("http://one", "no answer")
     answers = iter([silent, None, silent])
 
     async def view(*_: object) -> MarketView:
