@@ -1,16 +1,21 @@
 """Apply one endpoint's rate limit, and serve urgent requests first.
 
 Providers do not announce their rate limits, so the limiter learns them. An endpoint is unlimited
-until it refuses twice within a few seconds. From then on each refusal lowers the rate, and the rate
-rises slowly while requests have to wait. A single refusal only causes a short pause, because shared
-gateways refuse a request now and then at any rate.
+until it refuses twice within a few seconds. A single refusal only causes a short pause, because
+shared gateways refuse a request now and then at any rate. From then on a refusal lowers the rate,
+unless the endpoint has just served a burst above it.
+
+The learned rate can be far too low, for example after another client has used the same key. It
+therefore rises while requests wait: within seconds for current work, and at first slowly for
+history scans, which always wait and would otherwise cause constant refusals.
 
 A task selects its priority with `with priority(Priority.GUARD):`. Its child tasks inherit it.
 """
 
 import math
+import time
 from collections import deque
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
 from enum import IntEnum
@@ -37,8 +42,12 @@ _FORGET_S = 600.0
 """A limit without a refusal for this long is dropped, so that a plan upgrade takes effect."""
 _MIN_RATE = 1.0
 _DECREASE = 0.7
-_FAST_GROWTH, _SLOW_GROWTH = 0.05, 0.005
-"""Relative increase per second of waiting: below, and near or above, the rate last refused."""
+_BURST_S = 2.0
+"""The throughput over this period before a refusal shows whether a burst caused it."""
+_GROWTH, _HISTORY_GROWTH = (0.1, 1.0), (0.005, 8.0)
+"""The relative increase per second of waiting right after a refusal, and the seconds without a
+refusal in which it doubles."""
+_MAX_GROWTH = 0.5
 _PAUSE_S = {
     Priority.EXECUTOR: 0.25,
     Priority.GUARD: 0.5,
@@ -54,6 +63,8 @@ _CREDIT_S = {
 }
 """How far each priority may run ahead of the rate. Lower priorities then wait for the backlog."""
 _MAX_BACKLOG_S = 5.0
+_STEP_S = 0.5
+"""A waiting request raises the rate at least this often."""
 
 
 @contextmanager
@@ -73,13 +84,16 @@ def current_priority(default: Priority = Priority.LIQUIDATION) -> Priority:
 
 
 class RateLimiter:
-    """The learned rate limit of one endpoint, in calls per second."""
+    """The learned rate limit of one endpoint, in calls per second.
 
-    def __init__(self) -> None:
-        self.rate = math.inf
+    Args:
+        clock: returns seconds; `time.monotonic` for callers of `acquire_blocking`.
+    """
+
+    def __init__(self, clock: Callable[[], float] = trio.current_time) -> None:
+        self.rate, self._clock = math.inf, clock
         self._accepted: deque[tuple[float, int]] = deque()
-        self._refused_at = self._lowered_at = -math.inf
-        self._refused_rate = math.inf
+        self._refused_at = self._lowered_at = self._waited_at = -math.inf
         self._retry_after_s = 0.0
         self._booked_until = -math.inf
         """The time at which all calls sent so far would have been sent at exactly `rate`."""
@@ -88,51 +102,73 @@ class RateLimiter:
     @property
     def served_recently(self) -> bool:
         """Return whether the endpoint has answered within a minute, so that a retry can succeed."""
-        return bool(self._accepted) and trio.current_time() - self._accepted[-1][0] < 60
+        return bool(self._accepted) and self._clock() - self._accepted[-1][0] < 60
+
+    @property
+    def is_limiting(self) -> bool:
+        """Return whether a request was refused or had to wait within the last seconds."""
+        return self._clock() - max(self._refused_at, self._waited_at) < _WINDOW_S
 
     async def acquire(self, calls: int) -> None:
         """Wait until the running task may send this many calls."""
-        level, now = current_priority(), trio.current_time()
-        if now - self._refused_at > _FORGET_S:
-            self.rate = self._refused_rate = math.inf
+        level = current_priority()
         if self._delay(level) > 0 or self._queues[level].locked():
             async with self._queues[level]:
                 while (delay := self._delay(level)) > 0:
                     await trio.sleep(delay)
-                    self._grow(delay)
-            now = trio.current_time()
-        booked = max(self._booked_until, now) + calls / self.rate
-        self._booked_until = min(booked, now + _MAX_BACKLOG_S)
+                    self._grow(level, delay)
+        self._book(calls)
+
+    def acquire_blocking(self, calls: int) -> None:
+        """Like `acquire`, for a caller without an event loop."""
+        level = current_priority()
+        while (delay := self._delay(level)) > 0:
+            time.sleep(delay)
+            self._grow(level, delay)
+        self._book(calls)
 
     def accepted(self, calls: int) -> None:
         """Record calls that the endpoint has answered."""
         if not calls:
             return
-        now = trio.current_time()
+        now = self._clock()
         self._accepted.append((now, calls))
         while self._accepted[0][0] < now - _WINDOW_S:
             self._accepted.popleft()
 
     def refused(self, retry_after_s: float | None) -> None:
         """Record a rate-limit error, with the value of its Retry-After header."""
-        now = trio.current_time()
+        now = self._clock()
         # Requests that were in flight together are refused together, and count as one refusal.
         repeated = _PAUSE_S[Priority.EXECUTOR] <= now - self._refused_at < _REPEAT_S
         if (repeated or self.rate < math.inf) and now - self._lowered_at >= 1:
-            if self.rate == math.inf:
-                recent = sum(calls for at, calls in self._accepted if at >= now - _WINDOW_S)
-                self.rate = recent / _WINDOW_S
-            else:
-                self._refused_rate = self.rate
-            self.rate, self._lowered_at = max(_MIN_RATE, self.rate * _DECREASE), now
+            rate = self._throughput(_WINDOW_S) if self.rate == math.inf else self.rate
+            lowered = _DECREASE * max(rate, self._throughput(_BURST_S))
+            self.rate, self._lowered_at = max(_MIN_RATE, min(rate, lowered)), now
         self._refused_at, self._retry_after_s = now, retry_after_s or 0.0
+
+    def _throughput(self, seconds: float) -> float:
+        since = self._clock() - seconds
+        return sum(calls for at, calls in self._accepted if at > since) / seconds
+
+    def _book(self, calls: int) -> None:
+        now = self._clock()
+        if now - self._refused_at > _FORGET_S:
+            self.rate = math.inf
+        booked = max(self._booked_until, now) + calls / self.rate
+        self._booked_until = min(booked, now + _MAX_BACKLOG_S)
 
     def _delay(self, level: Priority) -> float:
         paused_until = self._refused_at + max(_PAUSE_S[level], self._retry_after_s)
-        delay = max(paused_until, self._booked_until - _CREDIT_S[level]) - trio.current_time()
-        return delay if delay > 1e-6 else 0.0
+        delay = max(paused_until, self._booked_until - _CREDIT_S[level]) - self._clock()
+        return min(delay, _STEP_S) if delay > 1e-6 else 0.0
 
-    def _grow(self, waited_s: float) -> None:
-        if trio.current_time() - self._refused_at >= _REPEAT_S:
-            near_limit = self.rate >= _DECREASE * self._refused_rate
-            self.rate *= 1 + (_SLOW_GROWTH if near_limit else _FAST_GROWTH) * waited_s
+    def _grow(self, level: Priority, waited_s: float) -> None:
+        """Raise the rate for the part of a wait that was not the pause after a refusal."""
+        self._waited_at = now = self._clock()
+        quiet_s = now - self._refused_at - max(_PAUSE_S[level], self._retry_after_s)
+        first, doubling_s = _HISTORY_GROWTH if level is Priority.HISTORY else _GROWTH
+        growth = min(_MAX_GROWTH, first * 2 ** min(quiet_s / doubling_s, 10))
+        factor = 1 + growth * max(0.0, min(waited_s, quiet_s))
+        self.rate *= factor
+        self._booked_until = now + max(0.0, self._booked_until - now) / factor

@@ -1,0 +1,93 @@
+"""A member's index behind a provider with 10 calls a second and a log range of 10 blocks."""
+
+from contextlib import asynccontextmanager, suppress
+from dataclasses import replace
+
+import pytest
+import trio
+
+from keeper.chain.evm.client import EvmChain
+from keeper.chain.index.watcher import Watcher
+from keeper.chain.rate_limit import Priority, priority
+from keeper.common.errors import RemoteFault
+from keeper.devnet.flaky_rpc.profile import load
+from keeper.devnet.flaky_rpc.provider import Provider
+from keeper.settings.network import ChainSpec
+from tests.support.light_client import execution_block
+from tests.support.providers import ClockedNode, InProcess
+
+CALL = ("eth_gasPrice", [])
+
+
+class LinkedNode(ClockedNode):
+    """An empty chain with a block every second of trio's time."""
+
+    def __init__(self):
+        super().__init__()
+        self.blocks = [execution_block(0, bytes(32), 0)]
+
+    @property
+    def height(self):
+        return 5 + int(trio.current_time())
+
+    async def call(self, method, params=()):
+        while (number := len(self.blocks)) <= self.height:
+            parent = bytes.fromhex(self.blocks[-1]["hash"][2:])
+            self.blocks.append(execution_block(number, parent, number))
+        if method == "eth_getBlockByNumber":
+            return self.blocks[int(params[0], 16)]
+        if method == "eth_getBlockByHash":
+            return next(block for block in reversed(self.blocks) if block["hash"] == params[0])
+        return await super().call(method, params)
+
+
+@asynccontextmanager
+async def member(**changes):
+    limits = {"final_s": 2, "block_s": 1, "final_step": 1, "latency_s": 0.02, "log_range": 10}
+    provider = Provider(replace(load("unlimited"), **limits | changes), LinkedNode())
+    watcher = Watcher(
+        ChainSpec(7, (("Vault", b"\xaa" * 20),), start_block=1), EvmChain(7, [InProcess(provider)])
+    )
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(watcher.run)
+        await trio.sleep(10)
+        yield provider, watcher, nursery
+        nursery.cancel_scope.cancel()
+
+
+async def repeat(rpc, level, calls, every_s, for_s):
+    with priority(level), trio.move_on_after(for_s):
+        while True:
+            with suppress(RemoteFault):
+                await rpc.batch([CALL] * calls)
+            await trio.sleep(every_s)
+
+
+async def lags(provider, watcher, seconds):
+    """Return the number of final blocks that the index lacks, once a second."""
+    found = []
+    for _ in range(seconds):
+        await trio.sleep(1)
+        found.append(provider.chain.height - 2 - watcher.index.newest.number)
+    return found
+
+
+@pytest.mark.parametrize("limit", [{"units_per_s": 10}, {"calls_per_s": 10}])
+async def test_bursts_of_transactions_do_not_stall_the_index(limit, autojump_clock):
+    async with member(**limit) as (provider, watcher, nursery):
+        rpc = watcher.chain.endpoints
+        nursery.start_soon(repeat, rpc, Priority.LIQUIDATION, 1, 1, 100)
+        nursery.start_soon(repeat, rpc, Priority.EXECUTOR, 1, 1, 100)
+        nursery.start_soon(repeat, rpc, Priority.EXECUTOR, 9, 4, 60)
+        found = await lags(provider, watcher, 100)
+    assert provider.refused["limited"] > 0
+    assert max(found) <= 8
+    assert max(found[-25:]) <= 2
+
+
+async def test_the_index_recovers_after_another_client_used_up_the_limit(autojump_clock):
+    async with member(units_per_s=10) as (provider, watcher, nursery):
+        nursery.start_soon(repeat, watcher.chain.endpoints, Priority.EXECUTOR, 2, 1, 100)
+        await repeat(InProcess(provider), Priority.HISTORY, 1, 0.05, 15)
+        found = await lags(provider, watcher, 50)
+    assert max(found[12:]) <= 2
