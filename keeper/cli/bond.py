@@ -7,6 +7,7 @@ admin's key file.
 import time
 from datetime import UTC, datetime
 from decimal import Decimal, InvalidOperation
+from functools import partial
 from pathlib import Path
 from typing import Annotated, Any
 
@@ -18,7 +19,7 @@ from keeper.chain.evm.client import EvmChain
 from keeper.chain.evm.connect import over
 from keeper.cli.common.onchain import ask, read_secret, send
 from keeper.cli.common.output import Home, JsonFlag, address_of, print_json, print_rows
-from keeper.common.errors import ConfigError
+from keeper.common.errors import ConfigError, LocalError
 from keeper.common.store import Store
 from keeper.contracts import encode_call
 from keeper.contracts.records.bonds import BondStatus
@@ -33,6 +34,10 @@ from keeper.transactions.request import SenderRole
 app = typer.Typer(no_args_is_help=True, help="Manage a keeper's bond on the hub chain.")
 
 AdminKey = Annotated[Path, typer.Option(help="File with the admin's private key in hex.")]
+KEEP_RUNNING = (
+    "This keeper still has a seat, and the committee needs its votes until a successor takes over."
+    " Keep it running until `keeper status` no longer shows the phase `member`."
+)
 BOND = "100"
 """The bond of a devnet keeper, in native tokens."""
 
@@ -54,6 +59,14 @@ def wei_of(text: str, option: str = "--amount") -> int:
             remedy="use a positive number such as 2.5",
         )
     return int(wei)
+
+
+def _tokens(wei: int) -> str:
+    return f"{Decimal(wei) / 10**18:f}"
+
+
+def _date(at: int) -> str:
+    return f"{datetime.fromtimestamp(at, UTC):%Y-%m-%d %H:%M} UTC"
 
 
 class _Bonds:
@@ -102,11 +115,23 @@ class _Bonds:
         if as_json:
             print_json(value)
             return
-        for name in ("until", "behind_until"):
-            if value.get(name):
-                at = datetime.fromtimestamp(value[name], UTC)
-                value[name] = at.isoformat(timespec="minutes")
-        print_rows("Bond", value.items())
+        rows: list[tuple[str, object]] = []
+        for name, item in value.items():
+            if name.endswith("_wei"):
+                rows.append((name.removesuffix("_wei"), _tokens(item)))
+            elif name.endswith("until"):
+                rows += [(name.replace("_", " "), _date(item))] if item else []
+            else:
+                rows.append(
+                    (name.replace("_", " "), ("no", "yes")[item] if name == "competes" else item)
+                )
+        print_rows("Bond, in the hub's native token", rows)
+
+    def has_seat(self) -> bool:
+        """Return whether the keeper is in the hub's current committee."""
+        at = self.spec.chain(self.spec.hub).contract("Committee") or b""
+        read = partial(ask, self.settings, self.spec.hub, at, "Committee")
+        return bool(read("is_member", *read("current"), self.keys.address)[0])
 
     def _cooldown(self, keeper: bytes) -> Cooldown | None:
         """Return a keeper's cooldown in this home's latest finalized view, if there is one."""
@@ -140,7 +165,7 @@ def join_bond(home: Path, admin: str, amount: str) -> str:
     minimum = ask(bonds.settings, bonds.spec.hub, bonds.contract, "Bonds", "parameters")[0]
     if value < minimum:
         raise ConfigError(
-            f"the bond of {amount} is below the minimum of {Decimal(minimum) / 10**18:f}",
+            f"the bond of {amount} is below the minimum of {_tokens(minimum)}",
             remedy="post at least that much of the hub's native token",
         )
     return bonds.send(bonds.keys.operator, "join", owner, bonds.keys.peer_id, value=value)
@@ -188,8 +213,23 @@ def check_posted(home: Path, admin: str, amount: str) -> None:
         )
     posted = bonds.ask("stake", bonds.keys.address)[0]
     if posted != wei_of(amount, "--bond"):
-        held = f"This keeper already has a bond of {Decimal(posted) / 10**18:f}"
+        held = f"This keeper already has a bond of {_tokens(posted)}"
         typer.echo(f"{held}, so --bond is ignored. `keeper bond post` adds to it.", err=True)
+
+
+def check_endpoints(home: Path) -> None:
+    """Raise a `ConfigError` if the best endpoint of a chain serves another chain."""
+    settings = config.load(home)
+    for chain in [one.id for one in network.load(settings.network_file).chains if not one.ledger]:
+        answer = trio.run(
+            over, settings.endpoints[chain], chain, lambda port: port.endpoints.call("eth_chainId")
+        )
+        if int(answer, 16) != chain:
+            raise ConfigError(
+                f"the endpoint of chain {chain} serves chain {int(answer, 16)}",
+                where=str(home / "keeper.toml"),
+                remedy=f"correct rpc in [chains.{chain}]",
+            )
 
 
 def has_bond(home: Path) -> bool:
@@ -213,7 +253,14 @@ def post(
 def leave(admin_key: AdminKey, home: Home = Path(), as_json: JsonFlag = False) -> None:
     """Start unbonding. The bond can still be slashed during the unbonding period."""
     bonds = _Bonds(home)
+    *_, until, _, status = bonds.ask("stake", bonds.keys.address)
+    if status == BondStatus.LEAVING:
+        raise ConfigError(
+            "this bond is already unbonding", remedy=f"keeper bond withdraw, from {_date(until)}"
+        )
     bonds.show(bonds.send(read_secret(admin_key), "leave", bonds.keys.address), as_json)
+    if bonds.has_seat():
+        typer.echo(KEEP_RUNNING, err=True)
 
 
 @app.command()
@@ -225,8 +272,20 @@ def withdraw(
 ) -> None:
     """Withdraw the bond after the unbonding period."""
     receiver, bonds = address_of(to, "--to"), _Bonds(home)
-    sent = bonds.send(read_secret(admin_key), "withdraw", bonds.keys.address, receiver)
+    *_, until, _, status = bonds.ask("stake", bonds.keys.address)
+    if BondStatus(status).stays:
+        raise ConfigError("this bond is not unbonding", remedy="keeper bond leave")
+    try:
+        sent = bonds.send(read_secret(admin_key), "withdraw", bonds.keys.address, receiver)
+    except LocalError as error:
+        if "still unbonding" not in str(error):
+            raise
+        raise LocalError(
+            f"the bond is unbonding until {_date(until)}", remedy="repeat then"
+        ) from error
     bonds.show(sent, as_json)
+    if bonds.has_seat():
+        typer.echo(KEEP_RUNNING, err=True)
 
 
 @app.command()

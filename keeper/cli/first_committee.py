@@ -54,7 +54,7 @@ class FirstCommittee:
             yield f"member {seat}", f"{who}, bond {bond:f}"
 
 
-def _bonds(plan: NetworkPlan, spec: NetworkSpec) -> Bonds:
+def active_bonds(plan: NetworkPlan, spec: NetworkSpec) -> Bonds:
     """Return the keepers whose bond is at stake at the hub's head."""
     hub = spec.chain(spec.hub)
     contract = hub.contract("Bonds") or b""
@@ -105,7 +105,7 @@ def of_record(plan: NetworkPlan, spec: NetworkSpec, path: Path) -> FirstCommitte
             f"the record has {len(terms.hosts)} members, and the plan needs {spec.committee_size}",
             where=str(path),
         )
-    bonds = _bonds(plan, spec)
+    bonds = active_bonds(plan, spec)
     claims = [[Member(k, host) for k in bonds if bonds[k][1] == host] for host in terms.hosts]
     for host, claimants in zip(terms.hosts, claims, strict=True):
         if not claimants:
@@ -131,7 +131,7 @@ def of_status(plan: NetworkPlan, spec: NetworkSpec, made: Mapping[str, Any]) -> 
     Raises:
         ConfigError: the members are not bonded, or the config hash is not theirs.
     """
-    bonds = _bonds(plan, spec)
+    bonds = active_bonds(plan, spec)
     addresses = [bytes.fromhex(member[2:]) for member in made["members"]]
     if unbonded := [to_checksum_address(one) for one in addresses if one not in bonds]:
         raise ConfigError(f"members without an active bond: {', '.join(unbonded)}", where="--http")

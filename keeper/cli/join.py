@@ -14,7 +14,15 @@ import typer
 from eth_utils.address import to_checksum_address
 
 from keeper.chain.http import HttpRpc
-from keeper.cli.bond import BOND, check_posted, fund_senders, has_bond, join_bond, wei_of
+from keeper.cli.bond import (
+    BOND,
+    check_endpoints,
+    check_posted,
+    fund_senders,
+    has_bond,
+    join_bond,
+    wei_of,
+)
 from keeper.cli.common.output import console, print_rows
 from keeper.cli.init import Address, parse_endpoints
 from keeper.cli.run import run
@@ -165,8 +173,10 @@ def _post_bond(home: Path, descriptor: Path, bond: str, admin: str, gas: str) ->
             where=str(own),
             remedy="make a home for that network: keeper init --network",
         )
+    wei_of(bond, "--bond")  # refuse a mistake before anything is sent
     if gas:
-        wei_of(gas, "--gas")  # refuse a mistake before anything is sent
+        wei_of(gas, "--gas")
+    check_endpoints(home)
     if has_bond(home):
         check_posted(home, admin, bond)
     else:

@@ -25,13 +25,12 @@ from keeper.chain.evm.connect import over
 from keeper.cli import first_committee
 from keeper.cli.common.onchain import read_secret
 from keeper.cli.common.output import JsonFlag, console, print_json, print_rows
-from keeper.cli.network_contracts import contract_versions, describe_seats, plan_changes
+from keeper.cli.network_contracts import COMPLETE, NO_BOND, SEATS, deployed_rows
 from keeper.cli.network_costs import costs
 from keeper.cli.status import fetch
 from keeper.common.errors import ConfigError, LocalError
 from keeper.common.hashing import keccak
-from keeper.common.units import ChainId, symbol
-from keeper.contracts import releases
+from keeper.common.units import ChainId, symbol, symbol_text
 from keeper.devnet import network_plan
 from keeper.devnet.deploy import (
     Delays,
@@ -45,7 +44,7 @@ from keeper.devnet.network_plan import BlockTiming, ChainPlan, NetworkPlan
 from keeper.settings import network as descriptor
 from keeper.settings.network import RULE_SETS, SECONDS, ChainSpec, Feed, NetworkSpec, Token
 from keeper.settings.parameters import Parameters
-from keeper.snapshot.seats import describe_takeover
+from keeper.snapshot.seats import describe_takeover, takeover_cost
 from keeper.transactions.batch_sender import BatchSender
 
 app = typer.Typer(no_args_is_help=True, help="Plan, deploy and verify your own network.")
@@ -119,7 +118,7 @@ def verify(
         bool,
         typer.Option(
             "--strict",
-            help="Exit with status 1 unless the plan is deployed and no known defect loses funds.",
+            help="Exit with status 1 for unsafe or undeployed contracts, or a seat without a bond.",
         ),
     ] = False,
     as_json: JsonFlag = False,
@@ -134,52 +133,32 @@ def verify(
         f"chain {chain}": f"a block in {timing.block_ms / 1000:g} s, final after {timing.final_s} s"
         for chain, timing in timings.items()
     }
-    rows["a third of the seats"] = describe_takeover(
+    rows |= {f"feeds on chain {one.id}": _feed_prices(one, timings[one.id]) for one in plan.chains}
+    rows["waits"] = f"a timelock of {plan.timelock_s:,} s for a new committee, as planned"
+    rows[SEATS] = describe_takeover(
         plan.committee_size, numbers.rotation.seats, plan.min_bond, descriptor.RULE_SETS[-1]
     )
     rows["bond value"] = network_plan.describe_bond_value(plan, timings, numbers)
-    made, unsafe, problem = _descriptor(path), None, "not deployed yet"
+    rows |= {"deployment": "not deployed yet", "unsafe_contracts": None}
     if _begun(path).exists():
-        problem = "interrupted: repeat `keeper network deploy` to finish it"
-    if made.exists():
-        spec = descriptor.load(made)
-        if {chain.id for chain in plan.chains} != {chain.id for chain in spec.chains}:
-            raise ConfigError("the plan names other chains than were deployed", where=str(made))
-        deployed = Parameters.decode(spec.parameters)
-        rows["bond value"] = f"{network_plan.bond_value(deployed)}, as deployed"
-        versions = trio.run(_versions, plan, spec)
-        hub = next(chain for chain in plan.chains if chain.id == spec.hub)
-        changed = trio.run(over, hub.rpc, hub.id, partial(plan_changes, plan=plan, spec=spec))
-        problem = f"differs from the plan: {'; '.join(changed)}" if changed else ""
-        seats = partial(describe_seats, spec=spec)
-        rows["a third of the seats"] = trio.run(over, hub.rpc, hub.id, seats)
-        rows["contracts"] = f"{sum(len(chain.contracts) for chain in spec.chains)}, as released"
-        rows["release"] = releases.describe_versions(
-            version for found in versions.values() for version in found.values()
-        )
-        for chain, found in versions.items():
-            if known := releases.defects(found):
-                rows[f"defects on chain {chain}"] = releases.describe(known)
-        unsafe = any(
-            one.loses_funds for found in versions.values() for one in releases.defects(found)
-        )
-    rows["deployment"] = problem or "complete"
+        rows["deployment"] = "interrupted: repeat `keeper network deploy` to finish it"
+    if _descriptor(path).exists():
+        rows |= deployed_rows(plan, descriptor.load(_descriptor(path)))
     if as_json:
-        print_json(rows | {"unsafe_contracts": unsafe})
+        print_json(rows)
     else:
-        print_rows(plan.name, rows.items())
-    if unsafe:
+        print_rows(plan.name, [row for row in rows.items() if row[0] != "unsafe_contracts"])
+    if rows["unsafe_contracts"]:
         console(err=as_json).print(f"[bold red]{UNSAFE}[/]", soft_wrap=True)
-    if strict and (unsafe or problem):
+    if strict and (rows["unsafe_contracts"] or rows["deployment"] != COMPLETE or NO_BOND in rows):
         raise typer.Exit(1)
 
 
-async def _versions(plan: NetworkPlan, spec: NetworkSpec) -> dict[ChainId, dict[str, int]]:
-    """Return chain → contract name → contract version."""
-    return {
-        one.id: await over(one.rpc, one.id, partial(contract_versions, chain=spec.chain(one.id)))
-        for one in plan.chains
-    }
+def _feed_prices(chain: ChainPlan, timing: BlockTiming) -> str:
+    named = [(one.symbol, one.feed) for one in chain.tokens]
+    named += [(symbol_text(one.symbol), one.feed) for one in chain.markets]
+    prices = (f"{name} ${timing.prices_e8.get(feed, 0) / 1e8:,.6g}" for name, feed in named)
+    return ", ".join(prices) or "none"
 
 
 def _descriptor(path: Path) -> Path:
@@ -224,6 +203,7 @@ def deploy(path: File, key: Key) -> None:
     if "parameters" in started:  # they depend on measurements, and sent contracts contain some
         numbers = Parameters.decode(bytes.fromhex(started["parameters"]))
     typer.echo(f"bond value: {network_plan.describe_bond_value(plan, timings, numbers)}", err=True)
+    typer.echo("If this is interrupted, repeat the command to continue.", err=True)
     spec = trio.run(_deploy, plan, timings, numbers, secret, started)
     made.write_text(json.dumps(spec.to_json(), indent=2) + "\n")
     notes.unlink()
@@ -271,8 +251,9 @@ async def _deploy(
                 fill_fee=one.fill_fee,
             )
 
-        typer.echo(f"chain {chain.id}: deploying", err=True)
+        typer.echo(f"chain {chain.id}: deploying; this takes several blocks", err=True)
         specs.append(await over(chain.rpc, chain.id, work))
+        typer.echo(f"chain {chain.id}: {len(specs[-1].contracts)} contracts are mined", err=True)
     return NetworkSpec(
         network,
         started["genesis_time_ms"],
@@ -354,7 +335,11 @@ def found(
         raise ConfigError(
             f"{http!r} is not HOST:PORT", where="--http", remedy="for example 127.0.0.1:9640"
         )
-    plan, spec = network_plan.read(path), descriptor.load(_descriptor(path))
+    plan = network_plan.read(path)
+    if not _descriptor(path).exists():
+        remedy = f"keeper network deploy {path} --key {key}"
+        raise ConfigError("this plan is not deployed", where=str(_descriptor(path)), remedy=remedy)
+    spec = descriptor.load(_descriptor(path))
     if record is not None:
         first = first_committee.of_record(plan, spec, record)
     else:
@@ -365,7 +350,10 @@ def found(
             )
         first = first_committee.of_status(plan, spec, made)
         typer.echo("The key comes from one keeper. Use --record to verify it.", err=True)
-    print_rows("First committee", first.rows())
+    bonds = [first.bonds[member.address][0] for member in first.committee.members]
+    seats = max(Parameters.decode(spec.parameters).rotation.seats, spec.committee_size)
+    cost = takeover_cost(bonds, seats, plan.min_bond, spec.rule_set)
+    print_rows("First committee", [*first.rows(), (SEATS, f"{cost / 10**18:g} in bonds")])
     if record is not None and not yes:
         typer.confirm("Register this committee? It cannot be undone.", abort=True)
     secret = read_secret(key)

@@ -1,20 +1,28 @@
 """Check a deployed network's contracts for `keeper network verify`: code, wiring and seats."""
 
+from collections.abc import Sequence
+from functools import partial
 from typing import Any
 
+import trio
 from eth_utils.address import to_checksum_address
 
 from keeper.chain.evm.client import EvmChain
-from keeper.common.errors import LocalError
+from keeper.chain.evm.connect import over
+from keeper.cli.first_committee import active_bonds
+from keeper.common.errors import ConfigError, LocalError
 from keeper.common.units import symbol
-from keeper.contracts import artifact
+from keeper.contracts import artifact, releases
+from keeper.contracts.records.committee import FIRST_EPOCH
 from keeper.contracts.releases import CURRENT, release_of
 from keeper.devnet.contract_calls import view
-from keeper.devnet.network_plan import NetworkPlan
-from keeper.node.doctor.seats import seat_cost
+from keeper.devnet.network_plan import NetworkPlan, bond_value
+from keeper.node.doctor.finding import Finding
+from keeper.node.doctor.seats import PREFIX, UNBONDED, seat_cost
 from keeper.settings.network import SECONDS, ChainSpec, NetworkSpec
 from keeper.settings.parameters import Parameters
 
+SEATS, NO_BOND, COMPLETE = "a third of the seats", UNBONDED.replace("_", " "), "complete"
 _BINDINGS = (
     ("Vault", "breaker", "Breaker"),
     ("Perps", "breaker", "Breaker"),
@@ -56,16 +64,21 @@ async def contract_versions(port: EvmChain, chain: ChainSpec) -> dict[str, int]:
     return versions
 
 
-async def describe_seats(hub: EvmChain, spec: NetworkSpec) -> str:
-    """Return what a third of the seats costs with today's bonds, under the rule set in force."""
+async def seat_findings(hub: EvmChain, spec: NetworkSpec, posted: Sequence[int]) -> list[Finding]:
+    """Return the price of a third of the seats, and the seats without a bond."""
 
     async def read(address: bytes, name: str, function: str, *args: object) -> tuple[Any, ...]:
         result = await view(hub.endpoints, name, address, function, *args)
         outputs = artifact(name).entry("function", function)["outputs"]
         return (result,) if len(outputs) == 1 else tuple(result)
 
-    found = await seat_cost(spec, read)
-    return "; ".join(text for one in found for text in (one.message, one.remedy) if text)
+    return await seat_cost(spec, read, posted)
+
+
+async def is_founded(hub: EvmChain, spec: NetworkSpec) -> bool:
+    """Return whether the hub has a first committee."""
+    committee = spec.chain(spec.hub).contract("Committee")
+    return bool(await view(hub.endpoints, "Committee", committee, "group_key", FIRST_EPOCH))
 
 
 async def plan_changes(hub: EvmChain, plan: NetworkPlan, spec: NetworkSpec) -> list[str]:
@@ -96,3 +109,39 @@ async def plan_changes(hub: EvmChain, plan: NetworkPlan, spec: NetworkSpec) -> l
         if feeds != {(one.market, one.address) for one in deployed.feeds}:
             changes.append(f"chain {chain.id} has other feeds")
     return changes
+
+
+def deployed_rows(plan: NetworkPlan, spec: NetworkSpec) -> dict[str, Any]:
+    """Return the rows of `keeper network verify` that describe a deployed network.
+
+    Raises:
+        ConfigError: the plan and the descriptor have different chains.
+    """
+    urls = {chain.id: chain.rpc for chain in plan.chains}
+    if urls.keys() != {chain.id for chain in spec.chains}:
+        raise ConfigError("the plan names other chains than the descriptor beside it")
+    versions = {
+        one.id: trio.run(over, urls[one.id], one.id, partial(contract_versions, chain=one))
+        for one in spec.chains
+    }
+    on_hub = partial(trio.run, over, urls[spec.hub], spec.hub)
+    changed = on_hub(partial(plan_changes, plan=plan, spec=spec))
+    founded = on_hub(partial(is_founded, spec=spec))
+    posted = [] if founded else [amount for amount, _ in active_bonds(plan, spec).values()]
+    release = releases.describe_versions(v for found in versions.values() for v in found.values())
+    rows: dict[str, Any] = {
+        "bond value": f"{bond_value(Parameters.decode(spec.parameters))}, as deployed",
+        "deployment": f"differs from the plan: {'; '.join(changed)}" if changed else COMPLETE,
+        "committee": "registered" if founded else "not registered yet: keeper network found",
+        "contracts": f"{sum(len(chain.contracts) for chain in spec.chains)}, as released",
+        "release": f"{release}, not audited",
+        "unsafe_contracts": False,
+    }
+    for one in on_hub(partial(seat_findings, spec=spec, posted=posted)):
+        label = SEATS if one.check == "seats" else one.check.replace("_", " ")
+        rows[label] = "; ".join(filter(None, (one.message.removeprefix(PREFIX), one.remedy)))
+    for chain, found in versions.items():
+        if known := releases.defects(found):
+            rows[f"defects on chain {chain}"] = releases.describe(known)
+            rows["unsafe_contracts"] |= any(one.loses_funds for one in known)
+    return rows

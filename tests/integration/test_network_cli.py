@@ -78,6 +78,8 @@ async def found_by_record(hub, spec, found, monkeypatch):
         assert f"{peer_id_text(peer)} has no active bond" in await invoke(*words, code=1)
         data = encode_call("Bonds", "join", b"\1" * 20, peer)
         await wallet.send(BatchCall(spec.chain(spec.hub).contract("Bonds"), data, 10**20))
+    before = json.loads(await invoke("verify", found[1], "--json"))
+    assert before["a third of the seats"].startswith("100 in bonds")
     await invoke(*words[:-1], code=1)  # it asks, and gets no answer
     said = await invoke(*words)
     key = net.shares()[0].group.x_only.hex()
@@ -170,6 +172,7 @@ async def test_a_network_is_deployed_from_one_file(
             assert cause in await invoke("verify", str(file), code=1)
         file.write_text(text)
         assert "final after" in await invoke("verify", str(file))
+        assert "is not deployed" in await invoke("found", str(file), "--key", str(key), code=1)
         await deploy_with_an_interruption(file, key, monkeypatch)
         spec = network.load(tmp_path / "mine.json")
         assert (spec.hub, [one.id for one in spec.chains]) == (HUB, [HUB, VENUE])
@@ -180,7 +183,8 @@ async def test_a_network_is_deployed_from_one_file(
         verified = await invoke("verify", str(file))
         assert "as released" in verified
         assert "contract version 3" in verified
-        assert "no committee with bonded members" in verified
+        assert "not registered yet" in verified
+        assert "USDC $1, ETH-USD $4,000" in verified
         await old_contracts_are_unsafe(hub, spec, str(file))
         assert "already deployed" in await invoke("deploy", str(file), "--key", str(key), code=1)
         monkeypatch.setattr(verbs, "fetch", lambda *_: {"generated": None})
@@ -189,7 +193,8 @@ async def test_a_network_is_deployed_from_one_file(
         said = await invoke("found", str(file), "--key", str(key), code=1)
         assert "members without an active bond" in said
         await found_by_record(hub, spec, ("found", str(file), "--key", str(key)), monkeypatch)
-        assert "the 4 members have 400" in await invoke("verify", str(file))
+        after = json.loads(await invoke("verify", str(file), "--json", "--strict"))
+        assert "the 4 members have 400" in after["a third of the seats"]
         other = json.loads((tmp_path / "mine.json").read_text())
         contracts: dict[str, Any] = other["chains"][0]["contracts"]
         unbound = BatchCall(None, deploy_data("Intents", contracts["Snapshots"], 60))

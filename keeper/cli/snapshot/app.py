@@ -10,10 +10,10 @@ from keeper.cli.snapshot import bring
 from keeper.cli.status import fetch
 from keeper.common.errors import ConfigError
 from keeper.common.files import read_text
-from keeper.common.hex_input import read_bytes
 from keeper.common.store import Store
+from keeper.flows.certified_state import account_id
 from keeper.margin.proof import fault, loads
-from keeper.settings import config
+from keeper.settings import config, network
 from keeper.snapshot.archive import Archive
 from keeper.snapshot.seals import is_sealed
 from keeper.snapshot.summary import summary
@@ -61,7 +61,9 @@ def show(
 
 @app.command()
 def prove(
-    account: Annotated[str, typer.Argument(help="Account id, 0x and 64 hex digits.")],
+    account: Annotated[
+        str, typer.Argument(help="Account id, or the address of its owner for index 0.")
+    ],
     home: Home = Path(),
     out: Annotated[Path | None, typer.Option(help="Where to write the proof files.")] = None,
     as_json: JsonFlag = False,
@@ -71,11 +73,7 @@ def prove(
     Writes ACCOUNT.state.proof.json, and ACCOUNT.watch.proof.json for an account near liquidation.
     """
     settings = config.load(home.resolve())
-    try:
-        name = read_bytes(account, 32).hex()
-    except ValueError as error:
-        remedy = "the dashboard and `keeper auction list --json` show full ids"
-        raise ConfigError(str(error), where="ACCOUNT", remedy=remedy) from None
+    name = account_id(network.load(settings.network_file), account, 0).hex()
     texts = fetch(settings.http.host, settings.http.port, f"/proof?id={name}")
     if not texts:
         raise ConfigError(

@@ -192,7 +192,11 @@ def bond(status: BondStatus, amount: int, minimum: int) -> Finding:
         case BondStatus.NONE:
             return warning("bond", "no bond: this node can only follow", "keeper bond join")
         case BondStatus.LEAVING:
-            return warning("bond", "this keeper is leaving", "keeper bond status")
+            return warning(
+                "bond",
+                "this keeper is leaving",
+                "keep it running while it is a member; `keeper bond status` has the date",
+            )
         case BondStatus.JAILED:
             return warning("bond", "the hub jailed this keeper for no-shows", "keeper bond unjail")
         case BondStatus.TOMBSTONED:

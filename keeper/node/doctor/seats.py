@@ -9,8 +9,11 @@ from keeper.node.doctor.finding import Finding, ok, warning
 from keeper.settings.network import RULE_SETS, NetworkSpec
 from keeper.settings.parameters import Parameters
 from keeper.snapshot.seats import takeover_cost
+from p2p.consensus.quorum import faults
 from p2p.types import Member
 
+PREFIX = "a third of the seats costs an outsider "
+UNBONDED = "unbonded_seats"
 Read = Callable[..., Awaitable[tuple[Any, ...]]]
 """Calls a view function on the hub: (address, contract name, function, arguments…) → results."""
 
@@ -34,10 +37,27 @@ async def _rule_set(
     return None if found is None else rule_set_of(spec, found)
 
 
-async def seat_cost(spec: NetworkSpec, read: Read) -> list[Finding]:
-    """Price a third of the seats by the members' current bonds, or else by the minimum bond.
+def _vacancies(statuses: Sequence[BondStatus]) -> list[Finding]:
+    """Return a warning if a member is unbonding, or has a seat with nothing left to slash."""
+    leaving, seats = statuses.count(BondStatus.LEAVING), len(statuses)
+    empty = sum(not status.stays for status in statuses) - leaving
+    remedy = "find a successor to post a bond; the members without one must keep running until then"
+    if empty:
+        text = f"{empty} of the {seats} members have no bond and lose nothing by stopping or lying"
+        return [warning(UNBONDED, text, remedy)]
+    text = f"{leaving} of the {seats} members are unbonding and wait for successors"
+    return [warning("leaving_members", text, remedy)] if leaving else []
+
+
+async def seat_cost(spec: NetworkSpec, read: Read, posted: Sequence[int] = ()) -> list[Finding]:
+    """Price a third of the seats by the members' current bonds, and report seats without one.
 
     The rule set is the one in force, and the number of seats is that of the descriptor.
+
+    Args:
+        spec: the network.
+        read: calls the hub.
+        posted: the bonds of all keepers, if known. They count until a committee is registered.
     """
     hub = spec.chain(spec.hub)
     committee, bonds = hub.contract("Committee"), hub.contract("Bonds")
@@ -46,21 +66,30 @@ async def seat_cost(spec: NetworkSpec, read: Read) -> list[Finding]:
     (epoch,) = await read(committee, "Committee", "current")
     (members,) = await read(committee, "Committee", "members", epoch)
     stakes = [(await read(bonds, "Bonds", "stake", member))[0] for member in members]
-    amounts = [amount for amount, *_, status in stakes if BondStatus(status).stays]
+    statuses = [BondStatus(stake[-1]) for stake in stakes]
+    amounts = [stake[0] for stake, status in zip(stakes, statuses, strict=True) if status.stays]
     min_bond = (await read(bonds, "Bonds", "parameters"))[0]
     seats = max(Parameters.decode(spec.parameters).rotation.seats, spec.committee_size)
-    members_have = f"the {len(amounts)} members have {sum(amounts) / 10**18:g}"
-    if not amounts:
-        amounts = [min_bond] * spec.committee_size
-        members_have = (
-            f"no committee with bonded members is registered, so this assumes {len(amounts)}"
-            f" with the minimum of {min_bond / 10**18:g}"
+    vacancies = _vacancies(statuses)
+    unbonded = len(members) - len(amounts) - statuses.count(BondStatus.LEAVING)
+    if members and unbonded > faults(len(members)):
+        text = f"{PREFIX}0, because that many members have no bond"
+        return [warning("seats", text, "do not deposit in this network"), *vacancies]
+    members_have = f"the {len(members)} members have {sum(amounts) / 10**18:g} in active bonds"
+    if not members:
+        amounts = sorted(posted, reverse=True)[: spec.committee_size]
+        assumed = spec.committee_size - len(amounts)
+        parts = [f"the {len(amounts)} largest bonds, {sum(amounts) / 10**18:g}"] if amounts else []
+        parts += (
+            [f"{assumed} assumed bonds of {min_bond / 10**18:g}, the minimum"] if assumed else []
         )
+        members_have = f"no committee is registered yet, so this uses {' and '.join(parts)}"
+        amounts += [min_bond] * assumed
     in_force = await _rule_set(spec, read, epoch, members)
     rule_set = in_force or spec.rule_set
     cost = takeover_cost(amounts, seats, min_bond, rule_set)
     text = (
-        f"a third of the seats costs an outsider {cost / 10**18:g} in bonds under rule set"
+        f"{PREFIX}{cost / 10**18:g} in bonds under rule set"
         f" {rule_set}; {members_have} (in the hub's native token)"
     )
     if in_force is None and rule_set < RULE_SETS[-1]:
@@ -69,9 +98,9 @@ async def seat_cost(spec: NetworkSpec, read: Read) -> list[Finding]:
         )
     newest = takeover_cost(amounts, seats, min_bond, RULE_SETS[-1])
     if newest <= cost:
-        return [ok("seats", text)]
+        return [ok("seats", text), *vacancies]
     remedy = (
         f"under rule set {RULE_SETS[-1]} it costs {newest / 10**18:g}: unless `keeper parameters"
         f" show` has a date for that set, run `keeper parameters announce {RULE_SETS[-1]}`"
     )
-    return [warning("seats", text, remedy)]
+    return [warning("seats", text, remedy), *vacancies]

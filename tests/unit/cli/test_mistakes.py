@@ -238,7 +238,7 @@ def test_a_missing_http_route_is_reported(port: int) -> None:
 
 def test_a_proof_needs_the_full_account_id(home: Path) -> None:
     said = refused("snapshot", "prove", "a1b2c3d4e5f6", "--home", home)
-    assert "is not 32 bytes in hex; at ACCOUNT" in said
+    assert "or the 64 digits of an account" in said
 
 
 def test_a_winter_date_uses_the_winter_utc_offset(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -264,7 +264,7 @@ def test_a_join_interrupted_before_bonding_still_bonds(
         if len(did) == 1:
             raise KeyboardInterrupt
 
-    monkeypatch.setattr(join.control, "read", lambda _: None)
+    monkeypatch.setattr(join.control, "read", lambda at: join.control.Control(at, 0, {}, []))
     monkeypatch.setattr(
         join, "_make", lambda _, home, port: (home.mkdir(), (home / "keeper.toml").touch())
     )

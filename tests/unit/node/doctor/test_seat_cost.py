@@ -4,6 +4,7 @@ from dataclasses import replace
 
 import pytest
 
+from keeper.contracts.records.bonds import BondStatus
 from keeper.contracts.records.committee import FIRST_EPOCH, committee_of
 from keeper.node.doctor.finding import Grade
 from keeper.node.doctor.seats import seat_cost
@@ -42,14 +43,45 @@ async def test_the_cost_follows_the_members_bonds_and_the_rule_set_in_force(
     assert ("a later rule set may be in force" in finding.message) == (peer == b"changed")
 
 
-async def test_without_bonded_members_the_cost_assumes_minimum_bonds():
-    env = build_env()
+async def findings(statuses, posted=()):
+    """Return check → message for members with these statuses and bonds of 4."""
+    addresses = ["0x" + f"{seat + 1:040x}" for seat in range(len(statuses))]
 
     async def read(address, name, function, *args):
-        return env.call(name, function, *args).values
+        if function == "stake":
+            return ((4 * ETHER, 0, 0, 0, statuses[addresses.index(args[0])]),)
+        answers = {"current": 1, "members": addresses, "parameters": ETHER}
+        return (answers.get(function, b""),)
 
     spec = replace(NETWORK, parameters=Parameters.devnet([A, B]).encode(), rule_set=2)
-    (finding,) = await seat_cost(spec, read)
-    minimum = env.call("Bonds", "parameters").values[0] / ETHER
-    assert f"outsider {2 * minimum:g} in bonds" in finding.message
-    assert "no committee with bonded members" in finding.message
+    found = await seat_cost(replace(spec, committee_size=4), read, posted)
+    return {one.check: one.message for one in found}
+
+
+@pytest.mark.parametrize(
+    ("posted", "cost", "basis"),
+    [
+        ([], 2, "4 assumed bonds of 1"),
+        ([8, 8, 8], 8, "the 3 largest bonds, 24 and 1 assumed"),
+        ([4, 1, 4, 4, 4], 4, "the 4 largest bonds, 16 ("),
+    ],
+)
+async def test_before_the_first_committee_the_posted_bonds_count(posted, cost, basis):
+    text = (await findings([], [bond * ETHER for bond in posted]))["seats"]
+    assert f"outsider {cost} in bonds" in text
+    assert basis in text
+
+
+@pytest.mark.parametrize(
+    ("others", "check", "cost"),
+    [
+        ([BondStatus.ACTIVE, BondStatus.LEAVING], "leaving_members", "4 in bonds"),
+        ([BondStatus.ACTIVE, BondStatus.NONE], "unbonded_seats", "4 in bonds"),
+        ([BondStatus.TOMBSTONED, BondStatus.NONE], "unbonded_seats", "0, because"),
+    ],
+)
+async def test_seats_without_an_active_bond_are_reported(others, check, cost):
+    found = await findings([BondStatus.ACTIVE] * 2 + others)
+    assert found.keys() == {"seats", check}
+    assert f"outsider {cost}" in found["seats"]
+    assert "of the 4 members" in found[check]
