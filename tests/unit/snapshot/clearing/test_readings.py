@@ -1,9 +1,14 @@
 """The cascade reading is the same whether it is updated from the parent view or computed anew."""
 
 from dataclasses import dataclass, field, replace
+from types import SimpleNamespace
 
+import pytest
+
+from keeper.margin.breaker import EVERYWHERE, chain_scope
 from keeper.margin.incremental import IncrementalMargins
-from keeper.snapshot.clearing.readings import cascade_of
+from keeper.margin.readings import FinalityBroken, Paused, Unpaused
+from keeper.snapshot.clearing.readings import cascade_of, finality_breaks, pauses
 from keeper.snapshot.decisions import DecisionRule
 from tests.support.clearing_model import ETH, UNIT, USD, A, B, ClearingEnv, trader
 
@@ -37,3 +42,35 @@ def test_the_incremental_cascade_reading_equals_a_fresh_one():
     hold(2, 0)
     assert [updated for updated, _ in probe.seen] == [fresh for _, fresh in probe.seen]
     assert len({fresh for _, fresh in probe.seen}) >= 5, "the changes move the reading"
+
+
+def pauses_of(*changes):
+    """Return the readings after (chain, scope, is paused) were logged."""
+    env, signature = ClearingEnv(), "PauseChanged(bytes32,bool,uint64)"
+    for chain, scope, paused in changes:
+        env.chains[chain].log("Breaker", signature, [scope], ["bool", "uint64"], paused, 7)
+    chains = [(spec, env.chains[spec.id].table) for spec in env.network.chains]
+    return list(pauses(SimpleNamespace(network=env.network, chains_at_cut=lambda: chains)))
+
+
+def test_the_hub_pauses_any_scope_and_another_chain_only_itself():
+    assert pauses_of((A, ETH, True)) == [Paused(ETH)]
+    assert pauses_of((A, ETH, True), (A, ETH, False)) == [Unpaused(ETH)]
+    assert pauses_of((B, ETH, True), (B, EVERYWHERE, True)) == [Paused(chain_scope(B))]
+
+
+def test_at_most_64_pauses_of_a_chain_are_read():
+    assert len(pauses_of(*((A, number.to_bytes(32), True) for number in range(70)))) == 64
+
+
+@pytest.mark.parametrize(("witnesses", "broken"), [(1, 0), (2, 1)])
+def test_finality_is_broken_once_more_than_f_members_see_another_cut_block(witnesses, broken):
+    def seeing(*heads):
+        seen = [SimpleNamespace(chain=c, number=n, hash=digest) for c, n, digest in heads]
+        return SimpleNamespace(body=SimpleNamespace(heads=seen))
+
+    honest = seeing((A, 5, b"cut"), (A, 7, b"other"), (B, 5, b"other"))
+    observed = [honest] * 2 + [seeing((A, 5, b"other"), (A, 6, b"other"))] * witnesses
+    cuts = {A: ((4, b"cut"), (5, b"cut"), (6, b"cut"))}
+    found = finality_breaks(SimpleNamespace(observed=observed, faults=1), cuts)
+    assert list(found) == [FinalityBroken(A, "2 keepers see another final block 5")] * broken
