@@ -15,7 +15,7 @@ from dataclasses import dataclass, field, replace
 from keeper.bridges.port import Bridge, Crossing, LaneTerms, build_lane
 from keeper.bridges.shipments import Shipment, ShipmentState
 from keeper.common.units import PPM, ceil_div
-from keeper.route.congestion import WINDOW, LaneHistory, SeenDelivery, with_observations
+from keeper.route.congestion import WINDOW, LaneHistory, ObservedDelivery, with_observations
 from keeper.route.graph import Lane
 
 
@@ -45,7 +45,7 @@ def lane_history(
         other_latencies: latencies of other senders' transfers, ms.
         now_ms: the node's clock.
     """
-    deliveries = [SeenDelivery(terms.fee_ppm, latency) for latency in other_latencies]
+    deliveries = [ObservedDelivery(terms.fee_ppm, latency) for latency in other_latencies]
     waiting = 0
     for shipment in shipments:
         if shipment.open:
@@ -55,7 +55,7 @@ def lane_history(
         overdue = shipment.open and shipment.left_ms > 0 and took > shipment.p95_ms
         if arrived or overdue:
             fee = max(shipment.amount - shipment.expected_out - terms.fee_fixed, 0)
-            deliveries.append(SeenDelivery(ceil_div(fee * PPM, shipment.amount), max(took, 0)))
+            deliveries.append(ObservedDelivery(ceil_div(fee * PPM, shipment.amount), max(took, 0)))
     return LaneHistory(tuple(deliveries[-WINDOW:]), waiting)
 
 

@@ -23,7 +23,7 @@ from keeper.flows.certified_state import LOG_SPAN, CertifiedState
 from keeper.flows.lane_statistics import Block, deliveries, flows_by_lane
 from keeper.flows.lanes import MakerOffer
 from keeper.flows.log_ranges import raw_logs
-from keeper.route.congestion import SeenDelivery
+from keeper.route.congestion import ObservedDelivery
 from keeper.settings import config
 from keeper.settings.network import ChainSpec
 from keeper.snapshot.decisions import CutBlock
@@ -46,7 +46,7 @@ class _Log:
 
 def recent_deliveries(
     settings: config.Config, state: CertifiedState, offers: tuple[MakerOffer, ...]
-) -> dict[MakerOffer, tuple[SeenDelivery, ...]]:
+) -> dict[MakerOffer, tuple[ObservedDelivery, ...]]:
     """Return each lane's recent deliveries, oldest first.
 
     Raises:
@@ -57,7 +57,7 @@ def recent_deliveries(
 
 async def _read_deliveries(
     settings: config.Config, state: CertifiedState, offers: tuple[MakerOffer, ...]
-) -> dict[MakerOffer, tuple[SeenDelivery, ...]]:
+) -> dict[MakerOffer, tuple[ObservedDelivery, ...]]:
     logs: dict[ChainId, list[_Log]] = {}
     for ref in state.view.header.cut:  # the legs of a flow may be on any chain
         if state.spec.chain(ref.chain).contract("Escrow") is not None:

@@ -47,7 +47,7 @@ from keeper.contracts.records.escrow import (
 )
 from keeper.contracts.records.events import WORD, unsigned
 from keeper.flows.lanes import MakerOffer
-from keeper.route.congestion import MIN_DELIVERIES, WINDOW, SeenDelivery
+from keeper.route.congestion import MIN_DELIVERIES, WINDOW, ObservedDelivery
 from keeper.settings.network import ChainSpec, NetworkSpec
 from keeper.snapshot.settlement.flow import COMMIT, FlowRecords
 
@@ -140,11 +140,11 @@ def flows_by_lane(
 
 def deliveries(
     by_lane: Mapping[MakerOffer, Sequence[LaneFlow]], times: Mapping[Block, int]
-) -> dict[MakerOffer, tuple[SeenDelivery, ...]]:
+) -> dict[MakerOffer, tuple[ObservedDelivery, ...]]:
     """Return each lane's deliveries, oldest first, without flows that lack a block time."""
     return {
         offer: tuple(
-            SeenDelivery(row.fee_ppm, _delivery_ms(row, times))
+            ObservedDelivery(row.fee_ppm, _delivery_ms(row, times))
             for row in rows
             if row.blocks <= times.keys()
         )

@@ -24,7 +24,7 @@ from keeper.common.units import PPM, ChainId, symbol
 from keeper.contracts.port import Tables
 from keeper.contracts.records.escrow import PLEDGED, outcome, prepared
 from keeper.flows.terms import MAX_LEGS
-from keeper.route.congestion import LaneHistory, SeenDelivery, with_observations
+from keeper.route.congestion import LaneHistory, ObservedDelivery, with_observations
 from keeper.route.graph import Graph, Lane, Place
 from keeper.settings.network import NetworkSpec
 from keeper.settings.parameters import BridgeClass
@@ -82,7 +82,7 @@ class LaneState:
     limit: int
     deposit_ppm: int = 0
     stopped: bool = False
-    deliveries: tuple[SeenDelivery, ...] = ()
+    deliveries: tuple[ObservedDelivery, ...] = ()
 
 
 def open_obligations(

@@ -20,7 +20,7 @@ MIN_DELIVERIES = 8
 
 
 @dataclass(frozen=True, slots=True)
-class SeenDelivery:
+class ObservedDelivery:
     """The fee and latency of one completed transfer."""
 
     fee_ppm: int
@@ -38,7 +38,7 @@ class LaneHistory:
         cursed: the bridge's own network has halted the lane.
     """
 
-    deliveries: tuple[SeenDelivery, ...] = ()
+    deliveries: tuple[ObservedDelivery, ...] = ()
     queue: int = 0
     cleared_per_s: int = 0
     cursed: bool = False

@@ -23,7 +23,7 @@ from tests.support.flow_net import (
     ESCAPE,
     FIRST,
     LAG,
-    PURSE,
+    START_BALANCE,
     TICKS_A_DAY,
     Net,
     rolled_back,
@@ -126,7 +126,7 @@ class Flow:
 
     def due(self, outcome: int, late: int = 0) -> dict[tuple[int, str], int]:
         """Return every actor's exact expected balance on every chain after an outcome."""
-        due = {(at, who): PURSE for at in range(3) for who in ACTORS}
+        due = {(at, who): START_BALANCE for at in range(3) for who in ACTORS}
         for index, (at, payer, receiver, amount) in enumerate(self.legs):
             if outcome == COMMIT:
                 due[at, payer] -= amount
@@ -596,7 +596,10 @@ def test_a_hash_lock_splits_in_the_same_harness(deployed: list[ContractEnv]) -> 
                     env.call("FlowHtlc", "refund", digest, sender=who)
             results.append(Flow(net, TWO).result())
             if stop == 3:  # bob was offline for a day: alice has both legs
-                assert [net.held(at, "alice") for at in (0, 1)] == [PURSE, PURSE + 70]
+                assert [net.held(at, "alice") for at in (0, 1)] == [
+                    START_BALANCE,
+                    START_BALANCE + 70,
+                ]
     assert [results[stop] for stop in (0, 1, 2, 4)] == [{"back"}, {"back"}, {"back"}, {"paid"}]
     assert not results[3] & {"paid", "back"}
 

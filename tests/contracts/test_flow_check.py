@@ -17,7 +17,7 @@ from keeper.common.units import symbol
 from keeper.flows import certified_state
 from keeper.snapshot.decisions import AgreedPrice
 from tests.contracts import test_flow_cli as verbs
-from tests.support.flow_net import FIRST, PURSE
+from tests.support.flow_net import FIRST, START_BALANCE
 
 home, deployed = verbs.home, verbs.deployed  # fixtures
 Home, hexed = verbs.Home, verbs.hexed
@@ -96,7 +96,7 @@ def files(home: Home, monkeypatch: pytest.MonkeyPatch) -> PlanFiles:
     made = PlanFiles(home)
     here, there = home.net.envs
     here.call("DevToken", "mint", here.actor("alice"), 2 * WANTED)
-    there.call("DevToken", "mint", there.actor("bob"), FUNDS - PURSE)
+    there.call("DevToken", "mint", there.actor("bob"), FUNDS - START_BALANCE)
     there.call("DevToken", "mint", there.actor("carol"), 2 * WANTED)
     home.view()
 

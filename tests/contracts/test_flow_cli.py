@@ -42,7 +42,7 @@ from tests.support.contracts import (
     set_price,
     tell_again,
 )
-from tests.support.flow_net import FIRST, LAG, PURSE, Net, rolled_back, small_env
+from tests.support.flow_net import FIRST, LAG, START_BALANCE, Net, rolled_back, small_env
 
 
 @pytest.fixture(scope="module")
@@ -224,7 +224,10 @@ def test_deposits_come_first_and_a_lock_waits_for_all_of_them(home: Home) -> Non
     assert [chain for chain, _, _ in home.sent[:2]] == [FIRST, FIRST + 1]
     del home.sent[2:]
     home.play("alice")
-    assert [home.net.held(1, who) for who in ("alice", "bob")] == [PURSE + 5, PURSE - 5]
+    assert [home.net.held(1, who) for who in ("alice", "bob")] == [
+        START_BALANCE + 5,
+        START_BALANCE - 5,
+    ]
     assert home.net.conserved()
 
 

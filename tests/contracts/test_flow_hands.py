@@ -27,7 +27,7 @@ from p2p.types import Certificate, Kind, Proposal
 from p2p.wire import digest_of
 from tests.contracts.test_flow_cli import Home, deployed, hexed, home, prepare, stages
 from tests.support.contracts import EPOCH, ContractEnv, Reverted, compact, vote_digest
-from tests.support.flow_net import ESCAPE, FIRST, LAG, PURSE
+from tests.support.flow_net import ESCAPE, FIRST, LAG, START_BALANCE
 
 __all__ = ["deployed", "home"]
 
@@ -139,7 +139,7 @@ def test_a_payer_escapes_when_no_outcome_comes(home: Home) -> None:
     home.net.envs[0].mine(ESCAPE)
     home.play("alice")
     assert stages(home) == [3, 2]
-    assert home.net.held(0, "alice") == PURSE
+    assert home.net.held(0, "alice") == START_BALANCE
 
 
 def order(home: Home, **changes: Any) -> Path:
@@ -170,7 +170,7 @@ def test_anyone_can_open_a_signed_order(home: Home) -> None:
     home.play("bob")
     (seen,) = orders(home.net.spec.chains[0], home.net.tables[0])
     assert hexed(seen.id) == shown["order"]
-    assert (seen.user, home.net.held(0, "alice")) == (env.actor("alice"), PURSE - 100)
+    assert (seen.user, home.net.held(0, "alice")) == (env.actor("alice"), START_BALANCE - 100)
     home.run("intent", "open-for", str(signed), "--key", bob)
     del home.sent[1:]
     with pytest.raises(Reverted, match="nonce used"):
@@ -238,7 +238,7 @@ def test_an_input_is_refunded_by_escape_and_owed_tokens_are_collected(
         home.play("alice")
     env.mine(1, 9 * 86_400)
     home.play("alice")
-    assert home.net.held(0, "alice") == PURSE
+    assert home.net.held(0, "alice") == START_BALANCE
     refused(home, "intent", "escape", "ff", "--key", key)
     words = ["intent", "collect", hexed(env.actor("alice")), "--chain", str(FIRST)]
     assert home.run(*words, "--token", "USDC") == {"owed": 0}

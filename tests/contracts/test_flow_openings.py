@@ -22,7 +22,7 @@ from tests.support.contracts import (
     account_id,
     give_credit,
 )
-from tests.support.flow_net import ESCAPE, FIRST, LAG, PURSE, Net, rolled_back, small_env
+from tests.support.flow_net import ESCAPE, FIRST, LAG, START_BALANCE, Net, rolled_back, small_env
 
 OPENS = (5 * E8, -5 * E8)
 """A basis: long on the first chain, short on the second."""
@@ -64,8 +64,8 @@ def basis(net: Net, number: int = 0) -> Deal:
 def result(net: Net) -> str:
     """Return what became of the legs: "done", "none", or a split."""
     state = (size_of(net, 0), size_of(net, 1), net.held(2, "alice"))
-    done = (*OPENS, PURSE + 30)
-    return {done: "done", (0, 0, PURSE): "none"}.get(state, f"split: {state}")
+    done = (*OPENS, START_BALANCE + 30)
+    return {done: "done", (0, 0, START_BALANCE): "none"}.get(state, f"split: {state}")
 
 
 def held_back(net: Net, at: int) -> int:

@@ -29,7 +29,7 @@ from tests.support.contracts import (
     perps_args,
     trade,
 )
-from tests.support.flow_net import ESCAPE, FIRST, LAG, PURSE, Net, rolled_back, small_env
+from tests.support.flow_net import ESCAPE, FIRST, LAG, START_BALANCE, Net, rolled_back, small_env
 
 LOCK_S = 600
 SIZES = (10 * E8, -4 * E8)
@@ -188,8 +188,8 @@ def refresh(net: Net) -> None:
 def result(net: Net) -> str:
     """Return what became of the legs: "done", "none", or a split."""
     state = (size_of(net, 0), size_of(net, 1), net.held(2, "alice"))
-    halved = (SIZES[0] - CLOSES[0], SIZES[1] + CLOSES[1], PURSE + 30)
-    return {halved: "done", (*SIZES, PURSE): "none"}.get(state, f"split: {state}")
+    halved = (SIZES[0] - CLOSES[0], SIZES[1] + CLOSES[1], START_BALANCE + 30)
+    return {halved: "done", (*SIZES, START_BALANCE): "none"}.get(state, f"split: {state}")
 
 
 def test_positions_on_two_chains_are_reduced_together(net: Net) -> None:
@@ -262,7 +262,7 @@ def test_a_reduction_closes_the_remainder_of_a_position_that_shrank(net: Net) ->
     deal.finish()
     assert (size_of(net, 0), size_of(net, 1)) == (0, 0)
     assert deal.outcomes() == {COMMIT}
-    assert net.held(2, "alice") == PURSE + 30
+    assert net.held(2, "alice") == START_BALANCE + 30
     with pytest.raises(Reverted, match="nothing locked"):
         deal.pay(0)
 
@@ -288,9 +288,9 @@ def test_a_deposit_of_a_reduction_comes_back(net: Net) -> None:
     deal.enter(0, "pledge")
     assert open_obligations(net.spec, net.records()) == {}  # a trade's size is not a token amount
     deal.lock()
-    assert net.held(0, "alice") == PURSE - 7
+    assert net.held(0, "alice") == START_BALANCE - 7
     deal.finish()
-    assert (size_of(net, 0), net.held(0, "alice")) == (SIZES[0] - CLOSES[0], PURSE)
+    assert (size_of(net, 0), net.held(0, "alice")) == (SIZES[0] - CLOSES[0], START_BALANCE)
 
 
 def test_an_aborted_or_escaped_reduction_pays_nothing_out(net: Net) -> None:
@@ -305,7 +305,7 @@ def test_an_aborted_or_escaped_reduction_pays_nothing_out(net: Net) -> None:
     net.envs[0].mine(ESCAPE)
     leg = again.flow.legs[0]
     net.send(0, "Escrow", "escape", again.flow.id, leg.struct, sender="alice")
-    assert (size_of(net, 0), net.held(0, "alice")) == (SIZES[0], PURSE)
+    assert (size_of(net, 0), net.held(0, "alice")) == (SIZES[0], START_BALANCE)
 
 
 # --- governance's limit

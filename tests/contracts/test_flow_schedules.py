@@ -7,7 +7,7 @@ import pytest
 
 from tests.contracts.test_flow_atomic import FOUR, TWO, Flow
 from tests.support.contracts import ContractEnv, Reverted
-from tests.support.flow_net import ACTORS, FIRST, PURSE, Net, rolled_back, small_env
+from tests.support.flow_net import ACTORS, FIRST, START_BALANCE, Net, rolled_back, small_env
 
 
 @pytest.fixture(scope="module")
@@ -73,10 +73,10 @@ def play(net: Net, seed: int) -> set[int]:
         outcomes.setdefault(decision.fields[0], set()).add(decision.fields[1:])
     assert all(len(found) == 1 for found in outcomes.values())
     assert all(net.in_contract(at, "Escrow") == 0 for at in range(3))
-    expected = {(at, who): PURSE for at in range(3) for who in ACTORS}
+    expected = {(at, who): START_BALANCE for at in range(3) for who in ACTORS}
     for flow in flows:
         for outcome, late in outcomes.get(flow.id, ()):
             for place, held in flow.due(outcome, late).items():
-                expected[place] += held - PURSE
+                expected[place] += held - START_BALANCE
     assert {place: net.held(*place) for place in expected} == expected, seed
     return {fields[0] for found in outcomes.values() for fields in found}

@@ -28,13 +28,13 @@ from keeper.flows import lane_history as flow_seen
 from keeper.flows.lane_statistics import MAX_FLOWS, LaneFlow, deliveries, flows_by_lane
 from keeper.flows.lanes import LaneState, MakerOffer, build_lane
 from keeper.flows.payments import payments
-from keeper.route.congestion import MIN_DELIVERIES, WINDOW, SeenDelivery
+from keeper.route.congestion import MIN_DELIVERIES, WINDOW, ObservedDelivery
 from keeper.route.graph import edges_of, output_for
 from keeper.settings.network import ChainSpec, NetworkSpec, Token
 from keeper.snapshot.decisions import CutBlock
 from tests.support.contracts import E8, ETH_USD, NETWORK, USD, ContractEnv, give_credit
 from tests.support.flow_logs import LoggedNet, Stamped
-from tests.support.flow_net import FIRST, PURSE, rolled_back, small_env
+from tests.support.flow_net import FIRST, START_BALANCE, rolled_back, small_env
 
 USDC = symbol("USDC")
 HERE, THERE = ChainId(FIRST), ChainId(FIRST + 1)
@@ -96,7 +96,7 @@ def test_latency_counts_the_makers_and_the_committees_time_only(net: LoggedNet) 
     assert seen(net, lane(net)) == [[]]  # and it has not arrived yet
     net.settle(flow)
     took = 2 + 3 + (before - last) + 1
-    assert seen(net, lane(net)) == [[SeenDelivery(90_001, took * 1_000)]]
+    assert seen(net, lane(net)) == [[ObservedDelivery(90_001, took * 1_000)]]
 
 
 def test_only_legs_paid_by_a_commit_count_as_deliveries(net: LoggedNet) -> None:
@@ -177,7 +177,7 @@ def test_a_flow_that_reduces_positions_is_not_a_delivery(net: LoggedNet) -> None
     net.trade(0, "alice", 10 * E8)
     legs = pair(net).legs
     commit(net, net.flow(*legs, net.leg(0, "alice", "alice", E8, market=ETH_USD)))
-    assert net.held(0, "bob") == PURSE + 100
+    assert net.held(0, "bob") == START_BALANCE + 100
     assert seen(net, lane(net)) == [[]]
     commit(net, net.flow(*legs))
     assert len(seen(net, lane(net))[0]) == 1
@@ -194,7 +194,7 @@ def test_a_flow_counts_once_all_its_chains_have_the_outcome(net: LoggedNet) -> N
         net.bring(decision)
     for call in payments(net.spec, net.records(), flow.id):
         net.do(call)
-    assert net.held(0, "bob") == PURSE + 100
+    assert net.held(0, "bob") == START_BALANCE + 100
     assert seen(net, lane(net)) == [[]]
     net.bring(third)
     assert [one.fee_ppm for one in seen(net, lane(net))[0]] == [90_001]
@@ -303,7 +303,7 @@ def test_chains_whose_clocks_differ_make_no_negative_time() -> None:
     offer = MakerOffer(bytes([1]) * 20, HERE, THERE, USDC, 0, 1, 1)
     one = LaneFlow(5, ((THERE, 1),), ((HERE, 1),), (THERE, 2))
     times = {(HERE, 1): 1_000, (THERE, 1): 400, (THERE, 2): 410}
-    assert deliveries({offer: (one,)}, times) == {offer: (SeenDelivery(5, 1_000),)}
+    assert deliveries({offer: (one,)}, times) == {offer: (ObservedDelivery(5, 1_000),)}
 
 
 def hexed(raw: bytes) -> str:

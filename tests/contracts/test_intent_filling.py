@@ -30,7 +30,7 @@ from policies.filling import Filling, FillingConfig
 from policies.sandbox.host import Outcome as Decided
 from tests.contracts.test_intent_settlement import bring_all, fill, opened, wanted
 from tests.support.contracts import ContractEnv
-from tests.support.flow_net import FIRST, LAG, PURSE, Net, rolled_back, small_env
+from tests.support.flow_net import FIRST, LAG, START_BALANCE, Net, rolled_back, small_env
 
 USDC, ETH = symbol("USDC"), symbol("ETH-USD")
 USD = 10**6
@@ -59,8 +59,11 @@ def test_an_order_filled_with_its_calls_is_paid(net: Net) -> None:
         net.do(call, "bob")
     assert seen(net) == []  # delivered, and not closed yet
     assert bring_all(net) == ["Filled"]
-    assert net.held(0, "dave") == PURSE + 100
-    assert [net.held(1, who) for who in ("bob", "carol")] == [PURSE - 90, PURSE + 90]
+    assert net.held(0, "dave") == START_BALANCE + 100
+    assert [net.held(1, who) for who in ("bob", "carol")] == [
+        START_BALANCE - 90,
+        START_BALANCE + 90,
+    ]
     assert net.conserved()
 
 
@@ -278,11 +281,11 @@ async def test_a_filler_delivers_once_and_is_paid(net: Net) -> None:
         await follow(net, filler, LAG + 3)
         assert len(bank.sent) == 2  # it is open until the delivery is final, and not done again
         nursery.cancel_scope.cancel()
-    assert net.held(1, "carol") == PURSE + 99 * USD
+    assert net.held(1, "carol") == START_BALANCE + 99 * USD
     (made,) = net.outstanding()
     assert (made.kind, made.fields[0]) == ("Filled", resolved.order_id)
     net.bring(made)
-    assert net.held(0, "bob") == PURSE + 1_100 * USD
+    assert net.held(0, "bob") == START_BALANCE + 1_100 * USD
 
 
 async def test_a_policy_that_repeats_itself_delivers_once(net: Net) -> None:

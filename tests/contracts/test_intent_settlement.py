@@ -15,7 +15,7 @@ from keeper.margin.breaker import BreakerLevel
 from keeper.snapshot.bounds import IN_FLIGHT
 from keeper.snapshot.settlement.attest import MAX_PER_VIEW
 from tests.support.contracts import NETWORK, ContractEnv, Reverted
-from tests.support.flow_net import DAY_S, FIRST, LAG, PURSE, Net, rolled_back, small_env
+from tests.support.flow_net import DAY_S, FIRST, LAG, START_BALANCE, Net, rolled_back, small_env
 
 LIFE_S = 600
 
@@ -88,8 +88,14 @@ def test_a_filled_order_pays_the_filler_once(net: Net) -> None:
     with pytest.raises(Reverted, match="filled already"):
         fill(net, resolved)
     assert bring_all(net) == ["Filled"]
-    assert [net.held(0, who) for who in ("alice", "bob")] == [PURSE - 100, PURSE + 100]
-    assert [net.held(1, who) for who in ("bob", "carol")] == [PURSE - 90, PURSE + 90]
+    assert [net.held(0, who) for who in ("alice", "bob")] == [
+        START_BALANCE - 100,
+        START_BALANCE + 100,
+    ]
+    assert [net.held(1, who) for who in ("bob", "carol")] == [
+        START_BALANCE - 90,
+        START_BALANCE + 90,
+    ]
     net.day()
     assert net.view() == ()
     assert net.conserved()
@@ -127,7 +133,10 @@ def test_a_signed_order_is_filled_and_paid_like_any_other(net: Net) -> None:
     assert seen.id == resolved.order_id
     fill(net, resolved)
     assert bring_all(net) == ["Filled"]
-    assert [net.held(0, who) for who in ("alice", "bob")] == [PURSE - 100, PURSE + 100]
+    assert [net.held(0, who) for who in ("alice", "bob")] == [
+        START_BALANCE - 100,
+        START_BALANCE + 100,
+    ]
 
 
 def test_an_unfilled_order_is_refunded_after_its_deadline(net: Net) -> None:
@@ -139,7 +148,7 @@ def test_an_unfilled_order_is_refunded_after_its_deadline(net: Net) -> None:
     with pytest.raises(Reverted, match="too late to fill"):
         fill(net, resolved)
     assert bring_all(net) == ["Unfilled"]
-    assert net.held(0, "alice") == PURSE
+    assert net.held(0, "alice") == START_BALANCE
     assert net.conserved()
 
 
@@ -184,7 +193,7 @@ def test_a_fill_with_different_terms_does_not_count(net: Net, changes: dict[str,
     assert net.decided == []
     net.mine(LIFE_S + 5)
     assert bring_all(net) == ["Unfilled"]
-    assert net.held(0, "alice") == PURSE
+    assert net.held(0, "alice") == START_BALANCE
     assert net.conserved()
 
 
@@ -215,7 +224,7 @@ def test_an_order_for_an_unknown_destination_can_only_escape(net: Net) -> None:
     net.mine(1, 8 * DAY_S)
     (first, _) = orders(net.spec.chains[0], net.tables[0])
     net.send(0, "Intents", "escape", first.id, sender="anyone")
-    assert net.held(0, "alice") == PURSE - 100
+    assert net.held(0, "alice") == START_BALANCE - 100
 
 
 def test_an_order_with_an_unlisted_input_token_can_only_escape(net: Net) -> None:

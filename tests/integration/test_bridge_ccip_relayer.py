@@ -185,9 +185,9 @@ async def test_nodes_deliver_a_transfer_once(anvil_binary: Path) -> None:
     async with pooled(anvil_binary) as env:
         alice = await mint(env, 100 * ONE)
         nodes: dict[int, BridgeRelayers] = {}
-        purses = [ImmediateExecutor(env, me) for me in range(len(KEYS))]
+        executors = [ImmediateExecutor(env, me) for me in range(len(KEYS))]
         for me, key in enumerate(KEYS):
-            nodes[me] = node_of(env, key, purses[me], Gossip(me, nodes))
+            nodes[me] = node_of(env, key, executors[me], Gossip(me, nodes))
         transfer = await send(env, 0, 60 * ONE)
         async with trio.open_nursery() as nursery:
             for node in nodes.values():
@@ -195,7 +195,7 @@ async def test_nodes_deliver_a_transfer_once(anvil_binary: Path) -> None:
             await arrival(env, transfer)
             nursery.cancel_scope.cancel()
         assert await env.balance(AWAY, alice) == 60 * ONE
-        (paid,) = [intent for purse in purses for intent in purse.paid]
+        (paid,) = [intent for executor in executors for intent in executor.paid]
         assert (paid.chain, paid.to) == (AWAY, env.route.ends[1].off_ramp)
 
 

@@ -16,7 +16,7 @@ from keeper.common.abi import calldata, decode_output, word
 from keeper.common.ecdsa import sign
 from keeper.common.hashing import keccak
 from keeper.common.plan import Step, StepKind
-from keeper.route.congestion import LaneHistory, SeenDelivery
+from keeper.route.congestion import LaneHistory, ObservedDelivery
 from tests.support.anvil import anvil_binary
 from tests.support.bridge_relayers import running
 from tests.support.hyperlane_contracts import (
@@ -187,7 +187,7 @@ async def test_lanes_combine_contract_state_and_observed_transfers(anvil_binary:
         out, back = env.route.crossings()
         (first, _), (second, _) = await read_lanes(chains, [env.route])
         assert (second.available, first.p95_ms) == (10**9, 60_000)
-        slow = LaneHistory(tuple(SeenDelivery(0, 90_000) for _ in range(20)), 5 * 10**8, 10**7)
+        slow = LaneHistory(tuple(ObservedDelivery(0, 90_000) for _ in range(20)), 5 * 10**8, 10**7)
         seen = {
             (env.route.address(out), out): slow,
             (env.route.address(back), back): LaneHistory(cursed=True),

@@ -18,7 +18,7 @@ from keeper.common.reasons import Reason
 from keeper.route.files import parse_graph
 from p2p.scoring import ACCEPT, Ignore, Reject
 from tests.support.anvil import anvil_binary
-from tests.support.bridge_node import couriers_of, home_of, keeper
+from tests.support.bridge_node import home_of, keeper, relayers_of
 from tests.support.hyperlane_contracts import CHAINS, KEYS, VERIFIER, bridged
 from tests.support.p2p_ports import free_ports
 from tests.support.waiting import fail_after
@@ -90,15 +90,15 @@ async def test_a_keeper_that_is_not_a_validator_relays_nothing(anvil_binary: Pat
     async with bridged(anvil_binary) as env:
         said: list[bytes] = []
         network = SimpleNamespace(publish=lambda _topic, frame: said.append(frame))
-        idle = couriers_of(env, None, network, b"\x07" * 32)
+        idle = relayers_of(env, None, network, b"\x07" * 32)
         await idle.run()
         assert idle.on_frame(b"peer", b"anything") is ACCEPT
         assert said == []
-        mine = couriers_of(env, None, network, KEYS[0])
+        mine = relayers_of(env, None, network, KEYS[0])
         assert mine.on_frame(b"peer", b"short") == Reject(Reason.MALFORMED)
         other = env.sites.pop(CHAINS[1])
         with pytest.raises(ConfigError, match="which the network does not have"):
-            couriers_of(env, None, network, KEYS[0])
+            relayers_of(env, None, network, KEYS[0])
         env.sites[CHAINS[1]] = other
         strange = CHAINS[0].to_bytes(4, "big") + bytes(HYPERLANE_FRAME - 4)
         assert mine.on_frame(b"peer", strange) == Ignore(Reason.BAD_SIGNATURE)

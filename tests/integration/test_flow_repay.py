@@ -25,7 +25,7 @@ from tests.support.policy_contracts import (
     RAY,
     Aave,
     Contract,
-    Workshop,
+    EvmHarness,
     deploy_aave,
     list_reserve,
 )
@@ -43,7 +43,7 @@ GROUP = PrivateKey(keccak(b"dealer"))
 class Market:
     """Aave with two people who owe dollars against ETH, and an escrow with a Repay beside it."""
 
-    harness: Workshop
+    harness: EvmHarness
     aave: Aave
     usdc: Contract
     escrow: Contract
@@ -101,7 +101,7 @@ class Market:
         return receipt["gasUsed"]
 
 
-async def own(harness: Workshop, name: str, *args: object) -> Contract:
+async def own(harness: EvmHarness, name: str, *args: object) -> Contract:
     made = artifact(name)
     return await harness.deploy(list(made.abi), made.bytecode.hex(), *args)
 
@@ -110,7 +110,7 @@ async def own(harness: Workshop, name: str, *args: object) -> Contract:
 async def market(binary: Path, debts: dict[int, int]) -> AsyncIterator[Market]:
     """Two reserves, a lender, and a debt in dollars for each person named; then ETH falls."""
     async with chain_of(binary, CHAIN) as anvil:
-        harness = Workshop(anvil)
+        harness = EvmHarness(anvil)
         weth, usdc = await harness.token("WETH", 18), await harness.token("USDC", 6)
         aave, feed = await deploy_aave(harness), await harness.feed(2_000 * E8)
         await list_reserve(harness, aave, weth, 18, feed, (8_000, THRESHOLD_BPS, 10_500))
@@ -157,18 +157,20 @@ def health_of(debt: int) -> int:
 
 async def test_a_committed_flow_repays_at_aave(anvil_binary: Path) -> None:
     async with market(anvil_binary, {2: 15_000 * USD, 3: 14_900 * USD}) as made:
-        ill, other = made.harness.people[2], made.harness.people[3]
-        assert await made.health(ill) < ETHER
+        liquidatable, other = made.harness.people[2], made.harness.people[3]
+        assert await made.health(liquidatable) < ETHER
         assert await made.health(other) < ETHER
-        flow = await made.committed((ill, 5_000 * USD), (other, 20_000 * USD))
-        owed = await made.scaled(ill)
+        flow = await made.committed((liquidatable, 5_000 * USD), (other, 20_000 * USD))
+        owed = await made.scaled(liquidatable)
         assert await made.pay(flow, 0) < 600_000
         index = await made.index()
         left = ray_mul(owed - ray_div(5_000 * USD, index), index)
         assert 10_000 * USD < left < 10_010 * USD, "what was repaid, and a day's interest"
-        assert await made.debt.call("balanceOf", ill) == left
-        assert await made.health(ill) == health_of(left) > ETHER
-        assert await made.usdc.call("balanceOf", ill) == 15_000 * USD, "only what was borrowed"
+        assert await made.debt.call("balanceOf", liquidatable) == left
+        assert await made.health(liquidatable) == health_of(left) > ETHER
+        assert await made.usdc.call("balanceOf", liquidatable) == 15_000 * USD, (
+            "only what was borrowed"
+        )
         owed = await made.scaled(other)
         await made.pay(flow, 1)
         debt = ray_mul(owed, await made.index())
@@ -176,7 +178,7 @@ async def test_a_committed_flow_repays_at_aave(anvil_binary: Path) -> None:
         assert await made.health(other) == MAX_UINT
         assert await made.usdc.call("balanceOf", other) == 14_900 * USD + 20_000 * USD - debt
         await nothing_stays(made)
-        await a_refused_leg_ends(made, ill)
+        await a_refused_leg_ends(made, liquidatable)
 
 
 async def a_refused_leg_ends(made: Market, user: str) -> None:

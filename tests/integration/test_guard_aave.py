@@ -23,8 +23,8 @@ from keeper.venues.aave_v3.calls import AaveDeployment
 from tests.support.across_contracts import fill, make, spoke
 from tests.support.anvil import chain_of
 from tests.support.guard_chains import (
+    GUARD_SETTINGS,
     KEEPER,
-    WISH,
     closed,
     guard_of,
     inspected,
@@ -50,16 +50,16 @@ async def test_a_loan_is_repaid_from_local_funds_then_unwound(
         await env.usdc.tx("mint", keeper, 4_000 * USD)
         store = Store(tmp_path / "keeper.db")
         book = GuardStore(store)
-        ward = GuardedAccount(bytes.fromhex(owner[2:]), "aave", WISH)
-        book.guard(ward)
+        guarded = GuardedAccount(bytes.fromhex(owner[2:]), "aave", GUARD_SETTINGS)
+        book.guard(guarded)
         unwind = await env.harness.own("Unwind", env.aave.pool.address)
-        book.take_order(ward, await signed_by(env, OWNER, order_of(env, OWNER), unwind))
+        book.take_order(guarded, await signed_by(env, OWNER, order_of(env, OWNER), unwind))
         guard, executor, chains = guard_of(env, {}, (), book, store)
         debt = (await inspected(guard)).state.debts[0]
         chain, sender = chains[anvil.chain], bytes.fromhex(keeper[2:])
         repay = AaveMarket(
             chain, AaveDeployment(chain.id, env.aave.pool.raw, b"", b""), (), b""
-        ).repay(ward.owner, debt, USD, None)
+        ).repay(guarded.owner, debt, USD, None)
         assert await simulate_in_order(chain, sender, [repay]), "it fails without an approval"
         assert not await simulate_in_order(
             chain, sender, [*approvals(repay, debt.token, 0, USD), repay]
@@ -104,13 +104,13 @@ async def test_an_emode_loop_is_unwound_despite_donated_dust_collateral(
         await aave.borrow(owner, staked, 100 * ETHER, env.weth, 108 * ETHER)
         store = Store(tmp_path / "keeper.db")
         book = GuardStore(store)
-        ward = GuardedAccount(
+        guarded = GuardedAccount(
             bytes.fromhex(owner[2:]), "aave", GuardSettings(1_010_000, 1_100_000, 10**12)
         )
-        book.guard(ward)
+        book.guard(guarded)
         unwind = await harness.own("Unwind", aave.pool.address)
         order = order_of(env, OWNER, collateral=staked.raw, debt=env.weth.raw)
-        book.take_order(ward, await signed_by(env, OWNER, order, unwind, staked))
+        book.take_order(guarded, await signed_by(env, OWNER, order, unwind, staked))
         guard, executor, chains = guard_of(env, {}, (), book, store)
         found = await inspected(guard)
         assert [one.threshold_ppm for one in found.state.collaterals] == [950_000]
@@ -133,7 +133,7 @@ async def test_an_emode_loop_is_unwound_despite_donated_dust_collateral(
         price = 2_400 * 957 // 1000  # 1.01
         await feed.tx("set_answer", price * E8)
         await env.dex.move(staked, env.weth, (2_000, price))
-        signed, swap = book.order(ward), await env.dex.pool(staked, env.weth)
+        signed, swap = book.order(guarded), await env.dex.pool(staked, env.weth)
         assert signed is not None
         await harness.send("0x" + signed.share.hex(), "0x" + permit_call(signed).hex())
         for amount, refused in ((20 * ETHER, True), (200 * ETHER, False)):
@@ -175,7 +175,7 @@ async def test_a_bridged_rescue_repays_within_the_fill(anvil_binary: Path, tmp_p
         await usdc.tx("mint", keeper, 20_000 * USD)
         store = Store(tmp_path / "keeper.db")
         book = GuardStore(store)
-        book.guard(GuardedAccount(bytes.fromhex(owner[2:]), "aave", WISH))
+        book.guard(GuardedAccount(bytes.fromhex(owner[2:]), "aave", GUARD_SETTINGS))
         guard, executor, chains = guard_of(env, {other.chain: other}, (lane,), book, store)
         for each in (anvil, other):
             nursery.start_soon(mine, each)

@@ -163,8 +163,8 @@ async def test_a_standalone_keeper_decides_in_shadow_mode(
 ) -> None:
     """`init`, a venue's section, `run`: then it says what it would do, and sends nothing."""
     async with lending(anvil_binary) as env:
-        ill = env.harness.people[2]
-        await env.aave.borrow(ill, env.weth, 10 * ETHER, env.usdc, 15_500 * USD)
+        liquidatable = env.harness.people[2]
+        await env.aave.borrow(liquidatable, env.weth, 10 * ETHER, env.usdc, 15_500 * USD)
         await env.fall(1_800)
         helper = close_contract.deploy(env.harness.anvil.chain)
         await env.harness.send("0x" + helper.to.hex(), "0x" + helper.data.hex())
@@ -177,14 +177,14 @@ async def test_a_standalone_keeper_decides_in_shadow_mode(
             nursery.start_soon(node.run)
             with fail_after(40):
                 while True:
-                    (desk,) = node.venues.status() or [{}]
-                    if desk.get("acts"):
+                    (venue_status,) = node.venues.status() or [{}]
+                    if venue_status.get("acts"):
                         break
                     await env.harness.anvil.mine()
                     await trio.sleep(0.1)
             nursery.cancel_scope.cancel()
-        assert not {"succeeded", "refused"} & set(desk["acts"]), desk
-        assert await env.aave.health(ill) < ETHER, "nothing was sent"
+        assert not {"succeeded", "refused"} & set(venue_status["acts"]), venue_status
+        assert await env.aave.health(liquidatable) < ETHER, "nothing was sent"
 
 
 async def _fund(env: Lending, home: Path) -> None:

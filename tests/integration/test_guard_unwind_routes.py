@@ -22,7 +22,7 @@ from tests.integration.test_venue_routes import SHARE, swap_api
 from tests.support.aave_crowd import compiled
 from tests.support.amsterdam import assert_figures, regular_blocks, under_both
 from tests.support.guard_chains import (
-    WISH,
+    GUARD_SETTINGS,
     closed,
     guard_of,
     mine,
@@ -235,7 +235,7 @@ async def test_the_guard_unwinds_through_a_plug_in(anvil_binary, tmp_path, monke
         pool = AaveDeployment(anvil.chain, aave.pool.raw, aave.data.raw, aave.oracle.raw)
         dex = Dex(anvil.chain, env.dex.router02.raw, env.dex.quoter.raw)
         store = Store(tmp_path / "keeper.db")
-        book, account = GuardStore(store), GuardedAccount(raw(owner), "aave", WISH)
+        book, account = GuardStore(store), GuardedAccount(raw(owner), "aave", GUARD_SETTINGS)
         book.guard(account)
         order = v2_order(env, collateral=token.raw)
         book.take_order(account, await signed_by(env, OWNER, order, unwind, token))

@@ -53,9 +53,9 @@ def record(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 def test_every_subcommand_has_help() -> None:
     listed = CliRunner().invoke(app, ["--help"]).stdout
-    for verb in ("new", "list", "schema", "check", "backtest", "shadow", "explain", "promote"):
-        assert verb in listed
-        done = CliRunner().invoke(app, [verb, "--help"])
+    for command in ("new", "list", "schema", "check", "backtest", "shadow", "explain", "promote"):
+        assert command in listed
+        done = CliRunner().invoke(app, [command, "--help"])
         assert done.exit_code == 0
         assert "--json" in done.stdout
 

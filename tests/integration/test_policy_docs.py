@@ -61,9 +61,9 @@ def test_every_built_in_check_and_subcommand_is_on_the_page() -> None:
     source = Path(check_policy.__code__.co_filename).read_text()
     for name in re.findall(r'judge\("([a-z -]+)"', source):
         assert f"| {name} |" in PAGE
-    for verb in app.registered_commands:
-        assert verb.callback is not None
-        name = (verb.name or verb.callback.__name__).rstrip("_")
+    for command in app.registered_commands:
+        assert command.callback is not None
+        name = (command.name or command.callback.__name__).rstrip("_")
         assert f"keeper policy {name}" in PAGE + WORKBENCH, name
 
 

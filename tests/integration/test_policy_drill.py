@@ -127,8 +127,8 @@ async def kept(spec: NetworkSpec, urls: Mapping[ChainId, str], file: Path) -> Sn
     parameters = Parameters.decode(spec.parameters)
     setting = EpochSetting(spec, parameters, b"d" * 32, 1, b"c" * 32, (b"m" * 20,), 0, 1, rules)
     async with copies_of(spec, urls, CACHE) as copies:
-        council = SoloCommittee(copies, setting, genesis(setting))
-        made = [await council.derive() for _ in range(3)][-1]
+        committee = SoloCommittee(copies, setting, genesis(setting))
+        made = [await committee.derive() for _ in range(3)][-1]
     store = Store(file)
     Archive(store).add(b"d" * 32, made, 1)
     store.close()

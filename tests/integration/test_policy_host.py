@@ -26,12 +26,12 @@ from tests.support.waiting import fail_after
 
 
 @asynccontextmanager
-async def running(name: str, **wish: int) -> AsyncIterator[PolicyHost]:
+async def running(name: str, **options: int) -> AsyncIterator[PolicyHost]:
     spec = PolicySpec(
         name,
         name if ":" in name else plugin(name),
-        budget_ms=wish.get("budget_ms", 0),
-        mem_mb=wish.get("mem_mb", 0),
+        budget_ms=options.get("budget_ms", 0),
+        mem_mb=options.get("mem_mb", 0),
     )
     host = PolicyHost(spec)
     async with trio.open_nursery() as nursery:
@@ -40,13 +40,13 @@ async def running(name: str, **wish: int) -> AsyncIterator[PolicyHost]:
         nursery.cancel_scope.cancel()
 
 
-@pytest.mark.parametrize(("name", "wish", "cause"), SINS, ids=[sin[0] for sin in SINS])
+@pytest.mark.parametrize(("name", "options", "cause"), SINS, ids=[sin[0] for sin in SINS])
 async def test_a_violation_is_reported_and_the_node_is_unharmed(
-    name: str, wish: dict[str, int], cause: str
+    name: str, options: dict[str, int], cause: str
 ) -> None:
     view = market_view()
     with fail_after(20):
-        async with running(name, **{"budget_ms": 1500, **wish}) as host:
+        async with running(name, **{"budget_ms": 1500, **options}) as host:
             outcome = await host.outcome(view)
             if outcome.source == name:  # the first call may pass before the sin shows
                 outcome = await host.outcome(view)

@@ -61,7 +61,7 @@ class FakeNetwork:
 
 
 def parts_of(
-    copies: ChainForks, secret: bytes, road: FakeNetwork, home: Path, mode: Mode
+    copies: ChainForks, secret: bytes, fake_p2p: FakeNetwork, home: Path, mode: Mode
 ) -> NodeComponents:
     network = copies.network
     found = SimpleNamespace(
@@ -71,8 +71,8 @@ def parts_of(
         keys=SimpleNamespace(operator=secret, address=address_of(secret)),
         store=Store(":memory:"),
         metrics=Metrics(),
-        p2p=road,
-        recorder=road,
+        p2p=fake_p2p,
+        recorder=fake_p2p,
         watchers={chain: copy.watcher for chain, copy in copies.by_chain.items()},
         executor=SimpleNamespace(
             mode=mode, gas=GasEstimates(lambda: {(VENUE, "osaka/award/"): [(time.time(), 170_000)]})
@@ -91,13 +91,13 @@ async def until(what: Callable[[], Any]) -> None:
             await trio.sleep(0.02)
 
 
-async def ill(council: SoloCommittee) -> AwardState:
+async def make_liquidatable(committee: SoloCommittee) -> AwardState:
     """Let the price fall until somebody has to be liquidated."""
     price = PRICE
     while True:
         price = price * 97 // 100
-        await council.copies.publish({ETH: price})
-        state = await council.view()
+        await committee.copies.publish({ETH: price})
+        state = await committee.view()
         if state.tasks:
             return state
 
@@ -119,10 +119,10 @@ async def test_a_trader_bids_the_value_of_a_task_and_wins_it(
             setting = EpochSetting(
                 spec, parameters, b"d" * 32, 1, b"c" * 32, (me,), faults=0, quorum=1, rules=rules
             )
-            council, road = SoloCommittee(copies, setting, genesis(setting)), FakeNetwork()
+            committee, fake_p2p = SoloCommittee(copies, setting, genesis(setting)), FakeNetwork()
             states: list[AwardState] = []
             trader = AuctionRunner(
-                parts_of(copies, secret, road, tmp_path, Mode.LIVE),
+                parts_of(copies, secret, fake_p2p, tmp_path, Mode.LIVE),
                 setting,
                 PolicySpec("liquidation", "policies.liquidation:Liquidation", budget_ms=5_000),
                 lambda body: body,
@@ -132,16 +132,16 @@ async def test_a_trader_bids_the_value_of_a_task_and_wins_it(
             )
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(trader.run)
-                await ill(council)
-                await until(lambda: len(trader.costs.gas(council.snapshot)) == 2)
-                trader.on_final(council.snapshot)
-                await until(lambda: any(isinstance(one, Decided) for one in road.entries))
+                await make_liquidatable(committee)
+                await until(lambda: len(trader.costs.gas(committee.snapshot)) == 2)
+                trader.on_final(committee.snapshot)
+                await until(lambda: any(isinstance(one, Decided) for one in fake_p2p.entries))
                 if mode is Mode.DRY:
-                    assert road.frames == [], "it might win what it would not execute"
+                    assert fake_p2p.frames == [], "it might win what it would not execute"
                 else:
-                    await wins(council, trader, road, me)
+                    await wins(committee, trader, fake_p2p, me)
                 nursery.cancel_scope.cancel()
-        (shown,) = [one.view for one in road.entries if isinstance(one, Viewed)][:1]
+        (shown,) = [one.view for one in fake_p2p.entries if isinstance(one, Viewed)][:1]
         assert {one.chain for one in shown.gas} == {HUB, VENUE}
         assert all(one.coin_price > 0 and one.price_wei > 0 for one in shown.gas)
         most = parameters.liquidation.bonus_max_ppm
@@ -150,19 +150,23 @@ async def test_a_trader_bids_the_value_of_a_task_and_wins_it(
         assert {one.gas_units for one in shown.tasks} == {170_000}
 
 
-async def wins(council: SoloCommittee, trader: AuctionRunner, road: FakeNetwork, me: bytes) -> None:
+async def wins(
+    committee: SoloCommittee, trader: AuctionRunner, fake_p2p: FakeNetwork, me: bytes
+) -> None:
     """Follow one round to its award."""
-    assert road.frames == [], "an earlier life may have bid in the round that was open at the start"
-    state = await council.view()
-    trader.on_final(council.snapshot)
-    await until(lambda: road.said(COMMIT))
-    commit = decode_commit(road.said(COMMIT)[0])
+    assert fake_p2p.frames == [], (
+        "an earlier life may have bid in the round that was open at the start"
+    )
+    state = await committee.view()
+    trader.on_final(committee.snapshot)
+    await until(lambda: fake_p2p.said(COMMIT))
+    commit = decode_commit(fake_p2p.said(COMMIT)[0])
     assert commit is not None
-    council.commits.append(commit)
-    await council.view()
-    trader.on_final(council.snapshot)
-    await until(lambda: road.said(REVEAL))
-    body = road.said(REVEAL)[0]
+    committee.commits.append(commit)
+    await committee.view()
+    trader.on_final(committee.snapshot)
+    await until(lambda: fake_p2p.said(REVEAL))
+    body = fake_p2p.said(REVEAL)[0]
     vector = decode_reveal(body)
     assert vector is not None
     tasks = {task.target.subject: task for task in state.tasks}
@@ -170,9 +174,9 @@ async def wins(council: SoloCommittee, trader: AuctionRunner, road: FakeNetwork,
     assert open_bids
     for bid in open_bids:
         assert tasks[bid.subject].reserve <= bid.price <= tasks[bid.subject].bonus
-    assert road.revealed == [body]
-    council.bodies[keccak(body)] = body
-    after = await council.view()
+    assert fake_p2p.revealed == [body]
+    committee.bodies[keccak(body)] = body
+    after = await committee.view()
     assert after.awards
     assert all(award.ranks[0] == me for award in after.awards)
-    trader.on_final(council.snapshot)
+    trader.on_final(committee.snapshot)

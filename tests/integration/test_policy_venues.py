@@ -39,9 +39,9 @@ from tests.support.policy_contracts import (
     MAX_UINT,
     Aave,
     Contract,
+    EvmHarness,
     Perpetual,
     Uniswap,
-    Workshop,
     add_pool,
     deploy_aave,
     deploy_perpetual,
@@ -94,7 +94,7 @@ async def borrow(made: Lending, person: str, debt: int) -> None:
     await pool.tx("borrow", made.usdc.address, debt * USD, 2, 0, person, sender=person)
 
 
-async def lending(harness: Workshop) -> Lending:
+async def lending(harness: EvmHarness) -> Lending:
     """Deploy Aave with a lender, and Uniswap with a pool at 1,750 dollars; ETH is at 2,000."""
     weth, usdc = await harness.token("WETH", 18), await harness.token("USDC", 6)
     aave = await deploy_aave(harness)
@@ -125,7 +125,7 @@ def within(realised: int, predicted: int, ppm: int = 10_000) -> bool:
 class Bench:
     """A desk in this process, on one chain, for one keeper."""
 
-    harness: Workshop
+    harness: EvmHarness
     chain: EvmChain
     key: bytes
     keeper: str
@@ -173,7 +173,7 @@ class Bench:
 async def bench_of(binary: Path, **changes: tuple[str, ...]) -> AsyncIterator[Bench]:
     async with chain_of(binary, CHAIN, **changes) as anvil:
         chain = EvmChain(CHAIN, [anvil.url], DepthFinality(1), attempt_s=10)
-        harness = Workshop(anvil)
+        harness = EvmHarness(anvil)
         try:
             yield Bench(harness, chain, anvil.key(3), harness.people[3], [])
         finally:
@@ -307,7 +307,7 @@ async def mining_at_once(anvil: Anvil) -> AsyncIterator[None]:
     await anvil.rpc.call("evm_setIntervalMining", [1])
 
 
-async def perpetual(harness: Workshop, usdc: Contract, keeper: str) -> Perpetual:
+async def perpetual(harness: EvmHarness, usdc: Contract, keeper: str) -> Perpetual:
     """Deploy Perpetual Protocol v2 with a trader who is long, and a keeper with collateral."""
     perp = await deploy_perpetual(harness, usdc, 2000)
     maker, trader, short = harness.people[1], harness.people[2], harness.people[4]
@@ -325,7 +325,7 @@ async def perpetual(harness: Workshop, usdc: Contract, keeper: str) -> Perpetual
     return perp
 
 
-async def fall(harness: Workshop, perp: Perpetual) -> None:
+async def fall(harness: EvmHarness, perp: Perpetual) -> None:
     """Sell until the trader is below its requirement."""
     for price in (1_920, 1_843, 1_770):
         await move_perpetual(harness, perp, price * 10**8)
@@ -350,15 +350,15 @@ def toml(sections: dict[str, dict[str, Any]]) -> str:
 
 async def liquidated_on(keeper: KeeperProcess, *venues: str) -> Any:
     """Return the status of each venue by name, once all of `venues` have had a liquidation."""
-    desks: dict[str, Any] = {}
+    runners: dict[str, Any] = {}
     with trio.move_on_after(scaled_timeout(60)):
-        while not all(desks.get(name, {}).get("acts", {}).get("succeeded") for name in venues):
+        while not all(runners.get(name, {}).get("acts", {}).get("succeeded") for name in venues):
             await trio.sleep(0.3)
             found = await keeper.status() or {}
-            desks = {runner["venue"]: runner for runner in found.get("desks", ())}
-        return desks
+            runners = {runner["venue"]: runner for runner in found.get("desks", ())}
+        return runners
     log = (keeper.home / "keeper.log").read_text()[-3_000:]
-    raise AssertionError(f"not reached: {desks}\n{log}")
+    raise AssertionError(f"not reached: {runners}\n{log}")
 
 
 def recorded(keeper: KeeperProcess) -> list[Entry]:
@@ -411,7 +411,7 @@ async def works_on_venues(cluster: Cluster) -> None:
     assert keeper.keys is not None
     me = to_checksum_address(role_address(keeper.keys.operator, SenderRole.URGENT))
     anvil = cluster.chains[max(cluster.chains)]
-    harness = Workshop(anvil)
+    harness = EvmHarness(anvil)
     async with mining_at_once(anvil):
         made = await lending(harness)
         user = harness.people[5]
@@ -435,7 +435,7 @@ async def works_on_venues(cluster: Cluster) -> None:
         await made.feed.tx("updateAnswer", 1_750 * 10**8)
         await fall(harness, perp)
     await keeper.start()
-    desks = await liquidated_on(keeper, "perp", "aave")
+    runners = await liquidated_on(keeper, "perp", "aave")
     assert (await made.aave.pool.call("getUserAccountData", user))[5] >= ETHER
     assert await made.weth.call("balanceOf", me) == 0, "what was seized is sold"
     assert await made.usdc.call("balanceOf", me) > 100_000 * USD
@@ -448,7 +448,7 @@ async def works_on_venues(cluster: Cluster) -> None:
     views = {one.task: viewed_for(entries, one) for one in results}
     for result in results:
         check_prediction(entries, result, views[result.task].view)
-    for name, runner in desks.items():
+    for name, runner in runners.items():
         own = [one for one in results if views[one.task].desk == name][
             : runner["acts"]["succeeded"]
         ]

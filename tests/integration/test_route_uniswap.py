@@ -30,8 +30,8 @@ from tests.support.policy_contracts import (
     LATER,
     MAX_UINT,
     Contract,
+    EvmHarness,
     Uniswap,
-    Workshop,
     deploy_uniswap,
 )
 from tests.support.route_markets import lane as lane_of
@@ -45,7 +45,7 @@ WHOLE = 887_272
 
 @dataclass
 class Dex:
-    harness: Workshop
+    harness: EvmHarness
     chain: EvmChain
     uniswap: Uniswap
     tokens: tuple[Contract, Contract]
@@ -87,7 +87,7 @@ class Dex:
 async def dex_of(binary: Path) -> AsyncIterator[Dex]:
     async with chain_of(binary, CHAIN) as anvil:
         chain = EvmChain(CHAIN, [anvil.url], DepthFinality(1), attempt_s=10)
-        harness = Workshop(anvil)
+        harness = EvmHarness(anvil)
         try:
             left, right = await harness.token("A", 18), await harness.token("B", 6)
             if int(left.address, 16) > int(right.address, 16):
@@ -104,7 +104,7 @@ async def dex_of(binary: Path) -> AsyncIterator[Dex]:
 
 async def test_amounts_equal_the_real_quoter_to_the_wei(anvil_binary: Path) -> None:
     async with dex_of(anvil_binary) as dex:
-        chance = random.Random(3)
+        rng = random.Random(3)
         crossed = []
         for fee, spacing, price in (
             (500, 10, (2000 * 10**6, 10**18)),
@@ -117,14 +117,14 @@ async def test_amounts_equal_the_real_quoter_to_the_wei(anvil_binary: Path) -> N
             edge = WHOLE // spacing * spacing
             places = [(-edge, edge, unit // 50, other // 50)]
             for _ in range(9):
-                half = chance.randint(1, 300) * spacing
-                middle = (here + chance.randint(-8000, 8000)) // spacing * spacing
+                half = rng.randint(1, 300) * spacing
+                middle = (here + rng.randint(-8000, 8000)) // spacing * spacing
                 places.append((middle - half, middle + half, unit * 3, other * 3))
             pool = await dex.pool(fee, price, places)
             book = await dex.read(pool, window=WHOLE)
             sizes = [1, 2, 1000, 10**30]
             for most in (unit, other):
-                sizes += [int(most * 10 ** chance.uniform(-7, 1.5)) + 1 for _ in range(4)]
+                sizes += [int(most * 10 ** rng.uniform(-7, 1.5)) + 1 for _ in range(4)]
             crossed.append(await dex.agree(book, sizes))
         assert min(crossed) >= 6, crossed
 

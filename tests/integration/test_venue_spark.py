@@ -39,7 +39,7 @@ from tests.support.policy_contracts import (
     CACHE,
     MAX_UINT,
     ZERO,
-    Workshop,
+    EvmHarness,
     deploy_aave,
     list_reserve,
 )
@@ -54,7 +54,7 @@ OWNER = 2
 async def spark(binary: Path) -> AsyncIterator[Keeper]:
     """Run a chain with such a pool, wstETH in an eMode with WETH, and a keeper beside it."""
     async with chain_of(binary, CHAIN) as anvil:
-        harness, plain = Workshop(anvil), ContractHarness(anvil)
+        harness, plain = EvmHarness(anvil), ContractHarness(anvil)
         aave = await deploy_aave(harness)
         tokens = {}
         for name, decimals, dollars in (("WETH", 18, 2_000), ("wstETH", 18, 2_400), ("USDC", 6, 1)):
@@ -110,7 +110,7 @@ async def share_of(keeper: Keeper, token: Any) -> Contract:
     made: Any = keeper.made
     where = (await made.aave.pool.call("getReserveData", token.address))[8]
     path = "artifacts/contracts/protocol/tokenization/AToken.sol/AToken.json"
-    return Workshop(made.harness.anvil).at(AAVE, path, where)
+    return EvmHarness(made.harness.anvil).at(AAVE, path, where)
 
 
 async def test_the_guard_repays_and_unwinds_on_spark(anvil_binary: Path, tmp_path: Path) -> None:
@@ -121,14 +121,14 @@ async def test_the_guard_repays_and_unwinds_on_spark(anvil_binary: Path, tmp_pat
         made.aave.share = partial(share_of, keeper)
         await ether.tx("mint", harness.people[KEEPER], ETHER)
         book = GuardStore(store := Store(tmp_path / "keeper.db"))
-        ward = GuardedAccount(
+        guarded = GuardedAccount(
             bytes.fromhex(who[2:]), "aave", GuardSettings(1_005_000, 1_030_000, 10**12)
         )
-        book.guard(ward)
+        book.guard(guarded)
         unwind = await harness.own("Unwind", made.aave.pool.address)
         wanted = {"collateral": staked.raw, "debt": ether.raw}
         order = order_of(made, OWNER, **wanted)
-        book.take_order(ward, await signed_by(made, OWNER, order, unwind, staked))
+        book.take_order(guarded, await signed_by(made, OWNER, order, unwind, staked))
         guard, executor, chains = guard_of(made, {}, (), book, store)
         found = (await inspected(guard)).state
         assert found.collaterals[0].threshold_ppm == 930_000, "that of its eMode"

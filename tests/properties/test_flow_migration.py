@@ -19,7 +19,7 @@ from keeper.flows.migration import (
     route_legs,
     token_amount_for,
 )
-from keeper.route.congestion import SeenDelivery
+from keeper.route.congestion import ObservedDelivery
 from keeper.route.graph import Graph, Lane, Place, SwapPool
 from keeper.route.quote import RouteRequest, check_quote, quote
 from keeper.settings.network import ChainSpec, NetworkSpec, Token
@@ -162,7 +162,7 @@ def test_a_unit_lost_to_rounding_does_not_count_as_a_full_lane() -> None:
 
 def test_observed_deliveries_change_a_lanes_latency_but_never_lower_its_fee() -> None:
     (offer,) = offers([500])[:1] or ()
-    slow = tuple(SeenDelivery(100, 90_000) for _ in range(10))
+    slow = tuple(ObservedDelivery(100, 90_000) for _ in range(10))
     lane = build_lane(NETWORK, offer, LaneState(5, 0, 10, deliveries=slow))
     assert (lane.fee_ppm, lane.p95_ms, lane.capacity) == (500, 90_000, 5)
     assert (lane.security, lane.verifier) == (BridgeClass.BONDED, NETWORK.id)

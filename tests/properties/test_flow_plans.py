@@ -33,14 +33,14 @@ EXAMPLES = 40
 WANTED = 6 * 10**8
 """More than one lane's capacity, and less than the total capacity."""
 fees = st.lists(st.integers(1, 20_000), min_size=3, max_size=8)
-rooms = st.lists(st.integers(5 * 10**8, 10**10), min_size=8, max_size=8)
+capacities = st.lists(st.integers(5 * 10**8, 10**10), min_size=8, max_size=8)
 
 
-def made(fees: list[int], rooms: list[int]) -> tuple[Graph, PlannedFlow, tuple[FlowLeg, ...]]:
+def made(fees: list[int], capacities: list[int]) -> tuple[Graph, PlannedFlow, tuple[FlowLeg, ...]]:
     """Return a graph of lanes, the best plan over it, and the legs that execute the plan."""
     now = {
         offer: LaneState(room, 0, 10**12, DEPOSIT_PPM)
-        for offer, room in zip(offers(fees), rooms, strict=False)
+        for offer, room in zip(offers(fees), capacities, strict=False)
     }
     graph = build_graph(NETWORK, now)
     found = quote_exact_output(graph, RouteRequest(HERE, THERE, WANTED, 60_000))
@@ -56,9 +56,9 @@ def checked(
 
 
 @settings(max_examples=EXAMPLES)
-@given(fees, rooms, st.randoms(use_true_random=False))
-def test_an_honest_plan_passes(fees: list[int], rooms: list[int], rng: Any) -> None:
-    graph, plan, legs = made(fees, rooms)
+@given(fees, capacities, st.randoms(use_true_random=False))
+def test_an_honest_plan_passes(fees: list[int], capacities: list[int], rng: Any) -> None:
+    graph, plan, legs = made(fees, capacities)
     again = read_planned(json.loads(json.dumps(planned_to_json(plan))), "plan.json")
     assert again == plan
     other = [replace(leg, deposit=0) for leg in legs]
@@ -100,9 +100,9 @@ CHANGES: tuple[Change, ...] = (
 
 
 @settings(max_examples=EXAMPLES)
-@given(fees, rooms, st.integers(1, 10**7))
-def test_a_changed_plan_never_passes(fees: list[int], rooms: list[int], by: int) -> None:
-    graph, plan, legs = made(fees, rooms)
+@given(fees, capacities, st.integers(1, 10**7))
+def test_a_changed_plan_never_passes(fees: list[int], capacities: list[int], by: int) -> None:
+    graph, plan, legs = made(fees, capacities)
     assert checked(graph, plan, legs).faults == ()
     for at, change in enumerate(CHANGES):
         assert checked(graph, within(plan, change, by), legs).faults, f"change {at}"
@@ -111,11 +111,11 @@ def test_a_changed_plan_never_passes(fees: list[int], rooms: list[int], by: int)
 
 
 @settings(max_examples=EXAMPLES)
-@given(fees, rooms, st.integers(0, 7))
+@given(fees, capacities, st.integers(0, 7))
 def test_a_flow_that_lacks_a_payment_never_passes(
-    fees: list[int], rooms: list[int], which: int
+    fees: list[int], capacities: list[int], which: int
 ) -> None:
-    graph, plan, legs = made(fees, rooms)
+    graph, plan, legs = made(fees, capacities)
     which %= len(legs)
     rest = legs[:which] + legs[which + 1 :]
     (fault,) = checked(graph, plan, rest).faults
@@ -125,10 +125,12 @@ def test_a_flow_that_lacks_a_payment_never_passes(
 
 
 @settings(max_examples=EXAMPLES)
-@given(fees, rooms)
-def test_a_plan_that_excludes_a_better_lane_never_passes(fees: list[int], rooms: list[int]) -> None:
+@given(fees, capacities)
+def test_a_plan_that_excludes_a_better_lane_never_passes(
+    fees: list[int], capacities: list[int]
+) -> None:
     """The check catches a lane that is excluded by omitting its maker or by a tight deadline."""
-    graph, plan, _ = made(fees, rooms)
+    graph, plan, _ = made(fees, capacities)
     used = {step.ends[0] for step in plan.plan.steps}
     fewer = Graph(lanes=tuple(one for one in graph.lanes if one.bridge not in used))
     found = quote_exact_output(fewer, RouteRequest(HERE, THERE, WANTED, 60_000))

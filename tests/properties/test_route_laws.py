@@ -6,7 +6,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from keeper.common.units import ChainId
-from keeper.route.congestion import LaneHistory, SeenDelivery, with_observations
+from keeper.route.congestion import LaneHistory, ObservedDelivery, with_observations
 from keeper.route.graph import Graph, Lane, edges_of, output_for
 from keeper.route.netting import WantedMove, net
 from keeper.route.quote import RouteRequest, check_quote, quote
@@ -210,7 +210,7 @@ def test_inventory_in_flight_is_not_ordered_again() -> None:
 def test_congestion_and_a_halt_update_the_lane() -> None:
     one = lane(1)
     late = LaneHistory(
-        tuple(SeenDelivery(700, 90_000) for _ in range(20)), queue=10**9, cleared_per_s=10**8
+        tuple(ObservedDelivery(700, 90_000) for _ in range(20)), queue=10**9, cleared_per_s=10**8
     )
     now = with_observations(one, late)
     assert (now.fee_ppm, now.p95_ms, now.available) == (700, 100_000, one.capacity - 10**9)

@@ -4,22 +4,24 @@ import random
 
 from keeper.guard.formatting import USD
 from keeper.guard.rescue import RescueMethod
-from tests.support.guard_chains import WISH
+from tests.support.guard_chains import GUARD_SETTINGS
 from tests.support.guard_paths import draw, play, shares
 
 
 def test_no_position_is_lost_that_available_funds_and_routes_could_save() -> None:
-    chance = random.Random(7)
-    found = shares([draw(chance) for _ in range(8)], WISH)
+    rng = random.Random(7)
+    found = shares([draw(rng) for _ in range(8)], GUARD_SETTINGS)
     assert found["savable"] >= 6
     assert found["lost_though_savable"] == found["lost_after_late_transfer"]
     assert found["unguarded_lost"] >= 6, "the control: without a guard most of them are lost"
 
 
 def test_the_guard_stays_within_its_spending_limit() -> None:
-    chance = random.Random(3)
-    wish = type(WISH)(WISH.floor_ppm, WISH.target_ppm, 1_000 * USD)
+    rng = random.Random(3)
+    settings = type(GUARD_SETTINGS)(
+        GUARD_SETTINGS.floor_ppm, GUARD_SETTINGS.target_ppm, 1_000 * USD
+    )
     for _ in range(3):
-        ended = play(draw(chance), wish)
+        ended = play(draw(rng), settings)
         assert 0 < ended.moved[RescueMethod.REPAY].amount <= 1_000 * USD
         assert ended.moved[RescueMethod.TRANSFER].amount <= 1_000 * USD

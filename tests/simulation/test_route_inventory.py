@@ -52,13 +52,13 @@ class Env:
         rows = tuple(Holding(c, USDC, Wide(self.held[c]), Wide(coming[c])) for c in CHAINS)
         return MarketView(minute, minute * MINUTE, self.seed, inventory=rows, bridges=lanes)
 
-    def traffic(self, chance: random.Random, minute: int) -> None:
+    def traffic(self, rng: random.Random, minute: int) -> None:
         """Simulate users who deposit on one chain and withdraw on another, draining one chain."""
-        for _ in range(chance.randint(0, 2)):
-            start, end = chance.sample(CHAINS, 2)
-            if chance.random() < 0.4 and minute % 240 < 120:
+        for _ in range(rng.randint(0, 2)):
+            start, end = rng.sample(CHAINS, 2)
+            if rng.random() < 0.4 and minute % 240 < 120:
                 start, end = CHAINS[1 + (minute // 240) % 2], CHAINS[0]
-            amount = chance.randint(START // 200, START // 40)
+            amount = rng.randint(START // 200, START // 40)
             self.asked += amount
             if self.held[end] >= amount:
                 self.served += amount
@@ -86,10 +86,10 @@ class Env:
 
 
 def run(seed: int, policy: Routing | None, told: bool = True) -> Env:
-    env, chance = Env(seed, told), random.Random(seed)
+    env, rng = Env(seed, told), random.Random(seed)
     for minute in range(720):
         env.carry(minute)
-        env.traffic(chance, minute)
+        env.traffic(rng, minute)
         if policy is not None:
             env.move(policy, minute)
     return env

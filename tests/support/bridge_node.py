@@ -45,7 +45,7 @@ def section(env: Bridged) -> dict[str, Any]:
     }  # fmt: skip
 
 
-def couriers_of(env: Bridged, executor: object, network: object, key: bytes) -> BridgeRelayers:
+def relayers_of(env: Bridged, executor: object, network: object, key: bytes) -> BridgeRelayers:
     return composed(env.sites, {"usdc": section(env)}, executor, network, key)
 
 
@@ -109,13 +109,13 @@ async def fund(env: Bridged, account: bytes) -> None:
 
 
 async def keeper(env: Bridged, me: int, ports: list[int], nursery: trio.Nursery) -> bytes:
-    """Run one keeper's courier; return the account that pays for its deliveries."""
+    """Run one keeper's relayer; return the account that pays for its deliveries."""
     network = network_of(me, ports)
     await nursery.start(network.run)
     store = Store(":memory:")
     chains: dict[ChainId, Chain] = {chain: site.chain for chain, site in env.sites.items()}
     executor = executor_of(store, chains, KEYS[me])
-    bridge_relayers = couriers_of(env, executor, network, KEYS[me])
+    bridge_relayers = relayers_of(env, executor, network, KEYS[me])
 
     async def work() -> None:
         with closing(store):  # closed only after its last user

@@ -29,7 +29,7 @@ async def running(
 
         return say
 
-    def purse(me: int) -> Callable[[BridgeCall], Awaitable[bool]]:
+    def submitter(me: int) -> Callable[[BridgeCall], Awaitable[bool]]:
         async def bring(one: BridgeCall) -> bool:
             site = sites[one.chain]
             return (await site.attempt(one, site.harness.people[me])).succeeded
@@ -41,10 +41,10 @@ async def running(
         if me not in silent:
             origins = origins_of([bridge], key)
             bridge_relayers[me] = BridgeRelayer(
-                origins, chains, voice(me), purse(me), turn_s=0.2, poll_s=0.02
+                origins, chains, voice(me), submitter(me), turn_s=0.2, poll_s=0.02
             )
     async with trio.open_nursery() as nursery:
-        for courier in bridge_relayers.values():
-            nursery.start_soon(courier.run)
+        for relayer in bridge_relayers.values():
+            nursery.start_soon(relayer.run)
         yield said
         nursery.cancel_scope.cancel()

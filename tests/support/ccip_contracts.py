@@ -28,7 +28,7 @@ from keeper.common.units import ChainId, symbol
 from keeper.settings.keys import address_of
 from tests.support.anvil import chain_of
 from tests.support.hyperlane_contracts import Site
-from tests.support.policy_contracts import AAVE, ZERO, Contract, Workshop, package
+from tests.support.policy_contracts import AAVE, ZERO, Contract, EvmHarness, package
 
 CCIP = "@chainlink/contracts-ccip@2.0.0"
 WETH = "artifacts/contracts/dependencies/weth/WETH9.sol/WETH9.json"
@@ -72,7 +72,7 @@ class End:
         return done.output if done.ok else b""
 
 
-async def _deploy(harness: Workshop, chain: ChainId) -> dict[str, Contract]:
+async def _deploy(harness: EvmHarness, chain: ChainId) -> dict[str, Contract]:
     async def make(name: str, *args: Any) -> Contract:
         return await harness.deploy(*artifact(name), *args)
 
@@ -139,7 +139,7 @@ async def joined(binary: Path) -> AsyncIterator[tuple[End, End]]:
             anvil = await stack.enter_async_context(chain_of(binary, chain))
             port = EvmChain(chain, [anvil.url], DepthFinality(1), attempt_s=10)
             stack.push_async_callback(port.aclose)
-            harness = Workshop(anvil)
+            harness = EvmHarness(anvil)
             ends.append(End(Site(harness, port, {}), await _deploy(harness, chain)))
         await _join(ends[0], ends[1])
         await _join(ends[1], ends[0])

@@ -52,7 +52,7 @@ from tests.support.contracts import (
 LAG = 2
 """Blocks at the head that are not final."""
 ESCAPE = 1_000_000
-PURSE = 1_000
+START_BALANCE = 1_000
 FIRST = 41_001
 BREAKER = b"\x0c" * 20
 """Only its records count here."""
@@ -92,7 +92,7 @@ def small_env(chain: int, grace: int = 100) -> ContractEnv:
     env.deploy("House", env.at["Snapshots"])
     env.deploy("Intents", env.at["Snapshots"], 7 * DAY_S)
     for who in ACTORS:
-        env.call("DevToken", "mint", env.actor(who), PURSE)
+        env.call("DevToken", "mint", env.actor(who), START_BALANCE)
         for spender in ("Escrow", "Intents"):
             env.call("DevToken", "approve", env.at[spender], 2**200, sender=who)
     return env
@@ -327,7 +327,7 @@ class Net:
             sum(self.held(at, who) for who in ACTORS)
             + self.in_contract(at, "Escrow")
             + self.in_contract(at, "Intents")
-            == PURSE * len(ACTORS)
+            == START_BALANCE * len(ACTORS)
             for at in range(len(self.envs))
         )
 

@@ -31,7 +31,7 @@ from tests.support.waiting import fail_after
 
 KEEPER = 6
 """The keeper's account of the local chain's."""
-WISH = GuardSettings(1_250_000, 1_600_000, 10**12)
+GUARD_SETTINGS = GuardSettings(1_250_000, 1_600_000, 10**12)
 
 
 def order_of(env: Lending, who: int, **changes: Any) -> UnwindOrder:

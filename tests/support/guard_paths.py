@@ -13,31 +13,31 @@ Path = tuple[list[int], ModelLoan]
 """A price each second, in 10**-8 USD, and the position that meets them."""
 
 
-def draw(chance: random.Random, fall: tuple[float, float] = (0.25, 0.5)) -> Path:
+def draw(rng: random.Random, fall: tuple[float, float] = (0.25, 0.5)) -> Path:
     """Return a crash: a fall of 25 to 50 % within two hours, with jumps of up to some percent."""
-    depth, begin = -math.log(1 - chance.uniform(*fall)), chance.randrange(60, SPAN_S // 2)
-    end = begin + chance.randrange(600, SPAN_S // 2)
+    depth, begin = -math.log(1 - rng.uniform(*fall)), rng.randrange(60, SPAN_S // 2)
+    end = begin + rng.randrange(600, SPAN_S // 2)
     price, prices = 2000.0, []
     for now in range(SPAN_S):
-        step = chance.gauss(0, 0.8 / math.sqrt(365 * 86_400))
+        step = rng.gauss(0, 0.8 / math.sqrt(365 * 86_400))
         if begin <= now < end:
             step -= depth / (end - begin)
-        if chance.random() < 4 / SPAN_S:
-            step -= chance.expovariate(1 / 0.015)
+        if rng.random() < 4 / SPAN_S:
+            step -= rng.expovariate(1 / 0.015)
         price *= math.exp(step)
         prices.append(int(price * 10**8))
-    return prices, backtest.random_loan(chance, 1.3, 1.55)
+    return prices, backtest.random_loan(rng, 1.3, 1.55)
 
 
-def play(path: Path, wish: GuardSettings) -> BacktestOutcomes:
+def play(path: Path, settings: GuardSettings) -> BacktestOutcomes:
     """Return how one position ends, with and without a guard."""
     prices, case = path
-    return backtest.replay([case], wish, enumerate(prices))
+    return backtest.replay([case], settings, enumerate(prices))
 
 
-def shares(paths: Iterable[Path], wish: GuardSettings) -> dict[str, int]:
+def shares(paths: Iterable[Path], settings: GuardSettings) -> dict[str, int]:
     """Return how many of some positions ended how."""
-    ended = [play(path, wish) for path in paths]
+    ended = [play(path, settings) for path in paths]
     names = (
         "positions",
         "savable",

@@ -24,7 +24,7 @@ from keeper.common.hashing import keccak
 from keeper.common.units import ChainId, symbol
 from keeper.settings.keys import address_of
 from tests.support.anvil import chain_of
-from tests.support.policy_contracts import ZERO, Contract, Workshop, package
+from tests.support.policy_contracts import ZERO, Contract, EvmHarness, package
 
 PACKAGE = "@hyperlane-xyz/core@5.11.5"
 USDC = symbol("USDC")
@@ -51,7 +51,7 @@ def factory(name: str) -> tuple[list[Any], str]:
 class Site:
     """One chain with Hyperlane's core."""
 
-    harness: Workshop
+    harness: EvmHarness
     chain: EvmChain
     parts: dict[str, Contract]
 
@@ -105,7 +105,7 @@ class Bridged:
         return self.route.quoted(crossing, await self.answers(self.route.quote_reads(crossing)))
 
 
-async def _core(harness: Workshop, chain: ChainId, remote: ChainId) -> dict[str, Contract]:
+async def _core(harness: EvmHarness, chain: ChainId, remote: ChainId) -> dict[str, Contract]:
     async def make(name: str, *args: Any) -> Contract:
         return await harness.deploy(*factory(name), *args)
 
@@ -136,7 +136,7 @@ async def bridged(binary: Path) -> AsyncIterator[Bridged]:
             anvil = await stack.enter_async_context(chain_of(binary, chain))
             port = EvmChain(chain, [anvil.url], DepthFinality(1), attempt_s=10)
             stack.push_async_callback(port.aclose)
-            harness = Workshop(anvil)
+            harness = EvmHarness(anvil)
             sites[chain] = Site(harness, port, await _core(harness, chain, remote))
         here, there = (sites[chain] for chain in CHAINS)
         token = await here.harness.token("USDC", 6)

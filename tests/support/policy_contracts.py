@@ -102,7 +102,7 @@ def feed_artifact() -> tuple[list[Any], str]:
     return made["abi"], made["bytecode"]
 
 
-class Workshop(ContractHarness):
+class EvmHarness(ContractHarness):
     """Deploys artefacts of packages, too."""
 
     web3 = Web3()
@@ -145,7 +145,7 @@ def _aave(path: str) -> str:
     return f"artifacts/contracts/{path}/{path.rsplit('/', 1)[-1].removesuffix('.sol')}.json"
 
 
-async def deploy_aave(harness: Workshop) -> Aave:
+async def deploy_aave(harness: EvmHarness) -> Aave:
     """Deploy the whole of Aave v3 core."""
     libraries: dict[str, str] = {}
     for name in (
@@ -197,7 +197,7 @@ async def deploy_aave(harness: Workshop) -> Aave:
 
 
 async def list_reserve(
-    harness: Workshop,
+    harness: EvmHarness,
     aave: Aave,
     token: Contract,
     decimals: int,
@@ -227,7 +227,7 @@ class Uniswap:
     quoter: Contract
 
 
-async def deploy_uniswap(harness: Workshop, weth: str) -> Uniswap:
+async def deploy_uniswap(harness: EvmHarness, weth: str) -> Uniswap:
     """Deploy Uniswap v3 core and periphery."""
     base = "artifacts/contracts"
     factory = await harness.make(CORE, f"{base}/UniswapV3Factory.sol/UniswapV3Factory.json")
@@ -243,7 +243,7 @@ async def deploy_uniswap(harness: Workshop, weth: str) -> Uniswap:
 
 
 async def add_pool(
-    harness: Workshop,
+    harness: EvmHarness,
     dex: Uniswap,
     pair: tuple[Contract, Contract],
     amounts: tuple[int, int],
@@ -280,7 +280,7 @@ class Perpetual:
     usdc: Contract
 
 
-async def deploy_perpetual(harness: Workshop, usdc: Contract, price: int) -> Perpetual:
+async def deploy_perpetual(harness: EvmHarness, usdc: Contract, price: int) -> Perpetual:
     """Deploy Perpetual Protocol v2 and open one market at `price` dollars."""
     core = "optimism/core/artifacts/contracts"
     feeds = "optimism/core/artifacts/oracle-contracts/contracts"
@@ -367,7 +367,7 @@ async def deploy_perpetual(harness: Workshop, usdc: Contract, price: int) -> Per
     return made
 
 
-async def move_perpetual(harness: Workshop, perp: Perpetual, price: int) -> None:
+async def move_perpetual(harness: EvmHarness, perp: Perpetual, price: int) -> None:
     """Publish an index price and let its time-weighted mean catch up."""
     await perp.feed.tx("updateAnswer", price)
     await perp.base.tx("cacheTwap", 900)

@@ -74,8 +74,8 @@ async def fill_orders(anvil: Anvil, venue: ChainSpec, accounts: Sequence[bytes])
     await anvil.rpc.call("evm_increaseTime", [1])
     wallet, perps = BatchSender(anvil.rpc, venue.id, anvil.key(0)), contract(venue, "Perps")
     feed = next(feed.address for feed in venue.feeds if feed.market == ETH)
-    purse = venue.id.to_bytes(32, "big")
-    fills = [encode_call("Perps", "fill", account, purse) for account in accounts]
+    pool_account = venue.id.to_bytes(32, "big")
+    fills = [encode_call("Perps", "fill", account, pool_account) for account in accounts]
     await wallet.send(
         BatchCall(feed, encode_call("DevFeed", "set_answer", PRICE), gas=200_000),
         *(BatchCall(perps, fill, gas=1_000_000) for fill in fills),

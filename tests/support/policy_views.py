@@ -27,11 +27,11 @@ def plugin(name: str) -> str:
 
 def market_view(number: int = 1, accounts: int = 20, tasks: int | None = None) -> MarketView:
     """Return a view whose accounts are all short of their requirement."""
-    chance = random.Random(number)
+    rng = random.Random(number)
     rows, open_tasks = [], []
     for _ in range(accounts):
-        owner = chance.randbytes(32)
-        size = chance.randrange(10**18, 5 * 10**18)
+        owner = rng.randbytes(32)
+        size = rng.randrange(10**18, 5 * 10**18)
         legs = pack_legs(
             [
                 Leg(CHAIN, VENUE, ETH, 2, size, -2050 * size // 10**12, 0),
@@ -42,7 +42,7 @@ def market_view(number: int = 1, accounts: int = 20, tasks: int | None = None) -
         rows.append(Account(owner, need * 8 // 10, need * 2, need, need, 800_000, legs))
         open_tasks.append(
             Task(
-                chance.randbytes(32),
+                rng.randbytes(32),
                 owner,
                 CHAIN,
                 VENUE,
@@ -56,7 +56,7 @@ def market_view(number: int = 1, accounts: int = 20, tasks: int | None = None) -
     return MarketView(
         number,
         1_000 * number,
-        chance.getrandbits(60),
+        rng.getrandbits(60),
         tuple(rows),
         (Price(ETH, 2000 * 10**8, 18, 500), Price(USDC, 10**8, 6, 100)),
         (),

@@ -102,43 +102,43 @@ def network(pools: int, tokens: int, seed: int, kinds: int = 2) -> Problem:
 
     The generator of arXiv 2404.00765: reserves in [100, 200], weights (0.8, 0.2), fee 0.3 %.
     """
-    chance = np.random.default_rng(seed)
+    rng = np.random.default_rng(seed)
     made: list[Pool] = []
     for place in range(pools):
-        first, second = map(int, chance.choice(tokens, 2, replace=False))
-        one, two = map(float, chance.uniform(100, 200, 2))
+        first, second = map(int, rng.choice(tokens, 2, replace=False))
+        one, two = map(float, rng.uniform(100, 200, 2))
         if place % kinds:
             made.append(Weighted((first, second), (one, two), (0.8, 0.2), 0.997))
         else:
             made.append(ConstantProduct((first, second), (one, two), 0.997))
-    return arbitrage(tuple(map(float, chance.uniform(0.5, 1.5, tokens))), tuple(made))
+    return arbitrage(tuple(map(float, rng.uniform(0.5, 1.5, tokens))), tuple(made))
 
 
 def bridged(seed: int) -> Problem:
     """Return a swap over two to four chains of three to five tokens, joined by bridges."""
-    chance = np.random.default_rng(seed)
-    chains, kinds = int(chance.integers(2, 5)), int(chance.integers(3, 6))
+    rng = np.random.default_rng(seed)
+    chains, kinds = int(rng.integers(2, 5)), int(rng.integers(3, 6))
     tokens = chains * kinds
     made: list[Pool] = []
-    for place in range(int(chance.integers(8, 30))):
-        base = int(chance.integers(chains)) * kinds
-        first, second = (base + int(slot) for slot in chance.choice(kinds, 2, replace=False))
-        one = float(chance.uniform(100, 200))
-        two = one * float(chance.uniform(0.8, 1.25))
+    for place in range(int(rng.integers(8, 30))):
+        base = int(rng.integers(chains)) * kinds
+        first, second = (base + int(slot) for slot in rng.choice(kinds, 2, replace=False))
+        one = float(rng.uniform(100, 200))
+        two = one * float(rng.uniform(0.8, 1.25))
         if place % 2:
             made.append(Weighted((first, second), (4 * one, two), (0.8, 0.2), 0.997))
         else:
             made.append(ConstantProduct((first, second), (one, two), 0.997))
-    for _ in range(int(chance.integers(4, 16))):
-        origin, other = map(int, chance.choice(chains, 2, replace=False))
-        kind = int(chance.integers(kinds))
+    for _ in range(int(rng.integers(4, 16))):
+        origin, other = map(int, rng.choice(chains, 2, replace=False))
+        kind = int(rng.integers(kinds))
         made.append(
             BridgePool(
                 (origin * kinds + kind, other * kinds + kind),
-                float(chance.uniform(0.995, 1.0)),
-                float(chance.uniform(10, 50)),
-                float(chance.uniform(300, 5000)),
-                int(chance.integers(-1, 2)),
+                float(rng.uniform(0.995, 1.0)),
+                float(rng.uniform(10, 50)),
+                float(rng.uniform(300, 5000)),
+                int(rng.integers(-1, 2)),
             )
         )
     made.append(BridgePool((0, kinds), 0.99, 100.0, 4000.0, 0))
@@ -185,14 +185,14 @@ def small_graph() -> Graph:
 
 def tick_book(seed: int, ranges: int = 6, spacing: int = 10) -> TickBook:
     """Return a pool near price one with liquidity everywhere and seeded ranges on top."""
-    chance = np.random.default_rng(seed)
+    rng = np.random.default_rng(seed)
     edge = 887_272 // spacing * spacing
     nets = {-edge: 10**22, edge: -(10**22)}
-    price = sqrt_ratio(0) + 10**8 * int(chance.integers(10**18))
+    price = sqrt_ratio(0) + 10**8 * int(rng.integers(10**18))
     tick, liquidity = tick_at(price), 10**22
     for _ in range(ranges):
-        middle, half = int(chance.integers(-300, 300)), int(chance.integers(1, 200))
-        amount = int(chance.integers(1, 1000)) * 10**20
+        middle, half = int(rng.integers(-300, 300)), int(rng.integers(1, 200))
+        amount = int(rng.integers(1, 1000)) * 10**20
         low, high = (middle - half) * spacing, (middle + half) * spacing
         nets[low] = nets.get(low, 0) + amount
         nets[high] = nets.get(high, 0) - amount

@@ -179,12 +179,12 @@ class Env:
         return told("uint8", 2 if self.arrived else 3)
 
 
-async def test_a_courier_says_what_is_on_its_way_and_brings_it_in_its_turn() -> None:
+async def test_a_relayer_reports_pending_messages_and_delivers_them_in_its_turn() -> None:
     raw = message(0)
     name, home, away = keccak(raw), Env([sent_log(raw)]), Env([])
     said: list[bytes] = []
     brought: list[BridgeCall] = []
-    heard: list[tuple[str, Crossing, int]] = []
+    observed: list[tuple[str, Crossing, int]] = []
 
     async def bring(one: BridgeCall) -> bool:
         brought.append(one)
@@ -193,32 +193,32 @@ async def test_a_courier_says_what_is_on_its_way_and_brings_it_in_its_turn() -> 
     chains: Any = {HERE.chain: home, THERE.chain: away}
     other = token(replace(COMMITTEE, signers=tuple(sorted(map(address_of, KEYS[1:]))), threshold=2))
     tokens = [token(first_block=2), token(first_block=1), other]
-    courier = BridgeRelayer(
-        origins_of(tokens, KEYS[0]), chains, said.append, bring, lambda *one: heard.append(one),
+    relayer = BridgeRelayer(
+        origins_of(tokens, KEYS[0]), chains, said.append, bring, lambda *one: observed.append(one),
         turn_s=0.0,
     )  # fmt: skip
-    followed, _ = courier._origins  # the third token's committee is others'
+    followed, _ = relayer._origins  # the third token's committee is others'
     away.down = True
-    await courier._follow(followed)
+    await relayer._follow(followed)
     assert (said, home.asked) == ([], [1]), "what cannot be asked is not said"
     away.down, home.number, home.now = False, 4, 100
-    await courier._follow(followed)
+    await relayer._follow(followed)
     assert (home.asked, {frame[8:40] for frame in said}) == ([1, 4], {name})
-    assert courier.take(frame_of(KEYS[1], name)) is None
-    assert courier.take(frame_of(KEYS[1], name)) is Reason.DUPLICATE
-    assert courier.take(frame_of(KEYS[1], name, selector=9)) is None, "another operator's"
-    assert courier.take(b"") is Reason.MALFORMED
-    await courier._deliver(followed)
+    assert relayer.take(frame_of(KEYS[1], name)) is None
+    assert relayer.take(frame_of(KEYS[1], name)) is Reason.DUPLICATE
+    assert relayer.take(frame_of(KEYS[1], name, selector=9)) is None, "another operator's"
+    assert relayer.take(b"") is Reason.MALFORMED
+    await relayer._deliver(followed)
     assert brought == []
-    assert courier.take(frame_of(KEYS[2], name)) is None
-    await courier._deliver(followed)
-    await courier._deliver(followed)
+    assert relayer.take(frame_of(KEYS[2], name)) is None
+    await relayer._deliver(followed)
+    await relayer._deliver(followed)
     assert [one.to for one in brought] == [THERE.off_ramp] * 2, "a failed one is brought again"
-    assert heard == []
+    assert observed == []
     away.arrived, away.now = True, 170
-    await courier._deliver(followed)
-    await courier._deliver(followed)
+    await relayer._deliver(followed)
+    await relayer._deliver(followed)
     assert len(brought) == 2
     assert followed.origin.waiting() == ()
-    assert heard == [("ccip", Crossing(HERE.chain, THERE.chain, LANE.asset), 70_000)], "once"
+    assert observed == [("ccip", Crossing(HERE.chain, THERE.chain, LANE.asset), 70_000)], "once"
     await trio.lowlevel.checkpoint()

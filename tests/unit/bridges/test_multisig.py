@@ -227,7 +227,7 @@ def test_a_lane_carries_the_terms() -> None:
     assert build_lane(route(), crossing, LaneTerms(fault="x")).cursed
 
 
-# --- the courier, on a chain that lies
+# --- the relayer, on a chain that lies
 
 
 @dataclass
@@ -277,22 +277,22 @@ async def test_nothing_is_said_on_leaves_that_do_not_give_the_hooks_root() -> No
         raise AssertionError("nothing is ready")
 
     chains: Any = {HOME: byzantine, AWAY: DishonestChain([], MessageTree().root)}
-    courier = BridgeRelayer(origins_of([route()], KEYS[0]), chains, said.append, bring)
-    (followed, _) = courier._origins
+    relayer = BridgeRelayer(origins_of([route()], KEYS[0]), chains, said.append, bring)
+    (followed, _) = relayer._origins
     for logs in (logs_of(2), logs_of(3)[2:], logs_of(3)[:-1], [*logs_of(3), *logs_of(1)]):
         byzantine.logs = logs
         with pytest.raises(RemoteFault, match="endpoint_lied"):
-            await courier._follow(followed)
+            await relayer._follow(followed)
         assert said == []
         assert followed.next_block == 0
     byzantine.logs = logs_of(3)
-    await courier._follow(followed)
+    await relayer._follow(followed)
     assert [frame[8:40] for frame in said] == [message(nonce).id for nonce in range(3)]
-    await courier._follow(followed)
+    await relayer._follow(followed)
     assert byzantine.reads == 5, "what was read is not read again"
-    assert courier.take(b"") is Reason.MALFORMED
-    assert courier.take(b"\0\0\0\x09" + said[0][4:]) is None
-    assert courier.take(said[0]) is Reason.DUPLICATE
+    assert relayer.take(b"") is Reason.MALFORMED
+    assert relayer.take(b"\0\0\0\x09" + said[0][4:]) is None
+    assert relayer.take(said[0]) is Reason.DUPLICATE
     await trio.lowlevel.checkpoint()
 
 
@@ -304,23 +304,25 @@ async def test_how_long_others_messages_take_is_heard() -> None:
         DishonestChain(logs_of(3), tree.root, now=100),
         DishonestChain([], MessageTree().root, now=130),
     )
-    heard: list[tuple[str, Crossing, int]] = []
+    observed: list[tuple[str, Crossing, int]] = []
 
     async def bring(_: BridgeCall) -> bool:
         raise AssertionError("nothing is ready")
 
     chains: Any = {HOME: home, AWAY: away}
     origins = origins_of([route()], KEYS[0])
-    courier = BridgeRelayer(origins, chains, lambda _: None, bring, lambda *one: heard.append(one))
-    (followed, _) = courier._origins
-    await courier._follow(followed)
-    assert (heard, len(followed.sent_at)) == ([], 3)
+    relayer = BridgeRelayer(
+        origins, chains, lambda _: None, bring, lambda *one: observed.append(one)
+    )
+    (followed, _) = relayer._origins
+    await relayer._follow(followed)
+    assert (observed, len(followed.sent_at)) == ([], 3)
     away.done = (1).to_bytes(32, "big")
-    await courier._undelivered(followed)
-    assert heard == [("hyperlane", Crossing(HOME, AWAY, USDC), 30_000)] * 3
+    await relayer._undelivered(followed)
+    assert observed == [("hyperlane", Crossing(HOME, AWAY, USDC), 30_000)] * 3
     assert followed.sent_at == {}
-    await courier._undelivered(followed)
-    assert len(heard) == 3, "each is heard once"
+    await relayer._undelivered(followed)
+    assert len(observed) == 3, "each is heard once"
 
 
 async def test_one_dead_destination_does_not_stop_the_others() -> None:
@@ -355,14 +357,14 @@ async def test_one_dead_destination_does_not_stop_the_others() -> None:
         AWAY: Dead([], b""),
         third: DishonestChain([], MessageTree().root),
     }
-    courier = BridgeRelayer(origins_of([bridge], KEYS[0]), chains, said.append, bring, turn_s=0.0)
-    followed = courier._origins[0]
-    await courier._follow(followed)
+    relayer = BridgeRelayer(origins_of([bridge], KEYS[0]), chains, said.append, bring, turn_s=0.0)
+    followed = relayer._origins[0]
+    await relayer._follow(followed)
     assert [frame[8:40] for frame in said] == [further.id]
-    await courier._deliver(followed)
+    await relayer._deliver(followed)
     assert [one.chain for one in brought] == [third]
     assert {frame[8:40] for frame in said} == {away.id, further.id}, "said again, in case"
-    await courier._deliver(followed)
+    await relayer._deliver(followed)
     assert len(brought) == 2, "without patience it tries again at once"
 
 

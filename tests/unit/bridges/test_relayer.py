@@ -1,4 +1,4 @@
-"""The courier of all kinds of bridges, with origins and chains that do what a test says."""
+"""The relayer of all kinds of bridges, with origins and chains that do what a test says."""
 
 from collections.abc import Sequence
 from dataclasses import dataclass, field
@@ -114,7 +114,7 @@ class Messages:
 
 
 class Env:
-    """A courier over three chains; what it said, and what it brought when."""
+    """A relayer over three chains; what it said, and what it brought when."""
 
     def __init__(self, *origins: Messages, refused: bool = False) -> None:
         self.said: list[bytes] = []
@@ -123,7 +123,7 @@ class Env:
         self._refused = refused
         self.still: ChainId | None = None
         chains: Any = self.ports
-        self.courier = BridgeRelayer(origins, chains, self.said.append, self._bring)
+        self.relayer = BridgeRelayer(origins, chains, self.said.append, self._bring)
 
     async def _bring(self, send: BridgeCall) -> bool:
         self.brought.append((trio.current_time(), send))
@@ -136,7 +136,7 @@ class Env:
 
     async def run(self, seconds: float) -> None:
         with trio.move_on_after(seconds):
-            await self.courier.run()
+            await self.relayer.run()
 
 
 async def test_checks_are_asked_at_the_last_block_read_and_a_lie_reads_all_again(
@@ -170,16 +170,16 @@ async def test_checks_are_asked_at_the_last_block_read_and_a_lie_reads_all_again
 async def test_a_destination_that_is_down_is_waited_for_once_and_the_others_are_served() -> None:
     origin = Messages(start=0)
     env = Env(origin)
-    (followed,) = env.courier._origins
+    (followed,) = env.relayer._origins
     env.ports[HOME].number, env.ports[FAR].down = 9, True
     with pytest.raises(RemoteFault):  # nobody says when it was sent, and that is all
-        await env.courier._follow(followed)
+        await env.relayer._follow(followed)
     assert env.said == [b"say" + bytes([at]) for at in (0, 2, 4, 6, 8)]
     assert len(env.ports[FAR].asked) == 1, "not for every message"
-    await env.courier._deliver(followed)
+    await env.relayer._deliver(followed)
     assert {send.chain for _, send in env.brought} == {AWAY}
     assert len(env.ports[FAR].asked) == 2
-    await env.courier._undelivered(followed)
+    await env.relayer._undelivered(followed)
     assert set(origin.held) == {bytes([at]) for at in (1, 3, 5, 7, 9)}
 
 
@@ -205,12 +205,12 @@ async def test_a_chain_that_stands_still_takes_its_time_and_holds_up_no_other(
     def to(chain: ChainId) -> list[tuple[float, bytes]]:
         return [(at, send.data) for at, send in env.brought if send.chain == chain]
 
-    (followed,) = env.courier._origins
+    (followed,) = env.relayer._origins
     with pytest.raises(RemoteFault):
-        await env.courier._follow(followed)
+        await env.relayer._follow(followed)
     began = trio.current_time()
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(env.courier.run)
+        nursery.start_soon(env.relayer.run)
         await trio.sleep(5.0)
         assert to(FAR) == [(began, bytes([at])) for at in (1, 3, 5)]
         home.number = 6  # what is sent meanwhile is signed meanwhile
@@ -237,15 +237,15 @@ async def test_what_does_not_arrive_is_said_again_and_brought_ever_more_seldom(
 
 def test_frames_go_to_the_origins_they_are_about() -> None:
     one, same, other = Messages(), Messages(), Messages(frame=CCIP_FRAME)
-    courier = Env(one, same, other).courier
+    relayer = Env(one, same, other).relayer
     one.said, same.said, other.said = Reason.BAD_SIGNATURE, Reason.BAD_SIGNATURE, Reason.DUPLICATE
-    assert courier.take(b"home".ljust(HYPERLANE_FRAME)) is Reason.BAD_SIGNATURE
-    assert courier.take(b"home".ljust(CCIP_FRAME)) is Reason.DUPLICATE
-    assert courier.take(b"else".ljust(HYPERLANE_FRAME)) is None, "another operator's"
-    assert courier.take(b"home".ljust(HYPERLANE_FRAME + 1)) is Reason.MALFORMED
+    assert relayer.take(b"home".ljust(HYPERLANE_FRAME)) is Reason.BAD_SIGNATURE
+    assert relayer.take(b"home".ljust(CCIP_FRAME)) is Reason.DUPLICATE
+    assert relayer.take(b"else".ljust(HYPERLANE_FRAME)) is None, "another operator's"
+    assert relayer.take(b"home".ljust(HYPERLANE_FRAME + 1)) is Reason.MALFORMED
     same.said = None
-    assert courier.take(b"home".ljust(HYPERLANE_FRAME)) is None, "one of both takes it"
+    assert relayer.take(b"home".ljust(HYPERLANE_FRAME)) is None, "one of both takes it"
     for kind in (one, other):
-        alone = Env(kind).courier
+        alone = Env(kind).relayer
         assert {alone.take(b"else".ljust(size)) for size in (HYPERLANE_FRAME, CCIP_FRAME)} == {None}
         assert alone.take(b"") is Reason.MALFORMED

@@ -78,7 +78,7 @@ def test_a_section_is_a_route() -> None:
     assert read() == ()
 
 
-def test_two_routes_share_a_courier_or_are_refused() -> None:
+def test_two_routes_share_a_relayer_or_are_refused() -> None:
     other = section()
     other["asset"], other["chains"]["1"]["first_block"] = "WETH", 3
     other["chains"]["1"]["router"] = word(0x31)
@@ -205,7 +205,7 @@ def test_a_section_of_ccip_is_a_token_on_its_chains() -> None:
     assert len(found.crossings()) == 2
 
 
-def test_every_kind_is_a_bridge_and_one_courier_follows_those_that_a_key_signs_for() -> None:
+def test_every_kind_is_a_bridge_and_one_relayer_follows_those_that_a_key_signs_for() -> None:
     ccip, hyperlane = read(a=token(), b=section())
     assert isinstance(ccip, Ccip)
     assert isinstance(hyperlane, Hyperlane)

@@ -135,7 +135,7 @@ def test_what_is_written_off_took_what_had_left() -> None:
 
 
 @pytest.mark.parametrize("reorg", [False, True])
-def test_stocks_and_effects_tell_the_same_story(reorg: bool) -> None:
+def test_stocks_and_effects_agree(reorg: bool) -> None:
     """Available, less what own shipments did, never changes: nobody else does anything here."""
     arrived = replace(FLYING, state=ShipmentState.ARRIVED, ended_ms=NOW)
     story = [
@@ -213,7 +213,7 @@ def test_only_a_transfer_to_the_own_account_counts() -> None:
         assert transfer_of(WANTED, ROUTE, receipt, ME) is None
 
 
-def test_what_is_late_or_wrong_is_told() -> None:
+def test_late_and_wrong_transfers_are_reported() -> None:
     assert delay_reason(WANTED, ShipmentObservation(), NOW + 240_000, 4) == ""
     assert "it takes 240 s" in delay_reason(WANTED, ShipmentObservation(), NOW + 240_001, 4)
     assert delay_reason(FLYING, ShipmentObservation(), NOW + 240_001, 4) == "", "since it left"
@@ -292,19 +292,19 @@ def test_a_lane_is_what_was_seen_of_it() -> None:
     assert lane_history(untimed, terms, (), NOW).deliveries == ()
 
 
-def test_what_is_overdue_slows_a_lane_and_takes_its_room() -> None:
+def test_overdue_shipments_slow_a_lane_and_reduce_its_capacity() -> None:
     terms = LaneTerms(capacity=1_000)
-    heard = LaneTraffic()
+    observed = LaneTraffic()
     for _ in range(300):
-        heard.record(ROUTE.name, OUT, 10_000)
-    assert len(heard.latencies_of(ROUTE.name, OUT)) == 256
+        observed.record(ROUTE.name, OUT, 10_000)
+    assert len(observed.latencies_of(ROUTE.name, OUT)) == 256
     assert (
-        heard.latencies_of(ROUTE.name, Crossing(AWAY, HOME, USDC))
-        == heard.latencies_of("ccip", OUT)
+        observed.latencies_of(ROUTE.name, Crossing(AWAY, HOME, USDC))
+        == observed.latencies_of("ccip", OUT)
         == ()
     )
     quick = current_lane(
-        ROUTE, OUT, terms, lane_history((), terms, heard.latencies_of(ROUTE.name, OUT)[:20], NOW)
+        ROUTE, OUT, terms, lane_history((), terms, observed.latencies_of(ROUTE.name, OUT)[:20], NOW)
     )
     assert (quick.p95_ms, quick.available) == (10_000, 1_000)
     late = [shipment(at, left_ms=NOW) for at in range(3)]
@@ -312,13 +312,13 @@ def test_what_is_overdue_slows_a_lane_and_takes_its_room() -> None:
         ROUTE,
         OUT,
         terms,
-        lane_history(late, terms, heard.latencies_of(ROUTE.name, OUT)[:20], NOW + 60_000),
+        lane_history(late, terms, observed.latencies_of(ROUTE.name, OUT)[:20], NOW + 60_000),
     )
     assert (young.p95_ms, young.available) == (10_000, 700), "on their way, and not late"
     jam = current_lane(
         ROUTE,
         OUT,
         terms,
-        lane_history(late, terms, heard.latencies_of(ROUTE.name, OUT)[:20], NOW + 600_000),
+        lane_history(late, terms, observed.latencies_of(ROUTE.name, OUT)[:20], NOW + 600_000),
     )
     assert (jam.p50_ms, jam.p95_ms) == (10_000, 600_000)

@@ -34,7 +34,7 @@ def node(monkeypatch: pytest.MonkeyPatch) -> dict[str, Any]:
 
 
 @pytest.mark.parametrize(
-    ("verb", "words"),
+    ("command", "words"),
     [
         ("show", ("ETH", "12.50", "500", "45")),
         ("plan", ("ETH", "1", "short")),
@@ -42,12 +42,12 @@ def node(monkeypatch: pytest.MonkeyPatch) -> dict[str, Any]:
     ],
 )
 def test_it_prints_the_nodes_hedging_status(
-    node: dict[str, Any], verb: str, words: tuple[str]
+    node: dict[str, Any], command: str, words: tuple[str]
 ) -> None:
-    done = CliRunner().invoke(hedge.app, [verb])
+    done = CliRunner().invoke(hedge.app, [command])
     assert done.exit_code == 0, done.output
     assert all(word in done.output for word in words)
-    plain = CliRunner().invoke(hedge.app, [verb, "--json"])
+    plain = CliRunner().invoke(hedge.app, [command, "--json"])
     assert SAYS in json.dumps(json.loads(plain.stdout))
 
 

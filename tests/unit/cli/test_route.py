@@ -29,12 +29,12 @@ LANE = {
 }
 
 
-def run(tmp_path: Path, verb: str, *options: str) -> str:
+def run(tmp_path: Path, command: str, *options: str) -> str:
     cursed = {**LANE, "bridge": "0x" + "02" * 20, "fee_ppm": 1, "cursed": True}
     path = tmp_path / "graph.json"
     path.write_text(json.dumps({"lanes": [LANE, cursed]}))
     ends = ["--from", "1:USDC", "--to", "10:USDC", "--amount", "1000000000"]
-    found = CliRunner().invoke(app, [verb, "--graph", str(path), *ends, *options])
+    found = CliRunner().invoke(app, [command, "--graph", str(path), *ends, *options])
     assert found.exit_code == 0, found.output
     return found.output
 

@@ -18,7 +18,7 @@ from policies.api import MarketView, Price
 from policies.data.sources import prices_in
 from policies.records.format import RecordWriter, Viewed
 
-WISH = GuardSettings(PPM, 1_500_000, 10_000 * USD)
+GUARD_SETTINGS = GuardSettings(PPM, 1_500_000, 10_000 * USD)
 CASE = ModelLoan(1_050_000, 20_000 * USD, 0, (5,), has_unwind_order=False)
 HOUR_S = 3_600
 
@@ -50,20 +50,22 @@ def test_savable_depends_on_funds_and_not_on_the_trigger_or_the_bridge() -> None
             1,
         )
     assert not replay(
-        [ModelLoan(1_200_000, 0, 4_999 * USD, (5,), has_unwind_order=False)], WISH, prices
+        [ModelLoan(1_200_000, 0, 4_999 * USD, (5,), has_unwind_order=False)], GUARD_SETTINGS, prices
     ).savable
 
 
 def test_slower_blocks_lose_a_loan_that_fast_blocks_save() -> None:
     prices = [(at, (2_000 - 12 * at) * 10**8) for at in range(35)]
     case = ModelLoan(1_130_000, 20_000 * USD, 0, (5,), has_unwind_order=False)
-    assert [replay([case], WISH, prices, block_s).lost for block_s in (2, 12)] == [0, 1]
+    assert [replay([case], GUARD_SETTINGS, prices, block_s).lost for block_s in (2, 12)] == [0, 1]
 
 
 @pytest.mark.parametrize(("here", "lost"), [(0, 1), (20_000 * USD, 0)])
 def test_a_guard_without_funds_saves_nobody(here: int, lost: int) -> None:
     prices = [(10 * at, (2_000 - at) * 10**8) for at in range(300)]
-    ended = replay([ModelLoan(1_050_000, here, 0, (5,), has_unwind_order=False)], WISH, prices)
+    ended = replay(
+        [ModelLoan(1_050_000, here, 0, (5,), has_unwind_order=False)], GUARD_SETTINGS, prices
+    )
     assert (ended.unguarded_lost, ended.lost, ended.savable) == (1, lost, 1 - lost)
 
 
@@ -141,7 +143,7 @@ def test_an_unwind_assumes_a_threshold_of_83_percent_and_a_cost_of_35_basis_poin
         ModelLoan(1_090_000, 0, 0, (5,), has_unwind_order=True),
         VOLATILE.unwind_to_ppm / PPM,
     )
-    outcomes = replay([case], WISH, [(at, 2_000 * 10**8) for at in range(20)])
+    outcomes = replay([case], GUARD_SETTINGS, [(at, 2_000 * 10**8) for at in range(20)])
     health = 1.089999  # the collateral is valued rounding down
     expected = case.debt * (target - health) / (target - 0.83 * 1.0035)
     assert outcomes.moved[RescueMethod.UNWIND].amount == pytest.approx(expected, rel=1e-9)
@@ -152,5 +154,5 @@ def test_the_worst_health_factor_is_that_of_the_loans_that_survive() -> None:
     lost, safe = (
         ModelLoan(health, 0, 0, (5,), has_unwind_order=False) for health in (1_050_000, 2_000_000)
     )
-    ended = replay([lost, safe], WISH, prices)
+    ended = replay([lost, safe], GUARD_SETTINGS, prices)
     assert (ended.lost, ended.worst_ppm) == (1, 1_800_000)

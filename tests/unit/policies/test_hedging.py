@@ -139,10 +139,10 @@ def test_the_cheaper_venue_is_taken(first: dict[str, int], second: dict[str, int
 
 def test_a_trade_stays_within_every_limit_and_goes_on_elsewhere() -> None:
     held = (Holding(1, WETH, Wide(20 * UNIT)),)
-    rooms = (place(1, room=6_000 * USD), place(2))
-    assert trades(view(venues=rooms, inventory=held)) == [(2, "open", -20)]
-    rooms = (place(1, room=6_000 * USD, fee_ppm=100), place(2))
-    assert trades(view(venues=rooms, inventory=held)) == [(1, "open", -3), (2, "open", -17)]
+    capacities = (place(1, room=6_000 * USD), place(2))
+    assert trades(view(venues=capacities, inventory=held)) == [(2, "open", -20)]
+    capacities = (place(1, room=6_000 * USD, fee_ppm=100), place(2))
+    assert trades(view(venues=capacities, inventory=held)) == [(1, "open", -3), (2, "open", -17)]
     small = msgspec.structs.replace(EXACT, most_value=8_000 * USD)
     assert trades(view(inventory=held), small) == [(1, "open", -4), (2, "open", -4)]
 

@@ -20,7 +20,7 @@ from policies.hedging import Hedging, HedgingConfig
 
 NOW, USD, UNIT = 1_700_000_000, 10**6, 10**8
 FIRST, SECOND = ChainId(1), ChainId(2)
-OWNER, PURSE = b"\x0a" * 20, b"\x0b" * 20
+OWNER, FUNDS_ACCOUNT = b"\x0a" * 20, b"\x0b" * 20
 NETWORK = NetworkSpec(
     b"n" * 32, 0, 500, FIRST,
     tuple(
@@ -142,7 +142,7 @@ def hedger(credit: int = 0) -> tuple[Hedger, dict[ChainId, Venue], Executor, Sea
     executor, seat = Executor(chains), Seat()
     made: Any = Hedger
     return (
-        made(NETWORK, OWNER, PURSE, seat, executor, chains, shown, credit),
+        made(NETWORK, OWNER, FUNDS_ACCOUNT, seat, executor, chains, shown, credit),
         chains,
         executor,
         seat,

@@ -94,7 +94,7 @@ def owner(ledger: Ledger, tmp_path: Path) -> CliSender:
     return CliSender(cast(Any, ledger), Signer(b"\x07" * 32), notes, lambda _: None)
 
 
-async def test_endpoints_that_differ_for_a_moment_end_no_verb(
+async def test_endpoints_that_differ_briefly_do_not_abort_a_command(
     owner: CliSender, ledger: Ledger, autojump_clock: trio.testing.MockClock
 ) -> None:
     ledger.disagree = 3
@@ -137,7 +137,7 @@ async def test_a_transaction_that_is_not_mined_yet_is_waited_for(
 
 
 @pytest.mark.parametrize(("later_s", "sent"), [(60, 2), (REPORT_S - 1, 2), (REPORT_S, 4)])
-async def test_a_verb_that_was_stopped_is_told_for_an_hour_and_then_sent_anew(
+async def test_an_interrupted_command_is_reported_for_an_hour_and_then_sent_again(
     owner: CliSender,
     ledger: Ledger,
     autojump_clock: trio.testing.MockClock,

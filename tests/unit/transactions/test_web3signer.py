@@ -79,7 +79,7 @@ async def test_every_refusal_says_what_to_do(
     assert "no answer in 0.2 s" in (await refused(signer)).detail
 
 
-async def test_a_service_that_is_gone_is_told_and_forgiven(service: Web3Signer) -> None:
+async def test_an_unreachable_service_is_reported_until_it_returns(service: Web3Signer) -> None:
     port = service.server_port
     service.close()
     signer = RemoteSigner(f"http://127.0.0.1:{port}", ME)
@@ -87,7 +87,7 @@ async def test_a_service_that_is_gone_is_told_and_forgiven(service: Web3Signer) 
     assert "start it" in (await refused(signer)).remedy
 
 
-async def test_a_look_finds_trouble_and_its_end(service: Web3Signer) -> None:
+async def test_a_health_check_detects_an_error_and_the_recovery(service: Web3Signer) -> None:
     signer = RemoteSigner(service.url, ME)
     service.load(OTHER)
     await signer.poll()

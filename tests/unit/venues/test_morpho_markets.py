@@ -77,13 +77,13 @@ def venue_of(chain: Any) -> MorphoVenue:
     return MorphoVenue(chain, MorphoSpec(BLUE, PRICES, COIN, b"", DEX), Sales(DEX))
 
 
-async def test_a_silent_oracle_makes_nobody_ill() -> None:
+async def test_a_failing_oracle_makes_nobody_liquidatable() -> None:
     """Nobody can be liquidated there, and whoever repaid would pay for nothing."""
-    for price, ill in ((PRICE_SCALE, True), (None, False), (0, False)):
+    for price, liquidatable in ((PRICE_SCALE, True), (None, False), (0, False)):
         chain: Any = Chain(price)
         venue = venue_of(chain)
         view = await venue.view([MARKET + WHO], HEAD)
-        assert bool(view.tasks) == bool(venue.near) == ill
+        assert bool(view.tasks) == bool(venue.near) == liquidatable
 
 
 @pytest.mark.parametrize(

@@ -104,7 +104,7 @@ async def test_a_stream_that_is_none_is_a_fault_that_says_why(said: bytes, why: 
             await EventStream(node.url, silent_s=0.2).follow(lambda: None, lambda _: None)
 
 
-async def test_a_relay_knows_who_asks_and_its_refusal_is_told() -> None:
+async def test_a_relay_request_is_authenticated_and_a_refusal_is_reported() -> None:
     signer = Signer(b"\x07" * 32)
     async with mev_share() as node:
         relay = relay_of(node.url, signer)

@@ -152,14 +152,14 @@ def test_a_loan_is_liquidated_where_its_health_factor_is_one():
 
 
 def test_a_networks_accounts_are_read_from_a_keeper(tmp_path):
-    shop = page.DashboardFixture(tmp_path, traders=1)
-    route = StatusRoutes("live", shop.metrics, list, (), lambda: shop.snapshots).routes()[
+    fixture = page.DashboardFixture(tmp_path, traders=1)
+    route = StatusRoutes("live", fixture.metrics, list, (), lambda: fixture.snapshots).routes()[
         "/accounts"
     ]
     with serve(lambda path, _: (200, json.loads(route(path.partition("?")[2]).body))) as url:
         found = read_portfolio(f"0x{1_000:040x}", venues=["flowkeeper"], urls={"flowkeeper": url})
-    margin, (account,) = shop.snapshots.sealed.margins[page.trader(0)], found.accounts
-    shop.store.close()
+    margin, (account,) = fixture.snapshots.sealed.margins[page.trader(0)], found.accounts
+    fixture.store.close()
     assert account.size_of("ETH") == 4
     assert (account.equity * 10**6, round(account.maintenance * 10**6)) == (
         margin.equity,

@@ -62,10 +62,10 @@ def fall(
 
 
 def test_columns_equal_python_integers_to_the_bit() -> None:
-    chance = random.Random(3)
+    rng = random.Random(3)
     for seed in range(20):
-        env = MarketSimulator(generate_view(chance.randrange(10**8, 10**12), 0, 60, seed))
-        env.prices.update({ETH: chance.randrange(1, 10**13)})
+        env = MarketSimulator(generate_view(rng.randrange(10**8, 10**12), 0, 60, seed))
+        env.prices.update({ETH: rng.randrange(1, 10**13)})
         assert env.margins_now() == [env.margin(holder) for holder in env.holders]
 
 

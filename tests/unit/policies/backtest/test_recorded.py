@@ -133,7 +133,7 @@ async def test_a_shadow_looks_at_the_networks_tasks_and_not_at_other_venues(tmp_
     assert story.awards[0].price == act.price - 1
 
 
-def test_a_story_names_the_view_of_its_own_desk(tmp_path: Path) -> None:
+def test_a_task_history_names_the_view_of_its_own_venue(tmp_path: Path) -> None:
     view, other = market_view(1, accounts=1), market_view(1, accounts=2)
     (act,) = ours(view)
     path = tmp_path / "a.fkrec"

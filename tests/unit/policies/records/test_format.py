@@ -47,7 +47,7 @@ def test_what_is_written_is_read(tmp_path: Path) -> None:
     assert list(views_of(tmp_path / "a.fkrec")) == [market_view(1, accounts=2)]
 
 
-def test_later_fields_take_room_only_where_they_say_something(tmp_path: Path) -> None:
+def test_later_fields_are_omitted_at_their_defaults(tmp_path: Path) -> None:
     plain = Term(b"ETH", 50_000, 825_000)
     told = [
         (plain, {}),

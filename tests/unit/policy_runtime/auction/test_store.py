@@ -24,8 +24,8 @@ def life(book: BidStorage) -> Bidder:
 
 
 def commit(bidder: Bidder, view: int) -> Commit | None:
-    wish = DesiredBid(keccak(b"subject"), 1_000_000, 10_000_000)
-    return bidder.commit(view, [wish], PLENTY, keccak(b"salt %d" % view), SIGNER.sign)
+    desired = DesiredBid(keccak(b"subject"), 1_000_000, 10_000_000)
+    return bidder.commit(view, [desired], PLENTY, keccak(b"salt %d" % view), SIGNER.sign)
 
 
 def test_a_committed_bid_is_revealed_after_a_restart(tmp_path: Path) -> None:

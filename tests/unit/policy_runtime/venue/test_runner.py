@@ -152,8 +152,8 @@ def test_a_bid_needs_an_existing_task_and_is_capped_by_the_agreed_bonus() -> Non
         Skip(b"t" * 32, ""),
         bid(4, b"s" * 32),
     ]
-    wishes = desired_bids_of(asked, tasks, {b"s" * 32})
-    assert [(one.price, one.standing) for one in wishes] == [
+    desired = desired_bids_of(asked, tasks, {b"s" * 32})
+    assert [(one.price, one.standing) for one in desired] == [
         (20, False),
         (50, False),
         (0, False),
