@@ -14,6 +14,7 @@ from contextvars import ContextVar
 from functools import partial
 from typing import Any
 
+import structlog
 import trio
 
 from keeper.chain.concurrent import gather
@@ -24,16 +25,14 @@ from keeper.chain.rpc import Request, Rpc, RpcError, endpoint_down
 from keeper.common.metrics import Metrics
 from keeper.common.units import ChainId
 
+log = structlog.get_logger(__name__)
+
 MAX_BATCH = 100
 """The initial batch size, which most providers accept over HTTP."""
 _LEARNED_S = 3600.0
 """A permanent size limit costs one refused batch in this period."""
 _SETTLED_S = 300.0
 """The start of a keeper makes many calls, so no daily figure is reported before this time."""
-_RETRIES = 5
-"""Rate-limit errors in a row, without any progress, after which the caller gets the error."""
-_MAX_RETRY_AFTER_S = 2.0
-"""A longer Retry-After is reported to the caller, which can use another endpoint."""
 
 request_timeout_s: ContextVar[float] = ContextVar("rpc_request_timeout_s", default=math.inf)
 """Timeout of each request of the running task. Time spent in the rate limiter does not count."""
@@ -45,6 +44,8 @@ class AdaptiveBatcher:
     def __init__(self, rpc: Rpc) -> None:
         self.inner, self.name, self.max_batch = rpc, rpc.name, MAX_BATCH
         self.limiter = RateLimiter()
+        self.is_last_resort: Callable[[], bool] = lambda: False
+        """Returns whether a refused request fails its command unless it is repeated here."""
         self.calls: Counter[str] = Counter()
         """Calls sent, by method."""
         self._since: float | None = None
@@ -126,12 +127,11 @@ class AdaptiveBatcher:
             if refused:
                 last: RpcError = results[refused[-1]]
                 failures = failures + 1 if len(refused) == len(sent) else 0
-                too_long = (last.rest_s or 0) > _MAX_RETRY_AFTER_S
-                if too_long or not self.limiter.served_recently:
+                was_paced, last_resort = self.limiter.rate < math.inf, self.is_last_resort()
+                if not self.limiter.refused(last.rest_s, failures, last_resort=last_resort):
                     raise last
-                self.limiter.refused(last.rest_s)
-                if failures > _RETRIES:
-                    raise last
+                if not was_paced and self.limiter.rate < math.inf and not last_resort:
+                    log.warning("endpoint_rate_limited", endpoint=self.name)
                 waiting = refused + waiting
         return results
 

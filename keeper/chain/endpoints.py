@@ -18,6 +18,7 @@ import math
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
+from functools import partial
 from typing import Any, TypeVar
 
 import structlog
@@ -47,6 +48,8 @@ HEAVY_S = 15.0
 """Timeout for wide log queries, receipts and proofs. Providers themselves give up after 10 s."""
 _MAX_BACKOFF_S = 3600.0
 """An endpoint is used again within an hour after its plan was topped up."""
+_SLOW_S = 0.5
+"""A longer response time is named among the causes of slow reading."""
 _PROBE_S = 30.0
 """With failover, a failing endpoint is probed this often, so that its recovery is noticed."""
 _UNUSED_S = 1200.0
@@ -133,6 +136,30 @@ class Endpoints:
             for each in self.health
             if (problem := each.problem)
         ]
+
+    def bottlenecks(self) -> list[str]:
+        """Return one clause for each endpoint that is rate limited, unusable or slow now."""
+        causes = []
+        for each in self.health:
+            name = each.rpc.name
+            if each.rpc.limiter.is_limiting or (
+                each.rests_s and each.rest_for is EndpointRefusal.RATE
+            ):
+                causes.append(f"the provider {name} is rate-limiting")
+            elif each.problem:
+                causes.append(f"{name} fails: {each.problem.removeprefix(name + ': ')}")
+            elif each.latency_s >= _SLOW_S:
+                causes.append(f"{name} takes {each.latency_s:.1f} s to answer")
+        return causes
+
+    def wait_for_rate_limits(self) -> None:
+        """Let the last usable endpoint wait out its rate limit, for callers that do not retry."""
+        for each in self.health:
+            each.rpc.is_last_resort = partial(self._is_last_usable, each)
+
+    def _is_last_usable(self, endpoint: EndpointHealth) -> bool:
+        others = [other for other in self.health if other is not endpoint]
+        return all(other.failures or other.backoffs for other in others)
 
     @property
     def batch_size(self) -> int:

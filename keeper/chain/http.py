@@ -177,7 +177,7 @@ class HttpRpc:
                 http.receive_data(await stream.receive_some(65536))
             elif isinstance(event, h11.Response):
                 status = event.status_code
-                rest = _rest_s(dict(event.headers).get(b"retry-after", b""))
+                rest = retry_after_s(dict(event.headers).get(b"retry-after", b""))
             elif isinstance(event, h11.Data):
                 size += len(event.data)
                 if size > rpc.MAX_BODY:
@@ -211,7 +211,7 @@ async def dial(at: endpoint_url.EndpointUrl, tls: ssl.SSLContext | None) -> trio
     return stream
 
 
-def _rest_s(text: bytes) -> float | None:
+def retry_after_s(text: bytes) -> float | None:
     """Return the seconds of a Retry-After header: a number, or a date (RFC 9110, 10.2.3)."""
     try:
         return max(0.0, float(int(text)))

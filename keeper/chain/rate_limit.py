@@ -63,6 +63,10 @@ _CREDIT_S = {
 }
 """How far each priority may run ahead of the rate. Lower priorities then wait for the backlog."""
 _MAX_BACKLOG_S = 5.0
+_RETRIES, _MAX_RETRY_AFTER_S = 5, 2.0
+"""After more refusals in a row, or a longer Retry-After, the caller can use another endpoint."""
+_LAST_RESORT_RETRIES, _LAST_RESORT_RETRY_AFTER_S = 10, 30.0
+"""The same for a command that has no other endpoint, and would otherwise fail."""
 _STEP_S = 0.5
 """A waiting request raises the rate at least this often."""
 
@@ -100,11 +104,6 @@ class RateLimiter:
         self._queues = {level: trio.Lock() for level in Priority}
 
     @property
-    def served_recently(self) -> bool:
-        """Return whether the endpoint has answered within a minute, so that a retry can succeed."""
-        return bool(self._accepted) and self._clock() - self._accepted[-1][0] < 60
-
-    @property
     def is_limiting(self) -> bool:
         """Return whether a request was refused or had to wait within the last seconds."""
         return self._clock() - max(self._refused_at, self._waited_at) < _WINDOW_S
@@ -136,8 +135,22 @@ class RateLimiter:
         while self._accepted[0][0] < now - _WINDOW_S:
             self._accepted.popleft()
 
-    def refused(self, retry_after_s: float | None) -> None:
-        """Record a rate-limit error, with the value of its Retry-After header."""
+    def refused(self, retry_after_s: float | None, failures: int, *, last_resort: bool) -> bool:
+        """Record a rate-limit error, and return whether the request should be repeated.
+
+        Args:
+            retry_after_s: the value of its Retry-After header.
+            failures: the request's refusals in a row, without any progress.
+            last_resort: the caller has no other endpoint, and does not retry by itself.
+        """
+        served = bool(self._accepted) and self._clock() - self._accepted[-1][0] < 60
+        longest_s = _LAST_RESORT_RETRY_AFTER_S if last_resort else _MAX_RETRY_AFTER_S
+        if (retry_after_s or 0) > longest_s or not (served or last_resort):
+            return False
+        self._slow_down(retry_after_s)
+        return failures <= (_LAST_RESORT_RETRIES if last_resort else _RETRIES)
+
+    def _slow_down(self, retry_after_s: float | None) -> None:
         now = self._clock()
         # Requests that were in flight together are refused together, and count as one refusal.
         repeated = _PAUSE_S[Priority.EXECUTOR] <= now - self._refused_at < _REPEAT_S

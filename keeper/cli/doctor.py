@@ -9,8 +9,8 @@ from typing import Annotated, Any
 import trio
 import typer
 
+from keeper.chain.batching import AdaptiveBatcher, request_timeout_s
 from keeper.chain.evm.client import connect
-from keeper.chain.rpc import Rpc
 from keeper.cli.common.output import JsonFlag, console, print_json
 from keeper.cli.common.reload import is_running
 from keeper.cli.status import fetch
@@ -19,18 +19,21 @@ from keeper.common.units import ChainId
 from keeper.node.doctor import chains, guard, home, light_clients, machine, peers, signer
 from keeper.node.doctor.chains import ChainFindings
 from keeper.node.doctor.finding import Finding, Grade, can_start, failure, ok, warning
-from keeper.node.doctor.retry import call_with_retry
 from keeper.settings.config import Config, policy_modes_text
 from keeper.settings.keys import Keys
 from keeper.settings.network import NetworkSpec
 
 app = typer.Typer()
 
+TIMEOUT_S = 10.0
+"""Timeout for one response of an endpoint."""
 _MARK = {
     Grade.OK: "[green]ok  [/]",
     Grade.WARNING: "[yellow]odd [/]",
     Grade.FAILURE: "[red]BAD [/]",
 }
+_NOT_WORKING = frozenset({"chain_behind", "no_final_view", "no_sealed_view"})
+"""Readiness codes of a keeper that cannot vote, or whose network makes no decisions."""
 
 
 @app.command()
@@ -97,7 +100,7 @@ def examine(folder: Path, *, offline: bool) -> Iterator[Finding]:
         return
     yield from trio.run(signer.signs, settings.signer)
     if not settings.alone:
-        yield home.bootstrap(settings)
+        yield home.bootstrap(settings, linked=_has_peer(status))
         yield from peers.dial_back(settings, status)
     if spec is not None:
         seen = trio.run(_chains, settings, spec, keys, status is not None)
@@ -116,6 +119,13 @@ def _status(settings: Config) -> Any:
         return None
 
 
+def _has_peer(status: Any) -> bool:
+    rows = status.get("peers") if isinstance(status, dict) else None
+    return isinstance(rows, list) and any(
+        isinstance(row, dict) and row.get("connected") for row in rows
+    )
+
+
 def waiting(status: Any, settings: Config) -> Iterator[Finding]:
     """Check that the running node uses the policies in keeper.toml, which it reads at startup."""
     runs = status.get("policies") if isinstance(status, dict) else None
@@ -132,6 +142,10 @@ def running(status: Any) -> Iterator[Finding]:
     """Check the status that a running node reports."""
     try:
         reasons = [str(text) for _, text in status["health"]["reasons"]]
+        notes = status["health"].get("notes", ())
+        votes = [str(text) for code, text in notes if code == "votes_missing"]
+        # A keeper that has just started has seen no view yet, which by itself is no failure.
+        codes = {c for c, text in status["health"]["reasons"] if votes or not text.endswith("ever")}
         dropped = sum(sum(peer["drops"].values()) for peer in status["peers"])
         linked = sum(bool(peer["connected"]) for peer in status["peers"])
         faults = dict(status.get("policy_faults", {}))
@@ -143,9 +157,12 @@ def running(status: Any) -> Iterator[Finding]:
         )
         return
     if reasons:
-        yield warning("running", "; ".join(reasons), "keeper status; keeper explain VIEW")
+        grade = failure if codes & _NOT_WORKING else warning
+        yield grade("running", "; ".join(reasons), "keeper status; keeper explain VIEW")
     else:
         yield ok("running", f"ready, {linked} peers linked, {dropped} messages dropped")
+    if votes:
+        yield warning("votes", "; ".join(votes), "ask that member's operator to run keeper doctor")
     yield from calls(status)
     if faults:
         text = ", ".join(f"{name}: {count}" for name, count in faults.items())
@@ -180,10 +197,13 @@ async def _chains(
 ) -> ChainFindings:
     """Check the chains, with one connection per endpoint."""
     urls = [url for some in settings.endpoints.values() for url in some]
-    open_: dict[str, Rpc] = {url: connect(url) for url in urls}
+    open_ = {url: AdaptiveBatcher(connect(url)) for url in urls}
+    for rpc in open_.values():
+        rpc.is_last_resort = lambda: True  # each endpoint is checked by itself
+    request_timeout_s.set(TIMEOUT_S)
 
     async def ask(url: str, method: str, params: Sequence[Any]) -> Any:
-        return await call_with_retry(open_[url], method, params)
+        return await open_[url].call(method, params)
 
     try:
         async with trio.open_nursery() as nursery:

@@ -87,7 +87,8 @@ def show(name: Name = "", home: Home = Path(), index: Index = 0, as_json: JsonFl
             }
         )
     if as_json:
-        print_json(rows)
+        age = {"age_s": state.age_s, "stale": bool(state.staleness)}
+        print_json([row | age for row in rows])
         return
     columns = (
         "chain",
@@ -102,6 +103,8 @@ def show(name: Name = "", home: Home = Path(), index: Index = 0, as_json: JsonFl
     )
     cells = [[_dollars(key, one) for key, one in row.items()] for row in rows]
     print_table(columns, cells, f"Liquidity pools at view {state.view.header.view}, dollars")
+    if state.staleness:
+        typer.echo(f"warning: {state.staleness}")
 
 
 def _part(shares: PoolShares, account: bytes, value: PoolValue | None) -> dict[str, int]:

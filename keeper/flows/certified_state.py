@@ -1,6 +1,7 @@
 """Rebuild the certified state (the state that consensus finalized) for commands that read it.
 
-The inputs are the archive in the keeper's home directory and the RPC endpoints. A cut is one agreed
+The inputs are the archive and the index in the keeper's home directory. The RPC endpoints supply
+only the logs that the index lacks. A cut is one agreed
 final block per chain, and a table holds the contract records that a chain's logs produce.
 
     latest finalized view ─ cut ─▶ logs up to exactly these blocks ─▶ tables ─▶ compare the roots
@@ -9,7 +10,9 @@ The node may be running. If a root differs from the cut's, the endpoint's data d
 consensus state, and `differing` lists the chain.
 """
 
+import time
 from collections.abc import Iterable
+from contextlib import closing
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -19,20 +22,22 @@ from keeper.chain.endpoints import Endpoints
 from keeper.chain.evm import codec
 from keeper.chain.evm.client import EvmChain
 from keeper.chain.evm.connect import over
+from keeper.chain.index.store import IndexStore
 from keeper.chain.index.successors import take_up
 from keeper.chain.index.table import IndexedLog, Table, first_table
 from keeper.chain.port import BlockRef, Log
-from keeper.common.errors import ConfigError
+from keeper.common.errors import ConfigError, StoreError
 from keeper.common.hex_input import read_address, read_bytes
 from keeper.common.legs import Leg
 from keeper.common.store import Store
 from keeper.common.units import BlockNumber, ChainId, ceil_div
 from keeper.contracts.records.positions import funding
+from keeper.contracts.records.vault import vaults
 from keeper.flows.log_ranges import raw_logs
 from keeper.margin.engine import AccountMargin, Engine
 from keeper.margin.marks import Marks, Unpriced
 from keeper.settings import config, network
-from keeper.settings.network import NetworkSpec
+from keeper.settings.network import ChainSpec, NetworkSpec
 from keeper.settings.parameters import Parameters
 from keeper.snapshot import governance
 from keeper.snapshot.archive import Archive, Archived
@@ -41,6 +46,8 @@ from keeper.snapshot.state import SnapshotState
 
 LOG_SPAN = 5_000
 """Blocks per log query, unless the provider allows fewer."""
+STALE_S, STALE_TICKS = 30, 5
+"""A view is outdated once it is older than both. A working network makes one every tick."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -63,6 +70,22 @@ class CertifiedState:
     def prices(self) -> dict[bytes, int]:
         """The agreed price of every market, 10**-8 USD."""
         return {market: price.price_e8 for market, price in self.book.prices.items()}
+
+    @property
+    def age_s(self) -> int:
+        """The seconds since the view's tick."""
+        tick_ms = self.spec.genesis_time_ms + self.view.header.tick * self.spec.tick_ms
+        return max(0, int(time.time() - tick_ms / 1000))
+
+    @property
+    def staleness(self) -> str:
+        """A warning if the view is outdated, otherwise an empty string."""
+        if (age_s := self.age_s) <= max(STALE_S, STALE_TICKS * self.spec.tick_ms / 1000):
+            return ""
+        return (
+            f"these figures and prices are {age_s:,} s old: the network has halted, or this keeper"
+            " is stopped or behind; see `keeper status`"
+        )
 
     def engine(self) -> Engine:
         """Return the margin model at the view's marks."""
@@ -114,10 +137,34 @@ def account_id(spec: NetworkSpec, name: str, index: int) -> bytes:
         raise ConfigError(str(error), where="ACCOUNT", remedy=remedy) from None
 
 
-async def _rebuild_table(rpc: Endpoints, spec: NetworkSpec, ref: CutBlock) -> Table:
+def _indexed(path: Path, chain: ChainSpec, last: int) -> tuple[Table, int] | None:
+    """Return the keeper's stored table up to a block, and the first block that it may lack."""
+    try:
+        with closing(Store(path, read_only=True)) as store:
+            index = IndexStore(store, chain)
+            return index.table(last), min(index.until, last) + 1
+    except StoreError:  # the keeper has not stored this chain's index
+        return None
+
+
+async def _rebuild_table(
+    rpc: Endpoints, spec: NetworkSpec, ref: CutBlock, indexed: tuple[Table, int] | None
+) -> Table:
+    """Return the table at a cut: from the index if that gives the agreed root, else from logs."""
     chain = spec.chain(ref.chain)
-    contracts = tuple(address for _, address in chain.contracts)
-    table, first = first_table(folds=chain.folds), chain.start_block
+    if indexed is not None:
+        table = await _extend(rpc, chain, ref, *indexed)
+        if table.root == ref.account_root:
+            return table
+    return await _extend(rpc, chain, ref, first_table(folds=chain.folds), chain.start_block)
+
+
+async def _extend(
+    rpc: Endpoints, chain: ChainSpec, ref: CutBlock, table: Table, first: int
+) -> Table:
+    """Apply the logs from block `first` to the cut."""
+    successors = [vault.vault for vault in vaults(chain, table)[1:]]
+    contracts = (*(address for _, address in chain.contracts), *successors)
 
     async def successor_logs(successor: bytes, at: BlockRef) -> list[Log]:
         spans = range(chain.start_block, at.number + 1, LOG_SPAN)
@@ -129,7 +176,9 @@ async def _rebuild_table(rpc: Endpoints, spec: NetworkSpec, ref: CutBlock) -> Ta
         last, logs, contracts = await take_up(
             last, await _read_logs(rpc, contracts, first, at), contracts, successor_logs
         )
-        table = table.apply(IndexedLog(log.address, log.topics, log.data) for log in logs)
+        table = table.apply(
+            IndexedLog(log.address, log.topics, log.data, log.block.number) for log in logs
+        )
         first = last + 1
     return table
 
@@ -155,9 +204,15 @@ async def _rebuild_tables(
             tables[ref.chain] = table_at(store, spec.chain(ref.chain), ref.number)
             store.close()
             continue
+        indexed = _indexed(settings.store_file, spec.chain(ref.chain), ref.number)
+        if indexed is not None and indexed[0].root == ref.account_root:
+            tables[ref.chain] = indexed[0]
+            continue
 
-        async def read(port: EvmChain, ref: CutBlock = ref) -> Table:
-            return await _rebuild_table(port.endpoints, spec, ref)
+        async def read(
+            port: EvmChain, ref: CutBlock = ref, indexed: tuple[Table, int] | None = indexed
+        ) -> Table:
+            return await _rebuild_table(port.endpoints, spec, ref, indexed)
 
         tables[ref.chain] = await over(settings.endpoints[ref.chain], ref.chain, read)
     return tables

@@ -41,6 +41,7 @@ async def with_chains(
     try:
         async with trio.open_nursery() as nursery:
             for port in ports.values():
+                port.endpoints.wait_for_rate_limits()
                 nursery.start_soon(port.endpoints.run)
             try:
                 return await work(ports)

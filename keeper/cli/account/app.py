@@ -191,6 +191,8 @@ def _show_certified(name: str, home: Path, index: int, as_json: bool) -> None:
         "view": state.view.header.view,
         "sealed": state.view.seal is not None,
         "certified": not state.differing,
+        "age_s": state.age_s,
+        "stale": bool(state.staleness),
         "legs": [_leg(leg) for leg in legs],
         "orders": _orders(state, account),
         "lent": _lent(state, account),
@@ -201,9 +203,11 @@ def _show_certified(name: str, home: Path, index: int, as_json: bool) -> None:
         print_json(value)
         return
     rows = [("account", "0x" + account.hex()), ("view", value["view"])]
+    rows += [("warning", state.staleness)] if value["stale"] else []
     rows += [(key, "yes" if value[key] else "no") for key in ("sealed", "certified")]
     if margin is not None:
         health = format_units(margin.health_ppm // 100, 4) if margin.requirement else "-"
+        healthy = "yes" if margin.healthy else "no"
         rows += [
             ("equity", dollars(margin.equity)),
             ("initial margin", dollars(margin.imr)),
@@ -211,7 +215,7 @@ def _show_certified(name: str, home: Path, index: int, as_json: bool) -> None:
             ("margin requirement", dollars(margin.requirement)),
             ("free collateral", dollars(margin.free_collateral)),
             ("health (liquidation below 1)", health),
-            ("healthy", "yes" if margin.healthy else "no"),
+            ("healthy", f"unknown ({healthy} at that view)" if value["stale"] else healthy),
         ]
     print_rows("Account", rows)
     columns = ("chain", "kind", "market", "size", "quote")

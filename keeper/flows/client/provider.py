@@ -1,5 +1,7 @@
-"""A web3 provider that fails over between a chain's endpoints."""
+"""A web3 provider that fails over between a chain's endpoints, and observes their rate limits."""
 
+import itertools
+import time
 from collections.abc import Sequence
 from typing import Any, cast
 
@@ -10,11 +12,23 @@ from web3.types import RPCEndpoint, RPCResponse
 
 from keeper.chain.evm.client import EvmChain
 from keeper.chain.evm.connect import over
+from keeper.chain.http import retry_after_s
+from keeper.chain.provider_limits import EndpointRefusal, refusal_of
+from keeper.chain.rate_limit import RateLimiter
 from keeper.chain.rpc import RpcError
 from keeper.common.errors import RemoteFault, UnreachableError
 from keeper.common.units import ChainId
 
 TIMEOUT_S = 15
+_RATE = EndpointRefusal.RATE
+_RATE_LIMITED = "the provider is rate-limiting"
+
+
+class _RateLimited(Exception):
+    """An endpoint refused a request because of its rate limit."""
+
+    def __init__(self, retry_after_s: float | None) -> None:
+        self.retry_after_s = retry_after_s
 
 
 def is_revert(response: RPCResponse) -> bool:
@@ -39,41 +53,77 @@ class FailoverProvider(JSONBaseProvider):
             for url in urls
             if url.startswith(("http://", "https://"))
         }
+        self._limiters = {url: RateLimiter(time.monotonic) for url in self._http}
 
     def make_request(self, method: RPCEndpoint, params: Any) -> RPCResponse:
-        """Return the first result or revert.
+        """Return the first result or revert. If only rate limits prevent one, wait and repeat.
 
         Raises:
             UnreachableError: every endpoint failed. URLs are not quoted, as they may hold keys.
         """
-        failures = []
-        for url in list(self._urls):
-            try:
-                if url not in self._verified:
-                    served = self._request(url, RPCEndpoint("eth_chainId"), []).get("result")
-                    if served is not None and int(served, 16) != self._chain:
-                        failures.append(f"it serves chain {int(served, 16)}")
-                        continue
-                    if served is not None:
-                        self._verified.add(url)
-                response = self._request(url, method, params)
-            except (OSError, ValueError, TypeError, AttributeError, RemoteFault) as error:
-                status = getattr(getattr(error, "response", None), "status_code", None)
-                failures.append(f"HTTP {status}" if status else type(error).__name__)
-                continue
-            if url in self._verified and ("result" in response or is_revert(response)):
-                self._urls.sort(key=lambda other: other != url)
-                return response
-            failures.append(str(response.get("error", "no chain id"))[:200])
+        failures: dict[str, str] = {}
+        urls = list(self._urls)
+        for attempt in itertools.count(1):
+            limited = []
+            for url in urls:
+                try:
+                    response = self._answer(url, method, params)
+                except _RateLimited as error:
+                    failures[url] = _RATE_LIMITED
+                    if self._limiters[url].refused(error.retry_after_s, attempt, last_resort=True):
+                        limited.append(url)
+                except (OSError, ValueError, TypeError, AttributeError, RemoteFault) as error:
+                    status = getattr(getattr(error, "response", None), "status_code", None)
+                    failures[url] = f"HTTP {status}" if status else type(error).__name__
+                else:
+                    if not isinstance(response, str):
+                        self._urls.sort(key=lambda other: other != url)
+                        return response
+                    failures[url] = response
+            if not (urls := limited):
+                break
+        wanted = "a working endpoint"
+        if _RATE_LIMITED in failures.values():
+            wanted = "an endpoint with a higher rate limit"
         raise UnreachableError(
-            f"no endpoint answered {method}: {'; '.join(failures)}",
+            f"no endpoint answered {method}: {'; '.join(failures.values())}",
             where=f"chain {self._chain}",
-            remedy=f"give a working endpoint with --rpc {self._chain}=URL",
+            remedy=f"give {wanted} with --rpc {self._chain}=URL",
         )
+
+    def _answer(self, url: str, method: RPCEndpoint, params: Any) -> RPCResponse | str:
+        """Return one endpoint's result or revert, or why it gave neither."""
+        if url not in self._verified:
+            served = self._request(url, RPCEndpoint("eth_chainId"), []).get("result")
+            if served is not None and int(served, 16) != self._chain:
+                return f"it serves chain {int(served, 16)}"
+            if served is not None:
+                self._verified.add(url)
+        response = self._request(url, method, params)
+        if url in self._verified and ("result" in response or is_revert(response)):
+            return response
+        return str(response.get("error", "no chain id"))[:200]
+
+    def _request_http(self, url: str, method: RPCEndpoint, params: Any) -> RPCResponse:
+        self._limiters[url].acquire_blocking(1)
+        try:
+            response = self._http[url].make_request(method, params)
+        except OSError as failure:
+            http = getattr(failure, "response", None)
+            if http is None or refusal_of(0, http.text[:500], http.status_code) is not _RATE:
+                raise
+            header = http.headers.get("Retry-After", "")
+            raise _RateLimited(retry_after_s(header.encode())) from None
+        error: Any = response.get("error")
+        error = error if isinstance(error, dict) and not is_revert(response) else {}
+        if error and refusal_of(error.get("code", 0), str(error.get("message"))[:500]) is _RATE:
+            raise _RateLimited(None)
+        self._limiters[url].accepted(1)
+        return response
 
     def _request(self, url: str, method: RPCEndpoint, params: Any) -> RPCResponse:
         if url in self._http:
-            return self._http[url].make_request(method, params)
+            return self._request_http(url, method, params)
 
         async def call(port: EvmChain) -> dict[str, Any]:  # web3 has no synchronous websocket
             try:

@@ -192,13 +192,17 @@ def _dial(host: str, number: int) -> None:
     socket.create_connection((host, number), timeout=DIAL_S).close()
 
 
-def bootstrap(settings: Config, dial: Callable[[str, int], None] = _dial) -> Finding:
-    """Check that at least one bootstrap peer is reachable."""
+def bootstrap(
+    settings: Config, dial: Callable[[str, int], None] = _dial, *, linked: bool = False
+) -> Finding:
+    """Check that at least one bootstrap peer is reachable; `linked` if the node has a peer."""
+    if not settings.p2p.bootstrap and linked:
+        return ok("bootstrap", "none is needed, because other keepers connect to this one")
     if not settings.p2p.bootstrap:
         return warning(
             "bootstrap",
             "no bootstrap peer is configured",
-            "set p2p.bootstrap to a known keeper's address",
+            "set p2p.bootstrap to a known keeper's address, unless this is the network's first",
         )
     errors = []
     for address in settings.p2p.bootstrap:

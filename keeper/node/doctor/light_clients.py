@@ -6,8 +6,10 @@ from keeper.chain.light_client.rest import BeaconRest, ScheduledFork
 from keeper.common.errors import ConfigError, RemoteFault
 from keeper.common.units import ChainId
 from keeper.node.doctor.finding import Finding, failure, ok, warning
-from keeper.node.doctor.retry import TIMEOUT_S
 from keeper.settings.sections import LightClientConfig
+
+TIMEOUT_S = 10.0
+"""Timeout for one response of a beacon node."""
 
 
 async def check_gloas(chain: ChainId, settings: LightClientConfig) -> Finding:

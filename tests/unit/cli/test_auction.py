@@ -2,6 +2,7 @@
 
 import json
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 from typer.testing import CliRunner
@@ -75,6 +76,20 @@ def test_account_show_prints_legs_margin_and_certainty(home: Path) -> None:
     assert value["healthy"] is False
     assert {leg["chain"] for leg in value["legs"]} == {A, B}
     assert {leg["kind"] for leg in value["legs"]} == {"collateral", "perp"}
+
+
+@pytest.mark.parametrize(("age_s", "stale"), [(3, False), (90, True)])
+def test_an_old_view_is_shown_with_a_warning(home, monkeypatch, age_s, stale):
+    tick = certified_state.load_state(home).view.header.tick
+    now = (NETWORK.genesis_time_ms + tick * NETWORK.tick_ms) / 1000 + age_s
+    monkeypatch.setattr(certified_state, "time", SimpleNamespace(time=lambda: now))
+    account = ("account", "show", "0x" + ALICE.hex(), "--home", str(home))
+    house = ("house", "show", "--home", str(home))
+    for value in (json.loads(run(*account, "--json")), json.loads(run(*house, "--json"))[0]):
+        assert (value["age_s"], value["stale"]) == (age_s, stale)
+    for command in (account, house):
+        assert ("90 s old: the network has halted" in run(*command)) is stale
+    assert ("unknown (no at that view)" in run(*account)) is stale
 
 
 def test_account_by_owner_and_as_a_table(home: Path) -> None:

@@ -276,7 +276,8 @@ def test_a_port_that_is_taken_is_found(folder: Path) -> None:
 
 
 def test_bootstrap_needs_one_keeper_that_answers(folder: Path) -> None:
-    path = folder / "keeper.toml"
+    path, first = folder / "keeper.toml", config.load(folder)
+    assert [homes.bootstrap(first, linked=linked).grade for linked in (False, True)] == [ODD, FINE]
     addresses = ["/ip4/127.0.0.1/tcp/1", "/ip4/127.0.0.1/tcp/2"]
     path.write_text(path.read_text().replace("# bootstrap = []", f"bootstrap = {addresses}"))
     settings = config.load(folder)
@@ -297,6 +298,12 @@ def test_a_running_nodes_status_is_checked() -> None:
     assert [one.grade for one in cli.running(good)] == [FINE]
     sick = good | {"health": {"reasons": [["peers", "1 member linked"]]}}
     assert [one.grade for one in cli.running(sick | {"policy_faults": {"slow": 2}})] == [ODD, ODD]
+    for code in ("no_final_view", "no_sealed_view", "chain_behind"):
+        halted = {"reasons": [[code, "why"]], "notes": [["votes_missing", "member 2"]]}
+        found = [(one.grade, one.message) for one in cli.running(good | {"health": halted})]
+        assert found == [(BAD, "why"), (ODD, "member 2")]
+    starting = {"reasons": [["no_final_view", "no view became final here ever"]]}
+    assert [one.grade for one in cli.running(good | {"health": starting})] == [ODD]
     for other in ({}, [], "hello", {"health": 1}):
         assert [one.grade for one in cli.running(other)] == [BAD]
 
