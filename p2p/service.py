@@ -33,6 +33,7 @@ from p2p.consensus.effects import (
 )
 from p2p.consensus.wal import VoteLog, needs_fsync
 from p2p.identity import peer_id_text
+from p2p.participation import Participation
 from p2p.port import Inbound, Network, StreamProtocol, Topic
 from p2p.rebroadcast import NEAR_S, Rebroadcaster
 from p2p.scoring import ACCEPT, Ignore, Reject, Verdict
@@ -143,6 +144,7 @@ class ConsensusService:
         self._rebroadcaster = Rebroadcaster(
             core.committee, core.me, lambda member: self._is_near(members[member].peer_id)
         )
+        self.participation = Participation(core.committee.size, core.me)
         self._firsts: OrderedDict[tuple[int, int], float] = OrderedDict()
 
     # public API, callable from any task of this thread
@@ -238,6 +240,7 @@ class ConsensusService:
             return self._on_observation(item, message)
         if isinstance(message, Vote) and message.signer == sender:
             self._note_lateness(item, message)
+        self.participation.on_message(sender, message, item.received_at)
         effects = self._core.receive(sender, message, self._clock())
         if isinstance(message, Vote | Certificate | Proposal):
             self._rebroadcaster.on_message(sender, message)
@@ -275,6 +278,7 @@ class ConsensusService:
                         self._log.write(records)
                 case Broadcast(message):
                     self._rebroadcaster.on_message(self._core.me, message)
+                    self.participation.on_message(self._core.me, message, trio.current_time())
                     self._network.broadcast(_frame(message))
                 case Send(member, message):
                     self._network.send(members[member].peer_id, _frame(message))

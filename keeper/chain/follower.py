@@ -122,6 +122,12 @@ class ChainFollower:
         """Look for a new head now."""
         self._hint.set()
 
+    def expect_final(self, number: int) -> None:
+        """Read the final block with the next head if others have seen a later one become final."""
+        final = self.tracker.final
+        if final is not None and final.ref.number < number:
+            self._final_due = 0.0
+
     @property
     def block_s(self) -> float:
         """Return the shortest recent time between blocks, 0 before it is known."""

@@ -26,7 +26,9 @@ _SENTENCES = {
     "entered": "This keeper entered the view; member {members} leads it.",
     "leader silent": "Leader {members} was inactive while a quorum was active, so it was skipped.",
     "proposal": "The proposal of member {members} arrived.",
-    "deadline": "The deadline passed without a certificate; leader {members} gave no valid block.",
+    "deadline": "The deadline passed without a certificate; member {members} led the view.",
+    "votes missing": "No vote for the block had arrived from member {members}.",
+    "not voting": "Member {members} had sent no vote for a block in the preceding views.",
     "not yet": "This keeper could not validate the proposal yet: it lacked {detail}.",
     "notarized": "A quorum notarized the block: members {members}.",
     "nullified": "A quorum nullified the view: members {members}.",
@@ -74,6 +76,8 @@ def explain_view(
             verdict += ": no queried peer has its resulting state, which the next block needs"
     else:
         verdict = "open: no certificate reached this keeper"
+    if not is_final:
+        verdict += "".join(f"; {entry.detail}" for entry in entries if entry.event == "not voting")
     lines = tuple((_clock(entry.at_ms), _sentence(entry)) for entry in entries)
     leader = leader_of(committee.config, view, committee.size) if committee else None
     signed = proof.signers if proof else ()

@@ -100,6 +100,30 @@
      }
     },
     {
+     "alert": "KeeperChainBehind",
+     "expr": "keeper_trouble{kind=\"chain_behind\"} > 0",
+     "for": "0s",
+     "labels": {
+      "severity": "critical"
+     },
+     "annotations": {
+      "summary": "A chain is read too late.",
+      "description": "{{ $labels.instance }} {{ $labels.about }}. Its dashboard shows the cause and the remedy; in a terminal: keeper top"
+     }
+    },
+    {
+     "alert": "KeeperHalted",
+     "expr": "keeper_trouble{kind=\"halted\"} > 0",
+     "for": "0s",
+     "labels": {
+      "severity": "critical"
+     },
+     "annotations": {
+      "summary": "The network has halted.",
+      "description": "{{ $labels.instance }} {{ $labels.about }}. Its dashboard shows the cause and the remedy; in a terminal: keeper top"
+     }
+    },
+    {
      "alert": "KeeperGas",
      "expr": "keeper_trouble{kind=\"gas\"} > 0",
      "for": "0s",

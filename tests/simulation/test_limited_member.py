@@ -91,3 +91,39 @@ async def test_the_index_recovers_after_another_client_used_up_the_limit(autojum
         await repeat(InProcess(provider), Priority.HISTORY, 1, 0.05, 15)
         found = await lags(provider, watcher, 50)
     assert max(found[12:]) <= 2
+
+
+async def follow_cuts(provider, watcher, seconds):
+    for _ in range(seconds):
+        await trio.sleep(1)
+        watcher.agree(provider.chain.height - 2)
+
+
+async def test_a_member_that_cannot_keep_up_reports_the_lag_and_its_cause(autojump_clock):
+    async with member(units_per_s=10) as (provider, watcher, _):
+        await follow_cuts(provider, watcher, 30)
+        assert watcher.behind == ""
+        plan, provider.profile = provider.profile, replace(provider.profile, units_per_s=1)
+        await follow_cuts(provider, watcher, 60)
+        blocks = provider.chain.height - 2 - watcher.index.newest.number
+        assert watcher.behind.startswith(f"{blocks} blocks (")
+        assert "is rate-limiting" in watcher.behind
+        provider.profile = plan
+        await follow_cuts(provider, watcher, 40)
+        assert watcher.behind == ""
+
+
+async def test_an_endpoint_that_lags_is_named_as_the_cause(autojump_clock):
+    async with member(final_s=8) as (provider, watcher, _):
+        await follow_cuts(provider, watcher, 30)
+        assert "its endpoints report only block" in watcher.behind
+
+
+async def test_a_cut_beyond_the_final_block_makes_the_member_read_finality_early(autojump_clock):
+    async with member(final_s=200, final_step=32) as (provider, watcher, _):
+        await trio.sleep(300)
+        for _ in range(4):
+            await trio.sleep(32 - (provider.chain.height - 200) % 32)
+            watcher.agree(cut := provider.chain.height - 200)
+            await trio.sleep(2)
+            assert watcher.index.newest.number == cut

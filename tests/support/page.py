@@ -67,6 +67,7 @@ class Watched:
     def __init__(self, at: ChainId, active_alerts: dict[ChainId, str]) -> None:
         self._at, self._errors = at, active_alerts
         self.chain, self.index = SimpleNamespace(calls_a_day=0, progress=""), None
+        self.behind = ""
 
     @property
     def last_error(self) -> str:
@@ -109,6 +110,7 @@ class DashboardFixture:
         ]
         self.work = Mock(spec=MemberWork)
         self.work.risk, self.work.hedger = SimpleNamespace(tick=None, report=None), None
+        self.work.session = SimpleNamespace(missing_votes=dict)
         self.work.auction = SimpleNamespace(
             policy=SimpleNamespace(host=SimpleNamespace(faults={})), recent=[]
         )

@@ -54,6 +54,8 @@ from keeper.common.units import BlockNumber, ChainId, Wei
 
 _TRIES, _RETRY_S = 5, 1.0
 """Retries of one range of history, with growing pauses."""
+_NARROW_SPAN = 100
+"""A smaller log range is named among the causes of slow reading."""
 _CALL_GAS = 8_000_000
 """Gas limit of each aggregated call of `calls`, which is also used for swap quotes."""
 _AGGREGATE_S = 5.0
@@ -175,6 +177,18 @@ class EvmChain:
     def is_sampled(self) -> bool:
         """Return whether the follower skips the blocks between its samples."""
         return self._follower.sample_s > 0
+
+    def expect_final(self, number: int) -> None:
+        """Take the hint that a block is final, and check it with the next poll."""
+        self._follower.expect_final(number)
+
+    @property
+    def bottleneck(self) -> str:
+        """Return the limits and faults of the endpoints that slow down reading; or nothing."""
+        causes = self.endpoints.bottlenecks()
+        if causes and self.blocks_per_log_query < _NARROW_SPAN:
+            causes.append(f"log queries are limited to {self.blocks_per_log_query} blocks")
+        return "; ".join(causes)
 
     def poke(self) -> None:
         """Look for a new head now."""

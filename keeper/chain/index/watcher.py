@@ -24,6 +24,7 @@ import trio
 from keeper.chain.health import RETRY_S, ChainHealth
 from keeper.chain.index.accounts import PINNED, WINDOW, AccountIndex, Indexed
 from keeper.chain.index.audit import Auditor
+from keeper.chain.index.lag import CutLag
 from keeper.chain.index.observation import HEADS_PER_CHAIN, SeenHead, SeenPrice
 from keeper.chain.index.store import IndexStore
 from keeper.chain.index.successors import take_up
@@ -38,6 +39,7 @@ from keeper.chain.port import (
     Level,
     Log,
 )
+from keeper.chain.rate_limit import Priority, priority
 from keeper.common.aligned_sleep import aligned_sleep
 from keeper.common.errors import RemoteFault
 from keeper.common.hashing import keccak
@@ -59,6 +61,8 @@ It is also the pause after a failed audit, since an endpoint may have pruned eve
 """
 _FAR = 8 * WINDOW
 """A lag of more blocks than this skips most of them. It exceeds any rollup's finality lag."""
+_STRETCH = 100
+"""Blocks indexed at once. A failed request loses no more, and progress is visible in between."""
 _WANTED_AT_ONCE = 10
 """Headers fetched on demand in one request, which every provider accepts as a batch."""
 
@@ -74,6 +78,20 @@ class SampledChain(Protocol):
 
     def allow_sampling(self) -> None:
         """Allow headers to be skipped."""
+        ...
+
+
+@runtime_checkable
+class PolledChain(Protocol):
+    """A chain that is polled through RPC providers."""
+
+    @property
+    def bottleneck(self) -> str:
+        """Return what slows down reading, or an empty string."""
+        ...
+
+    def expect_final(self, number: int) -> None:
+        """Take the hint that a block is final."""
         ...
 
 
@@ -112,6 +130,8 @@ class Watcher:
         self._priced: BlockRef | None = None
         self._wrong, self._broken, self.unproven = "", "", ""
         self._index_error, self._feed_error = "", ""
+        self._lag = CutLag()
+        self._polled = chain if isinstance(chain, PolledChain) else None
         self._decimals: dict[bytes, int] = {}
         self._addresses = self._contracts(self._store)
 
@@ -137,6 +157,19 @@ class Watcher:
             or self._feed_error
             or ("" if self.index.newest else "no final block is read yet")
         )
+
+    @property
+    def behind(self) -> str:
+        """The lag behind the agreed cut with its cause, or an empty string if it is ordinary."""
+        lag = self._lag.report(trio.current_time()) if self.index.newest else ""
+        if not lag:
+            return ""
+        cause, final = self._polled.bottleneck if self._polled else "", self._health.final
+        if not cause and self._lag.indexed < self._lag.cut:
+            cause = "this keeper is still indexing those blocks"
+            if final is not None and final.number < self._lag.cut:
+                cause = f"its endpoints report only block {final.number:,} as final"
+        return f"{lag}: {cause}" if cause else lag
 
     def report_unreachable(self, why: str) -> None:
         """Record why the chain cannot be followed yet. An empty string clears the error."""
@@ -267,8 +300,9 @@ class Watcher:
     async def _append(self, index: AccountIndex, headers: Sequence[Header]) -> None:
         """Index the next final blocks with their logs."""
         while headers:
-            read = await self.chain.stretch(self._addresses, headers)
-            until, found = await self._with_successors(headers[-1].ref.number, read)
+            stretch = headers[:_STRETCH]
+            read = await self.chain.stretch(self._addresses, stretch)
+            until, found = await self._with_successors(stretch[-1].ref.number, read)
             logs = _by_block(found)
             taken = until + 1 - headers[0].ref.number
             self._store.add(until, found, headers[taken - 1].ref.hash)
@@ -276,7 +310,7 @@ class Watcher:
                 ref = header.ref
                 index.append(ref.number, ref.hash, header.timestamp, logs.get(ref.number, ()))
             headers = headers[taken:]
-        self._notify()
+            self._notify()
 
     async def _append_without_headers(self, newest: Indexed, ref: BlockRef) -> Indexed:
         """Index final blocks up to `ref`, fetching only the headers that an observation names.
@@ -285,7 +319,8 @@ class Watcher:
         """
         addresses, first = self._addresses, BlockNumber(newest.number + 1)
         try:
-            read = await self.chain.history(addresses, first, ref)
+            with priority(Priority.LIQUIDATION):  # votes wait for these blocks, unlike history
+                read = await self.chain.history(addresses, first, ref)
             until, found = await self._with_successors(ref.number, read)
             last = ref if until == ref.number else (await self.chain.by_number([until]))[0].ref
             named = await self.chain.ancestors(last, max(first, until - HEADS_PER_CHAIN + 1))
@@ -330,6 +365,9 @@ class Watcher:
     def agree(self, number: int) -> None:
         """Record that an agreed state includes a block of this chain."""
         self.index.agree(number)
+        if self._polled is not None and number > self._lag.cut:
+            self._polled.expect_final(number)
+        self._lag.on_cut(number, trio.current_time())
         if self._store.is_due(number):
             with suppress(trio.WouldBlock):  # the previous fold is still running
                 self._to_fold.send_nowait(number)
@@ -339,6 +377,8 @@ class Watcher:
             await trio.to_thread.run_sync(self._store.fold, number)
 
     def _notify(self) -> None:
+        if self.index.newest is not None:
+            self._lag.on_indexed(self.index.newest.number, trio.current_time())
         self.moved.set()
         self.moved = trio.Event()
 

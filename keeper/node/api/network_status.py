@@ -2,7 +2,6 @@
 
 import time
 from collections.abc import Callable, Mapping
-from dataclasses import replace
 from typing import Any
 
 from keeper.chain.light_client.service import LightClientService
@@ -77,7 +76,21 @@ class NetworkStatus:
             "behind": cooldown.text if cooldown else "",
         }
         waits = [(f"wait_{wait.code}", wait.text) for wait in self._epochs.waits()]
-        return replace(health, notes=(*(note for note in notes.items() if note[1]), *waits))
+        votes = [("votes_missing", text) for text in self.missing_votes().values()]
+        lags = [
+            ("chain_behind", f"chain {chain}: {lag}")
+            for chain, watcher in self._parts.watchers.items()
+            if (lag := watcher.behind)
+        ]
+        return status.Health(
+            (*lags, *health.reasons),
+            (*(note for note in notes.items() if note[1]), *waits, *votes),
+        )
+
+    def missing_votes(self) -> dict[int, str]:
+        """Return a clause with the cause for each other member that has stopped voting."""
+        work = self._epochs.work
+        return work.session.missing_votes() if isinstance(work, MemberWork) else {}
 
     def cooldown(self) -> Cooldown | None:
         """Return this keeper's current auction cooldown, or None."""
@@ -130,7 +143,7 @@ class NetworkStatus:
         return {
             "final": newest.number if newest else None,
             "records": len(newest.table) if newest else 0,
-            "trouble": self.last_error(chain),
+            "trouble": "; ".join(filter(None, (watcher.behind, self.last_error(chain)))),
             "unproven": watcher.unproven,
             "calls_a_day": watcher.chain.calls_a_day,
         }

@@ -210,11 +210,12 @@ class NetworkDashboard:
             self._parts.watchers[chain].index.newest,
             self._status.last_error(chain),
         )
+        behind = self._parts.watchers[chain].behind
         return {
             "id": str(chain),
             "name": title(chain_name(chain)),
-            "state": Urgency.ACT if last_error else Urgency.FINE,
-            "standing": "silent" if last_error else "read",
+            "state": Urgency.ACT if last_error or behind else Urgency.FINE,
+            "standing": "silent" if last_error else "behind" if behind else "read",
             "final": newest.number if newest else None,
             "age_s": max(0, int(time.time()) - newest.timestamp) if newest else None,
         }

@@ -18,6 +18,7 @@ import trio
 
 from keeper.chain.index.watcher import Watcher
 from keeper.chain.port import Call
+from keeper.chain.rate_limit import Priority, priority
 from keeper.common.aligned_sleep import aligned_sleep
 from keeper.common.errors import RemoteFault
 from keeper.common.hashing import keccak
@@ -87,9 +88,10 @@ class _Venue:
         if self.fee is None or head.number <= self.until:
             return False
         while self.until < head.number:
-            until, logs = await self.watcher.chain.span(
-                [self.address], self.until + 1, head, [ORDERED, FILLED]
-            )
+            with priority(Priority.LIQUIDATION):  # orders wait for these blocks, unlike history
+                until, logs = await self.watcher.chain.span(
+                    [self.address], self.until + 1, head, [ORDERED, FILLED]
+                )
             for log in logs:
                 account, number = log.topics[1], unsigned(log.data, 0)
                 completed, placed = self.queues.get(account, (number - 1, number - 1))

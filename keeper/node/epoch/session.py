@@ -6,6 +6,7 @@ watchers ─▶ observer ─▶ ConsensusService ─ Finalized ─▶ FinalState
 """
 
 import time
+from collections import deque
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import partial
@@ -25,6 +26,7 @@ from keeper.node.backup import RESTORED
 from keeper.node.components import NodeComponents
 from keeper.node.epoch.derivation_thread import DerivationThread
 from keeper.node.epoch.final_state import FinalState, ViewGauges, epoch_start
+from keeper.node.epoch.missing_votes import missing_vote_text
 from keeper.node.epoch.observer import BidSource, ChainObserver
 from keeper.settings.network import RULE_SETS
 from keeper.snapshot.application import SnapshotApplication
@@ -207,6 +209,8 @@ class Session:
             OWN_OBSERVATIONS
         )
         self.evidence = 0
+        self._own_heads: deque[dict[int, int]] = deque([{}], maxlen=3)
+        """This keeper's last published heads. The oldest predates any member's last heartbeat."""
         HistoryServer(self._log, lambda: committee.epoch).attach(parts.p2p)
         self._gauges = ViewGauges(parts.metrics)
         self._refused = parts.metrics.counter(
@@ -248,6 +252,24 @@ class Session:
             " keeper runs with this home's keys, or the home is an old backup. It watches, and"
             f" votes again {self.committee.size} views after the last such vote"
         )
+
+    def missing_votes(self) -> dict[int, str]:
+        """Return a clause with the cause for each member that has stopped voting."""
+        participation = self.consensus.participation
+        members = participation.missing()
+        if not members:
+            return {}
+        reachable = {row.peer for row in self.parts.p2p.peers() if row.reachable}
+        return {
+            seat: missing_vote_text(
+                seat,
+                self.committee.members[seat].address,
+                participation.heads.get(seat, {}),
+                self._own_heads,
+                reachable=self.committee.members[seat].peer_id in reachable,
+            )
+            for seat in members
+        }
 
     # main loop
 
@@ -354,6 +376,7 @@ class Session:
                 for chain, watcher in sorted(self.parts.watchers.items())
                 if watcher.index.newest is not None
             )
+            self._own_heads.append(dict(heads))
             await self.consensus.call(partial(self._set_heads, heads))
             await aligned_sleep(HEADS_S)
 
@@ -391,8 +414,21 @@ class Session:
             case Noted(_, event):
                 self._journal.note(self.committee.epoch, effect, time.time())
                 self._noted.labels(event).inc()
+                if event in ("entered", "deadline"):
+                    self._note_missing_votes(effect.view, event)
             case _:
                 pass
+
+    def _note_missing_votes(self, view: int, event: str) -> None:
+        """Record for `keeper explain` who has stopped voting, and who missed a failed view."""
+        notes = []
+        if event == "entered":
+            missing = self.missing_votes()
+            notes = [Noted(view, "not voting", (seat,), why) for seat, why in missing.items()]
+        elif 0 < len(late := self.consensus.participation.without_vote(view)) < self.committee.size:
+            notes = [Noted(view, "votes missing", late)]
+        for note in notes:
+            self._journal.note(self.committee.epoch, note, time.time())
 
     # seals
 

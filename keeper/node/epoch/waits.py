@@ -53,7 +53,12 @@ def _link_text(peer: bytes, links: Links) -> str:
     if row is not None and row.reachable:
         return f"{name} (linked)"
     if row is None or not row.addresses:
-        return f"{name} (no address is known; set p2p.bootstrap to a running keeper)"
+        alone = not any(link.reachable for link in links.values())
+        who = "every keeper but the first needs" if alone else "its operator should check for"
+        return (
+            f"{name} (no address is known: it has not connected yet, and may still be reading"
+            f" the chains; {who} a running keeper in p2p.bootstrap)"
+        )
     return f"{name} (no link: {', '.join(row.addresses)} does not answer, and no member relays)"
 
 

@@ -58,6 +58,10 @@ KINDS = {
     "chain": AlertKind(
         Urgency.ACT, "A chain cannot be read.", "The chain is read again", settle_s=3.0
     ),
+    "chain_behind": AlertKind(
+        Urgency.ACT, "A chain is read too late.", "The chain is read in time again", settle_s=0.0
+    ),
+    "halted": AlertKind(Urgency.ACT, "The network has halted.", "Enough members vote again"),
     "gas": AlertKind(Urgency.ACT, "Your keeper lacks gas.", "There is gas again"),
     "signer": AlertKind(Urgency.ACT, "The signer is failing.", "Transactions are signed again"),
     "funds": AlertKind(Urgency.ACT, "A guard lacks funds.", "The guard has funds again"),
@@ -108,6 +112,7 @@ KINDS = {
         Urgency.SOON, "A breaker has tripped.", "The breaker has been reset", settle_s=3.0
     ),
     "policy": AlertKind(Urgency.SOON, "A policy fails.", "The policy works again"),
+    "votes": AlertKind(Urgency.INFO, "A keeper does not vote.", "The keeper votes again"),
     "member": AlertKind(Urgency.INFO, "A keeper is unreachable.", "The keeper is back"),
 }
 

@@ -67,10 +67,14 @@ class NetworkFaults:
     def active_alerts(self, now: float) -> Iterator[Alert]:
         """Yield the current alerts."""
         yield from disk_alerts(self._parts.home)
-        for chain in self._parts.watchers:
+        for chain, watcher in self._parts.watchers.items():
             last_error = self._status.last_error(chain)
             if last_error:
                 yield chain_alert(chain, last_error)
+            elif lag := watcher.behind:
+                step = Remedy("Use faster endpoints or a larger plan, and check:", "keeper doctor")
+                why = f"{chain_name(chain)}: {lag}"
+                yield Alert("chain_behind", str(chain), why[:400], (step,))
         yield from venue_alerts(self._status.venue_statuses())
         yield from self._bond()
         network = self._parts.network
@@ -151,7 +155,7 @@ class NetworkFaults:
         peers = {row.peer: row for row in self._parts.p2p.peers()}
         others = [m for m in committee.members if m.address != self._parts.keys.address]
         linked = [m for m in others if (row := peers.get(m.peer_id)) and row.reachable]
-        needed = committee.quorum - 1
+        needed, missing = committee.quorum - 1, self._status.missing_votes()
         check_peers = Remedy("See which peers are missing:", "keeper peers")
         if isinstance(work, MemberWork) and len(linked) < needed:
             why = f"{count(len(linked), 'other keeper')} can be reached, {needed} are needed"
@@ -162,7 +166,9 @@ class NetworkFaults:
                 yield Alert("starting", "", "it waits for the first view of its committee")
         elif work.state.final_at is None or now - work.state.final_at > STALE_VIEWS_S:
             why = "no view became final here " + _ago(now, work.state.final_at)
-            yield Alert("stuck", "", why, (Remedy("Why:", "keeper explain"), check_peers))
+            kind = "halted" if len(others) - len(missing) < needed else "stuck"
+            why = "; ".join((why, *missing.values()))[:400]
+            yield Alert(kind, "", why, (Remedy("Why:", "keeper explain"), check_peers))
         elif now - (work.state.sealed_at or self._since(committee.epoch, now)) > STALE_VIEWS_S:
             why = "no view was sealed " + _ago(now, work.state.sealed_at)
             yield Alert("unsealed", "", f"{why}, so no decision reaches the chains", (check_peers,))
@@ -176,6 +182,9 @@ class NetworkFaults:
             if member not in linked:
                 name = self._member(member.address)
                 yield Alert("member", name, f"{name} cannot be reached", (check_peers,))
+        for seat, why in missing.items():
+            if (member := committee.members[seat]) in linked:
+                yield Alert("votes", self._member(member.address), why)
 
     def _since(self, epoch: int, now: float) -> float:
         """Return the time at which this node first saw the epoch active."""

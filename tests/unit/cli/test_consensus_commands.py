@@ -2,7 +2,9 @@
 
 import json
 from collections.abc import Callable
+from functools import partial
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 import typer
@@ -15,6 +17,7 @@ from keeper.common.hashing import keccak
 from keeper.common.store import Store
 from keeper.common.units import ChainId
 from keeper.contracts import encode_call
+from keeper.node.epoch.session import Session
 from keeper.settings import config, template
 from p2p.consensus.chain import Start
 from p2p.consensus.effects import Noted, Persist, Timing
@@ -23,7 +26,8 @@ from p2p.consensus.recorder import FlightRecorder, RecordedConsensus
 from p2p.consensus.signing import EcdsaSigner, sign_observation, vote_hash
 from p2p.consensus.voting import Evidence
 from p2p.consensus.wal import MemoryLog, OpenedLog, StoreLog
-from p2p.types import NO_DIGEST, Certificate, Committee, Kind, Member, Vote
+from p2p.participation import Participation
+from p2p.types import NO_DIGEST, Certificate, Committee, Heartbeat, Kind, Member, Vote
 from tests.support.consensus_cluster import ToyApplication
 
 SIGNERS = tuple(EcdsaSigner(keccak(b"cli %d" % i)) for i in range(4))
@@ -120,6 +124,27 @@ def test_evidence_goes_to_json_and_to_the_contract() -> None:
     words = ((2, NO_DIGEST, (a[:32], a[32:])), (3, BLOCK, (b[:32], b[32:])))
     expected = encode_call("Bonds", "slash_conflict", 1, COMMITTEE.config, 7, *words)
     assert slash_call(GOOD) == expected
+
+
+def test_members_without_votes_are_named(home: Path) -> None:
+    store = Store(config.load(home).store_file)
+    session = Mock(committee=COMMITTEE, _journal=Journal(store), _own_heads=[{7: 320}, {7: 349}])
+    session.parts.p2p.peers = lambda: [Mock(peer=b"peer 2", reachable=True)]
+    session.missing_votes = partial(Session.missing_votes, session)
+    participation = session.consensus.participation = Participation(4, 0)
+    participation.on_message(2, Heartbeat(1, b"", 0, 0, b"", ((7, 289),), 1, 0), 0)
+    for view, now in ((1, 0), (9, 10)):
+        for signer in (0, 1):
+            participation.on_message(signer, vote(Kind.NOTARIZE, signer, view), now)
+    for event in ("entered", "deadline"):
+        Session._note_missing_votes(session, 9, event)
+    session._journal.flush()
+    store.close()
+    text = " ".join(run(explain.app, "--home", home)[1].split())
+    behind, gone = (f"member {at} (0x{SIGNERS[at].address.hex()}) does not vote" for at in (2, 3))
+    assert f"{behind}: it has read chain 7 only to block 289 of 349" in text
+    assert f"{gone}: it cannot be reached" in text
+    assert "No vote for the block had arrived from member 2, 3." in text
 
 
 def test_a_skipped_view_is_explained(home: Path) -> None:

@@ -64,7 +64,7 @@ def test_a_status_has_no_raw_amounts_and_no_nested_names(
 
 async def test_readyz_reports_the_end_of_a_cooldown(tmp_path: Path) -> None:
     shop = DashboardFixture(tmp_path)
-    shop.work.session = SimpleNamespace(committee=shop.committee, last_error="")
+    shop.work.session = SimpleNamespace(committee=shop.committee, last_error="", missing_votes=dict)
     assert "behind" not in dict(shop.status.health().notes)
     state = AwardState(missed=(MissedTurns(ME, 2, int(time.time()), 100),))
     book = replace(EMPTY_STATE, rules={"award": state.encode()})

@@ -3,6 +3,7 @@
 from dataclasses import replace
 from pathlib import Path
 from types import SimpleNamespace
+from unittest.mock import Mock
 
 from keeper.node.api.status import STALE_VIEWS_S
 from keeper.node.epoch.waits import Wait
@@ -73,3 +74,26 @@ def test_missed_bids_a_bar_and_a_changed_address_raise_alerts(tmp_path: Path) ->
     found = {one.kind: one.why for one in shop.dashboard.active_alerts(shop.now)}
     assert found.keys() == {"uncertified", "barred", "address"}
     assert found["barred"].endswith("until 1970-01-02 00:00:00 UTC")
+
+
+async def test_a_lag_behind_the_cut_is_shown_everywhere(tmp_path: Path) -> None:
+    shop = DashboardFixture(tmp_path)
+    shop.work.session = Mock(committee=shop.committee, last_error="", missing_votes=dict)
+    chain, watcher = next(iter(shop.parts.watchers.items()))
+    watcher.behind = lag = "60 blocks (40 s) behind the agreed cut"
+    (alert,) = shop.dashboard.active_alerts(shop.now)
+    assert (alert.kind, alert.about, alert.why.endswith(lag)) == ("chain_behind", str(chain), True)
+    assert shop.status.health().reasons[0] == ("chain_behind", f"chain {chain}: {lag}")
+    assert shop.dashboard.sections(shop.now)["network"]["chains"][0]["standing"] == "behind"
+
+
+async def test_a_halt_names_the_members_whose_votes_are_missing(tmp_path: Path) -> None:
+    shop, missing = DashboardFixture(tmp_path), {2: "member 2 does not vote"}
+    shop.work.session = Mock(committee=shop.committee, last_error="", missing_votes=missing.copy)
+    assert kinds(shop, 0) == {"votes"}
+    assert shop.status.health().notes == (("votes_missing", missing[2]),)
+    assert kinds(shop, CATCH_UP_S) == {"stuck", "votes"}, "the other three are a quorum"
+    missing[3] = "member 3 does not vote"
+    halted = next(iter(shop.dashboard.active_alerts(shop.now)))
+    assert halted.kind == "halted"
+    assert halted.why.endswith(f"; {missing[2]}; {missing[3]}")

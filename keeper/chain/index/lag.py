@@ -1,0 +1,65 @@
+"""Decide whether a keeper is behind the agreed cut of one chain for long enough to report it.
+
+A member cannot vote for a view whose cut it has not indexed. Short lags are normal, because members
+read a chain at different moments. The time spent late is therefore added up, and the time spent
+current is subtracted. Pure: time is an argument.
+"""
+
+import math
+from collections import deque
+
+GRACE_S = 2.0
+"""A block is late if it is not indexed this long after a view was cut at it."""
+BEHIND_S = 15.0
+"""The late time at which the lag is reported. It exceeds the 12 s between two reads of Ethereum."""
+_RECOVERY = 2.0
+"""A second of being current cancels this many late ones. The report ends when none is left."""
+_MAX_PENDING = 1024
+"""Cuts remembered with their times: minutes' worth. Further ones replace the newest."""
+
+
+class CutLag:
+    """Compares the newest indexed block with the agreed cut."""
+
+    def __init__(self) -> None:
+        self.cut = self.indexed = -1
+        self._pending: deque[tuple[int, float]] = deque()
+        """The cuts that are not indexed yet, each with the time at which it was agreed."""
+        self._late_s, self._at, self._behind = 0.0, -math.inf, False
+
+    def on_cut(self, number: int, now: float) -> None:
+        """Record that a final view was cut at this block."""
+        self._advance(now)
+        if number > max(self.cut, self.indexed):
+            if len(self._pending) == _MAX_PENDING:
+                self._pending.pop()
+            self._pending.append((number, now))
+        self.cut = max(self.cut, number)
+
+    def on_indexed(self, number: int, now: float) -> None:
+        """Record the newest indexed block."""
+        self._advance(now)
+        self.indexed = number
+        while self._pending and self._pending[0][0] <= number:
+            self._pending.popleft()
+
+    def report(self, now: float) -> str:
+        """Return the lag as a clause, or an empty string if it is ordinary."""
+        self._advance(now)
+        if not self._behind:
+            return ""
+        if not self._pending:
+            return "it was behind the agreed cut until a few seconds ago"
+        blocks, age_s = self.cut - self.indexed, now - self._pending[0][1]
+        return (
+            f"{blocks:,} {'block' if blocks == 1 else 'blocks'} ({age_s:.0f} s) behind the agreed"
+            f" cut at block {self.cut:,}"
+        )
+
+    def _advance(self, now: float) -> None:
+        late_from = min(now, max(self._at, self._pending[0][1] + GRACE_S)) if self._pending else now
+        self._late_s = max(0.0, self._late_s - _RECOVERY * (late_from - self._at))
+        self._behind &= self._late_s > 0
+        self._late_s = min(BEHIND_S, self._late_s + now - late_from)
+        self._behind |= self._late_s == BEHIND_S
+        self._at = now

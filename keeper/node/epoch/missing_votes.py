@@ -1,0 +1,30 @@
+"""Describe why another member's votes are missing, as far as this keeper can see it."""
+
+from collections.abc import Mapping, Sequence
+
+
+def missing_vote_text(
+    seat: int,
+    address: bytes,
+    heads: Mapping[int, int],
+    own_heads: Sequence[Mapping[int, int]],
+    *,
+    reachable: bool,
+) -> str:
+    """Return a clause that names the member and the cause.
+
+    Args:
+        seat: the member's index in the committee.
+        address: its address.
+        heads: its newest indexed block of each chain, from its last heartbeat.
+        own_heads: this keeper's, oldest first. Heartbeats are a few seconds old, so the member
+            counts as behind only on a chain where it has not reached the oldest.
+        reachable: whether there is a link to it.
+    """
+    causes = [
+        f"it has read chain {chain} only to block {heads[chain]:,} of {own_heads[-1][chain]:,}"
+        for chain, number in own_heads[0].items()
+        if heads.get(chain, number) < number and chain in own_heads[-1]
+    ]
+    cause = " and ".join(causes) if reachable else "it cannot be reached"
+    return f"member {seat} (0x{address.hex()}) does not vote" + (f": {cause}" if cause else "")

@@ -1,0 +1,29 @@
+"""A member's votes are missing only if it stays silent while this keeper keeps voting."""
+
+from p2p.participation import Participation
+from p2p.types import Kind, Vote
+
+
+def cast(participation, view, now, signers, kind=Kind.NOTARIZE):
+    for signer in signers:
+        participation.on_message(signer, Vote(1, kind, view, b"", signer, b""), now)
+
+
+def test_a_member_that_only_nullifies_or_repeats_a_vote_is_missing_until_it_votes():
+    participation = Participation(4, 0)
+    cast(participation, 1, 0, range(4))
+    for view in range(2, 13):
+        assert participation.missing() == ()
+        cast(participation, view, view, (1, 0, 3))
+        cast(participation, view, view, (2,), Kind.NULLIFY)
+        cast(participation, 1, view, (2,))
+    assert participation.missing() == participation.without_vote(12) == (2,)
+    cast(participation, 13, 13, (0, 2))
+    assert participation.missing() == ()
+
+
+def test_no_member_is_missing_after_a_pause_of_all():
+    participation = Participation(4, 0)
+    cast(participation, 1, 0, range(4))
+    cast(participation, 2, 600, (0, 9))
+    assert participation.missing() == ()
