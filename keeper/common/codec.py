@@ -3,16 +3,16 @@
     a type ──▶ Codec ─┬▶ encode: msgpack, identical on every keeper
                       └▶ decode: the value, or ValueError if the bytes are not canonical
 
-    int, bytes, str, bool, enum    unchanged          Wide       an int of any size, as text
-    dataclass, tuple[A, B]         a list             Word       an int, as 32 bytes
-    tuple[T, ...]                  a list             Spread[T]  inlined in the enclosing list
-    Mapping[K, V]                  rows [K, V] by K   Named[V]   V contains its key: a row is V
-    dataclass | None               a list, which is empty for None
+    int, bytes, str, bool, enum  unchanged          BigInt        an int of any size, as text
+    dataclass, tuple[A, B]       a list             Word          an int, as 32 bytes
+    tuple[T, ...]                a list             Inline[T]     inlined in the enclosing list
+    Mapping[K, V]                rows [K, V] by K   SelfKeyed[V]  V contains its key: a row is V
+    dataclass | None             a list, which is empty for None
 
 A decoded value is no larger than its encoding. Mark a field that is added to an existing format as
-`Later`: it is omitted while it has its default, so older data still decodes and encodes to the same
-bytes. Adjacent fields marked `Together` with the same name share a nested list. Mark a large value
-that is usually the same object as `Kept`: its encoding is cached.
+`OmitDefault`: it is omitted while it has its default, so older data still decodes and encodes to
+the same bytes. Adjacent fields marked `Grouped` with the same name share a nested list. Mark a
+large value that is usually the same object as `CacheEncoding`, so that it is encoded only once.
 
 Every view encodes the whole state. For speed, a codec is therefore compiled to a Python expression,
 as `dataclasses` does for its methods. The expression contains only names of types and fields.
@@ -47,21 +47,21 @@ _Function = Callable[[Any], Any]
 
 
 class _Marker(Enum):
-    TEXT, WORD, SPREAD, NAMED, LATER, KEPT = range(6)
+    TEXT, WORD, INLINE, SELF_KEYED, OMIT_DEFAULT, CACHE_ENCODING = range(6)
 
 
-class Together(NamedTuple):
-    """Joins fields of a dataclass into one list: `Annotated[int, Together("window")]`."""
+class Grouped(NamedTuple):
+    """Joins fields of a dataclass into one list: `Annotated[int, Grouped("window")]`."""
 
     name: str
 
 
-Wide = Annotated[int, _Marker.TEXT]
+BigInt = Annotated[int, _Marker.TEXT]
 Word = Annotated[int, _Marker.WORD]
-Spread = Annotated[T, _Marker.SPREAD]
-Named = Annotated[T, _Marker.NAMED]
-Later = Annotated[T, _Marker.LATER]
-Kept = Annotated[T, _Marker.KEPT]
+Inline = Annotated[T, _Marker.INLINE]
+SelfKeyed = Annotated[T, _Marker.SELF_KEYED]
+OmitDefault = Annotated[T, _Marker.OMIT_DEFAULT]
+CacheEncoding = Annotated[T, _Marker.CACHE_ENCODING]
 
 
 class Codec(Generic[T]):
@@ -157,7 +157,7 @@ def _items(kind: Any) -> list[_FieldSpec]:
 
 
 class _Leaf(NamedTuple):
-    """An item of an encoded list: its accessor path, and the name of its `Together` group."""
+    """An item of an encoded list: its accessor path, and the name of its `Grouped` group."""
 
     path: str
     form: _Form
@@ -200,7 +200,7 @@ class _Compiler:
 
     def _form(self, kind: Any) -> _Form:
         kind, markers = _split_markers(kind)
-        if _Marker.KEPT in markers:
+        if _Marker.CACHE_ENCODING in markers:
             form = self._form(kind)
             # Cache the values of the parent view, this view and competing proposals.
             name = self._name(memoize_by_identity(_raw(self._function(form.pack("v"))), most=4))
@@ -232,7 +232,7 @@ class _Compiler:
 
     def _mapping(self, key: Any, value: Any) -> _Form:
         one = self._name()
-        if _Marker.NAMED in _split_markers(value)[1]:
+        if _Marker.SELF_KEYED in _split_markers(value)[1]:
             item = self._form(value)
             packed, read = item.pack(f"{one}[1]"), f"({one}[0], {item.read(one)})"
         else:
@@ -306,33 +306,35 @@ class _Compiler:
             GenericAlias(tuple, tuple(shape)) if len(shape) > 1 else shape[0] for shape in shapes
         ]
         form = _Form(GenericAlias(tuple, tuple(joined)), pack, read)
-        later = [item for item in _items(kind) if _Marker.LATER in _split_markers(item.kind)[1]]
-        return self._truncated(form, later, len(cells) - len(later)) if later else form
+        optional = [
+            item for item in _items(kind) if _Marker.OMIT_DEFAULT in _split_markers(item.kind)[1]
+        ]
+        return self._truncated(form, optional, len(cells) - len(optional)) if optional else form
 
     def _leaves(self, kind: Any, path: str = "") -> list[_Leaf]:
-        """Return the items of an encoded list, with `Spread` fields inlined."""
+        """Return the items of an encoded list, with `Inline` fields inlined."""
         found: list[_Leaf] = []
         for part, one, _ in _items(kind):
             inner, markers = _split_markers(one)
-            if _Marker.SPREAD in markers:
+            if _Marker.INLINE in markers:
                 found += self._leaves(inner, path + part)
             else:
-                joined = (marker.name for marker in markers if isinstance(marker, Together))
+                joined = (marker.name for marker in markers if isinstance(marker, Grouped))
                 found.append(_Leaf(path + part, self._form(one), next(joined, path + part)))
         return found
 
     def _construct(self, kind: Any, read: Iterator[str]) -> str:
         """Return the expression that constructs a dataclass or tuple from its leaves."""
         made = [
-            self._construct(inner, read) if _Marker.SPREAD in markers else next(read)
+            self._construct(inner, read) if _Marker.INLINE in markers else next(read)
             for inner, markers in (_split_markers(item.kind) for item in _items(kind))
         ]
         name = self._name(kind) if dataclasses.is_dataclass(kind) else ""
         return f"{name}({', '.join(made)}{'' if name else ','})"
 
-    def _truncated(self, form: _Form, later: Sequence[_FieldSpec], required: int) -> _Form:
+    def _truncated(self, form: _Form, optional: Sequence[_FieldSpec], required: int) -> _Form:
         """Return the form of a list whose last items may be left out."""
-        defaults = [self.functions(item.kind)[0](item.default) for item in later]
+        defaults = [self.functions(item.kind)[0](item.default) for item in optional]
         whole, convert = self._function(form.read("v")), _converter(form.shape)
 
         def pack(row: list[Any]) -> list[Any]:

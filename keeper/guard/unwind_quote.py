@@ -32,7 +32,7 @@ from keeper.venues.block_reader import BlockReader
 from keeper.venues.collateral_sales import Sales
 from keeper.venues.port import outputs
 from keeper.venues.routes.port import RouteSource
-from keeper.venues.tokens import symbol_of, symbol_read
+from keeper.venues.tokens import decode_symbol, symbol_read
 from keeper.venues.uniswap_v3 import Dex, candidates, quoted_amount, router_read
 
 _DIVISORS = (1, 2, 4, 10, 30, 100)
@@ -371,7 +371,9 @@ async def _debt_token(chain: Chain, signed: SignedOrder) -> TokenPosition | None
     name, decimals, price = await outputs(chain, reads, (await chain.head()).ref)
     if not decimals or not quoted_amount(price):
         return None
-    return TokenPosition(token, symbol_of(name), quoted_amount(decimals), 0, quoted_amount(price))
+    return TokenPosition(
+        token, decode_symbol(name), quoted_amount(decimals), 0, quoted_amount(price)
+    )
 
 
 def _sellable_read(signed: SignedOrder) -> Call:

@@ -7,7 +7,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from pathlib import Path
 
-from keeper.common.codec import Codec, Spread
+from keeper.common.codec import Codec, Inline
 from keeper.common.errors import LocalError
 from keeper.common.files import read_file
 from keeper.common.units import ChainId
@@ -41,7 +41,7 @@ class _DumpFile:
     version: int
     parameters: bytes
     prices: Mapping[bytes, int]
-    funding: Mapping[Spread[tuple[ChainId, bytes, bytes]], int]
+    funding: Mapping[Inline[tuple[ChainId, bytes, bytes]], int]
     ages: Mapping[ChainId, int]
     book: bytes
     board: Board

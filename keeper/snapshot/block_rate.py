@@ -13,7 +13,7 @@ only agreed blocks and their timestamps, so every keeper gets the same result.
 from collections.abc import Mapping
 from functools import lru_cache
 
-from keeper.common.codec import Codec, Spread
+from keeper.common.codec import Codec, Inline
 from keeper.common.units import ChainId, ceil_div
 from keeper.snapshot.decisions import Context, CutBlock
 
@@ -25,7 +25,7 @@ MIN_SPAN_S = 30
 """Shortest span from which a rate is estimated."""
 Sample = tuple[int, int]
 """Number and time of a block."""
-Samples = Mapping[ChainId, Spread[tuple[Sample, Sample]]]
+Samples = Mapping[ChainId, Inline[tuple[Sample, Sample]]]
 _CODEC = Codec[Samples](Samples, blank={})
 _samples = lru_cache(maxsize=8)(_CODEC.decode)
 

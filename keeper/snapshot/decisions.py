@@ -17,7 +17,7 @@ from typing import Protocol
 
 from keeper.chain.index.observation import ObservationBody
 from keeper.chain.index.table import Table
-from keeper.common.codec import Wide
+from keeper.common.codec import BigInt
 from keeper.common.legs import Leg
 from keeper.common.units import ChainId
 from keeper.contracts.leaves import LeafKind
@@ -53,9 +53,9 @@ class Decision:
     contract: bytes
     key: bytes
     leaf: bytes
-    fields: tuple[Wide | bytes | tuple[bytes, ...], ...]
+    fields: tuple[BigInt | bytes | tuple[bytes, ...], ...]
     expiry: int = 0
-    holds: tuple[tuple[bytes, Wide], ...] = ()
+    holds: tuple[tuple[bytes, BigInt], ...] = ()
 
     @property
     def order(self) -> tuple[str, bytes]:

@@ -12,7 +12,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from functools import lru_cache
 
-from keeper.common.codec import Codec, Wide
+from keeper.common.codec import BigInt, Codec
 from keeper.common.legs import Leg, LegKind
 from keeper.common.units import PPM, PRICE_DECIMALS, QUOTE_DECIMALS, ceil_div
 from keeper.settings.parameters import Parameters
@@ -33,7 +33,7 @@ class DustFilter:
         result: smallest unsettled result that is not dust, µUSD.
     """
 
-    tokens: Mapping[bytes, Wide]
+    tokens: Mapping[bytes, BigInt]
     result: int
 
     def apply(self, legs: Sequence[Leg]) -> tuple[Leg, ...]:

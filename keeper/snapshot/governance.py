@@ -17,7 +17,7 @@ from eth_abi.abi import decode as abi_decode
 from eth_abi.exceptions import DecodingError
 
 from keeper.chain.index.table import Table
-from keeper.common.codec import Codec, Later
+from keeper.common.codec import Codec, OmitDefault
 from keeper.common.hashing import keccak, type_hash
 from keeper.common.units import ChainId
 from keeper.settings.network import NetworkSpec
@@ -51,8 +51,8 @@ class GovernanceState:
     adopted: bytes = b""
     settled: bytes = b""
     why: str = ""
-    rule_set: Later[int] = 0
-    due: Later[int] = 0
+    rule_set: OmitDefault[int] = 0
+    due: OmitDefault[int] = 0
 
     def encode(self) -> bytes:
         """Return the bytes for the agreed state."""

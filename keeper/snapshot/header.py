@@ -14,7 +14,7 @@ The hash is the keccak of the ABI encoding, so a contract can verify a header to
 from dataclasses import dataclass
 from typing import Annotated
 
-from keeper.common.codec import Codec, Spread, Together, Wide
+from keeper.common.codec import BigInt, Codec, Grouped, Inline
 from keeper.common.hashing import abi_hash, keccak, type_hash
 from keeper.snapshot.decisions import CutBlock, Decision
 
@@ -32,7 +32,7 @@ _TYPES = (
 )
 
 
-_Sum = Annotated[Wide, Together("sums")]
+_Sum = Annotated[BigInt, Grouped("sums")]
 
 
 @dataclass(frozen=True, slots=True)
@@ -60,7 +60,7 @@ class SnapshotHeader:
     state_root: bytes
     watch_root: bytes
     book_hash: bytes
-    totals: Spread[Totals]
+    totals: Inline[Totals]
 
     def hash(self) -> bytes:
         """Return the header hash, the payload of the Header leaf."""

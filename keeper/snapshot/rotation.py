@@ -21,7 +21,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from functools import lru_cache
 
-from keeper.common.codec import Codec, Later, Word
+from keeper.common.codec import Codec, OmitDefault, Word
 from keeper.common.hashing import abi_hash
 from keeper.contracts.leaves import COMMITTEE_CHANGE, REVOCATION
 from keeper.contracts.records.committee import (
@@ -79,9 +79,9 @@ class Rotation:
     group_key: Word = 0
     excluded: tuple[tuple[bytes, int], ...] = ()
     closed: bool = False
-    rule_set: Later[int] = 1
-    ready: Later[tuple[bytes, ...]] = ()
-    stolen: Later[tuple[int, ...]] = ()
+    rule_set: OmitDefault[int] = 1
+    ready: OmitDefault[tuple[bytes, ...]] = ()
+    stolen: OmitDefault[tuple[int, ...]] = ()
 
     def encode(self) -> bytes:
         """Return the canonical bytes."""

@@ -12,7 +12,7 @@ so a lagging keeper can fetch it from any peer and verify it.
 from collections.abc import Mapping
 from dataclasses import dataclass
 
-from keeper.common.codec import Codec, Kept, Named, Spread
+from keeper.common.codec import CacheEncoding, Codec, Inline, SelfKeyed
 from keeper.common.hashing import keccak
 from keeper.common.memoize import memoize_by_identity
 from keeper.snapshot.decisions import AgreedPrice, Decision
@@ -34,8 +34,8 @@ class Registered:
 class SnapshotState:
     """The agreed state. Its mappings are iterated in sorted order wherever order matters."""
 
-    prices: Mapping[bytes, Named[AgreedPrice]]
-    registry: Kept[Mapping[bytes, Spread[Registered]]]
+    prices: Mapping[bytes, SelfKeyed[AgreedPrice]]
+    registry: CacheEncoding[Mapping[bytes, Inline[Registered]]]
     rules: Mapping[str, bytes]
     outstanding: tuple[Decision, ...]
 

@@ -21,7 +21,7 @@ def symbol_read(token: bytes) -> Read:
     return Read(token, calldata("symbol()"))
 
 
-def symbol_of(data: bytes) -> str:
+def decode_symbol(data: bytes) -> str:
     """Return a token's symbol in ASCII; old tokens return 32 bytes, and some return nothing."""
     try:
         text = (
@@ -56,7 +56,7 @@ class TokenMetadata:
         found = await outputs(self._chain, reads, at)
         taken = {name for name, _ in self._known.values()}
         for place, token in enumerate(fresh):
-            text = symbol_of(found[place])
+            text = decode_symbol(found[place])
             if not text or text in taken:
                 text = f"{text[:13]}-{token.hex()[:6]}"
             taken.add(text)

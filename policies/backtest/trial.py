@@ -134,7 +134,7 @@ def _worth_funds(funds: int, price: Price) -> Wide:
     return Wide(sizing.size_within(funds, price.price, price.decimals))
 
 
-class Trial:
+class LiquidationSimulator:
     """One policy in one simulated market.
 
     Invariants: a task has at most one open award; the results depend only on the record, the

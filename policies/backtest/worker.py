@@ -29,9 +29,9 @@ from policies.backtest.score import MAX_POINTS, AwardResult, ReportedDecision, S
 from policies.backtest.simulators.deleverage import DeleverageSimulator
 from policies.backtest.simulators.hedging import HedgingSimulator
 from policies.backtest.simulators.inventory import InventorySimulator
-from policies.backtest.trial import Settings, Trial, load_with_settings
+from policies.backtest.trial import LiquidationSimulator, Settings, load_with_settings
 from policies.records.format import RecordedMarket, RecordError, decisions_bytes
-from policies.sandbox import worker
+from policies.sandbox import worker as sandbox
 from policies.sandbox.diagnosis import missing_size, rejected
 
 BATCH = 2_000
@@ -107,7 +107,7 @@ def simulator_for(name: str, start: MarketView, settings: Settings) -> Simulator
         case api.Kind.HEDGING:
             return HedgingSimulator(name, start, settings.seed)
         case _:
-            return Trial(name, start, settings)
+            return LiquidationSimulator(name, start, settings)
 
 
 def _reported_decision(view: MarketView, decision: api.Decision) -> ReportedDecision:
@@ -124,7 +124,7 @@ def _reported_decision(view: MarketView, decision: api.Decision) -> ReportedDeci
             return ReportedDecision(*row, "skip", 0, 0, 0, decision.why)
 
 
-class _Sized(msgspec.Struct, frozen=True, tag="answer"):
+class _RawAnswer(msgspec.Struct, frozen=True, tag="answer"):
     """An answer whose decisions are still bytes."""
 
     decisions: tuple[msgspec.Raw, ...]
@@ -133,52 +133,54 @@ class _Sized(msgspec.Struct, frozen=True, tag="answer"):
 class _PolicyCaller:
     """Calls a policy in this process, and validates its answers as a node does."""
 
-    def __init__(self, policy: api.Policy, wire: worker.TripWire) -> None:
-        self._policy, self._wire, self._state = policy, wire, b""
+    def __init__(self, policy: api.Policy, hook: sandbox.AuditHook) -> None:
+        self._policy, self._hook, self._state = policy, hook, b""
         self._encode, self._decode = api.encoder().encode, api.decoder(api.Answer)
-        self._sized = api.decoder(_Sized)
+        self._decode_raw = api.decoder(_RawAnswer)
 
     def decide(self, view: MarketView) -> tuple[api.Decision, ...] | api.Fault:
         """Return the decisions on a view, or the policy's fault."""
         try:
-            decisions, self._state = worker.decide(self._policy, view, self._state)
+            decisions, self._state = sandbox.decide(self._policy, view, self._state)
             if decisions:
                 answer = api.Answer(view.view, decisions, b"")
                 try:
                     reply = self._encode(answer)
                 except (TypeError, OverflowError, ValueError) as error:
-                    return worker.encoding_fault(error, answer)
+                    return sandbox.encoding_fault(error, answer)
                 try:
                     decisions = self._decode(reply).decisions
                 except msgspec.ValidationError as error:
-                    return self._wrong_type(view.view, reply, error)
-                if why := self._too_much(reply, decisions):
+                    return self._type_fault(view.view, reply, error)
+                if why := self._exceeded_limit(reply, decisions):
                     return api.Fault("oversize", why)
                 if why := missing_size(view.view, decisions):
                     return api.Fault("schema", why)
         except BaseException as error:  # noqa: BLE001  a plug-in's call may raise anything
-            return worker.refused(self._wire, view.view) or worker.describe_fault(error, view.view)
+            return sandbox.denied_call_fault(self._hook, view.view) or sandbox.describe_fault(
+                error, view.view
+            )
         if len(self._state) > api.MAX_STATE_BYTES:
             return api.Fault("oversize", f"state of {len(self._state)} bytes")
-        return worker.refused(self._wire, view.view) or decisions
+        return sandbox.denied_call_fault(self._hook, view.view) or decisions
 
-    def _wrong_type(self, view: int, reply: bytes, error: Exception) -> api.Fault:
+    def _type_fault(self, view: int, reply: bytes, error: Exception) -> api.Fault:
         """Return the fault for the first decision that has a field of the wrong type."""
         decode = api.decoder(api.Decision)
-        for raw in self._sized(reply).decisions:
+        for raw in self._decode_raw(reply).decisions:
             try:
                 decode(raw)
-            except msgspec.ValidationError as own:
-                return api.Fault("schema", rejected(view, raw, own))
+            except msgspec.ValidationError as field_error:
+                return api.Fault("schema", rejected(view, raw, field_error))
         return api.Fault("schema", f"view {view}: {error}")
 
-    def _too_much(self, reply: bytes, decisions: tuple[api.Decision, ...]) -> str:
+    def _exceeded_limit(self, reply: bytes, decisions: tuple[api.Decision, ...]) -> str:
         """Return which bound of an answer a node would refuse it for, or an empty text."""
         if len(reply) <= api.MAX_DECISION_BYTES:
             return ""
         if len(decisions) > api.MAX_DECISIONS:
             return f"{len(decisions)} decisions"
-        longest = max(len(memoryview(raw)) for raw in self._sized(reply).decisions)
+        longest = max(len(memoryview(raw)) for raw in self._decode_raw(reply).decisions)
         if longest > api.MAX_DECISION_BYTES:
             return f"a decision of {longest} bytes"
         steps = sum(len(decision.steps) for decision in decisions if isinstance(decision, Act))
@@ -201,7 +203,7 @@ def main() -> None:
         if code := os.waitstatus_to_exitcode(os.waitpid(trial, 0)[1]):
             if code == -signal.SIGALRM and current[0] >= 0:
                 late = f"no answer to view {current[0]} in {job.alarm_s:g} s"
-                worker.Pipe().send(api.Fault("slow", late))
+                sandbox.Pipe().send(api.Fault("slow", late))
                 return
             if code < 0:  # pass the signal on to the host as this process's own
                 os.kill(os.getpid(), -code)
@@ -210,7 +212,7 @@ def main() -> None:
 
 def _run(job: TrialJob, current: memoryview) -> None:
     """Run one trial and report to the host."""
-    pipe = worker.Pipe()
+    pipe = sandbox.Pipe()
     sys.path[:] = job.path.split(os.pathsep)
     try:
         start, market = load_with_settings(job.record, job.settings)
@@ -218,29 +220,29 @@ def _run(job: TrialJob, current: memoryview) -> None:
     except (RecordError, ValueError, LookupError) as error:
         pipe.send(api.Fault("record", str(error)))
         return
-    worker.limit(job.memory + worker.address_space())
-    wire = worker.TripWire()
-    policy = worker.start(pipe, job.target, job.config.encode(), wire)
+    sandbox.limit(job.memory + sandbox.address_space())
+    hook = sandbox.AuditHook()
+    policy = sandbox.start(pipe, job.target, job.config.encode(), hook)
     if policy is None:
         return
     gc.collect()
     gc.freeze()
     try:
-        pipe.send(_run_ticks(pipe, simulator, market, _PolicyCaller(policy, wire), job, current))
+        pipe.send(_run_ticks(pipe, simulator, market, _PolicyCaller(policy, hook), job, current))
     except RecordError as error:
         pipe.send(api.Fault("record", str(error)))
 
 
 def _run_ticks(
-    pipe: worker.Pipe,
+    pipe: sandbox.Pipe,
     simulator: Simulator,
     market: Iterator[RecordedMarket],
-    player: _PolicyCaller,
+    caller: _PolicyCaller,
     job: TrialJob,
     current: memoryview,
 ) -> TrialFinished | api.Fault:
     """Go through the ticks, sending rows on the way; return how it ended."""
-    every = max(1, job.ticks // MAX_POINTS)
+    sample_every = max(1, job.ticks // MAX_POINTS)
     closes, reported = simulator.score.closes, simulator.score.said
     clock, count = time.perf_counter_ns, 0
     digest, times_us = hashlib.blake2b(digest_size=16), Counter[int]()
@@ -250,7 +252,7 @@ def _run_ticks(
         current[0] = view.view
         signal.setitimer(signal.ITIMER_REAL, job.alarm_s)
         before = clock()
-        answer = player.decide(view)
+        answer = caller.decide(view)
         times_us[(clock() - before) // 1_000] += 1
         if isinstance(answer, api.Fault):
             signal.setitimer(signal.ITIMER_REAL, 0)
@@ -259,7 +261,7 @@ def _run_ticks(
         simulator.award(view, answer)
         if job.decisions:
             reported.extend(_reported_decision(view, one) for one in answer)
-        sampled = count % every == 1 or every == 1
+        sampled = count % sample_every == 1 or sample_every == 1
         if sampled:
             simulator.sample()
         if not job.closes:

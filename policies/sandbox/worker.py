@@ -47,13 +47,13 @@ DENIED = (
 MAX_DETAIL = 400
 
 
-class TripWire:
+class AuditHook:
     """An audit hook that refuses what a pure function does not need; keeps the first refusal."""
 
     def __init__(self) -> None:
-        self.seen: tuple[str, str] | None = None
+        self.first_denial: tuple[str, str] | None = None
         self.loading = True
-        self.trusting = False
+        self.suspended = False
         """True while numpy is being imported."""
 
     def __call__(self, event: str, arguments: tuple[Any, ...]) -> None:
@@ -62,7 +62,7 @@ class TripWire:
         Raises:
             PermissionError: the event is not for a policy.
         """
-        if self.trusting:
+        if self.suspended:
             return
         if event == "open":
             self._open(*arguments[:3])
@@ -80,13 +80,13 @@ class TripWire:
         self._refuse("file", f"open {path!r} mode {mode!r}")
 
     def _refuse(self, cause: str, what: str) -> None:
-        if self.seen is None:
+        if self.first_denial is None:
             line, importing = _caller()
             if self.loading:
                 hint = "; a policy may import numpy and plain Python"
             else:
                 hint = "; import modules at the top of the file" if importing else ""
-            self.seen = (cause, what[:MAX_DETAIL] + line + hint)
+            self.first_denial = (cause, what[:MAX_DETAIL] + line + hint)
         raise PermissionError(f"a policy may not use this: {what[:MAX_DETAIL]}")
 
 
@@ -107,35 +107,35 @@ def _caller() -> tuple[str, bool]:
 class NumpyFinder:
     """Finds numpy, and lets it set up its threads and native code while it loads."""
 
-    def __init__(self, wire: TripWire) -> None:
-        self._wire = wire
+    def __init__(self, hook: AuditHook) -> None:
+        self._hook = hook
 
     def find_spec(self, name: str, path: Any = None, target: Any = None) -> ModuleSpec | None:
         """Return numpy's spec; nothing for any other module, which the usual finders find."""
         spec = PathFinder.find_spec(name, path, target) if name == "numpy" else None
         if spec is None or spec.loader is None:
             return None
-        load, wire = spec.loader.exec_module, self._wire
+        load, hook = spec.loader.exec_module, self._hook
 
         def trusted(module: ModuleType) -> None:
-            wire.trusting = True
+            hook.suspended = True
             try:
                 load(module)
             finally:
-                wire.trusting = False
+                hook.suspended = False
 
         setattr(spec.loader, "exec_module", trusted)  # noqa: B010  of this one loader
         return spec
 
 
-def load(target: str, wire: TripWire) -> type[Any]:
+def load(target: str, hook: AuditHook) -> type[Any]:
     """Enter the sandbox, then import the class named `module:Class` or `file.py:Class`."""
     place, _, name = target.rpartition(":")
     if place.endswith(".py"):
         sys.path.insert(0, os.path.dirname(os.path.abspath(place)))
     confine(sys.path)
-    sys.addaudithook(wire)
-    sys.meta_path.insert(0, NumpyFinder(wire))
+    sys.addaudithook(hook)
+    sys.meta_path.insert(0, NumpyFinder(hook))
     if place.endswith(".py"):
         from importlib import util
 
@@ -230,11 +230,11 @@ def encoding_fault(error: Exception, answer: api.Answer) -> api.Fault:
     return api.Fault("schema", detail[:MAX_DETAIL])
 
 
-def refused(wire: TripWire, view: int | None = None) -> api.Fault | None:
+def denied_call_fault(hook: AuditHook, view: int | None = None) -> api.Fault | None:
     """Return the first call that the audit hook refused, if any."""
-    if wire.seen is None:
+    if hook.first_denial is None:
         return None
-    cause, detail = wire.seen
+    cause, detail = hook.first_denial
     return api.Fault(cause, detail if view is None else f"view {view}: {detail}")
 
 
@@ -255,16 +255,16 @@ def decide(policy: Any, view: api.MarketView, state: bytes) -> tuple[tuple[Any, 
     return tuple(each), state
 
 
-def start(pipe: Pipe, target: str, raw: bytes, wire: TripWire) -> Any:
+def start(pipe: Pipe, target: str, raw: bytes, hook: AuditHook) -> Any:
     """Load the policy in the sandbox and report to the host. Return None if loading failed."""
     try:
-        kind = load(target, wire)
+        kind = load(target, hook)
         policy = configure(kind, raw)
     except BaseException as error:  # noqa: BLE001  a plug-in's import may raise anything
-        pipe.send(refused(wire) or describe_fault(error))
+        pipe.send(denied_call_fault(hook) or describe_fault(error))
         return None
-    wire.loading = False
-    fault = refused(wire)
+    hook.loading = False
+    fault = denied_call_fault(hook)
     if fault is not None:
         pipe.send(fault)
         return None
@@ -273,7 +273,7 @@ def start(pipe: Pipe, target: str, raw: bytes, wire: TripWire) -> Any:
     return policy
 
 
-def _answer(policy: Any, body: bytearray, decode: Any, wire: TripWire) -> api.Reply:
+def _answer(policy: Any, body: bytearray, decode: Any, hook: AuditHook) -> api.Reply:
     view = None
     try:
         request: api.Request = decode(body)
@@ -281,7 +281,7 @@ def _answer(policy: Any, body: bytearray, decode: Any, wire: TripWire) -> api.Re
         reply: api.Reply = api.Answer(view, *decide(policy, request.view, request.state))
     except BaseException as error:  # noqa: BLE001  a plug-in's call may raise anything
         reply = describe_fault(error, view)
-    return refused(wire, view) or reply
+    return denied_call_fault(hook, view) or reply
 
 
 def main(target: str, raw: bytes, memory_bytes: int, alarm_s: float) -> None:
@@ -295,8 +295,8 @@ def main(target: str, raw: bytes, memory_bytes: int, alarm_s: float) -> None:
     """
     pipe = Pipe()
     limit(memory_bytes)
-    wire = TripWire()
-    policy = start(pipe, target, raw, wire)
+    hook = AuditHook()
+    policy = start(pipe, target, raw, hook)
     if policy is None:
         return
     decode = api.decoder(api.Request)
@@ -305,7 +305,7 @@ def main(target: str, raw: bytes, memory_bytes: int, alarm_s: float) -> None:
     gc.set_threshold(50_000, 20, 20)
     while (body := pipe.receive()) is not None:
         signal.setitimer(signal.ITIMER_REAL, alarm_s)
-        reply = _answer(policy, body, decode, wire)
+        reply = _answer(policy, body, decode, hook)
         signal.setitimer(signal.ITIMER_REAL, 0)
         del body
         try:
@@ -328,12 +328,12 @@ def describe(target: str) -> None:
     out = os.fdopen(os.dup(1), "wb")
     os.dup2(2, 1)
     limit(1 << 30)
-    wire = TripWire()
+    hook = AuditHook()
     try:
-        kind = load(target, wire)
+        kind = load(target, hook)
         manifest: api.Manifest = kind.manifest
     except BaseException as error:  # noqa: BLE001  a plug-in's import may raise anything
-        sys.exit((refused(wire) or describe_fault(error)).detail)
+        sys.exit((denied_call_fault(hook) or describe_fault(error)).detail)
     out.write(
         msgspec.json.encode(
             {

@@ -21,7 +21,7 @@ from keeper.node.epoch.ceremony import (
     ceremony_frame,
     fetch_committee,
     load_share,
-    record_of,
+    read_recovery_record,
     recover_share,
     save_share,
     terms_of,
@@ -295,7 +295,9 @@ def test_a_member_that_crashed_before_saving_recovers_its_share_from_the_record(
             folder.mkdir()
             save_share(folder, 2, made[index], "secret", QUICK)
             assert load_share(folder, SECOND, "secret") == made[index][0]
-        hall.networks[0].serve(StreamProtocol.RECOVERY, lambda _, q: record_of(tmp_path / "0", q))
+        hall.networks[0].serve(
+            StreamProtocol.RECOVERY, lambda _, q: read_recovery_record(tmp_path / "0", q)
+        )
         found = await recover_share(SECOND, keys_of(4), hall.networks[4])
         assert found is not None
         assert found[0].signing_share == made[4][0].signing_share
@@ -311,7 +313,9 @@ def test_a_new_node_learns_the_committee_from_the_recovery_record(tmp_path: Path
     async def play(hall: Hall) -> None:
         made = (await make(hall, SECOND))[0]
         save_share(tmp_path, 2, made, "secret", QUICK)
-        hall.networks[0].serve(StreamProtocol.RECOVERY, lambda _, q: record_of(tmp_path, q))
+        hall.networks[0].serve(
+            StreamProtocol.RECOVERY, lambda _, q: read_recovery_record(tmp_path, q)
+        )
         hall.networks[1].serve(StreamProtocol.RECOVERY, lambda *_: b"no record")
         rules = SimpleNamespace(digest=lambda: SECOND.parameters_digest)
         spec: Any = SimpleNamespace(id=SECOND.network, under=lambda _: rules)

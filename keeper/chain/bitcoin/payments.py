@@ -17,7 +17,7 @@ from keeper.chain.bitcoin.ledger import INPUT_VSIZE, MIN_RATE, RULES_2, Coin, Re
 from keeper.chain.bitcoin.networks import BitcoinNetwork, sha256d
 from keeper.chain.bitcoin.transactions import BitcoinOutput, Input, Outpoint, Transaction
 from keeper.chain.bitcoin.vault import VaultAddress, vault_address
-from keeper.common.codec import Later
+from keeper.common.codec import OmitDefault
 
 MAX_COINS: Final = 32
 """The input limit of one payment. All inputs are signed in one session."""
@@ -54,7 +54,7 @@ class BitcoinPayment:
     rate: int
     raised: int
     since: int
-    rule_set: Later[int] = 1
+    rule_set: OmitDefault[int] = 1
 
     @property
     def lock_time(self) -> int:

@@ -15,7 +15,7 @@ from dataclasses import dataclass, field
 from functools import lru_cache
 from itertools import pairwise
 
-from keeper.common.codec import Codec, Later, Word
+from keeper.common.codec import Codec, OmitDefault, Word
 from keeper.common.hashing import keccak, leaf_hash
 from keeper.common.merkle import merkle_root
 from keeper.common.units import ChainId
@@ -101,7 +101,7 @@ class ObservationBody:
     commitments: tuple[SeenCommitment, ...] = ()
     reveals: tuple[bytes, ...] = field(default=())
     next_key: NextKey | None = None
-    rule_set: Later[int] = 0
+    rule_set: OmitDefault[int] = 0
 
     def roots(self) -> tuple[bytes, bytes, bytes]:
         """Return (headsRoot, pricesRoot, restRoot), the three hashes the signature covers."""

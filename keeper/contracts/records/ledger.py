@@ -17,7 +17,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 from functools import lru_cache
 
-from keeper.common.codec import Codec, Later, Spread, Wide
+from keeper.common.codec import BigInt, Codec, Inline, OmitDefault
 from keeper.common.units import ChainId
 from keeper.contracts.port import Tables
 from keeper.contracts.records.events import leaf_used
@@ -36,7 +36,7 @@ class PendingTransfer:
     chain: ChainId
     contract: bytes
     expiry: int
-    entries: tuple[tuple[Spread[Key], Wide], ...]
+    entries: tuple[tuple[Inline[Key], BigInt], ...]
 
 
 @dataclass(frozen=True, slots=True)
@@ -54,13 +54,13 @@ class LossLedger:
             ledger records this so that every reader of a stored state computes the same legs.
     """
 
-    settled: Mapping[Spread[Key], Wide] = field(default_factory=dict)
+    settled: Mapping[Inline[Key], BigInt] = field(default_factory=dict)
     pending: tuple[PendingTransfer, ...] = ()
     queued: tuple[PendingTransfer, ...] = ()
     nonce: int = 0
     window: int = 0
-    pool_shares: Later[Mapping[ChainId, PoolShares]] = field(default_factory=dict)
-    credits_queued: Later[bool] = False
+    pool_shares: OmitDefault[Mapping[ChainId, PoolShares]] = field(default_factory=dict)
+    credits_queued: OmitDefault[bool] = False
 
     def in_transit(self) -> dict[Key, int]:
         """Return µUSD per receiver that has left its payer and waits in a vault's queue."""

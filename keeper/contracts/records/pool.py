@@ -11,7 +11,7 @@ provider who joins or leaves, in favour of those who stay.
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field, replace
 
-from keeper.common.codec import Later, Wide
+from keeper.common.codec import BigInt, OmitDefault
 from keeper.common.hashing import type_hash
 from keeper.common.units import PPM, ceil_div
 from keeper.contracts.port import Records
@@ -32,7 +32,7 @@ class PoolRequest:
     at: int
     account: bytes
     place: int
-    lend: Wide
+    lend: BigInt
     part: int
 
 
@@ -47,8 +47,8 @@ def pool_requests(spec: ChainSpec, records: Records) -> Iterator[PoolRequest]:
 class Lender:
     """The shares of one account, and how many of them are queued for withdrawal."""
 
-    shares: Wide
-    leaving: Wide = 0
+    shares: BigInt
+    leaving: BigInt = 0
 
 
 @dataclass(frozen=True, slots=True)
@@ -67,10 +67,10 @@ class PoolShares:
     """
 
     answered: int = 0
-    own: Wide = 0
+    own: BigInt = 0
     lenders: Mapping[bytes, Lender] = field(default_factory=dict)
-    bad_debt_since: Later[int] = 0
-    committed: Later[tuple[PoolRequest, ...]] = ()
+    bad_debt_since: OmitDefault[int] = 0
+    committed: OmitDefault[tuple[PoolRequest, ...]] = ()
 
     def joining(self, account: bytes | None = None) -> int:
         """Return the µUSD of one account, or of all, that the pool holds without shares yet."""

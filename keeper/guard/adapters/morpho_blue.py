@@ -70,7 +70,7 @@ class MorphoMarket:
             return False
         at = (await self.chain.head()).ref
         (output,) = await outputs_at(self.chain, [calls.params_read(self.contract, self._id)], at)
-        params = calls.market_of(self._id, output) if output else None
+        params = calls.decode_market_params(self._id, output) if output else None
         if params is None or not any(params.loan):
             raise ValueError(
                 f"0x{self._id.hex()} is no market of Morpho Blue at 0x{self.contract.hex()}"
@@ -103,13 +103,13 @@ class MorphoMarket:
             return [f"the oracle of market 0x{self._id.hex()} has no price"] * len(owners)
         if not usd:
             return [f"there is no price of {names.symbol(market.loan)}"] * len(owners)
-        pool = calls.pool_of((totals, price, rate), block_time_s)
+        pool = calls.decode_market_state((totals, price, rate), block_time_s)
         self._totals = totals
         loan_decimals, decimals = names.decimals(market.loan), names.decimals(market.collateral)
         collateral_usd = pool.price * 10**decimals * usd // (calls.PRICE_SCALE * 10**loan_decimals)
         found: list[Position | str] = []
         for owner, output in zip(owners, outputs[_SHARED_READS:], strict=True):
-            raw = calls.position_of(output)
+            raw = calls.decode_position(output)
             self._shares[owner] = raw.shares
             owed = pool.owed(raw.shares)
             debt = TokenPosition(market.loan, names.symbol(market.loan), loan_decimals, owed, usd)

@@ -14,7 +14,7 @@ from keeper.common.units import PPM
 from keeper.guard.position import TokenPosition
 from keeper.venues.margin_account import ONE, ZERO, MarginAccount, MarginHolding
 from keeper.venues.morpho_blue import calls as morpho
-from keeper.venues.tokens import price_read, symbol_of, symbol_read
+from keeper.venues.tokens import decode_symbol, price_read, symbol_read
 from keeper.venues.underlyings import underlying_of
 
 _GAS = 3_000_000
@@ -55,7 +55,7 @@ def _words(output: bytes, count: int, what: str) -> list[int]:
 
 
 def _symbol(output: bytes, token: bytes) -> str:
-    return printable(symbol_of(output)) or "0x" + token.hex()[:8]
+    return printable(decode_symbol(output)) or "0x" + token.hex()[:8]
 
 
 async def read_aave(
@@ -152,7 +152,10 @@ async def read_morpho(
             raise ValueError(
                 f"0x{market.hex()} is not a market of Morpho Blue at {section['blue']}"
             )
-        params, position = morpho.market_of(market, raw_params), morpho.position_of(raw_position)
+        params, position = (
+            morpho.decode_market_params(market, raw_params),
+            morpho.decode_position(raw_position),
+        )
         if position.shares or position.collateral:
             used.append((params, position, totals))
             calls += [morpho.state_reads(blue, params)[1], morpho.rate_read(params, totals)]
@@ -166,7 +169,10 @@ async def read_morpho(
         (loan_decimals,), (decimals,) = (
             _words(one, 1, "decimals") for one in (loan_places, places)
         )
-        symbol, pool = _symbol(loan_name, params.loan), morpho.pool_of((totals, price, rate), now_s)
+        symbol, pool = (
+            _symbol(loan_name, params.loan),
+            morpho.decode_market_state((totals, price, rate), now_s),
+        )
         usd = int.from_bytes(loan_usd[:32], "big") or (0 if underlying_of(symbol)[0] else 10**8)
         if not usd or not pool.price:
             raise ValueError(f"there is no dollar price for market 0x{params.id.hex()} ({symbol})")

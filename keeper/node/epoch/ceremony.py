@@ -211,12 +211,12 @@ def load_share(folder: Path, committee: Committee, password: str) -> KeyShare | 
         KeyFileError: the file is damaged or the password is wrong.
     """
     files = KeyFiles(folder, committee.epoch)
-    if not files.share.exists() or not _is_of(files, committee):
+    if not files.share.exists() or not _belongs_to(files, committee):
         return None
     return load_key_share(files.share, password.encode())
 
 
-def _is_of(files: KeyFiles, committee: Committee) -> bool:
+def _belongs_to(files: KeyFiles, committee: Committee) -> bool:
     """Return whether a stored share belongs to this committee. One without a record is accepted."""
     if not files.record.exists():
         return True
@@ -247,7 +247,7 @@ def save_share(
     )
 
 
-def record_of(folder: Path, request: bytes) -> bytes:
+def read_recovery_record(folder: Path, request: bytes) -> bytes:
     """Return the recovery record of the requested epoch (4 bytes), or empty bytes.
 
     Raises:

@@ -20,7 +20,7 @@ from keeper.node.epoch.ceremony import (
     KeyCeremony,
     generate_key,
     load_share,
-    record_of,
+    read_recovery_record,
     save_share,
 )
 from keeper.settings.network import RULE_SETS
@@ -66,7 +66,9 @@ class NextCommitteeKeygen:
         self._culprits: frozenset[bytes] = frozenset()
         self._key = 0
         self._changed = trio.Event()
-        parts.p2p.serve(StreamProtocol.RECOVERY, lambda _, request: record_of(folder, request))
+        parts.p2p.serve(
+            StreamProtocol.RECOVERY, lambda _, request: read_recovery_record(folder, request)
+        )
 
     def on_final(self, snapshot: Snapshot) -> None:
         """Read the next committee from a finalized snapshot."""

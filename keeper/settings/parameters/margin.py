@@ -7,7 +7,7 @@ underlyings ─┬─ assets (haircut)    chains ── latency buckets ─▶ �
 from dataclasses import dataclass, field
 from enum import IntEnum
 
-from keeper.common.codec import Later
+from keeper.common.codec import OmitDefault
 from keeper.common.units import ChainId
 
 
@@ -106,8 +106,8 @@ class ChainParameters:
     bridge_p95_s: int
     execution_s: int
     bridge_class: int
-    transfer_minimum: Later[int] = 0
-    transaction_cost: Later[int] = 0
+    transfer_minimum: OmitDefault[int] = 0
+    transaction_cost: OmitDefault[int] = 0
 
 
 @dataclass(frozen=True, slots=True)

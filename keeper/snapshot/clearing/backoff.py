@@ -9,7 +9,7 @@ occupies a slot among the decisions in flight less and less often.
 
 from collections.abc import Iterable, Mapping
 
-from keeper.common.codec import Codec, Spread
+from keeper.common.codec import Codec, Inline
 from keeper.common.hashing import keccak
 from keeper.contracts.records.vault import WithdrawRequest
 
@@ -17,7 +17,7 @@ MAX_DOUBLINGS = 7
 MAX_TRACKED = 2_048
 """Requests tracked: four times the limit in flight. Those with the fewest attempts are evicted."""
 
-Backoffs = Mapping[bytes, Spread[tuple[int, int]]]
+Backoffs = Mapping[bytes, Inline[tuple[int, int]]]
 """Request id → (answers so far, chain time before which it is not answered again)."""
 _CODEC = Codec[Backoffs](Backoffs, blank={})
 

@@ -25,7 +25,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from functools import lru_cache
 
-from keeper.common.codec import Codec, Later, Spread
+from keeper.common.codec import Codec, Inline, OmitDefault
 from keeper.common.units import ChainId
 from keeper.contracts.leaves import BREAKER_CHANGE
 from keeper.contracts.records.events import rows, unsigned
@@ -115,7 +115,9 @@ class BreakerMemory:
     samples: Samples = field(default_factory=dict)
     cuts: Cuts = field(default_factory=dict)
     windows: outflow.Windows = field(default_factory=dict)
-    sealed: Later[Mapping[Spread[tuple[ChainId, Spread[Key]]], int]] = field(default_factory=dict)
+    sealed: OmitDefault[Mapping[Inline[tuple[ChainId, Inline[Key]]], int]] = field(
+        default_factory=dict
+    )
 
     def encode(self) -> bytes:
         """Return the bytes for the agreed state."""

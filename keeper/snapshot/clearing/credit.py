@@ -18,7 +18,7 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from functools import cache, partial
 
-from keeper.common.codec import Codec, Spread
+from keeper.common.codec import Codec, Inline
 from keeper.common.legs import Leg, LegKind
 from keeper.common.units import PPM, ChainId, ceil_div
 from keeper.contracts.leaves import CREDIT
@@ -47,7 +47,7 @@ from keeper.snapshot.decisions import MAX_NONCE, Context, Decision, DecisionRule
 MAX_PER_VIEW = 48
 """Credits of one view: with releases and transfers they stay far below the largest proposal."""
 
-Forged = Mapping[Spread[tuple[ChainId, bytes]], int]
+Forged = Mapping[Inline[tuple[ChainId, bytes]], int]
 """(chain, account) → nonce of its forged credit."""
 _FORGED = Codec[Forged](Forged, blank={})
 

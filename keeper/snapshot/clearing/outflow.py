@@ -10,7 +10,7 @@ including exits without keepers.
 
 from collections.abc import Iterable, Mapping
 
-from keeper.common.codec import Spread, Wide
+from keeper.common.codec import BigInt, Inline
 from keeper.common.units import PRICE_DECIMALS, QUOTE_DECIMALS, ChainId
 from keeper.contracts.records import vault
 from keeper.margin.rate_limits import NetOutflow
@@ -19,9 +19,9 @@ from keeper.snapshot.decisions import Context
 
 Place = tuple[ChainId, bytes]
 """A token of a chain."""
-Window = tuple[int, Wide, Wide]
+Window = tuple[int, BigInt, BigInt]
 """Start time, balance at the start, and current balance, in the token's own unit."""
-Windows = Mapping[Spread[Place], Spread[Window]]
+Windows = Mapping[Inline[Place], Inline[Window]]
 
 
 def token_scope(token: bytes) -> bytes:

@@ -15,7 +15,7 @@ bids, so a network always has an eligible bidder. Provable misbehaviour costs th
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, replace
 
-from keeper.common.codec import Later, Wide
+from keeper.common.codec import BigInt, OmitDefault
 
 INCIDENT_S = 600
 """Misses within ten minutes are assumed to have one cause."""
@@ -42,8 +42,8 @@ class MissedTurns:
 
     keeper: bytes
     count: int
-    began: Later[int] = 0
-    cost: Later[Wide] = 0
+    began: OmitDefault[int] = 0
+    cost: OmitDefault[BigInt] = 0
 
     def after_miss(self, cost: int, now: int) -> tuple["MissedTurns", int]:
         """Return the record after one more missed turn, and what is to be charged for it."""

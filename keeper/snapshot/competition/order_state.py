@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from enum import StrEnum
 from typing import Any
 
-from keeper.common.codec import Wide
+from keeper.common.codec import BigInt
 from keeper.common.units import ChainId
 
 
@@ -27,7 +27,7 @@ class OrderTask:
 
     order: bytes
     view: int
-    value: Wide
+    value: BigInt
     spread: int
 
 
@@ -64,7 +64,7 @@ class OrderAward:
     ranks: tuple[Rank, ...]
     turn: int
     until: int
-    lock: Wide
+    lock: BigInt
     last_view_s: int
     liable: bool = True
 
@@ -115,7 +115,7 @@ class Rebate:
     result: OrderResult
     user: bytes
     origin: ChainId
-    lock: Wide
+    lock: BigInt
     due: int
     leaf: bytes = b""
 

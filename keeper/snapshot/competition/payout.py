@@ -17,7 +17,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 from functools import partial
 
-from keeper.common.codec import Codec, Later, Spread, Wide
+from keeper.common.codec import BigInt, Codec, Inline, OmitDefault
 from keeper.common.round_robin import turn_of
 from keeper.common.units import PPM, ChainId
 from keeper.contracts.leaves import TRANSFER
@@ -40,7 +40,7 @@ class TrackRecord:
 
     executed: int = 0
     missed: int = 0
-    gas: Wide = 0
+    gas: BigInt = 0
 
 
 _EMPTY_RECORD = TrackRecord()
@@ -64,8 +64,8 @@ class PayoutState:
     counts: tuple[int, ...] = ()
     window: int = 0
     nonce: int = 0
-    refunded: tuple[tuple[bytes, Wide], ...] = ()
-    track_records: Later[Mapping[bytes, Spread[TrackRecord]]] = field(default_factory=dict)
+    refunded: tuple[tuple[bytes, BigInt], ...] = ()
+    track_records: OmitDefault[Mapping[bytes, Inline[TrackRecord]]] = field(default_factory=dict)
 
     def encode(self) -> bytes:
         """Return the canonical bytes."""

@@ -11,7 +11,7 @@ from dataclasses import dataclass, field
 from functools import lru_cache
 from typing import Annotated
 
-from keeper.common.codec import Codec, Later, Spread, Together, Wide
+from keeper.common.codec import BigInt, Codec, Grouped, Inline, OmitDefault
 from keeper.common.units import ChainId
 from keeper.snapshot.competition.missed_turns import MissedTurns
 from keeper.snapshot.competition.order_state import NO_ORDERS, OrderAuctions
@@ -21,9 +21,9 @@ MAX_CHARGES = 1024
 """Penalties that may wait for a place in a view: 31 keepers failing for half a minute."""
 
 
-Excused = Mapping[Spread[tuple[ChainId, bytes]], int]
+Excused = Mapping[Inline[tuple[ChainId, bytes]], int]
 """(chain, member) → highest block number that is excused; an empty member stands for all."""
-_Window = Annotated[int, Together("window")]
+_Window = Annotated[int, Grouped("window")]
 
 
 @dataclass(frozen=True, slots=True)
@@ -62,15 +62,15 @@ class OpenAward:
     task: LiquidationTask
     leaf: bytes
     ranks: tuple[bytes, ...]
-    price: Wide
-    lock: Wide
+    price: BigInt
+    lock: BigInt
     start: _Window
     exclusive: _Window
     step: _Window
     open_at: _Window
     last: _Window
-    liable: Annotated[bool, Together("liability")] = True
-    void_until: Annotated[int, Together("liability")] = 0
+    liable: Annotated[bool, Grouped("liability")] = True
+    void_until: Annotated[int, Grouped("liability")] = 0
 
 
 @dataclass(frozen=True, slots=True)
@@ -79,7 +79,7 @@ class Charge:
 
     task: bytes
     keeper: bytes
-    amount: Wide
+    amount: BigInt
     beneficiary: bytes
 
 
@@ -120,13 +120,13 @@ class AwardState:
     awards: tuple[OpenAward, ...] = ()
     recent: tuple[bytes, ...] = ()
     missed: tuple[MissedTurns, ...] = ()
-    windows: tuple[tuple[ChainId, bytes, int, Wide], ...] = ()
+    windows: tuple[tuple[ChainId, bytes, int, BigInt], ...] = ()
     charges: tuple[Charge, ...] = ()
     in_flight: tuple[SealedCharge, ...] = ()
     nonce: int = 0
     epoch: int = 0
-    excused: Later[Excused] = field(default_factory=dict)
-    orders: Later[OrderAuctions] = NO_ORDERS
+    excused: OmitDefault[Excused] = field(default_factory=dict)
+    orders: OmitDefault[OrderAuctions] = NO_ORDERS
 
     def encode(self) -> bytes:
         """Return the canonical bytes."""

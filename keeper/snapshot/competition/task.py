@@ -17,7 +17,7 @@ from collections.abc import Set as AbstractSet
 from dataclasses import dataclass, replace
 from typing import Annotated
 
-from keeper.common.codec import Together, Wide
+from keeper.common.codec import BigInt, Grouped
 from keeper.common.hashing import abi_hash, type_hash
 from keeper.common.legs import Leg, LegKind
 from keeper.common.units import PPM, ChainId, ceil_div
@@ -43,7 +43,7 @@ _TASK = type_hash("Task(bytes32 network,uint32 epoch,uint64 view,bytes32 subject
 _SUBJECT = type_hash("Subject(uint64 chain,bytes32 account,address venue,bytes32 market)")
 
 
-_Amount = Annotated[Wide, Together("amounts")]
+_Amount = Annotated[BigInt, Grouped("amounts")]
 
 
 @dataclass(frozen=True, slots=True)

@@ -7,7 +7,7 @@ from keeper.chain.port import Chain
 from keeper.common.units import symbol
 from keeper.venues.aave_v3 import calls as aave_v3
 from keeper.venues.port import outputs
-from keeper.venues.tokens import symbol_of, symbol_read
+from keeper.venues.tokens import decode_symbol, symbol_read
 
 
 async def read_reserves(
@@ -41,7 +41,7 @@ async def read_reserves(
     taken = set(names.values())
     for token, data in zip(addresses, answers[count : 2 * count], strict=True):
         if token not in names:
-            names[token] = _name(symbol_of(data), token, taken)
+            names[token] = _name(decode_symbol(data), token, taken)
             taken.add(names[token])
     reserves = [
         aave_v3.reserve_of(names[token], token, data)

@@ -94,7 +94,7 @@ def params_read(morpho: bytes, market: bytes) -> Read:
     return Read(morpho, calldata("idToMarketParams(bytes32)", market))
 
 
-def market_of(market: bytes, data: bytes) -> MorphoMarketParams:
+def decode_market_params(market: bytes, data: bytes) -> MorphoMarketParams:
     """Return the market of an id."""
     *parts, lltv = decode_output(_PARAMS, data)
     loan, collateral, oracle, rates = (address(part) for part in parts)
@@ -122,7 +122,7 @@ def rate_read(market: MorphoMarketParams, state: bytes) -> Read:
     )
 
 
-def pool_of(outputs: Sequence[bytes], now_s: int) -> MorphoMarketState:
+def decode_market_state(outputs: Sequence[bytes], now_s: int) -> MorphoMarketState:
     """Return a market's state now, from its totals, its price and its rate."""
     state, price, rate = outputs
     _, _, borrowed, shares, updated, _ = decode_output(_STATE, state)
@@ -137,7 +137,7 @@ def position_read(morpho: bytes, market: bytes, user: bytes) -> Read:
     return Read(morpho, calldata("position(bytes32,address)", market, user))
 
 
-def position_of(data: bytes) -> MorphoPosition:
+def decode_position(data: bytes) -> MorphoPosition:
     """Return a position from the answer to its read."""
     _, shares, collateral = decode_output(("uint256", "uint128", "uint128"), data)
     return MorphoPosition(shares, collateral)

@@ -129,12 +129,12 @@ class MarketTable:
             raise ValueError(f"0x{factory.hex()} does not answer as a PreLiquidationFactory")
         contracts = [each for each, data in zip(contracts, checks, strict=True) if any(data)]
         found = await gather([partial(reader, pre_liquidation.terms_reads(c)) for c in contracts])
-        terms = dict(zip(contracts, map(pre_liquidation.terms_of, found), strict=True))
+        terms = dict(zip(contracts, map(pre_liquidation.decode_terms, found), strict=True))
         wanted = {each: each for each in new if len(each) == 32}
         wanted |= {contract: each.market for contract, each in terms.items()}
         responses = await reader([calls.params_read(blue, each) for each in wanted.values()])
         for (each, market_id), data in zip(wanted.items(), responses, strict=True):
-            params = calls.market_of(market_id, data)
+            params = calls.decode_market_params(market_id, data)
             if any(data):
                 self.markets.setdefault(each, TrackedMarket(params, terms.get(each)))
         self.invalid |= set(new) - self.markets.keys()
@@ -243,7 +243,9 @@ class MarketTable:
         elif not self.dollars.get(loan):
             market.problem = f"neither the oracle nor Uniswap prices {self._names.symbol(loan)}"
         else:
-            market.pool = calls.pool_of((market.totals, market.price, market.rate), now_s)
+            market.pool = calls.decode_market_state(
+                (market.totals, market.price, market.rate), now_s
+            )
             borrowed, market.problem = market.pool.borrowed, ""
             if borrowed >= MAX_AMOUNT or self.debt_usd(market, borrowed) > MAX_DEBT_USD:
                 market.problem = "its total debt is implausibly large"

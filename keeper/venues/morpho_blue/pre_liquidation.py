@@ -48,7 +48,7 @@ def terms_reads(contract: bytes) -> list[Read]:
     return [Read(contract, calldata("ID()")), Read(contract, calldata("preLiquidationParams()"))]
 
 
-def terms_of(responses: Sequence[bytes]) -> PreLiquidationTerms:
+def decode_terms(responses: Sequence[bytes]) -> PreLiquidationTerms:
     """Return the terms from the responses to `terms_reads`."""
     lltv, close1, close2, gain1, gain2, oracle = decode_output(
         ("uint256",) * 5 + ("address",), responses[1]

@@ -22,7 +22,7 @@ from keeper.common.units import ChainId
 from keeper.contracts.port import Call
 
 DECIMALS = 18
-MICRO = 10**12
+UNITS_PER_UUSD = 10**12
 """Protocol units of one µUSD."""
 LIQUIDATION_GAS = 1_700_000
 """Measured 1.61 million."""
@@ -86,7 +86,7 @@ class PerpTrader:
         return self.value < self.requirement
 
 
-def terms_reads(market: PerpMarket) -> tuple[Read, ...]:
+def ratio_reads(market: PerpMarket) -> tuple[Read, ...]:
     """Return the reads of a deployment's ratios."""
     return tuple(
         Read(market.config, calldata(name))
@@ -94,7 +94,7 @@ def terms_reads(market: PerpMarket) -> tuple[Read, ...]:
     )
 
 
-def terms_of(outputs: Sequence[bytes]) -> PerpRatios:
+def decode_ratios(outputs: Sequence[bytes]) -> PerpRatios:
     """Return the ratios; the protocol holds them in ppm."""
     margin, penalty = (int(decode_output(("uint24",), data)[0]) for data in outputs)
     return PerpRatios(margin, penalty // 2)
@@ -127,7 +127,7 @@ def feed_read(feed: bytes) -> Read:
     return Read(feed, calldata("latestRoundData()"))
 
 
-def feed_of(data: bytes, now_s: int) -> int:
+def decode_feed_price(data: bytes, now_s: int) -> int:
     """Return an aggregator's answer in its own unit.
 
     Raises:
@@ -145,10 +145,12 @@ def feed_of(data: bytes, now_s: int) -> int:
     return int(answer)
 
 
-def trader_of(outputs: Sequence[bytes]) -> PerpTrader:
+def decode_trader(outputs: Sequence[bytes]) -> PerpTrader:
     """Return a trader from the answers to `account_reads`; value floored, requirement as is."""
     value, need, size, notional = (int(decode_output(("int256",), data)[0]) for data in outputs)
-    return PerpTrader(value // MICRO, -(-need // MICRO), size, notional // MICRO)
+    return PerpTrader(
+        value // UNITS_PER_UUSD, -(-need // UNITS_PER_UUSD), size, notional // UNITS_PER_UUSD
+    )
 
 
 def liquidatable_read(market: PerpMarket, trader: bytes, value: int) -> Read:
@@ -168,7 +170,7 @@ def refusal_text(reason: str) -> str:
     return reason or "nothing can be closed"
 
 
-def size_of(data: bytes) -> int:
+def decode_size(data: bytes) -> int:
     """Return a signed size."""
     return int(decode_output(("int256",), data)[0])
 
@@ -178,7 +180,7 @@ def mark_read(market: PerpMarket) -> Read:
     return Read(market.balance, calldata("getMarkPrice(address)", market.base))
 
 
-def mark_of(data: bytes) -> int:
+def decode_mark_price(data: bytes) -> int:
     """Return the mark price in 10**-8 USD."""
     return int(decode_output(("uint256",), data)[0]) // 10**10
 
@@ -237,11 +239,15 @@ class PerpLiquidation:
         return self.penalty // 2
 
 
-def liquidation_in(market: PerpMarket, logs: Iterable[Log]) -> PerpLiquidation | None:
+def find_liquidation(market: PerpMarket, logs: Iterable[Log]) -> PerpLiquidation | None:
     """Return what a receipt's liquidation did, or None when there was none."""
     for log in logs:
         if log.address == market.clearing and log.topics[:1] == (POSITION_LIQUIDATED,):
             words = [int.from_bytes(log.data[at : at + 32], "big") for at in range(0, 96, 32)]
-            notional, size, penalty = words[0] // MICRO, words[1], words[2] // MICRO
+            notional, size, penalty = (
+                words[0] // UNITS_PER_UUSD,
+                words[1],
+                words[2] // UNITS_PER_UUSD,
+            )
             return PerpLiquidation(log.topics[1][12:], notional, size, penalty)
     return None

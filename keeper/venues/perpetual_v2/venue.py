@@ -87,21 +87,23 @@ class PerpVenue:
         reads = [
             perp_v2.feed_read(self._native_feed),
             perp_v2.mark_read(market),
-            *perp_v2.terms_reads(market),
+            *perp_v2.ratio_reads(market),
         ]
         count = len(reads)
         for user in users:
             reads += perp_v2.account_reads(market, user)
         found = await outputs(self.chain, reads, at)
-        self._native_price = perp_v2.feed_of(found[0], head.timestamp)
-        mark, terms = perp_v2.mark_of(found[1]), perp_v2.terms_of(found[2:count])
+        self._native_price = perp_v2.decode_feed_price(found[0], head.timestamp)
+        mark, terms = perp_v2.decode_mark_price(found[1]), perp_v2.decode_ratios(found[2:count])
         rows, tasks = [], []
         self._sizes.clear()
         self.refused = ""
         width = perp_v2.ACCOUNT_READS
         near: list[tuple[bool, int, bytes, perp_v2.PerpTrader, int]] = []
         for place, user in enumerate(users):
-            trader = perp_v2.trader_of(found[count + width * place : count + width * (place + 1)])
+            trader = perp_v2.decode_trader(
+                found[count + width * place : count + width * (place + 1)]
+            )
             health = trader.value * PPM // max(1, trader.requirement)
             if not trader.is_liquidatable:
                 self._tasks.close(user)
@@ -147,9 +149,9 @@ class PerpVenue:
         self, user: bytes, trader: perp_v2.PerpTrader, terms: perp_v2.PerpRatios, at: BlockRef
     ) -> Task | None:
         market = self._market
-        read = perp_v2.liquidatable_read(market, user, trader.value * perp_v2.MICRO)
+        read = perp_v2.liquidatable_read(market, user, trader.value * perp_v2.UNITS_PER_UUSD)
         (size_output,) = await outputs(self.chain, (read,), at)
-        size = perp_v2.size_of(size_output)
+        size = perp_v2.decode_size(size_output)
         call = perp_v2.liquidation_call(market, user, size)
         simulation = await self.chain.simulate(Read(call.to, call.data, self._keeper), at)
         if not simulation.ok or not size:
@@ -189,5 +191,5 @@ class PerpVenue:
 
     def credited(self, receipts: Sequence[Receipt]) -> int:
         """Return the fees that were credited to the liquidator's margin account."""
-        found = [perp_v2.liquidation_in(self._market, receipt.logs) for receipt in receipts]
+        found = [perp_v2.find_liquidation(self._market, receipt.logs) for receipt in receipts]
         return sum(closed.paid for closed in found if closed is not None)

@@ -8,7 +8,7 @@ from typing import Annotated, Any
 import msgpack
 import pytest
 
-from keeper.common.codec import Codec, Later, Named, Spread, Together, Wide, Word
+from keeper.common.codec import BigInt, Codec, Grouped, Inline, OmitDefault, SelfKeyed, Word
 
 
 class Level(IntEnum):
@@ -25,14 +25,14 @@ class Place:
 @dataclass(frozen=True)
 class Held:
     place: Place
-    at: Spread[Place]
-    least: Annotated[int, Together("size")]
-    most: Annotated[Wide, Together("size")]
+    at: Inline[Place]
+    least: Annotated[int, Grouped("size")]
+    most: Annotated[BigInt, Grouped("size")]
     level: Level
     key: Word
-    said: tuple[Wide | bytes | tuple[bytes, ...], ...] = ()
-    until: Later[int] = 0
-    names: Later[Mapping[bytes, Wide]] = field(default_factory=dict)
+    said: tuple[BigInt | bytes | tuple[bytes, ...], ...] = ()
+    until: OmitDefault[int] = 0
+    names: OmitDefault[Mapping[bytes, BigInt]] = field(default_factory=dict)
 
 
 HELD = Held(Place(1, b"a"), Place(2, b"b"), 3, 2**70, Level.HIGH, 5, (-(2**70), b"c", (b"d",)))
@@ -47,8 +47,8 @@ ROW = [[1, b"a"], 2, b"b", [3, str(2**70)], 2, bytes(31) + b"\5", [str(-(2**70))
         (Held, replace(HELD, names={b"n": 1}), [*ROW, 0, [[b"n", "1"]]]),
         (tuple[tuple[int, bytes], ...], ((1, b"a"), (2, b"b")), [[1, b"a"], [2, b"b"]]),
         (Mapping[bytes, tuple[int, ...]], {b"b": (1, 2), b"a": ()}, [[b"a", []], [b"b", [1, 2]]]),
-        (Mapping[Spread[tuple[int, bytes]], Wide], {(1, b"a"): -5}, [[1, b"a", "-5"]]),
-        (Mapping[int, Named[Place]], {7: Place(7, b"a")}, [[7, b"a"]]),
+        (Mapping[Inline[tuple[int, bytes]], BigInt], {(1, b"a"): -5}, [[1, b"a", "-5"]]),
+        (Mapping[int, SelfKeyed[Place]], {7: Place(7, b"a")}, [[7, b"a"]]),
         (tuple[Place | None, ...], (Place(1, b"a"), None), [[1, b"a"], []]),
     ],
 )

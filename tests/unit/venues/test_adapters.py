@@ -18,7 +18,7 @@ from keeper.venues.aave_v3.pool_state import Borrower, PoolState
 from keeper.venues.aave_v3.rules import Rules, max_repay_value
 from keeper.venues.aave_v3.tasks import TaskBuilder
 from keeper.venues.perpetual_v2 import calls as perp_v2
-from keeper.venues.tokens import symbol_of
+from keeper.venues.tokens import decode_symbol
 
 CHAIN = ChainId(10)
 WETH, USDC, ETH = symbol("WETH"), symbol("USDC"), symbol("ETH-USD")
@@ -109,9 +109,9 @@ def test_aave_says_which_rules_it_follows_and_who_uses_what() -> None:
     assert (used.debts, used.collaterals, used.reserve_ids) == (0b1001, 0b0101, 0b1101)
     assert [one.asset for one in AAVE.with_reserves(used.reserve_ids).reserves] == [USDC, WETH]
     assert [one.asset for one in AAVE.with_reserves(0b1000).reserves] == [WETH]
-    assert symbol_of(encode(["string"], ["USDC"])) == "USDC"
-    assert symbol_of(b"MKR".ljust(32, b"\0")) == "MKR"
-    assert symbol_of(b"\xff" * 32) == ""
+    assert decode_symbol(encode(["string"], ["USDC"])) == "USDC"
+    assert decode_symbol(b"MKR".ljust(32, b"\0")) == "MKR"
+    assert decode_symbol(b"\xff" * 32) == ""
 
 
 def test_one_call_repays_what_is_lent_and_no_more() -> None:
@@ -209,13 +209,13 @@ def test_swap_calldata_of_both_routers() -> None:
 
 def test_perp_numbers_and_signs() -> None:
     outputs = [encode(["int256"], [n]) for n in (7 * 10**18 + 1, 8 * 10**18 + 1, -5, 6 * 10**18)]
-    trader = perp_v2.trader_of(outputs)
+    trader = perp_v2.decode_trader(outputs)
     assert (trader.value, trader.requirement, trader.size) == (7_000_000, 8_000_001, -5)
     assert trader.is_liquidatable
     (leg,) = perp_v2.legs_of(PERP, trader)
     assert (leg.kind, leg.size, leg.quote) == (LegKind.PERP, -5, 6_000_000)
     ratios = [encode(["uint24"], [n]) for n in (62_500, 25_000)]
-    assert perp_v2.terms_of(ratios) == perp_v2.PerpRatios(62_500, 12_500)
+    assert perp_v2.decode_ratios(ratios) == perp_v2.PerpRatios(62_500, 12_500)
     wanted = step(StepKind.LIQUIDATE, POOL, size=3)
     for held, size in ((5, 3), (-5, -3)):
         call = perp_v2.liquidate(PERP, wanted, USER, held)
@@ -227,7 +227,7 @@ def test_perp_numbers_and_signs() -> None:
 def test_perp_reads_what_was_closed() -> None:
     topics = (perp_v2.POSITION_LIQUIDATED, USER.rjust(32, b"\0"), TOKEN.rjust(32, b"\0"))
     data = encode(["uint256"] * 3 + ["address"], [10**18, 2, 4 * 10**16, USER])
-    found = perp_v2.liquidation_in(PERP, [log(POOL, topics, data)])
+    found = perp_v2.find_liquidation(PERP, [log(POOL, topics, data)])
     assert found == perp_v2.PerpLiquidation(USER, 10**6, 2, 40_000)
     assert found.paid == 20_000
 
@@ -240,7 +240,7 @@ def test_logs_that_no_contract_emits_name_nobody_and_raise_nothing() -> None:
     assert aave_v3.borrowers(bad) == ()
     assert perp_v2.traders(PERP, bad) == frozenset()
     assert aave_v3.liquidation_in(AAVE, bad) is None
-    assert perp_v2.liquidation_in(PERP, bad) is None
+    assert perp_v2.find_liquidation(PERP, bad) is None
     user = b"\0" * 12 + USER
     good = log(POOL, (aave_v3.BORROW, b"\0" * 32, user), b"")
     assert aave_v3.borrowers([*bad, good]) == (USER,)
@@ -255,6 +255,6 @@ def test_perp_says_what_keeps_a_trader_and_that_a_feed_stands_still() -> None:
     assert perp_v2.refusal_text("CH_EAV") == "CH_EAV"
     assert perp_v2.refusal_text("") == "nothing can be closed"
     answer = b"".join(value.to_bytes(32, "big") for value in (1, 2_000 * 10**8, 0, 1_000, 1))
-    assert perp_v2.feed_of(answer, 1_000 + perp_v2.MAX_FEED_AGE_S) == 2_000 * 10**8
+    assert perp_v2.decode_feed_price(answer, 1_000 + perp_v2.MAX_FEED_AGE_S) == 2_000 * 10**8
     with pytest.raises(ValueError, match="not been updated for 49 h"):
-        perp_v2.feed_of(answer, 1_000 + 49 * 3_600)
+        perp_v2.decode_feed_price(answer, 1_000 + 49 * 3_600)

@@ -72,8 +72,8 @@ async def test_a_liquidation_that_fails_in_simulation_gets_no_task(chain):
 
 
 def test_a_feed_must_be_positive_and_at_most_two_days_old():
-    assert calls.feed_of(words(1, 7, 0, START_S, 1), START_S + 48 * 3_600) == 7
+    assert calls.decode_feed_price(words(1, 7, 0, START_S, 1), START_S + 48 * 3_600) == 7
     with pytest.raises(ValueError, match="48 h"):
-        calls.feed_of(words(1, 7, 0, START_S, 1), START_S + 48 * 3_600 + 1)
+        calls.decode_feed_price(words(1, 7, 0, START_S, 1), START_S + 48 * 3_600 + 1)
     with pytest.raises(ValueError, match="no positive answer"):
-        calls.feed_of(words(1, 0, 0, START_S, 1), START_S)
+        calls.decode_feed_price(words(1, 0, 0, START_S, 1), START_S)

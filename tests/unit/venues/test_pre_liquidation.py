@@ -2,7 +2,7 @@
 
 import pytest
 
-from keeper.venues.morpho_blue.pre_liquidation import PreLiquidationTerms, terms_of
+from keeper.venues.morpho_blue.pre_liquidation import PreLiquidationTerms, decode_terms
 from tests.support.stub_lenders import ORACLE, WAD, words
 
 PERCENT, MARKET = WAD // 100, b"\x21" * 32
@@ -13,7 +13,7 @@ TERMS = PreLiquidationTerms(
 
 def test_the_terms_are_read_in_the_contracts_order():
     numbers = (percent * PERCENT for percent in (80, 20, 140, 101, 105))
-    assert terms_of([MARKET, words(*numbers, ORACLE)]) == TERMS
+    assert decode_terms([MARKET, words(*numbers, ORACLE)]) == TERMS
 
 
 @pytest.mark.parametrize(

@@ -4,7 +4,7 @@ import pytest
 from eth_abi.abi import encode
 
 from keeper.venues.pricing import bounded_price, usd_prices
-from keeper.venues.tokens import symbol_of
+from keeper.venues.tokens import decode_symbol
 from tests.support.stub_lenders import (
     DEX,
     DOLLAR,
@@ -58,4 +58,4 @@ async def test_a_pool_that_loses_more_than_five_percent_of_a_round_trip_is_ignor
     ("text", "name"), [("USD₮0", "USD0"), ("A\x1b[2J\n", "A[2J"), ("x" * 21, "x" * 20)]
 )
 def test_a_symbol_keeps_twenty_printable_ascii_characters(text, name):
-    assert symbol_of(encode(["string"], [text])) == name
+    assert decode_symbol(encode(["string"], [text])) == name

@@ -29,7 +29,7 @@ from policies.backtest.score import CURVES
 from policies.backtest.simulators.deleverage import DeleverageSimulator
 from policies.backtest.simulators.inventory import InventorySimulator
 from policies.backtest.simulators.market import MarketSimulator
-from policies.backtest.trial import Trial
+from policies.backtest.trial import LiquidationSimulator
 from policies.closer import Closer
 from policies.data import convert
 from policies.data.convert import path_of
@@ -251,7 +251,10 @@ def played(policy: Closer, funds: int) -> Score:
     start = generate_view(2_000 * PRICE_UNIT, 0, 200, 1)
     (held,) = start.inventory
     own = msgspec.structs.replace(held, available=Wide(funds))
-    trial, state = Trial("it", msgspec.structs.replace(start, inventory=(own,)), Settings()), b""
+    trial, state = (
+        LiquidationSimulator("it", msgspec.structs.replace(start, inventory=(own,)), Settings()),
+        b"",
+    )
     for n in range(1, 60):
         view = trial.view(n * 1_000, prices_at(2_000 - 8 * n))
         decisions, state = policy.decide(view, state)
