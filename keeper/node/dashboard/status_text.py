@@ -38,6 +38,8 @@ def rows(value: Mapping[str, Any]) -> Iterator[Row]:
                 pass  # the notes of the health report show them
             case "reachability":
                 yield from [("dial-back", item["text"])] if item["state"] != "unknown" else []
+            case "listening" if item:
+                yield "announced addresses", _plain(item)
             case "equity_uusd":
                 yield "equity", dollars(item)
             case "filling" if item:
@@ -56,7 +58,10 @@ def rows(value: Mapping[str, Any]) -> Iterator[Row]:
 def _plain(item: object) -> object:
     """Return mappings and lists as text without brackets and quotes."""
     if isinstance(item, dict):
-        return ", ".join(f"{key.replace('_', ' ')} {_plain(one)}" for key, one in item.items())
+        known = {key.replace("_", " "): one for key, one in item.items() if one is not None}
+        return ", ".join(f"{key} {_plain(one)}" for key, one in known.items())
+    if isinstance(item, bool):
+        return "yes" if item else "no"
     if isinstance(item, list):
         return "; ".join(str(_plain(one)) for one in item) or "none"
     return item

@@ -10,6 +10,8 @@ from eth_utils.address import to_checksum_address
 
 from keeper.chain.index.table import Table
 from keeper.common.units import ChainId
+from keeper.contracts.records.bonds import BondStatus
+from keeper.contracts.records.bonds import bonds as bond_records
 from keeper.contracts.records.committee import bonded, one_a_peer, pending
 from keeper.settings.network import SECONDS, NetworkSpec
 from keeper.snapshot.bitcoin import has_unmoved_coins
@@ -78,7 +80,10 @@ def founding(
         return _ceremony("the first key ceremony waits for", missing, links)
     if bonds < network.committee_size:
         return Wait("bonds", f"{bonds} of the first {network.committee_size} bonds are final")
-    return Wait("registration", "the largest bonds are making the first key without this keeper")
+    return Wait(
+        "registration",
+        "no first key is registered in the blocks read so far; keepers with larger bonds make it",
+    )
 
 
 class SeatWaits:
@@ -107,7 +112,7 @@ class SeatWaits:
             if until > self._tick
         ]
         change = self._change(state, missing, links) if state.selected else None
-        return [*bars, *filter(None, (change, self._seat(state)))]
+        return [*bars, *filter(None, (change, self._seat(state), self._successor(state)))]
 
     def _name(self, address: bytes) -> str:
         return "this keeper" if address == self._me else to_checksum_address(address)
@@ -144,6 +149,11 @@ class SeatWaits:
             return None
         bonds = bonded(self._network, self._tables)
         if self._me not in bonds:
+            hub = self._network.chain(self._network.hub)
+            own = bond_records(hub, self._tables[hub.id]).get(self._me)
+            if own is not None and own.status is BondStatus.LEAVING:
+                what = "this keeper has left; `keeper bond status` shows when it can withdraw"
+                return Wait("unbonding", what)
             return Wait("bond", "this keeper has no final, active bond, so it does not bid")
         barred = {address for address, until in state.excluded if until > self._tick}
         if self._me in barred:
@@ -163,6 +173,23 @@ class SeatWaits:
             if keeper not in barred and (bond[0] >= price or keeper in members)
         }
         return self._obstacle(one_a_peer(eligible, members)) or self._delay(state)
+
+    def _successor(self, state: Rotation) -> Wait | None:
+        """Return a member's wait for keepers to replace the members without an active bond."""
+        members, bonds = self._setting.members, bonded(self._network, self._tables)
+        gone = [member for member in members if member not in bonds]
+        if not gone or self._me not in members:
+            return None
+        what = f"no active bond backs the seat of {', '.join(map(self._name, gone))}"
+        if state.selected:
+            what += "; the next committee is selected"
+        else:
+            staying = [bonds[member][0] for member in members if member in bonds]
+            price = Decimal(seat_price(staying, self._setting.rule_set)) / 10**18
+            what += "; a successor needs a bond" + (f" of at least {price:f}" if price else "")
+        if self._me in gone:
+            what += "; keep this keeper running while it is a member"
+        return Wait("successor", what)
 
     def _obstacle(self, eligible: Collection[bytes]) -> Wait | None:
         """Return why no committee with this keeper can be formed from the eligible keepers."""

@@ -74,3 +74,11 @@ async def test_readyz_reports_the_end_of_a_cooldown(tmp_path: Path) -> None:
     told = json.loads(shop.status.health().response().body)
     assert [one["code"] for one in told["notes"]] == ["behind"]
     assert "comes behind the others until 20" in told["notes"][0]["text"]
+
+
+def test_nested_flags_are_words_and_unknown_values_are_left_out() -> None:
+    value = {"next_committee": {"ceremony": True, "key": None}, "listening": ["/dns/a/tcp/1"]}
+    assert dict(rows(value)) == {
+        "next committee": "ceremony yes",
+        "announced addresses": "/dns/a/tcp/1",
+    }

@@ -11,7 +11,7 @@ from p2p.types import Member
 from tests.properties.test_rotation_laws import SPEC, context, peer_of
 
 ME = b"\x63" * 20
-ACTIVE = 1
+ACTIVE, LEAVING = 1, 2
 TICK = 1_000
 
 
@@ -19,10 +19,10 @@ def keepers(count):
     return tuple(bytes([number]) * 20 for number in range(1, count + 1))
 
 
-def seen(size, *, left=0, bond=100, peers=None, **rotation):
+def seen(size, *, left=0, bond=100, peers=None, status=ACTIVE, me=ME, **rotation):
     """Return this keeper's waits, and whether the rule selects it."""
     members = keepers(size)
-    bonds = dict.fromkeys(members[left:], (100, ACTIVE)) | ({ME: (bond, ACTIVE)} if bond else {})
+    bonds = dict.fromkeys(members[left:], (100, ACTIVE)) | ({ME: (bond, status)} if bond else {})
     rules = context(members, bonds, peers, rule_set=2)
     rules.network = replace(SPEC, committee_size=size)
     state = Rotation(**{"epoch": 1, "since": 0, **rotation})
@@ -32,7 +32,7 @@ def seen(size, *, left=0, bond=100, peers=None, **rotation):
         book=SimpleNamespace(rules={NAME: state.encode()}),
     )
     chosen = next_members(rules, frozenset(address for address, _ in state.excluded))
-    waits = SeatWaits(rules, snapshot, rules.tables, ME).all((), {})
+    waits = SeatWaits(rules, snapshot, rules.tables, me).all((), {})
     return waits, any(member.address == ME for member in chosen)
 
 
@@ -46,6 +46,7 @@ def seen(size, *, left=0, bond=100, peers=None, **rotation):
         (4, {"left": 2}, "committee", False),
         (7, {"left": 2}, "bonds", False),
         (4, {"bond": 0}, "bond", False),
+        (4, {"status": LEAVING}, "unbonding", False),
         (4, {"bond": 49}, "seat_price", False),
         (4, {"peers": {ME: keepers(1)[0]}}, "peer_id", False),
         (4, {"excluded": ((ME, TICK + 1),)}, "barred", False),
@@ -62,3 +63,12 @@ def test_a_keeper_that_is_left_out_of_a_change_sees_its_own_reason_too():
     called = tuple(Member(one, peer_of(one)) for one in keepers(5))
     waits, _ = seen(4, bond=49, selected=called, begins=TICK + 5)
     assert [wait.code for wait in waits] == ["settling", "seat_price"]
+
+
+def test_members_see_a_seat_without_a_bond_and_its_holder_must_keep_running():
+    leaver, other = keepers(2)
+    assert seen(4, bond=0, me=other)[0] == []
+    for me in (leaver, other):
+        (wait,), _ = seen(4, left=1, bond=0, me=me)
+        assert (wait.code, "a successor needs a bond of" in wait.text) == ("successor", True)
+        assert ("keep this keeper running" in wait.text) == (me == leaver)
