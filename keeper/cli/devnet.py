@@ -28,7 +28,7 @@ from keeper.devnet import control, playground, rehearsal
 from keeper.devnet.cluster import Cluster
 from keeper.devnet.deploy import HOURLY
 from keeper.devnet.feeds import KEPT_FRESH_S, Feeds, markets_of, published_prices, read_series
-from keeper.devnet.flaky_rpc.profile import WEATHERS, Profile, load_profiles
+from keeper.devnet.flaky_rpc.profile import PROFILE_SETS, Profile, load_profiles
 from keeper.devnet.launch import run_cluster
 from keeper.devnet.litecoind import mining
 from keeper.devnet.progress import Progress
@@ -98,7 +98,7 @@ def up(
     weather: Annotated[
         str,
         typer.Option(
-            help="Simulate an RPC provider's limits and faults: " + ", ".join(WEATHERS) + "."
+            help="Simulate an RPC provider's limits and faults: " + ", ".join(PROFILE_SETS) + "."
         ),
     ] = "",
     faster: Annotated[
@@ -248,7 +248,7 @@ async def _up(
         with stop:
             async with run_cluster(
                 folder, CACHE, keepers=keepers, announce=progress.announce,
-                chains=chains, weather=profiles,
+                chains=chains, providers=profiles,
                 policies=POLICIES.get(scenario), accounts=options.traders + 20,
                 light_client=light_client, coins=coins or scenario == "bitcoin",
                 sections=neutral.SECTIONS if scenario == "neutral" else "",

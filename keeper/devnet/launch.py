@@ -77,7 +77,7 @@ async def run_cluster(
     accounts: int = 80,
     light_client: bool = False,
     policies: Mapping[str, str] | None = None,
-    weather: Sequence[Profile] = (),
+    providers: Sequence[Profile] = (),
     tick_ms: int = TICK_MS,
     coins: bool = False,
     hourly: int = HOURLY,
@@ -95,7 +95,7 @@ async def run_cluster(
         accounts: funded accounts per chain, for the deployer and the traders.
         light_client: every chain has a simulated beacon, and keepers take only what it proves.
         policies: policies by kind that every keeper runs beside the one it bids by.
-        weather: a simulated RPC provider's profile for each chain; none by default.
+        providers: a simulated RPC provider's profile for each chain; none by default.
         tick_ms: length of a tick.
         coins: also run two daemons of a UTXO chain.
         hourly: µUSD of a token that a vault releases per hour without delay.
@@ -108,7 +108,7 @@ async def run_cluster(
         guard = await stack.enter_async_context(run_reaper())
         anvils = {}
         for index in range(chains):
-            block_s = weather[index].mined_s if weather else 1
+            block_s = providers[index].mined_s if providers else 1
             spec = AnvilSpec(ChainId(FIRST_CHAIN + index), block_time_s=block_s, accounts=accounts)
             anvils[spec.chain] = await stack.enter_async_context(run_anvil(binary, spec, guard))
         daemons: list[Litecoind] = []
@@ -117,9 +117,9 @@ async def run_cluster(
             running = run_litecoind(folder / name, guard, beside=first)
             daemons.append(await stack.enter_async_context(running))
         announce("deploying contracts")
-        depths = [profile.final_blocks for profile in weather] or [2] * chains
+        depths = [profile.final_blocks for profile in providers] or [2] * chains
         cluster = await _deploy(folder, anvils, keepers, depths, tick_ms, daemons, hourly)
-        for anvil, profile in zip(anvils.values(), weather, strict=False):
+        for anvil, profile in zip(anvils.values(), providers, strict=False):
             served = serve_provider(profile, anvil.rpc)
             cluster.providers[anvil.chain] = await stack.enter_async_context(served)
         cluster.guard = guard

@@ -1,5 +1,8 @@
 """Margin model v1 in Python integers: the reference that other engines must match exactly.
 
+A leg is one collateral balance, debt or perpetual position (perp). IMR and MMR are the initial and
+maintenance margin requirements, h is a haircut, and λ the latency haircut (latency.py).
+
     legs ──▶ value, notional per leg ──▶ per venue (local) ──▶ Σ equity ─┐
                                     └──▶ per underlying (portfolio) ─▶ R ─┴─▶ healthy?
 

@@ -116,7 +116,7 @@ class Node(BaseNode):
             config.p2p.listen,
             (*config.p2p.bootstrap, *card_addresses(config.keys)),
             metrics=self.metrics,
-            book=StoredScores(self.store),
+            score_store=StoredScores(self.store),
             announce=config.p2p.announce,
         )
         self.reachability = ReachabilityMonitor(self.p2p, config.p2p.announce)

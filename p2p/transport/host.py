@@ -94,7 +94,7 @@ class Libp2pNetwork:
         known: tuple[str, ...] = (),
         limits: Limits | None = None,
         metrics: Metrics | None = None,
-        book: ScoreStore | None = None,
+        score_store: ScoreStore | None = None,
         announce: tuple[str, ...] = (),
     ) -> None:
         """Create a host; nothing starts before `run`.
@@ -105,7 +105,7 @@ class Libp2pNetwork:
             known: bootstrap addresses with their peer, like `/dns4/…/tcp/…/p2p/12D3KooW…`.
             limits: bounds on peers.
             metrics: this node's metrics.
-            book: persistent storage for peer scores.
+            score_store: persistent storage for peer scores.
             announce: addresses to advertise instead of the listening one.
 
         Raises:
@@ -124,7 +124,7 @@ class Libp2pNetwork:
             self._metrics,
             lambda: unix + time.monotonic() - started,
             self._cut_off,
-            book,
+            score_store,
         )
         self.inbox = self.gate.inbox
         self.book = AddressBook(read_address(text) for text in known)

@@ -18,7 +18,7 @@ PLANS = (
     "arbitrum-public", "unlimited",
 )  # fmt: skip
 """Plans of real providers. Each file states which of its limits are assumed."""
-WEATHERS: dict[str, tuple[str, ...]] = {
+PROFILE_SETS: dict[str, tuple[str, ...]] = {
     "mainnet": MAINNET,
     "free-plan": ("alchemy-free", "infura-free"),
 } | {name: (name,) for name in MAINNET + PLANS}
@@ -95,11 +95,11 @@ def load_profiles(profile_name: str, chains: int, times: float) -> list[Profile]
     Raises:
         ConfigError: the provider profile is unknown.
     """
-    names = WEATHERS.get(profile_name)
+    names = PROFILE_SETS.get(profile_name)
     if names is None:
         raise ConfigError(
             f"there is no provider profile {profile_name!r}",
             where="--weather",
-            remedy=", ".join(WEATHERS),
+            remedy=", ".join(PROFILE_SETS),
         )
     return [load(names[at % len(names)]).scaled(times) for at in range(chains)]

@@ -1,5 +1,7 @@
 """A keeper outside the committee: it follows certified views, serves proofs, and bids if bonded.
 
+A view is one round of consensus. Its seal is the committee's threshold signature of its decisions.
+
     certificates, histories ─▶ p2p.sync.Follower ─ Finalized ─▶ FinalState ─▶ archive, auction
     seals topic ─▶ BIP340 under the registered group key ─▶ archive, execution of awards
 
