@@ -37,7 +37,7 @@ from tests.support.p2p_attacker import Attacker
 from tests.support.p2p_contract import id_of, seed_of
 from tests.support.p2p_js import JsNode, missing
 from tests.support.p2p_ports import free_ports
-from tests.support.p2p_testbed import FLOOR_S, Testbed
+from tests.support.p2p_testbed import FLOOR_S, AttackTarget
 
 BYTES = 1024
 PROPOSE, PREPARE, COMMIT = 0, 1, 2
@@ -310,7 +310,7 @@ def flood() -> None:
             await link.write(b"\x00\x00\x00\x0a\x02\x01" + bytes(8))
             await trio.sleep(0.0005)
 
-    arena = Testbed()
+    arena = AttackTarget()
     try:
         seen = arena.attack(garbage, Role.COMMITTEE, seconds=3).attacked
     finally:

@@ -163,8 +163,8 @@ async def test_only_the_admin_takes_a_bond_out(anvil_binary: Path, tmp_path: Pat
         await anvil.rpc.call("anvil_setBalance", funds)
         admin = BatchSender(anvil.rpc, HUB, anvil.key(4)).address
         await operator.invoke("join", "--admin", "0x" + admin.hex(), "--amount", "1")
-        stranger = ("--admin-key", str(operator.admin))
-        assert "reverted" in await operator.refused("leave", *stranger)
+        outsider = ("--admin-key", str(operator.admin))
+        assert "reverted" in await operator.refused("leave", *outsider)
         bonds = spec.chain(HUB).contract("Bonds")
         leave = encode_call("Bonds", "leave", operator.made.address)
         await BatchSender(anvil.rpc, HUB, anvil.key(4)).send(BatchCall(bonds, leave))

@@ -39,7 +39,7 @@ _fresh = itertools.count(10)
 Attack = Callable[[Attacker], Awaitable[None]]
 
 
-class TestbedProcess:
+class PeerProcess:
     """One process of the arena, which answers JSON lines."""
 
     def __init__(self) -> None:
@@ -121,13 +121,13 @@ class Outcome:
         assert self.standing == "refused", (self.standing, self.drops)
 
 
-class Testbed:
+class AttackTarget:
     """Victim and honest peer, for a whole session."""
 
     def __init__(self) -> None:
         ports = free_ports(3)
         self.port = ports[0]
-        self.parts = [TestbedProcess() for _ in PARTS]
+        self.parts = [PeerProcess() for _ in PARTS]
         self.victim, _, self.honest = self.parts
         theirs = [descriptor for part in self.parts for descriptor in part.theirs]
         self.process = subprocess.Popen(

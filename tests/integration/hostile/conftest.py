@@ -4,11 +4,11 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.support.p2p_testbed import Testbed
+from tests.support.p2p_testbed import AttackTarget
 
 
 @pytest.fixture(scope="package")
-def arena() -> Iterator[Testbed]:
-    arena = Testbed()
+def arena() -> Iterator[AttackTarget]:
+    arena = AttackTarget()
     yield arena
     arena.stop()

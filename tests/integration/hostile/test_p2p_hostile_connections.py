@@ -10,7 +10,7 @@ from keeper.common.reasons import Reason
 from p2p.port import Role
 from p2p.transport.hardening import HANDSHAKES_AT_ONCE, HANDSHAKES_BURST
 from tests.support.p2p_attacker import Attacker
-from tests.support.p2p_testbed import Testbed
+from tests.support.p2p_testbed import AttackTarget
 
 pytestmark = pytest.mark.libp2p
 
@@ -34,7 +34,7 @@ async def sockets(
             one.socket.close()
 
 
-def test_idle_sockets(arena: Testbed) -> None:
+def test_idle_sockets(arena: AttackTarget) -> None:
     """Every half-open place is taken, and a real handshake still gets through."""
     connected = []
 
@@ -48,7 +48,7 @@ def test_idle_sockets(arena: Testbed) -> None:
     assert connected
 
 
-def test_flood_of_connections(arena: Testbed) -> None:
+def test_flood_of_connections(arena: AttackTarget) -> None:
     async def attack(attacker: Attacker) -> None:
         count = int(HANDSHAKES_BURST) * 2
         async with sockets(attacker, count, b"\x13/multistream/1.0.0\n"):

@@ -9,7 +9,7 @@ from keeper.common.reasons import Reason
 from p2p.port import Role, Topic
 from tests.support.p2p_attacker import MESHSUB, Attacker, gossip
 from tests.support.p2p_contract import id_of
-from tests.support.p2p_testbed import Testbed
+from tests.support.p2p_testbed import AttackTarget
 from tests.support.p2p_victim import HONEST
 
 pytestmark = pytest.mark.libp2p
@@ -24,7 +24,7 @@ async def forge(attacker: Attacker) -> None:
         await trio.sleep(0.02)
 
 
-def test_forged_from(arena: Testbed) -> None:
+def test_forged_from(arena: AttackTarget) -> None:
     outcome = arena.attack(forge, Role.BONDED, until=Reason.BAD_SIGNATURE)
     outcome.check_unharmed()
     outcome.check_cut_off(Reason.BAD_SIGNATURE)

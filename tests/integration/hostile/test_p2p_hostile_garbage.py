@@ -8,7 +8,7 @@ import trio
 from keeper.common.reasons import Reason
 from p2p.port import Role, StreamProtocol
 from tests.support.p2p_attacker import MESHSUB, Attacker, message, prefixed
-from tests.support.p2p_testbed import Testbed
+from tests.support.p2p_testbed import AttackTarget
 
 pytestmark = pytest.mark.libp2p
 NOISE = random.Random(5).randbytes(200)
@@ -31,7 +31,7 @@ async def keep_sending(attacker: Attacker, protocol: str, junk: bytes) -> None:
     ],
     ids=["gossip", "frame kind", "not msgpack", "unknown channel", "addresses"],
 )
-def test_garbage(arena: Testbed, protocol: str, junk: bytes) -> None:
+def test_garbage(arena: AttackTarget, protocol: str, junk: bytes) -> None:
     outcome = arena.attack(
         lambda a: keep_sending(a, protocol, junk), Role.COMMITTEE, until=Reason.MALFORMED
     )

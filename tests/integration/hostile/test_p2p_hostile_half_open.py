@@ -7,7 +7,7 @@ import trio
 
 from p2p.port import Role
 from tests.support.p2p_attacker import Attacker
-from tests.support.p2p_testbed import Testbed
+from tests.support.p2p_testbed import AttackTarget
 
 pytestmark = pytest.mark.libp2p
 STAGES = (
@@ -30,6 +30,6 @@ async def half_open(attacker: Attacker) -> None:
         await trio.sleep_forever()
 
 
-def test_half_open(arena: Testbed) -> None:
+def test_half_open(arena: AttackTarget) -> None:
     outcome = arena.attack(half_open, Role.BONDED)
     outcome.check_unharmed()

@@ -8,7 +8,7 @@ import trio
 from keeper.common.reasons import Reason
 from p2p.port import Role, StreamProtocol, Topic
 from tests.support.p2p_attacker import MESHSUB, Attacker, gossip, message
-from tests.support.p2p_testbed import Testbed
+from tests.support.p2p_testbed import AttackTarget
 
 pytestmark = pytest.mark.libp2p
 _number = itertools.count(1)
@@ -31,7 +31,7 @@ async def vote(attacker: Attacker) -> None:
     [(publish, Role.FOLLOWER), (vote, Role.FOLLOWER), (vote, Role.BONDED)],
     ids=["follower publishes", "follower votes", "bonded votes"],
 )
-def test_non_member(arena: Testbed, attack: object, role: Role) -> None:
+def test_non_member(arena: AttackTarget, attack: object, role: Role) -> None:
     assert callable(attack)
     outcome = arena.attack(attack, role, until=Reason.NOT_A_MEMBER)
     outcome.check_unharmed()

@@ -6,7 +6,7 @@ import trio
 from keeper.common.reasons import Reason
 from p2p.port import Role, StreamProtocol
 from tests.support.p2p_attacker import MESHSUB, Attacker
-from tests.support.p2p_testbed import Testbed
+from tests.support.p2p_testbed import AttackTarget
 
 pytestmark = pytest.mark.libp2p
 HUGE = 50 * 1024 * 1024
@@ -28,7 +28,7 @@ async def announce(attacker: Attacker, protocol: str, start: bytes) -> None:
     ],
     ids=["consensus", "request", "gossip", "varint without end"],
 )
-def test_oversized(arena: Testbed, protocol: str, start: bytes) -> None:
+def test_oversized(arena: AttackTarget, protocol: str, start: bytes) -> None:
     outcome = arena.attack(
         lambda a: announce(a, protocol, start),
         Role.COMMITTEE,

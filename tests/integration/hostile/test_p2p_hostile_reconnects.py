@@ -9,7 +9,7 @@ from keeper.common.reasons import Reason
 from p2p.port import Role, StreamProtocol
 from p2p.transport.hardening import NETWORK_FAULTS
 from tests.support.p2p_attacker import Attacker
-from tests.support.p2p_testbed import Testbed
+from tests.support.p2p_testbed import AttackTarget
 
 pytestmark = pytest.mark.libp2p
 
@@ -24,7 +24,7 @@ async def come_and_go(attacker: Attacker) -> None:
             nursery.start_soon(once)
 
 
-def test_rapid_reconnect(arena: Testbed) -> None:
+def test_rapid_reconnect(arena: AttackTarget) -> None:
     outcome = arena.attack(come_and_go, Role.BONDED, seconds=2.5, until=Reason.RECONNECTING)
     outcome.check_unharmed()
     outcome.check_cut_off(Reason.RECONNECTING)
@@ -36,7 +36,7 @@ async def offend_and_return(attacker: Attacker) -> None:
     await trio.sleep(0.05)
 
 
-def test_a_ban_outlives_the_connection(arena: Testbed) -> None:
+def test_a_ban_outlives_the_connection(arena: AttackTarget) -> None:
     outcome = arena.attack(offend_and_return, Role.BONDED, until=Reason.OVERSIZE)
     outcome.check_unharmed()
     outcome.check_cut_off(Reason.OVERSIZE)

@@ -8,7 +8,7 @@ from p2p.port import Role, StreamProtocol, Topic
 from p2p.types import Need
 from p2p.wire import encode
 from tests.support.p2p_attacker import MESHSUB, Attacker, gossip, message
-from tests.support.p2p_testbed import Testbed
+from tests.support.p2p_testbed import AttackTarget
 
 pytestmark = pytest.mark.libp2p
 
@@ -20,7 +20,7 @@ async def replay(attacker: Attacker, protocol: str, frame: bytes) -> None:
         await trio.sleep(0.005)
 
 
-def test_replayed_gossip(arena: Testbed) -> None:
+def test_replayed_gossip(arena: AttackTarget) -> None:
     async def attack(attacker: Attacker) -> None:
         await replay(attacker, MESHSUB, gossip(attacker.seed, Topic.BIDS, b"again", 1))
 
@@ -29,7 +29,7 @@ def test_replayed_gossip(arena: Testbed) -> None:
     outcome.check_cut_off(Reason.RATE_LIMITED)
 
 
-def test_replayed_consensus_of_a_member_is_read_slowly(arena: Testbed) -> None:
+def test_replayed_consensus_of_a_member_is_read_slowly(arena: AttackTarget) -> None:
     frame = message(b"\x01" + encode(Need(1)))
     outcome = arena.attack(lambda a: replay(a, StreamProtocol.CONSENSUS, frame), Role.COMMITTEE)
     outcome.check_alive()

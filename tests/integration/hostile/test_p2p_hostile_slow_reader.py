@@ -6,7 +6,7 @@ import trio
 from p2p.port import Role, StreamProtocol
 from p2p.transport.links import PING, frame
 from tests.support.p2p_attacker import Attacker
-from tests.support.p2p_testbed import Testbed
+from tests.support.p2p_testbed import AttackTarget
 
 pytestmark = pytest.mark.libp2p
 
@@ -30,6 +30,6 @@ async def ping_and_never_read(attacker: Attacker) -> None:
         await trio.sleep(0.05)
 
 
-def test_slow_reader(arena: Testbed) -> None:
+def test_slow_reader(arena: AttackTarget) -> None:
     outcome = arena.attack(ping_and_never_read, Role.BONDED)
     outcome.check_unharmed()

@@ -5,7 +5,7 @@ import trio
 
 from p2p.port import Role, StreamProtocol
 from tests.support.p2p_attacker import MESHSUB, Attacker
-from tests.support.p2p_testbed import Testbed
+from tests.support.p2p_testbed import AttackTarget
 
 pytestmark = pytest.mark.libp2p
 
@@ -21,7 +21,7 @@ async def drip(attacker: Attacker) -> None:
         await trio.sleep(0.1)
 
 
-def test_slow_writer(arena: Testbed) -> None:
+def test_slow_writer(arena: AttackTarget) -> None:
     outcome = arena.attack(drip, Role.BONDED)
     outcome.check_unharmed()
 
@@ -34,6 +34,6 @@ async def hold_requests(attacker: Attacker) -> None:
     await trio.sleep_forever()
 
 
-def test_requests_that_never_end(arena: Testbed) -> None:
+def test_requests_that_never_end(arena: AttackTarget) -> None:
     outcome = arena.attack(hold_requests, Role.FOLLOWER)
     outcome.check_unharmed()

@@ -10,7 +10,7 @@ from keeper.common.reasons import Reason
 from p2p.port import Role, StreamProtocol
 from p2p.transport.hardening import NETWORK_FAULTS
 from tests.support.p2p_attacker import Attacker
-from tests.support.p2p_testbed import Testbed
+from tests.support.p2p_testbed import AttackTarget
 
 pytestmark = pytest.mark.libp2p
 WINDOW, PING, SYN, NO_FLAG = 1, 2, 1, 0
@@ -35,7 +35,7 @@ async def raw_flood(attacker: Attacker, kind: int, flag: int) -> None:
     [(WINDOW, SYN), (PING, SYN), (WINDOW, NO_FLAG)],
     ids=["streams", "pings", "frames of no stream"],
 )
-def test_flood_of_frames(arena: Testbed, kind: int, flag: int) -> None:
+def test_flood_of_frames(arena: AttackTarget, kind: int, flag: int) -> None:
     outcome = arena.attack(
         lambda a: raw_flood(a, kind, flag), Role.BONDED, until=Reason.RATE_LIMITED
     )
@@ -54,7 +54,7 @@ async def many_streams(attacker: Attacker) -> None:
             nursery.start_soon(one)
 
 
-def test_flood_of_negotiated_streams(arena: Testbed) -> None:
+def test_flood_of_negotiated_streams(arena: AttackTarget) -> None:
     outcome = arena.attack(many_streams, Role.BONDED, until=Reason.RATE_LIMITED)
     outcome.check_unharmed()
     assert outcome.drops.get(Reason.RATE_LIMITED.value), outcome.drops
@@ -68,7 +68,7 @@ async def beyond_the_window(attacker: Attacker) -> None:
     await stream.write(bytes(4 * 1024 * 1024))
 
 
-def test_data_beyond_the_window(arena: Testbed) -> None:
+def test_data_beyond_the_window(arena: AttackTarget) -> None:
     outcome = arena.attack(beyond_the_window, Role.BONDED, until=Reason.OVERSIZE)
     outcome.check_unharmed()
     assert outcome.drops.get(Reason.OVERSIZE.value), outcome.drops

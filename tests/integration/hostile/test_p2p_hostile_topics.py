@@ -7,7 +7,7 @@ from libp2p.pubsub.pb import rpc_pb2
 from keeper.common.reasons import Reason
 from p2p.port import Role
 from tests.support.p2p_attacker import MESHSUB, Attacker, gossip, rpc
-from tests.support.p2p_testbed import Testbed
+from tests.support.p2p_testbed import AttackTarget
 
 pytestmark = pytest.mark.libp2p
 
@@ -23,7 +23,7 @@ async def subscribe(attacker: Attacker) -> None:
         await trio.sleep(0.02)
 
 
-def test_thousands_of_subscriptions(arena: Testbed) -> None:
+def test_thousands_of_subscriptions(arena: AttackTarget) -> None:
     outcome = arena.attack(subscribe, Role.BONDED, until=Reason.OVERSIZE)
     outcome.check_unharmed()
     outcome.check_cut_off(Reason.OVERSIZE)
@@ -36,7 +36,7 @@ async def publish(attacker: Attacker) -> None:
         await trio.sleep(0.001)
 
 
-def test_thousands_of_topics(arena: Testbed) -> None:
+def test_thousands_of_topics(arena: AttackTarget) -> None:
     outcome = arena.attack(publish, Role.BONDED, until=Reason.MALFORMED)
     outcome.check_unharmed()
     outcome.check_cut_off(Reason.MALFORMED)

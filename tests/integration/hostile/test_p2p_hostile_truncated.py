@@ -7,7 +7,7 @@ import trio
 
 from p2p.port import Role, StreamProtocol
 from tests.support.p2p_attacker import MESHSUB, Attacker
-from tests.support.p2p_testbed import Testbed
+from tests.support.p2p_testbed import AttackTarget
 
 pytestmark = pytest.mark.libp2p
 
@@ -30,6 +30,6 @@ async def stop_inside(attacker: Attacker, protocol: str, start: bytes) -> None:
     ],
     ids=["consensus body", "consensus length", "request", "gossip"],
 )
-def test_truncated(arena: Testbed, protocol: str, start: bytes) -> None:
+def test_truncated(arena: AttackTarget, protocol: str, start: bytes) -> None:
     outcome = arena.attack(lambda a: stop_inside(a, protocol, start), Role.BONDED)
     outcome.check_unharmed()

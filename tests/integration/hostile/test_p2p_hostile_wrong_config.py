@@ -12,7 +12,7 @@ from p2p.port import Topic
 from p2p.types import Committee
 from p2p.wire import encode
 from tests.support.p2p_attacker import MESHSUB, Attacker, gossip
-from tests.support.p2p_testbed import Testbed
+from tests.support.p2p_testbed import AttackTarget
 from tests.support.p2p_victim import committee
 
 pytestmark = pytest.mark.libp2p
@@ -32,7 +32,7 @@ async def wrong_config(attacker: Attacker) -> None:
         await trio.sleep(0.005)
 
 
-def test_wrong_config(arena: Testbed) -> None:
+def test_wrong_config(arena: AttackTarget) -> None:
     outcome = arena.attack_as_member(wrong_config, until=Reason.WRONG_CONFIG)
     outcome.check_unharmed()
     outcome.check_cut_off(Reason.WRONG_CONFIG)
