@@ -1,6 +1,7 @@
 """The owner signs exactly the limits that the order has."""
 
 from keeper.common.units import ChainId
+from keeper.guard.formatting import NO_DEBT
 from keeper.guard.unwind_order import UnwindOrder, order_data
 
 
@@ -9,3 +10,8 @@ def test_the_signed_message_has_the_orders_limits():
     message = order_data(order, bytes(20), ChainId(1))["message"]
     limits = [message[name] for name in ("below", "above", "slip", "until")]
     assert limits == [11 * 10**17, 12 * 10**17, 75, 99]
+
+
+def test_a_lifted_limit_is_the_largest_uint256_as_the_contracts_expect():
+    order = UnwindOrder(bytes(20), bytes(20), bytes(20), NO_DEBT, NO_DEBT, 75, 99)
+    assert order.row()[3:5] == (2**256 - 1,) * 2

@@ -340,6 +340,8 @@ def test_an_emode_decides_whether_its_own_collateral_backs_new_debt(place):
 async def test_a_missing_answer_about_a_reserve_is_not_read_as_no_position(aave):
     with pytest.raises(ValueError, match="shorter"):
         calls.legs_of(await deployment(aave), [words(*[0] * 9)])
+    with pytest.raises(ValueError, match="shorter"):
+        calls.prices_of(await deployment(aave), [words(DOLLAR)])
 
 
 @pytest.mark.parametrize("account", [7, ALICE, bytes(33), b"\x01" + bytes(31)])

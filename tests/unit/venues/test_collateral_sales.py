@@ -101,6 +101,17 @@ async def test_the_best_source_wins_and_a_broken_one_is_named():
     assert sales.route(PAIR) is None
 
 
+async def test_a_route_whose_quote_fails_has_no_proceeds():
+    route, sales = Plugin("a", 1), Sales(DEX)
+    route.quote = None
+    assert await sales.search(route, (SOLD.token, BOUGHT.token), [1, 2], None, "source") == []
+    assert "TypeError" in sales.problems["route a"]
+
+
+def test_no_quote_is_needed_for_nothing_or_for_the_debt_token_itself():
+    assert Sales(DEX).cached({PAIR: 0, (PAIR[1], PAIR[1]): 5}, 1) == ()
+
+
 def test_a_package_adds_a_source(monkeypatch):
     entries = [
         EntryPoint("mine", f"{__name__}:Plugin", GROUP),

@@ -52,3 +52,9 @@ def test_the_outcome_of_a_move_names_the_missing_margin(move, equity, missing, t
     assert after_move(account, Decimal(move)) == (equity, missing)
     assert outcome_text(account, Decimal(move)).startswith(text)
     assert outcome_text(replace(account, can_be_liquidated=False), Decimal(move)) == "holds"
+
+
+@pytest.mark.parametrize(("btc_price", "followed"), [(49_000, "BTC"), (45_000, "ETH-PERP")])
+def test_of_two_different_prices_of_the_venue_the_nearest_is_followed(btc_price, followed):
+    holdings = replace(SPOT, reported=Decimal(btc_price)), replace(SHORT, reported=Decimal(2_100))
+    assert f"of {followed} is" in replace(ACCOUNT, holdings=holdings).reconciled().mismatch

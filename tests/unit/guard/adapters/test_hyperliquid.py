@@ -7,7 +7,7 @@ import pytest
 import trio
 
 from keeper.common.store import Store
-from keeper.guard.adapters.hyperliquid_agents import check_approval
+from keeper.guard.adapters.hyperliquid_agents import MISSING_APPROVAL_S, check_approval
 from keeper.guard.adapters.hyperliquid_outcomes import HyperliquidOutcomes
 from keeper.guard.adapters.hyperliquid_users import HyperliquidUsers
 from keeper.guard.margin.store import MarginStore
@@ -46,6 +46,19 @@ async def test_an_approval_is_renewed_in_its_last_week(days, text, remedy, fatal
     check = await check_approval(users, USER, AGENT, "approve", needed=True)
     assert check.text.endswith(text)
     assert (check.remedy, check.fatal) == (remedy, fatal)
+
+
+@pytest.mark.parametrize("others", [0, 2])
+async def test_missing_approvals_are_checked_less_often_the_more_there_are(others):
+    ages = []
+
+    async def cached(_kind, max_age_s, *_, **__):
+        ages.append(max_age_s)
+        return []
+
+    users = SimpleNamespace(cached=cached, unapproved={USER, *range(others)}, now_ms=lambda: 1)
+    assert (await check_approval(users, USER, AGENT, "approve", needed=False)).fatal
+    assert ages[-1] == MISSING_APPROVAL_S * (others + 1)
 
 
 async def test_the_venues_time_advances_between_readings(autojump_clock, users):

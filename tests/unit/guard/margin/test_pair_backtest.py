@@ -6,10 +6,18 @@ import pytest
 from typer.testing import CliRunner
 
 from keeper.cli.main import app
-from keeper.guard.margin.backtest import SPREAD, TICK_S, PairTerms, path_of, replay_pair
+from keeper.guard.margin.backtest import (
+    SPREAD,
+    TICK_S,
+    PairTerms,
+    _SimulatedPair,
+    path_of,
+    replay_pair,
+)
 from keeper.guard.margin.state import MarginState
 from keeper.guard.margin.trigger import Swing, health_at
 from keeper.guard.planner import CASH
+from keeper.guard.rescue import RescueMethod
 from keeper.venues.margin_account import MarginAccount, MarginHolding
 
 
@@ -73,3 +81,9 @@ def test_the_command_refuses_options_that_the_backtest_would_ignore(words, messa
 def test_slippage_is_the_spread_plus_a_quarter_of_the_minutes_range():
     slippage = path([100] * 20 + [100, 104] * 10).slippage
     assert list(slippage) == pytest.approx([SPREAD] * 20 + [SPREAD + 0.01] * 20)
+
+
+def test_the_replay_skips_ahead_to_the_fill_of_a_pending_order():
+    pair = _SimulatedPair(path([100] * 50), 0, PairTerms())
+    pair.pending.append((9.0 * TICK_S, 0, RescueMethod.UNWIND, 1.0))
+    assert pair.next_tick(0) == 9

@@ -194,3 +194,12 @@ def test_an_account_cannot_lend_what_it_still_owes_for_a_closed_position():
         chain.elapse(10)  # the loss and the request are first seen in one netting window
     run(env, 14)
     assert wealth(env, ALICE) == 700 * USD
+
+
+def test_an_account_without_collateral_can_give_an_expired_credit_back():
+    env = ClearingEnv()
+    signature, types = "CreditSet(bytes32,uint256,uint64,uint64)", ["uint256", "uint64", "uint64"]
+    env.chains[B].log("Perps", signature, [ALICE], types, 100 * USD, 1, env.chains[B].now - 600)
+    env.chains[B].credit_nonce[ALICE] = 1
+    env.request_credit(ALICE, 0)
+    assert [(one.kind, one.fields[:2]) for one in env.view().decisions] == [("Credit", (ALICE, 0))]

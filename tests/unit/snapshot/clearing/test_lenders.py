@@ -255,6 +255,7 @@ def test_a_withdrawal_waits_two_hours_for_a_bad_debt_and_then_bears_its_share() 
     env.request_pool(LENA, part=ALL)
     env.request_pool(LEO, lend=4_000 * USD)
     live(env)
+    assert BAD_DEBT_WAIT_S == 7_200, "keepers of all releases must agree on it"
     elapse(env, BAD_DEBT_WAIT_S - 60)
     live(env)
     assert own(env, LENA) == 0
