@@ -3,8 +3,13 @@
     keeper.toml without network.json ─▶ chains ─┬▶ guard ───────┬▶ executor
                                                 └▶ liquidators ─┘
 
-It has no committee, no peers and no public port. It uses the same components and the same home as a
-network node, so it can join a network later. No failure of another component ends the guard.
+It has no committee, no peers and no public port. It uses the same components and the same home
+directory as a network node, so it can join a network later. No failure of another component ends
+the guard.
+
+The executor signs and sends transactions. The recorder stores market data for backtests.
+`dashboard` monitors gas balances and supplies this keeper's sections of the web page, and
+`overview` serves that page and raises alerts.
 """
 
 import time
@@ -68,8 +73,10 @@ class StandaloneNode(BaseNode):
             schedules=dict.fromkeys(SenderRole, SCHEDULES[SenderRole.URGENT]),
             metrics=self.metrics,
         )
-        self.chain_health = {chain: PassiveChainHealth(port) for chain, port in self.chains.items()}
-        self._add_recorder(b"", self.chains)
+        self.chain_health = {
+            chain: PassiveChainHealth(client) for chain, client in self.chains.items()
+        }
+        self._add_recorder(network=b"", chains=self.chains)
         self._add_guard(self.chains)
         self._failures: dict[str, str] = {}
         self.venues = self._liquidators(config)
@@ -146,8 +153,8 @@ class StandaloneNode(BaseNode):
                 for client in self.light_clients.values():
                     follow = partial(client.run, self.chains[client.chain].block)
                     nursery.start_soon(self._run_restarting, "light client", follow)
-                for follower in self.chain_health.values():
-                    nursery.start_soon(follower.run)
+                for health in self.chain_health.values():
+                    nursery.start_soon(health.run)
                 nursery.start_soon(self.executor.run)
                 nursery.start_soon(self.recorder.run)
                 task_status.started()
@@ -183,14 +190,14 @@ class StandaloneNode(BaseNode):
 
     def _chain_status(self, chain: ChainId) -> dict[str, Any]:
         """Return what /status shows of a chain."""
-        follower, timestamp = self.chain_health[chain], self.chains[chain].latest.timestamp
+        health, timestamp = self.chain_health[chain], self.chains[chain].latest.timestamp
         return {
-            "head": follower.head,
-            "final": follower.final.number if follower.final else None,
+            "head": health.head,
+            "final": health.final.number if health.final else None,
             "age_s": max(int(time.time()) - timestamp, 0) if timestamp else None,
             "trouble": self._last_error(chain),
-            "warnings": follower.chain.endpoints.warnings(),
-            "calls_a_day": follower.chain.calls_a_day,
+            "warnings": health.chain.endpoints.warnings(),
+            "calls_a_day": health.chain.calls_a_day,
         }
 
     def _status(self) -> dict[str, Any]:
@@ -198,6 +205,7 @@ class StandaloneNode(BaseNode):
             "address": self.keys.address,
             "phase": "alone",
             "keccak": hashing.BACKEND,
+            # "lanes" are the sending accounts and "desks" the liquidators; the keys are public API.
             "lanes": {role.value: account_of(self.keys, role) for role in SENDER_ROLES},
             "chains": {str(chain): self._chain_status(chain) for chain in self.chain_health},
             "desks": self._venue_statuses(),

@@ -1,8 +1,13 @@
 """The node's `Config`: read from `keeper.toml` and the environment, validated once at start.
 
-    HOME/keeper.toml    the settings        HOME/network.json     the network descriptor
-    HOME/keys/          encrypted keys      HOME/keeper.db        votes, sign lock, ledger
+    HOME/keeper.toml    the settings        HOME/network.json     chains and contracts of a network
+    HOME/keys/          encrypted keys      HOME/keeper.db        votes, signed digests,
+    transactions
                                             HOME/guard.db         guarded accounts
+
+A policy is a plug-in that makes one kind of decision, such as liquidation or hedging. For each
+kind,
+`[policies]` selects the plug-in, `[policy.KIND]` holds its settings, and `[modes]` limits its mode.
 
 No other module reads the environment. A relative path is relative to the home directory. Values
 that all keepers must share (committee, parameters) come from the network, never from this file.
@@ -135,7 +140,7 @@ class Config(Section, frozen=True, kw_only=True):
         if self.alone:
             return
         for row in self.chains.values():
-            symbol(row.coin)
+            symbol(row.coin)  # raises ValueError for an invalid symbol
         if "urgent" in self.signer.accounts:
             raise ValueError(
                 "remove signer.accounts.urgent: in a network that account's key signs votes and "
@@ -176,9 +181,9 @@ class Config(Section, frozen=True, kw_only=True):
     def modes_text(self) -> str:
         """The node's mode and any lower policy modes, as text for the operator."""
         lower = [
-            f", {kind} in {one['mode']} mode"
-            for kind, one in self.policy_modes.items()
-            if one["mode"] != self.node.mode
+            f", {kind} in {policy_mode['mode']} mode"
+            for kind, policy_mode in self.policy_modes.items()
+            if policy_mode["mode"] != self.node.mode
         ]
         return f"{self.node.mode} mode{''.join(lower)}"
 
@@ -290,5 +295,5 @@ def read(home: Path, raw: dict[str, Any]) -> Config:
 
 
 def _hook(kind: type, value: Any) -> Any:
-    """Parse hex types, which TOML can only hold as strings."""
+    """Parse fixed-length byte strings, which TOML holds as hexadecimal text."""
     return kind.parse(value) if issubclass(kind, Hex) else value

@@ -1,11 +1,15 @@
 """The child process of backtests, which runs the simulator and the policy together.
 
-    Job ─▶ Simulator.view ─▶ decide ─▶ Simulator.award ─▶ TrialProgress … TrialFinished
+    TrialJob ─▶ Simulator.view ─▶ decide ─▶ Simulator.award ─▶ TrialProgress … TrialFinished
 
-Each backtest is a fork. It starts from a clean state, whatever an earlier policy kept in its
-module, and numpy and the simulator are loaded only once. It runs in the same sandbox as a policy on
-a node. Views do not cross a pipe, which is several times faster, but decisions are still encoded
-and validated like frames.
+A trial is one backtest of one policy on a record, which is a file of market data. At each tick of
+the record, the policy receives a view: the prices, accounts and positions that it can act on. The
+host is the parent process.
+
+Each trial is a fork. It starts from a clean state, whatever an earlier policy kept in its module,
+and numpy and the simulator are loaded only once. It runs in the same sandbox as a policy on a node.
+Views do not cross a pipe, which is several times faster, but decisions are still encoded and
+validated as if they did.
 """
 
 import gc
@@ -35,7 +39,7 @@ from policies.sandbox import worker as sandbox
 from policies.sandbox.diagnosis import missing_size, rejected
 
 BATCH = 2_000
-"""Rows sent to the host at once: far below the longest frame."""
+"""Rows sent to the host at once, which keeps a message far below the pipe's size limit."""
 
 
 class TrialJob(msgspec.Struct, frozen=True):
@@ -43,6 +47,7 @@ class TrialJob(msgspec.Struct, frozen=True):
 
     name: str
     target: str
+    """The policy's class, as `module:Class` or `file.py:Class`."""
     path: str
     """The policy's import path."""
     config: str
@@ -62,7 +67,7 @@ class TrialJob(msgspec.Struct, frozen=True):
 
 
 class TrialProgress(msgspec.Struct, frozen=True, tag="rows"):
-    """Trial to host: closes and decisions since the last ones, and how far it is."""
+    """A progress message: the ticks done, and the liquidations and decisions since the last one."""
 
     ticks: int
     closes: list[AwardResult]
@@ -70,7 +75,7 @@ class TrialProgress(msgspec.Struct, frozen=True, tag="rows"):
 
 
 class TrialFinished(msgspec.Struct, frozen=True, tag="done"):
-    """Trial to host, at the end."""
+    """The last message of a trial that succeeded."""
 
     score: Score
 
@@ -85,11 +90,11 @@ class Simulator(Protocol):
         ...
 
     def award(self, view: MarketView, decisions: tuple[api.Decision, ...]) -> None:
-        """Take the policy's answer."""
+        """Apply the policy's decisions to the simulated market."""
         ...
 
     def sample(self) -> None:
-        """Add a point to the curves."""
+        """Add a point to the score's time series, such as profit and equity."""
         ...
 
     def finish(self) -> Score:
@@ -175,7 +180,7 @@ class _PolicyCaller:
         return api.Fault("schema", f"view {view}: {error}")
 
     def _exceeded_limit(self, reply: bytes, decisions: tuple[api.Decision, ...]) -> str:
-        """Return which bound of an answer a node would refuse it for, or an empty text."""
+        """Return the size limit that an answer exceeds, as a message, or an empty string."""
         if len(reply) <= api.MAX_DECISION_BYTES:
             return ""
         if len(decisions) > api.MAX_DECISIONS:
@@ -188,7 +193,7 @@ class _PolicyCaller:
 
 
 def main() -> None:
-    """Run one trial after another until the host closes the pipe, or one ends badly."""
+    """Run one trial after another until the host closes the pipe or a trial's process fails."""
     resource.setrlimit(resource.RLIMIT_CORE, (0, 0))
     gc.freeze()
     jobs = sys.stdin.buffer
@@ -241,7 +246,7 @@ def _run_ticks(
     job: TrialJob,
     current: memoryview,
 ) -> TrialFinished | api.Fault:
-    """Go through the ticks, sending rows on the way; return how it ended."""
+    """Run the policy on every tick and send progress. Return the score or the policy's fault."""
     sample_every = max(1, job.ticks // MAX_POINTS)
     closes, reported = simulator.score.closes, simulator.score.said
     clock, count = time.perf_counter_ns, 0

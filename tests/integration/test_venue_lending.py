@@ -267,7 +267,7 @@ async def test_shadow_mode_simulates_with_an_undeployed_helper(
             assert predicted > 100 * USD
             for endpoint in (ignores, refuses):
                 keeper.chain.simulate = endpoint
-                assert "cannot rehearse a contract that is not deployed" in (await told(mode))[2]
+                assert "cannot simulate a contract that is not deployed" in (await told(mode))[2]
         keeper.chain.simulate = simulate
         await keeper.helper()
         where = "0x" + close_contract.helper_address().hex()

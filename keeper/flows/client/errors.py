@@ -1,4 +1,8 @@
-"""The client's errors, and the cause and remedy of each revert reason that a trader can meet."""
+"""The client's errors, and the cause and remedy of each revert reason that a trader can meet.
+
+Credit is the margin that the keepers let an account use at a venue, backed by its collateral on any
+chain. An atomic flow is a set of payments on several chains that all happen, or none does.
+"""
 
 from keeper.common.errors import LocalError
 from keeper.common.text import printable

@@ -1,4 +1,8 @@
-"""Cross-chain orders (ERC-7683): price, open and track them."""
+"""Price, open and track cross-chain orders (ERC-7683).
+
+The settler is the `Intents` contract. It locks the user's input on the origin chain. A filler
+delivers the output on the destination chain from its own funds, and then receives the input.
+"""
 
 from dataclasses import dataclass
 
@@ -23,8 +27,9 @@ _CALLS = {
     "trade": (CallKind.CREDIT_REQUEST, CallKind.TRADE),
     "fill": (CallKind.APPROVAL, CallKind.FILL_ORDER) * 3,
 }
-"""The calls that each action pays for. A fill counts three times, because the gas price may rise
-before it."""
+"""The transactions of each action in a trader's plan. "monitor" only watches the health factor. A
+fill counts three times, because the gas price may rise before it.
+"""
 _NATIVE_MARKETS = (symbol("ETH-USD"), symbol("WETH"))
 
 
@@ -43,7 +48,10 @@ class OrderStatus:
 def gas_cost(
     connection: Connection, chain: ChainSpec, action: str, prices: dict[bytes, int]
 ) -> int:
-    """Return an action's gas cost in µUSD, valued as ether; 0 if the network has no ether price."""
+    """Return an action's gas cost in µUSD, valued as ether; 0 if the network has no ether price.
+
+    Gas amounts depend on whether the chain has activated Ethereum's Amsterdam hard fork.
+    """
     amsterdam = connection.head(chain.id).amsterdam
     gas = sum(kind.assumed(amsterdam) for kind in _CALLS[action])
     native_e8 = next((prices[name] for name in _NATIVE_MARKETS if name in prices), 0)
@@ -51,13 +59,19 @@ def gas_cost(
 
 
 def default_fee(amount: int, token: Token, price_e8: int, gas_uusd: int) -> int:
-    """Return the fee to offer for delivering an amount, in the token's smallest unit."""
+    """Return the fee to offer for delivering an amount, in the token's smallest unit.
+
+    The fixed part is converted from µUSD (10**-6 USD) at a price in 10**-8 USD, hence the `+ 2`.
+    """
     fixed = ceil_div((FEE_UUSD + gas_uusd) * 10 ** (token.decimals + 2), price_e8)
     return ppm_ceil(amount, FEE_PPM) + fixed
 
 
 def has_recent_fills(connection: Connection, chain: ChainSpec) -> bool:
-    """Return whether any order was filled on a chain in the last `LOG_SPAN` blocks."""
+    """Return whether any order was filled on a chain in about the last `LOG_SPAN` blocks.
+
+    The range starts 64 blocks later, so that it still fits one query if new blocks arrive.
+    """
     first = max(chain.start_block, connection.head(chain.id).number - LOG_SPAN + 64)
     settler = connection.address(chain, "Intents")
     return bool(connection.watch(chain.id, settler, (topic("Intents", "Filled"),), first)())
@@ -70,7 +84,10 @@ def make_order(
     requested: tuple[Token, int],
     recipient: bytes,
 ) -> Order:
-    """Return an order. A recipient of 32 bytes is a margin account, and one of 20 an address."""
+    """Return an order to an address (20 bytes) or to a margin account (32 bytes).
+
+    A margin account is credited in the destination's newest vault.
+    """
     vault = vaults(connection, destination)[-1] if len(recipient) == 32 else b""
     return Order(
         input_token=offered[0].address,
@@ -118,7 +135,8 @@ def order_status(connection: Connection, origin: ChainSpec, order_id: bytes) -> 
     if not int(user, 16):
         return OrderStatus("not opened")
     destination = connection.chain(chain).id
-    late = connection.head(destination).timestamp > deadline  # read before the fill, which it ends
+    # Read the time first: if the deadline had passed, no fill can follow the read below.
+    late = connection.head(destination).timestamp > deadline
     (payee,) = connection.read(
         destination, address(far_settler), "Intents", "filled", keccak(order_id + data_hash)
     )

@@ -1,7 +1,10 @@
-"""Run a committee's distributed key generation over the network, and store its result.
+"""Run a committee's distributed key generation (DKG) over the network, and store its result.
 
-    members (bonded, with peers) ─▶ Terms ─▶ Ceremony ─ frames of channel CEREMONY ─▶ KeyShare
-                                                                         └▶ recovery record, public
+    bonded members ─▶ CeremonyTerms ─▶ Ceremony ─ frames of channel CEREMONY ─▶ KeyShare
+                                                                   └▶ public recovery record
+
+A ceremony is one run of the DKG for FROST threshold signatures. An epoch is the term of one
+committee and its key, and `committee.config` is the hash that identifies that committee.
 
 A member that has finished keeps answering the others while its epoch runs. A member that missed the
 end fetches the record from any member, and decrypts its share from it with its identity key.
@@ -64,7 +67,10 @@ class CeremonyFailed(LocalError):
 
 
 def terms_of(committee: Committee) -> CeremonyTerms:
-    """Return the terms that every member signs before any secret is generated."""
+    """Return the terms that every member signs before any secret is generated.
+
+    `TR` is the FROST ciphersuite for Taproot (BIP-340) signatures.
+    """
     peers = tuple(member.peer_id for member in committee.members)
     return CeremonyTerms(
         TR, committee.quorum, peers, committee.network, committee.epoch, committee.config
@@ -138,7 +144,12 @@ def _now() -> Instant:
 
 
 def hello_number(spec: NetworkSpec, committee: Committee) -> int | None:
-    """Return the number for a new hello, or None under rule set 1, whose members use none."""
+    """Return the sequence number for HELLO, the first message that a member sends in a ceremony.
+
+    It grows with every restart, so that peers can ignore an older HELLO. It is None under rule set
+    1,
+    the first version of the network's rules, whose members send no number.
+    """
     return time.time_ns() if rule_set_of(spec, committee) >= 2 else None
 
 
@@ -228,9 +239,9 @@ def save_share(
 ) -> None:
     """Write the encrypted share, and the public record that restores it with the identity key.
 
-    Existing files of this epoch are retired: those of a committee that was never installed, or
-    those
-    that remain after a share was lost.
+    Existing files of this epoch are retired. They belong to a committee that was never installed,
+    or
+    remain after a share was lost. `cost` is the Argon2id cost of deriving a key from the password.
 
     Raises:
         KeyFileError: a file cannot be written.
@@ -262,7 +273,8 @@ def read_recovery_record(folder: Path, request: bytes) -> bytes:
 async def recover_share(committee: Committee, keys: Keys, network: Network) -> GeneratedKey | None:
     """Fetch the ceremony's record from the other members, and return this keeper's share of it.
 
-    The record is that of the latest ceremony, because the key may have been reshared.
+    The record is that of the latest ceremony, because the key may have been reshared. The terms are
+    therefore compared without `old` and `dealers`, which only a resharing sets.
     """
     for member in committee.members:
         if member.peer_id == keys.peer_id:
@@ -285,9 +297,9 @@ async def fetch_committee(
     """
     for peer in peers:
         record = await _ask_record(peer, epoch.number, network)
-        hosts = () if record is None else record.terms.hosts
-        if len(hosts) == len(epoch.members):
-            members = tuple(map(Member, epoch.members, hosts))
+        peer_ids = () if record is None else record.terms.hosts
+        if len(peer_ids) == len(epoch.members):
+            members = tuple(map(Member, epoch.members, peer_ids))
             committee = registered_committee(spec, epoch, members)
             if committee is not None:
                 return committee

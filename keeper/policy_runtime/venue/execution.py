@@ -1,15 +1,16 @@
-"""Execute one act on a venue, and compute what it earned.
+"""Execute a liquidation on a third-party venue, and compute what it earned.
 
-An act is one call if the venue offers one (`Venue.whole`). Otherwise each step is a transaction,
-sized by the receipt of the step before it.
+An act is a policy's decision to liquidate: a list of steps, such as liquidate and sell. Its task is
+the id of the liquidation opportunity, and its view is the market data of the block on which the
+policy decided. An intent is a request to the transaction executor, identified by a key.
+
+If the venue can do all steps atomically, for example with a flash loan, the act is a single call: a
+`Whole`. Otherwise each step is a transaction, sized by the receipt of the step before it.
 
 Each intent is stored before it is sent. After a crash the same intents go to the executor again,
 which recognises them, so nothing is done twice. A sale that fails stays open and is retried; seized
 collateral does not count as earned before it is sold. Earnings come from the receipts' transfers
-and fees, at the prices of the latest view.
-
-An act is a policy's decision to liquidate: a list of steps. An intent is a request to the
-transaction executor, identified by a key.
+and fees, at the prices of the latest view, plus any profit that stays inside the venue.
 """
 
 from collections.abc import Callable, Sequence
@@ -43,7 +44,7 @@ WHOLE = "whole"
 """The step name under which an act's single call is stored."""
 MICRO_PER_WEI = 10**20
 """wei · price (10**-8 USD) per µUSD: 10**18 · 10**8 / 10**6."""
-CANNOT_SIMULATE = "the endpoints cannot rehearse a contract that is not deployed yet"
+CANNOT_SIMULATE = "the endpoints cannot simulate a contract that is not deployed yet"
 ESTIMATED = "the profit is the policy's estimate"
 
 
@@ -52,13 +53,13 @@ class ActResult:
     """The result of one act. Amounts are µUSD.
 
     Args:
-        task: its id.
-        outcomes: of the steps tried.
-        receipts: of the steps mined.
-        predicted: the profit in the simulation of the whole call, or else the policy's estimate.
-        realised: from the receipts.
-        unpriced: tokens that moved and have no price, so `realised` leaves them out.
-        kept: whether it holds what it seized, as no sale was asked for.
+        task: the id of the liquidation opportunity.
+        outcomes: the outcome of each step that was tried.
+        receipts: the receipt of each step that was mined.
+        predicted: the profit in the simulation of the single call, or else the policy's estimate.
+        realised: the profit according to the receipts.
+        unpriced: each (chain, token) that moved and has no price, so `realised` leaves it out.
+        kept: whether the keeper holds the seized collateral, because the act has no sale.
         caveat: why a mode that sends nothing could not confirm `predicted`, or an empty text.
         failure: why the simulation failed, or an empty text.
     """
@@ -101,7 +102,14 @@ class StoredCall:
 
 @dataclass(frozen=True, slots=True)
 class StartedAct:
-    """An act with its view's block, a step's fee cap in wei, and that block's time if known."""
+    """An act in progress.
+
+    Args:
+        act: the policy's decision.
+        view: the number of the block on which the policy decided.
+        fee_cap: the maximum fee of one step.
+        now_s: that block's timestamp, or 0 if it is not known.
+    """
 
     act: Act
     view: int
@@ -122,7 +130,7 @@ class StartedAct:
 
 
 class ActStore:
-    """Acts under way, and the intent of every step that was built."""
+    """Stores the acts in progress and the call of each step, in the `desk_*` tables."""
 
     def __init__(self, store: Store, venue: str) -> None:
         store.table(
@@ -188,16 +196,16 @@ async def execute(
         UnsoldCollateral: what it seized is not sold yet; the act stays open.
         ValueError: the plan, or a step of it, is not one of this venue's; the act has ended.
     """
-    work = _ActExecution(executor, venue, started, keeper, acts)
+    execution = _ActExecution(executor, venue, started, keeper, acts)
     try:
         plan = started.plan()
         if acts.stored_call(plan.task, WHOLE) is not None:  # continue after a crash
-            return await work.as_single_call(plan, None)
+            return await execution.as_single_call(plan, None)
         if acts.stored_call(plan.task, plan.steps[0].id) is None:
             whole = await single_call_of(venue, plan.steps, keeper)
             if whole is not None:
-                return await work.as_single_call(plan, whole)
-        return await work.in_steps(plan)
+                return await execution.as_single_call(plan, whole)
+        return await execution.in_steps(plan)
     except ValueError:
         acts.end(started.act.task)
         raise
@@ -237,7 +245,9 @@ class _ActExecution:
                 fault.culprit, fault.reason, f"{CANNOT_SIMULATE} ({fault.detail})"
             ) from fault
         result = ActResult(plan.task, (outcome,), (), self.started.act.profit, 0)
-        if whole is not None and outcome.status is Status.RECORDED:  # shadow mode simulates here
+        if (
+            whole is not None and outcome.status is Status.RECORDED
+        ):  # only shadow mode records without simulating
             try:
                 simulations.append(await self._simulate(whole))
             except RemoteFault as fault:
@@ -278,7 +288,7 @@ class _ActExecution:
         return replace(result, predicted=whole.gained(simulation.output) - cost // MICRO_PER_WEI)
 
     async def in_steps(self, plan: Plan) -> ActResult:
-        """Do one step after another."""
+        """Send each step as its own transaction, and stop at the first that fails."""
         if self._live and self.acts.stored_call(plan.task, plan.steps[0].id) is None:
             self.acts.begin(self.started)
         outcomes: list[TaskOutcome] = []
@@ -317,20 +327,23 @@ class _ActExecution:
         code: bytes = b"",
         on_simulated: Callable[[Simulation, Fees], None] | None = None,
     ) -> TaskOutcome:
-        """Submit a step's stored call; build and store it first if there is none."""
+        """Submit a step's stored call, which is built and stored first if there is none.
+
+        The method returns once the transaction is mined, without waiting for finality.
+        """
         stored = self.acts.stored_call(plan.task, name)
         tries = 0 if stored is None else stored.tries
         if stored is None or not stored.to:
-            made = call_venue(lambda: call(tries))
-            assert made is not None, "a call is passed unless one is stored"
+            built = call_venue(lambda: call(tries))
+            assert built is not None, "a call is passed unless one is stored"
             now_s = self.started.now_s if name == WHOLE else 0
             now_s = now_s or (await self.venue.chain.head()).timestamp
-            stored = StoredCall(made.to, made.data, now_s + EXECUTE.life_s, tries)
+            stored = StoredCall(built.to, built.data, now_s + EXECUTE.life_s, tries)
             if self._live:
                 self.acts.store_call(plan.task, name, stored)
-        again = tries.to_bytes(8, "big") if tries else b""
+        retry_suffix = tries.to_bytes(8, "big") if tries else b""
         intent = Intent(
-            key=keccak(plan.task + name.encode() + again),
+            key=keccak(plan.task + name.encode() + retry_suffix),
             chain=self.venue.chain.id,
             role=SenderRole.URGENT,
             to=stored.to,

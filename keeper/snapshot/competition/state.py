@@ -1,9 +1,13 @@
-"""The auctions' agreed state and its canonical encoding: rounds, open tasks and open awards.
+"""The replicated state of the keepers' commit-reveal auctions, and its canonical encoding.
 
     round   collecting ──▶ revealing ──▶ awarded       opened in every view that needs one
     task    open ──▶ awarded ──▶ executed | voided
 
+An award gives the best bidders turns, in rank order, to execute a liquidation. A charge is a
+penalty that slashes part of a keeper's bond.
+
 Everything is bounded: rounds by their age, tasks and awards by constants, `recent` by governance.
+The annotations `BigInt`, `Grouped`, `Inline` and `OmitDefault` affect only the encoding.
 """
 
 from collections.abc import Mapping
@@ -22,19 +26,21 @@ MAX_CHARGES = 1024
 
 
 Excused = Mapping[Inline[tuple[ChainId, bytes]], int]
-"""(chain, member) → highest block number that is excused; an empty member stands for all."""
+"""(chain, member) → the highest block number up to which signing a wrong block is not slashed. An
+empty member stands for all members.
+"""
 _Window = Annotated[int, Grouped("window")]
 
 
 @dataclass(frozen=True, slots=True)
 class Round:
-    """A round whose commitments are frozen.
+    """An auction round that accepts no more commitments and waits for reveals.
 
     Args:
-        view: the view it was opened in; bids name it.
+        view: the view in which the round was opened, which bids use to identify it.
         frozen: (bidder, commitment), sorted.
-        opened: (bidder, revealed body), sorted.
-        age: views since it was frozen.
+        opened: (bidder, revealed bids), sorted.
+        age: the views since the commitments were frozen.
     """
 
     view: int
@@ -45,18 +51,25 @@ class Round:
 
 @dataclass(frozen=True, slots=True)
 class OpenAward:
-    """An award that has not ended on its chain.
+    """An award that is not yet executed, voided or expired.
+
+    Times are on the clock of the position's chain: seconds, or blocks for generation 1 contracts.
 
     Args:
-        task: what it is for, as it was when awarded.
-        leaf: what its chain records when it is executed.
+        task: the task as it was when awarded.
+        leaf: the award's Merkle leaf, which the contract records on execution.
         ranks: the keepers that may execute it, the winner first.
-        price: µUSD the winner pays.
-        lock: the winner's bond at stake.
-        start, exclusive, step, open_at, last: windows by the target chain's clock.
-        liable: whether the winner can be charged: in every view since the award, the account was
-            unhealthy, liquidations were allowed, and the state of its chain was not old.
-        void_until: block until which an attestation that ends it is on its way; 0: none.
+        price: the µUSD that the winner pays.
+        lock: the part of the winner's bond that is at stake.
+        start: the start of the winner's turn.
+        exclusive: the length of the winner's turn.
+        step: the length of each later rank's turn.
+        open_at: the end of the last rank's turn.
+        last: the award's expiry.
+        liable: whether the winner can be slashed: in every view since the award, the account was
+            unhealthy, liquidations were allowed, and the state of its chain was not stale.
+        void_until: the expiry of a pending decision that voids the award because the account has
+            recovered, or 0 if there is none.
     """
 
     task: LiquidationTask
@@ -75,7 +88,7 @@ class OpenAward:
 
 @dataclass(frozen=True, slots=True)
 class Charge:
-    """A penalty that is due for a task or commitment, in bond units. The beneficiary gets half."""
+    """A slashing penalty for a task or commitment, in bond units. The beneficiary gets half."""
 
     task: bytes
     keeper: bytes
@@ -85,7 +98,7 @@ class Charge:
 
 @dataclass(frozen=True, slots=True)
 class SealedCharge:
-    """A sealed charge, its leaf, and its expiry on the hub."""
+    """A charge that the committee has signed, its Merkle leaf, and its expiry on the hub."""
 
     charge: Charge
     leaf: bytes
@@ -94,22 +107,23 @@ class SealedCharge:
 
 @dataclass(frozen=True, slots=True)
 class AwardState:
-    """The state of the award rule.
+    """The auction state that each view passes to the next.
 
     Args:
-        collecting: view whose round takes commitments now; 0: none.
+        collecting: the view whose round takes commitments now, or 0.
         late: older rounds for which no commitment was reported yet, oldest first.
-        revealing: frozen rounds, oldest first.
-        tasks: open and not awarded, riskiest first.
+        revealing: rounds that wait for reveals, oldest first.
+        tasks: tasks that are not awarded yet, riskiest first.
         awards: open awards, sorted by task id.
         recent: winners of the last awards, newest last.
-        missed: recent missed turns, by keeper.
-        windows: (chain, market, window, µUSD awarded in it), sorted.
+        missed: each keeper's recent failures to execute an award or to reveal a bid.
+        windows: usage of the rate limit on liquidations, as (chain, market, period number, µUSD
+            awarded in that period), sorted.
         charges: penalties that did not fit into the view they were due in, oldest first.
         in_flight: penalties in flight to the hub, oldest first; one that expires is due again.
-        nonce: numbers penalties.
-        epoch: the epoch of the rounds.
-        excused: false heads that are not charged (false_heads.py).
+        nonce: the number of the next penalty.
+        epoch: the committee term to which the rounds belong.
+        excused: blocks whose signers are not slashed, as after a finality failure (false_heads.py).
         orders: the auctions of cross-chain orders, which share the rounds (orders.py).
     """
 

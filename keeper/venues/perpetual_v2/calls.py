@@ -1,8 +1,10 @@
-"""Perpetual Protocol v2 ("Curie"), unmodified: margin read by call, liquidations as calls.
+"""Encode calls to Perpetual Protocol v2 ("Curie"), and decode its responses and events.
 
-    account_reads ─▶ account value, requirement, size, open notional, liquidatable size
+    account_reads ─▶ account value, margin requirement, position size, open notional
     liquidate(step) ─▶ ClearingHouse.liquidate(trader, baseToken, size)
-    liquidation_in  ─▶ what a PositionLiquidated closed and paid
+    find_liquidation ─▶ the size and penalty in a PositionLiquidated event
+
+A `Read` is an `eth_call`, a `Call` is a transaction, and a `Leg` is one position of an account.
 
 A liquidator takes the position over at the mark price, so it needs free collateral of its own and
 should close or hedge what it took. The penalty is a share of that notional; half of it is the
@@ -25,11 +27,12 @@ DECIMALS = 18
 UNITS_PER_UUSD = 10**12
 """Protocol units of one µUSD."""
 LIQUIDATION_GAS = 1_700_000
-"""Measured 1.61 million."""
+"""A liquidation was measured at 1.61 million gas."""
 MAX_FEED_AGE_S = 48 * 3_600
-"""Twice the longest time that a price feed may stay as it is."""
+"""Twice the longest heartbeat of a price feed."""
 HAS_OPEN_ORDERS = "CH_CLWTISO"
-"""ClearingHouse: a trader who provides liquidity is not liquidated before that is cancelled."""
+"""The revert code for a trader who provides liquidity, which must be cancelled before liquidation.
+"""
 POSITION_LIQUIDATED = type_hash(
     "PositionLiquidated(address,address,uint256,uint256,uint256,address)"
 )
@@ -39,7 +42,7 @@ POSITION_CHANGED = type_hash(
     "PositionChanged(address,address,int256,int256,uint256,int256,int256,uint256)"
 )
 ACCOUNT_READS = 4
-"""Reads of one trader."""
+"""The number of calls that `account_reads` returns."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -47,10 +50,10 @@ class PerpMarket:
     """One market of one deployment.
 
     Args:
-        chain: where.
-        clearing: ClearingHouse.
-        balance: AccountBalance.
-        config: ClearingHouseConfig.
+        chain: the deployment's chain.
+        clearing: the address of ClearingHouse.
+        balance: the address of AccountBalance.
+        config: the address of ClearingHouseConfig.
         base: the market's base token.
         asset: the market's 32-byte symbol.
     """
@@ -65,7 +68,7 @@ class PerpMarket:
 
 @dataclass(frozen=True, slots=True)
 class PerpRatios:
-    """Ratios of a deployment, ppm: margin to keep, and what the liquidator is paid."""
+    """A deployment's maintenance margin ratio and liquidation bonus, in ppm."""
 
     margin_ppm: int
     bonus_ppm: int
@@ -73,7 +76,7 @@ class PerpRatios:
 
 @dataclass(frozen=True, slots=True)
 class PerpTrader:
-    """One trader's numbers; money in µUSD, sizes in 10**-18."""
+    """A trader's account value, margin requirement and position: µUSD, and sizes in 10**-18."""
 
     value: int
     requirement: int
@@ -95,19 +98,19 @@ def ratio_reads(market: PerpMarket) -> tuple[Read, ...]:
 
 
 def decode_ratios(outputs: Sequence[bytes]) -> PerpRatios:
-    """Return the ratios; the protocol holds them in ppm."""
+    """Decode the responses to `ratio_reads`. The protocol holds the ratios in ppm."""
     margin, penalty = (int(decode_output(("uint24",), data)[0]) for data in outputs)
     return PerpRatios(margin, penalty // 2)
 
 
 def account_reads(market: PerpMarket, trader: bytes) -> tuple[Read, ...]:
     """Return the reads of one trader."""
-    both = (trader, market.base)
+    trader_and_token = (trader, market.base)
     return (
         Read(market.clearing, calldata("getAccountValue(address)", trader)),
         Read(market.balance, calldata("getMarginRequirementForLiquidation(address)", trader)),
-        Read(market.balance, calldata("getTakerPositionSize(address,address)", *both)),
-        Read(market.balance, calldata("getTakerOpenNotional(address,address)", *both)),
+        Read(market.balance, calldata("getTakerPositionSize(address,address)", *trader_and_token)),
+        Read(market.balance, calldata("getTakerOpenNotional(address,address)", *trader_and_token)),
     )
 
 
@@ -123,15 +126,15 @@ def traders(market: PerpMarket, logs: Iterable[Log]) -> frozenset[bytes]:
 
 
 def feed_read(feed: bytes) -> Read:
-    """Return the read of an aggregator's newest answer."""
+    """Return the read of a Chainlink feed's latest price."""
     return Read(feed, calldata("latestRoundData()"))
 
 
 def decode_feed_price(data: bytes, now_s: int) -> int:
-    """Return an aggregator's answer in its own unit.
+    """Return a Chainlink feed's price, with the feed's own decimals.
 
     Raises:
-        ValueError: it has no positive answer, or no recent one.
+        ValueError: the price is not positive, or is stale.
     """
     _, answer, _, updated, _ = decode_output(
         ("uint80", "int256", "uint256", "uint256", "uint80"), data
@@ -146,10 +149,12 @@ def decode_feed_price(data: bytes, now_s: int) -> int:
 
 
 def decode_trader(outputs: Sequence[bytes]) -> PerpTrader:
-    """Return a trader from the answers to `account_reads`; value floored, requirement as is."""
-    value, need, size, notional = (int(decode_output(("int256",), data)[0]) for data in outputs)
+    """Decode the responses to `account_reads`, rounding the value down and the requirement up."""
+    value, requirement, size, notional = (
+        int(decode_output(("int256",), data)[0]) for data in outputs
+    )
     return PerpTrader(
-        value // UNITS_PER_UUSD, -(-need // UNITS_PER_UUSD), size, notional // UNITS_PER_UUSD
+        value // UNITS_PER_UUSD, -(-requirement // UNITS_PER_UUSD), size, notional // UNITS_PER_UUSD
     )
 
 
@@ -162,7 +167,7 @@ def liquidatable_read(market: PerpMarket, trader: bytes, value: int) -> Read:
 
 
 def refusal_text(reason: str) -> str:
-    """Return in words why a liquidation failed."""
+    """Return a liquidation's revert reason as a readable message."""
     if HAS_OPEN_ORDERS in reason:
         return (
             "the trader provides liquidity, which must be cancelled first (cancelAllExcessOrders)"
@@ -171,7 +176,7 @@ def refusal_text(reason: str) -> str:
 
 
 def decode_size(data: bytes) -> int:
-    """Return a signed size."""
+    """Decode the response to `liquidatable_read`: a signed position size."""
     return int(decode_output(("int256",), data)[0])
 
 
@@ -186,7 +191,7 @@ def decode_mark_price(data: bytes) -> int:
 
 
 def legs_of(market: PerpMarket, trader: PerpTrader) -> list[Leg]:
-    """Return the trader's leg in this market, if any."""
+    """Return the trader's position in this market as a list of at most one leg."""
     if not trader.size:
         return []
     return [
@@ -226,7 +231,7 @@ def liquidation_call(market: PerpMarket, trader: bytes, size: int) -> Call:
 
 @dataclass(frozen=True, slots=True)
 class PerpLiquidation:
-    """What one liquidation did: notional and the whole penalty in µUSD, size in 10**-18."""
+    """One executed liquidation: notional and total penalty in µUSD, size in 10**-18."""
 
     trader: bytes
     notional: int
@@ -240,7 +245,7 @@ class PerpLiquidation:
 
 
 def find_liquidation(market: PerpMarket, logs: Iterable[Log]) -> PerpLiquidation | None:
-    """Return what a receipt's liquidation did, or None when there was none."""
+    """Return the liquidation in a receipt's logs, or None if there is none."""
     for log in logs:
         if log.address == market.clearing and log.topics[:1] == (POSITION_LIQUIDATED,):
             words = [int.from_bytes(log.data[at : at + 32], "big") for at in range(0, 96, 32)]
