@@ -76,6 +76,8 @@ def until(at: int) -> dict[str, Any]:
 
 def _text(value: object) -> Text:
     """Return a value as literal text, without markup and with control characters escaped."""
+    if isinstance(value, bytes):
+        value = "0x" + value.hex()
     return value if isinstance(value, Text) else Text(printable_lines(str(value)))
 
 

@@ -1,10 +1,12 @@
 """`keeper coins`: amounts and addresses as people type them, and mistakes that send nothing."""
 
 import json
+import re
 from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
+from typer.testing import CliRunner
 
 from keeper.chain.bitcoin.encoding import address, locking_script, pay_to_taproot
 from keeper.chain.bitcoin.exit import parse_descriptor
@@ -95,3 +97,8 @@ def test_an_address_is_shown_once_the_ledger_knows_the_owner() -> None:
     env.key(KEYS[1])
     later = deposit_address(SimpleNamespace(tables={CHAIN_OF_ENV: env.table}), spec, ACCOUNTS[0])  # type: ignore[arg-type]
     assert later.address != found.address  # the old one is never shown again
+
+
+def test_a_public_key_is_printed_in_hex(tmp_path) -> None:
+    shown = CliRunner().invoke(coins.app, ["key", str(tmp_path / "key")]).output
+    assert re.search("0x[0-9a-f]{64}", shown)
