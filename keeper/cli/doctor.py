@@ -106,6 +106,7 @@ def examine(folder: Path, *, offline: bool) -> Iterator[Finding]:
         seen = trio.run(_chains, settings, spec, keys, status is not None)
         yield from seen.found
         for chain, client in sorted(settings.light_client.items()):
+            yield trio.run(light_clients.check_trust, ChainId(chain), client, settings.store_file)
             yield trio.run(light_clients.check_gloas, ChainId(chain), client)
         yield machine.clock(time.time(), seen.heads)
         yield from trio.run(guard.examine, settings, keys, is_running(settings.home))

@@ -2,7 +2,7 @@
 
     /eth/v1/beacon/light_client/bootstrap/{root}   updates   finality_update   optimistic_update
 
-It also reads the node's fork schedule from /eth/v1/config/spec, which is JSON and is not verified.
+It also reads the node's fork schedule and genesis, which are JSON and are not verified.
 Each request opens a connection, because a light client makes only a few per epoch. The caller
 verifies the responses and sets the timeouts. https URLs use TLS.
 Source: ethereum/beacon-APIs, light client.
@@ -126,6 +126,21 @@ class BeaconRest:
             return ScheduledFork(epoch, bytes.fromhex(spec["GLOAS_FORK_VERSION"][2:]))
         except (ArithmeticError, AttributeError, KeyError, RecursionError, TypeError, ValueError):
             raise self._malformed(ValueError("config/spec has no valid Gloas fork")) from None
+
+    async def identity(self) -> tuple[int, int, bytes]:
+        """Return the node's execution chain id or 0, its genesis time and its validators root.
+
+        Raises:
+            RemoteFault: a request failed, or the data is malformed.
+        """
+        paths = "/eth/v1/config/spec", "/eth/v1/beacon/genesis"
+        bodies = [await self._get(path, "application/json") for path in paths]
+        try:
+            spec, genesis = (json.loads(body)["data"] for body in bodies)
+            root = bytes.fromhex(genesis["genesis_validators_root"][2:])
+            return int(spec.get("DEPOSIT_CHAIN_ID", 0)), int(genesis["genesis_time"]), root
+        except (ArithmeticError, AttributeError, KeyError, RecursionError, TypeError, ValueError):
+            raise self._malformed(ValueError("it reports no valid chain id or genesis")) from None
 
     def _malformed(self, error: ValueError) -> RemoteFault:
         return RemoteFault(self.name, Reason.MALFORMED, str(error))

@@ -70,6 +70,19 @@ class UpdateSource(Protocol):
         ...
 
 
+def spec_of(settings: LightClientConfig) -> BeaconSpec:
+    """Return the beacon chain's constants of a `[light_client]` section."""
+    return BeaconSpec(
+        settings.genesis_validators_root,
+        tuple(sorted(settings.forks.items())),
+        slots_per_epoch=settings.slots_per_epoch,
+        epochs_per_period=settings.epochs_per_period,
+        trusting_slots=TRUSTING_S // settings.seconds_per_slot,
+        gloas_epoch=settings.gloas_epoch if settings.gloas_epoch >= 0 else None,
+        gloas_trusting_slots=GLOAS_TRUSTING_S // settings.seconds_per_slot,
+    )
+
+
 def configured(
     chain: ChainId,
     settings: LightClientConfig,
@@ -87,15 +100,7 @@ def configured(
     Raises:
         ConfigError: the beacon node's address is not an HTTP URL.
     """
-    spec = BeaconSpec(
-        settings.genesis_validators_root,
-        tuple(sorted(settings.forks.items())),
-        slots_per_epoch=settings.slots_per_epoch,
-        epochs_per_period=settings.epochs_per_period,
-        trusting_slots=TRUSTING_S // settings.seconds_per_slot,
-        gloas_epoch=settings.gloas_epoch if settings.gloas_epoch >= 0 else None,
-        gloas_trusting_slots=GLOAS_TRUSTING_S // settings.seconds_per_slot,
-    )
+    spec = spec_of(settings)
     return LightClientService(
         chain,
         BeaconRest(settings.beacon),

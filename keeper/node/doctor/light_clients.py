@@ -1,15 +1,73 @@
-"""Compare each light client's Gloas settings with the fork schedule of its beacon node."""
+"""Compare each light client's settings with its beacon node: chain, trusted root and Gloas."""
+
+import time
+from contextlib import closing, suppress
+from pathlib import Path
 
 import trio
 
 from keeper.chain.light_client.rest import BeaconRest, ScheduledFork
-from keeper.common.errors import ConfigError, RemoteFault
+from keeper.chain.light_client.service import spec_of
+from keeper.chain.light_client.spec import ForbiddenUpdate
+from keeper.chain.light_client.ssz import BadEncoding
+from keeper.chain.light_client.trust import TrustedState, TrustStore, from_bootstrap
+from keeper.common.errors import ConfigError, RemoteFault, StoreError
+from keeper.common.store import Store
 from keeper.common.units import ChainId
 from keeper.node.doctor.finding import Finding, failure, ok, warning
 from keeper.settings.sections import LightClientConfig
 
 TIMEOUT_S = 10.0
 """Timeout for one response of a beacon node."""
+
+
+async def check_trust(chain: ChainId, settings: LightClientConfig, database: Path) -> Finding:
+    """Check that the settings name the beacon node's chain, and that the client can start."""
+    check, why = f"chain_{chain}_light_client", f"no answer in {3 * TIMEOUT_S:g} s"
+    with trio.move_on_after(3 * TIMEOUT_S):
+        try:
+            return await _trust(check, chain, settings, _stored(chain, settings, database))
+        except (ConfigError, RemoteFault) as error:
+            why = str(error)
+    text = f"cannot compare the genesis and trusted_root with the beacon node: {why}"
+    return warning(check, text, f"check beacon in [light_client.{chain}]")
+
+
+def _stored(chain: ChainId, settings: LightClientConfig, database: Path) -> TrustedState | None:
+    with suppress(StoreError, BadEncoding), closing(Store(database, read_only=True)) as store:
+        return TrustStore(store, chain, spec_of(settings), settings.trusted_root).load()
+    return None
+
+
+async def _trust(
+    check: str, chain: ChainId, settings: LightClientConfig, state: TrustedState | None
+) -> Finding:
+    beacon, spec = BeaconRest(settings.beacon), spec_of(settings)
+    section, root = f"[light_client.{chain}]", settings.trusted_root
+    served, genesis_time, validators = await beacon.identity()
+    if served not in (0, chain):
+        text = f"the beacon node belongs to chain {served}, not {chain}"
+        return failure(check, text, f"correct beacon in {section}")
+    if (genesis_time, validators) != (settings.genesis_time, settings.genesis_validators_root):
+        text = (
+            f"the beacon node reports genesis_time {genesis_time} and genesis_validators_root"
+            f" 0x{validators.hex()[:64]}, which differ from the settings"
+        )
+        return failure(check, text, f"confirm them with a second source, and correct {section}")
+    remedy = f"set trusted_root in {section} to a recent finalized block's root"
+    try:
+        state = state or from_bootstrap(
+            spec, root, await beacon.bootstrap(root, spec.committee_size)
+        )
+    except (RemoteFault, ForbiddenUpdate) as error:
+        return failure(check, f"the light client cannot start from trusted_root: {error}", remedy)
+    slot = state.finalized.beacon.slot
+    now = (int(time.time()) - genesis_time) // settings.seconds_per_slot
+    if now - slot > spec.max_age(now):
+        return failure(
+            check, f"the trusted slot {slot:,} is older than the trusting period", remedy
+        )
+    return ok(check, f"the light client trusts slot {slot:,}")
 
 
 async def check_gloas(chain: ChainId, settings: LightClientConfig) -> Finding:
