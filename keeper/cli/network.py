@@ -89,6 +89,7 @@ async def _block_timings(plan: NetworkPlan) -> dict[ChainId, BlockTiming]:
     timings = {}
     for chain in plan.chains:
         feeds = [*(one.feed for one in chain.tokens), *(one.feed for one in chain.markets)]
+        feeds += [one.address for one in plan.ledger_feeds(chain.id)]
         measure = partial(network_plan.measure, feeds=feeds)
         timings[chain.id] = await over(chain.rpc, chain.id, measure)
     return timings
@@ -134,6 +135,12 @@ def verify(
         for chain, timing in timings.items()
     }
     rows |= {f"feeds on chain {one.id}": _feed_prices(one, timings[one.id]) for one in plan.chains}
+    for ledger in plan.ledgers:
+        price = timings[plan.hub].prices_e8.get(ledger.feed.address, 0) / 1e8
+        rows[f"chain {ledger.spec.id}"] = (
+            f"{ledger.spec.ledger} from block {ledger.spec.start_block:,}, a coin at ${price:,.6g};"
+            " `keeper doctor` checks each keeper's daemons"
+        )
     rows["waits"] = f"a timelock of {plan.timelock_s:,} s for a new committee, as planned"
     rows[SEATS] = describe_takeover(
         plan.committee_size, numbers.rotation.seats, plan.min_bond, descriptor.RULE_SETS[-1]
@@ -252,14 +259,16 @@ async def _deploy(
             )
 
         typer.echo(f"chain {chain.id}: deploying; this takes several blocks", err=True)
-        specs.append(await over(chain.rpc, chain.id, work))
+        spec = await over(chain.rpc, chain.id, work)
+        feeds = sorted((*spec.feeds, *plan.ledger_feeds(chain.id)), key=lambda one: one.market)
+        specs.append(replace(spec, feeds=tuple(feeds)))
         typer.echo(f"chain {chain.id}: {len(specs[-1].contracts)} contracts are mined", err=True)
     return NetworkSpec(
         network,
         started["genesis_time_ms"],
         plan.tick_ms,
         plan.hub,
-        tuple(specs),
+        tuple(sorted((*specs, *(one.spec for one in plan.ledgers)), key=lambda one: one.id)),
         numbers.encode(),
         plan.committee_size,
         rule_set=RULE_SETS[-1],

@@ -104,10 +104,13 @@ async def plan_changes(hub: EvmChain, plan: NetworkPlan, spec: NetworkSpec) -> l
         tokens = {(symbol(one.symbol), one.address) for one in chain.tokens}
         feeds = {(symbol(one.symbol), one.feed) for one in chain.tokens}
         feeds |= {(one.symbol, one.feed) for one in chain.markets}
+        feeds |= {(one.market, one.address) for one in plan.ledger_feeds(chain.id)}
         if tokens != {(one.asset, one.address) for one in deployed.tokens}:
             changes.append(f"chain {chain.id} has other tokens")
         if feeds != {(one.market, one.address) for one in deployed.feeds}:
             changes.append(f"chain {chain.id} has other feeds")
+    if {one.spec for one in plan.ledgers} != {one for one in spec.chains if one.ledger}:
+        changes.append("it has other Bitcoin chains")
     return changes
 
 
@@ -118,11 +121,12 @@ def deployed_rows(plan: NetworkPlan, spec: NetworkSpec) -> dict[str, Any]:
         ConfigError: the plan and the descriptor have different chains.
     """
     urls = {chain.id: chain.rpc for chain in plan.chains}
-    if urls.keys() != {chain.id for chain in spec.chains}:
+    chains = [chain for chain in spec.chains if not chain.ledger]
+    if urls.keys() != {chain.id for chain in chains}:
         raise ConfigError("the plan names other chains than the descriptor beside it")
     versions = {
         one.id: trio.run(over, urls[one.id], one.id, partial(contract_versions, chain=one))
-        for one in spec.chains
+        for one in chains
     }
     on_hub = partial(trio.run, over, urls[spec.hub], spec.hub)
     changed = on_hub(partial(plan_changes, plan=plan, spec=spec))
@@ -133,7 +137,7 @@ def deployed_rows(plan: NetworkPlan, spec: NetworkSpec) -> dict[str, Any]:
         "bond value": f"{bond_value(Parameters.decode(spec.parameters))}, as deployed",
         "deployment": f"differs from the plan: {'; '.join(changed)}" if changed else COMPLETE,
         "committee": "registered" if founded else "not registered yet: keeper network found",
-        "contracts": f"{sum(len(chain.contracts) for chain in spec.chains)}, as released",
+        "contracts": f"{sum(len(chain.contracts) for chain in chains)}, as released",
         "release": f"{release}, not audited",
         "unsafe_contracts": False,
     }

@@ -13,6 +13,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from decimal import Decimal
+from functools import reduce
 from pathlib import Path
 from typing import Any
 
@@ -34,7 +35,9 @@ from keeper.devnet.deploy import (
     THRESHOLD_PPM,
     Delays,
 )
+from keeper.devnet.ledger_plan import LedgerPlan, read_ledger, with_ledger
 from keeper.settings.feed_check import wrong_feed
+from keeper.settings.network import Feed
 from keeper.settings.parameters import ChainParameters, Parameters
 from keeper.settings.parameters.json_format import parse
 
@@ -78,6 +81,7 @@ hub = {hub}
 # Optional. The price of the hub's native token in dollars, at which bonds are valued. By default it
 # is read from this plan's feed for that token, such as the feed of ETH-USD or WETH.
 # native_usd = "3000"
+# To accept bitcoin, see docs/how-to/deposit-bitcoin.md. Add it before you deploy.
 {chains}"""
 HEARTBEAT_S = 86_400
 """A feed's default heartbeat: the longest in common use."""
@@ -158,6 +162,11 @@ class NetworkPlan:
     timelock_s: int = Delays.production().timelock
     native_e8: int = 0
     """The price of the hub's native token in 10**-8 dollars; 0 if the plan does not state it."""
+    ledgers: tuple[LedgerPlan, ...] = ()
+
+    def ledger_feeds(self, chain: ChainId) -> list[Feed]:
+        """Return the feeds on a chain that price the coins of the Bitcoin chains."""
+        return [one.feed for one in self.ledgers] if chain == self.hub else []
 
     @property
     def id(self) -> bytes:
@@ -264,13 +273,21 @@ def read(path: Path) -> NetworkPlan:
     try:
         raw = toml_of(read_text(path))
         known = {field.name for field in dataclasses.fields(NetworkPlan)}
-        known -= {"folder", "native_e8"}
+        known -= {"folder", "native_e8", "ledgers"}
         if unexpected := (set(raw) ^ known) - _OPTIONAL:
             unknown_keys = min(unexpected)
             raise ValueError(
                 f"{unknown_keys!r} is {'unknown' if unknown_keys in raw else 'missing'}"
             )
-        chains = tuple(_chain(chain, row) for chain, row in sorted(raw["chains"].items()))
+        rows = sorted(raw["chains"].items())
+        chains = tuple(_chain(chain, row) for chain, row in rows if "ledger" not in row)
+        ledgers = tuple(
+            read_ledger(chain, row, _heartbeat(row, f"chain {chain}"))
+            for chain, row in rows
+            if "ledger" in row
+        )
+        if len({one.feed.market for one in ledgers}) < len(ledgers):
+            raise ValueError("two Bitcoin chains have the same coin")
         plan = NetworkPlan(
             str(raw["name"]),
             str(raw["set"]),
@@ -283,6 +300,7 @@ def read(path: Path) -> NetworkPlan:
             _whole(raw.get("payout_s", DAY_S), "payout_s"),
             _whole(raw.get("timelock_s", Delays.production().timelock), "timelock_s"),
             _amount(raw, "native_usd", PRICE_DECIMALS, 0),
+            ledgers,
         )
         if 1000 * plan.payout_s < plan.tick_ms or not 1 <= plan.timelock_s <= 7 * DAY_S:
             raise ValueError("payout_s is at least one tick, and timelock_s from 1 s to 7 days")
@@ -358,6 +376,10 @@ def parameters(plan: NetworkPlan, timings: Mapping[ChainId, BlockTiming]) -> Par
     Raises:
         ConfigError: the set's file cannot be used.
     """
+    return reduce(with_ledger, plan.ledgers, _named_set(plan, timings))
+
+
+def _named_set(plan: NetworkPlan, timings: Mapping[ChainId, BlockTiming]) -> Parameters:
     base = Parameters.devnet([chain.id for chain in plan.chains])
     if plan.set == "devnet":
         return base
@@ -512,6 +534,10 @@ def faults(
                 yield f"{where}: the set has no market {symbol_text(market.symbol)}"
         feeds = [(one.symbol, one.feed, one.heartbeat_s) for one in chain.tokens]
         feeds += [(symbol_text(one.symbol), one.feed, one.heartbeat_s) for one in chain.markets]
+        for coin in plan.ledger_feeds(chain.id):
+            feeds.append((symbol_text(coin.market), coin.address, coin.heartbeat_s))
+            if coin.market not in known:
+                yield f"the set has no collateral {symbol_text(coin.market)}: use a file as `set`"
         for name, feed, heartbeat in feeds:
             reported = timing.descriptions.get(feed, ""), timing.prices_e8.get(feed, 0)
             if wrong := wrong_feed(numbers.margin, name, *reported):

@@ -164,6 +164,8 @@ async def test_a_network_is_deployed_from_one_file(
         dollar_feed = feed
         _, feed = await others(venue, "ETH / USD", 4_000)
         text += f'ETH-USD = {{ feed = "{feed}", heartbeat_s = 3_600 }}\n'
+        _, coin_feed = await others(hub, "BTC / USD", 90_000)
+        text += f'[chains.900]\nledger = "bitcoin-signet"\nfeed = "{coin_feed}"\n'
         for wrong, cause in (
             (text.replace(feed, dollar_feed), "the feed of ETH-USD describes itself as 'USDC'"),
             (text.replace(token, dollar_feed), "is not an ERC-20 token"),
@@ -175,15 +177,20 @@ async def test_a_network_is_deployed_from_one_file(
         assert "is not deployed" in await invoke("found", str(file), "--key", str(key), code=1)
         await deploy_with_an_interruption(file, key, monkeypatch)
         spec = network.load(tmp_path / "mine.json")
-        assert (spec.hub, [one.id for one in spec.chains]) == (HUB, [HUB, VENUE])
+        assert (spec.hub, [one.id for one in spec.chains]) == (HUB, [900, HUB, VENUE])
+        assert [feed.market for feed in spec.chain(HUB).feeds] == [symbol("BTC"), symbol("USDC")]
         assert spec.chain(spec.hub).contract("Bonds")
         assert Parameters.decode(spec.parameters).competition.bond_per_unit == 250_000_000
-        assert [feed.heartbeat_s for feed in spec.chains[1].feeds] == [3_600, 86_400]
-        assert [feed.market for feed in spec.chains[1].feeds] == [symbol("ETH-USD"), symbol("USDC")]
+        assert [feed.heartbeat_s for feed in spec.chain(VENUE).feeds] == [3_600, 86_400]
+        assert [feed.market for feed in spec.chain(VENUE).feeds] == [
+            symbol("ETH-USD"),
+            symbol("USDC"),
+        ]
         verified = await invoke("verify", str(file))
         assert "as released" in verified
         assert "contract version 3" in verified
         assert "not registered yet" in verified
+        assert "bitcoin-signet from block 0, a coin at $90,000" in verified
         assert "USDC $1, ETH-USD $4,000" in verified
         await old_contracts_are_unsafe(hub, spec, str(file))
         assert "already deployed" in await invoke("deploy", str(file), "--key", str(key), code=1)
@@ -196,7 +203,7 @@ async def test_a_network_is_deployed_from_one_file(
         after = json.loads(await invoke("verify", str(file), "--json", "--strict"))
         assert "the 4 members have 400" in after["a third of the seats"]
         other = json.loads((tmp_path / "mine.json").read_text())
-        contracts: dict[str, Any] = other["chains"][0]["contracts"]
+        contracts: dict[str, Any] = other["chains"][1]["contracts"]
         unbound = BatchCall(None, deploy_data("Intents", contracts["Snapshots"], 60))
         (made,) = await BatchSender(hub.rpc, hub.chain, hub.key(0)).send(unbound)
         contracts["Intents"] = "0x" + made.contract.hex()

@@ -3,8 +3,10 @@
 import pytest
 
 from keeper.common.errors import ConfigError
+from keeper.common.units import symbol
 from keeper.devnet import network_plan
 from keeper.devnet.network_plan import BlockTiming
+from keeper.settings.parameters import Parameters
 
 FEED = b"\2" * 20
 ETHEREUM, POLYGON = 1, 137
@@ -54,3 +56,34 @@ def test_another_native_token_is_never_valued_as_ether(tmp_path):
 def test_an_invalid_price_is_named(tmp_path, value):
     with pytest.raises(ConfigError, match="native_usd"):
         planned(tmp_path, ETHEREUM, "WETH", f"native_usd = {value}")
+
+
+def with_ledger(folder, ledger, extra=""):
+    section = f'[chains.900]\nledger = "{ledger}"\nfeed = "0x{"03" * 20}"\n{extra}'
+    return planned(folder, ETHEREUM, "WETH", section)[2]
+
+
+def test_a_bitcoin_chain_gets_its_collateral_and_its_delays(tmp_path):
+    pinned = f'start_block = 2016\npin = "0x{"AB" * 32}"'
+    assert with_ledger(tmp_path, "Bitcoin-Testnet4", pinned) == []
+    plan = network_plan.read(tmp_path / "plan")
+    numbers = network_plan.parameters(plan, {ETHEREUM: BlockTiming(2_000, 60)})
+    margin = Parameters.decode(numbers.encode()).margin
+    assert (margin.chain_of[900].finality_s, plan.ledgers[0].spec.pin) == (6_300, "ab" * 32)
+    assert margin.asset_of[symbol("BTC")].underlying == symbol("BTC")
+    assert "no collateral LTC" in with_ledger(tmp_path, "litecoin")[0]
+
+
+@pytest.mark.parametrize(
+    ("ledger", "extra", "cause"),
+    [
+        ("signet", "", "not one of bitcoin, "),
+        ("bitcoin", 'rpc = ["http://daemon"]', "each keeper names its own daemons"),
+        ("bitcoin", "start_block = 2016", "pin must be the id"),
+        ("bitcoin", 'pin = "ab"', "needs a start_block"),
+        ("bitcoin", "finality_depth = 0", "from 1 to 100"),
+    ],
+)
+def test_an_invalid_bitcoin_chain_is_named(tmp_path, ledger, extra, cause):
+    with pytest.raises(ConfigError, match=cause):
+        with_ledger(tmp_path, ledger, extra)

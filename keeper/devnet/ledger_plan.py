@@ -1,0 +1,78 @@
+"""A Bitcoin chain in a network's plan, and what it adds to the descriptor and the parameters."""
+
+from collections.abc import Mapping
+from dataclasses import dataclass, replace
+from typing import Any
+
+from keeper.common.hashing import keccak
+from keeper.common.hex_input import read_address
+from keeper.common.units import ChainId, symbol
+from keeper.settings.network import ChainSpec, Feed, Token
+from keeper.settings.parameters import ChainParameters, Parameters
+from keeper.settings.parameters.margin import BridgeClass
+
+_KEYS = {"ledger", "feed", "heartbeat_s", "start_block", "pin", "finality_depth"}
+FINALITY_DEPTH = 6
+
+
+@dataclass(frozen=True, slots=True)
+class LedgerPlan:
+    """A chain without contracts, the feed of its coin on the hub, and its block interval."""
+
+    spec: ChainSpec
+    feed: Feed
+    spacing_s: int
+
+
+def read_ledger(chain: str, row: Mapping[str, Any], heartbeat_s: int) -> LedgerPlan:
+    """Read a `[chains.ID]` section that has a `ledger`.
+
+    Raises:
+        ValueError: a key is unknown or missing, or a value is invalid.
+    """
+    from keeper.chain.bitcoin.daemons import checked_pin  # slow import, needed only with Bitcoin
+    from keeper.chain.bitcoin.networks import NETWORKS
+
+    if unknown := set(row) - _KEYS:
+        hint = "; each keeper names its own daemons" if "rpc" in unknown else ""
+        raise ValueError(f"unknown key {min(unknown)!r} in [chains.{chain}]{hint}")
+    name = str(row["ledger"]).strip().lower()
+    if name not in NETWORKS:
+        raise ValueError(f"ledger {row['ledger']!r} is not one of {', '.join(NETWORKS)}")
+    if "feed" not in row:
+        raise ValueError(f"[chains.{chain}] needs the feed of its coin's dollar price on the hub")
+    start, depth = row.get("start_block", 0), row.get("finality_depth", FINALITY_DEPTH)
+    if type(start) is not int or type(depth) is not int or start < 0 or not 1 <= depth <= 100:
+        raise ValueError("start_block is a block's height, and finality_depth is from 1 to 100")
+    if "pin" in row and not start:
+        raise ValueError(f"the pin of [chains.{chain}] needs a start_block")
+    asset = symbol("LTC" if name.startswith("litecoin") else "BTC")
+    vault, token = (keccak(f"{part} of chain {chain}".encode())[12:] for part in ("vault", "coin"))
+    spec = ChainSpec(
+        ChainId(int(chain)),
+        (("Vault", vault),),
+        (Token(asset, token, 8),),
+        start_block=start,
+        finality_depth=depth,
+        folds=True,
+        ledger=name,
+        pin=checked_pin(start, str(row.get("pin", ""))) if start else "",
+    )
+    feed = Feed(asset, read_address(row["feed"]), heartbeat_s)
+    return LedgerPlan(spec, feed, NETWORKS[name].spacing_s)
+
+
+def with_ledger(parameters: Parameters, ledger: LedgerPlan) -> Parameters:
+    """Add a ledger's delays to a set, and BTC with the haircut of WBTC, unless it has them."""
+    margin, asset = parameters.margin, ledger.feed.market
+    assets, chains = list(margin.assets), list(margin.chains)
+    wrapped = margin.asset_of.get(symbol("WBTC"))
+    if asset == symbol("BTC") and asset not in margin.asset_of and wrapped is not None:
+        assets.append(replace(wrapped, symbol=asset))
+    if ledger.spec.id not in margin.chain_of:
+        final_s = 3 * (ledger.spec.finality_depth + 1) * ledger.spacing_s // 2
+        delays = final_s, final_s, 3 * ledger.spacing_s
+        chains.append(ChainParameters(ledger.spec.id, *delays, BridgeClass.CANONICAL))
+    assets.sort(key=lambda one: one.symbol)
+    chains.sort(key=lambda one: one.chain)
+    return replace(parameters, margin=replace(margin, assets=tuple(assets), chains=tuple(chains)))
