@@ -450,3 +450,17 @@ async def test_learned_gas_falls_at_once_and_rises_by_at_most_a_quarter(aave):
         assert venue.gas_units == venue.separate_gas_units == learned
     venue.note_simulation([liquidation(1), sale()], None)
     assert venue.gas_units == 300_000
+
+
+async def test_a_task_keeps_its_id_until_the_borrower_has_recovered(aave):
+    venue, ids = await venue_of(aave), []
+    for dollars in (2_000, 2_000, 3_000, 2_000):
+        aave.chain.tokens[WETH_TOKEN].price = dollars * DOLLAR
+        ids += [task.task for task in (await venue.view([ALICE], aave.chain.mine())).tasks]
+    assert ids[0] == ids[1] != ids[2]
+
+
+async def test_a_debt_in_any_reserve_is_read_from_that_reserves_debt_token(aave):
+    aave.usdc.supplied[BOB], aave.weth.borrowed[BOB] = 9_000 * 10**6, 3 * WAD
+    _, bob = await read(aave, BOB)
+    assert bob.size(LegKind.DEBT, WETH) == 3 * WAD

@@ -142,3 +142,12 @@ def test_a_pool_that_cannot_be_valued_loses_its_credit_from_rule_set_2(
     monkeypatch.setattr(pool_credit, "MAX_PER_VIEW", slots)
     monkeypatch.setattr(pool_credit, "_holdings", lambda _: {B: PoolHoldings(B, has_unpriced=True)})
     assert [one.fields[1] for _ in range(4) for one in env.view().decisions] == limits
+
+
+def test_a_credit_that_expired_while_the_network_was_down_is_renewed() -> None:
+    env = ClearingEnv()
+    env.deposit(HOUSE, B, 1_000 * USD)
+    lend(env)
+    for chain in (A, B):
+        env.chains[chain].elapse(2 * LIFETIME_S)
+    assert lend(env) == 1

@@ -71,8 +71,13 @@ def test_insurance_replaces_tokens_that_are_gone_only_after_the_recovery_period(
     assert (wealth(env, VICTIM), wealth(env, INSURANCE)) == (1_000 * USD, 4_000 * USD)
 
 
-def test_insurance_pays_no_trading_loss_of_a_suspect_during_the_recovery_period():
+@pytest.mark.parametrize("forged_credit", [False, True])
+def test_insurance_pays_no_trading_loss_of_a_suspect_during_the_recovery_period(forged_credit):
     env = robbed(1)
+    if forged_credit:  # it moves no token, and blocks releases for a week
+        signature = "Given(bytes32,bytes32,uint32,bytes32,address,uint256)"
+        types, topics = ["uint32", "bytes32", "address", "uint256"], [keccak(b"credit"), THIEF]
+        env.chains[A].log("Vault", signature, topics, types, 1, bytes(32), bytes(20), 0)
     env.chains[B].log("Perps", "Funding(bytes32,int256)", [ETH], ["int256"], 0)
     env.chains[B].add_realised(THIEF, -300 * USD)
     env.chains[B].add_realised(HOUSE, 300 * USD)
