@@ -43,6 +43,16 @@ class Participation:
         """Return the members whose last notarize vote was for an earlier view."""
         return tuple([member for member, voted in self._views.items() if voted < view])
 
+    @property
+    def own_view(self) -> int:
+        """The view of this keeper's last notarize vote."""
+        return self._views[self._me]
+
+    def reached(self, chain: int, faults: int) -> int:
+        """Return the highest block that more than `faults` other members have indexed, or -1."""
+        heights = [heads.get(chain, -1) for seat, heads in self.heads.items() if seat != self._me]
+        return sorted(heights, reverse=True)[faults] if len(heights) > faults else -1
+
     def missing(self) -> tuple[int, ...]:
         """Return the other members that have stopped voting while this keeper votes."""
         since = sorted(self._unanswered.items())

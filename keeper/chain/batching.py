@@ -108,9 +108,10 @@ class AdaptiveBatcher:
     ) -> list[Any]:
         """Send requests at the learned rate, and repeat those that hit the rate limit."""
         results: list[Any] = [None] * len(requests)
-        waiting, failures = list(range(len(requests))), 0
+        waiting, failures, most = list(range(len(requests))), 0, len(requests)
         while waiting:
-            size = len(waiting)
+            # Some providers refuse a whole batch that exceeds what is left of their limit.
+            size = min(len(waiting), most)
             if current_priority() > Priority.GUARD:  # one second's worth leaves capacity for others
                 size = int(min(size, self.limiter.rate))
             sent, waiting = waiting[:size], waiting[size:]
@@ -127,6 +128,7 @@ class AdaptiveBatcher:
             if refused:
                 last: RpcError = results[refused[-1]]
                 failures = failures + 1 if len(refused) == len(sent) else 0
+                most = (len(sent) + 1) // 2 if failures else most
                 was_paced, last_resort = self.limiter.rate < math.inf, self.is_last_resort()
                 if not self.limiter.refused(last.rest_s, failures, last_resort=last_resort):
                     raise last

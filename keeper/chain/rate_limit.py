@@ -28,8 +28,9 @@ class Priority(IntEnum):
 
     EXECUTOR = 0
     GUARD = 1
-    LIQUIDATION = 2
-    HISTORY = 3
+    CONSENSUS = 2
+    LIQUIDATION = 3
+    HISTORY = 4
 
 
 _priority: ContextVar[Priority | None] = ContextVar("rpc_priority", default=None)
@@ -51,6 +52,7 @@ _MAX_GROWTH = 0.5
 _PAUSE_S = {
     Priority.EXECUTOR: 0.25,
     Priority.GUARD: 0.5,
+    Priority.CONSENSUS: 0.5,
     Priority.LIQUIDATION: 1.0,
     Priority.HISTORY: 2.0,
 }
@@ -58,6 +60,7 @@ _PAUSE_S = {
 _CREDIT_S = {
     Priority.EXECUTOR: math.inf,
     Priority.GUARD: 3.0,
+    Priority.CONSENSUS: 2.0,
     Priority.LIQUIDATION: 1.0,
     Priority.HISTORY: 0.0,
 }
@@ -67,6 +70,9 @@ _RETRIES, _MAX_RETRY_AFTER_S = 5, 2.0
 """After more refusals in a row, or a longer Retry-After, the caller can use another endpoint."""
 _LAST_RESORT_RETRIES, _LAST_RESORT_RETRY_AFTER_S = 10, 30.0
 """The same for a command that has no other endpoint, and would otherwise fail."""
+_CONSENSUS_WAIT_S = 1.0
+"""The first waiting request of a member's index is sent after this time, unless a Retry-After
+forbids it. Transactions and their refusals could otherwise hold it back without end."""
 _STEP_S = 0.5
 """A waiting request raises the rate at least this often."""
 
@@ -113,7 +119,9 @@ class RateLimiter:
         level = current_priority()
         if self._delay(level) > 0 or self._queues[level].locked():
             async with self._queues[level]:
-                while (delay := self._delay(level)) > 0:
+                wait_s = _CONSENSUS_WAIT_S if level is Priority.CONSENSUS else math.inf
+                latest = self._clock() + wait_s
+                while (delay := self._delay(level, latest)) > 0:
                     await trio.sleep(delay)
                     self._grow(level, delay)
         self._book(calls)
@@ -171,9 +179,9 @@ class RateLimiter:
         booked = max(self._booked_until, now) + calls / self.rate
         self._booked_until = min(booked, now + _MAX_BACKLOG_S)
 
-    def _delay(self, level: Priority) -> float:
-        paused_until = self._refused_at + max(_PAUSE_S[level], self._retry_after_s)
-        delay = max(paused_until, self._booked_until - _CREDIT_S[level]) - self._clock()
+    def _delay(self, level: Priority, latest: float = math.inf) -> float:
+        due = max(self._refused_at + _PAUSE_S[level], self._booked_until - _CREDIT_S[level])
+        delay = max(min(due, latest), self._refused_at + self._retry_after_s) - self._clock()
         return min(delay, _STEP_S) if delay > 1e-6 else 0.0
 
     def _grow(self, level: Priority, waited_s: float) -> None:

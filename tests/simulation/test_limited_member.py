@@ -1,5 +1,6 @@
 """A member's index behind a provider with 10 calls a second and a log range of 10 blocks."""
 
+import random
 from contextlib import asynccontextmanager, suppress
 from dataclasses import replace
 
@@ -17,6 +18,13 @@ from tests.support.light_client import execution_block
 from tests.support.providers import ClockedNode, InProcess
 
 CALL = ("eth_gasPrice", [])
+
+
+@pytest.fixture(autouse=True)
+def seeded_scheduler(monkeypatch):
+    """Fix the order of tasks, which decides whose request the provider refuses."""
+    monkeypatch.setattr(trio._core._run, "_ALLOW_DETERMINISTIC_SCHEDULING", True)
+    monkeypatch.setattr(trio._core._run, "_r", random.Random(0))
 
 
 class LinkedNode(ClockedNode):
@@ -85,6 +93,18 @@ async def test_bursts_of_transactions_do_not_stall_the_index(limit, autojump_clo
     assert max(found[-25:]) <= 2
 
 
+@pytest.mark.parametrize("limit", [{"units_per_s": 10}, {"calls_per_s": 10}])
+async def test_transactions_that_are_refused_again_and_again_do_not_stall_it(limit, autojump_clock):
+    async with member(**limit) as (provider, watcher, nursery):
+        rpc = watcher.chain.endpoints
+        for task in range(4):
+            nursery.start_soon(repeat, rpc, Priority.LIQUIDATION, 1, 1.3 + task, 60)
+            nursery.start_soon(repeat, rpc, Priority.EXECUTOR, 1, 0.9 + task / 17, 60)
+        nursery.start_soon(repeat, rpc, Priority.EXECUTOR, 9, 5, 60)
+        found = await lags(provider, watcher, 60)
+    assert sum(found) / len(found) <= 8
+
+
 async def test_the_index_recovers_after_another_client_used_up_the_limit(autojump_clock):
     async with member(units_per_s=10) as (provider, watcher, nursery):
         nursery.start_soon(repeat, watcher.chain.endpoints, Priority.EXECUTOR, 2, 1, 100)
@@ -111,6 +131,17 @@ async def test_a_member_that_cannot_keep_up_reports_the_lag_and_its_cause(autoju
         provider.profile = plan
         await follow_cuts(provider, watcher, 40)
         assert watcher.behind == ""
+
+
+@pytest.mark.parametrize(("changes", "reported"), [({}, False), ({"latency_s": 1}, True)])
+async def test_a_slow_member_that_holds_back_the_cut_reports_it(changes, reported, autojump_clock):
+    async with member(final_s=8, **changes) as (provider, watcher, _):
+        for _ in range(12):
+            await trio.sleep(5)
+            watcher.agree(watcher.index.newest.number if watcher.index.newest else 0)
+            watcher.others_reached(provider.chain.height - 2)
+        assert ("behind the other members" in watcher.behind) is reported
+        assert ("s to answer" in watcher.behind) is reported
 
 
 async def test_an_endpoint_that_lags_is_named_as_the_cause(autojump_clock):

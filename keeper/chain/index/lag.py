@@ -22,19 +22,25 @@ class CutLag:
     """Compares the newest indexed block with the agreed cut."""
 
     def __init__(self) -> None:
-        self.cut = self.indexed = -1
+        self.cut = self.indexed = self.target = -1
+        """The target is the cut, or a later block that other members have indexed."""
         self._pending: deque[tuple[int, float]] = deque()
         """The cuts that are not indexed yet, each with the time at which it was agreed."""
         self._late_s, self._at, self._behind = 0.0, -math.inf, False
 
     def on_cut(self, number: int, now: float) -> None:
         """Record that a final view was cut at this block."""
+        self.cut = max(self.cut, number)
+        self.on_others(number, now)
+
+    def on_others(self, number: int, now: float) -> None:
+        """Record that other members have indexed this block."""
         self._advance(now)
-        if number > max(self.cut, self.indexed):
+        if number > max(self.target, self.indexed):
             if len(self._pending) == _MAX_PENDING:
                 self._pending.pop()
             self._pending.append((number, now))
-        self.cut = max(self.cut, number)
+        self.target = max(self.target, number)
 
     def on_indexed(self, number: int, now: float) -> None:
         """Record the newest indexed block."""
@@ -50,10 +56,11 @@ class CutLag:
             return ""
         if not self._pending:
             return "it was behind the agreed cut until a few seconds ago"
-        blocks, age_s = self.cut - self.indexed, now - self._pending[0][1]
+        blocks, age_s = self.target - self.indexed, now - self._pending[0][1]
+        ahead = "the agreed cut" if self.target == self.cut else "the other members"
         return (
-            f"{blocks:,} {'block' if blocks == 1 else 'blocks'} ({age_s:.0f} s) behind the agreed"
-            f" cut at block {self.cut:,}"
+            f"{blocks:,} {'block' if blocks == 1 else 'blocks'} ({age_s:.0f} s) behind {ahead}"
+            f" at block {self.target:,}"
         )
 
     def _advance(self, now: float) -> None:

@@ -165,9 +165,9 @@ class Watcher:
         if not lag:
             return ""
         cause, final = self._polled.bottleneck if self._polled else "", self._health.final
-        if not cause and self._lag.indexed < self._lag.cut:
+        if not cause and self._lag.indexed < self._lag.target:
             cause = "this keeper is still indexing those blocks"
-            if final is not None and final.number < self._lag.cut:
+            if final is not None and final.number < self._lag.target:
                 cause = f"its endpoints report only block {final.number:,} as final"
         return f"{lag}: {cause}" if cause else lag
 
@@ -179,10 +179,11 @@ class Watcher:
         """Follow the chain and its feeds until cancelled."""
         self._resume()
         async with trio.open_nursery() as nursery:
-            for task in (self._follow_finals, self._follow_feeds, self._audit, self._fold):
+            for task in (self._follow_feeds, self._audit, self._fold):
                 nursery.start_soon(task)
-            nursery.start_soon(self._health.run)
-            nursery.start_soon(self._identify)
+            with priority(Priority.CONSENSUS):  # a member's votes wait for these tasks
+                for task in (self._follow_finals, self._health.run, self._identify):
+                    nursery.start_soon(task)
 
     def _on_event(self, event: ChainEvent) -> None:
         if isinstance(event, FinalizedBlock):
@@ -260,7 +261,8 @@ class Watcher:
         await self._check_store(ref)
         self._addresses = self._contracts(self._store)
         while self._store.until < ref.number:
-            read = await self.chain.span(self._addresses, self._store.until + 1, ref)
+            with priority(Priority.HISTORY):
+                read = await self.chain.span(self._addresses, self._store.until + 1, ref)
             until, logs = await self._with_successors(*read)
             self._store.add(until, logs, ref.hash if until == ref.number else b"")
             self._index_error = f"reading history: block {until} of {ref.number}"
@@ -319,8 +321,7 @@ class Watcher:
         """
         addresses, first = self._addresses, BlockNumber(newest.number + 1)
         try:
-            with priority(Priority.LIQUIDATION):  # votes wait for these blocks, unlike history
-                read = await self.chain.history(addresses, first, ref)
+            read = await self.chain.history(addresses, first, ref)
             until, found = await self._with_successors(ref.number, read)
             last = ref if until == ref.number else (await self.chain.by_number([until]))[0].ref
             named = await self.chain.ancestors(last, max(first, until - HEADS_PER_CHAIN + 1))
@@ -371,6 +372,15 @@ class Watcher:
         if self._store.is_due(number):
             with suppress(trio.WouldBlock):  # the previous fold is still running
                 self._to_fold.send_nowait(number)
+
+    def others_reached(self, number: int) -> None:
+        """Record a block that other members have indexed.
+
+        The cut waits for this keeper when a quorum needs it, and then shows no lag. Others often
+        see finality earlier, so this counts only while something slows down the endpoints.
+        """
+        if self._polled is not None and self._polled.bottleneck:
+            self._lag.on_others(number, trio.current_time())
 
     async def _fold(self) -> None:
         async for number in self._due:

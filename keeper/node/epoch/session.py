@@ -256,19 +256,20 @@ class Session:
     def missing_votes(self) -> dict[int, str]:
         """Return a clause with the cause for each member that has stopped voting."""
         participation = self.consensus.participation
-        members = participation.missing()
-        if not members:
+        missing, late = participation.missing(), participation.without_vote(participation.own_view)
+        if not missing and not late:
             return {}
-        reachable = {row.peer for row in self.parts.p2p.peers() if row.reachable}
+        peers = {row.peer for row in self.parts.p2p.peers() if row.reachable}
+        unreachable = {seat for seat in late if self.committee.members[seat].peer_id not in peers}
         return {
             seat: missing_vote_text(
                 seat,
                 self.committee.members[seat].address,
                 participation.heads.get(seat, {}),
                 self._own_heads,
-                reachable=self.committee.members[seat].peer_id in reachable,
+                reachable=seat not in unreachable,
             )
-            for seat in members
+            for seat in sorted({*missing, *unreachable})
         }
 
     # main loop
@@ -377,6 +378,9 @@ class Session:
                 if watcher.index.newest is not None
             )
             self._own_heads.append(dict(heads))
+            participation = self.consensus.participation
+            for chain, watcher in self.parts.watchers.items():
+                watcher.others_reached(participation.reached(chain, self.committee.faults))
             await self.consensus.call(partial(self._set_heads, heads))
             await aligned_sleep(HEADS_S)
 

@@ -71,7 +71,7 @@ class NetworkFaults:
             last_error = self._status.last_error(chain)
             if last_error:
                 yield chain_alert(chain, last_error)
-            elif lag := watcher.behind:
+            if lag := watcher.behind:
                 step = Remedy("Use faster endpoints or a larger plan, and check:", "keeper doctor")
                 why = f"{chain_name(chain)}: {lag}"
                 yield Alert("chain_behind", str(chain), why[:400], (step,))

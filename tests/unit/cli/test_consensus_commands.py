@@ -134,7 +134,7 @@ def test_members_without_votes_are_named(home: Path) -> None:
     participation = session.consensus.participation = Participation(4, 0)
     participation.on_message(2, Heartbeat(1, b"", 0, 0, b"", ((7, 289),), 1, 0), 0)
     for view, now in ((1, 0), (9, 10)):
-        for signer in (0, 1):
+        for signer in (0, 1, 3) if view == 1 else (0, 1):
             participation.on_message(signer, vote(Kind.NOTARIZE, signer, view), now)
     for event in ("entered", "deadline"):
         Session._note_missing_votes(session, 9, event)

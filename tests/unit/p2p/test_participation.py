@@ -1,7 +1,7 @@
 """A member's votes are missing only if it stays silent while this keeper keeps voting."""
 
 from p2p.participation import Participation
-from p2p.types import Kind, Vote
+from p2p.types import Heartbeat, Kind, Vote
 
 
 def cast(participation, view, now, signers, kind=Kind.NOTARIZE):
@@ -20,6 +20,13 @@ def test_a_member_that_only_nullifies_or_repeats_a_vote_is_missing_until_it_vote
     assert participation.missing() == participation.without_vote(12) == (2,)
     cast(participation, 13, 13, (0, 2))
     assert participation.missing() == ()
+
+
+def test_one_member_cannot_make_this_keeper_look_behind():
+    participation = Participation(4, 0)
+    for member, height, reached in ((1, 10**9, -1), (2, 50, 50), (3, 40, 50)):
+        participation.on_message(member, Heartbeat(1, b"", 0, 0, b"", ((7, height),), 1, 0), 0)
+        assert participation.reached(7, faults=1) == reached
 
 
 def test_no_member_is_missing_after_a_pause_of_all():
