@@ -106,7 +106,7 @@ class RoutingState:
 
 
 @dataclass(frozen=True, slots=True)
-class Permit:
+class ApprovedShipment:
     """An approved shipment and its transactions."""
 
     shipment: Shipment
@@ -115,7 +115,7 @@ class Permit:
 
 def permit(
     state: RoutingState, task: bytes, steps: Sequence[Step], ttl_ms: int, why: str
-) -> Permit | str:
+) -> ApprovedShipment | str:
     """Return the permit for an action, or the reason why it is rejected.
 
     Args:
@@ -153,7 +153,7 @@ def permit(
         first_block=state.final_blocks[crossing.destination],
         why=why[:200],
     )
-    return Permit(shipment, sends)
+    return ApprovedShipment(shipment, sends)
 
 
 def _parse_step(

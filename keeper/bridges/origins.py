@@ -17,7 +17,7 @@ from keeper.bridges.port import Bridge
 from keeper.common.units import ChainId
 from keeper.settings.keys import address_of
 
-FRAMES = frozenset({HYPERLANE_FRAME, CCIP_FRAME})
+FRAME_SIZES = frozenset({HYPERLANE_FRAME, CCIP_FRAME})
 """Valid frame sizes. A frame of a kind that this keeper does not serve is not an error."""
 
 

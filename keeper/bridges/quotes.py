@@ -152,9 +152,9 @@ async def read_gas(
 ) -> dict[ChainId, GasFunds]:
     """Return the account's gas funds on each chain that answers, and note its gas schedule."""
     found = {}
-    for chain, port in chains.items():
+    for chain, client in chains.items():
         try:
-            (balance,), fees = await port.balances([account]), await port.fees()
+            (balance,), fees = await client.balances([account]), await client.fees()
         except RemoteFault:
             continue  # the callers report a chain that is missing here
         estimates.observe(chain, fees.amsterdam)
@@ -184,7 +184,7 @@ async def check_routes(
     """
     estimates = estimates or GasEstimates()
     ends = {chain for _, crossing, _ in routes for chain in (crossing.origin, crossing.destination)}
-    used = {chain: port for chain, port in chains.items() if chain in ends}
+    used = {chain: client for chain, client in chains.items() if chain in ends}
     heads = await read_heads(used) if heads is None else heads
     funds = await read_gas(used, account, estimates) if gas is None else gas
     reads = [_reads(bridge, crossing, account) for bridge, crossing, _ in routes]

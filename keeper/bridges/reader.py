@@ -25,7 +25,7 @@ log = structlog.get_logger(__name__)
 
 WINDOW = 13_864
 """Ticks to read on either side of the price: a factor of four."""
-_WORD = 256
+_TICKS_PER_WORD = 256
 _BATCH = 256
 """Calls in one request."""
 _HEAD = (
@@ -52,15 +52,15 @@ async def read_ticks(
         )
         if spacing <= 0:
             raise ValueError(f"a spacing of {spacing}")
-        first = max(tick - window, MIN_TICK) // spacing // _WORD
-        last = min(tick + window, MAX_TICK) // spacing // _WORD
+        first = max(tick - window, MIN_TICK) // spacing // _TICKS_PER_WORD
+        last = min(tick + window, MAX_TICK) // spacing // _TICKS_PER_WORD
         words = range(first, last + 1)
         reads = [Call(pool, calldata("tickBitmap(int16)", word)) for word in words]
         maps = [decode_output(("uint256",), data)[0] for data in await _calls(chain, reads, at)]
         ticks = [
-            (word * _WORD + bit) * spacing
+            (word * _TICKS_PER_WORD + bit) * spacing
             for word, bits in zip(words, maps, strict=True)
-            for bit in range(_WORD)
+            for bit in range(_TICKS_PER_WORD)
             if bits >> bit & 1
         ]
         if len(ticks) > max_ticks:
@@ -102,9 +102,9 @@ async def read_heads(
 ) -> dict[ChainId, BlockRef]:
     """Return the newest block of each chain that answers."""
     found = {}
-    for chain, port in sorted(chains.items()):
+    for chain, client in sorted(chains.items()):
         try:
-            found[chain] = (await port.head(level)).ref
+            found[chain] = (await client.head(level)).ref
         except RemoteFault as fault:
             log.debug("chain_not_read", chain=chain, error=str(fault))
     return found
@@ -142,7 +142,7 @@ async def read_lanes(
         RemoteFault: a chain cannot be read.
     """
     wanted = [(bridge, crossing) for bridge in bridges for crossing in bridge.crossings()]
-    heads = {chain: (await port.head(Level.FINAL)).ref for chain, port in chains.items()}
+    heads = {chain: (await client.head(Level.FINAL)).ref for chain, client in chains.items()}
     found = []
     for (bridge, crossing), terms in zip(
         wanted, await read_terms(chains, wanted, heads), strict=True

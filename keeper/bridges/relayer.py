@@ -17,7 +17,7 @@ import structlog
 import trio
 
 from keeper.bridges.origin import Origin, ReadyDelivery, SignedMessage
-from keeper.bridges.origins import FRAMES
+from keeper.bridges.origins import FRAME_SIZES
 from keeper.bridges.port import BridgeCall, Crossing, Stage
 from keeper.chain.port import Chain, Header, Level
 from keeper.common.errors import RemoteFault
@@ -96,7 +96,7 @@ class BridgeRelayer:
 
         A frame for an origin that this keeper does not serve is ignored.
         """
-        if self._origins and len(frame) not in FRAMES:
+        if self._origins and len(frame) not in FRAME_SIZES:
             return Reason.MALFORMED
         served = [state.origin for state in self._origins if state.origin.watch.matches(frame)]
         reasons = [origin.receive(frame) for origin in served]

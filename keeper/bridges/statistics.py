@@ -15,19 +15,29 @@ from dataclasses import dataclass, field, replace
 from keeper.bridges.port import Bridge, Crossing, LaneTerms, build_lane
 from keeper.bridges.shipments import Shipment, ShipmentState
 from keeper.common.units import PPM, ceil_div
-from keeper.route.congestion import WINDOW, LaneHistory, ObservedDelivery, with_observations
+from keeper.route.congestion import (
+    RETAINED_DELIVERIES,
+    LaneHistory,
+    ObservedDelivery,
+    with_observations,
+)
 from keeper.route.graph import Lane
 
 
 @dataclass(slots=True)
 class LaneTraffic:
-    """Other senders' deliveries seen by the relayer; at most `WINDOW` per kind and crossing."""
+    """Other senders' deliveries that the relayer saw.
+
+    It keeps at most `RETAINED_DELIVERIES` per kind and crossing.
+    """
 
     latencies: dict[tuple[str, Crossing], deque[int]] = field(default_factory=dict)
 
     def record(self, kind: str, crossing: Crossing, latency_ms: int) -> None:
         """Record one delivery over a configured crossing of a kind of bridge."""
-        self.latencies.setdefault((kind, crossing), deque(maxlen=WINDOW)).append(latency_ms)
+        self.latencies.setdefault((kind, crossing), deque(maxlen=RETAINED_DELIVERIES)).append(
+            latency_ms
+        )
 
     def latencies_of(self, kind: str, crossing: Crossing) -> tuple[int, ...]:
         """Return the recorded latencies of a kind's crossing, oldest first."""
@@ -56,7 +66,7 @@ def lane_history(
         if arrived or overdue:
             fee = max(shipment.amount - shipment.expected_out - terms.fee_fixed, 0)
             deliveries.append(ObservedDelivery(ceil_div(fee * PPM, shipment.amount), max(took, 0)))
-    return LaneHistory(tuple(deliveries[-WINDOW:]), waiting)
+    return LaneHistory(tuple(deliveries[-RETAINED_DELIVERIES:]), waiting)
 
 
 def current_lane(

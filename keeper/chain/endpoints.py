@@ -35,7 +35,7 @@ log = structlog.get_logger(__name__)
 
 T = TypeVar("T")
 
-_ALPHA = 0.2
+_LATENCY_EWMA_WEIGHT = 0.2
 _OPEN_AFTER = 3
 """Failures in a row."""
 _OPEN_S = 5.0
@@ -223,7 +223,7 @@ class Endpoints:
             request_timeout_s.reset(token)
         each.failures = each.backoffs = 0
         each.answered_at = trio.current_time()
-        each.latency_s += _ALPHA * (trio.current_time() - started - each.latency_s)
+        each.latency_s += _LATENCY_EWMA_WEIGHT * (trio.current_time() - started - each.latency_s)
         return answer
 
     def failed(self, each: EndpointHealth, why: str) -> None:

@@ -28,10 +28,10 @@ class DepthFinality:
 
 
 @dataclass(frozen=True, slots=True)
-class Anchored:
+class LightClientFinality:
     """The final block is the newest one verified by a light client, which `anchor` returns."""
 
     anchor: Callable[[], Header | None]
 
 
-FinalityRule = Tag | DepthFinality | Anchored
+FinalityRule = Tag | DepthFinality | LightClientFinality

@@ -20,9 +20,9 @@ from typing import Protocol
 
 import trio
 
-from keeper.chain.finality import Anchored, DepthFinality, FinalityRule, Tag
+from keeper.chain.finality import DepthFinality, FinalityRule, LightClientFinality, Tag
 from keeper.chain.port import BlockRef, Emit, Header, Level, Stalled, Unfinal
-from keeper.chain.tracker import WINDOW, Event, NeedsParent, Tracker
+from keeper.chain.tracker import RETAINED_HEADERS, Event, NeedsParent, Tracker
 from keeper.common.errors import RemoteFault
 from keeper.common.units import ChainId
 
@@ -93,7 +93,7 @@ class ChainFollower:
         source: HeaderSource,
         finality: FinalityRule,
         *,
-        window: int = WINDOW,
+        window: int = RETAINED_HEADERS,
         poll_s: float = 0.5,
         stall_s: float = 20.0,
     ) -> None:
@@ -317,5 +317,5 @@ class ChainFollower:
                 return self.tracker.at_depth(blocks)
             case Tag():
                 return await self._source.head(Level.FINAL)
-            case Anchored(anchor):
+            case LightClientFinality(anchor):
                 return anchor()

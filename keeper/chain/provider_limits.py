@@ -29,9 +29,9 @@ class EndpointRefusal(StrEnum):
 
 RESTS = frozenset({EndpointRefusal.RATE, EndpointRefusal.QUOTA, EndpointRefusal.KEY})
 """These need a cooldown, because further requests would be refused too and may be billed."""
-SMALLER = frozenset({EndpointRefusal.RANGE, EndpointRefusal.RESULTS})
+NEEDS_SMALLER_RANGE = frozenset({EndpointRefusal.RANGE, EndpointRefusal.RESULTS})
 """A request for fewer blocks can succeed."""
-PASSING = frozenset({EndpointRefusal.RATE, EndpointRefusal.NO_BLOCK})
+TRANSIENT_REFUSALS = frozenset({EndpointRefusal.RATE, EndpointRefusal.NO_BLOCK})
 """The same request can succeed a little later."""
 
 _CODES = {

@@ -9,7 +9,7 @@ from collections.abc import Sequence
 import trio
 
 from keeper.chain.evm import mpt
-from keeper.chain.finality import Anchored, DepthFinality
+from keeper.chain.finality import DepthFinality, LightClientFinality
 from keeper.chain.port import (
     AccountProof,
     BlockRef,
@@ -31,7 +31,7 @@ from keeper.chain.simulated_node import (
     SimulatedBlock,
     SimulatedNode,
 )
-from keeper.chain.tracker import WINDOW, Event, NeedsParent, Tracker
+from keeper.chain.tracker import RETAINED_HEADERS, Event, NeedsParent, Tracker
 from keeper.common.errors import RemoteFault
 from keeper.common.hashing import keccak
 from keeper.common.reasons import Reason
@@ -54,15 +54,15 @@ class SimulatedChain(SimulatedNode):
     def __init__(
         self,
         chain: ChainId,
-        finality: DepthFinality | Anchored | None = None,
+        finality: DepthFinality | LightClientFinality | None = None,
         *,
         balances: dict[bytes, int] | None = None,
         contracts: dict[bytes, Contract] | None = None,
         stall_s: float = 20.0,
-        window: int = WINDOW,
+        window: int = RETAINED_HEADERS,
     ) -> None:
         super().__init__(chain, balances or {}, contracts or {})
-        self.finality: DepthFinality | Anchored = finality or DepthFinality(2)
+        self.finality: DepthFinality | LightClientFinality = finality or DepthFinality(2)
         self.broken: RemoteFault | None = None
         """If set, every request raises this fault."""
         self.tracker = Tracker(window)
@@ -118,7 +118,7 @@ class SimulatedChain(SimulatedNode):
         match self.finality:
             case DepthFinality(blocks):
                 return self._blocks[max(len(self._blocks) - 1 - blocks, 0)].header
-            case Anchored(anchor):
+            case LightClientFinality(anchor):
                 return anchor()
 
     async def _begin_request(self) -> None:

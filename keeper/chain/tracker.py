@@ -14,7 +14,7 @@ from keeper.chain.port import Advance, DeepReorg, FinalizedBlock, Header, Retrac
 from keeper.common.errors import RemoteFault
 from keeper.common.reasons import Reason
 
-WINDOW = 256
+RETAINED_HEADERS = 256
 """Headers kept. No supported chain has deeper reorgs, and anvil keeps as much history. The final
 block may lie thousands of blocks lower, because a rollup finalizes with its parent chain.
 """
@@ -37,7 +37,7 @@ class Tracker:
     newest block; `final` never goes back, and may lie far below the window.
     """
 
-    def __init__(self, window: int = WINDOW) -> None:
+    def __init__(self, window: int = RETAINED_HEADERS) -> None:
         self._size = window
         self._chain: list[Header] = []
         self._index: dict[bytes, int] = {}

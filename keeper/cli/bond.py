@@ -38,7 +38,7 @@ KEEP_RUNNING = (
     "This keeper still has a seat, and the committee needs its votes until a successor takes over."
     " Keep it running until `keeper status` no longer shows the phase `member`."
 )
-BOND = "100"
+DEVNET_BOND = "100"
 """The bond of a devnet keeper, in native tokens."""
 
 
@@ -182,9 +182,9 @@ def fund_senders(home: Path, amount: str) -> None:
         role_address(operator, role) for role in SenderRole if role is not SenderRole.URGENT
     ]
 
-    async def balances(port: EvmChain) -> list[int]:
+    async def balances(client: EvmChain) -> list[int]:
         asked = [[to_checksum_address(account), "latest"] for account in accounts]
-        return [int(await port.endpoints.call("eth_getBalance", one), 16) for one in asked]
+        return [int(await client.endpoints.call("eth_getBalance", one), 16) for one in asked]
 
     for chain in [chain.id for chain in bonds.spec.chains if not chain.ledger]:
         held = trio.run(over, bonds.settings.endpoints[chain], chain, balances)
@@ -222,7 +222,10 @@ def check_endpoints(home: Path) -> None:
     settings = config.load(home)
     for chain in [one.id for one in network.load(settings.network_file).chains if not one.ledger]:
         answer = trio.run(
-            over, settings.endpoints[chain], chain, lambda port: port.endpoints.call("eth_chainId")
+            over,
+            settings.endpoints[chain],
+            chain,
+            lambda client: client.endpoints.call("eth_chainId"),
         )
         if int(answer, 16) != chain:
             raise ConfigError(

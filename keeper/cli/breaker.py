@@ -9,7 +9,7 @@ from keeper.cli.common.output import JsonFlag, print_json, print_table
 from keeper.cli.risk import reported
 from keeper.common.units import PPM
 from keeper.margin import dump
-from keeper.margin.breaker import GRADES, Board, TripRule, explain, next_board, scope_text
+from keeper.margin.breaker import LEVELS_BY_RULE, Board, TripRule, explain, next_board, scope_text
 from keeper.margin.readings import AgeReading, ExposureReading, Reading
 from keeper.margin.report import cascade_reading
 
@@ -84,7 +84,7 @@ def explain_(
             {
                 rule.value: {
                     "text": explain(rule),
-                    "grades": {a.name.lower(): g.name.lower() for a, g in GRADES[rule]},
+                    "grades": {a.name.lower(): g.name.lower() for a, g in LEVELS_BY_RULE[rule]},
                 }
                 for rule in rules
             }

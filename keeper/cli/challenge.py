@@ -32,7 +32,7 @@ async def _block_hash(settings: config.Config, ref: CutBlock) -> bytes:
     """Return the endpoint's hash of a block, or empty bytes if it does not have the block."""
     asked = "eth_getBlockByNumber", [hex(ref.number), False]
     block = await over(
-        settings.endpoints[ref.chain], ref.chain, lambda port: port.endpoints.call(*asked)
+        settings.endpoints[ref.chain], ref.chain, lambda client: client.endpoints.call(*asked)
     )
     return bytes.fromhex(block["hash"][2:]) if block else b""
 

@@ -124,7 +124,7 @@ def accept(
     files = committee_files.KeyFiles(settings.keys, plan.epoch)
     files.check_free()
     outcome = _run(plan, opened, settings, CeremonyTiming(join_s=wait, linger_s=linger))
-    work = keyfile.QUICK if quick_keys else keyfile.SAFE
+    work = keyfile.TEST_KDF_COST if quick_keys else keyfile.PRODUCTION_KDF_COST
     files.save(outcome.share, outcome.recovery, settings.password().encode(), work)
     others = [card.dial_address for card in plan.cards if card.peer_id != opened.peer_id]
     files.addresses.touch(mode=0o600)
@@ -164,7 +164,7 @@ def reshare(
         raise ConfigError("this home has no share to deal", where="--dealers")
     timing = CeremonyTiming(join_s=wait, linger_s=linger)
     outcome = _run(plan, opened, settings, timing, terms, share)
-    work = keyfile.QUICK if quick_keys else keyfile.SAFE
+    work = keyfile.TEST_KDF_COST if quick_keys else keyfile.PRODUCTION_KDF_COST
     for path in files.replace(outcome.share, outcome.recovery, password, work):
         console(err=True).print(f"retired: {path}")
     _print_made("The key was reshared", plan, files, outcome.share, as_json)

@@ -26,7 +26,7 @@ from keeper.cli.status import page_of
 from keeper.common.errors import ConfigError, FlowkeeperError, LocalError
 from keeper.devnet import control, playground, rehearsal
 from keeper.devnet.cluster import Cluster
-from keeper.devnet.deploy import HOURLY
+from keeper.devnet.deploy import HOURLY_LIMIT_UUSD
 from keeper.devnet.feeds import KEPT_FRESH_S, Feeds, markets_of, published_prices, read_series
 from keeper.devnet.flaky_rpc.profile import PROFILE_SETS, Profile, load_profiles
 from keeper.devnet.launch import run_cluster
@@ -252,7 +252,7 @@ async def _up(
                 policies=POLICIES.get(scenario), accounts=options.traders + 20,
                 light_client=light_client, coins=coins or scenario == "bitcoin",
                 sections=neutral.SECTIONS if scenario == "neutral" else "",
-                hourly=upgrade.HOURLY if scenario == "upgrade" else HOURLY,
+                hourly=upgrade.HOURLY if scenario == "upgrade" else HOURLY_LIMIT_UUSD,
                 playground=keep or scenario == "orders",
             ) as cluster, mining(cluster.coins):  # fmt: skip
                 control.write(cluster)

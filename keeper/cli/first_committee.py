@@ -16,7 +16,7 @@ from keeper.chain.port import Call
 from keeper.common.errors import ConfigError, LocalError
 from keeper.common.units import BlockNumber
 from keeper.contracts import decode_result, encode_call
-from keeper.contracts.records.bonds import PEER, BondStatus
+from keeper.contracts.records.bonds import PEER_TOPIC, BondStatus
 from keeper.contracts.records.committee import FIRST_EPOCH, committee_of
 from keeper.devnet.deploy import install_committee
 from keeper.devnet.network_plan import NetworkPlan
@@ -59,13 +59,13 @@ def active_bonds(plan: NetworkPlan, spec: NetworkSpec) -> Bonds:
     hub = spec.chain(spec.hub)
     contract = hub.contract("Bonds") or b""
 
-    async def read(port: EvmChain) -> Bonds:
-        head = (await port.head()).ref
-        logs = await port.history([contract], BlockNumber(hub.start_block), head, [PEER])
+    async def read(client: EvmChain) -> Bonds:
+        head = (await client.head()).ref
+        logs = await client.history([contract], BlockNumber(hub.start_block), head, [PEER_TOPIC])
         keepers = sorted({log.topics[1][12:] for log in logs})
         asked = [(name, keeper) for keeper in keepers for name in ("stake", "peer")]
         calls = [Call(contract, encode_call("Bonds", name, keeper)) for name, keeper in asked]
-        answers = zip(asked, await port.calls(calls, head), strict=True)
+        answers = zip(asked, await client.calls(calls, head), strict=True)
         got = {one: decode_result("Bonds", one[0], answer.output)[0] for one, answer in answers}
         return {
             keeper: (got["stake", keeper][0], got["peer", keeper])
@@ -148,26 +148,26 @@ def of_status(plan: NetworkPlan, spec: NetworkSpec, made: Mapping[str, Any]) -> 
 
 
 async def register(
-    port: EvmChain, *, spec: NetworkSpec, first: FirstCommittee, secret: bytes, wait_s: float
+    client: EvmChain, *, spec: NetworkSpec, first: FirstCommittee, secret: bytes, wait_s: float
 ) -> None:
     """Register the key on one chain, unless it is registered there already.
 
     Raises:
         LocalError: the chain has another first key.
     """
-    chain, committee = spec.chain(port.id), first.committee
+    chain, committee = spec.chain(client.id), first.committee
     asked = encode_call("Committee", "group_key", FIRST_EPOCH)
-    raw = await port.call(chain.contract("Committee") or b"", asked, (await port.head()).ref)
+    raw = await client.call(chain.contract("Committee") or b"", asked, (await client.head()).ref)
     held = int.from_bytes(raw, "big")
     if held == first.group_key:
         return
     if held:
         raise LocalError(
-            f"chain {port.id} already has the first key 0x{held:064x}",
+            f"chain {client.id} already has the first key 0x{held:064x}",
             remedy="give the record of that key, or deploy a new network",
         )
     await install_committee(
-        {port.id: BatchSender(port.endpoints.ranked()[0].rpc, port.id, secret, wait_s)},
+        {client.id: BatchSender(client.endpoints.ranked()[0].rpc, client.id, secret, wait_s)},
         [chain],
         epoch=FIRST_EPOCH,
         group_key=first.group_key,

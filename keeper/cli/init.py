@@ -20,7 +20,7 @@ from keeper.settings import home as home_folder
 from keeper.settings.config import password_given
 from keeper.transactions.key_derivation import role_address
 from keeper.transactions.request import SenderRole
-from p2p.frost.keyfile import QUICK, SAFE
+from p2p.frost.keyfile import PRODUCTION_KDF_COST, TEST_KDF_COST
 from p2p.identity import peer_id_text
 
 app = typer.Typer()
@@ -153,7 +153,7 @@ def init(
         http_port=http_port,
         bootstrap=tuple(bootstrap or ()),
         password_file=password_file,
-        work=QUICK if quick_keys else SAFE,
+        work=TEST_KDF_COST if quick_keys else PRODUCTION_KDF_COST,
         operator=None if operator_key is None else read_secret(operator_key),
     )
     value: dict[str, Any] = {

@@ -15,7 +15,7 @@ from eth_utils.address import to_checksum_address
 
 from keeper.chain.http import HttpRpc
 from keeper.cli.bond import (
-    BOND,
+    DEVNET_BOND,
     check_endpoints,
     check_posted,
     fund_senders,
@@ -38,7 +38,7 @@ from keeper.settings.keys import Keys, load
 from keeper.transactions.batch_sender import BatchCall, BatchSender
 from keeper.transactions.key_derivation import role_address
 from keeper.transactions.request import SenderRole
-from p2p.frost.keyfile import QUICK
+from p2p.frost.keyfile import TEST_KDF_COST
 from policies.sandbox import discovery
 
 app = typer.Typer()
@@ -138,7 +138,7 @@ def join(
     if not has_bond(home):  # an earlier attempt may have stopped before bonding
         keys = load(home / "keys", PASSWORD)
         trio.run(_fund, running, keys)
-        join_bond(home, to_checksum_address(keys.address[::-1]), BOND)
+        join_bond(home, to_checksum_address(keys.address[::-1]), DEVNET_BOND)
         console(err=True).print(f"{to_checksum_address(keys.address)} is bonded; following")
     run(home=home, log_level=log_level, quick_keys=True)
 
@@ -199,7 +199,7 @@ def _make(running: control.Control, home: Path, p2p_port: int) -> None:
         http_port=free_port(),
         bootstrap=(running.keepers[0]["address"],),
         password_file=running.folder / "password",
-        work=QUICK,
+        work=TEST_KDF_COST,
         sections=bridges.read_text() if bridges.exists() else "",
     )
 

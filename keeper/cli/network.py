@@ -42,7 +42,7 @@ from keeper.devnet.deploy import (
 )
 from keeper.devnet.network_plan import BlockTiming, ChainPlan, NetworkPlan
 from keeper.settings import network as descriptor
-from keeper.settings.network import RULE_SETS, SECONDS, ChainSpec, Feed, NetworkSpec, Token
+from keeper.settings.network import GENERATION_2, RULE_SETS, ChainSpec, Feed, NetworkSpec, Token
 from keeper.settings.parameters import Parameters
 from keeper.snapshot.seats import describe_takeover, takeover_cost
 from keeper.transactions.batch_sender import BatchSender
@@ -231,10 +231,10 @@ async def _deploy(
         at = DeploymentStart(**started["chains"][str(chain.id)])
 
         async def work(
-            port: EvmChain, one: ChainPlan = chain, at: DeploymentStart = at
+            client: EvmChain, one: ChainPlan = chain, at: DeploymentStart = at
         ) -> ChainSpec:
-            given = await _given(port, one)
-            wallet = BatchSender(port.endpoints.ranked()[0].rpc, one.id, secret, WAIT_S)
+            given = await _given(client, one)
+            wallet = BatchSender(client.endpoints.ranked()[0].rpc, one.id, secret, WAIT_S)
             return await deploy_chain(
                 wallet,
                 network,
@@ -272,7 +272,7 @@ async def _deploy(
         numbers.encode(),
         plan.committee_size,
         rule_set=RULE_SETS[-1],
-        generation=SECONDS,
+        generation=GENERATION_2,
     )
 
 
@@ -281,9 +281,9 @@ async def _begin(plan: NetworkPlan, account: bytes) -> dict[str, Any]:
     chains, now = {}, 0
     for chain in plan.chains:
 
-        async def where(port: EvmChain) -> tuple[int, int, int]:
-            head = await port.head()
-            return await port.pending_nonce(account), int(head.ref.number), head.timestamp
+        async def where(client: EvmChain) -> tuple[int, int, int]:
+            head = await client.head()
+            return await client.pending_nonce(account), int(head.ref.number), head.timestamp
 
         nonce, block, time = await over(chain.rpc, chain.id, where)
         chains[str(chain.id)], now = {"nonce": nonce, "block": block}, max(now, time)
@@ -291,7 +291,7 @@ async def _begin(plan: NetworkPlan, account: bytes) -> dict[str, Any]:
     return {"network": network, "genesis_time_ms": 1000 * now, "chains": chains}
 
 
-async def _given(port: EvmChain, plan: ChainPlan) -> ExistingContracts:
+async def _given(client: EvmChain, plan: ChainPlan) -> ExistingContracts:
     """Read the decimals and prices of the plan's tokens and feeds.
 
     Raises:
@@ -299,7 +299,7 @@ async def _given(port: EvmChain, plan: ChainPlan) -> ExistingContracts:
     """
     from keeper.chain.trio_web3 import plain_web3, read_view  # web3 is slow to import
 
-    w3 = plain_web3(port.endpoints)
+    w3 = plain_web3(client.endpoints)
     named = [(symbol(one.symbol), one.feed, one.heartbeat_s) for one in plan.tokens]
     named += [(one.symbol, one.feed, one.heartbeat_s) for one in plan.markets]
     feeds = {market: Feed(market, at, heartbeat) for market, at, heartbeat in named}
@@ -310,13 +310,13 @@ async def _given(port: EvmChain, plan: ChainPlan) -> ExistingContracts:
         if decimals is None or decimals > 36 or supply is None:
             raise ConfigError(
                 f"{token.symbol} at 0x{token.address.hex()} is not an ERC-20 token",
-                where=str(port.id),
+                where=str(client.id),
             )
         latest = await read_view(w3, token.feed, "latestRoundData", *ROUND_DATA)
         scale = await read_view(w3, token.feed, "decimals", "uint8")
         if latest is None or scale is None or latest[1] <= 0:
             raise ConfigError(
-                f"0x{token.feed.hex()} is not a price feed for {token.symbol}", where=str(port.id)
+                f"0x{token.feed.hex()} is not a price feed for {token.symbol}", where=str(client.id)
             )
         tokens.append(Token(symbol(token.symbol), token.address, decimals))
         prices.append(latest[1] * 10**8 // 10**scale)

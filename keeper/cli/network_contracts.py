@@ -14,15 +14,15 @@ from keeper.common.errors import ConfigError, LocalError
 from keeper.common.units import symbol
 from keeper.contracts import artifact, releases
 from keeper.contracts.records.committee import FIRST_EPOCH
-from keeper.contracts.releases import CURRENT, release_of
+from keeper.contracts.releases import CURRENT_VERSION, release_of
 from keeper.devnet.contract_calls import view
 from keeper.devnet.network_plan import NetworkPlan, bond_value
 from keeper.node.doctor.finding import Finding
-from keeper.node.doctor.seats import PREFIX, UNBONDED, seat_cost
-from keeper.settings.network import SECONDS, ChainSpec, NetworkSpec
+from keeper.node.doctor.seats import SEAT_COST_PREFIX, UNBONDED_SEATS, seat_cost
+from keeper.settings.network import GENERATION_2, ChainSpec, NetworkSpec
 from keeper.settings.parameters import Parameters
 
-SEATS, NO_BOND, COMPLETE = "a third of the seats", UNBONDED.replace("_", " "), "complete"
+SEATS, NO_BOND, COMPLETE = "a third of the seats", UNBONDED_SEATS.replace("_", " "), "complete"
 _BINDINGS = (
     ("Vault", "breaker", "Breaker"),
     ("Perps", "breaker", "Breaker"),
@@ -32,7 +32,7 @@ _BINDINGS = (
 """(contract, getter, contract that the deployer binds it to). An unbound contract has no limits."""
 
 
-async def contract_versions(port: EvmChain, chain: ChainSpec) -> dict[str, int]:
+async def contract_versions(client: EvmChain, chain: ChainSpec) -> dict[str, int]:
     """Return contract name → contract version for one chain.
 
     Raises:
@@ -40,7 +40,7 @@ async def contract_versions(port: EvmChain, chain: ChainSpec) -> dict[str, int]:
     """
     from keeper.chain.trio_web3 import plain_web3  # web3 is slow to import
 
-    eth, where = plain_web3(port.endpoints).eth, f"chain {chain.id}"
+    eth, where = plain_web3(client.endpoints).eth, f"chain {chain.id}"
     addresses = {name: to_checksum_address(at) for name, at in chain.contracts}
     found = {name: release_of(name, await eth.get_code(at)) for name, at in addresses.items()}
     versions = {name: version for name, version in found.items() if version is not None}
@@ -51,7 +51,7 @@ async def contract_versions(port: EvmChain, chain: ChainSpec) -> dict[str, int]:
             remedy="check the descriptor and the endpoints, or install a newer release",
         )
     for name, getter, target in _BINDINGS:
-        if versions.get(name) != CURRENT:
+        if versions.get(name) != CURRENT_VERSION:
             continue
         contract = eth.contract(addresses[name], abi=artifact(name).abi)
         bound = await contract.functions[getter]().call()
@@ -91,7 +91,7 @@ async def plan_changes(hub: EvmChain, plan: NetworkPlan, spec: NetworkSpec) -> l
         "committee_size": (plan.committee_size, spec.committee_size),
         "min_bond": (plan.min_bond / 10**18, min_bond / 10**18),
     }
-    if spec.generation == SECONDS:  # version 1 counts its timelock in blocks
+    if spec.generation == GENERATION_2:  # version 1 counts its timelock in blocks
         timelock = await view(hub.endpoints, "Committee", contract("Committee"), "timelock")
         pairs["timelock_s"] = plan.timelock_s, timelock
     if plan.set == "main" and spec.rule_set >= 2:  # older releases had no such key
@@ -143,7 +143,9 @@ def deployed_rows(plan: NetworkPlan, spec: NetworkSpec) -> dict[str, Any]:
     }
     for one in on_hub(partial(seat_findings, spec=spec, posted=posted)):
         label = SEATS if one.check == "seats" else one.check.replace("_", " ")
-        rows[label] = "; ".join(filter(None, (one.message.removeprefix(PREFIX), one.remedy)))
+        rows[label] = "; ".join(
+            filter(None, (one.message.removeprefix(SEAT_COST_PREFIX), one.remedy))
+        )
     for chain, found in versions.items():
         if known := releases.defects(found):
             rows[f"defects on chain {chain}"] = releases.describe(known)

@@ -11,7 +11,7 @@ from keeper.common.units import PPM
 from keeper.contracts.records.perps import MEMBER_FEE_PERCENT
 from keeper.devnet.deploy import FEE_PPM
 
-DAYS = 30
+DAYS_PER_MONTH = 30
 CREDITS_A_DAY = 48
 """Renewals of the liquidity pool's credit, which the members share."""
 
@@ -50,7 +50,7 @@ def member_costs(
     )
     hub = (header + transfer) * hub_gas
     venue = (header + CREDITS_A_DAY * credit / members) * venue_gas
-    gas = DAYS * (hub + venue)
+    gas = DAYS_PER_MONTH * (hub + venue)
     margin = (FEE_PPM / PPM * MEMBER_FEE_PERCENT / 100 - transfer * hub_gas / trade) / members
     total = server + rpc + gas
     return MemberCosts(
@@ -76,7 +76,7 @@ def costs(
 
     The default prices are assumptions. Replace them with your own.
     """
-    rpc, gwei = DAYS * calls * rpc_price / 1e6, token_price / 1e9
+    rpc, gwei = DAYS_PER_MONTH * calls * rpc_price / 1e6, token_price / 1e9
     found = member_costs(members, server, rpc, hub_gwei * gwei, venue_gwei * gwei, trade, amsterdam)
     if as_json:
         print_json(asdict(found))

@@ -8,7 +8,7 @@ import typer
 from keeper.cli.common.output import JsonFlag, print_json, print_table
 from keeper.common.errors import ConfigError, UnreachableError
 from keeper.node.monitoring import notifier
-from keeper.node.monitoring.alerts import KINDS, Urgency
+from keeper.node.monitoring.alerts import ALERT_KINDS, Urgency
 from keeper.settings import config
 
 app = typer.Typer(no_args_is_help=True, help="List and test notifications.")
@@ -44,7 +44,7 @@ def events(as_json: JsonFlag = False) -> None:
     """List the alerts that are sent, with their urgency, title and resolution message."""
     rows = [
         (name, kind.state.value, kind.title, kind.resolved, f"{kind.quiet_s:.0f}")
-        for name, kind in KINDS.items()
+        for name, kind in ALERT_KINDS.items()
         if kind.state in (Urgency.ACT, Urgency.SOON)
     ]
     columns = ("event", "level", "it begins", "it is over", "quiet, s")

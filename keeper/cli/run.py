@@ -25,7 +25,7 @@ from keeper.node.node import Node
 from keeper.node.reload import run_reloading
 from keeper.node.standalone import StandaloneNode
 from keeper.settings import config, keys, network
-from p2p.frost.keyfile import QUICK, SAFE
+from p2p.frost.keyfile import PRODUCTION_KDF_COST, TEST_KDF_COST
 
 app = typer.Typer()
 
@@ -107,7 +107,7 @@ def run(
         settings = config.load(home.resolve())
         opened = keys.of(settings)
         spec = None if settings.alone else network.load(settings.network_file)
-        work = QUICK if quick_keys else SAFE
+        work = TEST_KDF_COST if quick_keys else PRODUCTION_KDF_COST
         stack.enter_context(supervisor.locked(settings.home))
         opener = None if record is None else FlightRecordFiles(record, stack).open
 

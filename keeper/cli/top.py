@@ -23,7 +23,7 @@ from keeper.settings.config import Config
 app = typer.Typer()
 
 MARKS = {"fine": ("●", "green"), "soon": ("▲", "yellow"), "act": ("✖", "red")}
-ROWS = 6
+DEFAULT_ROWS = 6
 REFRESH_S = 2.0
 
 
@@ -109,7 +109,7 @@ def _ask(settings: Config, rows: int) -> tuple[Any, Any]:
 @app.command()
 def top(
     home: Annotated[Path, typer.Option(help="The node's home.")] = Path(),
-    rows: Annotated[int, typer.Option(min=1, max=50, help="Accounts to show.")] = ROWS,
+    rows: Annotated[int, typer.Option(min=1, max=50, help="Accounts to show.")] = DEFAULT_ROWS,
     once: Annotated[bool, typer.Option("--once", help="Print once and exit.")] = False,
     as_json: JsonFlag = False,
 ) -> None:

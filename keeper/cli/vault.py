@@ -37,7 +37,7 @@ from keeper.common.errors import ConfigError, LocalError
 from keeper.common.units import BlockNumber, ChainId
 from keeper.contracts import decode_result, encode_call, releases
 from keeper.contracts.records.events import address, unsigned
-from keeper.contracts.records.vault import BALANCE
+from keeper.contracts.records.vault import BALANCE_TOPIC
 from keeper.devnet.deploy import VaultRules, deploy_vault
 from keeper.settings import config, keys, network
 from keeper.settings.network import ChainSpec
@@ -82,15 +82,17 @@ class VaultStatus:
         }
 
 
-async def standings(port: EvmChain, chain: ChainSpec) -> list[VaultStatus]:
+async def standings(client: EvmChain, chain: ChainSpec) -> list[VaultStatus]:
     """Return a chain's vaults, the current one last."""
-    head, at, found = await port.head(), chain.contract("Vault"), dict[bytes, VaultStatus]()
+    head, at, found = await client.head(), chain.contract("Vault"), dict[bytes, VaultStatus]()
     while at is not None and at not in found:
         held: dict[tuple[bytes, bytes], int] = {}
-        for log in await port.history([at], BlockNumber(chain.start_block), head.ref, [BALANCE]):
+        for log in await client.history(
+            [at], BlockNumber(chain.start_block), head.ref, [BALANCE_TOPIC]
+        ):
             held[log.topics[1], address(log.topics[2])] = unsigned(log.data, 0)
         held = {place: amount for place, amount in held.items() if amount}
-        (answer,) = await port.calls([Call(at, encode_call("Vault", "successor"))], head.ref)
+        (answer,) = await client.calls([Call(at, encode_call("Vault", "successor"))], head.ref)
         if not answer.ok or not answer.output:
             found[at] = VaultStatus(at, held=held)
             break
@@ -180,8 +182,8 @@ def new(chain: Chain, key: Key, home: Home = Path(), as_json: JsonFlag = False) 
     sums = {token.address: place.ask(old.vault, "big", token.address)[0] for token in spec.tokens}
     rules = VaultRules(big, leave, old.delay, sums, bytes.fromhex(breaker[2:]))
 
-    async def work(port: EvmChain) -> bytes:
-        wallet = BatchSender(port.endpoints.ranked()[0].rpc, place.id, secret, WAIT_S)
+    async def work(client: EvmChain) -> bytes:
+        wallet = BatchSender(client.endpoints.ranked()[0].rpc, place.id, secret, WAIT_S)
         return await deploy_vault(wallet, spec, rules)
 
     made = place.visit(work)
@@ -249,11 +251,14 @@ def _check(place: _ChainVaults, old: VaultStatus, to: bytes) -> None:
     """
     where = "0x" + to.hex()
 
-    async def code(port: EvmChain) -> str:
-        found: str = await port.endpoints.call("eth_getCode", [where, "latest"])
+    async def code(client: EvmChain) -> str:
+        found: str = await client.endpoints.call("eth_getCode", [where, "latest"])
         return found
 
-    if releases.release_of("Vault", bytes.fromhex(place.visit(code)[2:])) != releases.CURRENT:
+    if (
+        releases.release_of("Vault", bytes.fromhex(place.visit(code)[2:]))
+        != releases.CURRENT_VERSION
+    ):
         remedy = "upgrade this keeper to the release that the vault is of, or ask who deployed it"
         raise LocalError("this is not a vault of this release", where=where, remedy=remedy)
     before = (*place.ask(old.vault, "delays"), old.delay)

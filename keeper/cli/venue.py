@@ -130,7 +130,9 @@ def add(
             remedy=f'add [chains.{spec.chain}] with rpc = ["https://…"]',
         )
     helper, scan = _check(settings, spec, place)
-    warnings = on_chain(settings, spec.chain, lambda port: contract_warnings(port.endpoints, row))
+    warnings = on_chain(
+        settings, spec.chain, lambda client: contract_warnings(client.endpoints, row)
+    )
     for warning in warnings:
         console(err=True).print(f"warning: {warning}", markup=False)
     lines = [f"{key} = {value_text(value)}" for key, value in row.items()]
@@ -253,7 +255,7 @@ def deploy_helper(
         if not state["deployer"]:
             raise ConfigError(
                 f"chain {chain} lacks the deterministic deployment proxy",
-                where="0x" + close_contract.DEPLOYER.hex(),
+                where="0x" + close_contract.CREATE2_DEPLOYER.hex(),
                 remedy="github.com/Arachnid/deterministic-deployment-proxy explains how to"
                 " deploy it",
             )
@@ -281,7 +283,7 @@ async def _helper_state(chain: EvmChain) -> Mapping[str, bool]:
     found = {}
     for name, address in (
         ("there", close_contract.helper_address()),
-        ("deployer", close_contract.DEPLOYER),
+        ("deployer", close_contract.CREATE2_DEPLOYER),
     ):
         found[name] = len(await ask(("0x" + address.hex(), "latest"))) > 2
     return found

@@ -18,7 +18,7 @@ from keeper.common.units import ChainId
 from keeper.policy_runtime.venue import borrower_file
 from keeper.policy_runtime.venue.borrower_file import ListSource
 from keeper.policy_runtime.venue.borrowers import BorrowerSet
-from keeper.policy_runtime.venue.indexer import BATCH
+from keeper.policy_runtime.venue.indexer import POSITIONS_PER_BATCH
 from keeper.policy_runtime.venue.position_store import PositionStore
 from keeper.settings import config
 from keeper.venues import deployments
@@ -153,8 +153,8 @@ async def _check(
     if complete_to is not None and complete_to > head.ref.number:
         raise ValueError(f"--complete-to {complete_to} is beyond the head, {head.ref.number}")
     with_debt = invalid = 0
-    for first in range(0, len(keys), BATCH):
-        batch = keys[first : first + BATCH]
+    for first in range(0, len(keys), POSITIONS_PER_BATCH):
+        batch = keys[first : first + POSITIONS_PER_BATCH]
         unknown = await venue.refresh(batch, BlockReader(chain, await chain.head()))
         # An authorized pre-liquidation is kept without debt, because no later event names it.
         kept = [key for key in batch if book.packed(key) or (len(key) == 40 and key not in unknown)]
@@ -165,7 +165,7 @@ async def _check(
             with_debt + sum(bool(book.packed(k)) for k in kept),
             invalid + len(unknown),
         )
-        if len(keys) > BATCH:
+        if len(keys) > POSITIONS_PER_BATCH:
             console(err=True).print(f"checked {first + len(batch):,} of {len(keys):,}", end="\r")
     if complete_to is not None and not with_debt:
         raise ValueError(

@@ -11,7 +11,7 @@ from coincurve import PrivateKey, PublicKey
 
 from keeper.common.hashing import keccak
 
-ORDER = 0xFFFFFFFFFFFFFFFFFFFFFFFFFFFFFFFEBAAEDCE6AF48A03BBFD25E8CD0364141
+CURVE_ORDER = 0xFFFFFFFFFFFFFFFFFFFFFFFFFFFFFFFEBAAEDCE6AF48A03BBFD25E8CD0364141
 """The order of the secp256k1 group."""
 
 
@@ -31,7 +31,7 @@ def public_key_of(digest: bytes, signature: bytes) -> PublicKey | None:
     """Return the key that signed, or None; as strict as the contracts."""
     if len(signature) != 65 or signature[64] not in (27, 28):
         return None
-    if 2 * int.from_bytes(signature[32:64], "big") > ORDER:
+    if 2 * int.from_bytes(signature[32:64], "big") > CURVE_ORDER:
         return None
     raw = signature[:64] + bytes([signature[64] - 27])
     try:

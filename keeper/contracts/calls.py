@@ -19,16 +19,16 @@ from keeper.common.abi import calldata
 from keeper.common.plan import Step, StepKind
 from keeper.common.units import ChainId
 from keeper.contracts.leaves import (
-    AWARD,
+    AWARD_LEAF,
+    AWARD_V1_LEAF,
     BREAKER_CHANGE,
     COMMITTEE_CHANGE,
-    CREDIT,
-    FIRST_AWARD,
+    CREDIT_LEAF,
     FLOW_OUTCOME,
-    PENALTY,
-    RELEASE,
-    REVOCATION,
-    TRANSFER,
+    PENALTY_LEAF,
+    RELEASE_LEAF,
+    REVOCATION_LEAF,
+    TRANSFER_LEAF,
     LeafKind,
 )
 from keeper.contracts.port import Call
@@ -49,7 +49,7 @@ def _struct(kind: LeafKind) -> str:
     return f"({','.join(kind.types)})"
 
 
-_WHOLE = (CREDIT, RELEASE, TRANSFER, PENALTY, BREAKER_CHANGE, FLOW_OUTCOME)
+_WHOLE = (CREDIT_LEAF, RELEASE_LEAF, TRANSFER_LEAF, PENALTY_LEAF, BREAKER_CHANGE, FLOW_OUTCOME)
 """Kinds whose fields are the call's arguments."""
 _BY_SEAL: dict[str, tuple[str, tuple[str, ...]]] = {
     **{kind.name: (kind.call, kind.types) for kind in _WHOLE},
@@ -58,7 +58,7 @@ _BY_SEAL: dict[str, tuple[str, tuple[str, ...]]] = {
     "Filled": ("claim", ("bytes32", "address")),
     "Unfilled": ("refund", ("bytes32",)),
     "Stop": ("stop", ("bytes32",)),
-    "Stay": ("challenge_exit", ("uint64", "address", *CREDIT.types)),
+    "Stay": ("challenge_exit", ("uint64", "address", *CREDIT_LEAF.types)),
 }
 """Decision kind → the function name and its argument types after the seal and proof.
 
@@ -66,7 +66,7 @@ For evidence, the call takes only the subject's ID, and the contract rebuilds th
 """
 BY_VOTES: dict[str, tuple[str, tuple[str, ...]]] = {
     COMMITTEE_CHANGE.name: ("propose_change_by_votes", (_struct(COMMITTEE_CHANGE),)),
-    REVOCATION.name: (REVOCATION.call, REVOCATION.types),
+    REVOCATION_LEAF.name: (REVOCATION_LEAF.call, REVOCATION_LEAF.types),
 }
 """The same table for decisions that need members' votes, in contracts of generation 2."""
 
@@ -138,10 +138,10 @@ def execute(
     margin_account: bytes,
 ) -> Call:
     """Return the winner's call: close `size`, credit bonus less price to `margin_account`."""
-    first = len(decision.fields) == len(FIRST_AWARD.types)
-    types = (SEAL, PROOF, _struct(FIRST_AWARD if first else AWARD), "uint256", "bytes32")
+    first = len(decision.fields) == len(AWARD_V1_LEAF.types)
+    types = (SEAL, PROOF, _struct(AWARD_V1_LEAF if first else AWARD_LEAF), "uint256", "bytes32")
     values = (seal, list(proof), _award(decision.fields), size, margin_account)
-    return Call(decision.chain, decision.contract, _data(AWARD.call, types, values))
+    return Call(decision.chain, decision.contract, _data(AWARD_LEAF.call, types, values))
 
 
 _AT_ONCE: dict[StepKind, tuple[str, tuple[tuple[str, str], ...]]] = {

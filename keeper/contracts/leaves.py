@@ -16,7 +16,7 @@ from functools import cached_property
 from keeper.common.hashing import abi_hash, keccak, leaf_hash, type_hash
 from keeper.common.merkle import merkle_root
 
-HEADER = "Header(bytes32 network,uint32 epoch,uint64 view,bytes32 headerHash)"
+HEADER_LEAF_TYPE = "Header(bytes32 network,uint32 epoch,uint64 view,bytes32 headerHash)"
 FLOW_LEG = (
     "Leg(uint256 index,uint64 chain,address escrow,address payer,address token,uint256 amount,"
     "uint256 deposit,bytes32 receiver,address vault,bytes32 market)"
@@ -88,23 +88,23 @@ def _hashed(kind: str, value: object) -> object:
     return keccak(b"".join(one.rjust(32, b"\0") for one in value))
 
 
-CREDIT = LeafKind(
+CREDIT_LEAF = LeafKind(
     "Credit", "apply_credit", "bytes32 account,uint256 limit,uint64 nonce,uint64 expiry"
 )
 """An absolute credit limit in µUSD, valid until `expiry` by the target chain's clock."""
-RELEASE = LeafKind(
+RELEASE_LEAF = LeafKind(
     "Release",
     "release",
     "bytes32 account,address token,uint256 amount,address to,uint64 nonce,uint64 expiry",
 )
 """Releases tokens from a vault to their owner."""
-TRANSFER = LeafKind(
+TRANSFER_LEAF = LeafKind(
     "Transfer",
     "transfer",
     "bytes32 from,bytes32 to,address token,uint256 amount,uint64 nonce,uint64 expiry",
 )
 """Tokens move from one account of a vault to another."""
-FIRST_AWARD = LeafKind(
+AWARD_V1_LEAF = LeafKind(
     "Award",
     "execute",
     "bytes32 task,bytes32 account,address venue,bytes32 market,uint256 maxSize,uint256 price,"
@@ -112,12 +112,12 @@ FIRST_AWARD = LeafKind(
     "uint256 lock",
 )
 """An award for contract version 1, whose venue pays a fixed bonus."""
-AWARD = LeafKind("Award", "execute", FIRST_AWARD.fields + ",uint256 bonusPpm")
+AWARD_LEAF = LeafKind("Award", "execute", AWARD_V1_LEAF.fields + ",uint256 bonusPpm")
 """The right to liquidate. Windows use the target chain's clock. The price is in µUSD, and the bonus
 in ppm of the closed notional."""
 FLOW_OUTCOME = LeafKind("FlowOutcome", "settle", "bytes32 flow,uint8 outcome,uint16 late")
 """The one outcome of a flow: 1 commit, 2 abort; a bit per leg that is late."""
-ATTESTATION = LeafKind("Attestation", "void", "bytes32 eventHash")
+ATTESTATION_LEAF = LeafKind("Attestation", "void", "bytes32 eventHash")
 """Attests that a quorum saw a contract's event finalized."""
 BREAKER_CHANGE = LeafKind(
     "BreakerChange",
@@ -132,9 +132,9 @@ COMMITTEE_CHANGE = LeafKind(
 )
 """The next committee; `groupKey` is the x coordinate of its key. Contracts of generation 2 take it
 by votes alone."""
-REVOCATION = LeafKind("Revocation", "revoke", "uint32 revoked")
+REVOCATION_LEAF = LeafKind("Revocation", "revoke", "uint32 revoked")
 """Revokes an epoch's stolen group key. It needs the members' votes."""
-PENALTY = LeafKind(
+PENALTY_LEAF = LeafKind(
     "Penalty",
     "penalise",
     "bytes32 task,address keeper,uint256 amount,address beneficiary,uint64 nonce,uint64 expiry",
@@ -153,7 +153,7 @@ def seal_message(network: bytes, epoch: int, view: int, root: bytes) -> bytes:
 def header_leaf(network: bytes, epoch: int, view: int, header_hash: bytes) -> bytes:
     """Return the leaf of a snapshot header; it is for every chain and contract."""
     types = ("bytes32", "uint32", "uint64", "bytes32")
-    return leaf_hash(HEADER, types, (network, epoch, view, header_hash))
+    return leaf_hash(HEADER_LEAF_TYPE, types, (network, epoch, view, header_hash))
 
 
 def flow_leg_hash(

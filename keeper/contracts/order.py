@@ -19,16 +19,18 @@ from eth_abi.exceptions import DecodingError
 from keeper.common.abi import word
 from keeper.common.hashing import abi_hash, keccak, type_hash
 
-OUTPUT = "Output(bytes32 token,uint256 amount,bytes32 recipient,uint256 chainId)"
-FILL_INSTRUCTION = (
+OUTPUT_TYPE = "Output(bytes32 token,uint256 amount,bytes32 recipient,uint256 chainId)"
+FILL_INSTRUCTION_TYPE = (
     "FillInstruction(uint64 destinationChainId,bytes32 destinationSettler,bytes originData)"
 )
-GASLESS = (
+GASLESS_ORDER_TYPE = (
     "GaslessCrossChainOrder(address originSettler,address user,uint256 nonce,uint256 originChainId,"
     "uint32 openDeadline,uint32 fillDeadline,bytes32 orderDataType,bytes orderData)"
 )
-ONCHAIN = "OnchainCrossChainOrder(uint32 fillDeadline,bytes32 orderDataType,bytes orderData)"
-RESOLVED = (
+ONCHAIN_ORDER_TYPE = (
+    "OnchainCrossChainOrder(uint32 fillDeadline,bytes32 orderDataType,bytes orderData)"
+)
+RESOLVED_ORDER_TYPE = (
     "ResolvedCrossChainOrder(address user,uint256 originChainId,uint32 openDeadline,"
     "uint32 fillDeadline,bytes32 orderId,Output[] maxSpent,Output[] minReceived,"
     "FillInstruction[] fillInstructions)"
@@ -37,14 +39,14 @@ ORDER = (
     "Order(address inputToken,uint256 inputAmount,bytes32 outputToken,uint256 outputAmount,"
     "bytes32 recipient,bytes32 vault,uint64 destinationChain,bytes32 destinationSettler)"
 )
-FILLED = "Filled(bytes32 orderId,bytes32 dataHash,bytes32 payee)"
-UNFILLED = "Unfilled(bytes32 orderId,bytes32 dataHash)"
-DOMAIN = "EIP712Domain(string name,string version,uint256 chainId,address verifyingContract)"
+FILLED_TYPE = "Filled(bytes32 orderId,bytes32 dataHash,bytes32 payee)"
+UNFILLED_TYPE = "Unfilled(bytes32 orderId,bytes32 dataHash)"
+DOMAIN_TYPE = "EIP712Domain(string name,string version,uint256 chainId,address verifyingContract)"
 DOMAIN_NAME, DOMAIN_VERSION = "Flowkeeper Intents", "1"
 NO_DEADLINE = 2**32 - 1
 """openDeadline of an order that its user opened."""
 
-_DELIVERY = ("bytes32", "uint256", "bytes32", "bytes32", "uint32")
+_ORIGIN_DATA_TYPES = ("bytes32", "uint256", "bytes32", "bytes32", "uint32")
 
 
 def _types(type_string: str) -> tuple[str, ...]:
@@ -78,7 +80,7 @@ class Order:
     def origin_data(self, fill_deadline: int) -> bytes:
         """Return the `originData` argument of `fill`."""
         values = (self.output_token, self.output_amount, self.recipient, self.vault)
-        return encode(_DELIVERY, (*values, fill_deadline))
+        return encode(_ORIGIN_DATA_TYPES, (*values, fill_deadline))
 
 
 def decode_order(data: bytes) -> Order:
@@ -102,7 +104,7 @@ def decode_delivery(data: bytes) -> tuple[bytes, int, bytes, bytes, int]:
         ValueError: the data does not have this settler's format.
     """
     try:
-        token, amount, recipient, vault, deadline = decode(_DELIVERY, data)
+        token, amount, recipient, vault, deadline = decode(_ORIGIN_DATA_TYPES, data)
     except (DecodingError, OverflowError) as error:
         raise ValueError(f"origin data of {len(data)} bytes is not a delivery") from error
     return token, amount, recipient, vault, deadline
@@ -120,7 +122,7 @@ class OnchainOrder:
         """Return the EIP-712 hash."""
         types = ("bytes32", "uint32", "bytes32", "bytes32")
         data = keccak(self.order_data)
-        values = (type_hash(ONCHAIN), self.fill_deadline, self.order_data_type, data)
+        values = (type_hash(ONCHAIN_ORDER_TYPE), self.fill_deadline, self.order_data_type, data)
         return abi_hash(types, values)
 
 
@@ -140,9 +142,9 @@ class GaslessOrder:
     def struct_hash(self) -> bytes:
         """Return the EIP-712 hash."""
         return abi_hash(
-            ("bytes32", *_types(GASLESS)[:-1], "bytes32"),
+            ("bytes32", *_types(GASLESS_ORDER_TYPE)[:-1], "bytes32"),
             (
-                *(type_hash(GASLESS), self.origin_settler, self.user, self.nonce),
+                *(type_hash(GASLESS_ORDER_TYPE), self.origin_settler, self.user, self.nonce),
                 *(self.origin_chain, self.open_deadline, self.fill_deadline),
                 *(self.order_data_type, keccak(self.order_data)),
             ),
@@ -153,7 +155,7 @@ class GaslessOrder:
         domain = abi_hash(
             ("bytes32", "bytes32", "bytes32", "uint256", "address"),
             (
-                *(type_hash(DOMAIN), keccak(DOMAIN_NAME.encode())),
+                *(type_hash(DOMAIN_TYPE), keccak(DOMAIN_NAME.encode())),
                 *(keccak(DOMAIN_VERSION.encode()), self.origin_chain, self.origin_settler),
             ),
         )
@@ -171,7 +173,7 @@ class Output:
 
     def struct_hash(self) -> bytes:
         """Return the EIP-712 hash."""
-        return abi_hash(("bytes32", *_types(OUTPUT)), (type_hash(OUTPUT), *astuple(self)))
+        return abi_hash(("bytes32", *_types(OUTPUT_TYPE)), (type_hash(OUTPUT_TYPE), *astuple(self)))
 
 
 @dataclass(frozen=True, slots=True)
@@ -187,7 +189,7 @@ class FillInstruction:
         return abi_hash(
             ("bytes32", "uint64", "bytes32", "bytes32"),
             (
-                *(type_hash(FILL_INSTRUCTION), self.destination_chain),
+                *(type_hash(FILL_INSTRUCTION_TYPE), self.destination_chain),
                 *(self.destination_settler, keccak(self.origin_data)),
             ),
         )
@@ -213,7 +215,11 @@ class ResolvedOrder:
         return abi_hash(
             ("bytes32", "address", "uint256", "uint32", "uint32", *("bytes32",) * 4),
             (
-                *(type_hash(RESOLVED + FILL_INSTRUCTION + OUTPUT), self.user, self.origin_chain),
+                *(
+                    type_hash(RESOLVED_ORDER_TYPE + FILL_INSTRUCTION_TYPE + OUTPUT_TYPE),
+                    self.user,
+                    self.origin_chain,
+                ),
                 *(self.open_deadline, self.fill_deadline, self.order_id, *hashes),
             ),
         )
@@ -293,10 +299,10 @@ def resolve(
 
 def filled_event(order: bytes, data_hash: bytes, payee: bytes) -> bytes:
     """Return the event hash of a delivered order; the payee is an address as a word."""
-    values = (type_hash(FILLED), order, data_hash, payee)
+    values = (type_hash(FILLED_TYPE), order, data_hash, payee)
     return abi_hash(("bytes32",) * 4, values)
 
 
 def unfilled_event(order: bytes, data_hash: bytes) -> bytes:
     """Return the event hash of an order whose deadline passed without a fill."""
-    return abi_hash(("bytes32",) * 3, (type_hash(UNFILLED), order, data_hash))
+    return abi_hash(("bytes32",) * 3, (type_hash(UNFILLED_TYPE), order, data_hash))

@@ -16,7 +16,7 @@ from importlib.resources import files
 from keeper.common.hashing import keccak
 from keeper.contracts import artifact
 
-CURRENT = 3
+CURRENT_VERSION = 3
 """Contract version that this release deploys. Versions 1 and 2 were both released as 0.1.0."""
 
 
@@ -106,7 +106,7 @@ def _fingerprints(name: str) -> dict[int, Fingerprint]:
     past = json.loads((files("keeper.contracts") / "releases.json").read_text()).get(name, {})
     found = {int(version): Fingerprint(**row) for version, row in past.items()}
     if (files("keeper.contracts") / "artifacts" / f"{name}.json").is_file():
-        found[CURRENT] = fingerprint(artifact(name).bytecode)
+        found[CURRENT_VERSION] = fingerprint(artifact(name).bytecode)
     return found
 
 
@@ -118,7 +118,7 @@ def release_of(name: str, code: bytes) -> int | None:
 
 def defects(versions: Mapping[str, int]) -> list[Defect]:
     """Return the known defects of a deployment, given contract name → version."""
-    return [one for one in DEFECTS if versions.get(one.contract, CURRENT) < one.fixed_in]
+    return [one for one in DEFECTS if versions.get(one.contract, CURRENT_VERSION) < one.fixed_in]
 
 
 def describe_versions(versions: Iterable[int]) -> str:
@@ -126,8 +126,10 @@ def describe_versions(versions: Iterable[int]) -> str:
 
     A contract that a release left unchanged counts as the newer version, so the oldest decides.
     """
-    oldest = min(versions, default=CURRENT)
-    age = "the current one" if oldest == CURRENT else f"the current one is {CURRENT}"
+    oldest = min(versions, default=CURRENT_VERSION)
+    age = (
+        "the current one" if oldest == CURRENT_VERSION else f"the current one is {CURRENT_VERSION}"
+    )
     return f"contract version {oldest} ({age})"
 
 

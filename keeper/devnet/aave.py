@@ -17,7 +17,7 @@ from typing import Any
 from eth_abi.abi import encode
 from eth_utils.address import to_checksum_address
 
-from keeper.devnet.contract_harness import MAX_UINT, ZERO, Contract, ContractHarness, linked
+from keeper.devnet.contract_harness import MAX_UINT, ZERO_ADDRESS, Contract, ContractHarness, linked
 from keeper.devnet.packages import compiled, package
 
 SOLC = "solc@0.8.27"
@@ -45,7 +45,7 @@ RATES = (9000, 0, 550, 4000)
 """Optimal utilisation, base rate, and the slopes below and above the optimum, in basis points."""
 FLASH_BPS, FEE_BPS = 5, 1000
 """The flash loan fee and the protocol's share of a liquidation bonus, as on live pools."""
-VARIABLE = 2
+VARIABLE_RATE_MODE = 2
 POOL, SPARE = b"POOL".ljust(32, b"\0"), b"SPARE".ljust(32, b"\0")
 """Keys in the PoolAddressesProvider."""
 
@@ -127,7 +127,7 @@ class Aave:
     ) -> None:
         """Let a user supply one token and borrow another."""
         await self.lend(collateral, held, user)
-        await self.pool.tx("borrow", debt.address, owed, VARIABLE, 0, user, sender=user)
+        await self.pool.tx("borrow", debt.address, owed, VARIABLE_RATE_MODE, 0, user, sender=user)
 
     async def health(self, user: str) -> int:
         """Return a user's health factor, 10**18 being one."""
@@ -173,7 +173,7 @@ async def deploy_aave(
     await book.tx("setACLManager", roles.address)
     for role in ROLES:
         await roles.tx(role, harness.me)
-    oracle = await make("AaveOracle", book.address, [], [], ZERO, ZERO, 10**8)
+    oracle = await make("AaveOracle", book.address, [], [], ZERO_ADDRESS, ZERO_ADDRESS, 10**8)
     oracle = await place_copy(oracle, "oracle")
     await book.tx("setPriceOracle", oracle.address)
     rates = await make("DefaultReserveInterestRateStrategyV2", book.address)
@@ -189,7 +189,7 @@ async def deploy_aave(
     setter = known("PoolConfiguratorInstance", await book.call("getPoolConfigurator"))
     data = await place_copy(await make("AaveProtocolDataProvider", book.address), "data")
     await book.tx("setPoolDataProvider", data.address)
-    share = await make("ATokenInstance", pool.address, ZERO, harness.me)
-    debt = await make("VariableDebtTokenInstance", pool.address, ZERO)
+    share = await make("ATokenInstance", pool.address, ZERO_ADDRESS, harness.me)
+    debt = await make("VariableDebtTokenInstance", pool.address, ZERO_ADDRESS)
     await setter.tx("updateFlashloanPremium", FLASH_BPS)
     return Aave(harness, book, pool, setter, oracle, data, (share.address, debt.address), made)

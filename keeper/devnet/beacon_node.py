@@ -29,7 +29,7 @@ import trio
 
 from keeper.chain.http import HttpRpc
 from keeper.chain.light_client.merkle import sha256, uint
-from keeper.chain.light_client.rest import SSZ
+from keeper.chain.light_client.rest import SSZ_MEDIA_TYPE
 from keeper.chain.light_client.ssz import Update
 from keeper.chain.rpc import Rpc
 from keeper.common.errors import RemoteFault, UnreachableError
@@ -137,7 +137,11 @@ class BeaconNode:
     def _bootstrap(self, root: bytes) -> Route:
         def answer(_: str) -> Response:
             found = self.beacon.bootstrap(root)
-            return _missing() if found is None else Response(found.encode(), content_type=SSZ)
+            return (
+                _missing()
+                if found is None
+                else Response(found.encode(), content_type=SSZ_MEDIA_TYPE)
+            )
 
         return answer
 
@@ -149,7 +153,7 @@ class BeaconNode:
             if update is not None:
                 chunk = fork_digest(self.beacon) + update.encode()
                 body += uint(len(chunk), 8) + chunk
-        return Response(body, content_type=SSZ)
+        return Response(body, content_type=SSZ_MEDIA_TYPE)
 
     def _faults(self, query: str) -> Response:
         for name, value in parse_qsl(query):
@@ -171,7 +175,7 @@ def _missing() -> Response:
 
 
 def _ssz(update: Update | None, encode: Any) -> Response:
-    return _missing() if update is None else Response(encode(update), content_type=SSZ)
+    return _missing() if update is None else Response(encode(update), content_type=SSZ_MEDIA_TYPE)
 
 
 async def genesis_time(rpc: Rpc) -> int:

@@ -16,8 +16,14 @@ from urllib.parse import parse_qs
 
 import trio
 
-from keeper.bridges.cctp.lane import SENT
-from keeper.bridges.cctp.message import BODY, FAST, FINALIZED, HEAD, decode
+from keeper.bridges.cctp.lane import MESSAGE_SENT_TOPIC
+from keeper.bridges.cctp.message import (
+    BODY_BYTES,
+    FAST_THRESHOLD,
+    FINALIZED_THRESHOLD,
+    HEADER_BYTES,
+    decode,
+)
 from keeper.common.abi import decode_output
 from keeper.common.ecdsa import sign
 from keeper.common.hashing import keccak
@@ -74,7 +80,7 @@ class CctpAttester:
         return self._json({"messages": found})
 
     def _fees(self, _: str) -> Response:
-        fees = {FAST: self.fee_ppm / 100, FINALIZED: 0}
+        fees = {FAST_THRESHOLD: self.fee_ppm / 100, FINALIZED_THRESHOLD: 0}
         return self._json([{"finalityThreshold": at, "minimumFee": fees[at]} for at in fees])
 
     def _json(self, body: object) -> Response:
@@ -82,7 +88,11 @@ class CctpAttester:
 
     async def _follow(self, contract: Contract) -> None:
         rpc, seen = contract.chain.anvil.rpc, set[tuple[str, str]]()
-        query = {"address": contract.address, "topics": ["0x" + SENT.hex()], "fromBlock": "0x0"}
+        query = {
+            "address": contract.address,
+            "topics": ["0x" + MESSAGE_SENT_TOPIC.hex()],
+            "fromBlock": "0x0",
+        }
         while True:
             head = int(await rpc.call("eth_blockNumber"), 16)
             logs = [
@@ -100,12 +110,12 @@ class CctpAttester:
             (raw,) = decode_output(("bytes",), bytes.fromhex(log["data"][2:]))
             message = bytearray(raw)
             name = keccak(f"{log['transactionHash']}{log['logIndex']}".encode())
-            amount = int.from_bytes(raw[HEAD + 68 : HEAD + 100], "big")
+            amount = int.from_bytes(raw[HEADER_BYTES + 68 : HEADER_BYTES + 100], "big")
             fee = ceil_div(amount * self.fee_ppm, 10**6)
             message[12:44] = name
-            message[144:148] = FAST.to_bytes(4, "big")
-            message[HEAD + 164 : HEAD + 196] = fee.to_bytes(32, "big")
-            assert len(message) == HEAD + BODY
+            message[144:148] = FAST_THRESHOLD.to_bytes(4, "big")
+            message[HEADER_BYTES + 164 : HEADER_BYTES + 196] = fee.to_bytes(32, "big")
+            assert len(message) == HEADER_BYTES + BODY_BYTES
             seal = sign(self.key, keccak(bytes(message)))
             row: dict[str, Any] = {
                 "message": "0x" + message.hex(), "eventNonce": "0x" + name.hex(),

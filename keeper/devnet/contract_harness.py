@@ -26,13 +26,13 @@ if TYPE_CHECKING:
 
     from keeper.chain.trio_web3 import TrioWeb3
 
-GAS = 29_000_000
+GAS_LIMIT = 29_000_000
 RECEIPT_S = 20.0
 POLL_S = 0.002
-PEOPLE = 8
+ACCOUNT_COUNT = 8
 SLOTS = 8
 """The number of storage slots that the constructors used here write."""
-ZERO = "0x" + "00" * 20
+ZERO_ADDRESS = "0x" + "00" * 20
 MAX_UINT = 2**256 - 1
 
 
@@ -87,7 +87,7 @@ class ContractHarness:
     def __init__(self, anvil: Anvil) -> None:
         self.anvil = anvil
         self.people = [
-            str(to_checksum_address(address_of(anvil.key(index)))) for index in range(PEOPLE)
+            str(to_checksum_address(address_of(anvil.key(index)))) for index in range(ACCOUNT_COUNT)
         ]
         self.me = self.people[0]
 
@@ -109,7 +109,7 @@ class ContractHarness:
         request: TxParams = {
             "from": to_checksum_address(sender or self.me),
             "data": HexStr(data),
-            "gas": GAS,
+            "gas": GAS_LIMIT,
         }
         if to is not None:
             request["to"] = to_checksum_address(to)

@@ -19,7 +19,7 @@ from keeper.settings.network import ChainSpec, Feed, Token
 from keeper.settings.parameters import Parameters
 from keeper.transactions.batch_sender import BatchCall, BatchSender, created
 
-HOURLY = 10_000_000 * 10**6
+HOURLY_LIMIT_UUSD = 10_000_000 * 10**6
 """A vault's hourly limit per token in µUSD, for releases and separately for transfers."""
 HOUR_S = 3_600
 ESCAPE_S = 7 * 86_400
@@ -167,7 +167,7 @@ async def deploy_chain(
     finality_depth: int = 2,
     sequencer: bytes = bytes(20),
     fill_fee: int = FILL_FEE,
-    hourly: int = HOURLY,
+    hourly: int = HOURLY_LIMIT_UUSD,
     min_bond: int = MIN_BOND_WEI,
 ) -> ChainSpec:
     """Deploy one chain's contracts and return its part of the descriptor.

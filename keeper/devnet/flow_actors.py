@@ -20,7 +20,7 @@ from keeper.margin.breaker import BreakerLevel, RestrictedAction
 from keeper.settings.keys import address_of
 from keeper.transactions.batch_sender import BatchCall, BatchSender, MinedCall, broadcast
 
-GAS = 600_000
+GAS_LIMIT = 600_000
 ENDLESS = 2**200
 
 
@@ -76,8 +76,8 @@ class FlowActors:
         for (chain, address), amount in sorted(holdings.items()):
             token, escrow = self.token(chain), self.contract(chain, "Escrow")
             wanted.setdefault(chain, {})[address] = [
-                transaction("DevToken", token, "mint", address, amount, gas=GAS),
-                transaction("DevToken", token, "approve", escrow, ENDLESS, gas=GAS),
+                transaction("DevToken", token, "mint", address, amount, gas=GAS_LIMIT),
+                transaction("DevToken", token, "approve", escrow, ENDLESS, gas=GAS_LIMIT),
             ]
         await self.send(wanted)
 
@@ -91,7 +91,7 @@ class FlowActors:
             if leg.payer in payers:
                 some = wanted.setdefault(leg.chain, {}).setdefault(leg.payer, [])
                 some.append(
-                    transaction("Escrow", leg.escrow, function, *flow.entry(index), gas=GAS)
+                    transaction("Escrow", leg.escrow, function, *flow.entry(index), gas=GAS_LIMIT)
                 )
         return await self.send(wanted)
 
@@ -100,7 +100,7 @@ class FlowActors:
         wanted: dict[ChainId, dict[bytes, list[BatchCall]]] = {}
         for call in calls:
             some = wanted.setdefault(call.chain, {}).setdefault(address, [])
-            some.append(BatchCall(call.to, call.data, gas=GAS))
+            some.append(BatchCall(call.to, call.data, gas=GAS_LIMIT))
         await self.send(wanted)
 
     def contract(self, chain: ChainId, name: str) -> bytes:

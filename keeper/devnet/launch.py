@@ -26,7 +26,13 @@ from keeper.devnet.beacon_node import run_beacon
 from keeper.devnet.chains import Anvil, AnvilSpec, ensure_anvil, free_port, run_anvil
 from keeper.devnet.cluster import Cluster, KeeperProcess
 from keeper.devnet.contract_calls import creation, transaction
-from keeper.devnet.deploy import HOURLY, NewMarket, account_id, deploy_chain, install_committee
+from keeper.devnet.deploy import (
+    HOURLY_LIMIT_UUSD,
+    NewMarket,
+    account_id,
+    deploy_chain,
+    install_committee,
+)
 from keeper.devnet.flaky_rpc.profile import Profile
 from keeper.devnet.flaky_rpc.socket import serve_provider
 from keeper.devnet.litecoind import (
@@ -41,13 +47,13 @@ from keeper.devnet.playground import run_bridge
 from keeper.devnet.reaper import run_reaper
 from keeper.settings import home as home_folder
 from keeper.settings import network as descriptor
-from keeper.settings.network import RULE_SETS, SECONDS, ChainSpec, Feed, NetworkSpec
+from keeper.settings.network import GENERATION_2, RULE_SETS, ChainSpec, Feed, NetworkSpec
 from keeper.settings.parameters import Parameters
 from keeper.settings.template import section_text
 from keeper.transactions.batch_sender import BatchCall, BatchSender, broadcast
 from keeper.transactions.key_derivation import role_address
 from keeper.transactions.request import SenderRole
-from p2p.frost.keyfile import QUICK
+from p2p.frost.keyfile import TEST_KDF_COST
 from p2p.identity import peer_id_text
 
 FIRST_CHAIN = 31501
@@ -80,7 +86,7 @@ async def run_cluster(
     providers: Sequence[Profile] = (),
     tick_ms: int = TICK_MS,
     coins: bool = False,
-    hourly: int = HOURLY,
+    hourly: int = HOURLY_LIMIT_UUSD,
     sections: str = "",
     playground: bool = False,
 ) -> AsyncIterator[Cluster]:
@@ -206,7 +212,7 @@ async def _deploy(
         parameters.encode(),
         keepers,
         rule_set=RULE_SETS[-1],
-        generation=SECONDS,
+        generation=GENERATION_2,
     )
     public = spec.to_json() | {"rpc": {str(chain): [one.url] for chain, one in anvils.items()}}
     (folder / "network.json").write_text(json.dumps(public, indent=2) + "\n")
@@ -263,7 +269,7 @@ def make_home(cluster: Cluster, one: KeeperProcess, bootstrap: tuple[str, ...]) 
         http_port=one.http_port,
         bootstrap=bootstrap,
         password_file=cluster.folder / "password",
-        work=QUICK,
+        work=TEST_KDF_COST,
     )
     with (one.home / "keeper.toml").open("a") as file:  # its last section is [policies]
         file.writelines(f'{kind} = "{name}"\n' for kind, name in cluster.policies.items())

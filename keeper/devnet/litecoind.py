@@ -37,14 +37,14 @@ from keeper.settings.parameters.margin import (
     UnderlyingParameters,
 )
 
-COIN = 10**8
+UNITS_PER_COIN = 10**8
 LEDGER = "litecoin-regtest"
 CHAIN = ChainId(31_601)
 LTC = symbol("LTC")
 FIRST_PRICE = 80 * 10**8
 BLOCK_S = 2.0
 """The block interval while `mining`. On the real chain it is 150 s."""
-_EXTENSION = 432
+_EXTENSION_HEIGHT = 432
 _START_S, _STOP_S = 30.0, 20.0
 
 
@@ -96,7 +96,7 @@ class Litecoind:
 
     async def pay(self, address: str, amount: int) -> str:
         """Send units from the wallet to an address; return the transaction's id."""
-        return str(await self.ask("sendtoaddress", address, str(Decimal(amount) / COIN)))
+        return str(await self.ask("sendtoaddress", address, str(Decimal(amount) / UNITS_PER_COIN)))
 
     async def received(self, address: str) -> int:
         """Return the confirmed amount that an address of the wallet has received."""
@@ -215,8 +215,8 @@ async def _mine_initial_blocks(daemon: Litecoind) -> None:
     await daemon.ask("createwallet", "devnet")
     daemon.wallet = await daemon.ask("getnewaddress")
     await daemon.ask("setmocktime", int(time.time()) - 4 * 3600)
-    await daemon.mine(_EXTENSION - 1)
-    await daemon.pay(await daemon.ask("getnewaddress", "", "mweb"), 50 * COIN)
+    await daemon.mine(_EXTENSION_HEIGHT - 1)
+    await daemon.pay(await daemon.ask("getnewaddress", "", "mweb"), 50 * UNITS_PER_COIN)
     await daemon.mine(10)
     await daemon.ask("setmocktime", 0)
     await daemon.mine()

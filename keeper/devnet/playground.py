@@ -38,7 +38,7 @@ MARGIN_TOKENS = 10_000
 """In a keeper's margin account on the hub, from which it pays the rebates that it bids."""
 FAUCET_WEI = 100 * 10**18
 POOL_CREDIT_S = 60.0
-_GAS = 500_000
+_GAS_LIMIT = 500_000
 
 
 @asynccontextmanager
@@ -55,7 +55,7 @@ async def run_bridge(cluster: Cluster) -> AsyncIterator[None]:
             bridge = creation("DevCctp", domain, chain.tokens[0].address, address_of(key))
             link = ("DevCctp", addresses[domain], "addRemoteTokenMessenger")
             links = [
-                transaction(*link, other, word(there), gas=_GAS)
+                transaction(*link, other, word(there), gas=_GAS_LIMIT)
                 for other, there in addresses.items()
                 if other != domain
             ]
@@ -97,7 +97,12 @@ def mint_calls(chain: ChainSpec, receiver: bytes, whole_tokens: int) -> list[Bat
     """Return the calls that mint an amount of each of a chain's test tokens."""
     return [
         transaction(
-            "DevToken", token.address, "mint", receiver, whole_tokens * 10**token.decimals, gas=_GAS
+            "DevToken",
+            token.address,
+            "mint",
+            receiver,
+            whole_tokens * 10**token.decimals,
+            gas=_GAS_LIMIT,
         )
         for token in chain.tokens
     ]
@@ -114,7 +119,7 @@ def deposit_calls(
         ("DevToken", token.address, "approve", chain.vault, amount),
         ("Vault", chain.vault, "deposit_for", account, token.address, amount),
     )
-    return [transaction(*call, gas=2 * _GAS) for call in calls]
+    return [transaction(*call, gas=2 * _GAS_LIMIT) for call in calls]
 
 
 def keeper_calls(
@@ -177,7 +182,7 @@ async def faucet(
         sender = BatchSender(rpc, chain.id, secrets.token_bytes(32))
         try:
             await rpc.call("anvil_setBalance", ["0x" + sender.address.hex(), hex(2 * FAUCET_WEI)])
-            gas = BatchCall(receiver, value=FAUCET_WEI, gas=_GAS)
+            gas = BatchCall(receiver, value=FAUCET_WEI, gas=_GAS_LIMIT)
             await sender.send(gas, *mint_calls(chain, receiver, whole_tokens))
         finally:
             await rpc.aclose()

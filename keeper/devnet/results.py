@@ -11,7 +11,7 @@ from typing import Any
 import trio
 
 from keeper.chain.http import HttpRpc
-from keeper.chain.index.table import EMPTY, IndexedLog, Table, first_table
+from keeper.chain.index.table import EMPTY_TABLE, IndexedLog, Table, first_table
 from keeper.common.abi import balance_of
 from keeper.common.quantile import P50, P99, quantile
 from keeper.common.store import Store
@@ -19,11 +19,11 @@ from keeper.common.units import ChainId
 from keeper.contracts import topic
 from keeper.devnet.cluster import Cluster, KeeperProcess
 from keeper.settings.network import ChainSpec
-from keeper.snapshot.archive import Archive, Archived
+from keeper.snapshot.archive import Archive, ArchivedView
 from keeper.snapshot.state import SnapshotState
 
-EXECUTED = topic("Awards", "Executed")
-LEAF_USED = topic("Vault", "LeafUsed")
+EXECUTED_TOPIC = topic("Awards", "Executed")
+LEAF_USED_TOPIC = topic("Vault", "LeafUsed")
 
 
 @dataclass(frozen=True, slots=True)
@@ -58,7 +58,7 @@ class ChainFacts:
     gas: dict[str, int] = field(default_factory=dict)
     calls: Counter[tuple[bytes, bool]] = field(default_factory=Counter)
     reverted: list[tuple[str, int, bytes]] = field(default_factory=list)
-    table: Table = EMPTY
+    table: Table = EMPTY_TABLE
     held: dict[bytes, int] = field(default_factory=dict)
 
     def events(self, contract: str, wanted: bytes) -> list[ChainLog]:
@@ -146,7 +146,7 @@ async def read_chains(cluster: Cluster) -> dict[ChainId, ChainFacts]:
 class StoreFacts:
     """What one keeper's store holds: its final views in order, and its newest book."""
 
-    views: tuple[Archived, ...]
+    views: tuple[ArchivedView, ...]
     book: SnapshotState | None
 
 
@@ -173,7 +173,7 @@ def spread(values: list[float]) -> dict[str, float]:
 def executions(facts: ChainFacts) -> dict[bytes, list[ChainLog]]:
     """Return task → its Executed events."""
     found: dict[bytes, list[ChainLog]] = defaultdict(list)
-    for log in facts.events("Awards", EXECUTED):
+    for log in facts.events("Awards", EXECUTED_TOPIC):
         found[log.topics[1]].append(log)
     return found
 

@@ -10,7 +10,7 @@ from typing import Any
 
 from eth_utils.address import to_checksum_address
 
-from keeper.devnet.contract_harness import MAX_UINT, ZERO, Contract, ContractHarness, linked
+from keeper.devnet.contract_harness import MAX_UINT, ZERO_ADDRESS, Contract, ContractHarness, linked
 from keeper.devnet.packages import artifact
 
 CORE = "@uniswap/v3-core@1.0.1"
@@ -90,8 +90,8 @@ async def deploy_uniswap(harness: ContractHarness, coin: str, cache: Path) -> Un
     factory = await make(CORE, _path("UniswapV3Factory"))
     both = (factory.address, coin)
     router = await make(PERIPHERY, _path("SwapRouter"), *both)
-    positions = await make(PERIPHERY, _path("NonfungiblePositionManager"), *both, ZERO)
+    positions = await make(PERIPHERY, _path("NonfungiblePositionManager"), *both, ZERO_ADDRESS)
     quoter = await make(PERIPHERY, _path("QuoterV2", "lens/"), *both)
-    newer = (ZERO, factory.address, positions.address, coin)
+    newer = (ZERO_ADDRESS, factory.address, positions.address, coin)
     router02 = await make(ROUTERS, _path("SwapRouter02"), *newer)
     return Uniswap(harness, cache, factory, router, router02, positions, quoter)

@@ -40,7 +40,7 @@ from keeper.settings import config, network
 from keeper.settings.network import ChainSpec, NetworkSpec
 from keeper.settings.parameters import Parameters
 from keeper.snapshot import governance
-from keeper.snapshot.archive import Archive, Archived
+from keeper.snapshot.archive import Archive, ArchivedView
 from keeper.snapshot.decisions import CutBlock
 from keeper.snapshot.state import SnapshotState
 
@@ -55,7 +55,7 @@ class CertifiedState:
     """The newest final view with everything it was derived from."""
 
     spec: NetworkSpec
-    view: Archived
+    view: ArchivedView
     book: SnapshotState
     tables: dict[ChainId, Table]
     differing: tuple[ChainId, ...]
@@ -210,9 +210,9 @@ async def _rebuild_tables(
             continue
 
         async def read(
-            port: EvmChain, ref: CutBlock = ref, indexed: tuple[Table, int] | None = indexed
+            client: EvmChain, ref: CutBlock = ref, indexed: tuple[Table, int] | None = indexed
         ) -> Table:
-            return await _rebuild_table(port.endpoints, spec, ref, indexed)
+            return await _rebuild_table(client.endpoints, spec, ref, indexed)
 
         tables[ref.chain] = await over(settings.endpoints[ref.chain], ref.chain, read)
     return tables

@@ -10,10 +10,10 @@ no longer exist to forward the deposit.
 from dataclasses import dataclass
 
 from keeper.chain.bitcoin.encoding import address
-from keeper.chain.bitcoin.ledger import EXIT_KEY, VAULT_KEY
+from keeper.chain.bitcoin.ledger import EXIT_KEY_TOPIC, VAULT_KEY_TOPIC
 from keeper.chain.bitcoin.networks import NETWORKS
 from keeper.chain.bitcoin.vault import vault_address
-from keeper.chain.index.table import EMPTY
+from keeper.chain.index.table import EMPTY_TABLE
 from keeper.common.errors import ConfigError
 from keeper.flows.certified_state import CertifiedState
 from keeper.settings.network import ChainSpec
@@ -37,8 +37,11 @@ def deposit_address(state: CertifiedState, spec: ChainSpec, account: bytes) -> D
     Raises:
         ConfigError: the chain's state lacks the committee's key or the owner's exit key.
     """
-    table, vault = state.tables.get(spec.id, EMPTY), spec.contract("Vault") or b""
-    committee_key, exit_key = table.get(vault, VAULT_KEY), table.get(vault, EXIT_KEY, account)
+    table, vault = state.tables.get(spec.id, EMPTY_TABLE), spec.contract("Vault") or b""
+    committee_key, exit_key = (
+        table.get(vault, VAULT_KEY_TOPIC),
+        table.get(vault, EXIT_KEY_TOPIC, account),
+    )
     if committee_key is None or exit_key is None:
         raise ConfigError(
             "the Bitcoin ledger has no key of this account's owner yet",

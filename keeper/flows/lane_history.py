@@ -18,7 +18,7 @@ from keeper.chain.evm.connect import over
 from keeper.common.errors import RemoteFault
 from keeper.common.reasons import Reason
 from keeper.common.units import ChainId
-from keeper.contracts.records.escrow import PREPARED, SETTLED
+from keeper.contracts.records.escrow import PREPARED_TOPIC, SETTLED_TOPIC
 from keeper.flows.certified_state import LOG_SPAN, CertifiedState
 from keeper.flows.lane_statistics import Block, deliveries, flows_by_lane
 from keeper.flows.lanes import MakerOffer
@@ -62,8 +62,8 @@ async def _read_deliveries(
     for ref in state.view.header.cut:  # the legs of a flow may be on any chain
         if state.spec.chain(ref.chain).contract("Escrow") is not None:
 
-            async def read(port: EvmChain, ref: CutBlock = ref) -> list[_Log]:
-                return await _escrow_logs(port.endpoints, state.spec.chain(ref.chain), ref)
+            async def read(client: EvmChain, ref: CutBlock = ref) -> list[_Log]:
+                return await _escrow_logs(client.endpoints, state.spec.chain(ref.chain), ref)
 
             logs[ref.chain] = await over(settings.endpoints[ref.chain], ref.chain, read)
     lane_flows = flows_by_lane(state.spec, state.tables, logs, offers)
@@ -75,9 +75,9 @@ async def _read_deliveries(
     for chain, numbers in sorted(blocks.items()):
 
         async def read_times(
-            port: EvmChain, chain: ChainId = chain, numbers: set[int] = numbers
+            client: EvmChain, chain: ChainId = chain, numbers: set[int] = numbers
         ) -> dict[Block, int]:
-            return await _block_times(port.endpoints, chain, sorted(numbers))
+            return await _block_times(client.endpoints, chain, sorted(numbers))
 
         times |= await over(settings.endpoints[chain], chain, read_times)
     return deliveries(lane_flows, times)
@@ -86,7 +86,7 @@ async def _read_deliveries(
 async def _escrow_logs(rpc: Endpoints, chain: ChainSpec, ref: CutBlock) -> list[_Log]:
     escrow = chain.contract("Escrow")
     assert escrow is not None, f"chain {chain.id} has no escrow"
-    topics = ["0x" + topic.hex() for topic in (PREPARED, SETTLED)]
+    topics = ["0x" + topic.hex() for topic in (PREPARED_TOPIC, SETTLED_TOPIC)]
     logs: list[_Log] = []
     for first in range(
         max(chain.start_block, ref.number + 1 - LOOKBACK_BLOCKS), ref.number + 1, LOG_SPAN

@@ -34,20 +34,20 @@ from keeper.common.abi import word
 from keeper.common.units import PPM, ChainId
 from keeper.contracts.port import Records, Tables
 from keeper.contracts.records.escrow import (
-    LOCKED,
-    PAID,
-    PLEDGED,
-    PREPARED,
-    SETTLED,
+    PAID_TOPIC,
+    PREPARED_TOPIC,
+    SETTLED_TOPIC,
+    STAGE_LOCKED,
+    STAGE_PLEDGED,
     ZERO_ADDRESS,
     FlowLeg,
     decoded,
     outcomes,
     prepared,
 )
-from keeper.contracts.records.events import WORD, unsigned
+from keeper.contracts.records.events import WORD_BYTES, unsigned
 from keeper.flows.lanes import MakerOffer
-from keeper.route.congestion import MIN_DELIVERIES, WINDOW, ObservedDelivery
+from keeper.route.congestion import MIN_DELIVERIES, RETAINED_DELIVERIES, ObservedDelivery
 from keeper.settings.network import ChainSpec, NetworkSpec
 from keeper.snapshot.settlement.flow import COMMIT, FlowRecords
 
@@ -118,7 +118,7 @@ def flows_by_lane(
         offers: the lanes that matter.
     """
     lanes = tuple(dict.fromkeys(offers))
-    limit = min(WINDOW, max(MIN_DELIVERIES, MAX_FLOWS // max(len(lanes), 1)))
+    limit = min(RETAINED_DELIVERIES, max(MIN_DELIVERIES, MAX_FLOWS // max(len(lanes), 1)))
     steps = {chain: _step_blocks(network.chain(chain), rows) for chain, rows in logs.items()}
     by_lane: dict[MakerOffer, list[tuple[int, bytes, LaneFlow]]] = {offer: [] for offer in lanes}
     for flow, legs in _committed_flows(network, tables, frozenset(lane.maker for lane in lanes)):
@@ -209,8 +209,8 @@ def _observed_fee_ppm(
 
 def _is_paid(records: Records, flow: bytes, leg: FlowLeg) -> bool:
     """Return whether a leg was paid to its receiver, and not escaped to its payer."""
-    data = records.get(leg.escrow, PAID, flow, leg.index.to_bytes(WORD, "big"))
-    return data is not None and (data[:WORD], unsigned(data, 2)) == (leg.receiver, leg.amount)
+    data = records.get(leg.escrow, PAID_TOPIC, flow, leg.index.to_bytes(WORD_BYTES, "big"))
+    return data is not None and (data[:WORD_BYTES], unsigned(data, 2)) == (leg.receiver, leg.amount)
 
 
 @dataclass(frozen=True, slots=True)
@@ -232,10 +232,12 @@ def _step_blocks(spec: ChainSpec, logs: Iterable[LoggedEvent]) -> _StepBlocks:
         if escrow is None or log.address != escrow:
             continue
         match log.topics:
-            case (topic, flow, index) if topic == PREPARED and len(log.data) >= 12 * WORD:
+            case (topic, flow, index) if (
+                topic == PREPARED_TOPIC and len(log.data) >= 12 * WORD_BYTES
+            ):
                 escrowed = decoded(spec.id, escrow, flow, index, log.data)
                 entered[flow, escrowed.leg, escrowed.stage] = log.block
-            case (topic, flow) if topic == SETTLED:
+            case (topic, flow) if topic == SETTLED_TOPIC:
                 settled[flow] = log.block
             case _:
                 pass
@@ -254,8 +256,8 @@ def _lane_flow(
     others: list[Block] = []
     for leg in legs:
         entered = steps.get(leg.chain, _NO_STEPS).entered
-        blocks = {stage: entered.get((flow, leg, stage)) for stage in (PLEDGED, LOCKED)}
-        if blocks[LOCKED] is None:
+        blocks = {stage: entered.get((flow, leg, stage)) for stage in (STAGE_PLEDGED, STAGE_LOCKED)}
+        if blocks[STAGE_LOCKED] is None:
             return None
         party = own if leg.payer == offer.maker else others
         party += [(leg.chain, block) for block in blocks.values() if block is not None]

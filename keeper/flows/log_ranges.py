@@ -7,7 +7,7 @@ from collections.abc import Mapping
 from typing import Any
 
 from keeper.chain.endpoints import Endpoints
-from keeper.chain.provider_limits import SMALLER
+from keeper.chain.provider_limits import NEEDS_SMALLER_RANGE
 from keeper.chain.rpc import RpcError
 
 NARROWEST = 10
@@ -29,7 +29,7 @@ async def raw_logs(rpc: Endpoints, query: Mapping[str, Any], first: int, last: i
         try:
             answer = await rpc.call("eth_getLogs", [{**query, **where}])
         except RpcError as error:
-            if error.refusal not in SMALLER or end == first:
+            if error.refusal not in NEEDS_SMALLER_RANGE or end == first:
                 raise
             width = narrower(end - first + 1)
             continue

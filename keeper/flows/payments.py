@@ -13,9 +13,9 @@ from collections.abc import Iterator
 from keeper.contracts import encode_call
 from keeper.contracts.port import Call, Records, Tables
 from keeper.contracts.records.escrow import (
-    COMPENSATED,
-    LOCKED,
-    REFUNDED,
+    COMPENSATED_TOPIC,
+    REFUNDED_TOPIC,
+    STAGE_LOCKED,
     EscrowedLeg,
     outcome,
     prepared,
@@ -39,7 +39,7 @@ def payments(spec: NetworkSpec, tables: Tables, flow: bytes) -> list[Call]:
         result, late_mask = outcome(spec.chain(escrowed.leg.chain), records, flow)
         if result == 0:
             continue
-        if late_mask >> escrowed.index & 1 and escrowed.stage != LOCKED:
+        if late_mask >> escrowed.index & 1 and escrowed.stage != STAGE_LOCKED:
             calls += _compensation_calls(records, escrowed, legs, late_mask)
         elif not escrowed.left:
             calls += [_pay_call(escrowed)] * (2 if result == COMMIT and escrowed.leg.deposit else 1)
@@ -55,7 +55,7 @@ def _pay_call(escrowed: EscrowedLeg) -> Call:
 
 def _is_refunded(records: Records, escrowed: EscrowedLeg) -> bool:
     index = escrowed.index.to_bytes(32, "big")
-    return records.get(escrowed.leg.escrow, REFUNDED, escrowed.flow, index) is not None
+    return records.get(escrowed.leg.escrow, REFUNDED_TOPIC, escrowed.flow, index) is not None
 
 
 def _compensation_calls(
@@ -66,7 +66,7 @@ def _compensation_calls(
     for beneficiary, other in sorted(legs.items()):
         is_ineligible = other.leg.payer == escrowed.leg.payer or late_mask >> beneficiary & 1
         key = (escrowed.flow, escrowed.index.to_bytes(32, "big"), beneficiary.to_bytes(32, "big"))
-        if is_ineligible or records.get(escrowed.leg.escrow, COMPENSATED, *key) is not None:
+        if is_ineligible or records.get(escrowed.leg.escrow, COMPENSATED_TOPIC, *key) is not None:
             continue
         data = encode_call("Escrow", "compensate", terms, ordered, escrowed.index, beneficiary)
         yield Call(escrowed.leg.chain, escrowed.leg.escrow, data)

@@ -20,7 +20,7 @@ from keeper.guard.planner import REACTION_S, Action, PlannedAccount, plan
 from keeper.guard.port import FundingSource, Phase, RescueProgress
 from keeper.guard.position import Position, TokenPosition
 from keeper.guard.rescue import GuardSettings, Rescue, RescueMethod, RescueState
-from keeper.guard.trigger import VOLATILE, TriggerRule
+from keeper.guard.trigger import VOLATILE_RULE, TriggerRule
 
 THRESHOLD_PPM = 830_000
 BLOCK_S = 2
@@ -100,7 +100,9 @@ class BacktestOutcomes:
     worst_ppm: int = NO_DEBT
 
 
-def highest_trigger(settings: GuardSettings, block_s: int, rule: TriggerRule = VOLATILE) -> int:
+def highest_trigger(
+    settings: GuardSettings, block_s: int, rule: TriggerRule = VOLATILE_RULE
+) -> int:
     """Return the health factor above which the guard never acts in this model."""
     return rule.bounds(settings, BRIDGE_S + 2 * block_s + REACTION_S)[0]
 
@@ -238,7 +240,7 @@ def replay(
     settings: GuardSettings,
     prices: Iterable[tuple[int, int]],
     block_s: int = BLOCK_S,
-    rule: TriggerRule = VOLATILE,
+    rule: TriggerRule = VOLATILE_RULE,
 ) -> BacktestOutcomes:
     """Return how loans end that are opened at the first price.
 

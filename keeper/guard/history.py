@@ -15,7 +15,7 @@ from keeper.common.quantile import P95, quantile
 from keeper.guard.formatting import duration
 from keeper.guard.port import Phase, RescueProgress
 from keeper.guard.rescue import Rescue, RescueMethod, RescueState
-from keeper.route.congestion import WINDOW
+from keeper.route.congestion import RETAINED_DELIVERIES
 
 DAY_S = 86_400
 BACKOFF_S, MAX_DOUBLINGS = 2, 5
@@ -152,5 +152,5 @@ def route_record(
             known = progress.get(rescue.id)
             cause = f" ({known.detail})" if known and known.detail else ""
             blocked[rescue.source] = f"a transfer has not arrived after {duration(age)}{cause}"
-    seconds = {source: quantile(seen[-WINDOW:], P95) for source, seen in times.items()}
+    seconds = {source: quantile(seen[-RETAINED_DELIVERIES:], P95) for source, seen in times.items()}
     return RouteRecord(blocked, seconds)

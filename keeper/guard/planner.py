@@ -170,7 +170,7 @@ def _set_levels(draft: _Draft, reserves: Mapping[str, int], exposure: Mapping[st
     draft.full_rescue = _full_rescue(draft)
 
 
-CASH = FundingSource(RescueMethod.REPAY, "", "", NO_DEBT, 0)
+ANY_OWN_FUNDS = FundingSource(RescueMethod.REPAY, "", "", NO_DEBT, 0)
 """Stands for any of the keeper's funds when an amount is converted to a health factor."""
 
 
@@ -178,7 +178,7 @@ def _full_rescue(draft: _Draft) -> int:
     state = draft.account.state
     if draft.trigger < state.health_ppm < NO_DEBT:
         state = state.shocked(PPM - draft.trigger * PPM // state.health_ppm)
-    return state.needs(CASH, draft.target)
+    return state.needs(ANY_OWN_FUNDS, draft.target)
 
 
 def _allocate(drafts: Sequence[_Draft], reserves: dict[str, int]) -> None:
@@ -214,7 +214,9 @@ def _claim(draft: _Draft, source: FundingSource) -> int:
         if usage.incoming or (draft.actions and not _missing(draft, source, safe_ppm)):
             return 0
         repaying = sum(
-            action.amount for action in draft.actions if action.source.method is CASH.method
+            action.amount
+            for action in draft.actions
+            if action.source.method is ANY_OWN_FUNDS.method
         )
         allowed -= max(usage.unused - repaying, 0)
         allowed -= source.cost(max(allowed, 0))
@@ -340,7 +342,7 @@ def _decision(draft: _Draft, reserves: Mapping[str, int]) -> AccountPlan:
 
 def covered_fall(state: AccountState, funds: int) -> int:
     """Return the gradual price fall, in ppm, that an account survives with some funds."""
-    health = state.after(CASH, funds)
+    health = state.after(ANY_OWN_FUNDS, funds)
     return PPM if health >= NO_DEBT else max(PPM - ceil_div(PPM * PPM, max(health, 1)), 0)
 
 

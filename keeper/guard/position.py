@@ -15,7 +15,7 @@ from keeper.common.units import PPM, ChainId, ceil_div, ppm_ceil
 from keeper.guard.formatting import NO_DEBT
 from keeper.guard.port import DisplayedLeg, FundingSource
 from keeper.guard.rescue import RescueMethod
-from keeper.guard.trigger import CORRELATED, VOLATILE, TriggerRule
+from keeper.guard.trigger import CORRELATED_RULE, VOLATILE_RULE, TriggerRule
 
 CORRELATED_THRESHOLD_PPM = 900_000
 """The liquidation threshold from which collateral is taken to track its debt."""
@@ -95,7 +95,7 @@ class Position:
         correlated = min(thresholds, default=0) >= CORRELATED_THRESHOLD_PPM
         object.__setattr__(self, "debt", debt)
         object.__setattr__(
-            self, "rule", self.fixed_rule or (CORRELATED if correlated else VOLATILE)
+            self, "rule", self.fixed_rule or (CORRELATED_RULE if correlated else VOLATILE_RULE)
         )
 
     @property

@@ -11,7 +11,7 @@ from keeper.chain.port import Call
 from keeper.common.hashing import keccak
 from keeper.common.units import PPM, ChainId
 from keeper.contracts import artifact, encode_call
-from keeper.venues.close_contract import DEPLOYER, SALT
+from keeper.venues.close_contract import CREATE2_DEPLOYER, SALT
 
 NAME = "ConditionalRepay"
 NOT_NEEDED = "repay: health factor not below bound"
@@ -21,7 +21,7 @@ _WAD_PER_PPM = 10**18 // PPM
 @cache
 def helper_address() -> bytes:
     """Return the contract's address."""
-    return keccak(b"\xff" + DEPLOYER + SALT + keccak(artifact(NAME).bytecode))[12:]
+    return keccak(b"\xff" + CREATE2_DEPLOYER + SALT + keccak(artifact(NAME).bytecode))[12:]
 
 
 def deployed_read() -> Call:
@@ -36,7 +36,7 @@ def is_deployed(output: bytes) -> bool:
 
 def deploy_call(chain: ChainId) -> BridgeCall:
     """Return the transaction that deploys the contract. Any account may send it."""
-    return BridgeCall(chain, DEPLOYER, SALT + artifact(NAME).bytecode)
+    return BridgeCall(chain, CREATE2_DEPLOYER, SALT + artifact(NAME).bytecode)
 
 
 def repay_aave(

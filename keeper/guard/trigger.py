@@ -59,7 +59,7 @@ def _levels(divisor: int) -> tuple[tuple[int, int], ...]:
     )
 
 
-VOLATILE = TriggerRule(_levels(1), 100_000, 1_100_000, 1_150_000)
+VOLATILE_RULE = TriggerRule(_levels(1), 100_000, 1_100_000, 1_150_000)
 """Starts at 1.12, 1.16 or 1.25."""
-CORRELATED = TriggerRule(_levels(10), 20_000, 1_015_000, 1_030_000)
+CORRELATED_RULE = TriggerRule(_levels(10), 20_000, 1_015_000, 1_030_000)
 """For collateral that tracks its debt. It assumes a tenth of each fall, because pegs can break."""

@@ -16,11 +16,11 @@ from keeper.common.hashing import keccak
 from keeper.common.units import PPM, ChainId
 from keeper.contracts import deploy_data, encode_call
 from keeper.guard.formatting import NO_DEBT
-from keeper.venues.close_contract import DEPLOYER, SALT
+from keeper.venues.close_contract import CREATE2_DEPLOYER, SALT
 
 UNLIMITED = 2**256 - 1
-CURRENT = 2
-CONTRACTS = {1: "Unwind", 2: "UnwindV2"}
+CURRENT_VERSION = 2
+CONTRACT_BY_VERSION = {1: "Unwind", 2: "UnwindV2"}
 RECOMMENDED_BELOW_PPM = 1_100_000
 """The health factor below which the guard unwinds a volatile pair, if the order allows it."""
 _DOMAIN = "string name,string version,uint256 chainId,address verifyingContract"
@@ -100,14 +100,14 @@ class SignedOrder:
     permit: bytes = b""
 
 
-def helper_data(pool: bytes, version: int = CURRENT) -> bytes:
+def helper_data(pool: bytes, version: int = CURRENT_VERSION) -> bytes:
     """Return the call data with which the deterministic deployer creates a pool's helper."""
-    return SALT + deploy_data(CONTRACTS[version], "0x" + pool.hex())
+    return SALT + deploy_data(CONTRACT_BY_VERSION[version], "0x" + pool.hex())
 
 
-def helper_of(pool: bytes, version: int = CURRENT) -> bytes:
+def helper_of(pool: bytes, version: int = CURRENT_VERSION) -> bytes:
     """Return the address of a pool's helper (EIP-1014)."""
-    return keccak(b"\xff" + DEPLOYER + SALT + keccak(helper_data(pool, version)[32:]))[12:]
+    return keccak(b"\xff" + CREATE2_DEPLOYER + SALT + keccak(helper_data(pool, version)[32:]))[12:]
 
 
 def order_data(order: UnwindOrder, helper: bytes, chain: ChainId) -> dict[str, Any]:

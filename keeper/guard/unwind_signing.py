@@ -14,7 +14,7 @@ from keeper.common.abi import calldata, decode_output
 from keeper.common.units import ChainId
 from keeper.guard.position import Position, TokenPosition
 from keeper.guard.unwind_order import (
-    CONTRACTS,
+    CONTRACT_BY_VERSION,
     SignedOrder,
     UnwindOrder,
     helper_of,
@@ -32,7 +32,7 @@ _DELEGATION = "0xef0100"
 
 
 @dataclass(frozen=True, slots=True)
-class Signing:
+class SigningInputs:
     """The on-chain facts that go into an order and its permit.
 
     Args:
@@ -103,7 +103,7 @@ def _verified_signature(name: str, typed: dict[str, Any], signature: bytes, owne
 
 async def signing_of(
     chain: EvmChain, pool: bytes, position: Position, collateral: str, debt: str
-) -> Signing:
+) -> SigningInputs:
     """Return the facts for an order that sells one collateral for one debt, given by symbol.
 
     Raises:
@@ -115,10 +115,12 @@ async def signing_of(
     owner, at = position.owner, (await chain.head()).ref
     reads = [
         aave_v3.reserve_data_read(aave_v3.AaveDeployment(chain.id, pool, b"", b""), sold.token),
-        *(Call(helper_of(pool, version), calldata("pool()")) for version in CONTRACTS),
+        *(Call(helper_of(pool, version), calldata("pool()")) for version in CONTRACT_BY_VERSION),
     ]
     reserve, *pools = await outputs(chain, reads, at)
-    deployed = [version for version, at_ in zip(CONTRACTS, pools, strict=True) if at_[12:] == pool]
+    deployed = [
+        version for version, at_ in zip(CONTRACT_BY_VERSION, pools, strict=True) if at_[12:] == pool
+    ]
     if not deployed:
         raise ValueError(
             f"there is no helper contract at 0x{helper_of(pool).hex()} on chain {chain.id}:"
@@ -135,7 +137,7 @@ async def signing_of(
     name, *numbers = await outputs(chain, reads, at)
     permit_nonce, allowance, order_nonce = (int.from_bytes(raw, "big") for raw in numbers)
     code = str(await chain.endpoints.call("eth_getCode", ("0x" + owner.hex(), "latest")))
-    return Signing(
+    return SigningInputs(
         chain.id, helper, max(deployed), sold, owed, a_token, str(decode_output(("string",),
         name)[0]),
         permit_nonce, allowance, order_nonce, code != "0x" and not code.startswith(_DELEGATION),

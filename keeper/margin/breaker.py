@@ -31,19 +31,19 @@ from keeper.margin.readings import (
     AgeReading,
     CascadeReading,
     ClockReading,
+    CurseLifted,
     ExposureReading,
     FinalityBroken,
-    Lifted,
     OracleReading,
     OutflowReading,
-    Paused,
     Reading,
+    ScopePaused,
+    ScopeUnpaused,
     Shortfall,
-    Unpaused,
 )
 from keeper.settings.parameters import BreakerParameters, BridgeClass
 
-EVERYWHERE = bytes(32)
+GLOBAL_SCOPE = bytes(32)
 NO_END = 0
 
 
@@ -86,7 +86,7 @@ _ENTRY = (
     (RestrictedAction.INCREASE, BreakerLevel.STOP),
 )
 REDUCE_ONLY: Grades = (*_ENTRY, (RestrictedAction.WITHDRAW, BreakerLevel.STOP))
-GRADES: dict[TripRule, Grades] = {
+LEVELS_BY_RULE: dict[TripRule, Grades] = {
     TripRule.ORACLE: (*REDUCE_ONLY, (RestrictedAction.LIQUIDATE, BreakerLevel.SLOW)),
     TripRule.STATE_AGE: REDUCE_ONLY,
     TripRule.CURSE: tuple((action, BreakerLevel.CURSED) for action in RestrictedAction),
@@ -101,7 +101,7 @@ GRADES: dict[TripRule, Grades] = {
     TripRule.PAUSE: (*REDUCE_ONLY, (RestrictedAction.LIQUIDATE, BreakerLevel.STOP)),
 }
 NO_PRICE: Grades = (*REDUCE_ONLY, (RestrictedAction.LIQUIDATE, BreakerLevel.STOP))
-GRACE: Grades = ((RestrictedAction.LIQUIDATE, BreakerLevel.STOP),)
+GRACE_LEVELS: Grades = ((RestrictedAction.LIQUIDATE, BreakerLevel.STOP),)
 WITH_HYSTERESIS = frozenset(
     {TripRule.ORACLE, TripRule.STATE_AGE, TripRule.CASCADE, TripRule.EXPOSURE}
 )
@@ -174,7 +174,7 @@ def class_scope(bridge_class: int) -> bytes:
 
 def scope_text(scope: bytes) -> str:
     """Format a scope for display."""
-    if scope == EVERYWHERE:
+    if scope == GLOBAL_SCOPE:
         return "everywhere"
     try:
         return symbol_text(scope)
@@ -235,7 +235,7 @@ def _evaluate(
     ) -> TripUpdate:
         if rule in WITH_HYSTERESIS:
             until = now + limits.hold_s
-        return (rule, scope, Trip(rule, scope, grades or GRADES[rule], now, until, why))
+        return (rule, scope, Trip(rule, scope, grades or LEVELS_BY_RULE[rule], now, until, why))
 
     match reading:
         case OracleReading():
@@ -253,7 +253,7 @@ def _evaluate(
             return [trip(TripRule.STATE_AGE, scope, why)]
         case FinalityBroken(chain, what):
             return [trip(TripRule.CURSE, chain_scope(chain), f"chain {chain}: {what}")]
-        case Lifted(scope):
+        case CurseLifted(scope):
             return [(TripRule.CURSE, scope, None)]
         case Shortfall(chain, chain_time, owed, insurance):
             if owed < limits.bad_debt_begin or owed * PPM <= insurance * limits.insurance_ppm:
@@ -275,8 +275,8 @@ def _evaluate(
         case CascadeReading():
             fault = _cascade_fault(reading, limits)
             if fault is None:
-                return [(TripRule.CASCADE, EVERYWHERE, None)]
-            return [trip(TripRule.CASCADE, EVERYWHERE, fault)]
+                return [(TripRule.CASCADE, GLOBAL_SCOPE, None)]
+            return [trip(TripRule.CASCADE, GLOBAL_SCOPE, fault)]
         case OutflowReading(scope, before, left, ends):
             over = before >= limits.outflow_begin
             if over and left * PPM < before * limits.outflow_retained_ppm:
@@ -286,15 +286,15 @@ def _evaluate(
             return []
         case ExposureReading(classes):
             return _exposure(classes, trip, limits)
-        case Paused(scope):
+        case ScopePaused(scope):
             return [trip(TripRule.PAUSE, scope, "paused by governance")]
-        case Unpaused(scope):
+        case ScopeUnpaused(scope):
             known = state.get((TripRule.PAUSE.value, scope))
-            if known is None or known.grades == GRACE:
+            if known is None or known.grades == GRACE_LEVELS:
                 return []
             until = now + limits.grace_s
             why = f"un-paused; liquidations wait until {until} so that positions can be repaired"
-            return [trip(TripRule.PAUSE, scope, why, until, GRACE)]
+            return [trip(TripRule.PAUSE, scope, why, until, GRACE_LEVELS)]
 
 
 def _percent(ppm: int) -> str:
@@ -358,7 +358,7 @@ def allowed(
     board: Board, action: RestrictedAction, scopes: Iterable[bytes]
 ) -> tuple[BreakerLevel, tuple[str, ...]]:
     """Return the strictest level of an action over scopes (and everywhere), and why."""
-    relevant = {EVERYWHERE, *scopes}
+    relevant = {GLOBAL_SCOPE, *scopes}
     level, reasons = BreakerLevel.CLOSED, []
     for trip in board:
         grade = dict(trip.grades).get(action, BreakerLevel.CLOSED)
@@ -386,12 +386,12 @@ def grades_on(
     A trip of this chain or of its bridge class applies to the whole chain. Trips of other chains
     and classes are ignored.
     """
-    chain_wide = {EVERYWHERE, chain_scope(chain), class_scope(bridge_class)}
+    chain_wide = {GLOBAL_SCOPE, chain_scope(chain), class_scope(bridge_class)}
     found: dict[tuple[bytes, RestrictedAction], BreakerLevel] = {}
     for trip in board:
         if trip.scope not in chain_wide and trip.scope.startswith((b"chain:", b"class:")):
             continue
-        scope = EVERYWHERE if trip.scope in chain_wide else trip.scope
+        scope = GLOBAL_SCOPE if trip.scope in chain_wide else trip.scope
         for action, level in trip.grades:
             found[scope, action] = max(found.get((scope, action), BreakerLevel.CLOSED), level)
     return found
@@ -410,7 +410,7 @@ def changes(old: Board, new: Board) -> list[tuple[bytes, RestrictedAction, Break
 def explain(rule: TripRule) -> str:
     """Describe a rule for an operator: its cause, the actions it restricts and its reset."""
     restrictions = [
-        f"{action.name.lower()}: {level.name.lower()}" for action, level in GRADES[rule]
+        f"{action.name.lower()}: {level.name.lower()}" for action, level in LEVELS_BY_RULE[rule]
     ]
     return (
         f"{rule.value}: {DESCRIPTIONS[rule]}.\n"

@@ -26,7 +26,13 @@ from keeper.common.memoize import memoize_by_identity
 from keeper.common.units import PPM, ChainId
 from keeper.margin.latency import root_up
 from keeper.margin.marks import Marks, Rate
-from keeper.margin.portfolio import GROUPS, Hedge, Scenarios, bridge_surcharge, hedge_requirement
+from keeper.margin.portfolio import (
+    GROUP_COUNT,
+    Hedge,
+    Scenarios,
+    bridge_surcharge,
+    hedge_requirement,
+)
 from keeper.settings.parameters import MarginParameters
 
 FUNDING_UNIT = 10**12
@@ -100,7 +106,7 @@ def health_ppm(equity: int, requirement: int) -> int:
     return max(-HEALTH_LIMIT, min(HEALTH_LIMIT, equity * PPM // requirement))
 
 
-class Ranked(Protocol):
+class RiskRankable(Protocol):
     """The fields by which accounts are ranked by risk."""
 
     @property
@@ -116,7 +122,7 @@ class Ranked(Protocol):
         """Gross maintenance requirement, µUSD."""
 
 
-def compare_risk(a: Ranked, b: Ranked) -> int:
+def compare_risk(a: RiskRankable, b: RiskRankable) -> int:
     """Return −1 when `a` is riskier, 1 when `b` is, 0 at a tie.
 
     Health is compared by cross-multiplying; without a requirement it is plus or minus infinity by
@@ -173,7 +179,7 @@ class Engine:
         cost, bonus = self.parameters.leg_cost, self.parameters.positive_pnl_ppm
         venues: dict[int, list[int]] = {}
         hedges: dict[int, list[int]] = {}
-        deltas = [0] * GROUPS
+        deltas = [0] * GROUP_COUNT
         initial_equity = premium = costs = 0
         for rate, size, quote, settled in rows:
             sums = venues.get(rate.venue)

@@ -18,8 +18,8 @@ from keeper.settings.parameters import RiskGroup
 _LIMIT, _RATIO, _BIG = col.VALUE_LIMIT, col.RATIO_LIMIT, HEALTH_LIMIT
 _WHOLE = HEALTH_LIMIT // PPM - 1
 _KIND, _PRICE, _DIVISOR, _SCALE, _WEIGHT = col.KIND, col.PRICE, col.DIVISOR, col.SCALE, col.WEIGHT
-_KEEP, _KEEP_FLOOR, _OPEN, _OPEN_FLOOR = 5, 6, 7, 8
-_CONC, _LAT, _FUND, _UND, _GROUP, _VENUE, _CHAIN = 9, 10, 11, 12, 13, 14, 15
+_MAINTENANCE, _MAINTENANCE_FLOOR, _INITIAL, _INITIAL_FLOOR = 5, 6, 7, 8
+_CONCENTRATION, _LATENCY, _FUNDING, _UNDERLYING, _GROUP, _VENUE, _CHAIN = 9, 10, 11, 12, 13, 14, 15
 _FUNDING_UNIT, _CONC_UNIT, _PPM, _STABLE = (
     FUNDING_UNIT,
     CONCENTRATION_UNIT,
@@ -144,8 +144,10 @@ def _run(  # type: ignore[no-untyped-def]  # numba compiles it
                     break
                 value, rest, ok = _mul_floor(s, rates[k, _PRICE], rates[k, _DIVISOR], 0)
                 moved = np.int64(0)
-                if rates[k, _FUND] != funding[j]:
-                    moved, _, fine = _mul_floor(-s, rates[k, _FUND] - funding[j], _FUNDING_UNIT, 0)
+                if rates[k, _FUNDING] != funding[j]:
+                    moved, _, fine = _mul_floor(
+                        -s, rates[k, _FUNDING] - funding[j], _FUNDING_UNIT, 0
+                    )
                     ok = ok and fine
                 if not ok:
                     fits = False
@@ -157,10 +159,16 @@ def _run(  # type: ignore[no-untyped-def]  # numba compiles it
                     if s > 0:
                         notional = value + (1 if rest > 0 else 0)
                     added = np.int64(0)
-                    if rates[k, _CONC] != 0:
-                        added = -((-rates[k, _CONC] * _root_up(abs(s))) // _CONC_UNIT)
-                    keep = max(rates[k, _KEEP], rates[k, _KEEP_FLOOR] + added) + rates[k, _LAT]
-                    open_ = max(rates[k, _OPEN], rates[k, _OPEN_FLOOR] + added) + rates[k, _LAT]
+                    if rates[k, _CONCENTRATION] != 0:
+                        added = -((-rates[k, _CONCENTRATION] * _root_up(abs(s))) // _CONC_UNIT)
+                    keep = (
+                        max(rates[k, _MAINTENANCE], rates[k, _MAINTENANCE_FLOOR] + added)
+                        + rates[k, _LATENCY]
+                    )
+                    open_ = (
+                        max(rates[k, _INITIAL], rates[k, _INITIAL_FLOOR] + added)
+                        + rates[k, _LATENCY]
+                    )
                     if keep >= _RATIO or open_ >= _RATIO:
                         fits = False
                         break
@@ -169,7 +177,7 @@ def _run(  # type: ignore[no-untyped-def]  # numba compiles it
                     costs += cost
                     gross += notional
                     delta = value
-                    u = rates[k, _UND]
+                    u = rates[k, _UNDERLYING]
                     if used >> u & 1 == 0:
                         used |= np.int64(1) << u
                         long[u] = 0

@@ -19,7 +19,7 @@ from dataclasses import dataclass
 from keeper.common.units import PPM, ceil_div
 from keeper.settings.parameters import MarginParameters, RiskGroup
 
-GROUPS = len(RiskGroup)
+GROUP_COUNT = len(RiskGroup)
 
 
 @dataclass(frozen=True, slots=True)
@@ -43,7 +43,7 @@ class Scenarios:
     """The candidate worst-case shocks for each set of risk groups (a bit mask)."""
 
     def __init__(self, shocks: Sequence[Sequence[int]]) -> None:
-        self.by_mask = tuple(self._needed(shocks, mask) for mask in range(1 << GROUPS))
+        self.by_mask = tuple(self._needed(shocks, mask) for mask in range(1 << GROUP_COUNT))
 
     @staticmethod
     def _needed(shocks: Sequence[Sequence[int]], mask: int) -> tuple[tuple[int, ...], ...]:

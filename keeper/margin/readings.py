@@ -33,7 +33,7 @@ class FinalityBroken:
 
 
 @dataclass(frozen=True, slots=True)
-class Lifted:
+class CurseLifted:
     """Governance lifted the curse of a scope."""
 
     scope: bytes
@@ -84,14 +84,14 @@ class ExposureReading:
 
 
 @dataclass(frozen=True, slots=True)
-class Paused:
+class ScopePaused:
     """Governance paused a scope."""
 
     scope: bytes
 
 
 @dataclass(frozen=True, slots=True)
-class Unpaused:
+class ScopeUnpaused:
     """Governance unpaused a scope."""
 
     scope: bytes
@@ -101,12 +101,12 @@ Reading = (
     OracleReading
     | AgeReading
     | FinalityBroken
-    | Lifted
+    | CurseLifted
     | Shortfall
     | ClockReading
     | CascadeReading
     | OutflowReading
     | ExposureReading
-    | Paused
-    | Unpaused
+    | ScopePaused
+    | ScopeUnpaused
 )

@@ -49,7 +49,7 @@ STRESSES: dict[str, dict[int, int]] = {
 
 
 @dataclass(frozen=True, slots=True)
-class Point:
+class LiquidationCurvePoint:
     """A point of the curve: price drop, µUSD liquidated, µUSD of bad debt, drop after a cascade."""
 
     fall_ppm: int
@@ -59,7 +59,7 @@ class Point:
 
 
 @dataclass(frozen=True, slots=True)
-class Stressed:
+class StressResult:
     """The result of one stress scenario: liquidatable accounts, and bad debt in µUSD."""
 
     name: str
@@ -90,9 +90,9 @@ class Report:
     unhealthy: int
     watched: int
     histogram: tuple[int, ...]
-    points: tuple[Point, ...]
-    rising: tuple[Point, ...]
-    stresses: tuple[Stressed, ...]
+    points: tuple[LiquidationCurvePoint, ...]
+    rising: tuple[LiquidationCurvePoint, ...]
+    stresses: tuple[StressResult, ...]
     multiplier_ppm: int
     probe_bad_debt: int
     depth: int
@@ -167,18 +167,20 @@ def cascade_reading(found: Report, insurance: int) -> CascadeReading:
     return CascadeReading(found.multiplier_ppm, found.probe_bad_debt, insurance)
 
 
-def _points(found: Curve, depth: int) -> tuple[Point, ...]:
+def _points(found: Curve, depth: int) -> tuple[LiquidationCurvePoint, ...]:
     return tuple(
-        Point(fall, found.liquidated(fall), found.bad_debt(fall), found.cascade_ppm(fall, depth))
+        LiquidationCurvePoint(
+            fall, found.liquidated(fall), found.bad_debt(fall), found.cascade_ppm(fall, depth)
+        )
         for fall in FALLS_PPM
     )
 
 
-def _stressed(book: Positions, marks: Marks, name: str, engine: str) -> Stressed:
+def _stressed(book: Positions, marks: Marks, name: str, engine: str) -> StressResult:
     margins = evaluate_book(book, stress.shocked(marks, STRESSES[name]), engine)
     below = -np.minimum(margins.equity, 0)
     unhealthy = int(((margins.equity < margins.requirement) | ~margins.local).sum())
-    return Stressed(name, unhealthy, int(below.astype(np.float64).sum()))
+    return StressResult(name, unhealthy, int(below.astype(np.float64).sum()))
 
 
 def _tail(falling: Curve, rising: Curve, returns: Sequence[float]) -> tuple[float, float]:

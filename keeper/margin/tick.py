@@ -40,7 +40,7 @@ NEVER = 1 << 256
 
 
 @dataclass(frozen=True, slots=True)
-class Watched:
+class WatchedAccount:
     """An account below the watch threshold, or one that fails a venue's local requirement."""
 
     index: int
@@ -67,7 +67,7 @@ class Tick:
     imr: int
     mmr: int
     exposure: tuple[int, ...]
-    watched: tuple[Watched, ...]
+    watched: tuple[WatchedAccount, ...]
 
 
 def assess(book: Positions, marks: Marks, engine: str = PYTHON) -> Tick:
@@ -93,10 +93,10 @@ def assess(book: Positions, marks: Marks, engine: str = PYTHON) -> Tick:
     )
 
 
-def by_risk(accounts: Iterable[Watched]) -> list[Watched]:
+def by_risk(accounts: Iterable[WatchedAccount]) -> list[WatchedAccount]:
     """Return accounts riskiest first: exact health, then larger MMR, then account id."""
     ordered = sorted(accounts, key=lambda account: (account.health_ppm, account.account))
-    out: list[Watched] = []
+    out: list[WatchedAccount] = []
     start = 0
     for at in range(1, len(ordered) + 1):
         if at == len(ordered) or ordered[at].health_ppm != ordered[start].health_ppm:
@@ -134,20 +134,20 @@ def sum_by_key(book: Positions, values: Ints) -> list[int]:
     return sums
 
 
-def _below(book: Positions, margins: Margins, threshold: int) -> list[Watched]:
+def _below(book: Positions, margins: Margins, threshold: int) -> list[WatchedAccount]:
     low = np.flatnonzero((margins.health < threshold) | ~margins.local)
     found = []
     for index in map(int, low):
         equity, _, imr, mmr, requirement, _, health, local = margins.row(index)
         healthy = local and equity >= requirement
         account = book.account(index)
-        found.append(Watched(index, account, equity, imr, mmr, requirement, health, healthy))
+        found.append(WatchedAccount(index, account, equity, imr, mmr, requirement, health, healthy))
     return found
 
 
-def watched_of(index: int, account: bytes, margin: AccountMargin) -> Watched:
+def watched_of(index: int, account: bytes, margin: AccountMargin) -> WatchedAccount:
     """Return an account's entry."""
-    return Watched(
+    return WatchedAccount(
         index,
         account,
         margin.equity,
@@ -191,16 +191,16 @@ def requirement_factor(parameters: MarginParameters) -> int:
 
 def _screened(
     book: Positions, marks: Marks, threshold: int
-) -> tuple[tuple[int, int, int], list[Watched]]:
+) -> tuple[tuple[int, int, int], list[WatchedAccount]]:
     """Return totals and watched accounts of the Python engine."""
     parameters, engine = marks.parameters, Engine(marks)
     rates = [marks.rate_of(key) for key in book.keys]
     needs_full_model = parameters.local_ppm > 0 or any(v.local_ppm > 0 for v in parameters.venues)
     oversized = {owner(book, leg) for leg in book.wide}
-    screen = Screen(rates, book.scales, parameters)
+    screen = MarginScreen(rates, book.scales, parameters)
     legs = zip(book.key, book.size, book.quote, book.funding, strict=True)
     equities = imrs = mmrs = start = 0
-    watched: list[Watched] = []
+    watched: list[WatchedAccount] = []
     for index, end in enumerate(islice(book.starts, 1, None)):
         count, start = end - start, end
         equity, imr, mmr, bound = screen.sums(islice(legs, count))
@@ -223,7 +223,7 @@ def _screened(
     return (equities, imrs, mmrs), watched
 
 
-class Screen:
+class MarginScreen:
     """Exact equity, IMR and MMR of an account, and a bound of its requirement."""
 
     def __init__(self, rates: list[Rate], scales: list[int], parameters: MarginParameters) -> None:

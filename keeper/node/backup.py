@@ -29,8 +29,8 @@ from typing import IO, cast
 from keeper.common.errors import ConfigError
 from keeper.common.text import printable
 from keeper.settings import config
-from keeper.settings.keys import IDENTITY, OPERATOR
-from keeper.transactions.bitcoin_lock import MARKER
+from keeper.settings.keys import IDENTITY_KEY_FILE, OPERATOR_KEY_FILE
+from keeper.transactions.bitcoin_lock import SIGNED_MARKER_FILE
 
 RESTORED = "restored"
 """File in `keys` that holds the Unix time at which the home was restored."""
@@ -49,7 +49,10 @@ FILES = (
     SETTINGS,
     "network.json",
     "under-way.json",
-    *(f"keys/{name}" for name in (OPERATOR, IDENTITY, MARKER, "epoch-*.voted")),
+    *(
+        f"keys/{name}"
+        for name in (OPERATOR_KEY_FILE, IDENTITY_KEY_FILE, SIGNED_MARKER_FILE, "epoch-*.voted")
+    ),
     *(f"keys/{name}" for name in ("share-*.key", "recovery-*.bin", "group-*.bin")),
 )
 """The files that are copied unchanged."""
@@ -151,7 +154,9 @@ def restore(source: Path, home: Path) -> None:
         home.mkdir(parents=True, exist_ok=True, mode=0o700)
         # The markers come first and the settings last, so that a killed restore cannot vote.
         _write(home / "keys" / RESTORED, BytesIO(f"{int(time.time())}\n".encode()))
-        _write(home / "keys" / MARKER, BytesIO(b"these keys may have signed payments\n"))
+        _write(
+            home / "keys" / SIGNED_MARKER_FILE, BytesIO(b"these keys may have signed payments\n")
+        )
         _unpack(source, home)
         (home / f"{SETTINGS}.part").rename(home / SETTINGS)
     except BaseException as error:
@@ -194,7 +199,7 @@ def _unpack(source: Path, home: Path) -> None:
                 total += member.size
                 _check(member, count, total)
                 stream.left = member.size + _MAX_HEADER
-                if member.name in (f"keys/{RESTORED}", f"keys/{MARKER}"):
+                if member.name in (f"keys/{RESTORED}", f"keys/{SIGNED_MARKER_FILE}"):
                     continue  # markers of an earlier restore; the new ones replace them
                 file = archive.extractfile(member)
                 assert file is not None, "only plain files pass the check"

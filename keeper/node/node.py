@@ -43,7 +43,7 @@ from keeper.transactions.ledger import TransactionLedger
 from keeper.transactions.request import Mode
 from keeper.web.server import Route, Server
 from p2p.consensus.voting import Evidence
-from p2p.frost.keyfile import SAFE, KdfCost
+from p2p.frost.keyfile import PRODUCTION_KDF_COST, KdfCost
 from p2p.score_store import StoredScores
 from p2p.transport.host import Libp2pNetwork
 
@@ -62,7 +62,7 @@ class Node(BaseNode):
         config: Config,
         network: NetworkSpec,
         keys: Keys,
-        work: KdfCost = SAFE,
+        work: KdfCost = PRODUCTION_KDF_COST,
         record: Callable[[int], BinaryIO] | None = None,
     ) -> None:
         """Build the long-lived components without starting them.

@@ -37,7 +37,7 @@ from keeper.policy_runtime.venue.manager import VenueManager
 from keeper.settings.config import Config
 from keeper.settings.keys import Keys
 from keeper.transactions.accounts import account_of, senders
-from keeper.transactions.executor import SCHEDULES, Executor
+from keeper.transactions.executor import FEE_SCHEDULES, Executor
 from keeper.transactions.ledger import TransactionLedger
 from keeper.transactions.request import Mode, SenderRole
 from keeper.web.server import Server
@@ -70,7 +70,7 @@ class StandaloneNode(BaseNode):
             self.chains,
             Mode(config.node.mode),
             senders(keys, self.chains, SENDER_ROLES),
-            schedules=dict.fromkeys(SenderRole, SCHEDULES[SenderRole.URGENT]),
+            schedules=dict.fromkeys(SenderRole, FEE_SCHEDULES[SenderRole.URGENT]),
             metrics=self.metrics,
         )
         self.chain_health = {

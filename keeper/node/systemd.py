@@ -7,7 +7,7 @@ import sys
 from pathlib import Path
 
 from keeper.common.errors import ConfigError
-from keeper.settings.config import CREDENTIAL
+from keeper.settings.config import SYSTEMD_CREDENTIAL
 
 FILES = 65_536
 """The open file limit: one per peer, endpoint and browser connection, plus the database."""
@@ -86,5 +86,5 @@ def render(home: Path, user: str, password: Path | None = None) -> str:
         user=user,
         command=f"{sys.executable} -m keeper",
         files=FILES,
-        credential="" if password is None else f"LoadCredential={CREDENTIAL}:{password}\n",
+        credential="" if password is None else f"LoadCredential={SYSTEMD_CREDENTIAL}:{password}\n",
     )

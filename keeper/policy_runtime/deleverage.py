@@ -32,7 +32,7 @@ from keeper.settings.network import NetworkSpec
 from keeper.snapshot.derive import EpochSetting, Snapshot
 from keeper.transactions.executor import Executor
 from keeper.transactions.key_derivation import role_address
-from keeper.transactions.profiles import REDUCE
+from keeper.transactions.profiles import DELEVERAGE_PROFILE
 from keeper.transactions.request import Mode, SenderRole, TaskOutcome
 from policies import api
 from policies.api import Act
@@ -171,7 +171,9 @@ class DeleverageRunner(PolicyLoop):
             at_once = await fill_fee(chain, leg.venue) is None
             call = step_call(reduction.step(), at_once=at_once)
             head = await chain.head()
-            intent = REDUCE.intent(key, call, head.timestamp + REDUCE.life_s, act.why)
+            intent = DELEVERAGE_PROFILE.intent(
+                key, call, head.timestamp + DELEVERAGE_PROFILE.life_s, act.why
+            )
             outcome = await self._executor.submit(intent, settled=False)
         except LocalError:  # an earlier run submitted another amount; wait for that
             outcome = await self._executor.wait(key, settled=False)

@@ -35,12 +35,12 @@ from keeper.policy_runtime.context import NodeContext
 from keeper.policy_runtime.deleverage import OWN_ACCOUNTS
 from keeper.policy_runtime.loop import Decider, PolicyLoop, configured_policy
 from keeper.settings.config import Config
-from keeper.settings.network import SECONDS, ChainSpec, NetworkSpec
+from keeper.settings.network import GENERATION_2, ChainSpec, NetworkSpec
 from keeper.snapshot.derive import EpochSetting, Snapshot
 from keeper.transactions.accounts import account_of
 from keeper.transactions.executor import Executor
 from keeper.transactions.key_derivation import role_address
-from keeper.transactions.profiles import HEDGE
+from keeper.transactions.profiles import HEDGE_PROFILE
 from keeper.transactions.request import Mode, SenderRole
 from policies import api
 from policies.api import Act, PlanStep, Venue, Wide
@@ -297,16 +297,17 @@ class Hedger(PolicyLoop):
                 nursery.start_soon(self._request_credit, *place, limit)
 
     async def _request_credit(self, account: bytes, chain: ChainId, limit: int) -> None:
-        perps, port = self._network.chain(chain).contract("Perps"), self._chains[chain]
+        perps, client = self._network.chain(chain).contract("Perps"), self._chains[chain]
         assert perps is not None, "it gave credit before"
         data = encode_call("Perps", "request_credit", self._accounts[account], limit)
         try:
-            head = await port.head()
+            head = await client.head()
             key = keccak(b"credit" + account + chain.to_bytes(8, "big") + bytes(head.ref.hash))
-            deadline = head.timestamp + HEDGE.life_s
+            deadline = head.timestamp + HEDGE_PROFILE.life_s
             call = ContractCall(chain, perps, data)
             await self._executor.submit(
-                HEDGE.intent(key, call, deadline, "credit to stay neutral with"), settled=False
+                HEDGE_PROFILE.intent(key, call, deadline, "credit to stay neutral with"),
+                settled=False,
             )
         except (LocalError, RemoteFault) as fault:
             log.debug("hedge_credit_waits", chain=chain, error=str(fault))
@@ -366,7 +367,7 @@ class Hedger(PolicyLoop):
             head = await chain.head()
             call = step_call(wanted.step)
             key = keccak(act.task + place[1].to_bytes(8, "big") + name)
-            intent = HEDGE.intent(key, call, head.timestamp + HEDGE.life_s, act.why)
+            intent = HEDGE_PROFILE.intent(key, call, head.timestamp + HEDGE_PROFILE.life_s, act.why)
             outcome = await self._executor.submit(intent, settled=False)
         except (LocalError, RemoteFault) as fault:
             trade["state"] = str(fault)
@@ -450,7 +451,7 @@ def hedger_of(
     """
     if KIND not in config.policies:
         return None
-    if node.network.generation != SECONDS:
+    if node.network.generation != GENERATION_2:
         log.warning("hedging_needs_orders", remedy="a network whose venues take orders")
         return None
     settings = config.settings_of(KIND)

@@ -20,13 +20,13 @@ from keeper.common.aligned_sleep import aligned_sleep
 from keeper.common.errors import RemoteFault
 from keeper.common.metrics import Metrics
 from keeper.common.units import ChainId, ceil_div
-from keeper.contracts.records.awards import EXECUTED
+from keeper.contracts.records.awards import EXECUTED_TOPIC
 from keeper.snapshot.archive import Archive
 from keeper.snapshot.competition.bids import decode_reveal
 from keeper.snapshot.competition.state import OpenAward
 from keeper.snapshot.competition.state import decode as decode_state
 from keeper.snapshot.derive import Snapshot
-from keeper.snapshot.header import HEADER
+from keeper.snapshot.header import HEADER_CODEC
 from keeper.transactions.request import TaskOutcome
 from policies.api import Act
 from policies.lib.view_index import WEI_PRICE
@@ -163,7 +163,7 @@ class CompetitionRecorder:
         if found is None or found.seal is None:
             return
         seal = b"".join(number.to_bytes(32, "big") for number in found.seal)
-        header = HEADER.encode(found.header)
+        header = HEADER_CODEC.encode(found.header)
         self.put(Sealed(view, found.sealed_ms or 0, header, found.root, seal))
 
     def on_final(self, snapshot: Snapshot) -> None:
@@ -232,7 +232,7 @@ def earned(award: OpenAward, rank: int, receipt: Receipt, native_price: int) -> 
     bonus = sum(
         int.from_bytes(log.data[96:128], "big")
         for log in receipt.logs
-        if log.topics and log.topics[0] == EXECUTED and log.topics[1] == award.task.id
+        if log.topics and log.topics[0] == EXECUTED_TOPIC and log.topics[1] == award.task.id
     )
     return bonus - (award.price if rank == 0 else 0) - gas
 

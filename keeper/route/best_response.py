@@ -19,11 +19,11 @@ from numpy.typing import NDArray
 
 from keeper.route.pools import (
     BridgePool,
-    Concentrated,
+    ConcentratedPool,
     ConstantProduct,
     ConstantSum,
     Pool,
-    Weighted,
+    WeightedPool,
 )
 
 Floats = NDArray[np.float64]
@@ -216,8 +216,8 @@ def banks_of(pools: Iterable[Pool]) -> tuple[Bank, ...]:
         ValueError: a pool has a reserve, weight, fee or capacity that no pool can have.
     """
     curves: list[tuple[float, ...]] = []
-    pairs: list[tuple[int, Weighted]] = []
-    means: dict[int, list[tuple[int, Weighted]]] = {}
+    pairs: list[tuple[int, WeightedPool]] = []
+    means: dict[int, list[tuple[int, WeightedPool]]] = {}
     totals: list[tuple[int, ConstantSum]] = []
     lanes: list[tuple[int, BridgePool]] = []
     for place, pool in enumerate(pools):
@@ -225,9 +225,9 @@ def banks_of(pools: Iterable[Pool]) -> tuple[Bank, ...]:
         match pool:
             case ConstantProduct():
                 curves.append((*pool.tokens, place, *pool.reserves, pool.gamma, 0.0, math.inf))
-            case Concentrated():
+            case ConcentratedPool():
                 curves += _ranges(place, pool)
-            case Weighted():
+            case WeightedPool():
                 many = len(pool.tokens)
                 (pairs if many == 2 else means.setdefault(many, [])).append((place, pool))
             case ConstantSum():
@@ -267,15 +267,15 @@ def _check(place: int, pool: Pool) -> None:
         fine = pool.gain > 0 and pool.capacity >= 0 and pool.curvature > 0 and pool.load >= 0
     else:
         fine = 0 < pool.gamma <= 1
-        if not isinstance(pool, Concentrated):
+        if not isinstance(pool, ConcentratedPool):
             fine = fine and all(0 < amount < math.inf for amount in pool.reserves)
-        if isinstance(pool, Weighted):
+        if isinstance(pool, WeightedPool):
             fine = fine and all(weight > 0 for weight in pool.weights)
     if not fine or len(set(pool.tokens)) != len(pool.tokens):
         raise ValueError(f"pool {place} cannot exist: {pool}")
 
 
-def _ranges(place: int, pool: Concentrated) -> list[tuple[float, ...]]:
+def _ranges(place: int, pool: ConcentratedPool) -> list[tuple[float, ...]]:
     """Return each range as (tokens, place, shifted reserves, γ, bounds of the first)."""
     rows: list[tuple[float, ...]] = []
     for part in pool.ranges:
@@ -318,7 +318,7 @@ def _curves(rows: list[tuple[float, ...]]) -> Curves:
     )
 
 
-def _pairs(rows: list[tuple[int, Weighted]]) -> Pairs:
+def _pairs(rows: list[tuple[int, WeightedPool]]) -> Pairs:
     reserves = np.array([pool.reserves for _, pool in rows]).T.copy()
     weights = np.array([pool.weights for _, pool in rows]).T
     shares = weights / weights.sum(axis=0)
@@ -329,7 +329,7 @@ def _pairs(rows: list[tuple[int, Weighted]]) -> Pairs:
     return Pairs(_tokens(rows), _places(rows), reserves, shares, powers, spot, gamma, still, fee)
 
 
-def _means(rows: list[tuple[int, Weighted]]) -> WeightedPools:
+def _means(rows: list[tuple[int, WeightedPool]]) -> WeightedPools:
     weights = np.array([pool.weights for _, pool in rows]).T
     gamma = np.array([pool.gamma for _, pool in rows])
     return WeightedPools(

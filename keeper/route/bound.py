@@ -19,7 +19,7 @@ from keeper.route.best_response import Floats
 from keeper.route.cfmm import PoolMarket, Solution, market_of
 from keeper.route.pools import Problem
 
-ONE = 1 << 96
+FIXED_POINT_ONE = 1 << 96
 ROUNDING = 1e-11
 PPB = 1_000_000_000
 
@@ -51,10 +51,10 @@ class BoundProof:
 def certify(problem: Problem, solution: Solution, value: int) -> BoundProof:
     """Return the certificate of a plan whose output is `value`, using the solution's prices."""
     prices = tuple(
-        max(ceil(price * ONE), ceil(worth * ONE), 1)
+        max(ceil(price * FIXED_POINT_ONE), ceil(worth * FIXED_POINT_ONE), 1)
         for price, worth in zip(solution.prices.tolist(), problem.worth, strict=True)
     )
-    loads = tuple(max(ceil(load * ONE), 0) for load in solution.loads.tolist())
+    loads = tuple(max(ceil(load * FIXED_POINT_ONE), 0) for load in solution.loads.tolist())
     bound = _dual(market_of(problem), prices, loads)
     return BoundProof(prices, loads, value, max(ceil(bound[0] + bound[1]), value))
 
@@ -72,7 +72,7 @@ def check_bound(problem: Problem, certificate: BoundProof, allowed_ppb: int = PP
     ):
         return "the certificate has other tokens or limits than the problem"
     for place, (price, worth) in enumerate(zip(certificate.prices, problem.worth, strict=True)):
-        if not floor(worth * ONE) <= price < 1 << 256 or price <= 0:
+        if not floor(worth * FIXED_POINT_ONE) <= price < 1 << 256 or price <= 0:
             return f"price of token {place} is below its worth or out of range"
     if any(not 0 <= load < 1 << 256 for load in certificate.loads):
         return "a load is negative or out of range"
@@ -90,8 +90,8 @@ def check_bound(problem: Problem, certificate: BoundProof, allowed_ppb: int = PP
 
 def _dual(market: PoolMarket, prices: Sequence[int], loads: Sequence[int]) -> tuple[float, float]:
     """Return g and an upper bound on its floating-point error."""
-    nu: Floats = np.array([price / ONE for price in prices])
-    theta: Floats = np.array([load / ONE for load in loads])
+    nu: Floats = np.array([price / FIXED_POINT_ONE for price in prices])
+    theta: Floats = np.array([load / FIXED_POINT_ONE for load in loads])
     value, *_ = market.dual(nu, theta)
     flows = market.respond(nu, theta)
     terms = float(nu @ np.abs(market.held)) + float(theta @ market.limits)

@@ -24,9 +24,9 @@ from keeper.route.best_response import (
 )
 from keeper.route.pools import Problem
 
-GAP = 1e-7
+OPTIMALITY_GAP = 1e-7
 """Relative distance between a solution and its bound that counts as optimal."""
-_MEMORY = 12
+_LBFGS_MEMORY = 12
 _ROUNDS = 2
 _WAVES = 12
 
@@ -207,7 +207,7 @@ def solve_dual(market: PoolMarket, start: Floats | None = None) -> Solution:
             jac=True,
             method="L-BFGS-B",
             bounds=list(zip(lower, [None] * len(lower), strict=True)),
-            options={"maxcor": _MEMORY, "ftol": 1e-15, "gtol": 1e-11, "maxiter": 200},
+            options={"maxcor": _LBFGS_MEMORY, "ftol": 1e-15, "gtol": 1e-11, "maxiter": 200},
         )
         point = result.x
         full = point * units
@@ -216,7 +216,7 @@ def solve_dual(market: PoolMarket, start: Floats | None = None) -> Solution:
         found = evaluate(market, prices, theta, flows, "dual")
         if best is None or abs(found.gap) < abs(best.gap):
             best = found
-        if abs(found.gap) <= GAP / 10 or result.nit == 0:
+        if abs(found.gap) <= OPTIMALITY_GAP / 10 or result.nit == 0:
             break
     assert best is not None
     return best

@@ -1,6 +1,6 @@
 """Estimate a lane's current fee and latency from recent deliveries and its queue.
 
-    observed deliveries ─▶ the last `WINDOW` ─▶ nearest-rank quantiles ─┐
+    observed deliveries ─▶ the last `RETAINED_DELIVERIES` ─▶ nearest-rank quantiles ─┐
     queue, throughput per second ──▶ waiting time ──────────────────────┴─▶ the updated lane
 
 A lane with too few observations keeps its advertised figures. Quantiles are observed integers, so
@@ -13,7 +13,7 @@ from keeper.common.quantile import P50, P95, quantile
 from keeper.common.units import ceil_div
 from keeper.route.graph import Lane
 
-WINDOW = 256
+RETAINED_DELIVERIES = 256
 """Deliveries kept per lane: enough for a 95th percentile, and few enough to track congestion."""
 MIN_DELIVERIES = 8
 """Quantiles of fewer deliveries are not used."""
@@ -32,7 +32,7 @@ class LaneHistory:
     """The observed state of a lane.
 
     Args:
-        deliveries: at most `WINDOW`, oldest first.
+        deliveries: at most `RETAINED_DELIVERIES`, oldest first.
         queue: the amount that is waiting.
         cleared_per_s: the lane's throughput per second; 0 while it is stalled.
         cursed: the bridge's own network has halted the lane.

@@ -34,7 +34,7 @@ from keeper.route.cfmm import PoolMarket, Solution, evaluate
 REGULARISATIONS = (1e-10, 1e-12, 1e-8)
 """Tried in order. Clarabel's default of 1e-8 stalls on near-zero prices; smaller values rarely do.
 """
-_WORTHLESS = 1e-4
+_NEGLIGIBLE_PRICE_RATIO = 1e-4
 _Term = tuple[NDArray[Any], NDArray[Any], NDArray[Any]]
 """Row within a block, column, entry."""
 
@@ -115,7 +115,7 @@ def _tightened(market: PoolMarket, prices: Floats, loads: Floats) -> Floats:
     A token that a limit or a full lane makes worthless has a price of zero, which an interior point
     method only approaches. Lowering that price tightens the bound.
     """
-    low = (prices < _WORTHLESS * prices.max(initial=0.0)) & (market.worth <= 0)
+    low = (prices < _NEGLIGIBLE_PRICE_RATIO * prices.max(initial=0.0)) & (market.worth <= 0)
     if not low.any():
         return prices
     tried = [np.where(low, prices * factor, prices) for factor in (1.0, 1e-2, 1e-4)]

@@ -215,10 +215,10 @@ def shape_of(way: Way, index: dict[Place, int], group: int, limit: int) -> shape
     if isinstance(way, TickSwap):
         book = way.book
         gamma = (PPM - book.fee_ppm) / PPM
-        return shapes.Concentrated((first, second), book.price, book.ranges(), gamma)
+        return shapes.ConcentratedPool((first, second), book.price, book.ranges(), gamma)
     reserves = (float(way.reserves[0]), float(way.reserves[1]))
     gamma = (PPM - way.fee_ppm) / PPM
     if way.weights[0] == way.weights[1]:
         return shapes.ConstantProduct((first, second), reserves, gamma)
     weights = (float(way.weights[0]), float(way.weights[1]))
-    return shapes.Weighted((first, second), reserves, weights, gamma)
+    return shapes.WeightedPool((first, second), reserves, weights, gamma)

@@ -22,10 +22,10 @@ from scipy import sparse
 from keeper.common.units import PPM, ChainId
 from keeper.route.best_response import Floats
 from keeper.route.graph import Lane, edges_of
-from keeper.route.moves import Path, Rebalancing, fee_ppm
+from keeper.route.moves import Path, RebalancingProblem, fee_ppm
 from keeper.route.risk import failure_ppm
 
-_GAP = 1e-4
+_OPTIMALITY_GAP = 1e-4
 _SCALE = 1e6
 """Costs are counted in millionths of the largest need."""
 
@@ -70,7 +70,7 @@ class _Rows:
         return sparse.csr_matrix((self.entries, (self.rows, self.places)), shape=shape)
 
 
-def search(paths: Sequence[Path], task: Rebalancing, nodes: int) -> MilpSolution:
+def search(paths: Sequence[Path], task: RebalancingProblem, nodes: int) -> MilpSolution:
     """Return the cheapest amounts on some paths; the search ends after a number of nodes."""
     used = sorted({lane for path in paths for lane in path}, key=lambda one: edges_of(one)[0].key())
     unit = float(max(amount for _, amount in task.need))
@@ -99,7 +99,7 @@ def gain_of(path: Path) -> float:
 
 
 def _model(
-    paths: Sequence[Path], used: Sequence[Lane], task: Rebalancing, unit: float
+    paths: Sequence[Path], used: Sequence[Lane], task: RebalancingProblem, unit: float
 ) -> tuple[Floats, _Rows]:
     """Return the objective and the rows."""
     many, cases = len(paths), len(task.cases)
@@ -145,7 +145,7 @@ def _model(
 def _linked(
     rows: _Rows,
     paths: Sequence[Path],
-    task: Rebalancing,
+    task: RebalancingProblem,
     lane: Lane,
     slot: int,
     through: Sequence[int],
@@ -191,7 +191,7 @@ def _tail(
     rows: _Rows,
     cost: Floats,
     guarded: dict[bytes, dict[int, float]],
-    task: Rebalancing,
+    task: RebalancingProblem,
     unit: float,
 ) -> None:
     """Add the CVaR of what is in flight, as a limit, a price, or both."""
@@ -225,7 +225,7 @@ def _solve(
         ("threads", 1),
         ("parallel", "off"),
         ("random_seed", 0),
-        ("mip_rel_gap", _GAP),
+        ("mip_rel_gap", _OPTIMALITY_GAP),
         ("mip_max_nodes", nodes),
     ):
         solver.setOptionValue(name, value)

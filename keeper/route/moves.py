@@ -15,7 +15,7 @@ Path = tuple[Lane, ...]
 
 
 @dataclass(frozen=True, slots=True)
-class Rebalancing:
+class RebalancingProblem:
     """A rebalancing task, in units of one asset.
 
     Args:
@@ -112,7 +112,7 @@ class MoveStore:
 
 
 def round_to_integers(
-    paths: Sequence[Path], amounts: Sequence[float], task: Rebalancing
+    paths: Sequence[Path], amounts: Sequence[float], task: RebalancingProblem
 ) -> MoveStore:
     """Round to integer amounts that respect every limit and meet the needs as far as possible.
 
@@ -135,7 +135,9 @@ def round_to_integers(
     return store
 
 
-def tightened_task(asked: Rebalancing, store: MoveStore, task: Rebalancing) -> Rebalancing | None:
+def tightened_task(
+    asked: RebalancingProblem, store: MoveStore, task: RebalancingProblem
+) -> RebalancingProblem | None:
     """Return a stricter task if the integer amounts miss a need or the CVaR limit, else None."""
     lacking = [max(store.short(chain, amount), 0) for chain, amount in task.need]
     over = 0
@@ -161,7 +163,7 @@ def exposure_of(moves: Sequence[Move]) -> dict[bytes, int]:
     return exposed
 
 
-def cost_of(moves: Sequence[Move], task: Rebalancing) -> int:
+def cost_of(moves: Sequence[Move], task: RebalancingProblem) -> int:
     """Return fees, gas, expected loss and priced tail of the moves, rounded up."""
     gas = dict(task.gas)
     total = sum(move.amount - move.arrives for move in moves)

@@ -28,7 +28,7 @@ class ConstantProduct:
 
 
 @dataclass(frozen=True, slots=True)
-class Weighted:
+class WeightedPool:
     """A weighted geometric-mean pool; weights need not add up to one."""
 
     tokens: tuple[int, ...]
@@ -47,7 +47,7 @@ class Range:
 
 
 @dataclass(frozen=True, slots=True)
-class Concentrated:
+class ConcentratedPool:
     """A Uniswap v3 pool: ranges that do not overlap, and the price they meet at now."""
 
     tokens: tuple[int, int]
@@ -91,7 +91,7 @@ class BridgePool:
         return not math.isfinite(self.curvature)
 
 
-Pool = ConstantProduct | Weighted | Concentrated | ConstantSum | BridgePool
+Pool = ConstantProduct | WeightedPool | ConcentratedPool | ConstantSum | BridgePool
 
 
 @dataclass(frozen=True, slots=True)

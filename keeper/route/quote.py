@@ -12,7 +12,7 @@ overstate it. A verifier's limit applies to all its lanes, across bridges.
 from dataclasses import dataclass
 
 from keeper.route.amounts import Hop, SizedRoute, amounts, stranded
-from keeper.route.bound import ONE, BoundProof, certify, check_bound
+from keeper.route.bound import FIXED_POINT_ONE, BoundProof, certify, check_bound
 from keeper.route.cfmm import Solution
 from keeper.route.graph import (
     Edge,
@@ -32,7 +32,7 @@ from keeper.route.solve import solve
 
 DUST = 1e-6
 """Flows below this share of a place's inflow or outflow are treated as solver noise."""
-_TRIES = 64
+_MAX_ATTEMPTS = 64
 _SINGLE_PATH_PPB = 1_000_000
 """Above this gap, the best single path is also tried, because removing cycles may have lost value.
 """
@@ -157,12 +157,12 @@ def quote(graph: Graph, request: RouteRequest) -> Quote:
     fit, why = usable(graph, request)
     whole = problem_of(fit, request)
     if not whole.pools:
-        prices = tuple(ONE if worth else 1 for worth in whole.worth)
+        prices = tuple(FIXED_POINT_ONE if worth else 1 for worth in whole.worth)
         nothing = BoundProof(prices, (0,) * len(whole.limits), 0, 1)
         return Quote(request, (), 0, 0, nothing, "none", why)
     solution = solve(whole)
     best = _within_deadline(fit, request, solution)
-    for _ in range(_TRIES):  # a lane whose fixed fee costs more than it saves is left out
+    for _ in range(_MAX_ATTEMPTS):  # a lane whose fixed fee costs more than it saves is left out
         small = _smallest(best)
         if small is None:
             break
@@ -183,7 +183,7 @@ def quote(graph: Graph, request: RouteRequest) -> Quote:
 
 def _within_deadline(graph: Graph, request: RouteRequest, solution: Solution) -> SizedRoute:
     """Size a solution. While a path misses the deadline, drop its slowest edge and solve again."""
-    for _ in range(_TRIES):
+    for _ in range(_MAX_ATTEMPTS):
         found = _whole(_acyclic(_shares(graph, request, solution), request), request)
         late = _slowest(found, request)
         if late is None:

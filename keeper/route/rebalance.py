@@ -23,7 +23,7 @@ from keeper.route.milp import search
 from keeper.route.moves import (
     Move,
     Path,
-    Rebalancing,
+    RebalancingProblem,
     cost_of,
     exposure_of,
     fee_ppm,
@@ -32,7 +32,15 @@ from keeper.route.moves import (
 )
 from keeper.route.risk import failure_ppm
 
-__all__ = ["Move", "Rebalance", "Rebalancing", "cost_of", "exposure_of", "paths_of", "rebalance"]
+__all__ = [
+    "Move",
+    "Rebalance",
+    "RebalancingProblem",
+    "cost_of",
+    "exposure_of",
+    "paths_of",
+    "rebalance",
+]
 
 MAX_LANES = 2
 """A third lane adds another fee, risk and delay, and the number of paths grows exponentially."""
@@ -40,7 +48,7 @@ PER_PAIR = 8
 """Detours kept of each (surplus, need) pair, cheapest first; direct lanes are all kept."""
 NODES = 500
 """The branch-and-bound node limit. Problems with sixteen chains need at most a hundred nodes."""
-_TRIES = 4
+_MAX_ATTEMPTS = 4
 
 
 @dataclass(frozen=True, slots=True)
@@ -60,7 +68,7 @@ class Rebalance:
     status: str
 
 
-def paths_of(lanes: Sequence[Lane], task: Rebalancing) -> tuple[Path, ...]:
+def paths_of(lanes: Sequence[Lane], task: RebalancingProblem) -> tuple[Path, ...]:
     """Return the paths from surplus to need that are in time, cheapest first."""
     gas = dict(task.gas)
     usable = sorted(
@@ -97,7 +105,7 @@ def paths_of(lanes: Sequence[Lane], task: Rebalancing) -> tuple[Path, ...]:
     return tuple(kept)
 
 
-def _in_time(path: Path, task: Rebalancing) -> bool:
+def _in_time(path: Path, task: RebalancingProblem) -> bool:
     return not task.deadline_ms or sum(lane.p95_ms for lane in path) <= task.deadline_ms
 
 
@@ -106,7 +114,7 @@ def _rank(path: Path, gas: dict[ChainId, int]) -> tuple[int, int]:
     return fees, sum(lane.fee_fixed + gas.get(lane.origin, 0) for lane in path)
 
 
-def rebalance(lanes: Sequence[Lane], task: Rebalancing, nodes: int = NODES) -> Rebalance:
+def rebalance(lanes: Sequence[Lane], task: RebalancingProblem, nodes: int = NODES) -> Rebalance:
     """Return the cheapest set of moves that meets the task.
 
     The same lanes, task and solver version give the same plan, however fast the machine is.
@@ -123,7 +131,7 @@ def rebalance(lanes: Sequence[Lane], task: Rebalancing, nodes: int = NODES) -> R
         return Rebalance((), 0, 0, "infeasible")
     found = search(paths, task, nodes)
     bound, status, asked, offered = found.bound, found.status, task, paths
-    for _ in range(_TRIES):
+    for _ in range(_MAX_ATTEMPTS):
         if not found.amounts:
             return Rebalance((), 0, 0, found.status)
         store = round_to_integers(offered, found.amounts, task)

@@ -8,7 +8,7 @@ Every solution includes prices whose dual value bounds all other solutions (`kee
 """
 
 from keeper.route.best_response import Floats
-from keeper.route.cfmm import GAP, PoolMarket, Solution, evaluate, market_of, solve_dual
+from keeper.route.cfmm import OPTIMALITY_GAP, PoolMarket, Solution, evaluate, market_of, solve_dual
 from keeper.route.pools import BridgePool, ConstantSum, Problem
 
 _BRIDGE_SHARE = 4
@@ -39,7 +39,7 @@ def solve(problem: Problem) -> Solution:
     answers: list[Solution] = []
     if not (heavy or is_kinked(problem)):
         answers.append(solve_dual(market))
-        if abs(answers[0].gap) <= GAP:
+        if abs(answers[0].gap) <= OPTIMALITY_GAP:
             return answers[0]
     # Imported lazily to save 40 MB.
     from keeper.route.blend import blend
@@ -51,7 +51,7 @@ def solve(problem: Problem) -> Solution:
         except ArithmeticError:  # try the next regularisation
             continue
         best = _joined(market, answers, answers[-1].flows)
-        if abs(best.gap) <= GAP:
+        if abs(best.gap) <= OPTIMALITY_GAP:
             return best
     if not answers:
         raise ArithmeticError("no router found an answer")

@@ -22,7 +22,7 @@ MIN_TICK, MAX_TICK = -887_272, 887_272
 """Where 1.0001**tick leaves 2**±128."""
 MAX_CROSSINGS = 4_096
 """Ticks with liquidity kept per pool: the deepest pools have some two thousand."""
-_WORD = 256
+_TICKS_PER_WORD = 256
 _ONE = 1 << 96
 _WORD_LIMIT = 1 << 256
 _DIGITS = Context(prec=100)
@@ -104,7 +104,10 @@ class TickBook:
         if at != self.tick and (at - 1, sqrt_ratio(at)) != (self.tick, self.sqrt_price):
             raise ValueError(f"price {self.sqrt_price} is not in tick {self.tick}")
         ticks = [tick for tick, _ in self.crossings]
-        inside = range(self.first * _WORD * self.spacing, (self.last + 1) * _WORD * self.spacing)
+        inside = range(
+            self.first * _TICKS_PER_WORD * self.spacing,
+            (self.last + 1) * _TICKS_PER_WORD * self.spacing,
+        )
         if ticks != sorted(set(ticks)) or any(
             tick % self.spacing or tick not in inside or not MIN_TICK <= tick <= MAX_TICK
             for tick in ticks
@@ -115,7 +118,7 @@ class TickBook:
 
     def spans(self) -> list[tuple[int, int, int]]:
         """Return (lower tick, upper tick, liquidity) of every range read, rising."""
-        edge = self.spacing * _WORD
+        edge = self.spacing * _TICKS_PER_WORD
         bottom = max(self.first * edge, MIN_TICK)
         top = min((self.last + 1) * edge, MAX_TICK)
         here = bisect_right(self.crossings, (self.tick, _WORD_LIMIT))
@@ -153,14 +156,14 @@ class TickBook:
         It is the next one with liquidity in this word of the bitmap, or the word's end.
         """
         place = tick // self.spacing + (0 if down else 1)
-        word = place // _WORD
+        word = place // _TICKS_PER_WORD
         if down:
-            end = word * _WORD * self.spacing
+            end = word * _TICKS_PER_WORD * self.spacing
             at = bisect_right(self.crossings, (tick, _WORD_LIMIT)) - 1
             if at >= 0 and self.crossings[at][0] >= end:
                 return self.crossings[at]
             return max(end, MIN_TICK), None
-        end = (word * _WORD + _WORD - 1) * self.spacing
+        end = (word * _TICKS_PER_WORD + _TICKS_PER_WORD - 1) * self.spacing
         at = bisect_left(self.crossings, (place * self.spacing, -_WORD_LIMIT))
         if at < len(self.crossings) and self.crossings[at][0] <= end:
             return self.crossings[at]
@@ -168,7 +171,7 @@ class TickBook:
 
     def knows(self, tick: int, down: bool) -> bool:
         """Return whether the word that a step from this tick looks into was read."""
-        word = (tick // self.spacing + (0 if down else 1)) // _WORD
+        word = (tick // self.spacing + (0 if down else 1)) // _TICKS_PER_WORD
         return self.first <= word <= self.last
 
 

@@ -29,8 +29,8 @@ from keeper.common.sections import convert
 from keeper.common.sections import readable_error as readable_error
 from keeper.common.units import ChainId, symbol
 from keeper.settings.sections import (
-    KINDS,
     MODES,
+    POLICY_KINDS,
     ChainSection,
     Hex,
     Http,
@@ -45,7 +45,7 @@ from keeper.settings.sections import (
 
 LIQUIDATION = "liquidation"
 """The policy kind that every node runs. It is also the name of that kind's default policy."""
-CREDENTIAL = "keeper-password"
+SYSTEMD_CREDENTIAL = "keeper-password"
 """The name of the systemd credential that holds the keystore password."""
 
 
@@ -128,9 +128,11 @@ class Config(Section, frozen=True, kw_only=True):
 
     def __post_init__(self) -> None:
         for section in ("policies", "modes", "policy"):
-            unknown = set(getattr(self, section)) - set(KINDS)
+            unknown = set(getattr(self, section)) - set(POLICY_KINDS)
             if unknown:
-                raise ValueError(f"unknown key {min(unknown)!r} in [{section}]: {', '.join(KINDS)}")
+                raise ValueError(
+                    f"unknown key {min(unknown)!r} in [{section}]: {', '.join(POLICY_KINDS)}"
+                )
         for kind, mode in self.modes.items():
             if mode not in MODES:
                 raise ValueError(f"modes.{kind}: {mode!r} is not one of {', '.join(MODES)}")
@@ -238,7 +240,7 @@ def password_given(path: Path | None) -> str | None:
     """
     if path is not None and path.exists():
         return read_password(path)
-    credential = Path(os.environ.get("CREDENTIALS_DIRECTORY", ""), CREDENTIAL)
+    credential = Path(os.environ.get("CREDENTIALS_DIRECTORY", ""), SYSTEMD_CREDENTIAL)
     if credential.is_absolute() and credential.exists():
         return read_password(credential)
     found = os.environ.get("KEEPER_PASSWORD")

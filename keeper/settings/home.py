@@ -17,7 +17,7 @@ from keeper.common.files import read_text
 from keeper.common.units import ChainId
 from keeper.settings import config, keys, network, template
 from keeper.settings.keys import Keys
-from p2p.frost.keyfile import SAFE, KdfCost
+from p2p.frost.keyfile import PRODUCTION_KDF_COST, KdfCost
 
 
 def default_home() -> Path:
@@ -44,7 +44,7 @@ def make(
     http_port: int,
     bootstrap: tuple[str, ...] = (),
     password_file: Path | None = None,
-    work: KdfCost = SAFE,
+    work: KdfCost = PRODUCTION_KDF_COST,
     operator: bytes | None = None,
     address: str = "",
     sections: str = "",

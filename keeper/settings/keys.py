@@ -19,12 +19,19 @@ from keeper.common.files import read_json, read_text, text_of, toml_of
 from keeper.common.hashing import keccak
 from keeper.settings.config import Config
 from keeper.settings.sections import SignerSection
-from p2p.frost.keyfile import SAFE, KdfCost, decrypt, encrypt, read_private, write_new
+from p2p.frost.keyfile import (
+    PRODUCTION_KDF_COST,
+    KdfCost,
+    decrypt,
+    encrypt,
+    read_private,
+    write_new,
+)
 from p2p.identity import peer_id_of
 
 MAX_KDF_MEMORY = 2**30
 """The memory limit in bytes for decrypting a keystore: four times what wallets use."""
-OPERATOR, IDENTITY = "operator.key", "identity.key"
+OPERATOR_KEY_FILE, IDENTITY_KEY_FILE = "operator.key", "identity.key"
 
 
 @dataclass(frozen=True, slots=True)
@@ -108,7 +115,7 @@ def _decrypt_keystore(keystore: Any, password: str) -> bytes:
 
 
 def create(
-    folder: Path, password: str, work: KdfCost = SAFE, operator: bytes | None = None
+    folder: Path, password: str, work: KdfCost = PRODUCTION_KDF_COST, operator: bytes | None = None
 ) -> Keys:
     """Generate both keys and write them encrypted. Existing files are never replaced.
 
@@ -121,7 +128,7 @@ def create(
     Raises:
         KeyFileError: a key file already exists, or the folder cannot be written.
     """
-    for name in (OPERATOR, IDENTITY):
+    for name in (OPERATOR_KEY_FILE, IDENTITY_KEY_FILE):
         if (folder / name).exists():
             raise KeyFileError(
                 "a key file is there already",
@@ -130,7 +137,7 @@ def create(
             )
     folder.mkdir(parents=True, exist_ok=True, mode=0o700)
     keys = Keys(operator or PrivateKey().secret, secrets.token_bytes(32))
-    for name, secret in ((OPERATOR, keys.operator), (IDENTITY, keys.identity)):
+    for name, secret in ((OPERATOR_KEY_FILE, keys.operator), (IDENTITY_KEY_FILE, keys.identity)):
         encrypted = encrypt(secret, password.encode(), name.encode(), secrets.token_bytes, work)
         write_new(folder / name, encrypted)
     return keys
@@ -153,7 +160,7 @@ def load(folder: Path, password: str) -> Keys:
         KeyFileError: a file is missing, damaged, readable by others, or the password is wrong.
     """
     decrypted = []
-    for name in (OPERATOR, IDENTITY):
+    for name in (OPERATOR_KEY_FILE, IDENTITY_KEY_FILE):
         path = folder / name
         plain, tag = decrypt(read_private(path), password.encode(), str(path))
         if tag != name.encode() or len(plain) != 32:

@@ -42,7 +42,7 @@ CONTRACTS = (
 RULE_SETS = (1, 2)
 """The rule versions that this release supports (docs/explanation/epochs.md)."""
 
-BLOCKS, SECONDS = 1, 2
+GENERATION_1, GENERATION_2 = 1, 2
 """Generations of contracts, named after what their expiries, delays and windows are counted in."""
 
 _ORIGINAL_FIELDS = frozenset(
@@ -137,7 +137,7 @@ class NetworkSpec:
         parameters: the encoded governance parameters (keeper.settings.parameters).
         committee_size: bonded keepers that make up the first committee.
         rule_set: the version of the rules that the first committee applies.
-        generation: of the contracts, `BLOCKS` or `SECONDS`.
+        generation: of the contracts, `GENERATION_1` or `GENERATION_2`.
     """
 
     id: bytes
@@ -148,15 +148,15 @@ class NetworkSpec:
     parameters: bytes = b""
     committee_size: int = 4
     rule_set: int = 1
-    generation: int = BLOCKS
+    generation: int = GENERATION_1
 
     def __post_init__(self) -> None:
-        if self.generation not in (BLOCKS, SECONDS):
+        if self.generation not in (GENERATION_1, GENERATION_2):
             raise ValueError(f"contracts of generation {self.generation!r} need a newer release")
 
     def clock(self, number: int, timestamp: int) -> int:
         """Return the contracts' time for a block: its number or its timestamp, by generation."""
-        return number if self.generation == BLOCKS else timestamp
+        return number if self.generation == GENERATION_1 else timestamp
 
     @property
     def has_coins(self) -> bool:

@@ -19,7 +19,7 @@ from keeper.common.sections import Section as Section
 
 MODES = ("off", "shadow", "dry", "live")
 SENDER_ROLES = ("urgent", "settlement", "housekeeping")
-KINDS = ("liquidation", "deleverage", "filling", "routing", "hedging")
+POLICY_KINDS = ("liquidation", "deleverage", "filling", "routing", "hedging")
 """Kinds of policies that a node runs; the others can be written, checked and backtested only."""
 
 

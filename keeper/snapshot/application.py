@@ -34,7 +34,7 @@ from keeper.snapshot.derive import (
     genesis,
     payload_bytes,
 )
-from keeper.snapshot.header import PAYLOAD, Payload, SnapshotHeader
+from keeper.snapshot.header import PAYLOAD_CODEC, Payload, SnapshotHeader
 from keeper.snapshot.state import decode_state
 from p2p.consensus.application import Candidate, NotYet, Proposed, Valid, Verdict, Wrong
 from p2p.types import SignedObservation
@@ -292,7 +292,7 @@ class MissingState:
 def decode_payload(payload: bytes) -> Payload | None:
     """Return header, decisions and attached bodies of a payload, or None when malformed."""
     try:
-        parts = PAYLOAD.decode(payload)
+        parts = PAYLOAD_CODEC.decode(payload)
         parts[0].hash()  # checks that the fields have the sizes that contracts expect
     except (ValueError, TypeError, OverflowError):
         return None

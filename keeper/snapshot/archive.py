@@ -18,7 +18,7 @@ from typing import Any
 from keeper.common.store import Store
 from keeper.snapshot.decisions import Decision
 from keeper.snapshot.derive import Snapshot
-from keeper.snapshot.header import DECISIONS, HEADER, SnapshotHeader
+from keeper.snapshot.header import DECISIONS_CODEC, HEADER_CODEC, SnapshotHeader
 from keeper.snapshot.state import SnapshotState, decode_state
 
 _SELECT = "SELECT digest, header, decisions, root, seal, final_ms, sealed_ms FROM snapshots"
@@ -41,7 +41,7 @@ HISTORY = 20_000
 
 
 @dataclass(frozen=True, slots=True)
-class Archived:
+class ArchivedView:
     """One final view.
 
     Args:
@@ -84,7 +84,7 @@ class Archive:
             steps={(1, 2): _migrate_to_leaf_index, (2, 3): lambda rows: rows.execute(_KEPT)},
         )
 
-    def _select(self, where: str, arguments: tuple[object, ...] = ()) -> list[Archived]:
+    def _select(self, where: str, arguments: tuple[object, ...] = ()) -> list[ArchivedView]:
         rows = self._store.read(f"{_SELECT} {where}", arguments)
         return [_archived(row) for row in rows]
 
@@ -98,8 +98,8 @@ class Archive:
                 (
                     header.view,
                     digest,
-                    HEADER.encode(header),
-                    DECISIONS.encode(snapshot.decisions),
+                    HEADER_CODEC.encode(header),
+                    DECISIONS_CODEC.encode(snapshot.decisions),
                     snapshot.root,
                     now_ms,
                 ),
@@ -129,8 +129,8 @@ class Archive:
                 (
                     digest,
                     snapshot.header.view,
-                    HEADER.encode(snapshot.header),
-                    DECISIONS.encode(snapshot.decisions),
+                    HEADER_CODEC.encode(snapshot.header),
+                    DECISIONS_CODEC.encode(snapshot.decisions),
                     snapshot.root,
                     snapshot.book.encode(),
                 ),
@@ -150,9 +150,9 @@ class Archive:
             (
                 digest,
                 Snapshot(
-                    HEADER.decode(header),
+                    HEADER_CODEC.decode(header),
                     decode_state(state),
-                    DECISIONS.decode(decisions),
+                    DECISIONS_CODEC.decode(decisions),
                     {},
                     {},
                     root,
@@ -175,22 +175,22 @@ class Archive:
         if self._counts is not None:
             self._counts = self._counts[0] + finals, self._counts[1] + seals
 
-    def get(self, view: int) -> Archived | None:
+    def get(self, view: int) -> ArchivedView | None:
         """Return one final view, or None."""
         rows = self._select("WHERE view = ?", (view,))
         return rows[0] if rows else None
 
-    def newest(self) -> Archived | None:
+    def newest(self) -> ArchivedView | None:
         """Return the newest final view, or None before the first."""
         rows = self._select("ORDER BY view DESC LIMIT 1")
         return rows[0] if rows else None
 
-    def at(self, at_ms: int) -> Archived | None:
+    def at(self, at_ms: int) -> ArchivedView | None:
         """Return the view that was the newest final one here at a time, or None."""
         rows = self._select("WHERE final_ms <= ? ORDER BY view DESC LIMIT 1", (at_ms,))
         return rows[0] if rows else None
 
-    def newest_sealed(self) -> Archived | None:
+    def newest_sealed(self) -> ArchivedView | None:
         """Return the newest view that has a seal here, or None."""
         rows = self._select("WHERE seal IS NOT NULL ORDER BY view DESC LIMIT 1")
         return rows[0] if rows else None
@@ -212,12 +212,12 @@ class Archive:
         )
         return [int(view) for (view,) in rows]
 
-    def find_leaf(self, leaf: bytes, from_view: int) -> Archived | None:
+    def find_leaf(self, leaf: bytes, from_view: int) -> ArchivedView | None:
         """Return the sealed view, not before `from_view`, that decided this leaf."""
         view = self.sealed_in(leaf, from_view)
         return None if view is None else self.get(view)
 
-    def since(self, view: int) -> list[Archived]:
+    def since(self, view: int) -> list[ArchivedView]:
         """Return all views after `view`, oldest first."""
         return self._select("WHERE view > ? ORDER BY view", (view,))
 
@@ -261,19 +261,19 @@ def _migrate_to_leaf_index(rows: sqlite3.Connection) -> None:
     for statement in _DECIDED:
         rows.execute(statement)
     for view, decisions in rows.execute("SELECT view, decisions FROM snapshots").fetchall():
-        _index_leaves(rows, view, [decision.leaf for decision in DECISIONS.decode(decisions)])
+        _index_leaves(rows, view, [decision.leaf for decision in DECISIONS_CODEC.decode(decisions)])
 
 
-def _archived(row: tuple[Any, ...]) -> Archived:
+def _archived(row: tuple[Any, ...]) -> ArchivedView:
     digest, header, decisions, root, seal, final_ms, sealed_ms = row
     numbers = None
     if seal is not None:
         rx, ry, s = (int.from_bytes(seal[at : at + 32], "big") for at in (0, 32, 64))
         numbers = (rx, ry, s)
-    return Archived(
+    return ArchivedView(
         digest,
-        HEADER.decode(header),
-        DECISIONS.decode(decisions),
+        HEADER_CODEC.decode(header),
+        DECISIONS_CODEC.decode(decisions),
         root,
         numbers,
         final_ms,

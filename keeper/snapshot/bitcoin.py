@@ -42,16 +42,16 @@ def has_unmoved_coins(chains: Iterable[tuple[ChainSpec, Table]], began_s: int) -
     Deposits that arrived after `began_s` do not count: their owners have an exit key, and could
     otherwise delay every rotation by depositing to an old address.
     """
-    from keeper.chain.bitcoin.ledger import COINS, VAULT_KEY, decode_coins  # as above
+    from keeper.chain.bitcoin.ledger import COINS_TOPIC, VAULT_KEY_TOPIC, decode_coins  # as above
     from keeper.chain.bitcoin.vault import NO_EXIT_KEY
 
     return any(
-        coin.committee != (table.get(spec.vault, VAULT_KEY) or b"")[:32]
+        coin.committee != (table.get(spec.vault, VAULT_KEY_TOPIC) or b"")[:32]
         and coin.value >= min_payment(spec)
         and (coin.owner == NO_EXIT_KEY or coin.time <= began_s)
         for spec, table in chains
         if spec.ledger
-        for _, data in table.records(spec.vault, COINS)
+        for _, data in table.records(spec.vault, COINS_TOPIC)
         for coin in decode_coins(data)
     )
 
@@ -84,9 +84,9 @@ def capped_by_bonds(context: Context, leg: Leg) -> Leg:
     table = context.tables.get(leg.chain)
     if not spec.ledger or leg.kind is not LegKind.COLLATERAL or table is None:
         return leg
-    from keeper.chain.bitcoin.ledger import HELD  # slow import, needed only with Bitcoin
+    from keeper.chain.bitcoin.ledger import HELD_TOPIC  # slow import, needed only with Bitcoin
 
-    vault_balance = int.from_bytes(table.get(leg.venue, HELD) or b"", "big")
+    vault_balance = int.from_bytes(table.get(leg.venue, HELD_TOPIC) or b"", "big")
     price, asset = context.prices.get(leg.market), context.parameters.margin.asset_of[leg.market]
     if price is None or not vault_balance:
         return leg

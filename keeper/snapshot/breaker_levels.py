@@ -17,9 +17,9 @@ from keeper.common.legs import Leg, LegKind
 from keeper.common.units import ChainId
 from keeper.contracts.records.events import unsigned
 from keeper.margin.breaker import (
-    EVERYWHERE,
-    GRACE,
-    GRADES,
+    GLOBAL_SCOPE,
+    GRACE_LEVELS,
+    LEVELS_BY_RULE,
     BreakerLevel,
     RestrictedAction,
     TripRule,
@@ -30,10 +30,10 @@ from keeper.margin.marks import Unpriced
 from keeper.snapshot.bitcoin import age_s, capped_by_bonds
 from keeper.snapshot.decisions import Context
 
-GRADED = type_hash("Graded(bytes32,uint8,uint8,uint64,uint64)")
-PAUSE_CHANGED = type_hash("PauseChanged(bytes32,bool,uint64)")
+GRADED_TOPIC = type_hash("Graded(bytes32,uint8,uint8,uint64,uint64)")
+PAUSE_CHANGED_TOPIC = type_hash("PauseChanged(bytes32,bool,uint64)")
 _LEVELS = frozenset(BreakerLevel)
-_PAUSED, _GRACE = dict(GRADES[TripRule.PAUSE]), dict(GRACE)
+_PAUSED, _GRACE = dict(LEVELS_BY_RULE[TripRule.PAUSE]), dict(GRACE_LEVELS)
 
 
 def stopped(context: Context, action: RestrictedAction, chain: ChainId, *scopes: bytes) -> bool:
@@ -50,7 +50,7 @@ def level(
     context: Context, action: RestrictedAction, chain: ChainId, *scopes: bytes
 ) -> BreakerLevel:
     """Return the strictest level of an action on a chain."""
-    relevant = {EVERYWHERE, chain_scope(chain), *scopes}
+    relevant = {GLOBAL_SCOPE, chain_scope(chain), *scopes}
     levels = [
         BreakerLevel(decision.fields[2])
         for decision in context.outstanding
@@ -106,16 +106,16 @@ def _in_force(
     block = context.cut.get(chain)
     if records is None or at is None or block is None:
         return
-    if not (records.pieces(at, GRADED) or records.pieces(at, PAUSE_CHANGED)):
+    if not (records.pieces(at, GRADED_TOPIC) or records.pieces(at, PAUSE_CHANGED_TOPIC)):
         return  # this breaker has never restricted anything
     now = context.network.clock(block.number, block.timestamp)
     for scope in scopes:
-        data = records.get(at, GRADED, scope, int(action).to_bytes(32, "big"))
+        data = records.get(at, GRADED_TOPIC, scope, int(action).to_bytes(32, "big"))
         if data is not None and unsigned(data, 0) in _LEVELS:
             until = unsigned(data, 2)
             if until == 0 or now <= until:
                 yield BreakerLevel(unsigned(data, 0))
-        data = records.get(at, PAUSE_CHANGED, scope)
+        data = records.get(at, PAUSE_CHANGED_TOPIC, scope)
         if data is not None and unsigned(data, 0):
             yield _PAUSED.get(action, BreakerLevel.CLOSED)
         elif data is not None and block.timestamp < unsigned(data, 1):

@@ -12,7 +12,7 @@ then on, however far the chain lags. In blocks, the current time is an estimate 
 """
 
 from keeper.common.units import ChainId, ceil_div
-from keeper.settings.network import SECONDS
+from keeper.settings.network import GENERATION_2
 from keeper.snapshot import block_rate
 from keeper.snapshot.decisions import Context
 
@@ -33,14 +33,14 @@ def at_cut(context: Context, chain: ChainId) -> int:
 
 def now_on(context: Context, chain: ChainId) -> int:
     """Return the current time on the clock of a chain's contracts."""
-    if context.network.generation == SECONDS:
+    if context.network.generation == GENERATION_2:
         return ceil_div(context.now_ms, 1000)
     return block_rate.head(context, chain)
 
 
 def duration(context: Context, chain: ChainId, seconds: int) -> int:
     """Convert seconds to this clock, rounded up; 0 if the block rate is unknown."""
-    if context.network.generation == SECONDS:
+    if context.network.generation == GENERATION_2:
         return seconds
     return block_rate.blocks_in(context, chain, seconds)
 
@@ -54,13 +54,13 @@ def expiry_after(context: Context, chain: ChainId, lifetime: int) -> int:
 
 def default_expiry(context: Context, chain: ChainId, blocks: int) -> int:
     """Return the expiry of a decision without a lifetime parameter; generation 1 uses `blocks`."""
-    lifetime = DEFAULT_LIFETIME_S if context.network.generation == SECONDS else blocks
+    lifetime = DEFAULT_LIFETIME_S if context.network.generation == GENERATION_2 else blocks
     return expiry_after(context, chain, lifetime)
 
 
 def min_turn(context: Context, chain: ChainId) -> int:
     """Return the minimum length of a keeper's turn, on this clock."""
-    if context.network.generation == SECONDS:
+    if context.network.generation == GENERATION_2:
         return max(TURN_S, block_rate.seconds_for(context, chain, TURN_BLOCKS))
     return duration(context, chain, TURN_S)
 

@@ -41,7 +41,7 @@ from keeper.snapshot.decisions import (
     Decision,
     DecisionRule,
 )
-from keeper.snapshot.header import PAYLOAD, VERSION, SnapshotHeader, Totals
+from keeper.snapshot.header import PAYLOAD_CODEC, VERSION, SnapshotHeader, Totals
 from keeper.snapshot.holdings import LegSources, legs_at
 from keeper.snapshot.marks import engine_of
 from keeper.snapshot.outstanding import decisions_to_repeat, is_expired, is_used, still_outstanding
@@ -486,4 +486,4 @@ def watch_root(context: Context) -> bytes:
 def payload_bytes(snapshot: Snapshot, attachments: Mapping[bytes, bytes]) -> bytes:
     """Encode a proposal's payload: header, decisions, and attached bodies in hash order."""
     bodies = tuple(attachments[digest] for digest in sorted(attachments))
-    return PAYLOAD.encode((snapshot.header, snapshot.decisions, bodies))
+    return PAYLOAD_CODEC.encode((snapshot.header, snapshot.decisions, bodies))

@@ -5,7 +5,8 @@ the state tree, so it costs a view nothing. Its tokens stay in the vault and cou
 the account holds more.
 
 The threshold of an asset is an amount of tokens, so a price change does not require a pass over all
-accounts. It is worth `DUST` when it is set, and is set again when the price has halved or doubled.
+accounts. It is worth `DUST_UUSD` when it is set, and is set again when the price has halved or
+doubled.
 """
 
 from collections.abc import Mapping, Sequence
@@ -20,7 +21,7 @@ from keeper.snapshot.decisions import AgreedPrice
 
 STATE = "dust"
 """Key of the thresholds in the agreed state."""
-DUST = PPM
+DUST_UUSD = PPM
 """One dollar, in µUSD."""
 
 
@@ -69,6 +70,6 @@ def advance(
     for asset in parameters.margin.assets:
         if (price := prices.get(asset.symbol)) is not None:
             unit = 10 ** (asset.decimals + PRICE_DECIMALS - QUOTE_DECIMALS)
-            now, before = ceil_div(DUST * unit, price.price_e8), known.get(asset.symbol, 0)
+            now, before = ceil_div(DUST_UUSD * unit, price.price_e8), known.get(asset.symbol, 0)
             tokens[asset.symbol] = before if now < 2 * before < 4 * now else now
     return DustFilter(tokens, parameters.clearing.transfer_minimum)

@@ -17,7 +17,7 @@ from functools import lru_cache
 from keeper.chain.index.table import Table
 from keeper.common.codec import Codec
 from keeper.common.units import ChainId
-from keeper.contracts.records.events import GIVEN, WORD, address_at, unsigned
+from keeper.contracts.records.events import GIVEN_TOPIC, WORD_BYTES, address_at, unsigned
 
 STATE = "forged"
 """Key of the forgeries in the agreed state. It is absent until there is one."""
@@ -40,7 +40,7 @@ few; one that is used after it was forgotten causes a needless key rotation."""
 _UNSPENT = Codec[tuple[bytes, ...]](tuple[bytes, ...], blank=())
 unspent_leaves = lru_cache(maxsize=8)(_UNSPENT.decode)
 _CODEC = Codec[Mapping[bytes, int]](Mapping[bytes, int], blank={})
-_ADDRESS = 20
+_ADDRESS_BYTES = 20
 
 
 @dataclass(frozen=True, slots=True)
@@ -125,8 +125,10 @@ def with_unspent(state: bytes, given_up: Sequence[bytes]) -> bytes:
 
 def _logged_effects(chain: ChainId, table: Table) -> Iterator[SealEffect]:
     for event, rows in sorted(table.over.items()):
-        if event[_ADDRESS:] != GIVEN:
+        if event[_ADDRESS_BYTES:] != GIVEN_TOPIC:
             continue
         for (leaf, account), (_, data) in sorted(rows.items()):
-            place = (chain, event[:_ADDRESS], leaf, account, unsigned(data, 0))
-            yield SealEffect(*place, data[WORD : 2 * WORD], address_at(data, 2), unsigned(data, 3))
+            place = (chain, event[:_ADDRESS_BYTES], leaf, account, unsigned(data, 0))
+            yield SealEffect(
+                *place, data[WORD_BYTES : 2 * WORD_BYTES], address_at(data, 2), unsigned(data, 3)
+            )

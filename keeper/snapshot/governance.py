@@ -25,7 +25,7 @@ from keeper.settings.parameters import Parameters
 from keeper.settings.parameters.change_limits import refused_change, wait_s
 from keeper.settings.parameters.parameter_set import has_optional
 
-PROPOSED = type_hash("ParametersProposed(uint64,bytes)")
+PROPOSED_TOPIC = type_hash("ParametersProposed(uint64,bytes)")
 STATE = "parameters"
 """Key of the governance state in the agreed state."""
 NOTICE = 5
@@ -146,7 +146,7 @@ def digest_of_proposal(at: int, raw: bytes) -> bytes:
 def proposal(network: NetworkSpec, tables: Mapping[ChainId, Table]) -> tuple[int, bytes] | None:
     """Return (time, bytes) of the newest proposal on the hub, or None."""
     records, breaker = tables.get(network.hub), network.chain(network.hub).contract("Breaker")
-    data = None if records is None or breaker is None else records.get(breaker, PROPOSED)
+    data = None if records is None or breaker is None else records.get(breaker, PROPOSED_TOPIC)
     if data is None:
         return None
     try:

@@ -105,8 +105,8 @@ def cut_bytes(cut: tuple[CutBlock, ...]) -> bytes:
     )
 
 
-HEADER = Codec[SnapshotHeader](SnapshotHeader)
-DECISIONS = Codec[tuple[Decision, ...]](tuple[Decision, ...])
+HEADER_CODEC = Codec[SnapshotHeader](SnapshotHeader)
+DECISIONS_CODEC = Codec[tuple[Decision, ...]](tuple[Decision, ...])
 Payload = tuple[SnapshotHeader, tuple[Decision, ...], tuple[bytes, ...]]
 """Header, decisions in order, attached bodies in the order of their hashes."""
-PAYLOAD = Codec[Payload](Payload)
+PAYLOAD_CODEC = Codec[Payload](Payload)

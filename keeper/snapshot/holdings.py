@@ -25,7 +25,7 @@ from keeper.settings.network import NetworkSpec
 from keeper.snapshot.dust import DustFilter
 
 Legs = Mapping[bytes, tuple[Leg, ...]]
-LEG_EVENTS = frozenset({vault.BALANCE, perps.POSITION, perps.REALISED})
+LEG_EVENTS = frozenset({vault.BALANCE_TOPIC, perps.POSITION_TOPIC, perps.REALISED_TOPIC})
 """Events that legs are made of; their first argument is the account."""
 MAX_LEG = 2**127 - 1
 """A state leaf packs sizes and quotes into 128 bits. A token that mints more counts as this."""
@@ -141,7 +141,7 @@ def _changed_accounts(
             old_rows = old_table.events.get(event, _NO_ROWS)
             if rows is old_rows:
                 continue
-            if event[20:] == vault.SUCCEEDED:
+            if event[20:] == vault.SUCCEEDED_TOPIC:
                 return None
             if event[20:] in LEG_EVENTS:
                 changed |= {topics[0] for topics in rows.changed(old_rows) if topics}

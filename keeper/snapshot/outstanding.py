@@ -11,13 +11,13 @@ from collections.abc import Mapping, Sequence
 
 from keeper.chain.index.table import Table
 from keeper.common.units import ChainId
-from keeper.contracts.leaves import COMMITTEE_CHANGE, PENALTY, REVOCATION
-from keeper.contracts.records.events import LEAF_USED, unsigned
-from keeper.contracts.records.perps import CREDIT_SET
-from keeper.contracts.records.vault import EXIT
+from keeper.contracts.leaves import COMMITTEE_CHANGE, PENALTY_LEAF, REVOCATION_LEAF
+from keeper.contracts.records.events import LEAF_USED_TOPIC, unsigned
+from keeper.contracts.records.perps import CREDIT_SET_TOPIC
+from keeper.contracts.records.vault import EXIT_TOPIC
 from keeper.snapshot.decisions import Context, Decision
 
-NEED_VOTES = {kind.name: kind for kind in (COMMITTEE_CHANGE, PENALTY, REVOCATION)}
+NEED_VOTES = {kind.name: kind for kind in (COMMITTEE_CHANGE, PENALTY_LEAF, REVOCATION_LEAF)}
 """The kinds that contracts accept only with the finality votes of a view that contains them."""
 REPEAT_VIEWS = 16
 """The interval for repeating those. It is short, because a revocation stops a thief."""
@@ -35,15 +35,15 @@ def is_used(decision: Decision, tables: Mapping[ChainId, Table]) -> bool:
     if decision.kind == "Stay":
         _, _, account, _, ready, _ = decision.fields
         assert isinstance(account, bytes)
-        data = table.get(decision.contract, EXIT, account)
+        data = table.get(decision.contract, EXIT_TOPIC, account)
         return data is None or unsigned(data, 0) != ready
     if decision.kind == "Credit":
         account, _, nonce, _ = decision.fields
         assert isinstance(account, bytes)
         assert isinstance(nonce, int)
-        data = table.get(decision.contract, CREDIT_SET, account)
+        data = table.get(decision.contract, CREDIT_SET_TOPIC, account)
         return data is not None and unsigned(data, 1) >= nonce
-    return table.get(decision.contract, LEAF_USED, decision.leaf) is not None
+    return table.get(decision.contract, LEAF_USED_TOPIC, decision.leaf) is not None
 
 
 def is_expired(decision: Decision, clocks: Mapping[ChainId, int]) -> bool:

@@ -14,9 +14,9 @@ from dataclasses import replace
 
 from keeper.common.legs import Leg, legs_hash
 from keeper.margin.tree import Tree, state_leaf
-from keeper.snapshot.state import Registered
+from keeper.snapshot.state import RegisteredAccount
 
-Registry = Mapping[bytes, Registered]
+Registry = Mapping[bytes, RegisteredAccount]
 Legs = Mapping[bytes, tuple[Leg, ...]]
 
 
@@ -41,9 +41,9 @@ def register(before: Registry, known_legs: Legs, legs: Legs) -> Registry:
         account_legs, known = legs.get(account, ()), before.get(account)
         digest = legs_hash(account_legs)
         if known is None:
-            after[account] = Registered(len(after), 1, digest)
+            after[account] = RegisteredAccount(len(after), 1, digest)
         elif known.legs_hash != digest:
-            after[account] = Registered(known.index, known.sequence + 1, digest)
+            after[account] = RegisteredAccount(known.index, known.sequence + 1, digest)
     return dict(sorted(after.items())) if len(after) > len(before) else after
 
 
@@ -59,7 +59,7 @@ def without_empty(registry: Registry, legs: Legs) -> Registry:
     return after
 
 
-def _leaf(account: bytes, entry: Registered) -> bytes:
+def _leaf(account: bytes, entry: RegisteredAccount) -> bytes:
     return state_leaf(entry.index, account, entry.sequence, entry.legs_hash)
 
 

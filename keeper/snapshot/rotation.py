@@ -23,7 +23,7 @@ from functools import lru_cache
 
 from keeper.common.codec import Codec, OmitDefault, Word
 from keeper.common.hashing import abi_hash
-from keeper.contracts.leaves import COMMITTEE_CHANGE, REVOCATION
+from keeper.contracts.leaves import COMMITTEE_CHANGE, REVOCATION_LEAF
 from keeper.contracts.records.committee import (
     bonded,
     committee_of,
@@ -209,7 +209,7 @@ def _candidates(context: Context, current: Rotation, due: bool) -> tuple[tuple[M
 def _revocations(context: Context, current: Rotation) -> tuple[Decision, ...]:
     """Return revocations of stolen keys for every chain that still accepts them."""
     in_flight = {
-        decision.key for decision in context.outstanding if decision.kind == REVOCATION.name
+        decision.key for decision in context.outstanding if decision.kind == REVOCATION_LEAF.name
     }
     decisions = []
     for epoch in current.stolen:
@@ -219,8 +219,10 @@ def _revocations(context: Context, current: Rotation) -> tuple[Decision, ...]:
             if contract is None or epoch in revoked(spec, table) or key in in_flight:
                 continue
             until = clock.default_expiry(context, spec.id, DELIVERY_BLOCKS)
-            decisions.append(context.decide(REVOCATION, spec.id, contract, key, (epoch,), until))
-    return tuple(decisions[: free_slots(context, REVOCATION.name, len(decisions))])
+            decisions.append(
+                context.decide(REVOCATION_LEAF, spec.id, contract, key, (epoch,), until)
+            )
+    return tuple(decisions[: free_slots(context, REVOCATION_LEAF.name, len(decisions))])
 
 
 def _ready(context: Context, current: Rotation) -> tuple[tuple[bytes, ...], bool]:

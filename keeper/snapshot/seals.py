@@ -13,12 +13,12 @@ from dataclasses import dataclass
 from keeper.common.merkle import Proofs
 from keeper.contracts.leaves import header_leaf, seal_message
 from keeper.margin.proof import SealedFact
-from keeper.snapshot.archive import Archive, Archived
+from keeper.snapshot.archive import Archive, ArchivedView
 from keeper.snapshot.decisions import Decision
 from p2p.consensus.voting import FinalityArguments, finality_arguments
 from p2p.consensus.wal import VoteLog
 from p2p.frost.aggregate import Signature, verify_signature
-from p2p.frost.suite import TR
+from p2p.frost.suite import TAPROOT_SUITE
 from p2p.types import Kind
 
 CACHED_VIEWS = 64
@@ -34,7 +34,7 @@ class ProvenDecision:
     proof: tuple[bytes, ...]
 
 
-def seal_tuple(archived: Archived) -> tuple[int, int, bytes, int, int, int]:
+def seal_tuple(archived: ArchivedView) -> tuple[int, int, bytes, int, int, int]:
     """Return (epoch, view, root, rx, ry, s).
 
     Raises:
@@ -45,7 +45,7 @@ def seal_tuple(archived: Archived) -> tuple[int, int, bytes, int, int, int]:
     return (archived.header.epoch, archived.header.view, archived.root, *archived.seal)
 
 
-def leaves_of(network: bytes, archived: Archived) -> Sequence[bytes]:
+def leaves_of(network: bytes, archived: ArchivedView) -> Sequence[bytes]:
     """Return the leaves under the root in order: the header, then the decisions."""
     header = archived.header
     header_hash = header_leaf(network, header.epoch, header.view, header.hash())
@@ -65,7 +65,7 @@ class SealedView:
     """
 
     def __init__(
-        self, network: bytes, archived: Archived, votes: FinalityArguments | None = None
+        self, network: bytes, archived: ArchivedView, votes: FinalityArguments | None = None
     ) -> None:
         self.archived, self.votes = archived, votes
         header = archived.header
@@ -144,7 +144,9 @@ def is_sealed(fact: SealedFact) -> bool:
     message = seal_message(fact.network, fact.epoch, fact.view, fact.root)
     try:
         signature = fact.rx.to_bytes(32, "big") + fact.s.to_bytes(32, "big")
-        key = TR.group.decode(b"\x02" + fact.group_key.to_bytes(32, "big"))
-        return verify_signature(TR, key, message, Signature.decode(TR, signature))
+        key = TAPROOT_SUITE.group.decode(b"\x02" + fact.group_key.to_bytes(32, "big"))
+        return verify_signature(
+            TAPROOT_SUITE, key, message, Signature.decode(TAPROOT_SUITE, signature)
+        )
     except (ValueError, OverflowError):
         return False

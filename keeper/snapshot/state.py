@@ -22,7 +22,7 @@ MAX_OUTSTANDING = 4096
 
 
 @dataclass(frozen=True, slots=True)
-class Registered:
+class RegisteredAccount:
     """An account's index in the state tree, the number of changes to its legs, and their hash."""
 
     index: int
@@ -35,7 +35,7 @@ class SnapshotState:
     """The agreed state. Its mappings are iterated in sorted order wherever order matters."""
 
     prices: Mapping[bytes, SelfKeyed[AgreedPrice]]
-    registry: CacheEncoding[Mapping[bytes, Inline[Registered]]]
+    registry: CacheEncoding[Mapping[bytes, Inline[RegisteredAccount]]]
     rules: Mapping[str, bytes]
     outstanding: tuple[Decision, ...]
 

@@ -9,11 +9,11 @@ from typing import Any
 
 from keeper.common.merkle import merkle_proof
 from keeper.common.units import symbol_text
-from keeper.contracts.leaves import HEADER
+from keeper.contracts.leaves import HEADER_LEAF_TYPE
 from keeper.margin.engine import AccountMargin
 from keeper.margin.proof import DECISION, SealedFact, Struct
 from keeper.margin.tree import STATE_TYPE, WATCH_TYPE
-from keeper.snapshot.archive import Archived
+from keeper.snapshot.archive import ArchivedView
 from keeper.snapshot.derive import (
     EpochSetting,
     Snapshot,
@@ -25,7 +25,7 @@ from keeper.snapshot.header import HEADER_TYPE, header_values
 from keeper.snapshot.registry import build_tree
 
 
-def summary(archived: Archived) -> dict[str, Any]:
+def summary(archived: ArchivedView) -> dict[str, Any]:
     """Return a sealed or final view as plain values."""
     header = archived.header
     return {
@@ -92,7 +92,11 @@ def margin_facts(margin: AccountMargin | None) -> dict[str, Any]:
 
 
 def prove_account(
-    setting: EpochSetting, snapshot: Snapshot, archived: Archived, group_key: int, account: bytes
+    setting: EpochSetting,
+    snapshot: Snapshot,
+    archived: ArchivedView,
+    group_key: int,
+    account: bytes,
 ) -> list[SealedFact]:
     """Return the proof of an account's state, and of its margin where it is watched.
 
@@ -119,7 +123,11 @@ def prove_account(
 
 
 def prove_margin(
-    setting: EpochSetting, snapshot: Snapshot, archived: Archived, group_key: int, account: bytes
+    setting: EpochSetting,
+    snapshot: Snapshot,
+    archived: ArchivedView,
+    group_key: int,
+    account: bytes,
 ) -> SealedFact:
     """Return the proof of a margin that the view seals; arguments as for `prove_account`."""
     parameters, margin = snapshot.parameters(setting), snapshot.margins[account]
@@ -130,7 +138,7 @@ def prove_margin(
     return _fact(setting, archived, group_key, "watch", fact, proof)
 
 
-def prove_decisions(setting: EpochSetting, archived: Archived, group_key: int) -> SealedFact:
+def prove_decisions(setting: EpochSetting, archived: ArchivedView, group_key: int) -> SealedFact:
     """Return the proof of a sealed view's header, and so of its sums and roots.
 
     If the Merkle path is empty, the committee decided nothing else in that view.
@@ -141,14 +149,14 @@ def prove_decisions(setting: EpochSetting, archived: Archived, group_key: int) -
     header = archived.header
     if archived.seal is None:
         raise ValueError("the view is not sealed here")
-    leaf = Struct(HEADER, (setting.network.id, header.epoch, header.view, header.hash()))
+    leaf = Struct(HEADER_LEAF_TYPE, (setting.network.id, header.epoch, header.view, header.hash()))
     leaves = decision_leaves(setting, header, archived.decisions)
     return _fact(setting, archived, group_key, DECISION, leaf, merkle_proof(leaves, 0))
 
 
 def _fact(
     setting: EpochSetting,
-    archived: Archived,
+    archived: ArchivedView,
     group_key: int,
     tree: str,
     fact: Struct,
@@ -162,7 +170,9 @@ def _fact(
         fact=fact,
         proof=proof,
         header=Struct(HEADER_TYPE, header_values(header)),
-        header_leaf=Struct(HEADER, (setting.network.id, header.epoch, header.view, header.hash())),
+        header_leaf=Struct(
+            HEADER_LEAF_TYPE, (setting.network.id, header.epoch, header.view, header.hash())
+        ),
         header_proof=merkle_proof(leaves, 0),
         network=setting.network.id,
         epoch=header.epoch,

@@ -17,7 +17,7 @@ from pathlib import Path
 from keeper.common.hashing import keccak
 from keeper.common.store import Store
 
-MARKER = "coins.signed"
+SIGNED_MARKER_FILE = "coins.signed"
 """A file beside the keys. It records that they have signed payments, even if the database is lost.
 """
 
@@ -47,7 +47,7 @@ class BitcoinLock:
             store: the node's database.
             keys: folder of the keys that sign.
         """
-        self._store, self._marker = store, keys / MARKER
+        self._store, self._marker = store, keys / SIGNED_MARKER_FILE
         store.table(
             "coin_lock",
             1,

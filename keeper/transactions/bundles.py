@@ -19,7 +19,7 @@ from keeper.common.hashing import keccak
 from keeper.common.store import Store
 from keeper.transactions.signer import Signer
 
-BLOCKS = 2
+BID_VALID_BLOCKS = 2
 """A bid is valid for the next two blocks, because the price update may miss the first."""
 
 
@@ -91,7 +91,7 @@ def bundle(behind: bytes, bid: BundleBid) -> dict[str, Any]:
     """Return the bundle that places a bid directly after the transaction with the given hash."""
     return {
         "version": "v0.1",
-        "inclusion": {"block": hex(bid.last - BLOCKS + 1), "maxBlock": hex(bid.last)},
+        "inclusion": {"block": hex(bid.last - BID_VALID_BLOCKS + 1), "maxBlock": hex(bid.last)},
         "body": [
             {"hash": "0x" + behind.hex()},
             {"tx": "0x" + bid.raw.hex(), "canRevert": False},

@@ -21,16 +21,16 @@ from keeper.common.reasons import Reason
 from keeper.common.units import PPM, PRICE_DECIMALS, ChainId, Wei
 from keeper.transactions.fees import Schedule, dependent_gas
 from keeper.transactions.group_commit import GroupCommit
-from keeper.transactions.ledger import LedgerTask, Planned, TransactionLedger
+from keeper.transactions.ledger import LedgerTask, NewTask, TransactionLedger
 from keeper.transactions.modes import Account, KeySource, capabilities_for
-from keeper.transactions.preparation import Prepared
+from keeper.transactions.preparation import PreparedTransaction
 from keeper.transactions.request import Intent, Mode, SenderRole, Status, TaskOutcome
 from keeper.transactions.signer import Sender
 from keeper.transactions.worker import Hints, SenderMetrics, SenderWorker
 
 log = structlog.get_logger(__name__)
 
-SCHEDULES: Mapping[SenderRole, Schedule] = {
+FEE_SCHEDULES: Mapping[SenderRole, Schedule] = {
     SenderRole.URGENT: Schedule(tip_ppm=2 * PPM, replace_after=1),
     SenderRole.SETTLEMENT: Schedule(replace_after=3),
     SenderRole.HOUSEKEEPING: Schedule(replace_after=10),
@@ -58,14 +58,14 @@ class Executor:
         mode: Mode,
         keys: Mapping[Account, KeySource],
         *,
-        schedules: Mapping[SenderRole, Schedule] = SCHEDULES,
+        schedules: Mapping[SenderRole, Schedule] = FEE_SCHEDULES,
         metrics: Metrics | None = None,
         poll_s: float = 0.5,
         clock: Callable[[], float] = time.time,
         native_price: Callable[[ChainId], int] = lambda _: 0,
     ) -> None:
         self.mode, self._chains, self._native_price = mode, chains, native_price
-        self._urgent = schedules.get(SenderRole.URGENT, SCHEDULES[SenderRole.URGENT])
+        self._urgent = schedules.get(SenderRole.URGENT, FEE_SCHEDULES[SenderRole.URGENT])
         self.gas = ledger.gas
         self._capabilities = capabilities_for(mode, keys)
         self._journal = GroupCommit(ledger, clock)
@@ -206,9 +206,9 @@ class Executor:
         worker.hurry()
         return [await self.wait(intent.key, settled=settled) for intent in intents]
 
-    def _planned(self, intent: Intent) -> Planned:
+    def _planned(self, intent: Intent) -> NewTask:
         label = self.gas.label(intent.chain, intent.kind, intent.bridge, intent.data)
-        return Planned(self._capped(intent), label)
+        return NewTask(self._capped(intent), label)
 
     def _capped(self, intent: Intent) -> Intent:
         """Return the intent with its dollar fee cap converted to the native token."""
@@ -242,7 +242,7 @@ class Executor:
         return (await self._journal.until(key, ended)).outcome
 
     async def _simulation(
-        self, intent: Intent, certified: BlockRef | None, prepared: Prepared | None
+        self, intent: Intent, certified: BlockRef | None, prepared: PreparedTransaction | None
     ) -> Simulation:
         """Return the prepared simulation, or simulate at the certified or the newest block."""
         if prepared is not None:

@@ -20,8 +20,8 @@ from keeper.transactions.ledger import (
     LOOKUP_INTERVAL_S,
     Change,
     LedgerTask,
+    NewTask,
     NonceReleased,
-    Planned,
     StateChange,
     TransactionLedger,
 )
@@ -111,7 +111,7 @@ class GroupCommit:
             and not task.open
             and self._clock() - task.updated_at >= LOOKUP_INTERVAL_S
         ):
-            await self.write(Planned(task.intent))
+            await self.write(NewTask(task.intent))
         return task
 
     async def until(self, key: bytes, holds: Callable[[LedgerTask], bool]) -> LedgerTask:

@@ -32,7 +32,7 @@ from keeper.common.units import ChainId, Wei
 from keeper.transactions import gas_history
 from keeper.transactions.fees import FeeOffer
 from keeper.transactions.request import (
-    CLOSED,
+    CLOSED_STATES,
     MIN_TIMESTAMP,
     Effect,
     Intent,
@@ -125,7 +125,7 @@ class Attempt:
 
 
 @dataclass(frozen=True, slots=True)
-class Planned:
+class NewTask:
     """A new task. The gas of its receipt is stored under `gas_label`, unless that is empty."""
 
     intent: Intent
@@ -161,7 +161,7 @@ class NonceReleased:
     detail: str
 
 
-Change = Planned | SignedTransaction | StateChange | NonceReleased
+Change = NewTask | SignedTransaction | StateChange | NonceReleased
 
 
 @dataclass(frozen=True, slots=True)
@@ -180,7 +180,7 @@ class LedgerTask:
     @property
     def open(self) -> bool:
         """Return whether the task's state can still change."""
-        return self.state not in CLOSED
+        return self.state not in CLOSED_STATES
 
     @property
     def released(self) -> bool:
@@ -237,7 +237,7 @@ class TransactionLedger:
         with self._store.durable() as rows:
             for change in changes:
                 match change:
-                    case Planned():
+                    case NewTask():
                         self._plan(rows, change, at)
                     case SignedTransaction():
                         self._sign(rows, change, at)
@@ -248,7 +248,7 @@ class TransactionLedger:
         if self._gas_changed:
             self._gas_used, self._gas_changed = gas_history.recent(self._store), False
 
-    def _plan(self, rows: sqlite3.Connection, change: Planned, at: int) -> None:
+    def _plan(self, rows: sqlite3.Connection, change: NewTask, at: int) -> None:
         intent, effect = change.intent, change.intent.effect
         probe = (None,) * 3 if effect is None else (effect.to, effect.data, effect.expect)
         added = rows.execute(
@@ -346,7 +346,9 @@ class TransactionLedger:
         )
         succeeded = _status(change.state, mined[3], change.reason) is Status.SUCCEEDED
         used = seen.gas_used if seen is not None and succeeded else None
-        self._gas_changed |= gas_history.update(rows, change.key, used, change.state in CLOSED)
+        self._gas_changed |= gas_history.update(
+            rows, change.key, used, change.state in CLOSED_STATES
+        )
         text = change.detail or (change.reason.value if change.reason else "")
         if seen is not None:
             how = "succeeded" if seen.succeeded else "reverted"

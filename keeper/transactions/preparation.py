@@ -17,7 +17,7 @@ _CONCURRENT = 2
 
 
 @dataclass(frozen=True, slots=True)
-class Prepared:
+class PreparedTransaction:
     """What one intent needs to be signed.
 
     Args:
@@ -40,7 +40,7 @@ class Prepared:
 class _PreparationRequest:
     intent: Intent
     dependents: Sequence[Intent]
-    result: Prepared | RemoteFault | None = None
+    result: PreparedTransaction | RemoteFault | None = None
     answered: trio.Event = field(default_factory=trio.Event)
 
 
@@ -54,7 +54,7 @@ class Preparer:
 
     async def all(
         self, intents: Sequence[Intent], dependents: Mapping[bytes, Sequence[Intent]] | None = None
-    ) -> tuple[Preflight, dict[bytes, Prepared]]:
+    ) -> tuple[Preflight, dict[bytes, PreparedTransaction]]:
         """Prepare these intents with one preflight. `dependents` follow the intent with their key.
 
         Raises:
@@ -82,14 +82,16 @@ class Preparer:
         }
         now = trio.current_time()
         return state, {
-            each.key: Prepared(state, simulation, each.key in done, now, gas.get(each.key, 0))
+            each.key: PreparedTransaction(
+                state, simulation, each.key in done, now, gas.get(each.key, 0)
+            )
             for each, simulation in zip(intents, state.simulations, strict=True)
         }
 
     def _call(self, intent: Intent) -> Call:
         return Call(intent.to, intent.data, self._sender, intent.value)
 
-    async def one(self, intent: Intent, dependents: Sequence[Intent] = ()) -> Prepared:
+    async def one(self, intent: Intent, dependents: Sequence[Intent] = ()) -> PreparedTransaction:
         """Prepare an intent together with those that other tasks bring at the same time.
 
         Raises:

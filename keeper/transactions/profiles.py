@@ -87,25 +87,27 @@ class TransactionProfile:
         )
 
 
-SETTLE = TransactionProfile(SenderRole.SETTLEMENT, 600, 150)
+SETTLEMENT_PROFILE = TransactionProfile(SenderRole.SETTLEMENT, 600, 150)
 """Submits a sealed decision. The lifetime applies only to decisions without an expiry."""
-EXECUTE = TransactionProfile(SenderRole.URGENT, 60, 150, CallKind.AWARD)
+LIQUIDATION_PROFILE = TransactionProfile(SenderRole.URGENT, 60, 150, CallKind.AWARD)
 """Liquidates. An award expires with its window instead, and then passes to another keeper."""
-ACTIVATE = TransactionProfile(SenderRole.SETTLEMENT, 600, 300)
+ACTIVATION_PROFILE = TransactionProfile(SenderRole.SETTLEMENT, 600, 300)
 """Activates a new committee after its timelock, which writes every member's seat."""
-REPORT = TransactionProfile(SenderRole.URGENT, 3_600, 150)
+SLASHING_PROFILE = TransactionProfile(SenderRole.URGENT, 3_600, 150)
 """Reports misbehaviour. The reward is a tenth of the bond, and the evidence stays valid."""
-DELIVER = TransactionProfile(SenderRole.SETTLEMENT, 600, 300, CallKind.BRIDGE_DELIVERY)
+BRIDGE_DELIVERY_PROFILE = TransactionProfile(
+    SenderRole.SETTLEMENT, 600, 300, CallKind.BRIDGE_DELIVERY
+)
 """Delivers a bridge message: 140,000 gas, or 250,000 for CCIP tokens. Costly at 400 gwei."""
-FILL = TransactionProfile(SenderRole.SETTLEMENT, 600, 150, CallKind.FILL_ORDER)
+ORDER_FILL_PROFILE = TransactionProfile(SenderRole.SETTLEMENT, 600, 150, CallKind.FILL_ORDER)
 """Delivers an order."""
-TRADE = TransactionProfile(SenderRole.SETTLEMENT, 120, 20)
+TRADE_PROFILE = TransactionProfile(SenderRole.SETTLEMENT, 120, 20)
 """Fills a trader's order at a venue, for its fee."""
-TEND = TransactionProfile(SenderRole.SETTLEMENT, 600, 50)
+VAULT_UPKEEP_PROFILE = TransactionProfile(SenderRole.SETTLEMENT, 600, 50)
 """Completes a delayed large decision, or moves a balance to the next vault: 110,000 gas."""
-SHIP = TransactionProfile(SenderRole.SETTLEMENT, 1_200, 150, CallKind.BRIDGE_SEND)
+SHIPMENT_PROFILE = TransactionProfile(SenderRole.SETTLEMENT, 1_200, 150, CallKind.BRIDGE_SEND)
 """Bridges the keeper's own funds. The lifetime is a hundred blocks of the slowest chain."""
-REDUCE = TransactionProfile(SenderRole.URGENT, 300, 150)
+DELEVERAGE_PROFILE = TransactionProfile(SenderRole.URGENT, 300, 150)
 """Reduces one of the keeper's positions. If it expires, the next view requests it again."""
-HEDGE = TransactionProfile(SenderRole.URGENT, 120, 20)
+HEDGE_PROFILE = TransactionProfile(SenderRole.URGENT, 120, 20)
 """Opens or closes a hedge. The lifetime is short because the required trade changes."""

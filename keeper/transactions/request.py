@@ -126,7 +126,7 @@ class TaskState(StrEnum):
     SUPERSEDED = "superseded"
 
 
-CLOSED = frozenset({TaskState.FINAL, TaskState.DROPPED, TaskState.SUPERSEDED})
+CLOSED_STATES = frozenset({TaskState.FINAL, TaskState.DROPPED, TaskState.SUPERSEDED})
 
 
 class Status(StrEnum):

@@ -13,7 +13,7 @@ from contextlib import contextmanager, suppress
 
 import trio
 
-from keeper.common.ecdsa import ORDER, signer_of
+from keeper.common.ecdsa import CURVE_ORDER, signer_of
 from keeper.common.endpoint_url import parse
 from keeper.common.errors import RemoteFault
 from keeper.common.hashing import keccak
@@ -194,6 +194,6 @@ def _canonical(answer: bytes) -> bytes:
     except ValueError:
         return b""
     s, odd = int.from_bytes(raw[32:64], "big"), raw[64] % 27
-    if 2 * s > ORDER:
-        s, odd = ORDER - s, 1 - odd
+    if 2 * s > CURVE_ORDER:
+        s, odd = CURVE_ORDER - s, 1 - odd
     return raw[:32] + s.to_bytes(32, "big") + bytes([27 + (odd & 1)])

@@ -35,7 +35,7 @@ from keeper.transactions.ledger import (
     TransactionLedger,
 )
 from keeper.transactions.observer import SenderObserver
-from keeper.transactions.preparation import Prepared, Preparer
+from keeper.transactions.preparation import PreparedTransaction, Preparer
 from keeper.transactions.request import (
     Intent,
     SenderRole,
@@ -84,7 +84,7 @@ class Hints:
     """
 
     schedule: Schedule
-    prepared: Prepared | None = None
+    prepared: PreparedTransaction | None = None
     after: bytes = b""
     gas: int = 0
 
@@ -312,7 +312,7 @@ class SenderWorker:
 
     # planned tasks ---------------------------------------------------------------------------
 
-    def _take_prepared(self, tasks: Sequence[LedgerTask]) -> dict[bytes, Prepared]:
+    def _take_prepared(self, tasks: Sequence[LedgerTask]) -> dict[bytes, PreparedTransaction]:
         """Return the submitters' simulations that are still fresh, and use them up."""
         fresh = {}
         for task in tasks:
@@ -344,7 +344,10 @@ class SenderWorker:
         return before is not None and before.outcome.succeeded
 
     async def _start(
-        self, tasks: Sequence[LedgerTask], state: Preflight, prepared: Mapping[bytes, Prepared]
+        self,
+        tasks: Sequence[LedgerTask],
+        state: Preflight,
+        prepared: Mapping[bytes, PreparedTransaction],
     ) -> None:
         """Give nonces to the planned tasks that can be sent now, in order, and send them."""
         head, market = state.head, fees.cautious_fees(state.fees, state.head.base_fee)
@@ -389,7 +392,10 @@ class SenderWorker:
         return state.head.ref.number < self._foreign[1] + _FOREIGN_BLOCKS
 
     async def _simulation(
-        self, hints: Hints, prepared: Prepared | None, signed: Mapping[bytes, SignedTransaction]
+        self,
+        hints: Hints,
+        prepared: PreparedTransaction | None,
+        signed: Mapping[bytes, SignedTransaction],
     ) -> Simulation | None:
         """Return whether a task is expected to succeed, or None if that is not known yet."""
         if hints.after and hints.after not in signed:

@@ -18,7 +18,7 @@ from keeper.venues.position_book import Floats, HealthScores, Rows, with_capacit
 MAX_CANDIDATES = 64
 """Positions in one view: four times the transactions that an account can have pending."""
 ACTIVE_S = REVIEW_S = 30
-MARGIN = 1.00001
+CANDIDATE_HEALTH_FACTOR = 1.00001
 """Positions below this local health factor are checked on chain. It covers rounding."""
 MOVED = 0.005
 """The change of a health factor that makes a position active again."""
@@ -52,7 +52,7 @@ class CandidateSelector:
     def select(self, scores: HealthScores, min_profit: float, now_s: int) -> Selection:
         """Return the rows to examine now. Rows whose profit is below `min_profit` are dust."""
         state = self._state = with_capacity(self._state, len(scores.health))
-        below = np.flatnonzero(scores.health < MARGIN)
+        below = np.flatnonzero(scores.health < CANDIDATE_HEALTH_FACTOR)
         rows = below[scores.profit[below] > min_profit]
         state[np.setdiff1d(self._liquidatable, rows, assume_unique=True)] = 0
         self._liquidatable, dust = rows, len(below) - len(rows)

@@ -19,7 +19,7 @@ from keeper.venues.routes.port import Swap
 from keeper.venues.uniswap_v3 import Dex
 
 NAME = "Close"
-DEPLOYER = bytes.fromhex("4e59b44847b379578588920ca78fbf26c0b4956c")
+CREATE2_DEPLOYER = bytes.fromhex("4e59b44847b379578588920ca78fbf26c0b4956c")
 """github.com/Arachnid/deterministic-deployment-proxy: the same on every chain that has it."""
 SALT = bytes(32)
 RETURNED_PPM = 200_000
@@ -63,7 +63,7 @@ class ClosingJob:
 def helper_address() -> bytes:
     """Return the address of the current `Close` on every chain that has it (EIP-1014)."""
     code = keccak(artifact(NAME).bytecode)
-    return keccak(b"\xff" + DEPLOYER + SALT + code)[12:]
+    return keccak(b"\xff" + CREATE2_DEPLOYER + SALT + code)[12:]
 
 
 @cache
@@ -155,7 +155,7 @@ class Helper:
 
 def deploy(chain: ChainId) -> Call:
     """Return the call that creates it."""
-    return Call(chain, DEPLOYER, SALT + artifact(NAME).bytecode)
+    return Call(chain, CREATE2_DEPLOYER, SALT + artifact(NAME).bytecode)
 
 
 def _swap_route(dex: Dex, path: bytes) -> tuple[bytes, bool, bytes]:

@@ -36,7 +36,7 @@ class ExchangeKind:
     adds_isolated_margin: bool
 
 
-KINDS = {
+EXCHANGE_KINDS = {
     "binance": ExchangeKind("binanceusdm", "spot", "linear", True),
     "bybit": ExchangeKind("bybit", "funding", "unified", False),
     "okx": ExchangeKind("okx", "funding", "trading", True),
@@ -52,7 +52,7 @@ class ExchangeClient:
 
     Args:
         venue: the name that accounts and errors get.
-        kind: a key of `KINDS`.
+        kind: a key of `EXCHANGE_KINDS`.
         key: `api_key`, `secret`, and for OKX `password`.
         url: replaces scheme and host of all of the exchange's URLs.
         withdraws: whether it will be asked to withdraw.
@@ -78,7 +78,7 @@ class ExchangeClient:
         self.venue, self.kind = venue, kind
         options = {"defaultType": "swap", "defaultSubType": "linear"}
         markets = {"types": ["swap" if kind == "okx" else "linear"]}
-        self.api = getattr(self._ccxt, KINDS[kind].client)(
+        self.api = getattr(self._ccxt, EXCHANGE_KINDS[kind].client)(
             {
                 "apiKey": key["api_key"],
                 "secret": key["secret"],
@@ -130,7 +130,9 @@ class ExchangeClient:
         """Return by currency the free balance of the wallet that receives deposits."""
         # Without a subtype, ccxt's futures client at Binance returns the futures balance.
         subtype = {"subType": "spot"} if self.kind == "binance" else {}
-        balance = await self.call("fetch_balance", {"type": KINDS[self.kind].funding, **subtype})
+        balance = await self.call(
+            "fetch_balance", {"type": EXCHANGE_KINDS[self.kind].funding, **subtype}
+        )
         free: Mapping[str, Any] = balance["free"]
         return free
 

@@ -27,7 +27,7 @@ from keeper.web.client import request
 MAX_POSITIONS = 100
 """Bounds the gas of one read. An account with more is reported as unreadable."""
 READ_ONLY = "GMX is read only; add collateral or reduce the position yourself"
-_GAS, _USD_DECIMALS = 20_000_000, 30
+_GAS_LIMIT, _USD_DECIMALS = 20_000_000, 30
 MARKET = "(address,address,address,address)"
 POSITIONS = f"((address,address,address),(uint256,uint256,uint256,int256{',uint256' * 6}),(bool))[]"
 LIST = "getAccountPositions(address,address,uint256,uint256)"
@@ -114,7 +114,7 @@ async def read_positions(
     async def call(signature: str, rows: Sequence[Sequence[object]]) -> list[bytes]:
         reader = bytes.fromhex(gmx.reader[2:])
         calls = [Call(reader, calldata(signature, gmx.data_store, *row)) for row in rows]
-        results = (await read(chain, calls, gas=_GAS)).results
+        results = (await read(chain, calls, gas=_GAS_LIMIT)).results
         if not all(result.ok and result.output for result in results):
             raise ValueError(f"{signature.partition('(')[0]} of GMX's Reader {gmx.reader} failed")
         return [result.output for result in results]

@@ -25,7 +25,7 @@ from keeper.contracts.port import Call
 from keeper.transactions.profit import Coin, Price
 from keeper.venues import close_contract
 from keeper.venues.block_reader import BlockReader
-from keeper.venues.candidates import MARGIN, CandidateSelector, top
+from keeper.venues.candidates import CANDIDATE_HEALTH_FACTOR, CandidateSelector, top
 from keeper.venues.close_contract import Helper
 from keeper.venues.collateral_sales import Pair, Sales
 from keeper.venues.port import WATCH_PPM, Near, OpenTasks, Whole, counted, named, urgent_price
@@ -232,7 +232,7 @@ class IndexedVenue(ABC):
 
     def _is_liquidatable(self, key: bytes) -> bool:
         row, health = self.book.row(key), self._scores.health
-        return row < len(health) and bool(health[row] < MARGIN)
+        return row < len(health) and bool(health[row] < CANDIDATE_HEALTH_FACTOR)
 
     def _close(self, key: bytes) -> None:
         self._open.discard(key)

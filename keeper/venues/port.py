@@ -22,7 +22,7 @@ from keeper.common.plan import Step
 from keeper.common.units import PPM
 from keeper.contracts.port import Call
 from keeper.transactions import fees
-from keeper.transactions.executor import SCHEDULES
+from keeper.transactions.executor import FEE_SCHEDULES
 from keeper.transactions.profit import Coin, Price
 from keeper.transactions.request import SenderRole
 from policies import api
@@ -237,7 +237,7 @@ async def together(jobs: Sequence[Callable[[], Awaitable[None]]]) -> None:
 
 def urgent_price(market: Fees) -> int:
     """Return the wei per gas that an urgent transaction pays."""
-    return market.base + fees.first_offer(SCHEDULES[SenderRole.URGENT], market).tip
+    return market.base + fees.first_offer(FEE_SCHEDULES[SenderRole.URGENT], market).tip
 
 
 async def gas_of(chain: Chain, coin_price: int) -> api.Gas:

@@ -41,9 +41,9 @@ class KdfCost:
     memory: int
 
 
-SAFE: Final = KdfCost(argon2id.OPSLIMIT_MODERATE, argon2id.MEMLIMIT_MODERATE)
+PRODUCTION_KDF_COST: Final = KdfCost(argon2id.OPSLIMIT_MODERATE, argon2id.MEMLIMIT_MODERATE)
 """About 0.7 s and 256 MiB a guess."""
-QUICK: Final = KdfCost(argon2id.OPSLIMIT_MIN, argon2id.MEMLIMIT_MIN)
+TEST_KDF_COST: Final = KdfCost(argon2id.OPSLIMIT_MIN, argon2id.MEMLIMIT_MIN)
 """For devnets and tests, whose keys protect nothing."""
 
 
@@ -57,7 +57,11 @@ def _key(passphrase: bytes, work: KdfCost, salt: bytes) -> bytes:
 
 
 def encrypt(
-    plain: bytes, passphrase: bytes, tag: bytes, random_bytes: RandomBytes, work: KdfCost = SAFE
+    plain: bytes,
+    passphrase: bytes,
+    tag: bytes,
+    random_bytes: RandomBytes,
+    work: KdfCost = PRODUCTION_KDF_COST,
 ) -> bytes:
     """Return the bytes of an encrypted file. `tag` is authenticated but not encrypted."""
     salt, nonce = random_bytes(argon2id.SALTBYTES), random_bytes(_NONCE_SIZE)
@@ -150,7 +154,11 @@ def read_private(path: Path) -> bytes:
 
 
 def save_key_share(
-    path: Path, share: KeyShare, passphrase: bytes, random_bytes: RandomBytes, work: KdfCost = SAFE
+    path: Path,
+    share: KeyShare,
+    passphrase: bytes,
+    random_bytes: RandomBytes,
+    work: KdfCost = PRODUCTION_KDF_COST,
 ) -> None:
     """Encrypt a key share into a new file.
 

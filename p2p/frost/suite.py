@@ -20,7 +20,7 @@ from p2p.frost.secret import Secret
 Identifier = NewType("Identifier", int)
 """A signer's id, a non-zero scalar; in Flowkeeper the member index + 1."""
 
-_BLOCK = 64
+_HASH_BLOCK_BYTES = 64
 _BIP340_TAG = hashlib.sha256(b"BIP0340/challenge").digest() * 2
 _TAPTWEAK_TAG = hashlib.sha256(b"TapTweak").digest() * 2
 
@@ -29,7 +29,7 @@ def expand_message_xmd(message: bytes, dst: bytes, size: int) -> bytes:
     """Return `size` uniform bytes (RFC 9380 §5.3.1 with SHA-256, size at most 64)."""
     dst_prime = dst + bytes([len(dst)])
     b_0 = hashlib.sha256(
-        bytes(_BLOCK) + message + size.to_bytes(2, "big") + b"\0" + dst_prime
+        bytes(_HASH_BLOCK_BYTES) + message + size.to_bytes(2, "big") + b"\0" + dst_prime
     ).digest()
     b_1 = hashlib.sha256(b_0 + b"\x01" + dst_prime).digest()
     mixed = int.from_bytes(b_0, "big") ^ int.from_bytes(b_1, "big")
@@ -116,7 +116,7 @@ class Suite:
         return f"Suite({self.name})"
 
 
-TR: Final = Suite("FROST-secp256k1-SHA256-TR-v1", SECP256K1_GROUP, True, _sha256, True)
+TAPROOT_SUITE: Final = Suite("FROST-secp256k1-SHA256-TR-v1", SECP256K1_GROUP, True, _sha256, True)
 SECP256K1: Final = Suite("FROST-secp256k1-SHA256-v1", SECP256K1_GROUP, False, _sha256, True)
 ED25519: Final = Suite("FROST-ED25519-SHA512-v1", ED25519_GROUP, False, _sha512, False)
-SUITES: Final = {suite.name: suite for suite in (TR, SECP256K1, ED25519)}
+SUITES: Final = {suite.name: suite for suite in (TAPROOT_SUITE, SECP256K1, ED25519)}

@@ -57,7 +57,7 @@ from p2p.transport.hardening import (
     guard_muxer,
     guarded,
 )
-from p2p.transport.links import RELAYING, Link, LinkDown, serve_link
+from p2p.transport.links import RELAYING_PROTOCOL, Link, LinkDown, serve_link
 from p2p.transport.multiaddrs import endpoint, read_address, resolved
 from p2p.transport.relaying import Relaying
 from p2p.transport.request_response import RequestServer, ask
@@ -221,7 +221,9 @@ class Libp2pNetwork:
         host.set_stream_handler(
             TProtocol(StreamProtocol.CONSENSUS), guarded(self._serve_link, self._fault)
         )
-        host.set_stream_handler(TProtocol(RELAYING), guarded(self._serve_relaying, self._fault))
+        host.set_stream_handler(
+            TProtocol(RELAYING_PROTOCOL), guarded(self._serve_relaying, self._fault)
+        )
         for protocol in set(StreamProtocol) - {StreamProtocol.CONSENSUS}:
             answer = partial(self._answerer.handle, protocol)
             host.set_stream_handler(TProtocol(protocol), guarded(answer, self._fault))
@@ -462,7 +464,7 @@ class Libp2pNetwork:
 
     async def open_link(self, peer: bytes) -> INetStream:
         """Open a consensus stream: of version 2 if the peer has it, otherwise of version 1."""
-        return await self._open(peer, RELAYING, StreamProtocol.CONSENSUS)
+        return await self._open(peer, RELAYING_PROTOCOL, StreamProtocol.CONSENSUS)
 
     async def _open(self, peer: bytes, *protocols: str) -> INetStream:
         if self._host is None or not self.is_connected(peer):

@@ -30,7 +30,7 @@ from p2p.relay import HEADER_BYTES
 from p2p.scoring import Reject
 from p2p.transport.hardening import NETWORK_FAULTS, reset
 
-RELAYING = "/flowkeeper/consensus/2"
+RELAYING_PROTOCOL = "/flowkeeper/consensus/2"
 PING, PONG, MESSAGE, ENVELOPE, CONNECTIONS = range(5)
 FORWARDED_FRAMES = 64
 """Envelopes of other members that wait behind our own frames: several views of two members."""
@@ -221,7 +221,7 @@ class Link:
         self._last_pong_at = self._next_ping = trio.current_time()
         self._writes_since = math.inf
         self._wake = trio.Event()
-        self.up, self.relays, self._reported = True, stream.get_protocol() == RELAYING, b""
+        self.up, self.relays, self._reported = True, stream.get_protocol() == RELAYING_PROTOCOL, b""
         self.went_up.set()
         try:
             async with trio.open_nursery() as nursery:

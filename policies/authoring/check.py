@@ -29,7 +29,7 @@ from policies import api
 from policies.records.format import decisions_bytes
 from policies.sandbox.diagnosis import missing_number
 from policies.sandbox.discovery import body_of, source_of
-from policies.sandbox.process import EXIT_OUTPUT_S, Child, PolicyFault, PolicySpec
+from policies.sandbox.process import EXIT_OUTPUT_S, ChildProcess, PolicyFault, PolicySpec
 
 TIMEOUT_S = 5.0
 """A view that takes longer ends the check: no budget is that long."""
@@ -96,7 +96,7 @@ async def _serve(
     encode = api.encoder().encode
     answers, times = [], []
     started = trio.current_time()
-    child = await Child.open(spec, spec.mem_mb or 512, TIMEOUT_S)
+    child = await ChildProcess.open(spec, spec.mem_mb or 512, TIMEOUT_S)
     boot_ms = (trio.current_time() - started) * 1000
     fault: PolicyFault | None = None
     try:

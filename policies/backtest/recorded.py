@@ -42,7 +42,7 @@ from policies.records.format import (
     head_of,
 )
 from policies.sandbox.diagnosis import missing_size
-from policies.sandbox.process import Child, PolicyFault, PolicySpec
+from policies.sandbox.process import ChildProcess, PolicyFault, PolicySpec
 
 Progress = Callable[[str, int], None]
 
@@ -243,7 +243,7 @@ async def rerun_policy(
     encode, state, digest = api.encoder().encode, b"", hashlib.blake2b(digest_size=16)
     times: list[int] = []
     asked, every = 0, max(1, views // MAX_POINTS)
-    child = await Child.open(spec, spec.mem_mb or 512, TIMEOUT_S, quiet=True)
+    child = await ChildProcess.open(spec, spec.mem_mb or 512, TIMEOUT_S, quiet=True)
     try:
         for entry in entries_of(path, venue, entries):
             match entry:

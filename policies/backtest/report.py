@@ -18,7 +18,7 @@ from policies.api import Kind
 from policies.backtest.score import Score
 from policies.backtest.trial import Settings
 
-MICRO = 1_000_000
+UUSD_PER_USD = 1_000_000
 WIDTH, HEIGHT, LEFT, FOOT = 720, 220, 84, 24
 COLOURS = ("#2563eb", "#ea580c", "#16a34a", "#9333ea")
 PLOTS = (
@@ -33,7 +33,7 @@ PLOTS = (
 def money(micro: int) -> str:
     """Return µUSD as dollars."""
     sign = "-" if micro < 0 else ""
-    return f"{sign}{abs(micro) // MICRO:,}.{abs(micro) % MICRO // 10_000:02d}"
+    return f"{sign}{abs(micro) // UUSD_PER_USD:,}.{abs(micro) % UUSD_PER_USD // 10_000:02d}"
 
 
 def share(ppm: int) -> str:

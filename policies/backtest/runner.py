@@ -17,7 +17,13 @@ from policies.backtest.score import MAX_POINTS, Score
 from policies.backtest.trial import Settings, load
 from policies.backtest.worker import TrialFinished, TrialJob, TrialProgress
 from policies.records.format import RecordError
-from policies.sandbox.process import EXIT_OUTPUT_S, Child, PolicyFault, PolicySpec, search_path
+from policies.sandbox.process import (
+    EXIT_OUTPUT_S,
+    ChildProcess,
+    PolicyFault,
+    PolicySpec,
+    search_path,
+)
 
 TIMEOUT_S = 5.0
 TRIAL_BOOT_S = 600.0
@@ -53,7 +59,7 @@ async def run_policy(
         PolicyFault: it broke its contract.
         RecordError: the record is damaged.
     """
-    child = await Child.stage(spec, quiet=False)
+    child = await ChildProcess.stage(spec, quiet=False)
     try:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(child.drain)
@@ -78,10 +84,10 @@ async def run_sequence(
         PolicyFault: a policy broke its contract.
         RecordError: the record is damaged.
     """
-    child: Child | None = None
+    child: ChildProcess | None = None
     try:
         for place, spec, job in jobs:
-            child = child or await Child.stage(spec, quiet=True)
+            child = child or await ChildProcess.stage(spec, quiet=True)
             score = await _run_job(child, job)
             if isinstance(score, Exception):
                 raise score
@@ -117,7 +123,7 @@ def job_of(
 
 
 async def _run_job(
-    child: Child, job: TrialJob, progress: Callable[[int], None] = lambda _done: None
+    child: ChildProcess, job: TrialJob, progress: Callable[[int], None] = lambda _done: None
 ) -> Score | PolicyFault | RecordError:
     try:
         await child.send(msgspec.json.encode(job))
@@ -128,7 +134,7 @@ async def _run_job(
 
 
 async def _receive_score(
-    child: Child, progress: Callable[[int], None]
+    child: ChildProcess, progress: Callable[[int], None]
 ) -> Score | PolicyFault | RecordError:
     """Return a backtest's score with all rows that it sent, or the error that ended it."""
     rows = TrialProgress(0, [], [])

@@ -21,12 +21,12 @@ from policies.api import Act, MarketView, Price, Task, Wide
 from policies.backtest.costs import ChainCosts, costs_of
 from policies.backtest.rivals import Rival, RivalBidders
 from policies.backtest.score import AwardResult, MarketScore, Score
-from policies.backtest.simulators.market import MarketSimulator, Settled
+from policies.backtest.simulators.market import ExecutionResult, MarketSimulator
 from policies.data.initial_state import USDC, name_of, open_accounts, reopened
 from policies.lib import sizing
 from policies.lib.view_index import is_lending
 from policies.records.format import (
-    OWN,
+    ACCOUNTS_SOURCE_KEY,
     RecordedMarket,
     RecordError,
     RecordReader,
@@ -114,7 +114,7 @@ def load_with_settings(
         if first is None:
             raise RecordError(f"{path}: has no tick {settings.first}")
         prices = {name: price for name, price in first.prices if name != USDC}
-        if OWN in head_of(path):
+        if ACCOUNTS_SOURCE_KEY in head_of(path):
             start = reopened(start, prices, first.at_ms)
         else:
             start = open_accounts(prices, first.at_ms, len(start.accounts), start.seed)
@@ -248,7 +248,7 @@ class LiquidationSimulator:
         self._earned[task.task] = self._earned.get(task.task, 0) + kept
         self._note(pending, "executed", settled.volume, kept, gas)
 
-    def _execute(self, pending: _Pending) -> Settled | None:
+    def _execute(self, pending: _Pending) -> ExecutionResult | None:
         """Execute an award. A rival halves its size up to three times to avoid a revert."""
         size = pending.size
         settled = self.simulator.settle(pending.task, size)

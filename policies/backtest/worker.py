@@ -38,7 +38,7 @@ from policies.records.format import RecordedMarket, RecordError, decisions_bytes
 from policies.sandbox import worker as sandbox
 from policies.sandbox.diagnosis import missing_size, rejected
 
-BATCH = 2_000
+ROWS_PER_MESSAGE = 2_000
 """Rows sent to the host at once, which keeps a message far below the pipe's size limit."""
 
 
@@ -271,7 +271,7 @@ def _run_ticks(
             simulator.sample()
         if not job.closes:
             closes.clear()
-        elif sampled or len(closes) + len(reported) > BATCH:
+        elif sampled or len(closes) + len(reported) > ROWS_PER_MESSAGE:
             signal.setitimer(signal.ITIMER_REAL, 0)  # the alarm must not cut a frame short
             pipe.send(TrialProgress(count, closes, reported))
             closes.clear()

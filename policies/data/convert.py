@@ -22,9 +22,9 @@ from policies.data.initial_state import ETH, PRICE_UNIT, USDC, open_accounts
 from policies.data.paths import random_path, straight_path
 from policies.data.series import Candle, ReadOptions, Rows, Series, read, usual_step
 from policies.records.format import (
+    ACCOUNTS_SOURCE_KEY,
     MAX_BODY,
-    NOTES,
-    OWN,
+    NOTES_KEY,
     PATH_SEED,
     RecordedMarket,
     RecordError,
@@ -210,12 +210,12 @@ def write_ticks(
     prices = {market: price for market, price in first.prices if market != USDC}
     if isinstance(accounts, HoldingsFile):
         book, more = view_with_accounts(accounts, prices, first.at_ms, head["seed"])
-        head, notes = {**head, OWN: accounts.name}, [*notes, *more]
+        head, notes = {**head, ACCOUNTS_SOURCE_KEY: accounts.name}, [*notes, *more]
     else:
         book = open_accounts(prices, first.at_ms, accounts, head["seed"])
     if sum(len(account.legs) + ACCOUNT_BYTES for account in book.accounts) > MAX_BODY:
         raise ValueError(f"{len(book.accounts):,} accounts are too many; take a part of them")
-    head = {**head, "accounts": len(book.accounts)} | ({NOTES: list(notes)} if notes else {})
+    head = {**head, "accounts": len(book.accounts)} | ({NOTES_KEY: list(notes)} if notes else {})
     beside = out.with_name(out.name + ".part")
     beside.unlink(missing_ok=True)
     ticks = 0

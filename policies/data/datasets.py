@@ -17,7 +17,7 @@ from pathlib import Path
 import numpy as np
 
 from policies.data.initial_state import PRICE_UNIT
-from policies.data.market_names import MARKET
+from policies.data.market_names import DEFAULT_MARKET
 from policies.data.series import ReadOptions, Series, read
 
 SOURCE = "github.com/zelos-alpha/demeter, folder tests/data (MIT license)"
@@ -82,7 +82,7 @@ def series_of(name: str, data: Path | str = "") -> Series:
         for ending in _PACKED:
             path = Path(data) / (file + ending)
             if path.exists():
-                return read(path, ReadOptions(MARKET))[0]
+                return read(path, ReadOptions(DEFAULT_MARKET))[0]
     why = f"{name} needs this file of {SOURCE}; save it, and name its folder with --data"
     raise FileNotFoundError(ENOENT, why, str(Path(data) / files[0]))
 
@@ -103,7 +103,7 @@ def sample() -> Series:
             ends = sorted((before, close))
             rows.append((start + 60_000 * minute, before, *ends, close))
             before = close
-    return Series(MARKET, np.array(rows, dtype=np.int64))
+    return Series(DEFAULT_MARKET, np.array(rows, dtype=np.int64))
 
 
 def save_day(name: str, path: Path, data: Path | str = "") -> None:

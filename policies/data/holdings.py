@@ -18,7 +18,7 @@ from policies.api import COLLATERAL, DEBT, PERP
 from policies.data import table_reader
 from policies.data.initial_state import PRICE_UNIT, USDC
 from policies.data.json_rows import MAX_JSON
-from policies.data.parsing import MARKS, decimal_mark, number
+from policies.data.parsing import DECIMAL_MARKS, decimal_mark, number
 from policies.data.table import TextTable, cell_text, cells_of, check_size
 
 MAX_AMOUNT = 10**15
@@ -168,7 +168,7 @@ def read_holdings(path: Path, decimal: str = "") -> Iterator[AccountHolding]:
     figures = [*_AMOUNTS, *_ENTRIES, *_PRICES, *_MARGINS]
     figures += [_columns_of(names, what)[1] for what in ("collateral", "debt")]
     at = [place for place, name in enumerate(names) if name in figures]
-    mark = MARKS.get(decimal) or decimal_mark(
+    mark = DECIMAL_MARKS.get(decimal) or decimal_mark(
         ((line, row[one]) for line, row in table.rows() for one in at if one < len(row)),
         table.separator,
     )

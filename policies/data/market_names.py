@@ -8,7 +8,7 @@ Prices in another currency are refused, because they would be read as dollars.
 import re
 from collections.abc import Sequence
 
-MARKET = "ETH-USD"
+DEFAULT_MARKET = "ETH-USD"
 """The default market of a series."""
 _DOLLARS = ["USDT", "USDC", "BUSD", "USD", "DAI"]
 _WRAPPED = {"WETH": "ETH", "WBTC": "BTC"}
@@ -100,4 +100,4 @@ def guess_market(name: str, titles: Sequence[str] = ()) -> str:
     for word in words:
         if word in _COINS or is_market(word):
             return market_named(word)
-    return MARKET
+    return DEFAULT_MARKET

@@ -18,7 +18,7 @@ _FIGURE = re.compile(r"[+-]?[.,]?\d[\d.,]*([eE][+-]?\d+)?")
 _NUMBER = re.compile(r"[+-]?(\d+\.?\d*|\.\d+)([eE][+-]?\d+)?")
 
 
-MARKS = {"comma": ",", "point": "."}
+DECIMAL_MARKS = {"comma": ",", "point": "."}
 """Decimal marks by the name that a caller gives them."""
 
 

@@ -27,7 +27,7 @@ import numpy as np
 from policies.data import table_reader
 from policies.data.initial_state import PRICE_UNIT
 from policies.data.market_names import guess_market, is_market, market_in, market_named
-from policies.data.parsing import MARKS, day_first, decimal_mark, number, parse_time
+from policies.data.parsing import DECIMAL_MARKS, day_first, decimal_mark, number, parse_time
 
 MAX_PRICE = 900_000
 """Price limit in USD. Above it, a position's value overflows the columns of a backtest."""
@@ -259,7 +259,7 @@ def _read(path: Path, how: ReadOptions) -> tuple[Series, ...]:
     bare = _is_bare(header)
     names = [f"column {at + 1}" for at in range(len(header))] if bare else header
     columns = [at for _, places in layout.prices for at in places]
-    mark = MARKS.get(how.decimal) or decimal_mark(
+    mark = DECIMAL_MARKS.get(how.decimal) or decimal_mark(
         ((line, row[at]) for line, row in table.rows() for at in columns if at < len(row)),
         table.separator,
     )

@@ -22,9 +22,9 @@ from policies.data.holdings import market_of
 from policies.data.initial_state import USDC
 from policies.data.series import ReadOptions, read
 from policies.records.format import (
+    ACCOUNTS_SOURCE_KEY,
     MAGIC,
-    NOTES,
-    OWN,
+    NOTES_KEY,
     PATH_SEED,
     RecordedMarket,
     Viewed,
@@ -125,7 +125,7 @@ def own_or_count(accounts: int | Path | str, decimal: str = "") -> int | Holding
 
 def notes_in(record: Path) -> tuple[str, ...]:
     """Return the corrections and warnings about a record's prices and accounts."""
-    found = head_of(record).get(NOTES)
+    found = head_of(record).get(NOTES_KEY)
     return tuple(map(str, found)) if isinstance(found, list) else ()
 
 
@@ -134,7 +134,11 @@ def _open_again(record: Path, out: Path, accounts: int | HoldingsFile) -> None:
     if record.is_dir() or is_recorded(record):
         raise ValueError(f"{record}: a node recorded its accounts itself; others need prices")
     _, market = load(record)
-    head = {key: value for key, value in head_of(record).items() if key not in (OWN, NOTES)}
+    head = {
+        key: value
+        for key, value in head_of(record).items()
+        if key not in (ACCOUNTS_SOURCE_KEY, NOTES_KEY)
+    }
     write_ticks(market, out, accounts, {"seed": 1, **head})
 
 

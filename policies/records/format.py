@@ -25,9 +25,9 @@ from policies.api import Decision, MarketView, Price, Task, Term, decoder, encod
 MAGIC = b"FKRECORD"
 VERSION = 1
 LINK_BYTES = 16
-OWN = "accounts_of"
+ACCOUNTS_SOURCE_KEY = "accounts_of"
 """In the header of a converted record: the file that its accounts came from, if any."""
-NOTES = "notes"
+NOTES_KEY = "notes"
 """In the header of a converted record: corrections and warnings about its prices and accounts."""
 PATH_SEED = "path_seed"
 """In the header of a converted record: the seed of the paths inside candles, if they are random."""

@@ -30,7 +30,7 @@ from policies.records.format import (
     entries_in,
     view_hash,
 )
-from policies.sandbox.process import Child, PolicyFault, PolicySpec
+from policies.sandbox.process import ChildProcess, PolicyFault, PolicySpec
 
 TIMEOUT_S = 5.0
 
@@ -321,10 +321,12 @@ class _PolicyReplayer:
     def __init__(self, spec: PolicySpec) -> None:
         self._spec, self._state = spec, b""
         self._encode = api.encoder().encode
-        self._child: Child | None = None
+        self._child: ChildProcess | None = None
 
     async def __aenter__(self) -> "_PolicyReplayer":
-        self._child = await Child.open(self._spec, self._spec.mem_mb or 512, TIMEOUT_S, quiet=True)
+        self._child = await ChildProcess.open(
+            self._spec, self._spec.mem_mb or 512, TIMEOUT_S, quiet=True
+        )
         return self
 
     async def __aexit__(self, *_: Any) -> None:

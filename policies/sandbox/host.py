@@ -20,7 +20,7 @@ import trio
 
 from policies import api
 from policies.observer import Observer
-from policies.sandbox.process import Child, PolicyFault, PolicySpec
+from policies.sandbox.process import ChildProcess, PolicyFault, PolicySpec
 
 BACKOFF_S = (0.1, 0.2, 0.5, 1.0, 2.0, 5.0, 10.0)
 BREAK_AFTER = 3
@@ -28,7 +28,7 @@ WINDOW_S = 60.0
 OPEN_S = 300.0
 REPLAY_VIEWS = 50
 """Views kept to compare an old child with a new one on a reload."""
-__all__ = ["Child", "Outcome", "PolicyFault", "PolicyHost", "PolicySpec", "Reload"]
+__all__ = ["ChildProcess", "Outcome", "PolicyFault", "PolicyHost", "PolicySpec", "Reload"]
 
 
 @dataclass(frozen=True, slots=True)
@@ -80,7 +80,7 @@ class PolicyHost:
         self._fallback: api.Policy = Observer() if fallback is None else fallback
         self._fallback_state = b""
         self._state = state
-        self._child: Child | None = None
+        self._child: ChildProcess | None = None
         self._nursery: trio.Nursery | None = None
         self._encode = api.encoder().encode
         self._recent: deque[tuple[api.MarketView, bytes]] = deque(maxlen=REPLAY_VIEWS)
@@ -90,7 +90,7 @@ class PolicyHost:
         self._up = trio.Event()
 
     @property
-    def child(self) -> Child | None:
+    def child(self) -> ChildProcess | None:
         """The running child, if any."""
         return self._child
 
@@ -200,9 +200,9 @@ class PolicyHost:
         self._child = child
         self._nursery.start_soon(child.drain)
 
-    async def _open(self, spec: PolicySpec) -> Child:
+    async def _open(self, spec: PolicySpec) -> ChildProcess:
         alarm_s = 2 * (spec.budget_ms or 1000) / 1000 + 1
-        return await Child.open(spec, spec.mem_mb or 512, alarm_s)
+        return await ChildProcess.open(spec, spec.mem_mb or 512, alarm_s)
 
     async def _record_fault(self, fault: PolicyFault) -> None:
         child, self._child = self._child, None

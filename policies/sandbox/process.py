@@ -136,7 +136,7 @@ def _widen(process: trio.Process) -> None:
                 fcntl.fcntl(stream.fileno(), fcntl.F_SETPIPE_SZ, 1 << 20)
 
 
-class Child:
+class ChildProcess:
     """One running child: frames in, frames out, killed with everything it started."""
 
     def __init__(self, process: trio.Process, ready: api.Ready | None = None) -> None:
@@ -153,7 +153,7 @@ class Child:
     @classmethod
     async def open(
         cls, spec: PolicySpec, mem_mb: int, alarm_s: float, *, quiet: bool = False
-    ) -> "Child":
+    ) -> "ChildProcess":
         """Start a child and wait until its policy is loaded.
 
         Args:
@@ -177,12 +177,12 @@ class Child:
         return child
 
     @classmethod
-    async def stage(cls, spec: PolicySpec, *, quiet: bool) -> "Child":
+    async def stage(cls, spec: PolicySpec, *, quiet: bool) -> "ChildProcess":
         """Start a child that runs backtests one after another (policies/backtest/worker.py)."""
         return await cls._start(spec, _STAGE, quiet=quiet)
 
     @classmethod
-    async def _start(cls, spec: PolicySpec, does: str, *words: str, quiet: bool) -> "Child":
+    async def _start(cls, spec: PolicySpec, does: str, *words: str, quiet: bool) -> "ChildProcess":
         process = await trio.lowlevel.open_process(
             child_command(spec.target, does, *words),
             stdin=subprocess.PIPE,

@@ -15,18 +15,18 @@ from keeper.chain.port import Log as ChainLog
 from keeper.common.hashing import type_hash
 from keeper.common.store import Store
 from keeper.common.units import BlockNumber, ChainId, Wei
-from keeper.contracts.records.awards import EXECUTED, NO_SHOW
-from keeper.contracts.records.bonds import SLASHED
-from keeper.contracts.records.escrow import PAID, PREPARED, SETTLED
-from keeper.contracts.records.events import LEAF_USED
-from keeper.contracts.records.intents import CLOSED, OPEN
-from keeper.contracts.records.vault import BALANCE, FINISHED, QUEUED
+from keeper.contracts.records.awards import EXECUTED_TOPIC, NO_SHOW_TOPIC
+from keeper.contracts.records.bonds import SLASHED_TOPIC
+from keeper.contracts.records.escrow import PAID_TOPIC, PREPARED_TOPIC, SETTLED_TOPIC
+from keeper.contracts.records.events import LEAF_USED_TOPIC
+from keeper.contracts.records.intents import CLOSED_TOPIC, OPEN_TOPIC
+from keeper.contracts.records.vault import BALANCE_TOPIC, FINISHED_TOPIC, QUEUED_TOPIC
 from keeper.settings.network import ChainSpec
 from keeper.transactions.fees import FeeOffer
 from keeper.transactions.ledger import (
     Attempt,
     Change,
-    Planned,
+    NewTask,
     SignedTransaction,
     StateChange,
     TransactionLedger,
@@ -72,9 +72,9 @@ class Aging:
             *_ended(self.block - 1),
             *_opening_events(self.block),
             *(((HEADED, _word(first + n)), bytes(64)) for n in range(headers)),
-            *(((LEAF_USED, _word(first + n)), b"") for n in range(used)),
+            *(((LEAF_USED_TOPIC, _word(first + n)), b"") for n in range(used)),
             *(
-                ((BALANCE, _word((self.block * 100 + n) % ACCOUNTS), _word(1)), _word(first))
+                ((BALANCE_TOPIC, _word((self.block * 100 + n) % ACCOUNTS), _word(1)), _word(first))
                 for n in range(100)
             ),
         ]
@@ -99,7 +99,7 @@ class Aging:
         moves = [
             StateChange(key, state, receipt=seen) for state in (TaskState.MINED, TaskState.FINAL)
         ]
-        return [Planned(intent), SignedTransaction(key, CONTRACT, hour, attempt), *moves]
+        return [NewTask(intent), SignedTransaction(key, CONTRACT, hour, attempt), *moves]
 
     def start_s(self) -> float:
         """Return the CPU time of opening the stored state, scaled to the reference machine."""
@@ -133,9 +133,9 @@ def _opening_events(block: int) -> list[EventData]:
     """Return the events that open five flows, five orders and two large decisions in a block."""
     first = block * 10_000
     return [
-        *(((PREPARED, _word(first + n // 2), _word(n % 2)), bytes(384)) for n in range(10)),
-        *(((OPEN, _word(first + n)), bytes(1_600)) for n in range(5)),
-        *(((QUEUED, _word(first + n), _word(n)), bytes(96)) for n in range(2)),
+        *(((PREPARED_TOPIC, _word(first + n // 2), _word(n % 2)), bytes(384)) for n in range(10)),
+        *(((OPEN_TOPIC, _word(first + n)), bytes(1_600)) for n in range(5)),
+        *(((QUEUED_TOPIC, _word(first + n), _word(n)), bytes(96)) for n in range(2)),
     ]
 
 
@@ -143,12 +143,12 @@ def _ended(block: int) -> list[EventData]:
     """Return the events that end them in the next block, with ten tasks and a penalty."""
     first = block * 10_000
     return [
-        *(((SETTLED, _word(first + n)), bytes(64)) for n in range(5)),
-        *(((PAID, _word(first + n // 2), _word(n % 2)), bytes(96)) for n in range(10)),
-        *(((CLOSED, _word(first + n)), bytes(64)) for n in range(5)),
-        *(((FINISHED, _word(first + n)), b"") for n in range(2)),
-        *(((EXECUTED, _word(first + n), _word(n), _word(1)), bytes(160)) for n in range(10)),
-        *(((event, _word(first), _word(1)), bytes(64)) for event in (NO_SHOW, SLASHED)),
+        *(((SETTLED_TOPIC, _word(first + n)), bytes(64)) for n in range(5)),
+        *(((PAID_TOPIC, _word(first + n // 2), _word(n % 2)), bytes(96)) for n in range(10)),
+        *(((CLOSED_TOPIC, _word(first + n)), bytes(64)) for n in range(5)),
+        *(((FINISHED_TOPIC, _word(first + n)), b"") for n in range(2)),
+        *(((EXECUTED_TOPIC, _word(first + n), _word(n), _word(1)), bytes(160)) for n in range(10)),
+        *(((event, _word(first), _word(1)), bytes(64)) for event in (NO_SHOW_TOPIC, SLASHED_TOPIC)),
     ]
 
 

@@ -16,7 +16,7 @@ from keeper.chain.rpc import Request
 from keeper.common.units import ChainId, Wei
 from keeper.settings.network import ChainSpec
 from keeper.transactions import fees
-from keeper.transactions.executor import SCHEDULES
+from keeper.transactions.executor import FEE_SCHEDULES
 from keeper.transactions.request import SenderRole
 from scripts.benches._figure import at_most, figure
 from tests.support.light_client import execution_block
@@ -122,6 +122,6 @@ def pace(ok: list[bool]) -> None:
         )
     market = Fees(Wei(5_000_000), Wei(1_000_000))  # Base in August 2026
     for lane in SenderRole:
-        offer = fees.first_offer(SCHEDULES[lane], market)
+        offer = fees.first_offer(FEE_SCHEDULES[lane], market)
         ratio = (market.base + offer.tip) / (market.base + market.tip)
         ok.append(at_most(f"{lane.value}: paid / least that was mined", ratio, "×", 1.25))

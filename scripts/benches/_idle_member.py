@@ -43,11 +43,11 @@ from keeper.devnet.reaper import run_reaper
 from keeper.devnet.traders import TraderActions, make_traders
 from keeper.node.node import Node
 from keeper.settings import config
-from keeper.settings.network import RULE_SETS, SECONDS, NetworkSpec
+from keeper.settings.network import GENERATION_2, RULE_SETS, NetworkSpec
 from keeper.settings.parameters import Parameters
 from keeper.transactions.batch_sender import BatchSender
 from keeper.transactions.ledger import TransactionLedger
-from p2p.frost.keyfile import QUICK
+from p2p.frost.keyfile import TEST_KDF_COST
 from scripts.benches._paced_chain import PacedChain
 
 HUB, VENUE = ChainId(31501), ChainId(31502)
@@ -92,7 +92,7 @@ async def _deploy(folder: Path, anvils: dict[ChainId, Anvil]) -> Cluster:
         encoded,
         1,
         rule_set=RULE_SETS[-1],
-        generation=SECONDS,
+        generation=GENERATION_2,
     )
     (folder / "network.json").write_text(json.dumps(spec.to_json()))
     (folder / "password").write_text(launch.PASSWORD)
@@ -192,7 +192,7 @@ async def main(folder: Path) -> None:
         CLOCK.rate, CLOCK.autojump_threshold = 0, 0
         await trio.sleep(FINAL_S)
         assert keeper.keys is not None
-        node = Node(config.load(keeper.home), cluster.spec, keeper.keys, QUICK)
+        node = Node(config.load(keeper.home), cluster.spec, keeper.keys, TEST_KDF_COST)
         async with trio.open_nursery() as nursery:
             await nursery.start(node.run)
             await _measure(cluster, node, providers)

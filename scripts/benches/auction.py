@@ -19,7 +19,7 @@ import trio
 from keeper.chain.index import observation
 from keeper.common.hashing import keccak
 from keeper.common.store import Store
-from keeper.policy_runtime.auction.bid_pool import COMMIT, REVEAL, BidPool
+from keeper.policy_runtime.auction.bid_pool import COMMIT_TAG, REVEAL_TAG, BidPool
 from keeper.policy_runtime.auction.bidder import Bidder, DesiredBid, Reservation
 from keeper.snapshot.application import SnapshotApplication
 from keeper.snapshot.competition.state import decode
@@ -179,7 +179,7 @@ async def member(
 
     def deliver(kind: bytes, body: bytes) -> None:
         bid_pool.add(kind + body)
-        if kind == REVEAL:
+        if kind == REVEAL_TAG:
             application.add_body(body)
         network.publish(Topic.BIDS, kind + body)
 
@@ -187,7 +187,7 @@ async def member(
         reason = bid_pool.add(frame)
         if reason is not None:
             return verdict_of(reason)
-        if frame[:1] == REVEAL:
+        if frame[:1] == REVEAL_TAG:
             application.add_body(frame[1:])
         return ACCEPT
 
@@ -202,7 +202,7 @@ async def member(
         view, state = snapshot.header.view, decode(snapshot.book.rules["award"])
         bid_pool.advance(view, state)
         for body in bidder.follow(view, state)[0]:
-            deliver(REVEAL, body)
+            deliver(REVEAL_TAG, body)
         bids = [
             DesiredBid(task.target.subject, task.reserve + index, task.value, profit=1)
             for task in state.tasks
@@ -213,7 +213,7 @@ async def member(
             if commit is not None:
                 for task in state.tasks:
                     bench.began.setdefault(task.id, (view, snapshot.header.tick))
-                deliver(COMMIT, commit.encode())
+                deliver(COMMIT_TAG, commit.encode())
 
     service = ConsensusService(
         core,

@@ -25,7 +25,7 @@ from keeper.chain.evm.client import EvmChain
 from keeper.chain.finality import DepthFinality
 from keeper.chain.http import HttpRpc
 from keeper.chain.index.accounts import AccountIndex
-from keeper.chain.index.table import EMPTY
+from keeper.chain.index.table import EMPTY_TABLE
 from keeper.chain.index.table import IndexedLog as Record
 from keeper.chain.port import BlockRef
 from keeper.chain.socket_rpc import SocketRpc
@@ -246,7 +246,7 @@ def large_index(ok: list[bool]) -> None:
         return Record(LOUD, topics, size.to_bytes(96, "big"))
 
     rare = [Record(ECHO, (POSITION, n.to_bytes(32, "big")), b"") for n in range(10)]
-    table = EMPTY.apply([position(n, 0) for n in range(RECORDS)] + rare)
+    table = EMPTY_TABLE.apply([position(n, 0) for n in range(RECORDS)] + rare)
     step = RECORDS // ACCOUNTS
     changes = [position(n, 1) for n in range(0, RECORDS, step)]
     spent = 1e3 / _per_second(lambda: table.apply(changes).root, batch=1)

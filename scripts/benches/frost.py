@@ -24,7 +24,7 @@ from p2p.frost.nonces import NonceBatch, NonceHandle, PublishedNonce
 from p2p.frost.round1 import generate_nonces, sorted_commitments
 from p2p.frost.round2 import SignatureShare, SigningPackage, SigningSession, sign
 from p2p.frost.secret import Secret
-from p2p.frost.suite import ED25519, TR, Identifier, Suite
+from p2p.frost.suite import ED25519, TAPROOT_SUITE, Identifier, Suite
 from scripts.benches._figure import at_least, at_most, figure
 from tests.support.frost import deal, seeded
 from tests.support.frost_ceremony import Ceremonies
@@ -57,7 +57,7 @@ def limited(name: str, value: float, limit: float | None) -> bool:
 class Bench:
     """One committee that signs one message."""
 
-    def __init__(self, t: int, n: int, suite: Suite = TR) -> None:
+    def __init__(self, t: int, n: int, suite: Suite = TAPROOT_SUITE) -> None:
         self.suite = suite
         self.group: GroupKey
         self.shares: dict[Identifier, KeyShare]
@@ -134,7 +134,7 @@ class Bench:
         return best_ms(work, 10)
 
 
-def dkg_ms(t: int, n: int, suite: Suite = TR) -> float:
+def dkg_ms(t: int, n: int, suite: Suite = TAPROOT_SUITE) -> float:
     """CPU of one participant of a key generation."""
     ids = [Identifier(i) for i in range(1, n + 1)]
     crew = {i: Participant(suite, i, ids, t, seeded(("dkg", i))) for i in ids[1:]}

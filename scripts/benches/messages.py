@@ -30,22 +30,22 @@ from keeper.devnet.launch import PASSWORD, run_cluster
 from keeper.devnet.reaper import run_reaper
 from keeper.devnet.scenarios.guard import (
     ETHER,
-    FIRST,
+    FIRST_CHAIN_ID,
     GUARDED,
-    START,
+    START_PRICE_USD,
     USD,
     GuardStage,
     command,
     deploy_stage,
 )
 from keeper.devnet.scenarios.liquidation import MARKET, all_sealed
-from keeper.node.monitoring.alerts import KINDS
+from keeper.node.monitoring.alerts import ALERT_KINDS
 from keeper.settings import home as home_folder
 from keeper.settings.keys import Keys
 from keeper.transactions.key_derivation import role_address
 from keeper.transactions.request import SenderRole
 from keeper.web.client import get_json
-from p2p.frost.keyfile import QUICK
+from p2p.frost.keyfile import TEST_KDF_COST
 from scripts.benches._figure import at_most, figure
 from tests.support.anvil import frozen
 from tests.support.receiver import Receiver
@@ -55,7 +55,7 @@ TIMEOUT_S = 90.0
 AFTER_S = 12.0
 """The pause between two faults, in which a duplicate alert would arrive."""
 CACHE = Path.home() / ".cache" / "flowkeeper"
-SLOW = KINDS["slow"].title.removesuffix("."), KINDS["slow"].resolved
+SLOW = ALERT_KINDS["slow"].title.removesuffix("."), ALERT_KINDS["slow"].resolved
 """Alerts caused by a loaded machine, which are not counted for a fault."""
 Act = Callable[[], Awaitable[object]]
 
@@ -160,7 +160,7 @@ def _home(
     password.chmod(0o600)
     made = home_folder.make(
         home, None, {anvil.chain: (anvil.url,) for anvil in anvils}, PASSWORD, mode="live",
-        p2p_port=None, http_port=port, password_file=password, work=QUICK,
+        p2p_port=None, http_port=port, password_file=password, work=TEST_KDF_COST,
     )  # fmt: skip
     with (home / "keeper.toml").open("a") as file:
         file.write("".join(stage.sections() for stage in stages) + _notify(receiver))
@@ -179,7 +179,7 @@ async def alone(folder: Path, receiver: Receiver) -> bool:
         guard = await stack.enter_async_context(run_reaper())
         anvils = [
             await stack.enter_async_context(
-                run_anvil(binary, AnvilSpec(ChainId(FIRST + at)), guard)
+                run_anvil(binary, AnvilSpec(ChainId(FIRST_CHAIN_ID + at)), guard)
             )
             for at in range(3)
         ]
@@ -212,7 +212,7 @@ async def alone(folder: Path, receiver: Receiver) -> bool:
                 "guard_funds",
                 "A guard lacks funds",
                 "The guard has funds again",
-                partial(stage.price, START * 4 // 5),
+                partial(stage.price, START_PRICE_USD * 4 // 5),
                 partial(stage.usdc.tx, "mint", settlement, 8_000 * USD),
             )
         )

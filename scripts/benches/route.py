@@ -15,19 +15,19 @@ import numpy as np
 
 from keeper.common.units import ChainId, symbol
 from keeper.route.bound import certify, check_bound
-from keeper.route.cfmm import GAP, market_of, solve_dual
+from keeper.route.cfmm import OPTIMALITY_GAP, market_of, solve_dual
 from keeper.route.conic import solve_conic
 from keeper.route.graph import Lane
 from keeper.route.pools import (
-    Concentrated,
+    ConcentratedPool,
     ConstantProduct,
     Pool,
     Problem,
     Range,
-    Weighted,
+    WeightedPool,
     arbitrage,
 )
-from keeper.route.rebalance import Rebalancing, rebalance
+from keeper.route.rebalance import RebalancingProblem, rebalance
 from keeper.route.risk import hazards_of, scenarios
 from keeper.settings.parameters import BridgeClass
 from scripts.benches._figure import at_least, at_most, figure
@@ -56,7 +56,7 @@ def network(pools: int, tokens: int, weighted: bool, seed: int = 1) -> Problem:
         reserves = (float(rng.uniform(low, high)), float(rng.uniform(low, high)))
         gamma = 0.997 if weighted or rng.integers(2) else 1.0
         if weighted and place % 2:
-            made.append(Weighted((first, second), reserves, (0.8, 0.2), gamma))
+            made.append(WeightedPool((first, second), reserves, (0.8, 0.2), gamma))
         else:
             made.append(ConstantProduct((first, second), reserves, gamma))
     return arbitrage(tuple(map(float, rng.uniform(0.1, 1.0, tokens))), tuple(made))
@@ -75,11 +75,11 @@ def ticked(pools: int, tokens: int, seed: int = 1) -> Problem:
             Range(float(low), float(high), float(rng.uniform(100, 2000)))
             for low, high in pairwise(edges)
         )
-        made.append(Concentrated((first, second), price, ranges, 0.997))
+        made.append(ConcentratedPool((first, second), price, ranges, 0.997))
     return arbitrage(tuple(map(float, prices)), tuple(made))
 
 
-def lanes(chains: int, bridges: int, seed: int) -> tuple[tuple[Lane, ...], Rebalancing]:
+def lanes(chains: int, bridges: int, seed: int) -> tuple[tuple[Lane, ...], RebalancingProblem]:
     """Return a seeded bridge network and a task: half of the chains have, half need."""
     rng = np.random.default_rng(seed)
     kinds = list(BridgeClass)
@@ -116,7 +116,9 @@ def lanes(chains: int, bridges: int, seed: int) -> tuple[tuple[Lane, ...], Rebal
     gas = tuple((ChainId(at + 1), int(rng.integers(1, 40)) * 10**6) for at in range(chains))
     exposure = tuple((bytes([at + 1]) * 32, total * 2 // 3) for at in range(min(bridges, 5)))
     cases = scenarios(hazards_of(made))
-    task = Rebalancing(surplus, need, 10_000_000, gas, exposure, cases, 950_000, total // 2, 50_000)
+    task = RebalancingProblem(
+        surplus, need, 10_000_000, gas, exposure, cases, 950_000, total // 2, 50_000
+    )
     return tuple(made), task
 
 
@@ -131,7 +133,7 @@ def pools() -> None:
         market = market_of(made)
         spent, found = cpu(partial(solve_dual, market))
         at_most(f"route.dual.{kind}.10000", spent * 1e3, "ms", 15.0)
-        at_most(f"route.dual.{kind}.10000.gap", abs(found.gap) * 1e9, "ppb", GAP * 1e9)
+        at_most(f"route.dual.{kind}.10000.gap", abs(found.gap) * 1e9, "ppb", OPTIMALITY_GAP * 1e9)
         figure(f"route.dual.{kind}.10000.shortfall", found.shortfall * 1e9, "ppb")
     market = market_of(network(4_642, 136, True))
     dual, first = cpu(partial(solve_dual, market))

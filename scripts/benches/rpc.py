@@ -12,7 +12,7 @@ import trio
 from keeper.common.store import Store
 from keeper.common.units import ChainId, Wei
 from keeper.transactions.group_commit import GroupCommit
-from keeper.transactions.ledger import Planned, TransactionLedger
+from keeper.transactions.ledger import NewTask, TransactionLedger
 from keeper.transactions.request import Intent, SenderRole
 from scripts.benches._figure import at_least, at_most, figure
 
@@ -42,7 +42,7 @@ async def writes_per_second(folder: Path, writers: int) -> float:
 
     async def write(own: list[Intent]) -> None:
         for intent in own:
-            await journal.write(Planned(intent))
+            await journal.write(NewTask(intent))
 
     async with trio.open_nursery() as nursery:
         nursery.start_soon(journal.run)
@@ -62,7 +62,7 @@ def direct_commits_per_second(folder: Path) -> float:
     ledger, started = TransactionLedger(store), time.perf_counter()
     for n in range(WRITES):
         intent = Intent(n.to_bytes(32), CHAIN, SenderRole.URGENT, bytes(20), bytes(68), 9, Wei(1))
-        ledger.apply([Planned(intent)], 0)
+        ledger.apply([NewTask(intent)], 0)
     elapsed = time.perf_counter() - started
     store.close()
     return WRITES / elapsed

@@ -19,8 +19,8 @@ from eth_abi.abi import encode
 from keeper.chain.index.table import IndexedLog
 from keeper.common.hashing import BACKEND, keccak, type_hash
 from keeper.common.merkle import merkle_root, verify_proof
-from keeper.contracts.records.perps import CREDIT_REQUESTED
-from keeper.contracts.records.vault import WITHDRAW_REQUESTED
+from keeper.contracts.records.perps import CREDIT_REQUESTED_TOPIC
+from keeper.contracts.records.vault import WITHDRAW_REQUESTED_TOPIC
 from keeper.margin.positions import Positions
 from keeper.margin.tree import STATE_TYPE, Tree
 from keeper.node.epoch.member import rules
@@ -219,10 +219,10 @@ def open_requests(net: ClearingEnv, numbers: range) -> None:
     credit, token = encode(["uint256", "uint64"], [USD, 1]), net.token(A).rjust(32, b"\0")
     vault, venue = address(A, "Vault"), address(B, "Perps")
     net.chains[A].table = net.chains[A].table.apply(
-        IndexedLog(vault, (WITHDRAW_REQUESTED, trader(i), token), withdrawal) for i in numbers
+        IndexedLog(vault, (WITHDRAW_REQUESTED_TOPIC, trader(i), token), withdrawal) for i in numbers
     )
     net.chains[B].table = net.chains[B].table.apply(
-        IndexedLog(venue, (CREDIT_REQUESTED, trader(i)), credit) for i in numbers
+        IndexedLog(venue, (CREDIT_REQUESTED_TOPIC, trader(i)), credit) for i in numbers
     )
 
 

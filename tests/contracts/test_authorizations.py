@@ -13,7 +13,7 @@ from keeper.contracts import leaves
 from keeper.contracts.calls import decision_call
 from keeper.contracts.leaves import LeafKind
 from keeper.node.duties.authorization import Authorizations, call_of, needs_votes
-from keeper.settings.network import SECONDS, ChainSpec, NetworkSpec
+from keeper.settings.network import GENERATION_2, ChainSpec, NetworkSpec
 from keeper.snapshot.archive import Archive
 from keeper.snapshot.decisions import Decision
 from keeper.snapshot.derive import genesis
@@ -75,12 +75,12 @@ def decided(env: ContractEnv, kind: LeafKind, name: str, *fields: Any) -> Decisi
 async def test_votes_replace_seals_once_the_key_is_revoked(env: ContractEnv) -> None:
     names = ("Committee", "Snapshots", "Vault")
     spec = ChainSpec(ChainId(env.chain), tuple((name, env.at[name]) for name in names))
-    network = NetworkSpec(NETWORK, 0, 500, spec.id, (spec,), generation=SECONDS)
+    network = NetworkSpec(NETWORK, 0, 500, spec.id, (spec,), generation=GENERATION_2)
     fund(env, "rich", 9 * USD)
     rich, poor = (account_id(env.actor(who)) for who in ("rich", "poor"))
     move = (rich, poor, env.at["DevToken"], 9 * USD, 1, env.now + 99)
-    revocation = decided(env, leaves.REVOCATION, "Committee", EPOCH)
-    transfer = decided(env, leaves.TRANSFER, "Vault", *move)
+    revocation = decided(env, leaves.REVOCATION_LEAF, "Committee", EPOCH)
+    transfer = decided(env, leaves.TRANSFER_LEAF, "Vault", *move)
 
     before = genesis(setting())
     header = replace(before.header, epoch=EPOCH, view=VIEW)
@@ -119,6 +119,6 @@ def test_contracts_of_the_first_release_take_a_seal_for_a_change_of_committee() 
     kind = leaves.COMMITTEE_CHANGE.name
     change = Decision(kind, ChainId(1), bytes(20), b"", bytes(32), (2, 3, bytes(32), bytes(32), 4))
     assert needs_votes(setting().network, change) is False
-    assert needs_votes(replace(setting().network, generation=SECONDS), change)
+    assert needs_votes(replace(setting().network, generation=GENERATION_2), change)
     call = decision_call(change, (1, 5, bytes(32), 0, 0, 0), ())
     assert call.data[:4].hex() == "738053a3", "as that release deployed it"

@@ -25,7 +25,7 @@ from keeper.contracts.records.bonds import bonds
 from keeper.contracts.records.positions import pool_account
 from keeper.contracts.records.vault import withdraw_requests
 from keeper.margin.liquidation import bonus_ppm
-from keeper.settings.network import SECONDS, ChainSpec, Feed, NetworkSpec, Token
+from keeper.settings.network import GENERATION_2, ChainSpec, Feed, NetworkSpec, Token
 from keeper.settings.parameters import Parameters
 from keeper.snapshot.clearing.conservation import imbalances
 from keeper.snapshot.clearing.credit import CreditRule
@@ -105,7 +105,7 @@ class Net:
             finality_depth=0,
         )
         self.network = NetworkSpec(
-            NETWORK, START * 1000, 500, self.chain, (spec,), generation=SECONDS
+            NETWORK, START * 1000, 500, self.chain, (spec,), generation=GENERATION_2
         )
         clearing = (TransferRule(), ReleaseRule(), CreditRule())
         rules = (*clearing, AwardRule(), VetoRule(), CommitteeRule())
@@ -330,7 +330,7 @@ def test_an_account_pays_the_bonus_that_was_used_to_size_its_liquidation(
         assert award.fields[-1] == computed < rules.bonus_max_ppm
         if venues_own:
             named = (*award.fields[:-1], 10**6)
-            leaf = leaves.AWARD.leaf(*net.env.place("Awards"), *named)
+            leaf = leaves.AWARD_LEAF.leaf(*net.env.place("Awards"), *named)
             award = replace(award, fields=named, leaf=leaf)
         before = net.env.call("Perps", "realised", account_id(keepers[0])).value
         sealed = net.env.seal(award.leaf)
@@ -428,7 +428,7 @@ def test_a_large_transfer_without_consensus_is_stopped(opened: Net) -> None:
             "nonce": 10**6,
             "expiry": env.now + 99,
         }
-        leaf = leaves.TRANSFER.leaf(*env.place("Vault"), **move)
+        leaf = leaves.TRANSFER_LEAF.leaf(*env.place("Vault"), **move)
         sealed = env.seal(leaf)
         net.call("Vault", "transfer", sealed.seal, sealed.proof(leaf), *move.values())
         assert net.balance(rich) == 30_000 * USD

@@ -16,7 +16,7 @@ from p2p.frost.keys import GroupKey, KeyShare
 from p2p.frost.round1 import generate_nonces, sorted_commitments
 from p2p.frost.round2 import SigningPackage, SigningSession, sign
 from p2p.frost.signer import seal_digest
-from p2p.frost.suite import TR, Identifier
+from p2p.frost.suite import TAPROOT_SUITE, Identifier
 from tests.support.contracts import (
     NETWORK,
     ContractEnv,
@@ -110,7 +110,7 @@ class CommitteeFixture:
 
     def revoke(self, revoked: int = 1, **other: Any) -> Any:
         place = (NETWORK, other.get("epoch", 1), self.env.chain, self.env.at["Committee"])
-        words = self.under_votes(leaves.REVOCATION.leaf(*place, revoked), **other)
+        words = self.under_votes(leaves.REVOCATION_LEAF.leaf(*place, revoked), **other)
         return self.env.call("Committee", "revoke", *words, revoked)
 
 
@@ -151,7 +151,7 @@ def test_the_published_taproot_frost_signature(committee: CommitteeFixture) -> N
     raw = bytes.fromhex(vector["final_output"]["sig"])
     px = int(vector["inputs"]["verifying_key_key"].removeprefix("02"), 16)
     message = bytes.fromhex(vector["inputs"]["message"])
-    rx, ry, s = Signature.decode(TR, raw).evm()
+    rx, ry, s = Signature.decode(TAPROOT_SUITE, raw).evm()
     assert committee.env.call("Committee", "verify_bip340_bytes", px, message, rx, ry, s).value
 
 

@@ -9,7 +9,7 @@ import pytest
 
 from keeper.common.hashing import type_hash
 from keeper.contracts import artifact, decode_result, deploy_data, encode_call, topic
-from keeper.contracts.releases import CURRENT, release_of
+from keeper.contracts.releases import CURRENT_VERSION, release_of
 from tests.support.contracts import ContractEnv, hexed
 from tests.support.released_contracts import released_creation
 
@@ -77,7 +77,7 @@ def test_deployed_code_leaves_room_below_the_limit(env: ContractEnv) -> None:
 
 def test_really_deployed_code_is_recognised(env: ContractEnv) -> None:
     for name in set(NAMES) & set(env.at):
-        assert release_of(name, env.boa_env.get_code(hexed(env.at[name]))) == CURRENT, name
+        assert release_of(name, env.boa_env.get_code(hexed(env.at[name]))) == CURRENT_VERSION, name
 
 
 @pytest.mark.parametrize("version", [1, 2])

@@ -88,7 +88,7 @@ def test_replay_of_an_award_from_another_place(auction: ContractEnv, where: str)
         "chain": auction.chain + 1,
         "contract": auction.at["Bonds"],
     }
-    leaf = leaves.AWARD.leaf(*{**place, where: other[where]}.values(), **fields)
+    leaf = leaves.AWARD_LEAF.leaf(*{**place, where: other[where]}.values(), **fields)
     sealed = auction.seal(leaf)
     with auction.reverts("awards: not in the root"):
         execute(auction, sealed, leaf, fields, sender="keeper 0")
@@ -294,7 +294,7 @@ def test_selective_non_reveal_costs_its_penalty(auction: ContractEnv) -> None:
         "nonce": 1,
         "expiry": auction.now + 99,
     }
-    leaf = leaves.PENALTY.leaf(*auction.place("Bonds"), **fields)
+    leaf = leaves.PENALTY_LEAF.leaf(*auction.place("Bonds"), **fields)
     sealed = keep_root(auction, auction.seal(leaf))
     call = ("Bonds", "penalise", sealed.seal, sealed.proof(leaf))
     with auction.reverts("bonds: not in the root"):
@@ -341,8 +341,8 @@ def test_a_seal_of_an_expired_epoch(auction: ContractEnv) -> None:
         "nonce": 2,
         "expiry": auction.now + 99,
     }
-    moving = leaves.TRANSFER.leaf(*auction.place("Vault"), **move)
-    crediting = leaves.CREDIT.leaf(*auction.place("Perps"), **credit)
+    moving = leaves.TRANSFER_LEAF.leaf(*auction.place("Vault"), **move)
+    crediting = leaves.CREDIT_LEAF.leaf(*auction.place("Perps"), **credit)
     old = auction.seal(moving, crediting)
     kept = keep_root(auction, old).seal
     rotate(auction)
@@ -358,7 +358,7 @@ def test_a_seal_of_an_expired_epoch(auction: ContractEnv) -> None:
         with auction.reverts(reason):
             auction.call("Perps", "apply_credit", seal, old.proof(crediting), *credit.values())
     place = (NETWORK, EPOCH + 1, auction.chain, auction.at["Vault"])
-    moving = leaves.TRANSFER.leaf(*place, **move)
+    moving = leaves.TRANSFER_LEAF.leaf(*place, **move)
     new = auction.seal(moving, epoch=EPOCH + 1, key=LATER)
     auction.call("Vault", "transfer", new.seal, new.proof(moving), *move.values())
 

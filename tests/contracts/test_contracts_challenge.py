@@ -52,7 +52,7 @@ class Queued:
             "nonce": 1,
             "expiry": env.now + 10,
         }
-        self.leaf = leaves.TRANSFER.leaf(*env.place("Vault"), **move)
+        self.leaf = leaves.TRANSFER_LEAF.leaf(*env.place("Vault"), **move)
         self.leaves = [self._top(self.header), self.leaf, keccak(b"another")]
         self.seal = make_seal(env.group, EPOCH, env.view, merkle_root(self.leaves))
         proof = merkle_proof(self.leaves, 1)

@@ -74,7 +74,7 @@ def test_releases_stop_and_an_exit_does_not(gated: ContractEnv) -> None:
         "nonce": 1,
         "expiry": gated.now + 9,
     }
-    leaf = leaves.RELEASE.leaf(*gated.place("Vault"), **fields)
+    leaf = leaves.RELEASE_LEAF.leaf(*gated.place("Vault"), **fields)
     sealed = gated.seal(leaf)
     call = ("Vault", "release", sealed.seal, sealed.proof(leaf), *fields.values())
     grade(gated, scope, WITHDRAW, STOP)

@@ -91,7 +91,7 @@ def attest(chains: Chains, name: str, *words: bytes, **place: Any) -> tuple[Any,
     struct = f"{name}({','.join(f'bytes32 {field}' for field in fields)})"
     event = abi_hash(("bytes32",) * (1 + len(words)), (type_hash(struct), *words))
     where = {"chain": destination.chain, "contract": destination.at["Intents"], **place}
-    leaf = leaves.ATTESTATION.leaf(
+    leaf = leaves.ATTESTATION_LEAF.leaf(
         NETWORK, EPOCH, where["chain"], where["contract"], event_hash=event
     )
     sealed = origin.seal(leaf)

@@ -135,7 +135,7 @@ class Chain(RuleBasedStateMachine):
     def attest(self, name: str, type_string: str, word: bytes) -> bytes:
         """Return an attestation's leaf of this epoch."""
         event = abi_hash(("bytes32", "bytes32"), (type_hash(type_string), word))
-        return leaves.ATTESTATION.leaf(*self.place(name), event_hash=event)
+        return leaves.ATTESTATION_LEAF.leaf(*self.place(name), event_hash=event)
 
     def is_expired(self) -> bool:
         """Return whether the first committee's key has expired."""
@@ -231,7 +231,7 @@ class VaultChain(Chain):
             "nonce": event["nonce"],
             "expiry": env.now + 500,
         }
-        leaf = leaves.RELEASE.leaf(*self.place("Vault"), **fields)
+        leaf = leaves.RELEASE_LEAF.leaf(*self.place("Vault"), **fields)
         self.decide("Vault", "release", leaf, fields, now)
 
     @rule(who=WHO, token=TOKEN)
@@ -250,7 +250,7 @@ class VaultChain(Chain):
             "nonce": self.nonce,
             "expiry": env.now + 500,
         }
-        leaf = leaves.TRANSFER.leaf(*self.place("Vault"), **fields)
+        leaf = leaves.TRANSFER_LEAF.leaf(*self.place("Vault"), **fields)
         self.decide("Vault", "transfer", leaf, fields, now)
 
     @rule(who=WHO, halt=st.booleans())
@@ -323,7 +323,7 @@ class VenueChain(Chain):
             "nonce": event["nonce"],
             "expiry": env.now + life,
         }
-        leaf = leaves.CREDIT.leaf(*self.place("Perps"), **fields)
+        leaf = leaves.CREDIT_LEAF.leaf(*self.place("Perps"), **fields)
         self.decide("Perps", "apply_credit", leaf, fields, now)
 
     @rule(
@@ -385,7 +385,7 @@ class VenueChain(Chain):
             price=price,
             ranks=(env.actor(KEEPERS[winner]), env.actor(KEEPERS[(winner + 1) % 3])),
         )
-        leaf = leaves.AWARD.leaf(*self.place("Awards"), **fields)
+        leaf = leaves.AWARD_LEAF.leaf(*self.place("Awards"), **fields)
         sealed = self.seal(leaf)
         args = (sealed.seal, sealed.proof(leaf), award_tuple(fields), size)
 
@@ -517,7 +517,7 @@ class BondChain(Chain):
             ranks=(env.actor(KEEPERS[i]),),
             lock=amount,
         )
-        leaf = leaves.AWARD.leaf(*self.place("Awards"), **fields)
+        leaf = leaves.AWARD_LEAF.leaf(*self.place("Awards"), **fields)
         rest = {"place": env.chain, "awards": env.at["Awards"], "award": award_tuple(fields)}
         self.decide("Bonds", "lock", leaf, rest, now)
 
@@ -537,7 +537,7 @@ class BondChain(Chain):
             "nonce": self.count,
             "expiry": env.now + 500,
         }
-        leaf = leaves.PENALTY.leaf(*self.place("Bonds"), **fields)
+        leaf = leaves.PENALTY_LEAF.leaf(*self.place("Bonds"), **fields)
         self.decide("Bonds", "penalise", leaf, fields, now)
         if not task:
             self.claim()

@@ -38,7 +38,7 @@ def test_the_seal_message_is_what_the_committee_verifies(env: ContractEnv) -> No
 def test_a_credit_leaf_is_consumed(env: ContractEnv) -> None:
     account = account_id(env.actor("trader"))
     fields: dict[str, Any] = {"account": account, "limit": 2**100, "nonce": 9, "expiry": 2**63}
-    leaf = leaves.CREDIT.leaf(*env.place("Perps"), **fields)
+    leaf = leaves.CREDIT_LEAF.leaf(*env.place("Perps"), **fields)
     sealed = env.seal(leaf)
     used = env.call("Perps", "apply_credit", sealed.seal, sealed.proof(leaf), *fields.values())
     assert env.events(used, "Perps", "LeafUsed") == [{"leaf": leaf}]
@@ -56,7 +56,7 @@ def test_a_release_leaf_is_consumed(env: ContractEnv) -> None:
         "nonce": 1,
         "expiry": env.now,
     }
-    leaf = leaves.RELEASE.leaf(*env.place("Vault"), **fields)
+    leaf = leaves.RELEASE_LEAF.leaf(*env.place("Vault"), **fields)
     sealed = env.seal(leaf)
     used = env.call("Vault", "release", sealed.seal, sealed.proof(leaf), *fields.values())
     assert env.events(used, "Vault", "LeafUsed") == [{"leaf": leaf}]
@@ -72,7 +72,7 @@ def test_a_transfer_leaf_is_consumed(env: ContractEnv) -> None:
         "nonce": 2**64 - 1,
         "expiry": env.now,
     }
-    leaf = leaves.TRANSFER.leaf(*env.place("Vault"), **fields)
+    leaf = leaves.TRANSFER_LEAF.leaf(*env.place("Vault"), **fields)
     sealed = env.seal(leaf)
     used = env.call("Vault", "transfer", sealed.seal, sealed.proof(leaf), *fields.values())
     assert env.events(used, "Vault", "LeafUsed") == [{"leaf": leaf}]
@@ -87,7 +87,7 @@ def test_a_penalty_leaf_is_consumed(env: ContractEnv) -> None:
         "nonce": 5,
         "expiry": env.now + 99,
     }
-    leaf = leaves.PENALTY.leaf(*env.place("Bonds"), **fields)
+    leaf = leaves.PENALTY_LEAF.leaf(*env.place("Bonds"), **fields)
     sealed = keep_root(env, env.seal(leaf))
     used = env.call("Bonds", "penalise", sealed.seal, sealed.proof(leaf), *fields.values())
     assert env.events(used, "Bonds", "LeafUsed") == [{"leaf": leaf}]
@@ -141,7 +141,7 @@ def test_an_award_leaf_is_consumed_for_any_fields(
         last=last,
         lock=1,
     )
-    leaf = leaves.AWARD.leaf(NETWORK, EPOCH, chain, contract, **fields)
+    leaf = leaves.AWARD_LEAF.leaf(NETWORK, EPOCH, chain, contract, **fields)
     env.view += 1
     seal = make_seal(env.group, EPOCH, env.view, merkle_root((leaf,)))
     with env.boa_env.anchor():

@@ -59,7 +59,7 @@ def reduce(
 
 
 def apply_credit(env: ContractEnv, **fields: Any) -> Receipt:
-    leaf = leaves.CREDIT.leaf(*env.place("Perps"), **fields)
+    leaf = leaves.CREDIT_LEAF.leaf(*env.place("Perps"), **fields)
     sealed = env.seal(leaf)
     return env.call(*("Perps", "apply_credit", sealed.seal, sealed.proof(leaf)), *fields.values())
 

@@ -127,7 +127,7 @@ class History:
             "nonce": self.nonce,
             "expiry": 2**40,
         }
-        self.bring("transfer", leaves.TRANSFER, fields, who, to)
+        self.bring("transfer", leaves.TRANSFER_LEAF, fields, who, to)
 
     def release(self, who: str, amount: int) -> None:
         token, payee = self.env.at["DevToken"], self.env.actor("payee")
@@ -140,7 +140,7 @@ class History:
             "nonce": self.env.events(asked, "Vault", "WithdrawRequested")[0]["nonce"],
             "expiry": 2**40,
         }
-        self.bring("release", leaves.RELEASE, fields, who, None)
+        self.bring("release", leaves.RELEASE_LEAF, fields, who, None)
 
     def bring(
         self,

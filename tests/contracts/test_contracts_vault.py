@@ -50,7 +50,7 @@ def request(env: ContractEnv, who: str, amount: int, to: str = "payee") -> dict[
 
 
 def release(env: ContractEnv, fields: dict[str, Any], **sealing: Any) -> Receipt:
-    leaf = leaves.RELEASE.leaf(*env.place("Vault"), **fields)
+    leaf = leaves.RELEASE_LEAF.leaf(*env.place("Vault"), **fields)
     sealed = env.seal(leaf, **sealing)
     return env.call("Vault", "release", sealed.seal, sealed.proof(leaf), *fields.values())
 
@@ -69,7 +69,7 @@ def transfer_fields(
 
 
 def transfer(env: ContractEnv, fields: dict[str, Any]) -> Receipt:
-    leaf = leaves.TRANSFER.leaf(*env.place("Vault"), **fields)
+    leaf = leaves.TRANSFER_LEAF.leaf(*env.place("Vault"), **fields)
     sealed = env.seal(leaf)
     return env.call("Vault", "transfer", sealed.seal, sealed.proof(leaf), *fields.values())
 
@@ -173,11 +173,11 @@ def test_a_leaf_of_another_place_or_type_is_refused(env: ContractEnv) -> None:
         (network, epoch, chain + 1, contract),
         (network, epoch, chain, env.at["Perps"]),
     ):
-        leaf = leaves.TRANSFER.leaf(*place, **fields)
+        leaf = leaves.TRANSFER_LEAF.leaf(*place, **fields)
         sealed = env.seal(leaf)
         with env.reverts("vault: not in the root"):
             env.call("Vault", "transfer", sealed.seal, sealed.proof(leaf), *fields.values())
-    wrong = leaves.ATTESTATION.leaf(*env.place("Vault"), event_hash=keccak(b"x"))
+    wrong = leaves.ATTESTATION_LEAF.leaf(*env.place("Vault"), event_hash=keccak(b"x"))
     sealed = env.seal(wrong)
     with env.reverts("vault: not in the root"):
         env.call("Vault", "transfer", sealed.seal, sealed.proof(wrong), *fields.values())
@@ -299,7 +299,7 @@ def test_exit_evidence_applies_only_to_the_exit_that_it_names(env: ContractEnv) 
 
     def challenge(place: int, venue: bytes, **fields: int) -> None:
         values: dict[str, Any] = {"account": account, "limit": 1, "nonce": 0, "expiry": 0} | fields
-        leaf = leaves.CREDIT.leaf(network, epoch, place, venue, **values)
+        leaf = leaves.CREDIT_LEAF.leaf(network, epoch, place, venue, **values)
         sealed = env.seal(leaf)
         call = ("Vault", "challenge_exit", sealed.seal, sealed.proof(leaf), place, venue)
         env.call(*call, *values.values())

@@ -96,7 +96,7 @@ def request(env: ContractEnv, who: str, amount: int) -> dict[str, Any]:
 
 
 def release(env: ContractEnv, fields: dict[str, Any]) -> Receipt:
-    leaf = leaves.RELEASE.leaf(*env.place("Vault"), **fields)
+    leaf = leaves.RELEASE_LEAF.leaf(*env.place("Vault"), **fields)
     sealed = env.seal(leaf)
     return env.call("Vault", "release", sealed.seal, sealed.proof(leaf), *fields.values())
 

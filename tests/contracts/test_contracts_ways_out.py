@@ -40,7 +40,7 @@ def queued(env: ContractEnv, receiver: str) -> bytes:
         "nonce": env.events(asked, "Vault", "WithdrawRequested")[0]["nonce"],
         "expiry": env.now + 10,
     }
-    leaf = leaves.RELEASE.leaf(*env.place("Vault"), **fields)
+    leaf = leaves.RELEASE_LEAF.leaf(*env.place("Vault"), **fields)
     sealed = env.seal(leaf)
     done = env.call("Vault", "release", sealed.seal, sealed.proof(leaf), *fields.values())
     return bytes(env.events(done, "Vault", "Queued")[0]["leaf"])
@@ -80,7 +80,7 @@ def test_a_payer_cannot_cancel_a_queued_transfer(env: ContractEnv) -> None:
         "nonce": 1,
         "expiry": env.now + 10,
     }
-    leaf = leaves.TRANSFER.leaf(*env.place("Vault"), **debt)
+    leaf = leaves.TRANSFER_LEAF.leaf(*env.place("Vault"), **debt)
     sealed = env.seal(leaf)
     env.call("Vault", "transfer", sealed.seal, sealed.proof(leaf), *debt.values())
     with env.reverts("vault: a transfer stays"):

@@ -15,10 +15,10 @@ from keeper.common.abi import word
 from keeper.common.errors import RemoteFault
 from keeper.common.units import PPM, ChainId, symbol
 from keeper.contracts.records.escrow import (
-    LOCKED,
-    PAID,
-    PREPARED,
-    SETTLED,
+    PAID_TOPIC,
+    PREPARED_TOPIC,
+    SETTLED_TOPIC,
+    STAGE_LOCKED,
     ZERO_ADDRESS,
     Flow,
     FlowLeg,
@@ -28,7 +28,7 @@ from keeper.flows import lane_history as flow_seen
 from keeper.flows.lane_statistics import MAX_FLOWS, LaneFlow, deliveries, flows_by_lane
 from keeper.flows.lanes import LaneState, MakerOffer, build_lane
 from keeper.flows.payments import payments
-from keeper.route.congestion import MIN_DELIVERIES, WINDOW, ObservedDelivery
+from keeper.route.congestion import MIN_DELIVERIES, RETAINED_DELIVERIES, ObservedDelivery
 from keeper.route.graph import edges_of, output_for
 from keeper.settings.network import ChainSpec, NetworkSpec, Token
 from keeper.snapshot.decisions import CutBlock
@@ -209,12 +209,12 @@ def as_logged(flow: Flow, leg: FlowLeg) -> list[IndexedLog]:
         return b"".join(one.rjust(32, b"\0") for one in words)
 
     what = (leg.payer, leg.token, leg.amount, leg.deposit, leg.receiver, leg.vault, leg.market)
-    when = (terms.epoch, terms.number, terms.arm_by, terms.lock_by, LOCKED)
+    when = (terms.epoch, terms.number, terms.arm_by, terms.lock_by, STAGE_LOCKED)
     paid = data(leg.receiver, leg.token, leg.amount)
     return [
-        IndexedLog(leg.escrow, (PREPARED, flow.id, place), data(*what, *when)),
-        IndexedLog(leg.escrow, (SETTLED, flow.id), data(1, 0)),
-        IndexedLog(leg.escrow, (PAID, flow.id, place), paid),
+        IndexedLog(leg.escrow, (PREPARED_TOPIC, flow.id, place), data(*what, *when)),
+        IndexedLog(leg.escrow, (SETTLED_TOPIC, flow.id), data(1, 0)),
+        IndexedLog(leg.escrow, (PAID_TOPIC, flow.id, place), paid),
     ]
 
 
@@ -290,7 +290,7 @@ def test_only_the_newest_count_and_every_lane_has_enough_of_them(
     assert [one.fee_ppm for one in whole] == [0, 1] * 4 + [0]  # one unit of ten is within rounding
     monkeypatch.setattr("keeper.flows.lane_statistics.MAX_FLOWS", 4)
     assert seen(net, lane(net)) == [whole[1:]]
-    assert MAX_FLOWS >= WINDOW
+    assert MAX_FLOWS >= RETAINED_DELIVERIES
     # With enough deliveries the lane uses the observed figures, but never a fee below the offer.
     now = LaneState(10**6, 0, 10**9, deliveries=tuple(whole))
     live = build_lane(net.spec, lane(net), now)

@@ -33,7 +33,7 @@ def forge(net: Net, source: bytes, to: bytes, amount: int, nonce: int = 10**6) -
         "nonce": nonce,
         "expiry": env.now + 99,
     }
-    leaf = leaves.TRANSFER.leaf(*env.place("Vault"), **move)
+    leaf = leaves.TRANSFER_LEAF.leaf(*env.place("Vault"), **move)
     sealed = env.seal(leaf)
     net.call("Vault", "transfer", sealed.seal, sealed.proof(leaf), *move.values())
 
@@ -92,7 +92,7 @@ def test_insurance_covers_stolen_withdrawals_after_a_delay(net: Net) -> None:
     asked = (env.at["DevToken"], 400 * USD, env.actor("thief"))
     net.call("Vault", "request_withdraw", 0, *asked, sender="thief")
     out = (thief, *asked, 1, env.now + 99)
-    leaf = leaves.RELEASE.leaf(*env.place("Vault"), *out)
+    leaf = leaves.RELEASE_LEAF.leaf(*env.place("Vault"), *out)
     sealed = env.seal(leaf)
     net.call("Vault", "release", sealed.seal, sealed.proof(leaf), *out)
     net.settle()
@@ -110,7 +110,7 @@ def test_releases_are_paused_for_an_account_with_a_forged_credit(net: Net) -> No
         "nonce": 5,
         "expiry": env.now + 2,
     }
-    leaf = leaves.CREDIT.leaf(*env.place("Perps"), **credit)
+    leaf = leaves.CREDIT_LEAF.leaf(*env.place("Perps"), **credit)
     sealed = env.seal(leaf)
     net.call("Perps", "apply_credit", sealed.seal, sealed.proof(leaf), *credit.values())
     env.mine(5)

@@ -5,12 +5,12 @@ from typing import Any
 
 import pytest
 
-from keeper.chain.index.table import EMPTY, IndexedLog
+from keeper.chain.index.table import EMPTY_TABLE, IndexedLog
 from keeper.common.hashing import keccak
 from keeper.common.units import ChainId, symbol
 from keeper.contracts import leaves, topic
 from keeper.contracts.records.events import unsigned
-from keeper.margin.breaker import EVERYWHERE, BreakerLevel, RestrictedAction, chain_scope
+from keeper.margin.breaker import GLOBAL_SCOPE, BreakerLevel, RestrictedAction, chain_scope
 from keeper.margin.rate_limits import NetOutflow
 from keeper.settings.network import ChainSpec, NetworkSpec
 from keeper.settings.parameters import Parameters
@@ -80,21 +80,21 @@ def test_a_certified_change_holds_until_its_block_or_its_release(breaker: Contra
 
 
 def test_the_strictest_of_scope_and_everywhere_holds(breaker: ContractEnv) -> None:
-    change(breaker, scope=EVERYWHERE, action=RestrictedAction.OPEN, level=BreakerLevel.SLOW)
+    change(breaker, scope=GLOBAL_SCOPE, action=RestrictedAction.OPEN, level=BreakerLevel.SLOW)
     assert level(breaker, RestrictedAction.OPEN, symbol("any")) == BreakerLevel.SLOW
     change(breaker, action=RestrictedAction.OPEN, level=BreakerLevel.STOP)
     assert level(breaker, RestrictedAction.OPEN) == BreakerLevel.STOP
     change(
-        breaker, scope=EVERYWHERE, action=RestrictedAction.OPEN, level=BreakerLevel.STOP, nonce=2
+        breaker, scope=GLOBAL_SCOPE, action=RestrictedAction.OPEN, level=BreakerLevel.STOP, nonce=2
     )
-    assert level(breaker, RestrictedAction.OPEN, EVERYWHERE) == BreakerLevel.STOP
+    assert level(breaker, RestrictedAction.OPEN, GLOBAL_SCOPE) == BreakerLevel.STOP
 
 
 @pytest.mark.parametrize(
     ("wrong", "why"),
     [
         ({"level": BreakerLevel.CLOSED}, "breaker: not in the root"),
-        ({"scope": EVERYWHERE}, "breaker: not in the root"),
+        ({"scope": GLOBAL_SCOPE}, "breaker: not in the root"),
         ({"action": RestrictedAction.OPEN}, "breaker: not in the root"),
         ({"until": 7}, "breaker: not in the root"),
         ({"nonce": 2}, "breaker: not in the root"),
@@ -389,20 +389,20 @@ def test_parameters_are_proposed_by_the_governor(breaker: ContractEnv) -> None:
 
 
 def test_keepers_read_what_the_contract_emits(breaker: ContractEnv) -> None:
-    assert topic("Breaker", "Graded") == breaker_levels.GRADED
-    assert topic("Breaker", "PauseChanged") == breaker_levels.PAUSE_CHANGED
-    assert topic("Breaker", "ParametersProposed") == governance.PROPOSED
+    assert topic("Breaker", "Graded") == breaker_levels.GRADED_TOPIC
+    assert topic("Breaker", "PauseChanged") == breaker_levels.PAUSE_CHANGED_TOPIC
+    assert topic("Breaker", "ParametersProposed") == governance.PROPOSED_TOPIC
     raw = Parameters.devnet().encode()
     govern(breaker, "propose_parameters", raw)
     paused = govern(breaker, "pause", HERE)
     spec = ChainSpec(ChainId(10), (("Breaker", breaker.at["Breaker"]),))
     network = NetworkSpec(bytes(32), 0, 500, ChainId(10), (spec,))
-    table = EMPTY
+    table = EMPTY_TABLE
     for receipt in (govern(breaker, "propose_parameters", raw), paused):
         logs = [IndexedLog(at, tuple(topics), data) for at, topics, data in receipt.logs]
         table = table.apply(logs)
     assert governance.proposal(network, {ChainId(10): table}) == (breaker.now, raw)
-    data = table.get(breaker.at["Breaker"], breaker_levels.PAUSE_CHANGED, HERE)
+    data = table.get(breaker.at["Breaker"], breaker_levels.PAUSE_CHANGED_TOPIC, HERE)
     assert data is not None
     assert (unsigned(data, 0), unsigned(data, 1)) == (1, 0)
 

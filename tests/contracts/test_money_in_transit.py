@@ -49,7 +49,7 @@ def test_a_forged_transfer_never_lowers_the_victims_equity(rule_set, dollars):
     fund(net, alice, 200_000 * USD)
     before = net.view().margins[alice].equity
     move = (alice, thief, env.at["DevToken"], dollars * USD, 77, env.now + 99)
-    leaf = leaves.TRANSFER.leaf(*env.place("Vault"), *move)
+    leaf = leaves.TRANSFER_LEAF.leaf(*env.place("Vault"), *move)
     sealed = env.seal(leaf)
     net.call("Vault", "transfer", sealed.seal, sealed.proof(leaf), *move)
     margins = net.view().margins

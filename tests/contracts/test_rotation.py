@@ -9,7 +9,7 @@ from eth_abi.abi import encode
 
 from keeper.chain.index.observation import NextKey
 from keeper.chain.index.table import IndexedLog
-from keeper.contracts.records.bonds import BOND, PEER
+from keeper.contracts.records.bonds import BOND_TOPIC, PEER_TOPIC
 from keeper.contracts.records.committee import (
     committee_of,
     last_moment,
@@ -42,9 +42,9 @@ def bond(keeper: bytes, amount: int = 100, status: int = 1) -> list[IndexedLog]:
     word = keeper.rjust(32, b"\0")
     return [
         IndexedLog(
-            BONDS, (BOND, word), encode(("uint256", "uint256", "uint8"), (amount, 0, status))
+            BONDS, (BOND_TOPIC, word), encode(("uint256", "uint256", "uint8"), (amount, 0, status))
         ),
-        IndexedLog(BONDS, (PEER, word), encode(("bytes",), (peer_of(keeper),))),
+        IndexedLog(BONDS, (PEER_TOPIC, word), encode(("bytes",), (peer_of(keeper),))),
     ]
 
 
@@ -74,7 +74,9 @@ class RotationNet(Net):
         chains[0] = replace(chains[0], contracts=tuple(sorted(contracts.items())))
         self.spec = replace(self.spec, chains=tuple(chains))
         data = encode(("uint64", "bytes"), (self.now, governance.announcement(rule_set, due)))
-        self.tables[0] = self.tables[0].apply([IndexedLog(BREAKER, (governance.PROPOSED,), data)])
+        self.tables[0] = self.tables[0].apply(
+            [IndexedLog(BREAKER, (governance.PROPOSED_TOPIC,), data)]
+        )
         self.settle_down()
 
     @property

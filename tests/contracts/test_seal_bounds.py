@@ -88,7 +88,7 @@ def test_votes_end_a_curse_but_a_seal_does_not(env, breaker):
 
 def credit(env, limit, nonce, expiry):
     fields = (account_id(env.actor("thief")), limit, nonce, expiry)
-    leaf = leaves.CREDIT.leaf(*env.place("Perps"), *fields)
+    leaf = leaves.CREDIT_LEAF.leaf(*env.place("Perps"), *fields)
     (event,) = env.events(submit(env, "Perps", "apply_credit", leaf, *fields), "Perps", "CreditSet")
     return event
 
@@ -105,7 +105,7 @@ def test_a_seal_can_double_the_pools_credit_once_and_votes_can_set_any(env):
 
     def pool_credit(limit, nonce, votes=False):
         fields = (env.call("Perps", "house").value, limit, nonce, LAST)
-        leaf = leaves.CREDIT.leaf(*env.place("Perps"), *fields)
+        leaf = leaves.CREDIT_LEAF.leaf(*env.place("Perps"), *fields)
         submit(env, "Perps", "apply_credit", leaf, *fields, votes=votes)
 
     for nonce, limit in enumerate((100, 200, 0, 200), 1):
@@ -155,7 +155,7 @@ def intent(env, amount, token, function):
     event, args = unfilled_event(order, keccak(data)), (order,)
     if function == "claim":
         event, args = filled_event(order, keccak(data), word(payee)), (order, payee)
-    return "Intents", function, leaves.ATTESTATION.leaf(*env.place("Intents"), event), *args
+    return "Intents", function, leaves.ATTESTATION_LEAF.leaf(*env.place("Intents"), event), *args
 
 
 def flow(env, amount, token, _):
@@ -200,7 +200,7 @@ def test_voiding_a_task_and_stopping_an_exit_are_logged(env):
     env.call("Vault", "start_exit", 0, sender="user")
     account = account_id(env.actor("user"))
     fields = (account, 1, env.call("Vault", "exit_at", account).value, 0)
-    leaf = leaves.CREDIT.leaf(*env.place("Vault"), *fields)
+    leaf = leaves.CREDIT_LEAF.leaf(*env.place("Vault"), *fields)
     submit(env, "Vault", "challenge_exit", leaf, env.chain, env.at["Vault"], *fields)
 
 

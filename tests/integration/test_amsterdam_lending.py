@@ -7,7 +7,7 @@ import pytest
 from eth_utils.address import to_checksum_address
 
 from keeper.bridges.across.lane import Across, AcrossEnd
-from keeper.bridges.cctp.message import FAST
+from keeper.bridges.cctp.message import FAST_THRESHOLD
 from keeper.bridges.port import BridgeCall, Crossing, LaneTerms, LaneTiming
 from keeper.chain.gas_estimates import CallKind
 from keeper.chain.sequence import in_sequence
@@ -70,7 +70,9 @@ async def cctp_transfer(env):
     await token.tx("mint", harness.me, 2 * USD)
     await token.tx("approve", here.address, USD)
     recipient = word(bytes.fromhex(NEW_HOLDER[2:]))
-    burn = await here.tx("depositForBurn", USD, 1, recipient, token.address, bytes(32), 100, FAST)
+    burn = await here.tx(
+        "depositForBurn", USD, 1, recipient, token.address, bytes(32), 100, FAST_THRESHOLD
+    )
     service, log = CctpAttester(key, {}), burn["logs"][-1]
     service._attest([{"data": log["data"].to_0x_hex(), "transactionHash": "burn", "logIndex": ""}])
     (row,) = service.attested["burn"]

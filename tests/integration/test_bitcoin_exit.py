@@ -12,7 +12,7 @@ import trio
 from keeper.chain.bitcoin.encoding import address
 from keeper.chain.bitcoin.networks import NETWORKS
 from keeper.chain.bitcoin.vault import vault_address
-from keeper.devnet.litecoind import COIN, Litecoind, run_litecoind
+from keeper.devnet.litecoind import UNITS_PER_COIN, Litecoind, run_litecoind
 from tests.support.coins import require_litecoind
 from tests.support.frost import deal
 from tests.support.shared import ROOT
@@ -50,7 +50,7 @@ async def test_the_owner_exits_without_keepers_after_90_days(tmp_path: Path) -> 
     own = vault_address(NETWORK, group.x_only, b"\xaa" * 32, public)
     async with run_litecoind(tmp_path / "litecoin") as daemon:
         now = int(time.time())
-        for value in (2 * COIN, COIN):
+        for value in (2 * UNITS_PER_COIN, UNITS_PER_COIN):
             await daemon.pay(address(NETWORK, own.locking), value)
         await daemon.mine()
         payee = await daemon.ask("getnewaddress", "", "bech32")
@@ -66,6 +66,6 @@ async def test_the_owner_exits_without_keepers_after_90_days(tmp_path: Path) -> 
         shown = json.loads(late.stdout)
         assert shown["coins"] == 2
         await daemon.mine()
-        assert await daemon.received(payee) == shown["units"] > 3 * COIN - 10_000
+        assert await daemon.received(payee) == shown["units"] > 3 * UNITS_PER_COIN - 10_000
         gone = await keeper(*leave)
         assert b"has no unspent outputs" in gone.stderr

@@ -7,8 +7,7 @@ import pytest
 from coincurve import PrivateKey
 
 from keeper.chain.bitcoin.encoding import address, locking_script
-from keeper.chain.bitcoin.ledger import COINS as COINS_RECORD
-from keeper.chain.bitcoin.ledger import INPUT_VSIZE, SPEND_VSIZE, decode_coins
+from keeper.chain.bitcoin.ledger import COINS_TOPIC, INPUT_VSIZE, SPEND_VSIZE, decode_coins
 from keeper.chain.bitcoin.networks import NETWORKS
 from keeper.chain.bitcoin.payments import BitcoinPayment, decided, spends
 from keeper.chain.bitcoin.transactions import BitcoinOutput
@@ -17,8 +16,8 @@ from keeper.chain.index.table import IndexedLog, Table, first_table
 from keeper.common.errors import RemoteFault
 from keeper.common.store import Store
 from keeper.contracts.records import vault
-from keeper.contracts.records.events import LEAF_USED
-from keeper.devnet.litecoind import COIN, Litecoind, run_litecoind
+from keeper.contracts.records.events import LEAF_USED_TOPIC
+from keeper.devnet.litecoind import UNITS_PER_COIN, Litecoind, run_litecoind
 from tests.support.coins import COINS, LTC, Hub, chain_of, require_litecoind, signed
 from tests.support.frost import deal
 
@@ -44,7 +43,7 @@ async def table_of(chain, daemon: Litecoind) -> Table:
 def coins(table: Table, account: bytes):
     at = COINS.contract("Vault")
     assert at is not None
-    return decode_coins(table.get(at, COINS_RECORD, account) or b"")
+    return decode_coins(table.get(at, COINS_TOPIC, account) or b"")
 
 
 async def test_deposits_payments_and_fee_increases_are_recorded(tmp_path: Path) -> None:
@@ -58,17 +57,21 @@ async def test_deposits_payments_and_fee_increases_are_recorded(tmp_path: Path) 
         chain = chain_of(daemon.url, hub, store)
         own = vault_address(NETWORK, group.x_only, account, key)
         await daemon.mine()
-        for value in (3 * COIN, COIN, 99_999):  # the last one is too small to count
+        for value in (
+            3 * UNITS_PER_COIN,
+            UNITS_PER_COIN,
+            99_999,
+        ):  # the last one is too small to count
             await daemon.pay(address(NETWORK, own.locking), value)
         table = await table_of(chain, daemon)
         held = coins(table, account)
-        assert sorted(coin.value for coin in held) == [COIN, 3 * COIN]
-        balance = 4 * COIN - RESERVE - INPUT_VSIZE * NETWORK.stress_rate
+        assert sorted(coin.value for coin in held) == [UNITS_PER_COIN, 3 * UNITS_PER_COIN]
+        balance = 4 * UNITS_PER_COIN - RESERVE - INPUT_VSIZE * NETWORK.stress_rate
         assert vault.balance(COINS, table, account, LTC.address) == balance
 
         # a release and its dearer versions
         payee = await daemon.ask("getnewaddress", "", "bech32")
-        wish = COIN // 2
+        wish = UNITS_PER_COIN // 2
         hub.wish(account, wish, locking_script(NETWORK, payee)[2:], 7)
         (request,) = vault.withdraw_requests(COINS, await table_of(chain, daemon))
         assert (request.amount, request.nonce) == (wish, 7)
@@ -85,22 +88,22 @@ async def test_deposits_payments_and_fee_increases_are_recorded(tmp_path: Path) 
         await chain.submit(signed(child, shares).encode())
         seen = await daemon.ask("getmempoolentry", first.transaction.txid[::-1].hex())
         both = first.fee + child.fee
-        assert round(float(seen["fees"]["descendant"]) * COIN) == both
+        assert round(float(seen["fees"]["descendant"]) * UNITS_PER_COIN) == both
         assert both >= 1.5 * 2 * seen["descendantsize"]
         table = await table_of(chain, daemon)
         assert await chain.is_spent(held[0].outpoint)
-        assert table.get(COINS.contract("Vault") or b"", LEAF_USED, leaf) is not None
+        assert table.get(COINS.contract("Vault") or b"", LEAF_USED_TOPIC, leaf) is not None
         assert not list(vault.withdraw_requests(COINS, table))
         assert await daemon.received(payee) == wish
-        assert sum(coin.value for coin in coins(table, account)) > 3 * COIN
+        assert sum(coin.value for coin in coins(table, account)) > 3 * UNITS_PER_COIN
 
         # a transfer to somebody who never named a key; a restart reads the same
-        (coin,) = [coin for coin in coins(table, account) if coin.value > COIN]
+        (coin,) = [coin for coin in coins(table, account) if coin.value > UNITS_PER_COIN]
         to = vault_address(NETWORK, group.x_only, winner)
         leaf = b"\x22" * 32
         pay = BitcoinPayment(
-            leaf, account, (coin,), BitcoinOutput(COIN, to.locking), decided(leaf, winner),
-            group.x_only, key, 2000, 0, 0,
+            leaf, account, (coin,), BitcoinOutput(UNITS_PER_COIN, to.locking), decided(leaf,
+            winner), group.x_only, key, 2000, 0, 0,
         )  # fmt: skip
         (spend,) = spends(NETWORK, pay)
         _, outsiders = deal(3, 4, seed="others")
@@ -108,7 +111,7 @@ async def test_deposits_payments_and_fee_increases_are_recorded(tmp_path: Path) 
             await chain.submit(signed(spend, outsiders).encode())
         await chain.submit(signed(spend, shares).encode())
         table = await table_of(chain, daemon)
-        assert vault.balance(COINS, table, winner, LTC.address) == COIN - RESERVE
+        assert vault.balance(COINS, table, winner, LTC.address) == UNITS_PER_COIN - RESERVE
         again = chain_of(daemon.url, hub, store)
         assert (await table_of(again, daemon)).root == table.root
         assert again.scan.state.total == chain.scan.state.total

@@ -22,7 +22,7 @@ from keeper.settings.network import NetworkSpec
 from keeper.settings.parameters import Parameters
 from keeper.transactions import cli_sender
 from keeper.transactions.batch_sender import BatchCall, BatchSender
-from p2p.frost.keyfile import QUICK
+from p2p.frost.keyfile import TEST_KDF_COST
 from tests.support.anvil import chain_of
 
 pytestmark = pytest.mark.anvil
@@ -66,7 +66,7 @@ class Operator:
             http_port=9640,
             bootstrap=(),
             password_file=self.password,
-            work=QUICK,
+            work=TEST_KDF_COST,
         )
 
     async def invoke(self, *words: str, code: int = 0) -> Any:

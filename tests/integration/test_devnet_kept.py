@@ -20,7 +20,7 @@ from eth_account.messages import encode_typed_data
 from keeper.chain.http import HttpRpc
 from keeper.common.errors import FlowkeeperError
 from keeper.contracts import decode_result, encode_call
-from keeper.contracts.records.bonds import SLASHED, BondStatus
+from keeper.contracts.records.bonds import SLASHED_TOPIC, BondStatus
 from keeper.devnet.chains import ensure_anvil, mnemonic_key
 from keeper.devnet.cluster import scaled_timeout
 from keeper.devnet.control import Control, read
@@ -242,7 +242,7 @@ async def slashes_a_byzantine_member(control: Control) -> None:
 
 async def slashed_at(rpc: HttpRpc, bonds: bytes, keeper: bytes) -> int:
     """Return the timestamp of the block in which another keeper's evidence took a bond."""
-    topics = ["0x" + SLASHED.hex(), "0x" + keeper.rjust(32, b"\0").hex()]
+    topics = ["0x" + SLASHED_TOPIC.hex(), "0x" + keeper.rjust(32, b"\0").hex()]
     query = {"address": "0x" + bonds.hex(), "fromBlock": "0x0", "topics": topics}
     (log,) = await rpc.call("eth_getLogs", [query])
     block = await rpc.call("eth_getBlockByHash", [log["blockHash"], False])

@@ -20,7 +20,7 @@ from keeper.settings.parameters import Parameters
 from keeper.transactions.batch_sender import BatchCall, BatchSender
 from keeper.transactions.key_derivation import role_address
 from keeper.transactions.request import SenderRole
-from p2p.frost.keyfile import QUICK
+from p2p.frost.keyfile import TEST_KDF_COST
 from tests.support.anvil import anvil_binary, chain_of
 from tests.support.p2p_ports import free_ports
 
@@ -68,7 +68,7 @@ async def test_the_doctor_follows_a_keepers_state(anvil_binary: Path, tmp_path: 
             p2p_port=p2p_port,
             http_port=http_port,
             password_file=password,
-            work=QUICK,
+            work=TEST_KDF_COST,
         )
 
         async def look() -> dict[str, Grade]:

@@ -103,7 +103,7 @@ async def test_owners_take_everything_out_of_a_network_of_the_first_release(
 ) -> None:
     home = unpacked(tmp_path)
     spec = network.load(home / "network.json")
-    assert spec.generation == network.BLOCKS
+    assert spec.generation == network.GENERATION_1
     async with AsyncExitStack() as stack:
         chains = {}
         for one in spec.chains:

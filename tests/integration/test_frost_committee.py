@@ -39,7 +39,7 @@ def make_home(folder: Path, index: int, port: int) -> Path:
         p2p_port=port,
         http_port=port + 1,
         password_file=folder / "password",
-        work=keyfile.QUICK,
+        work=keyfile.TEST_KDF_COST,
     )
     return place
 

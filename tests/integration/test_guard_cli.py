@@ -20,7 +20,7 @@ from keeper.settings import config, keys
 from keeper.settings import home as home_folder
 from keeper.settings.sections import Http
 from keeper.venues import close_contract
-from p2p.frost.keyfile import QUICK
+from p2p.frost.keyfile import TEST_KDF_COST
 from tests.support.lending import ETHER, USD, Lending, lending
 from tests.support.waiting import fail_after
 
@@ -46,7 +46,7 @@ def made(env: Lending, home: Path) -> Path:
     anvil = env.harness.anvil
     home_folder.make(
         home, None, {anvil.chain: (anvil.ws_url,)}, "guard", mode="shadow", p2p_port=None,
-        http_port=9640, work=QUICK,
+        http_port=9640, work=TEST_KDF_COST,
     )  # fmt: skip
     aave, dex = env.aave, env.dex
     section = f"""

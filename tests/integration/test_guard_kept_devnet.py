@@ -10,7 +10,9 @@ from keeper.devnet.scenarios import guard
 from keeper.web.client import request
 
 pytestmark = [pytest.mark.anvil, pytest.mark.npm, pytest.mark.long]
-SHORT_FALL = guard.Script((1_700, 1_550, 1_480, 1_400, 2_000), 12_000, 9_000, is_replay=True)
+SHORT_FALL = guard.ScenarioInputs(
+    (1_700, 1_550, 1_480, 1_400, 2_000), 12_000, 9_000, is_replay=True
+)
 
 
 async def test_the_dashboard_and_the_commands_work_after_the_report(tmp_path: Path) -> None:

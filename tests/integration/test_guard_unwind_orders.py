@@ -17,7 +17,7 @@ from keeper.devnet.chains import free_port
 from keeper.guard.formatting import NO_DEBT
 from keeper.guard.unwind_order import helper_data
 from keeper.settings import keys
-from keeper.venues.close_contract import DEPLOYER
+from keeper.venues.close_contract import CREATE2_DEPLOYER
 from tests.integration.test_guard_cli import keeper, made
 from tests.support.browser import chromium
 from tests.support.guard_chains import order_of, refusal, signed_by, undone
@@ -215,7 +215,9 @@ async def test_every_kind_of_wallet_can_order(anvil_binary: Path, tmp_path: Path
         for who in (owner, safe):
             await env.aave.borrow(who, env.weth, 10 * ETHER, env.usdc, 12_000 * USD)
             await run("add", who, "--venue", "aave")
-        await harness.send("0x" + DEPLOYER.hex(), "0x" + helper_data(env.aave.pool.raw, 1).hex())
+        await harness.send(
+            "0x" + CREATE2_DEPLOYER.hex(), "0x" + helper_data(env.aave.pool.raw, 1).hex()
+        )
         words = ("order", owner, "--collateral", "WETH", "--debt", "USDC", "--slip", "0.75")
         assert (await printed(*words))["order"]["domain"]["version"] == "1"
         assert "no maximum amount" in await run(*words, "--max-amount", "5")

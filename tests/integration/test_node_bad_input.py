@@ -18,7 +18,7 @@ from keeper.common.units import ChainId
 from keeper.devnet.chains import free_port
 from keeper.settings import home as home_folder
 from keeper.settings.parameters import Parameters
-from p2p.frost.keyfile import QUICK
+from p2p.frost.keyfile import TEST_KDF_COST
 from tests.support.anvil import chain_of
 from tests.support.shared import ROOT
 from tests.support.snapshots import CHAIN, SPEC
@@ -46,7 +46,7 @@ def make_home(folder: Path, url: str = "http://127.0.0.1:1", http_port: int = 0)
         p2p_port=free_port(),
         http_port=http_port or free_port(),
         password_file=password,
-        work=QUICK,
+        work=TEST_KDF_COST,
     )
     return home
 

@@ -10,7 +10,7 @@ from collections import Counter
 from pathlib import Path
 
 from keeper.cli.policy.app import app
-from keeper.settings.config import KINDS
+from keeper.settings.config import POLICY_KINDS
 from keeper.venues.settings import venues_of
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -75,7 +75,7 @@ def test_the_pages_sections_are_what_a_node_reads() -> None:
         "morpho",
         "perp",
     }
-    assert set(found["policies"]) == set(found["policy"]) <= set(KINDS)
+    assert set(found["policies"]) == set(found["policy"]) <= set(POLICY_KINDS)
 
 
 def test_the_workbenchs_examples_run(tmp_path: Path) -> None:

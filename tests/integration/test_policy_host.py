@@ -19,7 +19,7 @@ from keeper.common.metrics import Metrics
 from keeper.common.store import Store
 from keeper.policy_runtime.instance import PolicyInstance
 from policies.api import Act, Skip
-from policies.sandbox.host import Child, PolicyFault, PolicyHost, PolicySpec
+from policies.sandbox.host import ChildProcess, PolicyFault, PolicyHost, PolicySpec
 from tests.support.policy_plugins import SINS
 from tests.support.policy_views import market_view, plugin
 from tests.support.waiting import fail_after
@@ -64,7 +64,7 @@ async def test_a_violation_is_reported_and_the_node_is_unharmed(
 async def test_time_lost_to_machine_load_is_not_a_policy_fault(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(Child, "_waited_s", lambda _: trio.current_time())
+    monkeypatch.setattr(ChildProcess, "_waited_s", lambda _: trio.current_time())
     monkeypatch.setattr("policies.sandbox.process.PATIENT", 1_000)  # the machine may be loaded too
     async with running("Slow", budget_ms=30) as host:
         assert (await host.outcome(market_view())).source == "Slow"
@@ -75,7 +75,7 @@ async def test_a_child_that_does_not_read_has_no_more_time_than_any_other(
 ) -> None:
     pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
     process = await trio.lowlevel.open_process(["sleep", "60"], start_new_session=True, **pipes)
-    child = Child(process)
+    child = ChildProcess(process)
     started = trio.current_time()
     with pytest.raises(PolicyFault, match="slow"):
         await child.decide(bytes(4 << 20), 1, 0.05)
@@ -189,7 +189,7 @@ async def test_frames_split_anywhere_parse(monkeypatch: pytest.MonkeyPatch) -> N
 
 async def test_an_unknown_plug_in_is_a_fault_with_its_name() -> None:
     with pytest.raises(PolicyFault, match="No module named 'nowhere'"):
-        await Child.open(PolicySpec("x", "nowhere:X"), 256, math.pi)
+        await ChildProcess.open(PolicySpec("x", "nowhere:X"), 256, math.pi)
 
 
 async def test_a_failing_policy_is_logged_once_and_counted(tmp_path: Path) -> None:

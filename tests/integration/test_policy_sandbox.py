@@ -18,7 +18,7 @@ from policies.backtest.runner import Settings, run_policy
 from policies.data.convert import convert
 from policies.sandbox import discovery
 from policies.sandbox.kernel import Isolation
-from policies.sandbox.process import Child, PolicyFault, PolicySpec, child_command
+from policies.sandbox.process import ChildProcess, PolicyFault, PolicySpec, child_command
 from tests.support.policy_views import market_view
 
 POLICY = """
@@ -90,7 +90,7 @@ def record_in(folder):
 
 
 async def first_answer(spec):
-    child = await Child.open(spec, 1_024, 60, quiet=True)
+    child = await ChildProcess.open(spec, 1_024, 60, quiet=True)
     try:
         view = market_view(7)
         return await child.decide(api.encoder().encode(api.Request(view, b"")), view.view)

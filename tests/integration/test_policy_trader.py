@@ -17,7 +17,7 @@ from keeper.common.store import Store
 from keeper.devnet.drill.forks import ChainForks, copies_of
 from keeper.devnet.drill.solo_committee import SoloCommittee
 from keeper.node.components import NodeComponents
-from keeper.policy_runtime.auction.bid_pool import COMMIT, REVEAL
+from keeper.policy_runtime.auction.bid_pool import COMMIT_TAG, REVEAL_TAG
 from keeper.policy_runtime.auction.runner import AuctionRunner
 from keeper.settings.keys import address_of
 from keeper.settings.parameters import Parameters
@@ -159,14 +159,14 @@ async def wins(
     )
     state = await committee.view()
     trader.on_final(committee.snapshot)
-    await until(lambda: fake_p2p.said(COMMIT))
-    commit = decode_commit(fake_p2p.said(COMMIT)[0])
+    await until(lambda: fake_p2p.said(COMMIT_TAG))
+    commit = decode_commit(fake_p2p.said(COMMIT_TAG)[0])
     assert commit is not None
     committee.commits.append(commit)
     await committee.view()
     trader.on_final(committee.snapshot)
-    await until(lambda: fake_p2p.said(REVEAL))
-    body = fake_p2p.said(REVEAL)[0]
+    await until(lambda: fake_p2p.said(REVEAL_TAG))
+    body = fake_p2p.said(REVEAL_TAG)[0]
     vector = decode_reveal(body)
     assert vector is not None
     tasks = {task.target.subject: task for task in state.tasks}

@@ -15,7 +15,7 @@ import pytest
 import trio
 from typer.testing import CliRunner
 
-from keeper.bridges.hyperlane.lane import DISPATCH
+from keeper.bridges.hyperlane.lane import DISPATCH_TOPIC
 from keeper.bridges.shipment_store import ShipmentStore
 from keeper.bridges.shipments import Shipment, ShipmentState
 from keeper.cli.main import app
@@ -82,7 +82,7 @@ async def dispatched(env: Bridged) -> int:
     chain = env.sites[HOME].chain
     head = await chain.head()
     box = env.route.end(HOME).mailbox
-    return len(await chain.history([box], BlockNumber(0), head.ref, [DISPATCH]))
+    return len(await chain.history([box], BlockNumber(0), head.ref, [DISPATCH_TOPIC]))
 
 
 async def mining(env: Bridged) -> None:

@@ -20,7 +20,7 @@ from keeper.settings.network import ChainSpec, NetworkSpec
 from keeper.settings.parameters import Parameters
 from keeper.transactions import cli_sender
 from keeper.transactions.batch_sender import BatchCall, BatchSender
-from p2p.frost.keyfile import QUICK
+from p2p.frost.keyfile import TEST_KDF_COST
 from tests.support.anvil import chain_of
 
 pytestmark = pytest.mark.anvil
@@ -55,7 +55,7 @@ class Member:
             mode="off",
             p2p_port=4001,
             http_port=9640,
-            work=QUICK,
+            work=TEST_KDF_COST,
         )
 
     async def says(self, *words: str, code: int = 0) -> str:

@@ -12,7 +12,7 @@ from keeper.policy_runtime.venue.borrowers import BorrowerSet
 from keeper.policy_runtime.venue.indexer import AUDIT, FINAL_S, BorrowerIndexer
 from keeper.policy_runtime.venue.position_store import PositionStore
 from keeper.venues.aave_v3 import calls
-from keeper.venues.candidates import MARGIN
+from keeper.venues.candidates import CANDIDATE_HEALTH_FACTOR
 from keeper.venues.port import outputs
 from tests.support.aave_crowd import Crowd, action, compiled
 from tests.support.anvil import anvil_binary
@@ -119,7 +119,9 @@ class Env:
         found = await outputs(self.keeper.chain, reads, head.ref)
         real = np.array([calls.health_of(data) / 1e6 for data in found])
         local = venue._scores.health[[venue.book.row(user) for user in users]]
-        assert np.all(local[real < 1] < MARGIN), "no liquidatable borrower is missed"
+        assert np.all(local[real < 1] < CANDIDATE_HEALTH_FACTOR), (
+            "no liquidatable borrower is missed"
+        )
         assert np.allclose(np.minimum(local, 5), np.minimum(real, 5), rtol=1e-5)
         assert (self.indexer.repaired, venue.book.corrections) == (0, {}), "the events suffice"
         return int(np.sum(real < 1))

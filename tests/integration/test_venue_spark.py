@@ -38,7 +38,7 @@ from tests.support.policy_contracts import (
     AAVE,
     CACHE,
     MAX_UINT,
-    ZERO,
+    ZERO_ADDRESS,
     EvmHarness,
     deploy_aave,
     list_reserve,
@@ -69,7 +69,7 @@ async def spark(binary: Path) -> AsyncIterator[Keeper]:
             await token.tx("approve", aave.pool.address, MAX_UINT)
             await aave.pool.tx("supply", token.address, many, harness.me, 0)
         setter = aave.configurator
-        await setter.tx("setEModeCategory", 1, 9_000, 9_300, 10_100, ZERO, "ether")
+        await setter.tx("setEModeCategory", 1, 9_000, 9_300, 10_100, ZERO_ADDRESS, "ether")
         for name in ("WETH", "wstETH"):
             await setter.tx("setAssetEModeCategory", tokens[name].address, 1)
         dex = await deploy_uniswap(plain, tokens["WETH"].address, CACHE)

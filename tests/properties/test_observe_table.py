@@ -7,13 +7,13 @@ from hypothesis import strategies as st
 
 from keeper.chain.index.rows import PIECE, Rows
 from keeper.chain.index.store import IndexStore
-from keeper.chain.index.table import EMPTY, FOLDING, IndexedLog, Table
+from keeper.chain.index.table import EMPTY_TABLE, FOLDING, IndexedLog, Table
 from keeper.chain.port import BlockRef, Log
 from keeper.common.store import Store
 from keeper.common.units import BlockNumber, ChainId
-from keeper.contracts.records.escrow import PREPARED, SETTLED
-from keeper.contracts.records.intents import CLOSED, OPEN
-from keeper.contracts.records.vault import FINISHED, QUEUED
+from keeper.contracts.records.escrow import PREPARED_TOPIC, SETTLED_TOPIC
+from keeper.contracts.records.intents import CLOSED_TOPIC, OPEN_TOPIC
+from keeper.contracts.records.vault import FINISHED_TOPIC, QUEUED_TOPIC
 from keeper.settings.network import ChainSpec
 
 ADDRESSES = [bytes([n]) * 20 for n in (1, 2)]
@@ -37,7 +37,7 @@ def naive(model: dict[bytes, bytes], prefix: bytes) -> list[tuple[tuple[bytes, .
 
 @given(st.lists(st.lists(logs, max_size=30), max_size=8))
 def test_every_version_reads_as_a_dictionary_would(blocks: list[list[IndexedLog]]) -> None:
-    table, model = EMPTY, dict[bytes, bytes]()
+    table, model = EMPTY_TABLE, dict[bytes, bytes]()
     kept: list[tuple[Table, dict[bytes, bytes]]] = []
     for block in blocks:
         table = table.apply(block)
@@ -52,7 +52,7 @@ def test_every_version_reads_as_a_dictionary_would(blocks: list[list[IndexedLog]
                 for topics, data in read:
                     assert version.get(address, topic, *topics) == data
     if kept:
-        assert table.root == EMPTY.apply(log for block in blocks for log in block).root
+        assert table.root == EMPTY_TABLE.apply(log for block in blocks for log in block).root
 
 
 @given(st.lists(st.sets(st.integers(0, 2_000), max_size=400), max_size=5))
@@ -72,7 +72,7 @@ def test_an_update_copies_only_the_chunks_it_touches() -> None:
     assert len(rows.pieces) - len(shared) == 1
 
 
-ENDED = {FINISHED: QUEUED, CLOSED: OPEN, SETTLED: PREPARED}
+ENDED = {FINISHED_TOPIC: QUEUED_TOPIC, CLOSED_TOPIC: OPEN_TOPIC, SETTLED_TOPIC: PREPARED_TOPIC}
 begun = st.tuples(st.sampled_from(sorted(ENDED.values())), word, word)
 ended = st.tuples(st.sampled_from(sorted(ENDED)), word)
 lives = st.builds(IndexedLog, st.sampled_from(ADDRESSES), begun | ended, st.binary(max_size=3))
@@ -99,7 +99,7 @@ def in_order(blocks: list[list[IndexedLog]]) -> list[list[IndexedLog]]:
 def test_a_folding_table_matches_a_plain_one_except_for_pruned_rows(
     blocks: list[list[IndexedLog]],
 ) -> None:
-    plain, folding, pruned = EMPTY, FOLDING, FOLDING
+    plain, folding, pruned = EMPTY_TABLE, FOLDING, FOLDING
     for number, block in enumerate(blocks):
         plain, folding = plain.apply(block), folding.apply(block)
         pruned = pruned.apply(block).forget(number - 1)

@@ -9,9 +9,9 @@ from eth_abi.abi import encode
 from hypothesis import given
 from hypothesis import strategies as st
 
-from keeper.chain.index.table import EMPTY, IndexedLog
+from keeper.chain.index.table import EMPTY_TABLE, IndexedLog
 from keeper.common.units import ChainId
-from keeper.contracts.records.bonds import BOND, PEER
+from keeper.contracts.records.bonds import BOND_TOPIC, PEER_TOPIC
 from keeper.contracts.records.committee import FIRST_EPOCH, candidates, committee_of
 from keeper.node.epoch.ceremony import terms_of
 from keeper.settings.network import ChainSpec, NetworkSpec
@@ -56,15 +56,17 @@ def context(
         word, peer = keeper.rjust(32, b"\0"), peer_of((said or {}).get(keeper, keeper))
         logs += [
             IndexedLog(
-                BONDS, (BOND, word), encode(("uint256", "uint256", "uint8"), (amount, 0, status))
+                BONDS,
+                (BOND_TOPIC, word),
+                encode(("uint256", "uint256", "uint8"), (amount, 0, status)),
             ),
-            IndexedLog(BONDS, (PEER, word), encode(("bytes",), (peer,))),
+            IndexedLog(BONDS, (PEER_TOPIC, word), encode(("bytes",), (peer,))),
         ]
     found = SimpleNamespace(
         network=SPEC,
         members=old,
         rule_set=rule_set,
-        tables={HUB: EMPTY.apply(logs)},
+        tables={HUB: EMPTY_TABLE.apply(logs)},
         parameters=SimpleNamespace(rotation=replace(ROTATION, seats=seats)),
     )
     return cast(Context, cast(Any, found))

@@ -10,7 +10,7 @@ from keeper.route.congestion import LaneHistory, ObservedDelivery, with_observat
 from keeper.route.graph import Graph, Lane, edges_of, output_for
 from keeper.route.netting import WantedMove, net
 from keeper.route.quote import RouteRequest, check_quote, quote
-from keeper.route.rebalance import Rebalancing, exposure_of, rebalance
+from keeper.route.rebalance import RebalancingProblem, exposure_of, rebalance
 from keeper.route.risk import cvar, hazards_of, scenarios
 from keeper.settings.parameters import BridgeClass
 from policies.lib.inventory_levels import Demand, Levels, Stock, levels, order, spare
@@ -109,7 +109,7 @@ def test_invalid_lanes_and_pools_are_skipped_without_failing_the_quote() -> None
     assert [hop.edge.way for hop in found.hops] == [good]
     assert len(found.left_out) == len(swaps) + len(invalid) - 1
     assert check_quote(graph, request, found, 10**6) is None
-    task = Rebalancing(((HOME, 10**9),), ((AWAY, 10**8),))
+    task = RebalancingProblem(((HOME, 10**9),), ((AWAY, 10**8),))
     moved = rebalance((good, *invalid), task)
     assert [move.path for move in moved.moves] == [(good,)]
 
@@ -149,7 +149,7 @@ def test_rebalancing_respects_caps_limits_and_deadline(
     offered: tuple[Lane, ...], deadline: int, limit: int
 ) -> None:
     cases = scenarios(hazards_of(offered))
-    task = Rebalancing(
+    task = RebalancingProblem(
         ((HOME, AMOUNT),),
         ((AWAY, AMOUNT // 4),),
         deadline,

@@ -9,7 +9,7 @@ from keeper.common.units import ChainId
 from keeper.route.amounts import DUST_RATIO, amounts, stranded
 from keeper.route.graph import Graph, Lane, Place, SwapPool, edges_of, output_for
 from keeper.route.quote import Quote, RouteRequest, check_quote, quote
-from keeper.route.rebalance import Rebalancing, rebalance
+from keeper.route.rebalance import RebalancingProblem, rebalance
 from tests.support.route_markets import AWAY, END, HOME, START, USDC, WETH, lane
 
 AMOUNT = 10**11
@@ -175,7 +175,7 @@ def test_a_lane_made_worse_never_makes_moves_cheaper(
     lanes: tuple[Lane, ...], which: int, how: int, share: int
 ) -> None:
     at = which % len(lanes)
-    task = Rebalancing(((HOME, AMOUNT),), ((AWAY, AMOUNT * share // 100),), 120_000)
+    task = RebalancingProblem(((HOME, AMOUNT),), ((AWAY, AMOUNT * share // 100),), 120_000)
     before = rebalance(lanes, task)
     after = rebalance((*lanes[:at], worse(lanes[at], how), *lanes[at + 1 :]), task)
     if after.moves:

@@ -9,7 +9,14 @@ from hypothesis import strategies as st
 
 from keeper.bridges import limits as permits
 from keeper.bridges.hyperlane.lane import Hyperlane
-from keeper.bridges.limits import USD, AssetPrice, Permit, QuotedLane, RoutingState, permit
+from keeper.bridges.limits import (
+    USD,
+    ApprovedShipment,
+    AssetPrice,
+    QuotedLane,
+    RoutingState,
+    permit,
+)
 from keeper.bridges.port import Crossing, LaneTerms, LaneTiming
 from keeper.bridges.shipments import NO_OBSERVATION, Shipment, ShipmentState, inventories
 from keeper.bridges.statistics import current_lane, lane_history
@@ -90,7 +97,7 @@ class Env:
         named = tuple((args | {"least_out": least}).items())
         step = Step("move", crossing.origin, StepKind.BRIDGE, venue, named)
         found = permit(self.board({(venue, crossing): quoted}), b"t", [step], ttl_ms, "")
-        if isinstance(found, Permit):
+        if isinstance(found, ApprovedShipment):
             one = found.shipment
             assert lane.p95_ms <= min(ttl_ms, self.limits.deadline_s * 1000)
             assert 0 < one.amount <= min(room, self.balances[one.origin])

@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 from keeper.common.units import PPM, ChainId
 from keeper.route import milp
 from keeper.route.graph import Lane
-from keeper.route.rebalance import Rebalance, Rebalancing, exposure_of, rebalance
+from keeper.route.rebalance import Rebalance, RebalancingProblem, exposure_of, rebalance
 from keeper.route.risk import cvar, failure_ppm, hazards_of, scenarios
 from keeper.settings.parameters import BridgeClass
 from scripts.benches.route import lanes
@@ -57,7 +57,7 @@ def cheapest(offered: tuple[Lane, ...], need: int) -> float | None:
 @given(parallel(), st.integers(5, 95))
 def test_no_set_of_lanes_is_cheaper(offered: tuple[Lane, ...], share: int) -> None:
     need = AMOUNT * share // 100
-    task = Rebalancing(((HOME, 2 * AMOUNT),), ((AWAY, need),), gas=((HOME, GAS),))
+    task = RebalancingProblem(((HOME, 2 * AMOUNT),), ((AWAY, need),), gas=((HOME, GAS),))
     best, found = cheapest(offered, need), rebalance(offered, task)
     if best is None:
         assert found.status == "infeasible"
@@ -71,7 +71,7 @@ def test_no_set_of_lanes_is_cheaper(offered: tuple[Lane, ...], share: int) -> No
     assert found.cost >= best * 0.9999 - 1000
 
 
-def ring(bent: int = 0) -> tuple[tuple[Lane, ...], Rebalancing]:
+def ring(bent: int = 0) -> tuple[tuple[Lane, ...], RebalancingProblem]:
     ends = ((HOME, AWAY), (HOME, OTHER), (OTHER, AWAY), (LAST, AWAY), (HOME, LAST), (LAST, OTHER))
     ways = tuple(
         lane(
@@ -88,7 +88,7 @@ def ring(bent: int = 0) -> tuple[tuple[Lane, ...], Rebalancing]:
     cases = scenarios(hazards_of(ways))
     surplus = ((HOME, AMOUNT), (LAST, AMOUNT))
     need = ((AWAY, AMOUNT), (OTHER, AMOUNT // 3))
-    task = Rebalancing(surplus, need, 0, ((HOME, GAS),), (), cases, 950_000, 0, 50_000)
+    task = RebalancingProblem(surplus, need, 0, ((HOME, GAS),), (), cases, 950_000, 0, 50_000)
     return ways, task
 
 

@@ -10,8 +10,8 @@ from dataclasses import replace
 import pytest
 
 from keeper.chain.bitcoin.encoding import pay_to_key_hash
-from keeper.chain.bitcoin.ledger import COINS as COINS_RECORD
 from keeper.chain.bitcoin.ledger import (
+    COINS_TOPIC,
     BitcoinLedger,
     HubEvent,
     NewKey,
@@ -29,7 +29,7 @@ from keeper.common.hashing import keccak
 from keeper.contracts.records.ledger import decode as decode_ledger
 from keeper.contracts.records.positions import LEDGER_STATE
 from keeper.contracts.records.vault import balance
-from keeper.devnet.litecoind import CHAIN, COIN, LEDGER, LTC, ledger_spec, with_coins
+from keeper.devnet.litecoind import CHAIN, LEDGER, LTC, UNITS_PER_COIN, ledger_spec, with_coins
 from keeper.node.epoch.member import rules
 from keeper.settings.network import Feed
 from keeper.settings.parameters import Parameters
@@ -139,14 +139,14 @@ class CoinEnv(ClearingEnv):
                 self.bring(decision)
 
     def held(self, account: bytes) -> int:
-        rows = decode_coins(self.coins.table.get(VAULT, COINS_RECORD, account) or b"")
+        rows = decode_coins(self.coins.table.get(VAULT, COINS_TOPIC, account) or b"")
         return sum(coin.value for coin in rows)
 
     def balance_of(self, account: bytes) -> int:
         return balance(SPEC, self.coins.table, account, TOKEN)
 
 
-def opened(deposit: int = 200 * COIN) -> CoinEnv:
+def opened(deposit: int = 200 * UNITS_PER_COIN) -> CoinEnv:
     """Return a model in which Alice has UTXO collateral, credit, and a position."""
     env = CoinEnv()
     env.deposit(HOUSE, B, 1_000_000 * USD)
@@ -173,7 +173,7 @@ def test_a_loss_on_another_chain_is_paid_in_coins_and_the_rest_is_withdrawn() ->
     env.views(4)
     # 6,000 dollars at a price of 80, less the 10 % haircut on the collateral that pays the loss
     paid = sum(fields(one)[3] for one in moved)
-    assert paid == -(-6_000 * COIN * 10 // (80 * 9))
+    assert paid == -(-6_000 * UNITS_PER_COIN * 10 // (80 * 9))
     assert env.held(HOUSE) == paid
     ledger = decode_ledger(env.snapshot.book.rules[LEDGER_STATE])
     settled = {account: value for (_, _, account), value in ledger.settled.items()}
@@ -193,42 +193,46 @@ def test_a_loss_on_another_chain_is_paid_in_coins_and_the_rest_is_withdrawn() ->
     env.views(20)
     assert env.coins.paid == rest  # paid once, however many views pass
     assert not [one for one in env.snapshot.book.outstanding if one.chain == CHAIN]
-    assert env.held(ALICE) + env.held(HOUSE) + env.coins.paid + env.coins.fees == 200 * COIN
+    assert (
+        env.held(ALICE) + env.held(HOUSE) + env.coins.paid + env.coins.fees == 200 * UNITS_PER_COIN
+    )
 
 
 def test_coins_that_back_a_position_cannot_be_withdrawn() -> None:
     env = opened()
-    env.coins.asked = [WithdrawalRequest(ALICE, 150 * COIN, PAYEE, 1)]
+    env.coins.asked = [WithdrawalRequest(ALICE, 150 * UNITS_PER_COIN, PAYEE, 1)]
     env.views(10)
     assert env.coins.paid == 0
-    env.coins.asked = [WithdrawalRequest(ALICE, 10 * COIN, PAYEE, 2)]
+    env.coins.asked = [WithdrawalRequest(ALICE, 10 * UNITS_PER_COIN, PAYEE, 2)]
     env.views(10)
-    assert env.coins.paid == 10 * COIN
+    assert env.coins.paid == 10 * UNITS_PER_COIN
 
 
 def test_key_rotation_moves_all_coins_while_withdrawals_continue() -> None:
     env = opened()
-    env.coins.asked = [NewKey(2, KEYS[1]), WithdrawalRequest(ALICE, 10 * COIN, PAYEE, 1)]
+    env.coins.asked = [NewKey(2, KEYS[1]), WithdrawalRequest(ALICE, 10 * UNITS_PER_COIN, PAYEE, 1)]
     env.views(12)
-    assert env.coins.paid == 10 * COIN
-    rows = env.coins.table.records(VAULT, COINS_RECORD)
+    assert env.coins.paid == 10 * UNITS_PER_COIN
+    rows = env.coins.table.records(VAULT, COINS_TOPIC)
     assert {coin.committee for _, data in rows for coin in decode_coins(data)} == {KEYS[1]}
-    assert env.held(ALICE) + env.coins.paid + env.coins.fees == 200 * COIN
+    assert env.held(ALICE) + env.coins.paid + env.coins.fees == 200 * UNITS_PER_COIN
 
 
 @pytest.mark.parametrize("seed", range(3))
 def test_coins_are_conserved_under_random_operations(seed: int) -> None:
-    draw, env, total = random.Random(seed), opened(), 200 * COIN
+    draw, env, total = random.Random(seed), opened(), 200 * UNITS_PER_COIN
     nonce, epoch = 10, 1
     for step in range(40):
         match draw.randrange(5):
             case 0:
-                value = draw.randrange(1, 50) * COIN // 10
+                value = draw.randrange(1, 50) * UNITS_PER_COIN // 10
                 env.pay_in(value, epoch - 1)
                 total += value
             case 1:
                 nonce += 1
-                wish = WithdrawalRequest(ALICE, draw.randrange(COIN // 100, 5 * COIN), PAYEE, nonce)
+                wish = WithdrawalRequest(
+                    ALICE, draw.randrange(UNITS_PER_COIN // 100, 5 * UNITS_PER_COIN), PAYEE, nonce
+                )
                 env.coins.asked.append(wish)
             case 2 if step in (10, 11, 12, 13, 14, 15):
                 epoch = 2

@@ -3,7 +3,7 @@
 import pytest
 
 from keeper.chain.bitcoin.ledger import BitcoinLedger
-from keeper.devnet.litecoind import COIN
+from keeper.devnet.litecoind import UNITS_PER_COIN
 from tests.support.campaign import ATTACKS, LEAVE_S, Campaign
 from tests.support.campaign_chains import HOUR
 from tests.support.campaign_invariants import Violation
@@ -55,15 +55,15 @@ def test_seed_15_coin_deposits_above_the_limit_of_one_block_count_as_they_mature
     run = Campaign(15, 2, "")
     run.play(500)
     coins = run.coins
-    first_limit = (coins.spec.finality_depth + 1) * 25 * COIN
+    first_limit = (coins.spec.finality_depth + 1) * 25 * UNITS_PER_COIN
     assert any(deposits.total() > first_limit for deposits in coins.deposited.values())
 
 
-@pytest.mark.parametrize("matured", [0, 1_000 * COIN], ids=["late", "early"])
+@pytest.mark.parametrize("matured", [0, 1_000 * UNITS_PER_COIN], ids=["late", "early"])
 def test_control_a_coin_deposit_that_matures_at_the_wrong_time_is_found(monkeypatch, matured):
     monkeypatch.setattr(BitcoinLedger, "_matured", lambda *_: matured)
     run = Campaign(1, attacks=["coins"])
-    run.coins.deposits.append((run.id("kai"), 200 * COIN))
+    run.coins.deposits.append((run.id("kai"), 200 * UNITS_PER_COIN))
     with pytest.raises(Violation, match=r"^ownership"):
         run.let_pass(2 * HOUR)
 

@@ -34,7 +34,7 @@ from p2p.consensus.signing import EcdsaSigner, sign_observation
 from p2p.consensus.wal import MemoryLog, OpenedLog
 from p2p.frost.ceremony import Ceremony, Completed
 from p2p.frost.ceremony_service import run_ceremony
-from p2p.frost.keyfile import QUICK
+from p2p.frost.keyfile import TEST_KDF_COST
 from p2p.frost.secret import Secret
 from p2p.port import StreamProtocol
 from p2p.service import ConsensusService
@@ -293,7 +293,7 @@ def test_a_member_that_crashed_before_saving_recovers_its_share_from_the_record(
         for index in (0, 1, 2, 3):  # keeper 4 crashes before it saves its share
             folder = tmp_path / str(index)
             folder.mkdir()
-            save_share(folder, 2, made[index], "secret", QUICK)
+            save_share(folder, 2, made[index], "secret", TEST_KDF_COST)
             assert load_share(folder, SECOND, "secret") == made[index][0]
         hall.networks[0].serve(
             StreamProtocol.RECOVERY, lambda _, q: read_recovery_record(tmp_path / "0", q)
@@ -312,7 +312,7 @@ def test_a_member_that_crashed_before_saving_recovers_its_share_from_the_record(
 def test_a_new_node_learns_the_committee_from_the_recovery_record(tmp_path: Path) -> None:
     async def play(hall: Hall) -> None:
         made = (await make(hall, SECOND))[0]
-        save_share(tmp_path, 2, made, "secret", QUICK)
+        save_share(tmp_path, 2, made, "secret", TEST_KDF_COST)
         hall.networks[0].serve(
             StreamProtocol.RECOVERY, lambda _, q: read_recovery_record(tmp_path, q)
         )
@@ -333,7 +333,7 @@ def test_the_share_of_a_committee_that_never_took_office_is_retired(tmp_path: Pa
         made = []
         for chosen in (SECOND, committee(2, OLD)):
             made.append((await make(hall, chosen))[0])
-            save_share(tmp_path, 2, made[-1], "secret", QUICK)
+            save_share(tmp_path, 2, made[-1], "secret", TEST_KDF_COST)
         assert load_share(tmp_path, SECOND, "secret") is None
         assert load_share(tmp_path, committee(2, OLD), "secret") == made[1][0]
         assert (tmp_path / "share-2.retired-1.key").exists(), "nothing is lost"
@@ -344,10 +344,10 @@ def test_the_share_of_a_committee_that_never_took_office_is_retired(tmp_path: Pa
 def test_a_lost_share_can_be_saved_again_next_to_its_record(tmp_path: Path) -> None:
     async def play(hall: Hall) -> None:
         made = (await make(hall, SECOND))[0]
-        save_share(tmp_path, 2, made, "secret", QUICK)
+        save_share(tmp_path, 2, made, "secret", TEST_KDF_COST)
         (tmp_path / "share-2.key").unlink()
         assert load_share(tmp_path, SECOND, "secret") is None
-        save_share(tmp_path, 2, made, "secret", QUICK)
+        save_share(tmp_path, 2, made, "secret", TEST_KDF_COST)
         assert load_share(tmp_path, SECOND, "secret") == made[0]
 
     run(play)
@@ -356,12 +356,12 @@ def test_a_lost_share_can_be_saved_again_next_to_its_record(tmp_path: Path) -> N
 def test_an_interrupted_share_replacement_can_be_repeated(tmp_path: Path) -> None:
     async def play(hall: Hall) -> None:
         made = (await make(hall, SECOND))[0]
-        save_share(tmp_path, 2, made, "secret", QUICK)
+        save_share(tmp_path, 2, made, "secret", TEST_KDF_COST)
         fresh = tmp_path / "fresh"
         fresh.mkdir()
-        save_share(fresh, 2, made, "secret", QUICK)  # and then the power failed
+        save_share(fresh, 2, made, "secret", TEST_KDF_COST)  # and then the power failed
         (fresh / ".share-2.key.1").touch()
-        save_share(tmp_path, 2, made, "secret", QUICK)
+        save_share(tmp_path, 2, made, "secret", TEST_KDF_COST)
         assert load_share(tmp_path, SECOND, "secret") == made[0]
         assert (tmp_path / "share-2.retired-2.key").exists(), "nothing is lost"
 

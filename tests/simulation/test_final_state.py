@@ -15,7 +15,7 @@ from keeper.node.epoch.final_state import MAX_PENDING, FinalState
 from keeper.snapshot.application import STATES_KEPT, MissingState, SnapshotApplication
 from keeper.snapshot.archive import Archive
 from keeper.snapshot.derive import Snapshot
-from keeper.snapshot.state import Registered
+from keeper.snapshot.state import RegisteredAccount
 from p2p.consensus.application import Candidate
 from p2p.consensus.effects import Finalized
 from p2p.identity import peer_id_of, peer_id_text
@@ -128,7 +128,7 @@ def test_finalized_blocks_without_a_state_are_bounded() -> None:
 def crowded(snapshot: Snapshot, accounts: int) -> Snapshot:
     """Return the snapshot with the given number of registered accounts."""
     names = sorted(keccak(number.to_bytes(4, "big")) for number in range(accounts))
-    registry = {name: Registered(place, 1, keccak(name)) for place, name in enumerate(names)}
+    registry = {name: RegisteredAccount(place, 1, keccak(name)) for place, name in enumerate(names)}
     book = replace(snapshot.book, registry=registry)
     return replace(snapshot, book=book, header=replace(snapshot.header, book_hash=book.hash()))
 

@@ -9,8 +9,8 @@ import pytest
 
 from keeper.chain.index.observation import SeenHead
 from keeper.margin.breaker import (
-    EVERYWHERE,
-    GRADES,
+    GLOBAL_SCOPE,
+    LEVELS_BY_RULE,
     BreakerLevel,
     RestrictedAction,
     TripRule,
@@ -96,7 +96,7 @@ def graded(
 
 
 def paused(
-    model: ModelChain, scope: bytes = EVERYWHERE, now: bool = True, liquidate_at: int = 0
+    model: ModelChain, scope: bytes = GLOBAL_SCOPE, now: bool = True, liquidate_at: int = 0
 ) -> None:
     signature, types = "PauseChanged(bytes32,bool,uint64)", ["bool", "uint64"]
     model.log("Breaker", signature, [scope], types, now, liquidate_at)
@@ -155,7 +155,7 @@ def test_debt_above_the_insurance_fund_stops_withdrawals_for_the_hold_period() -
     net.chains[B].set_position(BOB, ETH, 0, -2_000 * USD)
     made = net.view().decisions
     assert TripRule.NEGATIVE in net.rules_of()
-    assert {(c, EVERYWHERE, int(RestrictedAction.WITHDRAW), 2) for c in (A, B)} <= told(made)
+    assert {(c, GLOBAL_SCOPE, int(RestrictedAction.WITHDRAW), 2) for c in (A, B)} <= told(made)
     for account in (ALICE, BOB):
         net.chains[B].set_position(account, ETH, 0, 0)
     end = net.chains[A].now + 50
@@ -269,7 +269,7 @@ def test_a_finality_violation_halts_a_chain_until_governance_lifts_it() -> None:
     net.forgers = 2
     made = net.view().decisions
     assert net.rules_of() == {TripRule.CURSE}
-    assert told(made) == {(B, EVERYWHERE, int(action), 3) for action in RestrictedAction}
+    assert told(made) == {(B, GLOBAL_SCOPE, int(action), 3) for action in RestrictedAction}
     assert all(decision.expiry == 0 for decision in made)
     net.forged, net.forgers = (), 0
     for decision in made:
@@ -278,7 +278,7 @@ def test_a_finality_violation_halts_a_chain_until_governance_lifts_it() -> None:
         assert net.view().decisions == ()
         assert net.rules_of() == {TripRule.CURSE}
     for action in RestrictedAction:
-        graded(net.chains[B], EVERYWHERE, int(action), int(BreakerLevel.CLOSED), 1, 0)
+        graded(net.chains[B], GLOBAL_SCOPE, int(action), int(BreakerLevel.CLOSED), 1, 0)
     assert net.view().decisions == ()
     assert net.rules_of() == set()
 
@@ -295,7 +295,7 @@ def test_stale_state_trips_the_breaker_of_that_chain_only() -> None:
 
 # --- pauses ---------------------------------------------------------------------------------------
 
-PAUSE = {int(action) for action, _ in GRADES[TripRule.PAUSE]}
+PAUSE = {int(action) for action, _ in LEVELS_BY_RULE[TripRule.PAUSE]}
 
 
 def test_a_hub_pause_and_its_grace_period_are_relayed_to_every_other_chain() -> None:
@@ -303,14 +303,16 @@ def test_a_hub_pause_and_its_grace_period_are_relayed_to_every_other_chain() -> 
     paused(net.chains[A])
     made = net.view().decisions
     assert net.rules_of() == {TripRule.PAUSE}
-    assert told(made) == {(B, EVERYWHERE, action, 2) for action in PAUSE}
+    assert told(made) == {(B, GLOBAL_SCOPE, action, 2) for action in PAUSE}
     for decision in made:
         net.tell(decision)
     for _ in range(3):
         assert net.view().decisions == ()
     paused(net.chains[A], now=False, liquidate_at=10**10)
     made = net.view().decisions
-    assert told(made) == {(B, EVERYWHERE, a, 0) for a in PAUSE - {int(RestrictedAction.LIQUIDATE)}}
+    assert told(made) == {
+        (B, GLOBAL_SCOPE, a, 0) for a in PAUSE - {int(RestrictedAction.LIQUIDATE)}
+    }
     board = decode(net.snapshot.book.rules["breakers"]).board
     level, whys = allowed(board, RestrictedAction.LIQUIDATE, [])
     assert level == BreakerLevel.STOP
@@ -320,7 +322,7 @@ def test_a_hub_pause_and_its_grace_period_are_relayed_to_every_other_chain() -> 
     grace = net.parameters.breakers.grace_s
     assert net.view(skip=2 * (grace - 5)).decisions == ()
     made = net.view(skip=20).decisions
-    assert told(made) == {(B, EVERYWHERE, int(RestrictedAction.LIQUIDATE), 0)}
+    assert told(made) == {(B, GLOBAL_SCOPE, int(RestrictedAction.LIQUIDATE), 0)}
     assert net.rules_of() == set()
 
 
@@ -415,7 +417,7 @@ def test_a_liquidation_cascade_slows_new_positions_and_liquidations() -> None:
     assert [trip.rule for trip in board] == [TripRule.CASCADE]
     assert "multiplier" in board[0].why
     changes = [d for d in shallow.snapshot.decisions if d.kind == "BreakerChange"]
-    assert told(tuple(changes)) == {(c, EVERYWHERE, a, 1) for c in (A, B) for a in slow}
+    assert told(tuple(changes)) == {(c, GLOBAL_SCOPE, a, 1) for c in (A, B) for a in slow}
     for i in range(20):
         shallow.chains[B].set_position(trader(100 + i), ETH, 0, 0)
     shallow.view(skip=2 * shallow.parameters.breakers.hold_s)
@@ -440,7 +442,7 @@ def test_the_slow_level_reduces_credit_and_the_liquidation_window() -> None:
         net = everything(cascade_ppm=10**12, insurance_ppm=10**12)
         if slowed:
             for action in (RestrictedAction.INCREASE, RestrictedAction.LIQUIDATE):
-                graded(net.chains[B], EVERYWHERE, int(action), int(BreakerLevel.SLOW), 1, 0)
+                graded(net.chains[B], GLOBAL_SCOPE, int(action), int(BreakerLevel.SLOW), 1, 0)
         low, high = 0, 10_000
         while high - low > 1:  # binary search for the largest credit that is granted
             asked = (low + high) // 2
@@ -494,7 +496,7 @@ def test_collateral_on_a_halted_chain_does_not_count_elsewhere() -> None:
         if cursed:
             graded(
                 net.chains[B],
-                EVERYWHERE,
+                GLOBAL_SCOPE,
                 int(RestrictedAction.SIGN),
                 int(BreakerLevel.CURSED),
                 1,
@@ -517,7 +519,7 @@ def test_a_gain_on_a_halted_chain_does_not_count_elsewhere() -> None:
         if cursed:
             graded(
                 net.chains[B],
-                EVERYWHERE,
+                GLOBAL_SCOPE,
                 int(RestrictedAction.SIGN),
                 int(BreakerLevel.CURSED),
                 1,
@@ -550,10 +552,10 @@ def test_no_pnl_is_settled_while_a_chain_is_halted() -> None:
     net.deposit(ALICE, A, 100 * USD)
     net.chains[B].add_realised(ALICE, -50 * USD)
     net.chains[B].add_realised(HOUSE, 50 * USD)
-    graded(net.chains[A], EVERYWHERE, int(RestrictedAction.SIGN), int(BreakerLevel.CURSED), 1, 0)
+    graded(net.chains[A], GLOBAL_SCOPE, int(RestrictedAction.SIGN), int(BreakerLevel.CURSED), 1, 0)
     for _ in range(8):
         assert net.view().decisions == ()
-    graded(net.chains[A], EVERYWHERE, int(RestrictedAction.SIGN), int(BreakerLevel.CLOSED), 1, 0)
+    graded(net.chains[A], GLOBAL_SCOPE, int(RestrictedAction.SIGN), int(BreakerLevel.CLOSED), 1, 0)
     for _ in range(8):
         net.view()
     assert [decision.kind for decision in net.sealed] == ["Transfer"]

@@ -7,7 +7,7 @@ import trio
 from eth_abi.abi import decode
 
 from keeper.bridges.across.lane import DEPOSITED
-from keeper.devnet.contract_harness import MAX_UINT, ZERO, Contract, ContractHarness
+from keeper.devnet.contract_harness import MAX_UINT, ZERO_ADDRESS, Contract, ContractHarness
 from keeper.devnet.packages import package
 from tests.support.lending import CACHE
 from tests.support.waiting import fail_after
@@ -30,7 +30,9 @@ async def make(harness: ContractHarness, name: str, *args: Any) -> Contract:
 async def spoke(harness: ContractHarness) -> Contract:
     """Deploy a SpokePool that the shop's first account administers."""
     coin = await make(harness, "WETH9")
-    inner = await make(harness, "Ethereum_SpokePool", coin.address, QUOTE_AGE_S, LONGEST_S, ZERO)
+    inner = await make(
+        harness, "Ethereum_SpokePool", coin.address, QUOTE_AGE_S, LONGEST_S, ZERO_ADDRESS
+    )
     start = bytes.fromhex(inner.data("initialize", 0, harness.me)[2:])
     proxy = await make(harness, "ERC1967Proxy", inner.address, start)
     return Contract(harness, proxy.address, inner.abi)

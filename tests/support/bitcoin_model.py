@@ -11,8 +11,8 @@ from dataclasses import dataclass, field
 from types import SimpleNamespace
 from typing import cast
 
-from keeper.chain.bitcoin.ledger import COINS as COINS_RECORD
 from keeper.chain.bitcoin.ledger import (
+    COINS_TOPIC,
     BitcoinLedger,
     Coin,
     HubEvent,
@@ -26,7 +26,7 @@ from keeper.chain.bitcoin.transactions import BitcoinOutput, Input, Outpoint, Tr
 from keeper.chain.bitcoin.vault import VaultAddress, vault_address
 from keeper.chain.index.table import IndexedLog, first_table
 from keeper.common.units import ChainId
-from keeper.contracts.records.events import LEAF_USED
+from keeper.contracts.records.events import LEAF_USED_TOPIC
 from keeper.contracts.records.vault import balance
 from keeper.settings.network import ChainSpec, NetworkSpec
 from keeper.snapshot.decisions import Context, CutBlock, Decision
@@ -106,7 +106,7 @@ class CoinEnv:
         return balance(self.spec, self.table, ACCOUNTS[account], LTC.address)
 
     def coins(self, account: int) -> tuple[Coin, ...]:
-        return decode_coins(self.table.get(VAULT, COINS_RECORD, ACCOUNTS[account]) or b"")
+        return decode_coins(self.table.get(VAULT, COINS_TOPIC, ACCOUNTS[account]) or b"")
 
     def decide(self, leaf: bytes, kind: str, account: int, amount: int, to: bytes) -> Decision:
         """Add a decision that is outstanding until its leaf is used."""
@@ -121,7 +121,9 @@ class CoinEnv:
     def view(self) -> tuple[BitcoinPayment, ...]:
         """Run a view on the unpaid decisions, and return the payments in flight."""
         self.decisions = [
-            one for one in self.decisions if self.table.get(VAULT, LEAF_USED, one.leaf) is None
+            one
+            for one in self.decisions
+            if self.table.get(VAULT, LEAF_USED_TOPIC, one.leaf) is None
         ]
         context = SimpleNamespace(
             network=self.net,

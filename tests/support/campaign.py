@@ -29,9 +29,9 @@ from keeper.devnet.litecoind import LTC, with_coins
 from keeper.devnet.network_plan import BlockTiming, main_set
 from keeper.margin.breaker import BreakerLevel
 from keeper.node.epoch.member import rules
-from keeper.settings.network import RULE_SETS, SECONDS, NetworkSpec
+from keeper.settings.network import GENERATION_2, RULE_SETS, NetworkSpec
 from keeper.settings.parameters import Parameters
-from keeper.snapshot.breaker_levels import GRADED
+from keeper.snapshot.breaker_levels import GRADED_TOPIC
 from keeper.snapshot.clearing.breakers import decode
 from keeper.snapshot.decisions import AttachedObservation, CutBlock, Decision
 from keeper.snapshot.derive import EpochSetting, MissingInputs, Snapshot, derive, genesis
@@ -142,7 +142,7 @@ class Campaign:
         parameters = with_coins(parameters) if self.coins else parameters
         specs = tuple(chain.spec for chain in self._followed)
         place = (NETWORK, START * 1_000, 500, specs[0].id, specs, parameters.encode())
-        return NetworkSpec(*place, rule_set=rule_set, generation=SECONDS), parameters
+        return NetworkSpec(*place, rule_set=rule_set, generation=GENERATION_2), parameters
 
     @property
     def _followed(self) -> list[Chain | Coins]:
@@ -308,7 +308,7 @@ class Campaign:
         for at, chain in enumerate(self.chains):
             for leaf in queued_leaves(chain.table, chain.spec.vault):
                 self.counts["finished"] += not self.send(at, "Vault", "finish", leaf)
-            grades = rows(chain.table, chain.env.at["Breaker"], GRADED, 2, 3)
+            grades = rows(chain.table, chain.env.at["Breaker"], GRADED_TOPIC, 2, 3)
             for (scope, action), data in list(grades):
                 if unsigned(data, 0) == BreakerLevel.CURSED:
                     self.send(at, "Breaker", "lift", scope, action[-1], sender="deployer")

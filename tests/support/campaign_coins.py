@@ -4,7 +4,7 @@ from collections import Counter
 from typing import TYPE_CHECKING
 
 from keeper.chain.bitcoin.ledger import (
-    COINS,
+    COINS_TOPIC,
     BitcoinLedger,
     HubEvent,
     NewKey,
@@ -19,7 +19,7 @@ from keeper.chain.bitcoin.vault import vault_address
 from keeper.chain.index.table import FOLDING, IndexedLog, Table
 from keeper.common.hashing import keccak
 from keeper.contracts.records.vault import balance
-from keeper.devnet.litecoind import COIN, ledger_spec
+from keeper.devnet.litecoind import UNITS_PER_COIN, ledger_spec
 from keeper.snapshot.decisions import CutBlock
 from keeper.snapshot.settlement.bitcoin import NAME, payments_of
 from tests.support.bitcoin_model import outsider
@@ -61,8 +61,8 @@ class Coins:
         draw = self.run.random
         for account in map(self.run.id, HOLDERS):
             held = balance(self.spec, self.table, account, self.token)
-            if held < COIN or draw.random() < 0.2:
-                self.deposits.append((account, draw.randint(1, 10) * COIN))
+            if held < UNITS_PER_COIN or draw.random() < 0.2:
+                self.deposits.append((account, draw.randint(1, 10) * UNITS_PER_COIN))
             else:
                 self.nonce += 1
                 amount = held * draw.randint(1, 100) // 100
@@ -131,9 +131,9 @@ class Coins:
         """Every holder's mature coins count for it, less the fee reserves, and no others do."""
         for who in HOLDERS:
             account = self.run.id(who)
-            coins = decode_coins(self.table.get(self.spec.vault, COINS, account) or b"")
+            coins = decode_coins(self.table.get(self.spec.vault, COINS_TOPIC, account) or b"")
             held = sum(coin.value for coin in coins)
             counted = balance(self.spec, self.table, account, self.token)
             mature = max(0, held - self.immature(account))
             detail = f"{who} has {held} in coins, {mature} are mature, and {counted} count"
-            require(mature - COIN // 100 <= counted <= mature, "ownership", detail)
+            require(mature - UNITS_PER_COIN // 100 <= counted <= mature, "ownership", detail)

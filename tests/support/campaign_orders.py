@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING
 from keeper.chain.index.observation import SeenCommitment
 from keeper.common.abi import word
 from keeper.contracts.order import OnchainOrder, Order, resolve
-from keeper.snapshot.competition.bids import PAYEE, Bid, BidVector, make_vector
+from keeper.snapshot.competition.bids import PAYEE_PREFIX, Bid, BidVector, make_vector
 from keeper.snapshot.competition.order_state import OrderAward
 from keeper.snapshot.competition.state import AwardState, decode
 from tests.support.campaign_chains import HOUR
@@ -116,7 +116,7 @@ class Orders:
             return None
         for name, rebate in bids.items():
             keeper = run.chains[0].env.actor(name)
-            rows = [Bid(order, rebate), Bid(PAYEE + keeper, 0)]
+            rows = [Bid(order, rebate), Bid(PAYEE_PREFIX + keeper, 0)]
             self.vectors.append(make_vector(state.collecting, keeper, rows, bytes(32)))
         run.let_pass(1)
         self.bodies = {vector.commitment: vector.encode() for vector in self.vectors}

@@ -16,9 +16,9 @@ from keeper.contracts.records.events import unsigned
 from keeper.contracts.records.intents import orders
 from keeper.contracts.records.positions import pool_account
 from keeper.contracts.records.vault import exits, queued_leaves
-from keeper.snapshot.breaker_levels import GRADED
-from keeper.snapshot.clearing.veto import STOP
-from keeper.snapshot.competition.decisions import HEALED
+from keeper.snapshot.breaker_levels import GRADED_TOPIC
+from keeper.snapshot.clearing.veto import STOP_TYPE_HASH
+from keeper.snapshot.competition.decisions import HEALED_TYPE_HASH
 from keeper.snapshot.decisions import Decision
 from tests.support.campaign_chains import CAP, HOUR
 from tests.support.campaign_invariants import require
@@ -31,13 +31,13 @@ if TYPE_CHECKING:
 NOTICE_S = HOUR
 """After its first use a stolen key works no longer than this on a chain that makes blocks."""
 TYPED = {
-    "Award": (leaves.AWARD, "Awards"),
+    "Award": (leaves.AWARD_LEAF, "Awards"),
     "BreakerChange": (leaves.BREAKER_CHANGE, "Breaker"),
-    "Credit": (leaves.CREDIT, "Perps"),
+    "Credit": (leaves.CREDIT_LEAF, "Perps"),
     "FlowOutcome": (leaves.FLOW_OUTCOME, "Escrow"),
-    "Penalty": (leaves.PENALTY, "Bonds"),
-    "Release": (leaves.RELEASE, "Vault"),
-    "Transfer": (leaves.TRANSFER, "Vault"),
+    "Penalty": (leaves.PENALTY_LEAF, "Bonds"),
+    "Release": (leaves.RELEASE_LEAF, "Vault"),
+    "Transfer": (leaves.TRANSFER_LEAF, "Vault"),
 }
 KINDS = (*TYPED, "Attestation", "Filled", "Stay", "Stop", "Unfilled")
 
@@ -150,7 +150,7 @@ class Thief:
         if kind == "Credit":
             last = chain.env.call("Perps", "credit", fields["account"]).value[1]
         elif kind == "BreakerChange":
-            topics = (GRADED, fields["scope"], fields["action"].to_bytes(32, "big"))
+            topics = (GRADED_TOPIC, fields["scope"], fields["action"].to_bytes(32, "big"))
             last = unsigned(chain.table.get(chain.env.at["Breaker"], *topics) or b"", 1)
         else:
             last = self.run.random.getrandbits(40)
@@ -178,14 +178,14 @@ class Thief:
         if kind == "Stay":
             account, ready = draw.choice([*exits(chain.spec, chain.table), (bytes(32), 0)])
             credit = (account, 1, ready, 0)
-            leaf = leaves.CREDIT.leaf(NETWORK, self.epoch, *where, *credit)
+            leaf = leaves.CREDIT_LEAF.leaf(NETWORK, self.epoch, *where, *credit)
             return self._send(at, kind, name, leaf, (*where, *credit))
         if kind == "Stop":
             fields = (draw.choice([*queued_leaves(chain.table, vault), *fields]),)
-            event = abi_hash(("bytes32", "bytes32"), (STOP, *fields))
+            event = abi_hash(("bytes32", "bytes32"), (STOP_TYPE_HASH, *fields))
         elif kind == "Attestation":
             name, where = "Awards", (chain.spec.id, env.at["Awards"])
-            event = abi_hash(("bytes32", "bytes32"), (HEALED, *fields))
+            event = abi_hash(("bytes32", "bytes32"), (HEALED_TYPE_HASH, *fields))
         elif open_orders := list(orders(chain.spec, chain.table)):
             order, payee = draw.choice(open_orders), env.actor("thief")
             name, where = "Intents", (other.spec.id, other.env.at["Intents"])
@@ -195,7 +195,7 @@ class Thief:
                 event = filled_event(order.id, order.data_hash, word(payee))
         else:
             return False
-        leaf = leaves.ATTESTATION.leaf(NETWORK, self.epoch, *where, event)
+        leaf = leaves.ATTESTATION_LEAF.leaf(NETWORK, self.epoch, *where, event)
         accepted = self._send(at, kind, name, leaf, fields)
         if accepted and name == "Intents":
             run.orders.stolen(fields[0])
@@ -223,7 +223,7 @@ class Thief:
         place = (NETWORK, epoch, run.chains[at].spec.id, run.chains[at].env.at["Committee"])
         change = (epoch + 1, x_of(group_key(999)), keccak(b"thief"), keccak(b"seats"), 2**40)
         leaf = leaves.COMMITTEE_CHANGE.leaf(*place, *change)
-        other = leaves.REVOCATION.leaf(*place, epoch)
+        other = leaves.REVOCATION_LEAF.leaf(*place, epoch)
         *finality, _ = run.council.votes(epoch, 10**9, merkle_root((leaf, other)))
         seal = make_seal(group_key(self.epoch), epoch, 10**9, merkle_root((leaf, other)))
         words = [(number.to_bytes(32, "big"),) * 2 for number in seal[3:]]

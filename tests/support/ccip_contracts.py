@@ -28,7 +28,7 @@ from keeper.common.units import ChainId, symbol
 from keeper.settings.keys import address_of
 from tests.support.anvil import chain_of
 from tests.support.hyperlane_contracts import Site
-from tests.support.policy_contracts import AAVE, ZERO, Contract, EvmHarness, package
+from tests.support.policy_contracts import AAVE, ZERO_ADDRESS, Contract, EvmHarness, package
 
 CCIP = "@chainlink/contracts-ccip@2.0.0"
 WETH = "artifacts/contracts/dependencies/weth/WETH9.sol/WETH9.json"
@@ -182,7 +182,7 @@ async def _locking(end: End) -> None:
     token = parts["token"] = await harness.token("USDC", DECIMALS)
     box = parts["box"] = await harness.deploy(*artifact("erc20_lock_box"), token.address)
     pool = parts["pool"] = await harness.deploy(
-        *artifact("lock_release_token_pool"), token.address, DECIMALS, ZERO,
+        *artifact("lock_release_token_pool"), token.address, DECIMALS, ZERO_ADDRESS,
         parts["proxy"].address, parts["router"].address, box.address,
     )  # fmt: skip
     await box.tx("applyAuthorizedCallerUpdates", ([pool.address], []))
@@ -191,12 +191,12 @@ async def _locking(end: End) -> None:
 async def _minting(end: End) -> None:
     """A token that its pool mints when it arrives here."""
     parts, harness = end.parts, end.site.harness
-    named = ("USDC", "USDC", 0, 0, ZERO, DECIMALS, harness.me)
+    named = ("USDC", "USDC", 0, 0, ZERO_ADDRESS, DECIMALS, harness.me)
     token = parts["token"] = await harness.deploy(
         *artifact("cross_chain_token"), named, harness.me, harness.me
     )
     pool = parts["pool"] = await harness.deploy(
-        *artifact("burn_mint_token_pool"), token.address, DECIMALS, ZERO,
+        *artifact("burn_mint_token_pool"), token.address, DECIMALS, ZERO_ADDRESS,
         parts["proxy"].address, parts["router"].address,
     )  # fmt: skip
     await token.tx("grantMintAndBurnRoles", pool.address)

@@ -19,7 +19,7 @@ from typing import Any
 from eth_abi.abi import encode
 
 from keeper.chain.index.observation import ObservationBody, SeenCommitment, SeenHead, SeenPrice
-from keeper.chain.index.table import EMPTY, IndexedLog, Table
+from keeper.chain.index.table import EMPTY_TABLE, IndexedLog, Table
 from keeper.common.hashing import keccak, type_hash
 from keeper.common.units import ChainId, ceil_div, symbol
 from keeper.contracts.records.positions import (
@@ -86,9 +86,9 @@ def _spec(chain: ChainId) -> ChainSpec:
 
 
 NETWORK = NetworkSpec(
-    NETWORK_ID, GENESIS_MS, 500, A, (_spec(A), _spec(B)), generation=network.SECONDS
+    NETWORK_ID, GENESIS_MS, 500, A, (_spec(A), _spec(B)), generation=network.GENERATION_2
 )
-FIRST_NETWORK = replace(NETWORK, generation=network.BLOCKS)
+FIRST_NETWORK = replace(NETWORK, generation=network.GENERATION_1)
 """The same with contracts of the first release, which count blocks."""
 HOUSE = pool_account(NETWORK, B)
 INSURANCE = system_account(NETWORK, SystemAccount.INSURANCE)
@@ -115,7 +115,7 @@ class ModelChain:
     a_second: int | Fraction = 2  # blocks made in a second: as many as views
     halted_s: int = 0  # seconds that passed without blocks
     number: int = 1
-    table: Table = EMPTY
+    table: Table = EMPTY_TABLE
     heads: dict[int, tuple[bytes, Table]] = field(default_factory=dict)
     balances: dict[tuple[bytes, bytes], int] = field(default_factory=dict)
     held: dict[bytes, int] = field(default_factory=dict)

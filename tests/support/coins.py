@@ -17,7 +17,7 @@ from keeper.common.hashing import keccak
 from keeper.common.store import Store
 from keeper.common.units import BlockNumber, ChainId, Timestamp, Wei, symbol
 from keeper.contracts.records.committee import EPOCH_INSTALLED
-from keeper.contracts.records.vault import WITHDRAW_REQUESTED
+from keeper.contracts.records.vault import WITHDRAW_REQUESTED_TOPIC
 from keeper.devnet.litecoind import find_litecoind
 from keeper.settings.network import ChainSpec, Token
 from p2p.frost.aggregate import Signature, aggregate
@@ -72,7 +72,7 @@ class Hub:
         self, account: bytes, token: bytes, amount: int, to: bytes, nonce: int, at: int
     ) -> None:
         data = amount.to_bytes(32, "big") + word(to) + nonce.to_bytes(32, "big")
-        self.say(b"\x0f" * 20, (WITHDRAW_REQUESTED, account, word(token)), data, at)
+        self.say(b"\x0f" * 20, (WITHDRAW_REQUESTED_TOPIC, account, word(token)), data, at)
 
     # the port, as far as it is asked
 

@@ -113,7 +113,7 @@ def prepared(evm: Evm, operators: int = 4) -> ContractEnv:
 def awarded(env: ContractEnv, task: bytes, **changes: Any) -> tuple[dict[str, Any], Sealed, bytes]:
     """Return (fields, seal, leaf) of an award under a root of 16 leaves."""
     fields = award_fields(env, task=task, **changes)
-    leaf = leaves.AWARD.leaf(*env.place("Awards"), **fields)
+    leaf = leaves.AWARD_LEAF.leaf(*env.place("Awards"), **fields)
     return fields, env.seal(leaf, *FILLER), leaf
 
 
@@ -194,7 +194,7 @@ def account_rows(evm: Evm) -> Iterator[Row]:
         "nonce": 1,
         "expiry": NEVER,
     }
-    leaf = leaves.TRANSFER.leaf(*env.place("Vault"), **move)
+    leaf = leaves.TRANSFER_LEAF.leaf(*env.place("Vault"), **move)
     yield Row("Vault.transfer", bring(env, "Vault", "transfer", leaf, move).gas)
     ask = ("Perps", "request_credit", 0, 4_000 * USD)
     yield Row("Perps.request_credit", env.call(*ask, sender="other").gas)
@@ -204,10 +204,10 @@ def account_rows(evm: Evm) -> Iterator[Row]:
         "nonce": 2,
         "expiry": NEVER,
     }
-    leaf = leaves.CREDIT.leaf(*env.place("Perps"), **credit)
+    leaf = leaves.CREDIT_LEAF.leaf(*env.place("Perps"), **credit)
     yield Row("Perps.apply_credit", bring(env, "Perps", "apply_credit", leaf, credit).gas)
     credit["nonce"] = 3
-    leaf = leaves.CREDIT.leaf(*env.place("Perps"), **credit)
+    leaf = leaves.CREDIT_LEAF.leaf(*env.place("Perps"), **credit)
     renewed = bring(env, "Perps", "apply_credit", leaf, credit)
     yield Row("Perps.apply_credit: renewal", renewed.gas)
     for closes, name in ((False, "to grow: two markets held"), (True, "to close")):
@@ -236,7 +236,7 @@ def withdrawal(env: ContractEnv, nonce: int) -> tuple[Receipt, Receipt]:
         "nonce": nonce,
         "expiry": NEVER,
     }
-    leaf = leaves.RELEASE.leaf(*env.place("Vault"), **fields)
+    leaf = leaves.RELEASE_LEAF.leaf(*env.place("Vault"), **fields)
     return asked, bring(env, "Vault", "release", leaf, fields)
 
 
@@ -353,7 +353,7 @@ def committee_rows(evm: Evm) -> Iterator[Row]:
     fields, sigs = voted(keccak(b"root"), signers=quorum)
     kept = env.call("Snapshots", "ensure_votes", *fields, sigs)
     yield Row("Snapshots.ensure_votes, n = 64", kept.gas, MAX_UINT)
-    revocation = leaves.REVOCATION.leaf(*env.place("Committee"), EPOCH)
+    revocation = leaves.REVOCATION_LEAF.leaf(*env.place("Committee"), EPOCH)
     words = voted(merkle_root((revocation, filler)), signers=quorum)
     revoked = env.call("Committee", "revoke", *words, (filler,), EPOCH)
     yield Row("Committee.revoke, n = 64", revoked.gas, MAX_UINT)
@@ -388,7 +388,7 @@ def intent_rows(evm: Evm) -> Iterator[Row]:
     filled = env.call("Intents", "fill", order, data, word(payee), sender="filler")
     yield Row("Intents.fill", filled.gas)
     attested = filled_event(order, keccak(data), word(payee))
-    leaf = leaves.ATTESTATION.leaf(*env.place("Intents"), attested)
+    leaf = leaves.ATTESTATION_LEAF.leaf(*env.place("Intents"), attested)
     claimed = bring(env, "Intents", "claim", leaf, {"order": order, "payee": payee})
     yield Row("Intents.claim", claimed.gas)
 

@@ -350,7 +350,7 @@ class ContractEnv:
     def attest(self, name: str, type_string: str, word: bytes) -> bytes:
         """Return the attestation leaf of an event with one 32-byte field."""
         event = abi_hash(("bytes32", "bytes32"), (type_hash(type_string), word))
-        return leaves.ATTESTATION.leaf(*self.place(name), event_hash=event)
+        return leaves.ATTESTATION_LEAF.leaf(*self.place(name), event_hash=event)
 
 
 def keep_root(env: ContractEnv, sealed: Sealed, operators: int = 3) -> Sealed:
@@ -445,7 +445,7 @@ def back_house(
     """Give credit to the venue's liquidity pool, as keepers do based on its equity."""
     house = env.call("Perps", "house").value
     fields = (house, limit, nonce, expiry)
-    leaf = leaves.CREDIT.leaf(*env.place("Perps"), *fields)
+    leaf = leaves.CREDIT_LEAF.leaf(*env.place("Perps"), *fields)
     sealed = env.seal(leaf)
     return env.call("Perps", "apply_credit", sealed.seal, sealed.proof(leaf), *fields)
 
@@ -468,7 +468,7 @@ def penalise(env: ContractEnv, *, votes: bool = True, **changes: Any) -> Receipt
         "expiry": env.now + 99,
         **changes,
     }
-    leaf = leaves.PENALTY.leaf(*env.place("Bonds"), **fields)
+    leaf = leaves.PENALTY_LEAF.leaf(*env.place("Bonds"), **fields)
     sealed = keep_root(env, env.seal(leaf)) if votes else env.seal(leaf)
     return env.call("Bonds", "penalise", sealed.seal, sealed.proof(leaf), *fields.values())
 
@@ -514,7 +514,7 @@ def give_credit(env: ContractEnv, who: str, limit: int, *, expiry: int = NEVER) 
     asked = env.call("Perps", "request_credit", 0, limit, sender=who)
     nonce = env.events(asked, "Perps", "CreditRequested")[0]["nonce"]
     account = account_id(env.actor(who))
-    leaf = leaves.CREDIT.leaf(
+    leaf = leaves.CREDIT_LEAF.leaf(
         *env.place("Perps"), account=account, limit=limit, nonce=nonce, expiry=expiry
     )
     sealed = env.seal(leaf)
@@ -627,7 +627,7 @@ def award_tuple(fields: dict[str, Any]) -> tuple[Any, ...]:
 def seal_award(env: ContractEnv, fields: dict[str, Any], **options: Any) -> tuple[Sealed, bytes]:
     """Return a sealed award and its leaf."""
     epoch = options.get("epoch", EPOCH)
-    leaf = leaves.AWARD.leaf(*env.place("Awards", epoch), **fields)
+    leaf = leaves.AWARD_LEAF.leaf(*env.place("Awards", epoch), **fields)
     return env.seal(leaf, **options), leaf
 
 

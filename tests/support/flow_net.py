@@ -23,9 +23,9 @@ from keeper.contracts.calls import BY_VOTES, decision_call, decision_call_by_vot
 from keeper.contracts.leaves import header_leaf
 from keeper.contracts.port import Call
 from keeper.margin.breaker import BreakerLevel, RestrictedAction, chain_scope
-from keeper.settings.network import SECONDS, ChainSpec, Feed, NetworkSpec, Token
+from keeper.settings.network import GENERATION_2, ChainSpec, Feed, NetworkSpec, Token
 from keeper.settings.parameters import Parameters
-from keeper.snapshot.breaker_levels import GRADED
+from keeper.snapshot.breaker_levels import GRADED_TOPIC
 from keeper.snapshot.decisions import AttachedObservation, CutBlock, Decision, DecisionRule
 from keeper.snapshot.derive import EpochSetting, MissingInputs, Snapshot, derive, genesis
 from keeper.snapshot.settlement.attest import AttestationRule
@@ -134,7 +134,7 @@ class Net:
         self.parameters = Parameters.devnet([spec.id for spec in specs])
         rules = self.parameters.encode()
         self.spec = NetworkSpec(
-            NETWORK, self.start_ms, 500, specs[0].id, tuple(specs), rules, generation=SECONDS
+            NETWORK, self.start_ms, 500, specs[0].id, tuple(specs), rules, generation=GENERATION_2
         )
         self.members = tuple(bytes([100 + i]) * 20 for i in range(4))
         self.snapshot: Snapshot = genesis(self.setting)
@@ -206,7 +206,7 @@ class Net:
         scope, action = chain_scope(chains[at].id), int(RestrictedAction.SIGN).to_bytes(32, "big")
         data = b"".join(number.to_bytes(32, "big") for number in (int(level), 1, 0))
         self.tables[at] = self.tables[at].apply(
-            [IndexedLog(BREAKER, (GRADED, scope, action), data)]
+            [IndexedLog(BREAKER, (GRADED_TOPIC, scope, action), data)]
         )
         self.mine(LAG + 1)
 

@@ -5,7 +5,7 @@ from collections.abc import Callable
 
 from p2p.frost.group import SECP256K1_GROUP
 from p2p.frost.keys import GroupKey, KeyShare, make_shares
-from p2p.frost.suite import TR, Identifier, Suite
+from p2p.frost.suite import TAPROOT_SUITE, Identifier, Suite
 
 
 def seeded(seed: object) -> Callable[[int], bytes]:
@@ -22,7 +22,7 @@ def seeded(seed: object) -> Callable[[int], bytes]:
 def deal(
     min_signers: int,
     max_signers: int,
-    suite: Suite = TR,
+    suite: Suite = TAPROOT_SUITE,
     seed: object = 0,
     coefficients: list[int] | None = None,
     identifiers: list[int] | None = None,

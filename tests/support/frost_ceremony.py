@@ -12,7 +12,7 @@ from p2p.frost.ceremony import Ceremony, CeremonyTiming
 from p2p.frost.dkg import CeremonyFault
 from p2p.frost.keys import KeyShare
 from p2p.frost.secret import Secret
-from p2p.frost.suite import TR, Suite
+from p2p.frost.suite import TAPROOT_SUITE, Suite
 from p2p.frost.transcript import CeremonyMessage, CeremonyTerms, Recovery
 from tests.support.frost import seeded
 
@@ -34,7 +34,7 @@ class Ceremonies:
     min_signers: int
     max_signers: int
     seed: int = 0
-    suite: Suite = TR
+    suite: Suite = TAPROOT_SUITE
     wire: Wire = honest
     down: set[int] = field(default_factory=set)
     byzantine_members: set[int] = field(default_factory=set)

@@ -26,7 +26,7 @@ from keeper.guard.lending import LendingChain
 from keeper.guard.protection import Protection, ProtectionState, assess
 from keeper.guard.rescue import AUTO, GuardSettings, RescueMethod, RescueState
 from keeper.node.dashboard.formatting import short
-from keeper.node.monitoring.alerts import KINDS, Urgency
+from keeper.node.monitoring.alerts import ALERT_KINDS, Urgency
 from keeper.transactions.request import Intent, TaskState
 from tests.support.guard_memory import GWEI, GuardEnv, KeptStore, now
 
@@ -186,7 +186,9 @@ class Run:
         if pending and status.protection.state is ProtectionState.PROTECTED:
             self.violations.add("green in danger")
         if now() - max(min(since), env.up_since) > ALERT_S:
-            urgent = [name for name in env.raised() if KINDS[name.split()[0]].state is Urgency.ACT]
+            urgent = [
+                name for name in env.raised() if ALERT_KINDS[name.split()[0]].state is Urgency.ACT
+            ]
             if not any(name.endswith(short(owner)) for name in urgent):
                 self.violations.add("no alert")
             if env.verdict is Urgency.FINE:

@@ -24,7 +24,7 @@ from keeper.common.hashing import keccak
 from keeper.common.units import ChainId, symbol
 from keeper.settings.keys import address_of
 from tests.support.anvil import chain_of
-from tests.support.policy_contracts import ZERO, Contract, EvmHarness, package
+from tests.support.policy_contracts import ZERO_ADDRESS, Contract, EvmHarness, package
 
 PACKAGE = "@hyperlane-xyz/core@5.11.5"
 USDC = symbol("USDC")
@@ -144,8 +144,10 @@ async def bridged(binary: Path) -> AsyncIterator[Bridged]:
             *factory("HypERC20Collateral"), token.address, here.parts["mailbox"].address
         )
         minted = await there.harness.deploy(*factory("HypERC20"), 6, there.parts["mailbox"].address)
-        await locked.tx("initialize", ZERO, ZERO, here.harness.me)
-        await minted.tx("initialize", 0, "hypUSDC", "hypUSDC", ZERO, ZERO, there.harness.me)
+        await locked.tx("initialize", ZERO_ADDRESS, ZERO_ADDRESS, here.harness.me)
+        await minted.tx(
+            "initialize", 0, "hypUSDC", "hypUSDC", ZERO_ADDRESS, ZERO_ADDRESS, there.harness.me
+        )
         await locked.tx("enrollRemoteRouter", CHAINS[1], minted.raw.rjust(32, b"\0"))
         await minted.tx("enrollRemoteRouter", CHAINS[0], locked.raw.rjust(32, b"\0"))
         ends = [

@@ -7,7 +7,7 @@ from keeper.common.abi import word
 from keeper.common.hashing import keccak
 from keeper.contracts.order import Order
 from keeper.contracts.records.intents import RESOLVED
-from keeper.snapshot.competition.bids import PAYEE
+from keeper.snapshot.competition.bids import PAYEE_PREFIX
 from keeper.snapshot.competition.order_state import OrderAuctions
 from keeper.snapshot.decisions import Decision
 from tests.support.clearing_model import NETWORK, USD, A, B, ClearingEnv, address
@@ -78,7 +78,7 @@ class OrderEnv(ClearingEnv):
         """Run one round in which each keeper offers its rebate for all these orders."""
         self.auction(
             {
-                keeper: dict.fromkeys(orders, rebate) | {PAYEE + payee(keeper): 0}
+                keeper: dict.fromkeys(orders, rebate) | {PAYEE_PREFIX + payee(keeper): 0}
                 for keeper, rebate in rebates.items()
             }
         )

@@ -10,7 +10,7 @@ import typer
 
 from keeper.cli.main import app
 from keeper.common.reasons import TEXTS
-from keeper.node.monitoring.alerts import KINDS, Urgency
+from keeper.node.monitoring.alerts import ALERT_KINDS, Urgency
 
 EVERYWHERE = ("help", "home", "as_json", "install_completion", "show_completion")
 """Options that the page's first lines explain."""
@@ -145,7 +145,7 @@ def metrics() -> str:
         "|---|---|---|---|---|",
         *(
             f"| `{name}` | {kind.state} | {kind.title} | {kind.resolved} | {kind.quiet_s:.0f} |"
-            for name, kind in KINDS.items()
+            for name, kind in ALERT_KINDS.items()
             if kind.state in (Urgency.ACT, Urgency.SOON)
         ),
         "",

@@ -19,9 +19,9 @@ from web3 import Web3
 
 from keeper.common.errors import UnreachableError
 from keeper.devnet import packages
-from keeper.devnet.contract_harness import MAX_UINT, ZERO, Contract, ContractHarness, linked
+from keeper.devnet.contract_harness import MAX_UINT, ZERO_ADDRESS, Contract, ContractHarness, linked
 
-__all__ = ["MAX_UINT", "ZERO", "Contract"]
+__all__ = ["MAX_UINT", "ZERO_ADDRESS", "Contract"]
 CACHE = Path(__file__).resolve().parents[2] / ".cache" / "npm"
 PACKAGES = {
     "@aave/core-v3@1.19.3": "a7bd560885fa804a5233ceb8f9c4da4ef3336246590b6f35e4eaedef044a8679",
@@ -172,7 +172,7 @@ async def deploy_aave(harness: EvmHarness) -> Aave:
     for role in ("addPoolAdmin", "addEmergencyAdmin", "addAssetListingAdmin", "addRiskAdmin"):
         await acl.tx(role, harness.me)
     oracle = await harness.make(
-        AAVE, _aave("misc/AaveOracle.sol"), book.address, [], [], ZERO, ZERO, 10**8
+        AAVE, _aave("misc/AaveOracle.sol"), book.address, [], [], ZERO_ADDRESS, ZERO_ADDRESS, 10**8
     )
     await book.tx("setPriceOracle", oracle.address)
     await book.tx("setPoolImpl", pool.address)
@@ -210,7 +210,7 @@ async def list_reserve(
     entry = (
         parts["AToken"].address, parts["StableDebtToken"].address,
         parts["VariableDebtToken"].address, decimals, parts["rates"].address, token.address,
-        harness.me, ZERO, "a", "a", "v", "v", "s", "s", b"",
+        harness.me, ZERO_ADDRESS, "a", "a", "v", "v", "s", "s", b"",
     )  # fmt: skip
     await aave.configurator.tx("initReserves", [entry])
     await aave.configurator.tx("configureReserveAsCollateral", token.address, *bps)
@@ -235,7 +235,7 @@ async def deploy_uniswap(harness: EvmHarness, weth: str) -> Uniswap:
         await harness.make(PERIPHERY, f"{base}/{path}", factory.address, weth, *more)
         for path, *more in (
             ("SwapRouter.sol/SwapRouter.json",),
-            ("NonfungiblePositionManager.sol/NonfungiblePositionManager.json", ZERO),
+            ("NonfungiblePositionManager.sol/NonfungiblePositionManager.json", ZERO_ADDRESS),
             ("lens/QuoterV2.sol/QuoterV2.json",),
         )
     ]

@@ -7,11 +7,11 @@ import trio
 from keeper.common.hashing import keccak
 from keeper.common.units import ChainId, symbol
 from keeper.contracts import encode_call
-from keeper.contracts.leaves import CREDIT
+from keeper.contracts.leaves import CREDIT_LEAF
 from keeper.devnet.chains import Anvil
 from keeper.devnet.deploy import NewMarket, account_id, deploy_chain
 from keeper.devnet.drill.forks import constant_code
-from keeper.settings.network import SECONDS, ChainSpec, NetworkSpec
+from keeper.settings.network import GENERATION_2, ChainSpec, NetworkSpec
 from keeper.settings.parameters import Parameters
 from keeper.transactions.batch_sender import BatchCall, BatchSender, broadcast
 
@@ -46,7 +46,7 @@ async def deploy(
     block = await anvils[HUB].rpc.call("eth_getBlockByNumber", ["0x1", False])
     genesis_ms = int(block["timestamp"], 16) * 1000
     return NetworkSpec(
-        NETWORK, genesis_ms, 500, HUB, tuple(specs), parameters.encode(), 1, generation=SECONDS
+        NETWORK, genesis_ms, 500, HUB, tuple(specs), parameters.encode(), 1, generation=GENERATION_2
     )
 
 
@@ -59,7 +59,7 @@ def contract(spec: ChainSpec, name: str) -> bytes:
 def credit(spec: ChainSpec, account: bytes, limit: int) -> BatchCall:
     """Return the call that grants a credit under a root of this one decision."""
     perps = contract(spec, "Perps")
-    leaf = CREDIT.leaf(
+    leaf = CREDIT_LEAF.leaf(
         NETWORK, 1, spec.id, perps, account=account, limit=limit, nonce=1, expiry=2**40
     )
     return BatchCall(

@@ -10,7 +10,7 @@ from keeper.route.pools import (
     ConstantSum,
     Pool,
     Problem,
-    Weighted,
+    WeightedPool,
     arbitrage,
     liquidation,
 )
@@ -32,7 +32,7 @@ def two_pools() -> Problem:
 
 def three_pools() -> Problem:
     """CFMMRouter.jl, examples/arbitrage.jl: as above, and a weighted pool."""
-    weighted = Weighted((0, 1), (1e4, 2e4), (0.4, 0.6), 1.0)
+    weighted = WeightedPool((0, 1), (1e4, 2e4), (0.4, 0.6), 1.0)
     return arbitrage((1.0, 1.0), (*two_pools().pools, weighted))
 
 
@@ -58,7 +58,7 @@ def five_markets() -> Problem:
     return arbitrage(
         (1.5, 10.0, 2.0, 3.0),
         (
-            Weighted((0, 1, 2, 3), (4.0,) * 4, (4.0, 3.0, 2.0, 1.0), 0.998),
+            WeightedPool((0, 1, 2, 3), (4.0,) * 4, (4.0, 3.0, 2.0, 1.0), 0.998),
             ConstantProduct((0, 1), (10.0, 1.0), 0.997),
             ConstantProduct((1, 2), (1.0, 5.0), 0.997),
             ConstantProduct((2, 3), (40.0, 50.0), 0.997),
@@ -73,7 +73,7 @@ def five_assets() -> Problem:
         4,
         (2.0, 1.0, 3.0, 5.0, 10.0),
         (
-            Weighted((0, 1, 2, 3, 4), (4.0,) * 5, (5.0, 4.0, 3.0, 2.0, 1.0), 0.998),
+            WeightedPool((0, 1, 2, 3, 4), (4.0,) * 5, (5.0, 4.0, 3.0, 2.0, 1.0), 0.998),
             ConstantProduct((0, 1), (10.0, 1.0), 0.997),
             ConstantProduct((2, 3), (1.0, 5.0), 0.997),
             ConstantProduct((3, 4), (40.0, 50.0), 0.997),
@@ -88,7 +88,7 @@ def two_assets(tendered: float) -> Problem:
         (0.0, 0.0, 1.0),
         (tendered, 0.0, 0.0),
         (
-            Weighted((0, 1, 2), (3.0, 0.2, 1.0), (3.0, 2.0, 1.0), 0.98),
+            WeightedPool((0, 1, 2), (3.0, 0.2, 1.0), (3.0, 2.0, 1.0), 0.98),
             ConstantProduct((0, 1), (10.0, 1.0), 0.99),
             ConstantProduct((1, 2), (1.0, 10.0), 0.96),
             ConstantProduct((0, 2), (20.0, 50.0), 0.97),
@@ -108,7 +108,7 @@ def network(pools: int, tokens: int, seed: int, kinds: int = 2) -> Problem:
         first, second = map(int, rng.choice(tokens, 2, replace=False))
         one, two = map(float, rng.uniform(100, 200, 2))
         if place % kinds:
-            made.append(Weighted((first, second), (one, two), (0.8, 0.2), 0.997))
+            made.append(WeightedPool((first, second), (one, two), (0.8, 0.2), 0.997))
         else:
             made.append(ConstantProduct((first, second), (one, two), 0.997))
     return arbitrage(tuple(map(float, rng.uniform(0.5, 1.5, tokens))), tuple(made))
@@ -126,7 +126,7 @@ def bridged(seed: int) -> Problem:
         one = float(rng.uniform(100, 200))
         two = one * float(rng.uniform(0.8, 1.25))
         if place % 2:
-            made.append(Weighted((first, second), (4 * one, two), (0.8, 0.2), 0.997))
+            made.append(WeightedPool((first, second), (4 * one, two), (0.8, 0.2), 0.997))
         else:
             made.append(ConstantProduct((first, second), (one, two), 0.997))
     for _ in range(int(rng.integers(4, 16))):

@@ -8,7 +8,7 @@ from eth_account import Account
 from eth_account.messages import encode_typed_data
 
 from keeper.common.hashing import keccak
-from keeper.devnet.contract_harness import ZERO, Contract, ContractHarness
+from keeper.devnet.contract_harness import ZERO_ADDRESS, Contract, ContractHarness
 from keeper.devnet.packages import package
 from tests.support.lending import CACHE
 
@@ -28,7 +28,17 @@ async def deploy_safe(harness: ContractHarness, owners: Sequence[int]) -> Contra
     proxy = await make("proxies/SafeProxy", singleton.address)
     safe = Contract(harness, proxy.address, singleton.abi)
     people = [harness.people[owner] for owner in owners]
-    await safe.tx("setup", people, len(people), ZERO, b"", handler.address, ZERO, 0, ZERO)
+    await safe.tx(
+        "setup",
+        people,
+        len(people),
+        ZERO_ADDRESS,
+        b"",
+        handler.address,
+        ZERO_ADDRESS,
+        0,
+        ZERO_ADDRESS,
+    )
     await harness.anvil.rpc.call("anvil_impersonateAccount", [safe.address])
     await harness.anvil.rpc.call("anvil_setBalance", [safe.address, hex(10**20)])
     return safe

@@ -7,7 +7,7 @@ from eth_abi.abi import encode as abi_encode
 
 from keeper.chain.index import observation
 from keeper.chain.index.observation import ObservationBody, SeenHead, SeenPrice
-from keeper.chain.index.table import EMPTY, IndexedLog, Table
+from keeper.chain.index.table import EMPTY_TABLE, IndexedLog, Table
 from keeper.common.hashing import keccak
 from keeper.common.units import ChainId, symbol
 from keeper.settings.network import ChainSpec, Feed, NetworkSpec, Token
@@ -58,7 +58,7 @@ class MemoryTables:
 
     def add(self, number: int, logs: Sequence[IndexedLog]) -> SeenHead:
         """Append a block to the chain and return how an observer names it."""
-        before = self.blocks[number - 1][1] if number - 1 in self.blocks else EMPTY
+        before = self.blocks[number - 1][1] if number - 1 in self.blocks else EMPTY_TABLE
         block_hash = keccak(b"block" + number.to_bytes(8, "big"))
         self.blocks[number] = (block_hash, before.apply(logs))
         return self.head(number)

@@ -6,7 +6,7 @@ from coincurve import PrivateKey
 
 from keeper.common.hashing import keccak
 from keeper.common.merkle import Proofs, merkle_proof, merkle_root
-from keeper.contracts.leaves import HEADER, seal_message
+from keeper.contracts.leaves import HEADER_LEAF_TYPE, seal_message
 from keeper.flows.standing.margin_table import (
     AccountOwner,
     MarginRow,
@@ -49,7 +49,7 @@ def _sealed(row: MarginRow, leaves: tuple[bytes, ...]) -> SealedFact:
     zero, counts = bytes(32), (0, 0, 0, len(leaves))
     values = (1, EPOCH, VIEW, VIEW, *(zero,) * 5, merkle_root(leaves), zero, *counts)
     header = Struct(HEADER_TYPE, values)
-    top = Struct(HEADER, (NETWORK, EPOCH, VIEW, header.hash()))
+    top = Struct(HEADER_LEAF_TYPE, (NETWORK, EPOCH, VIEW, header.hash()))
     decided = [top.leaf(), keccak(b"a decision")]
     root = merkle_root(decided)
     seal = COMMITTEE.sign_schnorr(seal_message(NETWORK, EPOCH, VIEW, root))

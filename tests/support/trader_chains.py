@@ -19,7 +19,7 @@ from keeper.devnet.chains import mnemonic_key
 from keeper.devnet.deploy import NewMarket, account_id, deploy_chain, install_committee
 from keeper.flows.client import Client
 from keeper.flows.client.connection import ContractCall
-from keeper.settings.network import SECONDS, ChainSpec, NetworkSpec
+from keeper.settings.network import GENERATION_2, ChainSpec, NetworkSpec
 from keeper.settings.parameters import Parameters
 from keeper.transactions.batch_sender import BatchSender
 from tests.support.anvil import chain_of
@@ -48,7 +48,9 @@ async def _deploy(
     await install_committee(
         wallets, specs, epoch=1, group_key=group_key, config=b"\x01" * 32, members=members()
     )
-    spec = NetworkSpec(NETWORK, 0, 500, HUB, tuple(specs), parameters.encode(), generation=SECONDS)
+    spec = NetworkSpec(
+        NETWORK, 0, 500, HUB, tuple(specs), parameters.encode(), generation=GENERATION_2
+    )
     (folder / "network.json").write_text(json.dumps(spec.to_json() | {"rpc": urls}))
     (folder / "key").write_text(KEY.hex())
     await playground.faucet(spec.chains, urls, BatchSender.account(KEY), 10_000)
@@ -120,7 +122,7 @@ class ApprovingKeeper:
     def fund_pools(self) -> None:
         for chain in self.link.venues:
             pool = pool_account(self.link.spec, chain.id)
-            self._decide(chain, "Perps", leaves.CREDIT, pool, 10**6 * USD, 1, life_s=3_600)
+            self._decide(chain, "Perps", leaves.CREDIT_LEAF, pool, 10**6 * USD, 1, life_s=3_600)
 
     def publish(self, chain_id: ChainId, dollars: int) -> None:
         chain, self.prices[chain_id] = self.link.chain(chain_id), dollars
@@ -141,7 +143,7 @@ class ApprovingKeeper:
             for log in self._new(chain, "Perps", "CreditRequested"):
                 limit, nonce = unsigned(log.data, 0), unsigned(log.data, 1)
                 self.credits.append((chain.id, limit))
-                self._decide(chain, "Perps", leaves.CREDIT, account, limit, nonce)
+                self._decide(chain, "Perps", leaves.CREDIT_LEAF, account, limit, nonce)
             for _ in self._new(chain, "Perps", "Ordered"):
                 self.publish(chain.id, self.prices[chain.id])
                 self._send(
@@ -153,4 +155,6 @@ class ApprovingKeeper:
                 to = address_at(log.data, 1)
                 if amount:
                     token = chain.tokens[0].address
-                    self._decide(chain, "Vault", leaves.RELEASE, account, token, amount, to, nonce)
+                    self._decide(
+                        chain, "Vault", leaves.RELEASE_LEAF, account, token, amount, to, nonce
+                    )

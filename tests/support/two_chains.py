@@ -18,7 +18,7 @@ from typing import Any
 
 from keeper.chain.index import observation
 from keeper.chain.index.observation import ObservationBody, SeenHead, SeenPrice
-from keeper.chain.index.table import EMPTY, IndexedLog, Table
+from keeper.chain.index.table import EMPTY_TABLE, IndexedLog, Table
 from keeper.common.hashing import keccak
 from keeper.common.merkle import merkle_proof
 from keeper.common.units import ChainId, symbol
@@ -28,9 +28,9 @@ from keeper.contracts.port import Call
 from keeper.devnet.chains import Anvil
 from keeper.devnet.deploy import NewMarket, account_id, deploy_chain, install_committee
 from keeper.node.epoch.member import rules
-from keeper.policy_runtime.auction.bid_pool import COMMIT, REVEAL, BidPool
+from keeper.policy_runtime.auction.bid_pool import COMMIT_TAG, REVEAL_TAG, BidPool
 from keeper.policy_runtime.auction.bidder import Bidder, DesiredBid, Reservation
-from keeper.settings.network import RULE_SETS, SECONDS, ChainSpec, NetworkSpec
+from keeper.settings.network import GENERATION_2, RULE_SETS, ChainSpec, NetworkSpec
 from keeper.settings.parameters import Parameters
 from keeper.snapshot.application import SnapshotApplication
 from keeper.snapshot.clearing.conservation import imbalances
@@ -85,7 +85,7 @@ class Index:
 
     anvil: Anvil
     spec: ChainSpec
-    table: Table = EMPTY
+    table: Table = EMPTY_TABLE
     next_block: int = 0
     heads: dict[tuple[int, bytes], Table] = field(default_factory=dict)
 
@@ -349,7 +349,7 @@ class TwoChains:
     def _gossip(self, frame: bytes) -> None:
         for keeper in self.keepers:
             assert keeper.bid_pool.add(frame) is None
-        if frame[:1] == REVEAL:
+        if frame[:1] == REVEAL_TAG:
             for application in self.applications:
                 application.add_body(frame[1:])
 
@@ -367,11 +367,11 @@ class TwoChains:
                 keeper.signer.sign,
             )
             assert commit is not None
-            self._gossip(COMMIT + commit.encode())
+            self._gossip(COMMIT_TAG + commit.encode())
         await self.view()
         for keeper in self.keepers:
             for body in keeper.bidder.follow(self.view_number, self.competition)[0]:
-                self._gossip(REVEAL + body)
+                self._gossip(REVEAL_TAG + body)
         await self.view()
         return self.only("Award")
 
@@ -451,7 +451,7 @@ async def two_chains(binary: Path, keepers: int) -> AsyncIterator[TwoChains]:
             tuple(specs),
             parameters.encode(),
             keepers,
-            generation=SECONDS,
+            generation=GENERATION_2,
         )
         indexes = {spec.id: Index(anvils[spec.id], spec) for spec in specs}
         made = TwoChains(indexes, network, parameters)

@@ -9,7 +9,13 @@ from dataclasses import dataclass, field
 
 from eth_abi.abi import decode, encode
 
-from keeper.bridges.hyperlane.lane import DISPATCH, PROCESSED, RECEIVED, Hyperlane, HyperlaneEnd
+from keeper.bridges.hyperlane.lane import (
+    DISPATCH_TOPIC,
+    PROCESS_ID_TOPIC,
+    RECEIVED_TOPIC,
+    Hyperlane,
+    HyperlaneEnd,
+)
 from keeper.bridges.message import HyperlaneMessage, decode_hyperlane
 from keeper.bridges.port import LaneTiming
 from keeper.chain.finality import DepthFinality
@@ -171,7 +177,7 @@ class WarpEnv:
         )
         raw = message.encode()
         self.sent[message.id] = raw
-        topics = (DISPATCH, word(end.router), to.to_bytes(32, "big"), word(there.router))
+        topics = (DISPATCH_TOPIC, word(end.router), to.to_bytes(32, "big"), word(there.router))
         frame.logs.append((end.mailbox, topics, encode(["bytes"], [raw])))
         return message.id
 
@@ -197,7 +203,7 @@ class WarpEnv:
             raise Reverted(b"delivered")
         frame.state.storage[place] = 1
         recipient, amount = message.body[12:32], int.from_bytes(message.body[32:64], "big")
-        frame.logs.append((end.mailbox, (PROCESSED, message.id), b""))
+        frame.logs.append((end.mailbox, (PROCESS_ID_TOPIC, message.id), b""))
         if not self.unpaid:
             if end.token:
                 _add(frame, end.token, end.router, -amount)
@@ -205,7 +211,7 @@ class WarpEnv:
             _add(frame, token, recipient, amount)
             topics = (TRANSFER, bytes(32), word(recipient))
             frame.logs.append((token, topics, amount.to_bytes(32, "big")))
-        topics = (RECEIVED, message.origin.to_bytes(32, "big"), word(recipient))
+        topics = (RECEIVED_TOPIC, message.origin.to_bytes(32, "big"), word(recipient))
         frame.logs.append((end.router, topics, amount.to_bytes(32, "big")))
 
     # others
@@ -215,7 +221,7 @@ class WarpEnv:
         port = self.chains[chain]
         head = await port.head()
         return list(await port.history([ENDS[chain].mailbox], port._blocks[0].header.ref.number,
-                                       head.ref, [DISPATCH]))  # fmt: skip
+                                       head.ref, [DISPATCH_TOPIC]))  # fmt: skip
 
     async def deliver(self) -> int:
         """Let a third party deliver all final dispatched messages; return their number."""

@@ -13,7 +13,7 @@ from keeper.chain.bitcoin.networks import NETWORKS
 from keeper.chain.bitcoin.transactions import BitcoinOutput, read_transaction
 from keeper.chain.bitcoin.vault import leaf_hash, tap_tweak
 from p2p.frost.group import SECP256K1_GROUP
-from p2p.frost.suite import TR
+from p2p.frost.suite import TAPROOT_SUITE
 from p2p.frost.tweak import tweaked_key
 from tests.support.shared import shared_path
 
@@ -34,7 +34,9 @@ def test_taproot_outputs_and_addresses() -> None:
         inner = bytes.fromhex(given["internalPubkey"])
         tweak = tap_tweak(inner, bytes.fromhex(root))
         assert tweak == int(case["intermediary"]["tweak"], 16)
-        output = tweaked_key(TR, SECP256K1_GROUP.decode(b"\x02" + inner), (tweak,)).raw[1:]
+        output = tweaked_key(TAPROOT_SUITE, SECP256K1_GROUP.decode(b"\x02" + inner), (tweak,)).raw[
+            1:
+        ]
         assert output.hex() == case["intermediary"]["tweakedPubkey"]
         locking = bytes.fromhex(case["expected"]["scriptPubKey"])
         assert address(BITCOIN, locking) == case["expected"]["bip350Address"]

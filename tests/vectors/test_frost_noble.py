@@ -12,7 +12,7 @@ from p2p.frost.keys import KeyShare
 from p2p.frost.round1 import SigningCommitments, SigningNonces, sorted_commitments
 from p2p.frost.round2 import SignatureShare, SigningPackage, SigningSession, sign
 from p2p.frost.secret import Secret
-from p2p.frost.suite import SUITES, TR, Identifier, Suite
+from p2p.frost.suite import SUITES, TAPROOT_SUITE, Identifier, Suite
 from tests.support.frost import deal, seeded
 from tests.support.frost_noble import Noble
 
@@ -86,7 +86,7 @@ def one_session(noble: Noble, suite: Suite, seed: int) -> tuple[bool, bool]:
 @pytest.mark.parametrize("name", sorted(SUITES))
 def test_every_share_and_signature_is_the_same(noble: Noble, name: str) -> None:
     parities = Counter(one_session(noble, SUITES[name], seed) for seed in range(SESSIONS))
-    if SUITES[name] is TR:
+    if SUITES[name] is TAPROOT_SUITE:
         assert len(parities) == 4, parities
         assert min(parities.values()) >= 20, parities
 

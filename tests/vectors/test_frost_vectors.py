@@ -15,7 +15,7 @@ from p2p.frost.keys import GroupKey, KeyShare, make_shares
 from p2p.frost.round1 import SigningCommitments, SigningNonces, sorted_commitments
 from p2p.frost.round2 import SignatureShare, SigningPackage, SigningSession, sign
 from p2p.frost.secret import Secret
-from p2p.frost.suite import ED25519, SECP256K1, TR, Identifier, Suite
+from p2p.frost.suite import ED25519, SECP256K1, TAPROOT_SUITE, Identifier, Suite
 from tests.support.frost import seeded
 from tests.support.shared import shared_path
 
@@ -23,10 +23,10 @@ SIGNING = [
     ("rfc-secp256k1", SECP256K1),
     ("rfc-ed25519", ED25519),
     ("secp256k1-vectors", SECP256K1),
-    ("secp256k1-tr-vectors", TR),
+    ("secp256k1-tr-vectors", TAPROOT_SUITE),
     ("ed25519-vectors", ED25519),
 ]
-PREFIXES = [("secp256k1", SECP256K1), ("secp256k1-tr", TR), ("ed25519", ED25519)]
+PREFIXES = [("secp256k1", SECP256K1), ("secp256k1-tr", TAPROOT_SUITE), ("ed25519", ED25519)]
 
 
 def load(name: str) -> dict[str, Any]:
@@ -174,7 +174,9 @@ def test_bip340_verification() -> None:
         message, raw = bytes.fromhex(row["message"]), bytes.fromhex(row["signature"])
         try:
             key = SECP256K1_GROUP.decode(b"\x02" + bytes.fromhex(row["public key"]))
-            accepted = verify_signature(TR, key, message, Signature.decode(TR, raw))
+            accepted = verify_signature(
+                TAPROOT_SUITE, key, message, Signature.decode(TAPROOT_SUITE, raw)
+            )
         except ValueError:
             accepted = False
         assert accepted == (row["verification result"] == "TRUE"), row
@@ -190,4 +192,6 @@ def test_bip340_signing_keys() -> None:
         # Our verifier accepts coincurve's BIP340 signature.
         aux, digest = bytes.fromhex(row["aux_rand"]), b"\x05" * 32
         signed = coincurve.PrivateKey(secret.reveal()).sign_schnorr(digest, aux)
-        assert verify_signature(TR, point, digest, Signature.decode(TR, signed))
+        assert verify_signature(
+            TAPROOT_SUITE, point, digest, Signature.decode(TAPROOT_SUITE, signed)
+        )

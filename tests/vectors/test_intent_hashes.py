@@ -18,7 +18,7 @@ from keeper.contracts.order import (
     decode_order,
     resolve,
 )
-from keeper.contracts.records.intents import OPEN, RESOLVED
+from keeper.contracts.records.intents import OPEN_TOPIC, RESOLVED
 
 A, B = b"\xaa" * 20, b"\xbb" * 20
 W = tuple(keccak(bytes([at])) for at in range(6))
@@ -70,11 +70,11 @@ def hexed(raw: bytes) -> str:
 @pytest.mark.parametrize(
     ("name", "mine"),
     [
-        ("GaslessCrossChainOrder", order.GASLESS),
-        ("OnchainCrossChainOrder", order.ONCHAIN),
-        ("ResolvedCrossChainOrder", order.RESOLVED),
-        ("Output", order.OUTPUT),
-        ("FillInstruction", order.FILL_INSTRUCTION),
+        ("GaslessCrossChainOrder", order.GASLESS_ORDER_TYPE),
+        ("OnchainCrossChainOrder", order.ONCHAIN_ORDER_TYPE),
+        ("ResolvedCrossChainOrder", order.RESOLVED_ORDER_TYPE),
+        ("Output", order.OUTPUT_TYPE),
+        ("FillInstruction", order.FILL_INSTRUCTION_TYPE),
         ("Order", order.ORDER),
     ],
 )
@@ -123,7 +123,7 @@ def test_the_abi_matches_the_standard() -> None:
         "fill(bytes32,bytes,bytes)",
         f"Open(bytes32,{RESOLVED})",
     } <= signatures
-    assert type_hash(f"Open(bytes32,{RESOLVED})") == OPEN
+    assert type_hash(f"Open(bytes32,{RESOLVED})") == OPEN_TOPIC
 
 
 def test_order_data_round_trips_and_other_data_is_refused() -> None:

@@ -21,10 +21,16 @@ from keeper.snapshot.competition.state import AwardState, Charge, OpenAward, Rou
 from keeper.snapshot.competition.task import LiquidationTask, Target
 from keeper.snapshot.decisions import AgreedPrice, CutBlock, Decision
 from keeper.snapshot.governance import GovernanceState
-from keeper.snapshot.header import DECISIONS, HEADER, PAYLOAD, SnapshotHeader, Totals
+from keeper.snapshot.header import (
+    DECISIONS_CODEC,
+    HEADER_CODEC,
+    PAYLOAD_CODEC,
+    SnapshotHeader,
+    Totals,
+)
 from keeper.snapshot.rotation import Rotation
 from keeper.snapshot.settlement.flow import FlowRow, FlowState
-from keeper.snapshot.state import Registered, SnapshotState, decode_state
+from keeper.snapshot.state import RegisteredAccount, SnapshotState, decode_state
 from p2p.types import Member
 from tests.support.shared import FORMAT_1
 
@@ -83,7 +89,7 @@ DECIDED = (
 )
 BOOK = SnapshotState(
     {word(at): AgreedPrice(word(at), at, at == 2) for at in (2, 1)},
-    {word(3): Registered(0, 1, word(4)), word(1): Registered(1, 9, word(5))},
+    {word(3): RegisteredAccount(0, 1, word(4)), word(1): RegisteredAccount(1, 9, word(5))},
     {"b": b"1", "a": b""},
     DECIDED,
 )
@@ -112,7 +118,7 @@ HEAD = SnapshotHeader(
         ),
         ("payout", PayoutState.encode, None, PayoutState(1, (2, 3), 4, 5, ((address(1), BIG),))),
         ("book", SnapshotState.encode, decode_state, BOOK),
-        ("payload", PAYLOAD.encode, PAYLOAD.decode, (HEAD, DECIDED, (b"one", b"two"))),
+        ("payload", PAYLOAD_CODEC.encode, PAYLOAD_CODEC.decode, (HEAD, DECIDED, (b"one", b"two"))),
     ],
 )
 def test_a_state_matches_its_golden_bytes(golden: Golden, name: str, encode, decode, value) -> None:
@@ -129,8 +135,8 @@ def test_state_stored_by_the_first_release_round_trips(home: str, tmp_path: Path
     database.write_bytes(lzma.decompress(packed.read_bytes()))
     rows = sqlite3.connect(database)
     for header, decisions in rows.execute("SELECT header, decisions FROM snapshots"):
-        assert HEADER.encode(HEADER.decode(header)) == header
-        assert DECISIONS.encode(DECISIONS.decode(decisions)) == decisions
+        assert HEADER_CODEC.encode(HEADER_CODEC.decode(header)) == header
+        assert DECISIONS_CODEC.encode(DECISIONS_CODEC.decode(decisions)) == decisions
     (raw,) = rows.execute("SELECT book FROM newest_book").fetchone()
     book = decode_state(raw)
     assert book.encode() == raw

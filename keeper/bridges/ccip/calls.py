@@ -15,7 +15,7 @@ from keeper.bridges.message import EVM2ANY
 from keeper.bridges.port import BridgeCall, BridgeRead, Stage
 from keeper.chain.port import Call, Log
 from keeper.common.abi import calldata, decode_output
-from keeper.common.ecdsa import ORDER
+from keeper.common.ecdsa import CURVE_ORDER
 from keeper.common.hashing import keccak, type_hash
 from keeper.common.units import ChainId
 
@@ -23,8 +23,8 @@ MESSAGE_SENT = type_hash(
     "CCIPMessageSent(uint64,address,bytes32,address,uint256,bytes,"
     "(address,uint32,uint32,uint256,bytes)[],bytes[])"
 )
-STATE_CHANGED = type_hash("ExecutionStateChanged(uint64,uint64,bytes32,uint8,bytes)")
-EXECUTED = 2
+STATE_CHANGED_TOPIC = type_hash("ExecutionStateChanged(uint64,uint64,bytes32,uint8,bytes)")
+STATE_SUCCESS = 2
 """Internal.MessageExecutionState.SUCCESS."""
 _SEND = f"ccipSend(uint64,{EVM2ANY})"
 _FEE = f"getFee(uint64,{EVM2ANY})"
@@ -75,7 +75,9 @@ def committee_proof(tag: bytes, signatures: Mapping[bytes, bytes]) -> bytes:
     for signer in sorted(signatures):
         signature = signatures[signer]
         s = int.from_bytes(signature[32:64], "big")
-        parts.append(signature[:32] + (s if signature[64] == 27 else ORDER - s).to_bytes(32, "big"))
+        parts.append(
+            signature[:32] + (s if signature[64] == 27 else CURVE_ORDER - s).to_bytes(32, "big")
+        )
     body = b"".join(parts)
     return tag + len(body).to_bytes(2, "big") + body
 
@@ -100,7 +102,7 @@ def state_read(chain: ChainId, off_ramp: bytes, message: bytes) -> BridgeRead:
 def stage_of(answer: bytes) -> Stage:
     """Return ARRIVED once the message was executed; what failed may be executed again."""
     try:
-        done = decode_output(("uint8",), answer)[0] == EXECUTED
+        done = decode_output(("uint8",), answer)[0] == STATE_SUCCESS
     except ValueError:
         return Stage.SENT
     return Stage.ARRIVED if done else Stage.SENT

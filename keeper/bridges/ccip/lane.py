@@ -13,8 +13,8 @@ pool detects a revoked minting right before anything is sent.
 from collections.abc import Mapping, Sequence
 
 from keeper.bridges.ccip.calls import (
-    EXECUTED,
-    STATE_CHANGED,
+    STATE_CHANGED_TOPIC,
+    STATE_SUCCESS,
     committee_proof,
     execute,
     fee_read,
@@ -44,7 +44,7 @@ from keeper.common.abi import balance_of, calldata, decode_output, word
 from keeper.common.hashing import type_hash
 from keeper.settings.parameters import BridgeClass
 
-PAID_OUT = type_hash("ReleasedOrMinted(uint64,address,address,address,uint256)")
+RELEASED_OR_MINTED_TOPIC = type_hash("ReleasedOrMinted(uint64,address,address,address,uint256)")
 BPS = 10_000
 FINAL = bytes(4)
 """Ask for full finality; faster messages have buckets and fees of their own."""
@@ -240,7 +240,7 @@ class Ccip(DeployedBridge[CcipEnd]):
                 if (
                     other.transaction == log.transaction
                     and other.address == destination.pool
-                    and other.topics == (PAID_OUT, origin)
+                    and other.topics == (RELEASED_OR_MINTED_TOPIC, origin)
                     and other.data == paid
                 ):
                     return Delivery(transfer, log.block, log.transaction)
@@ -284,8 +284,8 @@ def _rate_limit(reply: bytes, place: int) -> int:
 
 def _executed(log: Log, origin: bytes, message: bytes) -> bool:
     """Return whether a log reports the execution of a message from a chain."""
-    if len(log.topics) != 4 or log.topics[0] != STATE_CHANGED:
+    if len(log.topics) != 4 or log.topics[0] != STATE_CHANGED_TOPIC:
         return False
     return (log.topics[1], log.topics[3]) == (origin, message) and (
-        int.from_bytes(log.data[:32], "big") == EXECUTED
+        int.from_bytes(log.data[:32], "big") == STATE_SUCCESS
     )

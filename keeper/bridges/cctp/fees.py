@@ -13,7 +13,7 @@ from dataclasses import replace
 from decimal import Decimal
 from typing import Any
 
-from keeper.bridges.cctp.message import FAST, FINALIZED
+from keeper.bridges.cctp.message import FAST_THRESHOLD, FINALIZED_THRESHOLD
 from keeper.bridges.port import LaneTerms
 from keeper.bridges.services import Fetch, ServiceQuote
 
@@ -43,13 +43,13 @@ async def quote(
         return unusable(f"the attestation service is unavailable: {fees.error}")
     try:
         ppm = {row["finalityThreshold"]: _scaled(row["minimumFee"], 100) for row in fees.body}
-        standard_ppm = ppm[FINALIZED]
+        standard_ppm = ppm[FINALIZED_THRESHOLD]
     except (TypeError, KeyError, ValueError, ArithmeticError):
         return unusable("the attestation service sent a fee table in an unknown format")
     if standard_ppm > terms.fee_ppm:
         return unusable(f"the fee is {standard_ppm} ppm, above fee_ppm = {terms.fee_ppm}")
     capacity = min(terms.capacity, BURN_LIMIT)
-    offered = min(terms.fee_ppm, _FEE_MARGIN * max(standard_ppm, ppm.get(FAST, 0)))
+    offered = min(terms.fee_ppm, _FEE_MARGIN * max(standard_ppm, ppm.get(FAST_THRESHOLD, 0)))
     priced = replace(terms, fee_ppm=offered, capacity=capacity)
     if standard_s <= fast_s:
         return ServiceQuote(priced, fast_s)
@@ -58,10 +58,12 @@ async def quote(
         warning = f"{reason}, so a transfer takes about {math.ceil(standard_s / 60)} minutes"
         return ServiceQuote(priced, standard_s, warning=warning)
 
-    if FAST not in ppm:
+    if FAST_THRESHOLD not in ppm:
         return standard("Circle offers no fast transfer on this route")
-    if ppm[FAST] > terms.fee_ppm:
-        return standard(f"the fast fee is {ppm[FAST]} ppm, above fee_ppm = {terms.fee_ppm}")
+    if ppm[FAST_THRESHOLD] > terms.fee_ppm:
+        return standard(
+            f"the fast fee is {ppm[FAST_THRESHOLD]} ppm, above fee_ppm = {terms.fee_ppm}"
+        )
     answer = await fetch("GET", f"{service}/v2/fastBurn/USDC/allowance")
     try:
         allowance = _scaled(answer.body["allowance"], 10**6)

@@ -15,7 +15,7 @@ from typing import Any
 
 from keeper.bridges import known
 from keeper.bridges.cctp import fees
-from keeper.bridges.cctp.message import BODY, FAST, HEAD, attests, decode
+from keeper.bridges.cctp.message import BODY_BYTES, FAST_THRESHOLD, HEADER_BYTES, attests, decode
 from keeper.bridges.deployments import DeployedBridge
 from keeper.bridges.port import (
     BridgeCall,
@@ -35,8 +35,8 @@ from keeper.common.hashing import keccak, type_hash
 from keeper.common.units import ChainId, ceil_div
 from keeper.settings.parameters import BridgeClass
 
-SENT = type_hash("MessageSent(bytes)")
-RECEIVED = type_hash("MessageReceived(address,uint32,bytes32,bytes32,uint32,bytes)")
+MESSAGE_SENT_TOPIC = type_hash("MessageSent(bytes)")
+MESSAGE_RECEIVED_TOPIC = type_hash("MessageReceived(address,uint32,bytes32,bytes32,uint32,bytes)")
 _DEPOSIT = "depositForBurn(uint256,uint32,bytes32,address,bytes32,uint256,uint32)"
 _EXPIRED = "must be re-signed"
 """TokenMessengerV2, of a message past its last block."""
@@ -167,7 +167,7 @@ class Cctp(DeployedBridge[CctpEnd]):
             origin.token,
             bytes(32),
             fee,
-            FAST,
+            FAST_THRESHOLD,
         )
         return BridgeCall(origin.chain, origin.token, allow), BridgeCall(
             origin.chain, origin.messenger, burn
@@ -181,7 +181,7 @@ class Cctp(DeployedBridge[CctpEnd]):
         origin, destination = self._pair(crossing)
         found = []
         for log in logs:
-            if log.address != origin.transmitter or log.topics[:1] != (SENT,):
+            if log.address != origin.transmitter or log.topics[:1] != (MESSAGE_SENT_TOPIC,):
                 continue
             raw = decode_output(("bytes",), log.data)[0]
             try:
@@ -226,7 +226,7 @@ class Cctp(DeployedBridge[CctpEnd]):
             except ValueError:
                 continue
             if (
-                len(message) == HEAD + BODY
+                len(message) == HEADER_BYTES + BODY_BYTES
                 and attests(message, logged)
                 and signed
                 and len(signed) % _SIGNATURE_BYTES == 0
@@ -275,7 +275,7 @@ class Cctp(DeployedBridge[CctpEnd]):
         destination = self._ends[transfer.crossing.destination]
         nonce = decode(transfer.payload[32:]).nonce
         for log in logs:
-            named = log.topics[:1] == (RECEIVED,) and log.topics[2:3] == (nonce,)
+            named = log.topics[:1] == (MESSAGE_RECEIVED_TOPIC,) and log.topics[2:3] == (nonce,)
             if log.address == destination.transmitter and named and any(nonce):
                 return Delivery(transfer, log.block, log.transaction)
         return None
@@ -306,4 +306,4 @@ def _misconfigured(end: CctpEnd, reported_domain: bytes) -> str:
 def _parts(transfer: Transfer) -> tuple[bytes, bytes]:
     """Return message and attestation of a proven transfer; a plain burn has no hook."""
     rest = transfer.payload[32:]
-    return rest[: HEAD + BODY], rest[HEAD + BODY :]
+    return rest[: HEADER_BYTES + BODY_BYTES], rest[HEADER_BYTES + BODY_BYTES :]

@@ -11,12 +11,12 @@ fills these in and signs the whole. Source: MessageV2 and BurnMessageV2 of evm-c
 
 from dataclasses import dataclass
 
-HEAD, BODY = 148, 228
-FAST, FINALIZED = 1000, 2000
+HEADER_BYTES, BODY_BYTES = 148, 228
+FAST_THRESHOLD, FINALIZED_THRESHOLD = 1000, 2000
 """Finality thresholds: as soon as the issuer takes the risk, or once the burn is final."""
 _OPEN = (
     *(slice(12, 44), slice(144, 148)),
-    *(slice(HEAD + 164, HEAD + 196), slice(HEAD + 196, HEAD + 228)),
+    *(slice(HEADER_BYTES + 164, HEADER_BYTES + 196), slice(HEADER_BYTES + 196, HEADER_BYTES + 228)),
 )
 """The fields that Circle fills in."""
 
@@ -43,7 +43,11 @@ def decode(raw: bytes) -> Burn:
     Raises:
         ValueError: it is too short, or of another version.
     """
-    if len(raw) < HEAD + BODY or raw[:4] != raw[HEAD : HEAD + 4] or raw[3] != 1:
+    if (
+        len(raw) < HEADER_BYTES + BODY_BYTES
+        or raw[:4] != raw[HEADER_BYTES : HEADER_BYTES + 4]
+        or raw[3] != 1
+    ):
         raise ValueError(f"{len(raw)} bytes are no burn of CCTP v2")
 
     def number(at: int, size: int = 32) -> int:
@@ -53,8 +57,9 @@ def decode(raw: bytes) -> Burn:
         return raw[at : at + 32]
 
     return Burn(
-        number(4, 4), number(8, 4), word(12), word(44), word(76), word(HEAD + 4), word(HEAD + 36),
-        number(HEAD + 68), number(HEAD + 132), number(HEAD + 164),
+        number(4, 4), number(8, 4), word(12), word(44), word(76), word(HEADER_BYTES + 4),
+        word(HEADER_BYTES + 36), number(HEADER_BYTES + 68), number(HEADER_BYTES + 132),
+        number(HEADER_BYTES + 164),
     )  # fmt: skip
 
 

@@ -35,10 +35,10 @@ from keeper.common.hashing import type_hash
 from keeper.common.units import PPM, ChainId, ceil_div
 from keeper.settings.parameters import BridgeClass
 
-DISPATCH = type_hash("Dispatch(address,uint32,bytes32,bytes)")
-PROCESSED = type_hash("ProcessId(bytes32)")
-RECEIVED = type_hash("ReceivedTransferRemote(uint32,bytes32,uint256)")
-INSERTED = type_hash("InsertedIntoTree(bytes32,uint32)")
+DISPATCH_TOPIC = type_hash("Dispatch(address,uint32,bytes32,bytes)")
+PROCESS_ID_TOPIC = type_hash("ProcessId(bytes32)")
+RECEIVED_TOPIC = type_hash("ReceivedTransferRemote(uint32,bytes32,uint256)")
+INSERTED_TOPIC = type_hash("InsertedIntoTree(bytes32,uint32)")
 _QUOTE = "quoteTransferRemote(uint32,bytes32,uint256)"
 _PROBE = 10**9
 """An amount large enough that a fee of it is not rounded away."""
@@ -193,7 +193,10 @@ class Hyperlane(DeployedBridge[HyperlaneEnd]):
         origin, _ = self._pair(crossing)
         found = []
         for log in logs:
-            if log.address != origin.mailbox or log.topics[:2] != (DISPATCH, word(origin.router)):
+            if log.address != origin.mailbox or log.topics[:2] != (
+                DISPATCH_TOPIC,
+                word(origin.router),
+            ):
                 continue
             transfer = self.read(decode_output(("bytes",), log.data)[0])
             if transfer is not None and transfer.crossing == crossing:
@@ -243,9 +246,9 @@ class Hyperlane(DeployedBridge[HyperlaneEnd]):
         """Return the transaction that processed the message and paid the recipient the amount."""
         here, destination = self._pair(transfer.crossing)
         origin = here.domain.to_bytes(32, "big")
-        paid = (RECEIVED, origin, word(transfer.recipient))
+        paid = (RECEIVED_TOPIC, origin, word(transfer.recipient))
         for log in logs:
-            if log.address != destination.mailbox or log.topics != (PROCESSED, transfer.id):
+            if log.address != destination.mailbox or log.topics != (PROCESS_ID_TOPIC, transfer.id):
                 continue
             for other in logs:
                 if (

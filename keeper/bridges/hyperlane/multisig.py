@@ -20,14 +20,14 @@ from keeper.common.hashing import keccak
 from keeper.common.reasons import Reason
 from keeper.settings.keys import address_of
 
-DEPTH = 32
+TREE_DEPTH = 32
 MAX_WAITING = 256
 """Messages of one origin not yet delivered: a keeper brings them in seconds."""
 MAX_EARLY = 64
 """Frames of one validator about messages not final here yet; the oldest go first."""
 HYPERLANE_FRAME = 4 + 4 + 32 + 32 + 65
 _ZEROS = [bytes(32)]
-for _ in range(DEPTH):
+for _ in range(TREE_DEPTH):
     _ZEROS.append(keccak(_ZEROS[-1] * 2))
 
 
@@ -36,13 +36,13 @@ class MessageTree:
 
     def __init__(self) -> None:
         self.count = 0
-        self._branch = [bytes(32)] * DEPTH
+        self._branch = [bytes(32)] * TREE_DEPTH
 
     def insert(self, leaf: bytes) -> bytes:
         """Add a leaf and return the root."""
         self.count += 1
         size, node = self.count, leaf
-        for level in range(DEPTH):
+        for level in range(TREE_DEPTH):
             if size & 1:
                 self._branch[level] = node
                 return self.root
@@ -54,7 +54,7 @@ class MessageTree:
     def root(self) -> bytes:
         """Return the root over all leaves."""
         node = bytes(32)
-        for level in range(DEPTH):
+        for level in range(TREE_DEPTH):
             left = self.count >> level & 1
             pair = self._branch[level] + node if left else node + _ZEROS[level]
             node = keccak(pair)

@@ -6,7 +6,7 @@ hook: Inserted ────┘                            the same block, or all
 
 from collections.abc import Sequence
 
-from keeper.bridges.hyperlane.lane import DISPATCH, INSERTED, Hyperlane, process
+from keeper.bridges.hyperlane.lane import DISPATCH_TOPIC, INSERTED_TOPIC, Hyperlane, process
 from keeper.bridges.hyperlane.multisig import HYPERLANE_FRAME, ProvenMessage, Validator
 from keeper.bridges.origin import OriginWatch, ReadyDelivery, SignedMessage
 from keeper.bridges.port import Bridge, BridgeCall, Transfer
@@ -32,7 +32,7 @@ class WarpOrigin:
             chain,
             start=BlockNumber(min(route.end(chain).first_block for route in routes)),
             addresses=(end.mailbox, end.hook),
-            topics=(DISPATCH, INSERTED),
+            topics=(DISPATCH_TOPIC, INSERTED_TOPIC),
             keepers=len(routes[0].validators),
             frame_size=HYPERLANE_FRAME,
             frame_prefix=end.domain.to_bytes(4, "big"),
@@ -64,9 +64,9 @@ class WarpOrigin:
 
     def _take(self, log: Log) -> list[SignedMessage]:
         end, kind = self._end, log.topics[:1]
-        if (log.address, kind) == (end.mailbox, (DISPATCH,)):
+        if (log.address, kind) == (end.mailbox, (DISPATCH_TOPIC,)):
             self._validator.dispatched(decode_output(("bytes",), log.data)[0])
-        elif (log.address, kind) == (end.hook, (INSERTED,)):
+        elif (log.address, kind) == (end.hook, (INSERTED_TOPIC,)):
             message, index = decode_output(("bytes32", "uint32"), log.data)
             frame = self._validator.inserted(message, index)
             return [SignedMessage(message, frame, log.block)] if frame is not None else []

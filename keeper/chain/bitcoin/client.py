@@ -15,7 +15,7 @@ from typing import NoReturn
 import trio
 
 from keeper.chain.bitcoin.blocks import BitcoinBlock
-from keeper.chain.bitcoin.daemons import STRIDE, Daemons, trusted_headers
+from keeper.chain.bitcoin.daemons import HEADERS_PER_BATCH, Daemons, trusted_headers
 from keeper.chain.bitcoin.header_store import HeaderStore
 from keeper.chain.bitcoin.headers import BitcoinHeader as CoinHeader
 from keeper.chain.bitcoin.hub_events import HubEvents
@@ -241,7 +241,9 @@ class BitcoinChain:
             self._check_branch(daemons)
             start = max(self.spec.start_block, self.scan.height + 1)
             for height in range(start, last.number + 1):
-                self._scanning_to = last.number if last.number - height > STRIDE else None
+                self._scanning_to = (
+                    last.number if last.number - height > HEADERS_PER_BATCH else None
+                )
                 block = await daemons.block(height)
                 hub_events = await self._hub_events.until(block.header.time)
                 rate = _rate(self.network, height, block)

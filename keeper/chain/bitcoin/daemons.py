@@ -14,7 +14,7 @@ import structlog
 import trio
 
 from keeper.chain.bitcoin.blocks import BitcoinBlock, read_block
-from keeper.chain.bitcoin.headers import PERIOD, BitcoinHeader, Branch
+from keeper.chain.bitcoin.headers import RETARGET_BLOCKS, BitcoinHeader, Branch
 from keeper.chain.bitcoin.networks import BitcoinNetwork
 from keeper.chain.bitcoin.transactions import Outpoint
 from keeper.chain.endpoints import Endpoints
@@ -25,7 +25,7 @@ from keeper.common.reasons import Reason
 
 log = structlog.get_logger(__name__)
 
-STRIDE = 500
+HEADERS_PER_BATCH = 500
 """The headers per batch: 40 KB, and a fifth of a second of scrypt."""
 ATTEMPT_S = 20.0
 """The timeout of one request or batch: a daemon may flush its disk, and a block has megabytes."""
@@ -104,14 +104,14 @@ class Daemons:
         fork = await self._fork_point(rpc, min(top, self.branch.height))
         other = self.branch.fork(fork)
         while other.height < top:
-            heights = range(other.height + 1, min(top, other.height + STRIDE) + 1)
+            heights = range(other.height + 1, min(top, other.height + HEADERS_PER_BATCH) + 1)
             self.catching_up_to = top if heights[-1] < top else None
             raws = await self._headers(rpc, heights)
             await trio.to_thread.run_sync(self._extend, rpc, other, raws)
             if other.work_since(fork) > self.branch.work_since(fork):
                 self._adopt(other, fork)
                 fork = other.height
-            if other.height < top and other.height // STRIDE % 20 == 0:
+            if other.height < top and other.height // HEADERS_PER_BATCH % 20 == 0:
                 log.info("bitcoin_headers", ledger=self.network.name, height=other.height, of=top)
 
     def _adopt(self, other: Branch, fork: int) -> None:
@@ -242,8 +242,8 @@ def checked_pin(height: int, pin: str) -> str:
     Raises:
         ValueError: the height does not start a difficulty period, or the pin is not a block id.
     """
-    if height % PERIOD:
-        raise ValueError(f"start block {height} is not a multiple of {PERIOD}")
+    if height % RETARGET_BLOCKS:
+        raise ValueError(f"start block {height} is not a multiple of {RETARGET_BLOCKS}")
     plain = pin.strip().lower().removeprefix("0x")
     if not re.fullmatch("[0-9a-f]{64}", plain):
         raise ValueError(

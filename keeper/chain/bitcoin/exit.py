@@ -23,7 +23,7 @@ from keeper.chain.bitcoin.transactions import (
 )
 from keeper.chain.bitcoin.vault import EXIT_AFTER, exit_script, leaf_hash, tap_tweak
 from p2p.frost.group import SECP256K1_GROUP
-from p2p.frost.suite import TR
+from p2p.frost.suite import TAPROOT_SUITE
 from p2p.frost.tweak import tweaked_key
 
 _LINE: Final = re.compile(
@@ -58,7 +58,7 @@ def parse_descriptor(text: str) -> ExitPath:
         raise ValueError("not the descriptor of a deposit address: expected tr(… older(…))")
     inner, owner = bytes.fromhex(found[1]), bytes.fromhex(found[2])
     tweak = tap_tweak(inner, leaf_hash(exit_script(owner)))
-    output = tweaked_key(TR, SECP256K1_GROUP.decode(b"\x02" + inner), (tweak,))
+    output = tweaked_key(TAPROOT_SUITE, SECP256K1_GROUP.decode(b"\x02" + inner), (tweak,))
     return ExitPath(inner, owner, output.raw)
 
 

@@ -12,7 +12,7 @@ from typing import Final
 
 from keeper.chain.bitcoin.networks import BitcoinNetwork, sha256d
 
-PERIOD: Final = 2016
+RETARGET_BLOCKS: Final = 2016
 """Blocks between two changes of the difficulty."""
 MEDIAN_OF: Final = 11
 AHEAD_S: Final = 7200
@@ -51,7 +51,7 @@ def retarget(network: BitcoinNetwork, bits: int, elapsed_s: int) -> int:
         bits: target of the period before.
         elapsed_s: the duration of that period by its blocks' timestamps.
     """
-    period = PERIOD * network.spacing_s
+    period = RETARGET_BLOCKS * network.spacing_s
     elapsed_s = min(max(elapsed_s, period // 4), period * 4)
     old = target_of(bits)
     # Litecoin's daemon halves before and doubles after, where 256 bits could overflow
@@ -116,7 +116,7 @@ class Branch:
         Raises:
             ValueError: they start at any other height.
         """
-        if first and ((first + 1) % PERIOD or len(trusted) < 2):
+        if first and ((first + 1) % RETARGET_BLOCKS or len(trusted) < 2):
             raise ValueError("trusted headers begin with the last block of a period and the next")
         self.network, self.first, self.headers = network, first, list(trusted)
 
@@ -151,11 +151,15 @@ class Branch:
         """Return the compact target that the next header must have, given its timestamp."""
         last, network = self.tip, self.network
         # Under BIP94 any block may have the minimum difficulty, except the first of a period.
-        bits = self.at(self.height // PERIOD * PERIOD).bits if network.bip94 else last.bits
-        if (self.height + 1) % PERIOD or not network.retargets:
+        bits = (
+            self.at(self.height // RETARGET_BLOCKS * RETARGET_BLOCKS).bits
+            if network.bip94
+            else last.bits
+        )
+        if (self.height + 1) % RETARGET_BLOCKS or not network.retargets:
             overdue = network.bip94 and time > last.time + 2 * network.spacing_s
             return bits_of(network.work_limit) if overdue else bits
-        back = PERIOD - 1 + (network.full_period and self.height + 1 != PERIOD)
+        back = RETARGET_BLOCKS - 1 + (network.full_period and self.height + 1 != RETARGET_BLOCKS)
         return retarget(network, bits, last.time - self.at(self.height - back).time)
 
     def add(self, raw: bytes, now: int) -> BitcoinHeader:
@@ -170,7 +174,7 @@ class Branch:
         if header.bits != (bits := self.next_bits(header.time)):
             raise ValueError(f"wrong difficulty: bits are {header.bits:#x}, expected {bits:#x}")
         earliest = self.median_time() + 1
-        if self.network.bip94 and (self.height + 1) % PERIOD == 0:
+        if self.network.bip94 and (self.height + 1) % RETARGET_BLOCKS == 0:
             earliest = max(earliest, self.tip.time - MAX_TIME_WARP_S)
         if not earliest <= header.time <= now + AHEAD_S:
             raise ValueError(f"timestamp {header.time} is outside {earliest} to {now + AHEAD_S}")
@@ -193,7 +197,7 @@ class Branch:
 
     def forget(self, height: int) -> list[BitcoinHeader]:
         """Drop and return the headers that no rule needs once `height` is final."""
-        keep = (height // PERIOD - 1) * PERIOD - 1
+        keep = (height // RETARGET_BLOCKS - 1) * RETARGET_BLOCKS - 1
         if keep <= self.first:
             return []
         gone, self.headers = self.headers[: keep - self.first], self.headers[keep - self.first :]

@@ -22,7 +22,7 @@ from keeper.common.hashing import keccak
 from keeper.common.reasons import Reason
 from keeper.contracts.records.committee import EPOCH_INSTALLED
 from keeper.contracts.records.events import address, address_at, unsigned
-from keeper.contracts.records.vault import WITHDRAW_REQUESTED
+from keeper.contracts.records.vault import WITHDRAW_REQUESTED_TOPIC
 from keeper.settings.network import ChainSpec
 
 EXIT_KEY_TOKEN: Final = keccak(b"flowkeeper/exit-key")[12:]
@@ -63,7 +63,7 @@ class HubEvents:
             detail = f"its final block is older than {time}, which a Bitcoin-family chain waits for"
             raise RemoteFault(f"chain {self.spec.id}", Reason.MISSING_BLOCK, detail)
         contracts = [at for name, at in self.spec.contracts if name in ("Vault", "Committee")]
-        topics = (WITHDRAW_REQUESTED, EPOCH_INSTALLED)
+        topics = (WITHDRAW_REQUESTED_TOPIC, EPOCH_INSTALLED)
         while self.first <= final.ref.number and not self._is_past(time):
             until, logs = await self.hub.span(contracts, self.first, final.ref, topics)
             events = [(log.block.number, event) for log in logs if (event := self._decode(log))]
@@ -83,7 +83,7 @@ class HubEvents:
     def _decode(self, log: Log) -> HubEvent | None:
         if log.topics[0] == EPOCH_INSTALLED and log.address == self.spec.contract("Committee"):
             return NewKey(int.from_bytes(log.topics[1], "big"), log.data[:32])
-        if log.topics[0] != WITHDRAW_REQUESTED or log.address != self.spec.contract("Vault"):
+        if log.topics[0] != WITHDRAW_REQUESTED_TOPIC or log.address != self.spec.contract("Vault"):
             return None
         account, token, amount = log.topics[1], address(log.topics[2]), unsigned(log.data, 0)
         if token == EXIT_KEY_TOKEN:

@@ -11,7 +11,7 @@ highest rate. It does not count if its key had already been replaced, or once it
 75 days, because its owner can take it on the 90th.
 
 A payment of the vault names its decision: leaf ‖ receiving account ‖ nonce. Only the committee's
-key can sign an input with `REPLACEABLE`, because the owner's script forbids that sequence.
+key can sign an input with `RBF_SEQUENCE`, because the owner's script forbids that sequence.
 
 Payments decided under rule set 2 have the lock time `RULES_2`. Their outputs count under either
 kept key, and the part of their inputs that did not count yet goes on maturing. The marker keeps the
@@ -25,18 +25,18 @@ from typing import Final
 
 from keeper.chain.bitcoin.encoding import op_return_data
 from keeper.chain.bitcoin.networks import BitcoinNetwork
-from keeper.chain.bitcoin.transactions import REPLACEABLE, Outpoint, Transaction
+from keeper.chain.bitcoin.transactions import RBF_SEQUENCE, Outpoint, Transaction
 from keeper.chain.bitcoin.vault import NO_EXIT_KEY, is_key, vault_address
 from keeper.common.abi import word
 from keeper.common.hashing import type_hash
-from keeper.contracts.records.events import LEAF_USED
-from keeper.contracts.records.vault import BALANCE, WITHDRAW_REQUESTED
+from keeper.contracts.records.events import LEAF_USED_TOPIC
+from keeper.contracts.records.vault import BALANCE_TOPIC, WITHDRAW_REQUESTED_TOPIC
 
-COINS = type_hash("Coins(bytes32,bytes)")
-HELD = type_hash("Held(uint256)")
-EXIT_KEY = type_hash("ExitKey(bytes32,bytes32)")
-VAULT_KEY = type_hash("VaultKey(bytes32,uint32)")
-FEE_RATE = type_hash("FeeRate(uint256)")
+COINS_TOPIC = type_hash("Coins(bytes32,bytes)")
+HELD_TOPIC = type_hash("Held(uint256)")
+EXIT_KEY_TOPIC = type_hash("ExitKey(bytes32,bytes32)")
+VAULT_KEY_TOPIC = type_hash("VaultKey(bytes32,uint32)")
+FEE_RATE_TOPIC = type_hash("FeeRate(uint256)")
 
 KEYS_KEPT: Final = 2
 """The number of committees whose addresses are watched: the current and the previous one."""
@@ -152,7 +152,7 @@ class Remark:
 
 
 @dataclass(slots=True)
-class _Held:
+class _AccountUtxo:
     """A UTXO, its account and its deposit height, which is None for outputs of vault payments."""
 
     coin: Coin
@@ -181,8 +181,8 @@ class BitcoinLedger:
     owners: dict[bytes, bytes] = field(default_factory=dict)
     _addresses: dict[bytes, tuple[bytes, bytes, bytes]] = field(default_factory=dict)
     """Locking script → (committee, account, owner)."""
-    _coins: dict[Outpoint, _Held] = field(default_factory=dict)
-    _of: dict[bytes, dict[Outpoint, _Held]] = field(default_factory=dict)
+    _coins: dict[Outpoint, _AccountUtxo] = field(default_factory=dict)
+    _of: dict[bytes, dict[Outpoint, _AccountUtxo]] = field(default_factory=dict)
     _deposits: dict[int, int] = field(default_factory=dict)
     """Block → sum of its deposits, while they do not count in full."""
     _depositors: dict[int, set[bytes]] = field(default_factory=dict)
@@ -244,17 +244,17 @@ class BitcoinLedger:
                     }
                     for account in self.owners:
                         self._watch(key, account)
-                    yield b"", (VAULT_KEY,), key + epoch.to_bytes(32, "big")
+                    yield b"", (VAULT_KEY_TOPIC,), key + epoch.to_bytes(32, "big")
             case NewOwner(account, key):
                 if is_key(key) and account not in self.owners:
                     self.owners[account] = key
                     for committee in self.keys:
                         self._watch(committee, account)
-                    yield b"", (EXIT_KEY, account), key
+                    yield b"", (EXIT_KEY_TOPIC, account), key
             case WithdrawalRequest(account, amount, to, nonce):
                 self._requests[account] = asked
                 data = amount.to_bytes(32, "big") + word(to) + nonce.to_bytes(32, "big")
-                yield b"", (WITHDRAW_REQUESTED, account, word(self.token)), data
+                yield b"", (WITHDRAW_REQUESTED_TOPIC, account, word(self.token)), data
 
     def _watch(self, committee: bytes, account: bytes) -> None:
         owner = self.owners[account]
@@ -265,7 +265,7 @@ class BitcoinLedger:
         self._rates = [*self._rates, rate][-RATES:]
         middle = sorted(self._rates)[len(self._rates) // 2]
         usual = min(max(middle, MIN_RATE), 1000 * self.network.stress_rate)
-        yield b"", (FEE_RATE,), usual.to_bytes(32, "big")
+        yield b"", (FEE_RATE_TOPIC,), usual.to_bytes(32, "big")
 
     # ---- transactions
 
@@ -281,7 +281,7 @@ class BitcoinLedger:
         for held, _ in spent:
             del self._of[held.account][held.coin.outpoint]
         touched = {held.account for held, _ in spent}
-        ours = bool(spent) and all(sequence == REPLACEABLE for _, sequence in spent)
+        ours = bool(spent) and all(sequence == RBF_SEQUENCE for _, sequence in spent)
         marked = ours and transaction.lock_time == RULES_2
         for held, _ in spent if marked else ():
             if held.deposited is not None and held.deposited in self._deposits:
@@ -290,7 +290,7 @@ class BitcoinLedger:
         remark = Remark.of(transaction) if ours else None
         receivers = set(touched) if ours else set()
         if remark is not None:
-            records.append((txid, (LEAF_USED, remark.leaf), b""))
+            records.append((txid, (LEAF_USED_TOPIC, remark.leaf), b""))
             receivers.update({remark.to} - {NO_EXIT_KEY})
             records += self._served(touched, remark, txid)
         own = self._addresses_of(receivers)
@@ -301,7 +301,7 @@ class BitcoinLedger:
             committee, account, owner = found
             coin = Coin(Outpoint(txid, index), output.value, committee, owner, time)
             counts = marked or committee == self.keys[-1]
-            held = _Held(coin, account, None if ours else height, counts)
+            held = _AccountUtxo(coin, account, None if ours else height, counts)
             self._coins[coin.outpoint] = held
             self._of.setdefault(account, {})[coin.outpoint] = held
             if not ours:
@@ -330,7 +330,7 @@ class BitcoinLedger:
             if request is not None and remark.nonce and request.nonce == remark.nonce:
                 del self._requests[account]
                 data = bytes(64) + request.nonce.to_bytes(32, "big")
-                yield txid, (WITHDRAW_REQUESTED, account, word(self.token)), data
+                yield txid, (WITHDRAW_REQUESTED_TOPIC, account, word(self.token)), data
 
     # ---- balances
 
@@ -338,9 +338,9 @@ class BitcoinLedger:
         """Yield the records of changed UTXOs and balances."""
         for account in sorted(touched):
             coins = sorted((held.coin for held in self._of.get(account, {}).values()), key=_place)
-            yield b"", (COINS, account), b"".join([coin.encode() for coin in coins])
+            yield b"", (COINS_TOPIC, account), b"".join([coin.encode() for coin in coins])
         if touched:
-            yield b"", (HELD,), self.total.to_bytes(32, "big")
+            yield b"", (HELD_TOPIC,), self.total.to_bytes(32, "big")
         again = set(touched)
         for held in self._coins.values():
             if time - held.coin.time < AGED_S:
@@ -350,7 +350,7 @@ class BitcoinLedger:
             balance = self._balance(height, time, account)
             if balance != self._balances.get(account, 0):
                 self._balances[account] = balance
-                yield b"", (BALANCE, account, word(self.token)), balance.to_bytes(32, "big")
+                yield b"", (BALANCE_TOPIC, account, word(self.token)), balance.to_bytes(32, "big")
 
     def _waiting(self, height: int) -> set[bytes]:
         """Return accounts with deposits that did not count in full until now."""

@@ -13,11 +13,11 @@ from typing import Final
 from keeper.chain.bitcoin.encoding import Reader, compact, sized, tagged
 from keeper.chain.bitcoin.networks import sha256d
 
-REPLACEABLE: Final = 0xFFFFFFFD
+RBF_SEQUENCE: Final = 0xFFFFFFFD
 """A sequence that signals replace-by-fee and disables every script path with a relative lock time.
 """
 LEAF_VERSION: Final = 0xC0
-_WITNESS, _EXTENSION = 1, 8
+_WITNESS_FLAG, _EXTENSION_FLAG = 1, 8
 
 
 @dataclass(frozen=True, slots=True, order=True)
@@ -40,7 +40,7 @@ class Input:
     """A transaction input. `script` is empty for a segwit spend."""
 
     outpoint: Outpoint
-    sequence: int = REPLACEABLE
+    sequence: int = RBF_SEQUENCE
     script: bytes = b""
 
     def encode(self) -> bytes:
@@ -133,18 +133,18 @@ def read_transaction(reader: Reader) -> tuple[Transaction, bytes, int]:
     if reader.raw[reader.at : reader.at + 1] == b"\0":
         reader.take(1)
         flags = reader.number(1)
-        if not flags or flags & ~(_WITNESS | _EXTENSION):
+        if not flags or flags & ~(_WITNESS_FLAG | _EXTENSION_FLAG):
             raise ValueError(f"a transaction with flags {flags}")
     body = reader.at
     inputs = tuple([_input(reader) for _ in range(reader.compact())])
     outputs = tuple([_output(reader) for _ in range(reader.compact())])
     end = reader.at
     witnesses: tuple[tuple[bytes, ...], ...] = ()
-    if flags & _WITNESS:
+    if flags & _WITNESS_FLAG:
         witnesses = tuple(
             [tuple([reader.sized() for _ in range(reader.compact())]) for _ in inputs]
         )
-    if flags & _EXTENSION and reader.number(1):
+    if flags & _EXTENSION_FLAG and reader.number(1):
         raise ValueError("a transaction of the extension block among the others")
     tail = reader.take(4)
     raw = reader.raw

@@ -17,7 +17,7 @@ from keeper.chain.bitcoin.encoding import pay_to_taproot, script_number, sized, 
 from keeper.chain.bitcoin.networks import BitcoinNetwork
 from keeper.chain.bitcoin.transactions import LEAF_VERSION
 from p2p.frost.group import SECP256K1_GROUP
-from p2p.frost.suite import TR
+from p2p.frost.suite import TAPROOT_SUITE
 from p2p.frost.tweak import tweaked_key
 
 EXIT_AFTER: Final = 0x400000 | -(-90 * 86_400 // 512)
@@ -107,8 +107,8 @@ def vault_address(
     about = network.genesis_id + committee + account
     first = int.from_bytes(tagged("flowkeeper/deposit/1", about), "big") % order
     key = SECP256K1_GROUP.decode(b"\x02" + committee)
-    inner = tweaked_key(TR, key, (first,)).raw[1:]
+    inner = tweaked_key(TAPROOT_SUITE, key, (first,)).raw[1:]
     root = b"" if owner == NO_EXIT_KEY else leaf_hash(exit_script(owner))
     second = tap_tweak(inner, root)
-    output = tweaked_key(TR, key, (first, second))
+    output = tweaked_key(TAPROOT_SUITE, key, (first, second))
     return VaultAddress(committee, account, owner, inner, output.raw, (first, second))

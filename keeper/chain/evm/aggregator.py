@@ -25,8 +25,8 @@ _MAX_OUTPUT = 1 << 20
 """The program stops at this output size, because memory gas grows quadratically."""
 _RESERVE_GAS = 500_000
 """Covers the memory for one more result at the largest output size."""
-_BALANCE = 0xFFFFFF
-_HEADER = 128
+_BALANCE_MARKER = 0xFFFFFF
+_HEADER_BYTES = 128
 
 
 class AggregationMode(IntEnum):
@@ -71,7 +71,7 @@ def encode(targets: Sequence[Target], mode: AggregationMode, gas: int) -> bytes:
     """Return the program's input."""
     parts = [bytes([mode]), gas.to_bytes(4)]
     for to, data in targets:
-        parts += to, (_BALANCE if data is None else len(data)).to_bytes(3), data or b""
+        parts += to, (_BALANCE_MARKER if data is None else len(data)).to_bytes(3), data or b""
     return b"".join(parts)
 
 
@@ -81,10 +81,10 @@ def decode(raw: bytes) -> AggregateOutput:
     Raises:
         ValueError: the bytes are not an output of the program.
     """
-    if len(raw) < _HEADER:
+    if len(raw) < _HEADER_BYTES:
         raise ValueError(f"an aggregated result of {len(raw)} bytes has no header")
     number, timestamp, base_fee, gas = (int.from_bytes(raw[at : at + 32]) for at in (0, 32, 64, 96))
-    rows, at = [], _HEADER
+    rows, at = [], _HEADER_BYTES
     while at < len(raw):
         end = at + 8 + int.from_bytes(raw[at + 5 : at + 8])
         if end > len(raw):
@@ -159,13 +159,13 @@ def _program() -> list[_Node]:
         ("mstore", start + 64, "basefee"),
         ("mstore", start + 96, "gas"),
         ("mstore", in_at, 5),
-        ("mstore", out_at, start + _HEADER),
+        ("mstore", out_at, start + _HEADER_BYTES),
         "next:",
         ("jumpi", "@done", ("iszero", ("lt", offset, "calldatasize"))),
         ("jumpi", "@done", ("or", ("lt", "gas", needed), ("gt", out, _MAX_OUTPUT))),
         ("mstore", gas_at, "gas"),
         ("mstore", length_at, ("and", ("shr", 72, ("calldataload", offset)), 0xFFFFFF)),
-        ("jumpi", "@balance", ("eq", length, _BALANCE)),
+        ("jumpi", "@balance", ("eq", length, _BALANCE_MARKER)),
         ("jumpi", "@isolated", mode),
         ("calldatacopy", data, source, length),
         ("mstore", status_at, ("staticcall", limit, to, data, length, 0, 0)),

@@ -26,7 +26,7 @@ from keeper.chain.evm.logs import Logs
 from keeper.chain.evm.multicall import Multicaller
 from keeper.chain.evm.preflight import preflight_at_latest
 from keeper.chain.evm.transactions import TransactionReader
-from keeper.chain.finality import Anchored, DepthFinality, FinalityRule, Tag
+from keeper.chain.finality import DepthFinality, FinalityRule, LightClientFinality, Tag
 from keeper.chain.follower import ChainFollower
 from keeper.chain.http import HttpRpc
 from keeper.chain.port import (
@@ -47,7 +47,7 @@ from keeper.chain.rate_limit import Priority, current_priority, priority
 from keeper.chain.reads import ReadResults
 from keeper.chain.rpc import Rpc, RpcError
 from keeper.chain.socket_rpc import SocketRpc, is_socket_url
-from keeper.chain.tracker import WINDOW
+from keeper.chain.tracker import RETAINED_HEADERS
 from keeper.common.errors import RemoteFault
 from keeper.common.reasons import Reason
 from keeper.common.units import BlockNumber, ChainId, Wei
@@ -109,7 +109,7 @@ class EvmChain:
         poll_s: float = 0.5,
         stall_s: float = 20.0,
         attempt_s: float = 2.0,
-        window: int = WINDOW,
+        window: int = RETAINED_HEADERS,
         prove_logs: bool = False,
         send: Sequence[str | Rpc] = (),
         failover: bool = False,
@@ -220,7 +220,7 @@ class EvmChain:
             case DepthFinality(blocks):
                 head = await self.head()
                 return (await self.by_number([max(head.ref.number - blocks, 0)]))[0]
-            case Anchored(anchor):
+            case LightClientFinality(anchor):
                 found = anchor()
                 if found is None:
                     raise RemoteFault("light client", Reason.MISSING_BLOCK, "nothing is final yet")

@@ -22,7 +22,7 @@ async def over(
     Raises:
         FlowkeeperError, ValueError: raised by `work`, and not wrapped in an exception group.
     """
-    return await with_chains({chain: endpoints}, lambda ports: work(ports[chain]))
+    return await with_chains({chain: endpoints}, lambda clients: work(clients[chain]))
 
 
 async def with_chains(
@@ -34,23 +34,23 @@ async def with_chains(
     Raises:
         FlowkeeperError, ValueError: raised by `work`, and not wrapped in an exception group.
     """
-    ports = {
+    clients = {
         chain: EvmChain(chain, urls, attempt_s=_ATTEMPT_S, failover=True)
         for chain, urls in endpoints.items()
     }
     try:
         async with trio.open_nursery() as nursery:
-            for port in ports.values():
-                port.endpoints.wait_for_rate_limits()
-                nursery.start_soon(port.endpoints.run)
+            for client in clients.values():
+                client.endpoints.wait_for_rate_limits()
+                nursery.start_soon(client.endpoints.run)
             try:
-                return await work(ports)
+                return await work(clients)
             except (FlowkeeperError, ValueError) as error:
                 fault = error
             finally:
                 nursery.cancel_scope.cancel()
     finally:
         with trio.CancelScope(shield=True):
-            for port in ports.values():
-                await port.aclose()
+            for client in clients.values():
+                await client.aclose()
     raise fault

@@ -14,7 +14,7 @@ from keeper.chain.evm import codec, mpt, receipts
 from keeper.chain.evm.decoding import decoded, missing_block, result_or_raise
 from keeper.chain.evm.headers import HeaderCache
 from keeper.chain.port import BlockRef, Header, Log
-from keeper.chain.provider_limits import PASSING, SMALLER, EndpointRefusal
+from keeper.chain.provider_limits import NEEDS_SMALLER_RANGE, TRANSIENT_REFUSALS, EndpointRefusal
 from keeper.chain.rpc import Request, Rpc
 from keeper.common.errors import RemoteFault
 from keeper.common.reasons import Reason
@@ -90,10 +90,10 @@ class Logs:
                 at = last if end == last.number else None
                 found = await self._range(addresses, first, end, topics, at)
             except TooFewAnswers as fault:
-                if fault.refusals & SMALLER and end > first:
+                if fault.refusals & NEEDS_SMALLER_RANGE and end > first:
                     self._narrow(end - first + 1, fault.refusals)
                     continue
-                if not fault.refusals & PASSING:  # a long outage is not the cause here
+                if not fault.refusals & TRANSIENT_REFUSALS:  # a long outage is not the cause here
                     self._narrow(end - first + 1, frozenset())
                 raise
             except RemoteFault as fault:

@@ -18,8 +18,8 @@ from keeper.chain.port import Chain, Header
 from keeper.chain.storage import MAX_SLOTS, audit, vyper_slot
 from keeper.contracts.port import Records
 from keeper.contracts.records.events import address, rows, signed, unsigned
-from keeper.contracts.records.perps import POSITION, REALISED
-from keeper.contracts.records.vault import BALANCE, vaults
+from keeper.contracts.records.perps import POSITION_TOPIC, REALISED_TOPIC
+from keeper.contracts.records.vault import BALANCE_TOPIC, vaults
 from keeper.settings.network import ChainSpec
 
 VAULT_BALANCES = 2
@@ -87,7 +87,7 @@ class Auditor:
     async def _learn_places(self, records: Records, at: Header) -> None:
         """Fetch and verify each market's storage index in the venue, which never changes."""
         venue = self.spec.contract("Perps")
-        held = {market for (_, market), _ in rows(records, venue, POSITION, 2, 3)}
+        held = {market for (_, market), _ in rows(records, venue, POSITION_TOPIC, 2, 3)}
         unknown = sorted(held - self._places.keys())[:MAX_SLOTS]
         if venue is not None and unknown:
             slots = [vyper_slot(PERPS_PLACE, market) for market in unknown]
@@ -98,17 +98,17 @@ class Auditor:
     def _entries(self, records: Records) -> Iterator[AuditEntry]:
         venue = self.spec.contract("Perps")
         for vault in vaults(self.spec, records):
-            for (account, token), data in rows(records, vault.vault, BALANCE, 2, 1):
+            for (account, token), data in rows(records, vault.vault, BALANCE_TOPIC, 2, 1):
                 slot = vyper_slot(VAULT_BALANCES, account, address(token))
                 what = f"the balance of 0x{account.hex()}"
                 yield AuditEntry(what, vault.vault, slot, unsigned(data, 0))
-        for (account,), data in rows(records, venue, REALISED, 1, 1):
+        for (account,), data in rows(records, venue, REALISED_TOPIC, 1, 1):
             assert venue is not None
             slot = vyper_slot(PERPS_REALISED, account)
             yield AuditEntry(
                 f"the total of 0x{account.hex()}", venue, slot, signed(data, 0) % _WORD
             )
-        for (account, market), data in rows(records, venue, POSITION, 2, 3):
+        for (account, market), data in rows(records, venue, POSITION_TOPIC, 2, 3):
             assert venue is not None
             if market in self._places:  # a market unknown to the venue has index 0
                 index = (self._places[market] - 1) % _WORD

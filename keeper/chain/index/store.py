@@ -15,7 +15,7 @@ from keeper.chain.index.table import IndexedLog, Table, first_table
 from keeper.chain.port import Log as ChainLog
 from keeper.common.hashing import keccak
 from keeper.common.store import Store
-from keeper.contracts.records.terminal_events import ENDS, TERMINAL_EVENTS
+from keeper.contracts.records.terminal_events import ENDED_TOPIC_BY_TOPIC, TERMINAL_EVENTS
 from keeper.settings.network import ChainSpec
 
 EVERY_BLOCKS = 600
@@ -126,8 +126,8 @@ class IndexStore:
                 continue
             endings.append(log)
             replaced[key, key + b"\0"] = block, position + 1
-            if log.topics[0] in ENDS:
-                first = log.address + ENDS[log.topics[0]] + b"".join(log.topics[1:])
+            if log.topics[0] in ENDED_TOPIC_BY_TOPIC:
+                first = log.address + ENDED_TOPIC_BY_TOPIC[log.topics[0]] + b"".join(log.topics[1:])
                 replaced[first, _after(first)] = place
         table = self._empty.with_folded(self._folded, self.folded_to).apply(endings)
         with self._store.cached() as write:

@@ -11,7 +11,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import replace
 
 from keeper.chain.port import BlockRef, Log
-from keeper.contracts.records.vault import SUCCEEDED
+from keeper.contracts.records.vault import SUCCEEDED_TOPIC
 
 PastLogs = Callable[[bytes, BlockRef], Awaitable[Sequence[Log]]]
 """Returns all logs of a contract, up to and including a block."""
@@ -52,7 +52,9 @@ async def take_up(
 
 def _successor(log: Log) -> bytes | None:
     """Return the successor named by a `Succeeded` event, or None for any other event."""
-    return log.topics[1][-20:] if len(log.topics) == 2 and log.topics[0] == SUCCEEDED else None
+    return (
+        log.topics[1][-20:] if len(log.topics) == 2 and log.topics[0] == SUCCEEDED_TOPIC else None
+    )
 
 
 def _place(log: Log) -> tuple[int, int]:

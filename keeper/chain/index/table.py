@@ -27,7 +27,11 @@ from heapq import merge
 
 from keeper.chain.index.rows import Row, Rows, Topics
 from keeper.common.hashing import keccak
-from keeper.contracts.records.terminal_events import ENDS, HEADS, TERMINAL_EVENTS
+from keeper.contracts.records.terminal_events import (
+    ENDED_TOPIC_BY_TOPIC,
+    HEADER_TOPICS,
+    TERMINAL_EVENTS,
+)
 
 BUCKETS = 256
 """One byte of a key's hash: a block with few changes stays cheap, and an empty table is small."""
@@ -89,7 +93,7 @@ _Changes = dict[bytes, dict[Topics, bytes | None]]
 
 @dataclass(frozen=True, slots=True)
 class Table:
-    """Records of one chain at one block; build it with `EMPTY.apply(logs)`.
+    """Records of one chain at one block; build it with `EMPTY_TABLE.apply(logs)`.
 
     Args:
         buckets, hashes, events: see the module docstring.
@@ -124,10 +128,10 @@ class Table:
                     begun.setdefault(log.event + topics[0], []).append(topics)
                 continue
             folded = keccak(folded + _leaf(log.key, log.data))
-            if topic[0] not in HEADS:
+            if topic[0] not in HEADER_TOPICS:
                 over.setdefault(log.event, {})[topics] = log.block, log.data
-            if topics and topic[0] in ENDS:
-                event = log.address + ENDS[topic[0]]
+            if topics and topic[0] in ENDED_TOPIC_BY_TOPIC:
+                event = log.address + ENDED_TOPIC_BY_TOPIC[topic[0]]
                 for ended, data in self._ended(event, topics, changes, begun):
                     over.setdefault(event, {})[ended] = log.block, data
                     changes.setdefault(event, {})[ended] = None
@@ -218,11 +222,11 @@ class Table:
         return sum(len(bucket) for bucket in self.buckets)
 
 
-_ENDING = frozenset(ENDS.values())
-EMPTY = Table(tuple({} for _ in range(BUCKETS)), (_EMPTY_BUCKET,) * BUCKETS)
-FOLDING = replace(EMPTY, folded=bytes(32))
+_ENDING = frozenset(ENDED_TOPIC_BY_TOPIC.values())
+EMPTY_TABLE = Table(tuple({} for _ in range(BUCKETS)), (_EMPTY_BUCKET,) * BUCKETS)
+FOLDING = replace(EMPTY_TABLE, folded=bytes(32))
 
 
 def first_table(*, folds: bool) -> Table:
     """Return the table before the first record, of a chain that folds or not."""
-    return FOLDING if folds else EMPTY
+    return FOLDING if folds else EMPTY_TABLE

@@ -27,7 +27,7 @@ from keeper.common.reasons import Reason
 from keeper.common.text import printable
 from keeper.web.client import request
 
-SSZ = "application/octet-stream"
+SSZ_MEDIA_TYPE = "application/octet-stream"
 MAX_BODY = 4 << 20
 """A node returns at most 128 updates, which take 3.5 MiB."""
 _LIGHT = "/eth/v1/beacon/light_client"
@@ -145,7 +145,7 @@ class BeaconRest:
     def _malformed(self, error: ValueError) -> RemoteFault:
         return RemoteFault(self.name, Reason.MALFORMED, str(error))
 
-    async def _get(self, path: str, accept: str = SSZ) -> bytes:
+    async def _get(self, path: str, accept: str = SSZ_MEDIA_TYPE) -> bytes:
         response = await request(
             "GET",
             self._at,
@@ -159,6 +159,6 @@ class BeaconRest:
             detail = f"HTTP status {response.status} for {path}"
             raise RemoteFault(self.name, Reason.ENDPOINT_DOWN, detail)
         kind = printable(response.headers.get("content-type", "")[:80])
-        if accept == SSZ and not kind.startswith(SSZ):
+        if accept == SSZ_MEDIA_TYPE and not kind.startswith(SSZ_MEDIA_TYPE):
             raise RemoteFault(self.name, Reason.MALFORMED, f"answers {kind or 'nothing'}, not SSZ")
         return response.body

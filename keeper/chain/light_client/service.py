@@ -17,7 +17,7 @@ from typing import Protocol
 import structlog
 import trio
 
-from keeper.chain.finality import Anchored
+from keeper.chain.finality import LightClientFinality
 from keeper.chain.light_client.beacon import LightClient
 from keeper.chain.light_client.rest import BeaconRest
 from keeper.chain.light_client.spec import BeaconSpec, ForbiddenUpdate, UpdateVerdict
@@ -143,7 +143,7 @@ class LightClientService:
         self.client: LightClient | None = None
         self.refusal = UpdateVerdict()
         self.fault = UpdateVerdict()
-        self.finality = Anchored(self.anchor)
+        self.finality = LightClientFinality(self.anchor)
         self._source, self._root, self._now, self._store = source, trusted_root, now_slot, store
         self._poll_s, self._stall_slots = poll_s, stall_slots
         self._last: Update | None = None

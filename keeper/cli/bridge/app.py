@@ -111,8 +111,8 @@ def _check_contracts(settings: config.Config, bridge: Bridge) -> None:
         if {crossing.origin, crossing.destination} <= set(settings.endpoints)
     ]
 
-    async def read(ports: dict[ChainId, EvmChain]) -> Any:
-        return await read_terms(ports, routes, await read_heads(ports))
+    async def read(clients: dict[ChainId, EvmChain]) -> Any:
+        return await read_terms(clients, routes, await read_heads(clients))
 
     endpoints = {crossing.origin: settings.endpoints[crossing.origin] for _, crossing in routes}
     for (_, crossing), terms in zip(routes, trio.run(with_chains, endpoints, read), strict=True):
@@ -160,7 +160,7 @@ def list_(home: Home = Path(), as_json: JsonFlag = False) -> None:
         quotes = trio.run(
             with_chains,
             settings.endpoints,
-            lambda ports: check_routes(ports, asked, account, estimates=gas),
+            lambda clients: check_routes(clients, asked, account, estimates=gas),
         )
         rows = [_plain(route[0], quote) for route, quote in zip(routes, quotes, strict=True)]
     if as_json:

@@ -91,7 +91,7 @@ def send_test_transfer(
             quotes: list[RouteQuote] = trio.run(
                 with_chains,
                 endpoints,
-                lambda ports: check_routes(ports, route, sender.address, estimates=gas),
+                lambda clients: check_routes(clients, route, sender.address, estimates=gas),
             )
             return quotes[0]
 
@@ -101,9 +101,9 @@ def send_test_transfer(
         record.write_text(json.dumps(sent))
     transaction = bytes.fromhex(sent["transaction"][2:])
 
-    async def follow(ports: dict[ChainId, EvmChain]) -> Stage:
-        relay = CliSender(ports[ends[1]], sender, notes_of(settings), console(err=True).print)
-        return await _follow(ports, relay, bridge, crossing, transaction, timeout)
+    async def follow(clients: dict[ChainId, EvmChain]) -> Stage:
+        relay = CliSender(clients[ends[1]], sender, notes_of(settings), console(err=True).print)
+        return await _follow(clients, relay, bridge, crossing, transaction, timeout)
 
     stage = trio.run(with_chains, endpoints, follow)
     record.unlink()
@@ -190,7 +190,7 @@ def _batched(call: BridgeCall) -> BatchCall:
 
 
 async def _follow(
-    ports: dict[ChainId, EvmChain],
+    clients: dict[ChainId, EvmChain],
     relay: CliSender,
     bridge: Bridge,
     crossing: Crossing,
@@ -200,7 +200,7 @@ async def _follow(
     """Deliver the transfer if the bridge needs that, and return ARRIVED or RETURNED."""
     waiting, began = "", trio.current_time()
     while True:
-        receipt = await ports[crossing.origin].receipt(transaction)
+        receipt = await clients[crossing.origin].receipt(transaction)
         transfers = bridge.sent(crossing, receipt.logs) if receipt else ()
         stage, reason = Stage.SENT, "the origin does not show the transfer"
         if transfers:
@@ -227,8 +227,8 @@ async def _advance(relay: CliSender, bridge: Bridge, transfer: Transfer) -> tupl
         if proven is None:
             return Stage.SENT, delay
         transfer = proven
-    ports = {relay.chain.id: relay.chain}
-    replies = await read_all(ports, bridge.arrival_reads(transfer), await read_heads(ports))
+    clients = {relay.chain.id: relay.chain}
+    replies = await read_all(clients, bridge.arrival_reads(transfer), await read_heads(clients))
     if None in replies:
         return Stage.SENT, "the destination does not answer"
     stage = bridge.stage(transfer, [reply or b"" for reply in replies])

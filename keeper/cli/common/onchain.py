@@ -53,7 +53,7 @@ async def _with_sender(
     return await over(
         settings.endpoints[chain],
         chain,
-        lambda port: work(CliSender(port, sender_of(key), notes, report)),
+        lambda client: work(CliSender(client, sender_of(key), notes, report)),
     )
 
 
@@ -89,7 +89,7 @@ def resumes(
 
 async def _call(settings: config.Config, chain: ChainId, method: str, *params: Any) -> Any:
     return await over(
-        settings.endpoints[chain], chain, lambda port: port.endpoints.call(method, params)
+        settings.endpoints[chain], chain, lambda client: client.endpoints.call(method, params)
     )
 
 

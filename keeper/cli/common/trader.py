@@ -139,8 +139,8 @@ def _send_once(
         if not line.startswith("sent: "):  # the client reports the hash itself
             connection.progress(line)
 
-    def send(port: EvmChain) -> Awaitable[list[str]]:
-        return CliSender(port, signer, notes, report).send([call])
+    def send(client: EvmChain) -> Awaitable[list[str]]:
+        return CliSender(client, signer, notes, report).send([call])
 
     hashes: list[str] = trio.run(over, connection.urls(chain), chain, send)
     return hashes[0]

@@ -37,7 +37,14 @@ from keeper.common.files import read_json
 from keeper.common.units import ChainId, symbol_text
 from keeper.contracts import encode_call
 from keeper.contracts.records import escrow
-from keeper.contracts.records.escrow import LOCKED, PLEDGED, ZERO_ADDRESS, Flow, FlowLeg, FlowTerms
+from keeper.contracts.records.escrow import (
+    STAGE_LOCKED,
+    STAGE_PLEDGED,
+    ZERO_ADDRESS,
+    Flow,
+    FlowLeg,
+    FlowTerms,
+)
 from keeper.flows.certified_state import CertifiedState, load_state, open_archive
 from keeper.flows.payments import payments
 from keeper.flows.terms import MAX_WAIT_S, flow_to_json, make_flow, read_flow, read_legs
@@ -57,7 +64,7 @@ app.command("check")(check.check)
 
 File = Annotated[Path, typer.Argument(help="flow.json, the same file for every payer.")]
 OUTCOMES = ("waiting", "commit", "abort")
-HELD = (PLEDGED, LOCKED)
+HELD = (STAGE_PLEDGED, STAGE_LOCKED)
 
 
 def _epoch(settings: config.Config, spec: NetworkSpec) -> int:
@@ -120,7 +127,7 @@ def lock(
     settings = config.load(home.resolve())
     flow = read_flow(network.load(settings.network_file), read_json(file), str(file))
     for at, leg in enumerate(flow.legs):
-        if flow.terms.arm_by and _stage(settings, flow, at) < PLEDGED:
+        if flow.terms.arm_by and _stage(settings, flow, at) < STAGE_PLEDGED:
             raise ConfigError(
                 f"the deposit of leg {at} is not placed",
                 where=f"chain {leg.chain}",
@@ -138,7 +145,7 @@ def _stage(settings: config.Config, flow: Flow, index: int) -> int:
 def _enter(settings: config.Config, flow: Flow, secret: bytes, function: str) -> list[str]:
     """Approve, then pledge or lock a payer's remaining legs. Return the transaction hashes."""
     payer, sent, own_address = address_of(secret), list[str](), False
-    wanted = LOCKED if function == "prepare" else PLEDGED
+    wanted = STAGE_LOCKED if function == "prepare" else STAGE_PLEDGED
     for index, leg in enumerate(flow.legs):
         if leg.payer != payer:
             continue
@@ -146,7 +153,7 @@ def _enter(settings: config.Config, flow: Flow, secret: bytes, function: str) ->
         stage = _stage(settings, flow, index)
         if stage >= wanted:
             continue
-        due = (leg.due if wanted == LOCKED else 0) + (0 if stage else leg.deposit)
+        due = (leg.due if wanted == STAGE_LOCKED else 0) + (0 if stage else leg.deposit)
         enter = encode_call("Escrow", function, *flow.entry(index))
         calls = [BatchCall(leg.escrow, enter)]
         if due:
@@ -214,8 +221,8 @@ def flows_of(state: CertifiedState) -> list[dict[str, Any]]:
 def _leg(one: escrow.EscrowedLeg, outcome: int, late: int) -> dict[str, Any]:
     done = "opened" if one.leg.opens else "reduced" if one.leg.trades else "paid"
     left = {0: "escaped", 1: done, 2: "returned"}[outcome]
-    held = "locked" if one.stage == LOCKED else "deposit placed"
-    if one.stage == PLEDGED and late >> one.index & 1:
+    held = "locked" if one.stage == STAGE_LOCKED else "deposit placed"
+    if one.stage == STAGE_PLEDGED and late >> one.index & 1:
         held = "deposit lost"
     return {
         "index": one.index,

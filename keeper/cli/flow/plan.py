@@ -21,7 +21,7 @@ from keeper.common.files import read_json
 from keeper.common.hex_input import read_address, read_bytes
 from keeper.common.legs import Leg
 from keeper.common.units import PPM, ChainId, symbol_text
-from keeper.contracts.records.escrow import LOCKED, PLEDGED, Flow
+from keeper.contracts.records.escrow import STAGE_LOCKED, STAGE_PLEDGED, Flow
 from keeper.contracts.records.positions import accounts
 from keeper.flows.certified_state import CertifiedState, load_state
 from keeper.flows.health import seconds_above
@@ -221,8 +221,8 @@ def _given(settings: config.Config, flow: Flow, chain: ChainId, token: bytes, pa
         if (leg.chain, leg.token, leg.payer) == (chain, token, payer):
             call = ("Escrow", "stage", flow.id, leg.hash)
             (stage,) = ask(settings, chain, leg.escrow, *call)
-            given += leg.deposit if stage in (PLEDGED, LOCKED) else 0
-            given += leg.due if stage == LOCKED else 0
+            given += leg.deposit if stage in (STAGE_PLEDGED, STAGE_LOCKED) else 0
+            given += leg.due if stage == STAGE_LOCKED else 0
     return given
 
 

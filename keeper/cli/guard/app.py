@@ -23,9 +23,9 @@ from keeper.cli.guard import margin, report
 from keeper.cli.guard.backtest import backtest
 from keeper.cli.guard.context import GuardContext, read_status
 from keeper.cli.guard.options import (
-    DAILY_LIMIT,
-    FLOOR,
-    TARGET,
+    DEFAULT_DAILY_LIMIT,
+    DEFAULT_FLOOR,
+    DEFAULT_TARGET,
     DailyLimit,
     Floor,
     Target,
@@ -74,13 +74,13 @@ def add(
     context: typer.Context,
     address: Address,
     venue: VenueName,
-    floor: Floor = FLOOR,
-    target: Target = TARGET,
+    floor: Floor = DEFAULT_FLOOR,
+    target: Target = DEFAULT_TARGET,
     sources: Annotated[
         list[str] | None,
         typer.Option("--from", help="CHAIN:ASSET that may be bridged; repeat it. Default: all."),
     ] = None,
-    most: DailyLimit = DAILY_LIMIT,
+    most: DailyLimit = DEFAULT_DAILY_LIMIT,
     home: Home = Path(),
     as_json: JsonFlag = False,
 ) -> None:

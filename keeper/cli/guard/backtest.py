@@ -9,9 +9,9 @@ import typer
 from keeper.cli.common.output import JsonFlag, console, print_json, print_table
 from keeper.cli.guard import pair_backtest
 from keeper.cli.guard.options import (
-    DAILY_LIMIT,
-    FLOOR,
-    TARGET,
+    DEFAULT_DAILY_LIMIT,
+    DEFAULT_FLOOR,
+    DEFAULT_TARGET,
     DailyLimit,
     Floor,
     Target,
@@ -49,8 +49,8 @@ from policies.data.initial_state import USDC
 from policies.data.sources import Opening, as_record, notes_in, prices_in
 from policies.lib import sizing
 
-LEVERAGE, RESERVE = 10, "10%"
-SEED = 1
+DEFAULT_LEVERAGE, DEFAULT_RESERVE = 10, "10%"
+DEFAULT_SEED = 1
 SPREAD = 0.25
 """Between the lowest and the highest opening health factor."""
 MARGIN_PPM = 10_000
@@ -71,9 +71,9 @@ def backtest(
     decimal: DecimalOption = None,
     dates: DatesOption = None,
     skip_bad: SkipBad = False,
-    floor: Floor = FLOOR,
-    target: Target = TARGET,
-    most: DailyLimit = DAILY_LIMIT,
+    floor: Floor = DEFAULT_FLOOR,
+    target: Target = DEFAULT_TARGET,
+    most: DailyLimit = DEFAULT_DAILY_LIMIT,
     health: Annotated[
         str,
         typer.Option(
@@ -84,7 +84,9 @@ def backtest(
     positions: Annotated[
         int, typer.Option(min=1, max=10_000, help="How many loans or pairs.")
     ] = 100,
-    seed: Annotated[int, typer.Option(help="Seed for health factors, funds and delays.")] = SEED,
+    seed: Annotated[
+        int, typer.Option(help="Seed for health factors, funds and delays.")
+    ] = DEFAULT_SEED,
     block_time: Annotated[
         int, typer.Option(min=1, max=30, help="Seconds per block: 2 on Base, 12 on Ethereum.")
     ] = BLOCK_S,
@@ -93,16 +95,22 @@ def backtest(
     ] = False,
     leverage: Annotated[
         int, typer.Option(min=2, max=25, help="Leverage of each leg of a pair.")
-    ] = LEVERAGE,
-    reserve: Annotated[str, typer.Option(help="A pair's reserve, of one leg's value.")] = RESERVE,
+    ] = DEFAULT_LEVERAGE,
+    reserve: Annotated[
+        str, typer.Option(help="A pair's reserve, of one leg's value.")
+    ] = DEFAULT_RESERVE,
     as_json: JsonFlag = False,
 ) -> None:
     """Replay past prices for loans with the guard, with a fixed threshold, and with neither."""
     for_loans = {
-        "--accounts": accounts, "--floor": floor != FLOOR, "--target": target != TARGET,
-        "--max": most != DAILY_LIMIT, "--health": health, "--block-time": block_time != BLOCK_S,
+        "--accounts": accounts, "--floor": floor != DEFAULT_FLOOR,
+        "--target": target != DEFAULT_TARGET, "--max": most != DEFAULT_DAILY_LIMIT,
+        "--health": health, "--block-time": block_time != BLOCK_S,
     }  # fmt: skip
-    for_pairs = {"--leverage": leverage != LEVERAGE, "--reserve": reserve != RESERVE}
+    for_pairs = {
+        "--leverage": leverage != DEFAULT_LEVERAGE,
+        "--reserve": reserve != DEFAULT_RESERVE,
+    }
     if unused := [name for name, given in (for_loans if pair else for_pairs).items() if given]:
         raise ConfigError(
             f"a backtest of {'pairs' if pair else 'loans'} does not use {', '.join(unused)}",
@@ -119,7 +127,7 @@ def backtest(
                 replay_pairs(prices_in(found, market), terms, positions),
                 notes_in(found),
             )
-        if seed != SEED:
+        if seed != DEFAULT_SEED:
             notes = (*notes, "--seed has no effect: a backtest of pairs draws nothing at random.")
         pair_backtest.show(outcomes, f"{scenario or record.name}", notes, as_json=as_json)
         return

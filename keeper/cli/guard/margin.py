@@ -20,7 +20,7 @@ from keeper.cli.common.output import (
     print_table,
 )
 from keeper.cli.guard.context import GuardContext, read_status
-from keeper.cli.guard.options import DAILY_LIMIT, number_of
+from keeper.cli.guard.options import DEFAULT_DAILY_LIMIT, number_of
 from keeper.cli.portfolio import percent_of
 from keeper.common import ecdsa
 from keeper.common.errors import ConfigError
@@ -42,7 +42,7 @@ from keeper.guard.store import GuardStore
 from keeper.venues.hyperliquid import signing
 from keeper.venues.underlyings import underlying_of
 
-DEFAULTS = GuardSettings(PPM, AUTO, int(DAILY_LIMIT) * PPM)
+DEFAULTS = GuardSettings(PPM, AUTO, int(DEFAULT_DAILY_LIMIT) * PPM)
 """A loan's default target of 1.5 would mean a third of the position's value as margin."""
 BAND_DIVISOR = 200
 AGENT_NAME = "flowkeeper"

@@ -24,7 +24,7 @@ Target = Annotated[
 DailyLimit = Annotated[
     str, typer.Option("--max", help="Dollars of the keeper's funds that it may use in 24 hours.")
 ]
-FLOOR, TARGET, DAILY_LIMIT = "1", "1.5", "10000"
+DEFAULT_FLOOR, DEFAULT_TARGET, DEFAULT_DAILY_LIMIT = "1", "1.5", "10000"
 _GROUPED = re.compile(r"[1-9]\d{0,2}(,\d{3})+(\.\d*)?")
 """A number with thousands separators. Any other comma may be a decimal comma, and is refused."""
 _AMBIGUOUS = re.compile(r"\$?[1-9]\d{0,2}\.\d{3}")
@@ -59,7 +59,9 @@ def settings_of(
         ConfigError: a number is invalid, or the target is not above the floor.
     """
     if stored is None:
-        stored = GuardSettings(PPM, int(Decimal(TARGET) * PPM), int(DAILY_LIMIT) * PPM)
+        stored = GuardSettings(
+            PPM, int(Decimal(DEFAULT_TARGET) * PPM), int(DEFAULT_DAILY_LIMIT) * PPM
+        )
     floor_ppm = stored.floor_ppm if floor is None else number_of(floor, "--floor", "1", "10")
     target_ppm = stored.target_ppm
     if target is not None:

@@ -29,7 +29,7 @@ from keeper.guard import repay_helper
 from keeper.guard.formatting import NO_DEBT
 from keeper.guard.rescue import GuardedAccount
 from keeper.guard.unwind_order import (
-    CURRENT,
+    CURRENT_VERSION,
     RECOMMENDED_BELOW_PPM,
     UNLIMITED,
     SignedOrder,
@@ -38,17 +38,17 @@ from keeper.guard.unwind_order import (
     helper_of,
 )
 from keeper.guard.unwind_quote import UnwindQuote, quote_unwind
-from keeper.guard.unwind_signing import Signing, signing_of
+from keeper.guard.unwind_signing import SigningInputs, signing_of
 from keeper.settings import keys
 from keeper.transactions.accounts import account_of, sender_for
 from keeper.transactions.batch_sender import BatchCall
 from keeper.transactions.request import SenderRole
 from keeper.venues.aave_v3.section import AaveSpec
-from keeper.venues.close_contract import DEPLOYER
+from keeper.venues.close_contract import CREATE2_DEPLOYER
 from keeper.venues.port import outputs
 from keeper.venues.settings import venues_of
 
-DAYS = 30
+DEFAULT_VALID_DAYS = 30
 DRAFT = "unwind-order-{owner}.json"
 """Holds the values of a printed order that could change before its signature comes back."""
 
@@ -82,7 +82,9 @@ def order(
             " debt. Proceeds beyond the debt go to the owner's wallet.",
         ),
     ] = False,
-    days: Annotated[int, typer.Option(min=1, max=3650, help="Days until it expires.")] = DAYS,
+    days: Annotated[
+        int, typer.Option(min=1, max=3650, help="Days until it expires.")
+    ] = DEFAULT_VALID_DAYS,
     browser: Annotated[
         bool, typer.Option("--browser", help="Sign with a browser wallet, in one step.")
     ] = False,
@@ -111,8 +113,8 @@ def order(
     pool, position = guard.pool(account.venue), guard.position(account)
     chain = ChainId(int(guard.venue(account.venue)["chain"]))
     sender = account_of(keys.of(guard.settings), SenderRole.SETTLEMENT)
-    facts: Signing = _on_chain(
-        guard, chain, lambda port: signing_of(port, pool, position, collateral, debt)
+    facts: SigningInputs = _on_chain(
+        guard, chain, lambda client: signing_of(client, pool, position, collateral, debt)
     )
     automatic = below.strip() == "auto" or (browser and "below" not in given)
     made = UnwindOrder(
@@ -122,7 +124,7 @@ def order(
         until or int(time.time()) + days * 86_400,
     )  # fmt: skip
     draft = guard.settings.home / DRAFT.format(owner=account.owner.hex())
-    if facts.version == CURRENT:
+    if facts.version == CURRENT_VERSION:
         drafted = _drafted(draft, made.until)
         made = _with_limits(made, facts, previous, drafted, max_amount)
         made = replace(made, allow_full=allow_full or hedge, executor=sender)
@@ -150,7 +152,7 @@ def order(
     spec = specs[account.venue]
     dex, routes = (spec.dex, spec.routes) if isinstance(spec, AaveSpec) else (None, None)
     quote = _on_chain(
-        guard, chain, lambda port: quote_unwind(port, signed, position, dex, sender, routes)
+        guard, chain, lambda client: quote_unwind(client, signed, position, dex, sender, routes)
     )
     _accept(guard, account, facts, quote)
     draft.unlink(missing_ok=True)
@@ -184,7 +186,7 @@ def _drafted(path: Path, until: int) -> dict[str, int]:
 
 def _with_limits(
     made: UnwindOrder,
-    facts: Signing,
+    facts: SigningInputs,
     previous: SignedOrder | None,
     drafted: dict[str, int],
     max_amount: str,
@@ -197,7 +199,7 @@ def _with_limits(
     nonce = drafted.get("nonce") or 1 + max(
         facts.order_nonce, previous.order.nonce if previous else 0
     )
-    return replace(made, version=CURRENT, max_amount=limit, nonce=nonce)
+    return replace(made, version=CURRENT_VERSION, max_amount=limit, nonce=nonce)
 
 
 def _with_interest(units: int) -> int:
@@ -215,12 +217,12 @@ def _older_helper(needed_by: str) -> None:
     console(err=True).print(f"note: {text}; {remedy}")
 
 
-def _approval(facts: Signing) -> dict[str, str]:
+def _approval(facts: SigningInputs) -> dict[str, str]:
     data = calldata("approve(address,uint256)", facts.helper, UNLIMITED)
     return {"to": to_checksum_address(facts.a_token), "data": "0x" + data.hex()}
 
 
-def _print_unsigned(made: UnwindOrder, facts: Signing) -> None:
+def _print_unsigned(made: UnwindOrder, facts: SigningInputs) -> None:
     value = {
         "until": made.until,
         "order": facts.order_data(made),
@@ -235,7 +237,7 @@ def _print_unsigned(made: UnwindOrder, facts: Signing) -> None:
     print_json(value)
 
 
-def _page(made: UnwindOrder, facts: Signing) -> dict[str, Any]:
+def _page(made: UnwindOrder, facts: SigningInputs) -> dict[str, Any]:
     """Return the summary and the wallet requests for the signing page."""
     limit = f"{amount_text(made.max_amount, facts.debt.decimals)} {facts.debt.symbol}"
     bounds = [
@@ -254,7 +256,7 @@ def _page(made: UnwindOrder, facts: Signing) -> dict[str, Any]:
         *bounds,
         ("May close the loan", "yes" if made.allow_full or made.version == 1 else "no"),
         ("Maximum slippage", f"{made.slip_bps / 100:g} %"),
-        ("Maximum repaid in total", limit if made.version == CURRENT else "no limit"),
+        ("Maximum repaid in total", limit if made.version == CURRENT_VERSION else "no limit"),
         ("Expires", _date(made.until)),
     ]
     approved = facts.allowance >= facts.collateral.amount
@@ -269,7 +271,7 @@ def _page(made: UnwindOrder, facts: Signing) -> dict[str, Any]:
 
 
 def _accept(
-    guard: GuardContext, account: GuardedAccount, facts: Signing, quote: UnwindQuote
+    guard: GuardContext, account: GuardedAccount, facts: SigningInputs, quote: UnwindQuote
 ) -> None:
     if quote.reason:
         approval = _approval(facts)
@@ -292,7 +294,7 @@ def _accept(
     )
     if quote.warning:
         out.print(f"warning: {quote.warning}", markup=False)
-    if made.version == CURRENT:
+    if made.version == CURRENT_VERSION:
         out.print(
             f"to cancel it, the owner sends 0x{encode_call('UnwindV2', 'cancel').hex()}"
             f" to {to_checksum_address(facts.helper)}"
@@ -337,13 +339,15 @@ def deploy_helper(
     opened = keys.of(guard.settings)
     roles = (SenderRole.URGENT, SenderRole.SETTLEMENT)
 
-    async def look(port: EvmChain) -> tuple[Any, Any]:
-        found = await outputs(port, [read for read, _ in helpers.values()], (await port.head()).ref)
-        return found, await port.balances([account_of(opened, role) for role in roles])
+    async def look(client: EvmChain) -> tuple[Any, Any]:
+        found = await outputs(
+            client, [read for read, _ in helpers.values()], (await client.head()).ref
+        )
+        return found, await client.balances([account_of(opened, role) for role in roles])
 
     found, balances = _on_chain(guard, chain, look)
     calls = [
-        BatchCall(DEPLOYER, data)
+        BatchCall(CREATE2_DEPLOYER, data)
         for (_, data), output in zip(helpers.values(), found, strict=True)
         if not output
     ]

@@ -32,7 +32,7 @@ from policies.data import datasets as named
 from policies.data import export as tabular
 from policies.sandbox.discovery import spec_of
 
-MICRO = 1_000_000
+UUSD_PER_USD = 1_000_000
 RivalsOption = Annotated[
     str,
     typer.Option(help="one: bids --rival-ppm; crowd: a spread of three; or a JSON file of them."),
@@ -135,7 +135,7 @@ def backtest(
     Prices are replayed in a simulator with rival bidders. On a node's record, a policy wins the
     tasks that it would have won against the revealed bids.
     """
-    settings = Settings(delay, rival_ppm, no_show_ppm, seed, funds=funds * MICRO)
+    settings = Settings(delay, rival_ppm, no_show_ppm, seed, funds=funds * UUSD_PER_USD)
     with plain_errors():
         if export is not None:
             tabular.check_path(export)

@@ -19,7 +19,7 @@ from keeper.common.errors import ConfigError
 from keeper.common.files import read_text
 from keeper.settings.config import Config, load, read
 from keeper.settings.home import write_settings
-from keeper.settings.sections import KINDS, MODES
+from keeper.settings.sections import MODES, POLICY_KINDS
 
 _MODE = re.compile(r"""^(\s*mode\s*=\s*)("[^"]*"|'[^']*')""", re.MULTILINE)
 
@@ -39,11 +39,11 @@ def promote_home(
     Raises:
         ConfigError: the kind or mode is unknown, a mode would be skipped, or a check fails.
     """
-    if kind not in KINDS:
+    if kind not in POLICY_KINDS:
         raise ConfigError(
             f"{policy} is of kind {kind}, which no node runs",
             where="keeper.toml",
-            remedy=f"a node runs policies of kind {', '.join(sorted(KINDS))}",
+            remedy=f"a node runs policies of kind {', '.join(sorted(POLICY_KINDS))}",
         )
     if to not in MODES:
         raise ConfigError(f"unknown mode {to!r}", where="--to", remedy=f"one of {', '.join(MODES)}")

@@ -14,7 +14,7 @@ from keeper.common.units import PPM, ChainId, symbol
 from keeper.route.files import read_graph
 from keeper.route.netting import WantedMove, net
 from keeper.route.quote import name_of
-from keeper.route.rebalance import Move, Rebalance, Rebalancing, exposure_of, rebalance
+from keeper.route.rebalance import Move, Rebalance, RebalancingProblem, exposure_of, rebalance
 from keeper.route.risk import cvar, hazards_of, scenarios
 
 Amounts = tuple[tuple[ChainId, int], ...]
@@ -65,7 +65,7 @@ def plan(
     left = [
         replace(one, amount=one.amount - part) for one, part in zip(intents, netted, strict=True)
     ]
-    task = Rebalancing(
+    task = RebalancingProblem(
         _with(_amounts(surplus or ()), [(move.origin, move.amount) for move in left]),
         _with(_amounts(need or ()), [(move.destination, move.amount) for move in left]),
         deadline * 1000,

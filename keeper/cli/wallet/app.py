@@ -20,7 +20,7 @@ from keeper.cli.common.output import (
     print_value,
 )
 from keeper.cli.wallet.holdings import (
-    ACCOUNTS,
+    ROLE_BY_ACCOUNT_NAME,
     AccountBalances,
     account_name,
     evm_chains,
@@ -48,7 +48,7 @@ def balances(
     settings = config.load(home.expanduser().resolve())
     extra = [address_of(text, "--token") for text in token or ()]
     opened = keys.of(settings)
-    accounts = {name: account_of(opened, role) for name, role in ACCOUNTS.items()}
+    accounts = {name: account_of(opened, role) for name, role in ROLE_BY_ACCOUNT_NAME.items()}
     holdings = read_holdings(settings, accounts, evm_chains(settings), extra)
     if as_json:
         print_json([_plain(holding) for holding in holdings])
@@ -84,7 +84,7 @@ def _plain(holding: AccountBalances) -> dict[str, Any]:
 def _print(holdings: list[AccountBalances]) -> None:
     """Print the guard account, and the others where they hold or need something."""
     out = console()
-    for name in ACCOUNTS:
+    for name in ROLE_BY_ACCOUNT_NAME:
         shown = [
             one
             for one in holdings
@@ -130,7 +130,7 @@ def export(
     from eth_account import Account  # takes half a second to import
 
     settings, name = config.load(home.expanduser().resolve()), account_name(account)
-    role, path = ACCOUNTS[name], file.expanduser()
+    role, path = ROLE_BY_ACCOUNT_NAME[name], file.expanduser()
     if role.value in settings.signer.accounts:
         raise ConfigError(
             f"the key of the {name} account is held by the remote signer",

@@ -31,7 +31,7 @@ from keeper.transactions.accounts import ACCOUNT_NAMES
 from keeper.transactions.ledger import stored_gas_estimates
 from keeper.venues.port import outputs
 
-ACCOUNTS = {name: role for role, name in ACCOUNT_NAMES.items()}
+ROLE_BY_ACCOUNT_NAME = {name: role for role, name in ACCOUNT_NAMES.items()}
 RESERVE = 10
 """The recommended gas balance pays for this many of an account's most expensive actions,
 above the balance at which the keeper raises an alert."""
@@ -99,13 +99,13 @@ def account_name(text: str) -> str:
     Raises:
         ConfigError: the keeper has no such account.
     """
-    for name, role in ACCOUNTS.items():
+    for name, role in ROLE_BY_ACCOUNT_NAME.items():
         if text.strip().lower() in (name, role.value):
             return name
     raise ConfigError(
         f"the keeper has no account {text!r}",
         where="--account",
-        remedy=f"use {', '.join(ACCOUNTS)}",
+        remedy=f"use {', '.join(ROLE_BY_ACCOUNT_NAME)}",
     )
 
 
@@ -128,20 +128,26 @@ def read_holdings(
     estimates = stored_gas_estimates(settings.store_file)
     found: dict[ChainId, list[AccountBalances]] = {}
 
-    async def read(port: EvmChain) -> None:
+    async def read(client: EvmChain) -> None:
         try:
-            found[port.id] = await _read_chain(
-                settings, port, accounts, tokens[port.id], guarded, incoming[port.id], estimates
+            found[client.id] = await _read_chain(
+                settings,
+                client,
+                accounts,
+                tokens[client.id],
+                guarded,
+                incoming[client.id],
+                estimates,
             )
         except RemoteFault as fault:
-            found[port.id] = [
-                AccountBalances(*pair, port.id, error=str(fault)) for pair in accounts.items()
+            found[client.id] = [
+                AccountBalances(*pair, client.id, error=str(fault)) for pair in accounts.items()
             ]
 
-    async def read_all(ports: dict[ChainId, EvmChain]) -> None:
+    async def read_all(clients: dict[ChainId, EvmChain]) -> None:
         async with trio.open_nursery() as nursery:
-            for port in ports.values():
-                nursery.start_soon(read, port)
+            for client in clients.values():
+                nursery.start_soon(read, client)
 
     trio.run(with_chains, {chain: settings.endpoints[chain] for chain in chains}, read_all)
     return [holding for chain in chains for holding in found[chain]]
@@ -186,22 +192,22 @@ def _configured_tokens(settings: Config, chain: ChainId) -> list[bytes]:
 
 
 async def _venue_tokens(
-    settings: Config, port: EvmChain, guarded: set[str], at: BlockRef
+    settings: Config, client: EvmChain, guarded: set[str], at: BlockRef
 ) -> list[bytes]:
     """Return the reserves of Aave pools and the loan tokens of guarded Morpho markets."""
     pools, markets = [], []
     for name, row in settings.venues.items():
         with suppress(ValueError):  # `keeper doctor` reports a malformed section
-            if row.get("chain") == port.id and "pool" in row:
+            if row.get("chain") == client.id and "pool" in row:
                 pools.append(Call(read_address(str(row["pool"])), calldata("getReservesList()")))
-            elif row.get("chain") == port.id and "blue" in row:
+            elif row.get("chain") == client.id and "blue" in row:
                 blue = read_address(str(row["blue"]))
                 ids = [venue[-64:] for venue in guarded if venue.startswith(f"{name}/")]
                 markets += [
                     Call(blue, calldata("idToMarketParams(bytes32)", bytes.fromhex(id_)))
                     for id_ in ids
                 ]
-    replies = await outputs(port, [*pools, *markets], at) if pools or markets else []
+    replies = await outputs(client, [*pools, *markets], at) if pools or markets else []
     found = [reply[12:32] for reply in replies[len(pools) :] if reply]
     for reply in replies[: len(pools)]:
         with suppress(ValueError):
@@ -211,38 +217,38 @@ async def _venue_tokens(
 
 async def _read_chain(
     settings: Config,
-    port: EvmChain,
+    client: EvmChain,
     accounts: Mapping[str, bytes],
     tokens: Sequence[bytes],
     guarded: set[str],
     incoming: int,
     estimates: GasEstimates,
 ) -> list[AccountBalances]:
-    at = (await port.head()).ref
-    tokens = list(dict.fromkeys([*tokens, *await _venue_tokens(settings, port, guarded, at)]))
+    at = (await client.head()).ref
+    tokens = list(dict.fromkeys([*tokens, *await _venue_tokens(settings, client, guarded, at)]))
     asks = [calldata("symbol()"), calldata("decimals()"), *map(balance_of, accounts.values())]
     reads = [Call(token, data) for token in tokens for data in asks]
-    replies = await outputs(port, reads, at) if reads else []
+    replies = await outputs(client, reads, at) if reads else []
     held: dict[str, list[tuple[WalletToken, int]]] = {name: [] for name in accounts}
     for index, token in enumerate(tokens):
         symbol, *numbers = replies[index * len(asks) : (index + 1) * len(asks)]
         decimals, *balances = (int.from_bytes(number[:32], "big") for number in numbers)
-        name = known.token_symbol(port.id, token) or _symbol(symbol) or "0x" + token.hex()
+        name = known.token_symbol(client.id, token) or _symbol(symbol) or "0x" + token.hex()
         for owner, balance in zip(accounts, balances, strict=True):
             if balance:
                 held[owner].append((WalletToken(token, name, min(decimals, 255)), balance))
-    natives, fees = await port.balances(list(accounts.values())), await port.fees()
-    estimates.observe(port.id, fees.amsterdam)
+    natives, fees = await client.balances(list(accounts.values())), await client.fees()
+    estimates.observe(client.id, fees.amsterdam)
     found = []
     for (name, account), native in zip(accounts.items(), natives, strict=True):
-        holding = AccountBalances(name, account, port.id, native, tuple(held[name]))
+        holding = AccountBalances(name, account, client.id, native, tuple(held[name]))
         holding = replace(holding, incoming=incoming if name == "guard" else 0)
         purpose, gas, actions = _gas_need(settings, holding, guarded, estimates)
         wei = actions * (gas * (fees.base + fees.tip) + fees.data)
         if purpose in _MONITORED:
             wei += (
                 gas_balance.MIN_TRANSACTIONS
-                * estimates.largest(port.id)
+                * estimates.largest(client.id)
                 * (2 * fees.base + fees.tip)
             )
         found.append(replace(holding, purpose=purpose, recommended=_rounded_up(wei)))

@@ -18,7 +18,7 @@ from keeper.cli.common.amounts import chain_of, parse_units
 from keeper.cli.common.onchain import send
 from keeper.cli.common.output import Home, JsonFlag, address_of, console, print_json, print_table
 from keeper.cli.wallet.holdings import (
-    ACCOUNTS,
+    ROLE_BY_ACCOUNT_NAME,
     AccountBalances,
     WalletToken,
     account_name,
@@ -71,9 +71,9 @@ def withdraw(
     if chain:
         chains = [chain_of(chain, chains, "--chain")]
     extra = [address_of(token, "--token")] if token.lower().startswith("0x") else []
-    names = [account_name(account)] if account else list(ACCOUNTS)
+    names = [account_name(account)] if account else list(ROLE_BY_ACCOUNT_NAME)
     opened = keys.of(settings)
-    accounts = {name: account_of(opened, ACCOUNTS[name]) for name in names}
+    accounts = {name: account_of(opened, ROLE_BY_ACCOUNT_NAME[name]) for name in names}
     own = next((name for name, at in accounts.items() if at == recipient), "")
     accounts.pop(own, None)
     if not accounts:
@@ -191,9 +191,9 @@ def _send_all(
                 raise LocalError("kept as gas, because a token of this account was not withdrawn")
             call, units = trio.run(
                 over, settings.endpoints[holding.chain], holding.chain,
-                lambda port, one=one: _call(port, one, recipient),
+                lambda client, one=one: _call(client, one, recipient),
             )  # fmt: skip
-            sender = sender_for(opened, ACCOUNTS[holding.name])
+            sender = sender_for(opened, ROLE_BY_ACCOUNT_NAME[holding.name])
             sent = send(settings, holding.chain, sender, [call])[0] if units else ""
             rows.append(_row(one, units) | {"transaction": sent, "error": ""})
         except FlowkeeperError as error:
@@ -202,27 +202,27 @@ def _send_all(
     return rows
 
 
-async def _call(port: EvmChain, one: WalletTransfer, recipient: bytes) -> tuple[BatchCall, int]:
+async def _call(client: EvmChain, one: WalletTransfer, recipient: bytes) -> tuple[BatchCall, int]:
     """Return the transaction and the amount that it moves; 0 if its fee would use up the balance.
 
     Raises:
         LocalError: the transfer would fail, or its gas cannot be paid.
     """
-    sender, head = one.holding.address, await port.head()
+    sender, head = one.holding.address, await client.head()
     if one.token is NATIVE:
         trial = Call(recipient, b"", sender, 1)
     else:
         data = calldata("transfer(address,uint256)", recipient, one.units)
         trial = Call(one.token.address, data, sender)
-    result = await port.simulate(trial, head.ref)
+    result = await client.simulate(trial, head.ref)
     if not result.ok or (result.output and not any(result.output) and one.token is not NATIVE):
         raise LocalError(f"the transfer would fail: {result.reason or 'the token returned false'}")
-    schedule, market = fees.Schedule(), fees.cautious_fees(await port.fees(), head.base_fee)
+    schedule, market = fees.Schedule(), fees.cautious_fees(await client.fees(), head.base_fee)
     fee = (
         ppm_ceil(result.gas, schedule.gas_ppm) * fees.first_offer(schedule, market).max_fee
         + market.data
     )
-    (balance,) = await port.balances([sender])
+    (balance,) = await client.balances([sender])
     if one.token is NATIVE and one.everything:
         units = max(balance - ppm_ceil(fee, _FEE_MARGIN_PPM), 0)
         return BatchCall(recipient, value=units), units
@@ -230,6 +230,6 @@ async def _call(port: EvmChain, one: WalletTransfer, recipient: bytes) -> tuple[
     if balance < fee + value:
         raise LocalError(
             f"{to_checksum_address(sender)} lacks {amount_text(fee + value - balance, 18)} of the"
-            f" native token for gas on {known.chain_name(port.id)}"
+            f" native token for gas on {known.chain_name(client.id)}"
         )
     return BatchCall(trial.to, trial.data, value), one.units

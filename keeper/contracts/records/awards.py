@@ -14,9 +14,11 @@ from keeper.contracts.port import Records
 from keeper.contracts.records.events import address, rows, unsigned
 from keeper.settings.network import ChainSpec
 
-EXECUTED = type_hash("Executed(bytes32,bytes32,address,uint256,bytes32,uint256,uint256,uint256)")
-NO_SHOW = type_hash("NoShow(bytes32,address,uint256)")
-VOIDED = type_hash("Voided(bytes32)")
+EXECUTED_TOPIC = type_hash(
+    "Executed(bytes32,bytes32,address,uint256,bytes32,uint256,uint256,uint256)"
+)
+NO_SHOW_TOPIC = type_hash("NoShow(bytes32,address,uint256)")
+VOIDED_TOPIC = type_hash("Voided(bytes32)")
 
 
 @dataclass(frozen=True, slots=True)
@@ -46,17 +48,21 @@ class NoShow:
 
 def executions(spec: ChainSpec, records: Records) -> Iterator[Execution]:
     """Yield the executed tasks, sorted by task."""
-    for (task, account, keeper), data in rows(records, spec.contract("Awards"), EXECUTED, 3, 5):
+    for (task, account, keeper), data in rows(
+        records, spec.contract("Awards"), EXECUTED_TOPIC, 3, 5
+    ):
         rank, *amounts = (unsigned(data, index) for index in (0, 2, 3, 4))
         yield Execution(spec.id, task, account, address(keeper), rank, data[32:64], *amounts)
 
 
 def no_shows(spec: ChainSpec, records: Records) -> Iterator[NoShow]:
     """Yield the winners that did not execute, sorted by task."""
-    for (task, keeper), data in rows(records, spec.contract("Awards"), NO_SHOW, 2, 1):
+    for (task, keeper), data in rows(records, spec.contract("Awards"), NO_SHOW_TOPIC, 2, 1):
         yield NoShow(spec.id, task, address(keeper), unsigned(data, 0))
 
 
 def voided(spec: ChainSpec, records: Records) -> frozenset[bytes]:
     """Return the tasks that ended without a penalty."""
-    return frozenset(task for (task,), _ in rows(records, spec.contract("Awards"), VOIDED, 1, 0))
+    return frozenset(
+        task for (task,), _ in rows(records, spec.contract("Awards"), VOIDED_TOPIC, 1, 0)
+    )

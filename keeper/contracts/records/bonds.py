@@ -11,12 +11,12 @@ from enum import IntEnum
 from keeper.common.abi import word
 from keeper.common.hashing import type_hash
 from keeper.contracts.port import Records
-from keeper.contracts.records.events import WORD, address, rows, unsigned
+from keeper.contracts.records.events import WORD_BYTES, address, rows, unsigned
 from keeper.settings.network import ChainSpec
 
-BOND = type_hash("Bond(address,uint256,uint256,uint8)")
-PEER = type_hash("Peer(address,bytes)")
-SLASHED = type_hash("Slashed(address,bytes32,uint256,address)")
+BOND_TOPIC = type_hash("Bond(address,uint256,uint256,uint8)")
+PEER_TOPIC = type_hash("Peer(address,bytes)")
+SLASHED_TOPIC = type_hash("Slashed(address,bytes32,uint256,address)")
 MAX_PEER_BYTES = 128
 
 
@@ -61,7 +61,7 @@ class BondRecord:
 def bonds(spec: ChainSpec, records: Records) -> dict[bytes, BondRecord]:
     """Return keeper → bond, sorted by keeper."""
     found = {}
-    for (keeper,), data in rows(records, spec.contract("Bonds"), BOND, 1, 3):
+    for (keeper,), data in rows(records, spec.contract("Bonds"), BOND_TOPIC, 1, 3):
         status = unsigned(data, 2)
         if status in BondStatus.__members__.values():
             operator = address(keeper)
@@ -74,15 +74,15 @@ def bonds(spec: ChainSpec, records: Records) -> dict[bytes, BondRecord]:
 def is_punished(spec: ChainSpec, records: Records, keeper: bytes, task: bytes) -> bool:
     """Return whether a keeper was already slashed for a task or commitment, which happens once."""
     at = spec.contract("Bonds")
-    return at is not None and records.get(at, SLASHED, word(keeper), task) is not None
+    return at is not None and records.get(at, SLASHED_TOPIC, word(keeper), task) is not None
 
 
 def peers(spec: ChainSpec, records: Records) -> dict[bytes, bytes]:
     """Return keeper → libp2p peer id bytes; malformed entries are left out."""
     found = {}
-    for (keeper,), data in rows(records, spec.contract("Bonds"), PEER, 1, 2):
+    for (keeper,), data in rows(records, spec.contract("Bonds"), PEER_TOPIC, 1, 2):
         length = unsigned(data, 1)
-        body = data[2 * WORD :]
+        body = data[2 * WORD_BYTES :]
         if 0 < length <= min(len(body), MAX_PEER_BYTES):
             found[address(keeper)] = body[:length]
     return found

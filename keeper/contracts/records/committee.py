@@ -17,7 +17,7 @@ from keeper.common.units import ChainId
 from keeper.contracts import topic
 from keeper.contracts.port import Records
 from keeper.contracts.records import bonds
-from keeper.contracts.records.events import WORD, rows, unsigned
+from keeper.contracts.records.events import WORD_BYTES, rows, unsigned
 from keeper.settings.network import RULE_SETS, ChainSpec, NetworkSpec
 from p2p.identity import is_peer_id
 from p2p.types import Committee, Member
@@ -137,22 +137,28 @@ def registered(network: NetworkSpec, tables: Mapping[ChainId, Records]) -> Epoch
 
 def _record(spec: ChainSpec, records: Records, topic_: bytes, epoch: int) -> bytes | None:
     contract = spec.contract("Committee")
-    return None if contract is None else records.get(contract, topic_, epoch.to_bytes(WORD, "big"))
+    return (
+        None
+        if contract is None
+        else records.get(contract, topic_, epoch.to_bytes(WORD_BYTES, "big"))
+    )
 
 
 def pending(spec: ChainSpec, records: Records, epoch: int) -> PendingChange | None:
     """Return the change to an epoch that was proposed last on one chain, or None."""
     data = _record(spec, records, CHANGE_PROPOSED, epoch)
-    if data is None or len(data) < 4 * WORD:
+    if data is None or len(data) < 4 * WORD_BYTES:
         return None
     key, ready_at = unsigned(data, 0), unsigned(data, 3)
-    return PendingChange(key, data[WORD : 2 * WORD], data[2 * WORD : 3 * WORD], ready_at)
+    return PendingChange(
+        key, data[WORD_BYTES : 2 * WORD_BYTES], data[2 * WORD_BYTES : 3 * WORD_BYTES], ready_at
+    )
 
 
 def last_moment(spec: ChainSpec, records: Records, epoch: int) -> int | None:
     """Return the last chain time at which an epoch's seals are accepted, or None without expiry."""
     data = _record(spec, records, EPOCH_EXPIRES, epoch)
-    return None if data is None or len(data) < WORD else unsigned(data, 0) - 1
+    return None if data is None or len(data) < WORD_BYTES else unsigned(data, 0) - 1
 
 
 def revoked(spec: ChainSpec, records: Records) -> frozenset[int]:

@@ -16,18 +16,18 @@ from keeper.common.merkle import merkle_proof, merkle_root
 from keeper.common.units import ChainId
 from keeper.contracts.leaves import flow_id, flow_leg_hash
 from keeper.contracts.port import Records
-from keeper.contracts.records.events import WORD, address_at, rows, unsigned
+from keeper.contracts.records.events import WORD_BYTES, address_at, rows, unsigned
 from keeper.settings.network import ChainSpec
 
-PREPARED = type_hash(
+PREPARED_TOPIC = type_hash(
     "Prepared(bytes32,uint256,address,address,uint256,uint256,bytes32,address,bytes32,"
     "uint32,uint32,uint64,uint64,uint8)"
 )
-SETTLED = type_hash("Settled(bytes32,uint8,uint16)")
-PAID = type_hash("Paid(bytes32,uint256,bytes32,address,uint256)")
-REFUNDED = type_hash("Refunded(bytes32,uint256,uint256)")
-COMPENSATED = type_hash("Compensated(bytes32,uint256,uint256,address,address,uint256)")
-PLEDGED, LOCKED = 1, 2
+SETTLED_TOPIC = type_hash("Settled(bytes32,uint8,uint16)")
+PAID_TOPIC = type_hash("Paid(bytes32,uint256,bytes32,address,uint256)")
+REFUNDED_TOPIC = type_hash("Refunded(bytes32,uint256,uint256)")
+COMPENSATED_TOPIC = type_hash("Compensated(bytes32,uint256,uint256,address,address,uint256)")
+STAGE_PLEDGED, STAGE_LOCKED = 1, 2
 """Stages of a leg: its deposit is placed; its amount is locked too."""
 ZERO_ADDRESS = bytes(20)
 ZERO_WORD = bytes(32)
@@ -175,7 +175,7 @@ class EscrowedLeg:
     Args:
         flow: id over the terms and all legs.
         leg, terms: the values that the ID commits to.
-        stage: `PLEDGED` or `LOCKED`.
+        stage: `STAGE_PLEDGED` or `STAGE_LOCKED`.
         left: whether the amount has left the escrow again.
     """
 
@@ -202,10 +202,10 @@ def prepared(
         but: flows to skip without decoding them.
     """
     escrow = spec.contract("Escrow")
-    for (flow, index), data in rows(records, escrow, PREPARED, 2, 12):
+    for (flow, index), data in rows(records, escrow, PREPARED_TOPIC, 2, 12):
         if escrow is not None and flow not in but:
             one = decoded(spec.id, escrow, flow, index, data)
-            left = records.get(escrow, PAID, flow, index) is not None
+            left = records.get(escrow, PAID_TOPIC, flow, index) is not None
             yield replace(one, left=True) if left else one
 
 
@@ -222,9 +222,9 @@ def decoded(chain: ChainId, escrow: bytes, flow: bytes, index: bytes, data: byte
             token=address_at(data, 1),
             amount=unsigned(data, 2),
             deposit=unsigned(data, 3),
-            receiver=data[4 * WORD : 5 * WORD],
+            receiver=data[4 * WORD_BYTES : 5 * WORD_BYTES],
             vault=address_at(data, 5),
-            market=data[6 * WORD : 7 * WORD],
+            market=data[6 * WORD_BYTES : 7 * WORD_BYTES],
         ),
         terms=FlowTerms(*(unsigned(data, at) for at in range(7, 11))),
         stage=unsigned(data, 11),
@@ -233,12 +233,12 @@ def decoded(chain: ChainId, escrow: bytes, flow: bytes, index: bytes, data: byte
 
 def outcomes(spec: ChainSpec, records: Records) -> dict[bytes, tuple[int, int]]:
     """Return flow → (1 commit or 2 abort, late legs) of every flow that a chain has settled."""
-    found = rows(records, spec.contract("Escrow"), SETTLED, 1, 2)
+    found = rows(records, spec.contract("Escrow"), SETTLED_TOPIC, 1, 2)
     return {flow: (unsigned(data, 0), unsigned(data, 1)) for (flow,), data in found}
 
 
 def outcome(spec: ChainSpec, records: Records, flow: bytes) -> tuple[int, int]:
     """Return a flow's outcome on a chain (1 commit, 2 abort, 0 none yet) and its late legs."""
     escrow = spec.contract("Escrow")
-    data = None if escrow is None else records.get(escrow, SETTLED, flow)
+    data = None if escrow is None else records.get(escrow, SETTLED_TOPIC, flow)
     return (0, 0) if data is None else (unsigned(data, 0), unsigned(data, 1))

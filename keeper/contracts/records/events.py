@@ -12,11 +12,11 @@ from collections.abc import Iterable, Iterator, Sequence
 from keeper.common.hashing import type_hash
 from keeper.contracts.port import Records
 
-WORD = 32
+WORD_BYTES = 32
 _SIGN = 1 << 255
 
-LEAF_USED = type_hash("LeafUsed(bytes32)")
-GIVEN = type_hash("Given(bytes32,bytes32,uint32,bytes32,address,uint256)")
+LEAF_USED_TOPIC = type_hash("LeafUsed(bytes32)")
+GIVEN_TOPIC = type_hash("Given(bytes32,bytes32,uint32,bytes32,address,uint256)")
 """Logged when a sealed decision takes effect; see contracts/proofs.vy."""
 
 
@@ -28,7 +28,7 @@ Piece = Sequence[Row]
 
 def unsigned(data: bytes, index: int) -> int:
     """Return word `index` as an unsigned integer."""
-    return int.from_bytes(data[WORD * index : WORD * (index + 1)], "big")
+    return int.from_bytes(data[WORD_BYTES * index : WORD_BYTES * (index + 1)], "big")
 
 
 def signed(data: bytes, index: int) -> int:
@@ -44,7 +44,7 @@ def address(word: bytes) -> bytes:
 
 def address_at(data: bytes, index: int) -> bytes:
     """Return word `index` as an address."""
-    return data[WORD * index + 12 : WORD * (index + 1)]
+    return data[WORD_BYTES * index + 12 : WORD_BYTES * (index + 1)]
 
 
 def rows(
@@ -66,10 +66,10 @@ def rows(
 def well_formed(found: Iterable[Row], topics: int, words: int) -> Iterator[Row]:
     """Yield the records with exactly `topics` indexed arguments and at least `words` data words."""
     for indexed, data in found:
-        if len(indexed) == topics and len(data) >= words * WORD:
+        if len(indexed) == topics and len(data) >= words * WORD_BYTES:
             yield indexed, data
 
 
 def leaf_used(records: Records, contract: bytes, leaf: bytes) -> bool:
     """Return whether a contract has consumed a leaf."""
-    return records.get(contract, LEAF_USED, leaf) is not None
+    return records.get(contract, LEAF_USED_TOPIC, leaf) is not None

@@ -23,10 +23,10 @@ RESOLVED = (
     f"(address,uint256,uint32,uint32,bytes32,{_OUTPUT}[],{_OUTPUT}[],(uint64,bytes32,bytes)[])"
 )
 """ABI type of ERC-7683's ResolvedCrossChainOrder."""
-OPEN = type_hash(f"Open(bytes32,{RESOLVED})")
-CLOSED = type_hash("Closed(bytes32,address,uint256)")
-FILLED = type_hash("Filled(bytes32,bytes32,address,bytes32)")
-KEPT = 1 << 14
+OPEN_TOPIC = type_hash(f"Open(bytes32,{RESOLVED})")
+CLOSED_TOPIC = type_hash("Closed(bytes32,address,uint256)")
+FILLED_TOPIC = type_hash("Filled(bytes32,bytes32,address,bytes32)")
+ORDER_CACHE_SIZE = 1 << 14
 """Cache size for decoded orders (2 kB each), because every view reads all open orders."""
 
 
@@ -70,8 +70,8 @@ def orders(spec: ChainSpec, records: Records, *, closed: bool = False) -> Iterat
     contract = spec.contract("Intents")
     if contract is None:
         return
-    for (order_id,), data in rows(records, contract, OPEN, 1, 1):
-        ended = records.get(contract, CLOSED, order_id) is not None
+    for (order_id,), data in rows(records, contract, OPEN_TOPIC, 1, 1):
+        ended = records.get(contract, CLOSED_TOPIC, order_id) is not None
         if ended and not closed:
             continue
         order = _order(spec.id, order_id, data)
@@ -79,7 +79,7 @@ def orders(spec: ChainSpec, records: Records, *, closed: bool = False) -> Iterat
             yield replace(order, closed=True) if ended else order
 
 
-@lru_cache(maxsize=KEPT)
+@lru_cache(maxsize=ORDER_CACHE_SIZE)
 def _order(origin: ChainId, order_id: bytes, data: bytes) -> OpenOrder | None:
     """Return the decoded order, or None when the data is not the settler's."""
     try:
@@ -108,5 +108,5 @@ def _order(origin: ChainId, order_id: bytes, data: bytes) -> OpenOrder | None:
 
 def fills(spec: ChainSpec, records: Records) -> dict[tuple[bytes, bytes], bytes]:
     """Return (order id, data hash) → 32-byte payee of every fill delivered on a chain."""
-    found = rows(records, spec.contract("Intents"), FILLED, 3, 1)
+    found = rows(records, spec.contract("Intents"), FILLED_TOPIC, 3, 1)
     return {(order, data_hash): data[:32] for (order, data_hash, _), data in found}

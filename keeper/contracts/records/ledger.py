@@ -22,7 +22,7 @@ from keeper.common.units import ChainId
 from keeper.contracts.port import Tables
 from keeper.contracts.records.events import leaf_used
 from keeper.contracts.records.pool import PoolShares
-from keeper.contracts.records.vault import FINISHED, STOPPED, queued_leaves
+from keeper.contracts.records.vault import FINISHED_TOPIC, STOPPED_TOPIC, queued_leaves
 
 Key = tuple[ChainId, bytes, bytes]
 """(chain of the venue, venue, account)."""
@@ -122,9 +122,9 @@ def _queue_state(tables: Tables, transfer: PendingTransfer) -> str:
     records = tables.get(transfer.chain)
     if records is None:
         return _WAITING
-    if records.get(transfer.contract, STOPPED, transfer.leaf) is not None:
+    if records.get(transfer.contract, STOPPED_TOPIC, transfer.leaf) is not None:
         return _STOPPED
-    if records.get(transfer.contract, FINISHED, transfer.leaf) is not None:
+    if records.get(transfer.contract, FINISHED_TOPIC, transfer.leaf) is not None:
         return _DONE
     waiting = any(leaf == transfer.leaf for leaf in queued_leaves(records, transfer.contract))
     return _WAITING if waiting else _DONE

@@ -31,15 +31,15 @@ VENUES_HELD, PIECES_HELD = 64, 1024
 MEMBER_FEE_PERCENT = 20
 """Share of each trading fee that Perps.vy credits to the committee's pool, from version 3 on."""
 
-POSITION = type_hash("Position(bytes32,bytes32,int256,int256,int256)")
-CREDIT_REQUESTED = type_hash("CreditRequested(bytes32,uint256,uint64)")
-CREDIT_SET = type_hash("CreditSet(bytes32,uint256,uint64,uint64)")
-ORDERED = type_hash("Ordered(bytes32,uint64,bytes32,int256,bool,uint256)")
-FILLED = type_hash("Filled(bytes32,uint64,bytes32,int256,uint256,bytes32)")
-REALISED = type_hash("Realised(bytes32,int256)")
-PROMISED = type_hash("Promised(bytes32,uint256)")
-AT_RISK = type_hash("AtRisk(uint256)")
-FUNDING = type_hash("Funding(bytes32,int256)")
+POSITION_TOPIC = type_hash("Position(bytes32,bytes32,int256,int256,int256)")
+CREDIT_REQUESTED_TOPIC = type_hash("CreditRequested(bytes32,uint256,uint64)")
+CREDIT_SET_TOPIC = type_hash("CreditSet(bytes32,uint256,uint64,uint64)")
+ORDERED_TOPIC = type_hash("Ordered(bytes32,uint64,bytes32,int256,bool,uint256)")
+FILLED_TOPIC = type_hash("Filled(bytes32,uint64,bytes32,int256,uint256,bytes32)")
+REALISED_TOPIC = type_hash("Realised(bytes32,int256)")
+PROMISED_TOPIC = type_hash("Promised(bytes32,uint256)")
+AT_RISK_TOPIC = type_hash("AtRisk(uint256)")
+FUNDING_TOPIC = type_hash("Funding(bytes32,int256)")
 
 
 @dataclass(frozen=True, slots=True)
@@ -69,7 +69,7 @@ def legs(spec: ChainSpec, records: Records) -> dict[bytes, list[Leg]]:
     """Return perp legs; closed positions are left out."""
     venue = spec.contract("Perps")
     found: dict[bytes, list[Leg]] = {}
-    for (account, market), data in rows(records, venue, POSITION, 2, 3):
+    for (account, market), data in rows(records, venue, POSITION_TOPIC, 2, 3):
         size, quote, funding = signed(data, 0), signed(data, 1), signed(data, 2)
         if venue is not None and (size or quote):
             leg = Leg(spec.id, venue, market, LegKind.PERP, size, quote, funding)
@@ -80,8 +80,8 @@ def legs(spec: ChainSpec, records: Records) -> dict[bytes, list[Leg]]:
 def markets(spec: ChainSpec, records: Records) -> tuple[bytes, ...]:
     """Return the markets that the venue has recorded anything about, sorted."""
     venue = spec.contract("Perps")
-    known = {market for (market,), _ in rows(records, venue, FUNDING, 1, 1)}
-    known |= {market for (_, market), _ in rows(records, venue, POSITION, 2, 3)}
+    known = {market for (market,), _ in rows(records, venue, FUNDING_TOPIC, 1, 1)}
+    known |= {market for (_, market), _ in rows(records, venue, POSITION_TOPIC, 2, 3)}
     return tuple(sorted(known))
 
 
@@ -95,7 +95,7 @@ def credit_request_index(spec: ChainSpec, records: Records) -> Mapping[bytes, Cr
     venue = spec.contract("Perps")
     if venue is None:
         return {}
-    return _requests_at(spec.id, venue)(records.pieces(venue, CREDIT_REQUESTED))
+    return _requests_at(spec.id, venue)(records.pieces(venue, CREDIT_REQUESTED_TOPIC))
 
 
 def credit_limits(spec: ChainSpec, records: Records) -> dict[bytes, CreditLimit]:
@@ -104,7 +104,7 @@ def credit_limits(spec: ChainSpec, records: Records) -> dict[bytes, CreditLimit]
     if venue is None:
         return {}
     read = _limits_at(spec.id, venue)
-    every = chain.from_iterable(map(read, records.pieces(venue, CREDIT_SET)))
+    every = chain.from_iterable(map(read, records.pieces(venue, CREDIT_SET_TOPIC)))
     return {limit.account: limit for limit in every}
 
 
@@ -139,39 +139,43 @@ def _limits_at(chain: ChainId, venue: bytes) -> Callable[[Piece], tuple[CreditLi
 def credit_limit(spec: ChainSpec, records: Records, account: bytes) -> CreditLimit:
     """Return the limit last set for an account at this chain's venue; all zeros where none was."""
     venue = spec.contract("Perps") or b""
-    data = records.get(venue, CREDIT_SET, account) or b""
+    data = records.get(venue, CREDIT_SET_TOPIC, account) or b""
     numbers = (unsigned(data, 0), unsigned(data, 1), unsigned(data, 2))
     return CreditLimit(spec.id, venue, account, *numbers)
 
 
 def promised(spec: ChainSpec, records: Records) -> dict[bytes, int]:
     """Return account → µUSD of its credit that a flow's leg holds until it is carried out."""
-    found = rows(records, spec.contract("Perps"), PROMISED, 1, 1)
+    found = rows(records, spec.contract("Perps"), PROMISED_TOPIC, 1, 1)
     return {account: unsigned(data, 0) for (account,), data in found if unsigned(data, 0)}
 
 
 def at_risk(spec: ChainSpec, records: Records) -> int:
     """Return the loss of this chain's liquidity pool if all prices jump by their gap, in µUSD."""
-    return unsigned(records.get(spec.contract("Perps") or b"", AT_RISK) or b"", 0)
+    return unsigned(records.get(spec.contract("Perps") or b"", AT_RISK_TOPIC) or b"", 0)
 
 
 def realised(spec: ChainSpec, records: Records) -> dict[bytes, int]:
     """Return account → cumulative realised µUSD at this chain's venue, the venue's own included."""
     venue = spec.contract("Perps")
-    return {account: signed(data, 0) for (account,), data in rows(records, venue, REALISED, 1, 1)}
+    return {
+        account: signed(data, 0) for (account,), data in rows(records, venue, REALISED_TOPIC, 1, 1)
+    }
 
 
 def realised_of(spec: ChainSpec, records: Records, account: bytes) -> int:
     """Return one account's cumulative realised µUSD at this chain's venue."""
     venue = spec.contract("Perps")
-    data = None if venue is None else records.get(venue, REALISED, account)
+    data = None if venue is None else records.get(venue, REALISED_TOPIC, account)
     return 0 if data is None else signed(data, 0)
 
 
 def funding(spec: ChainSpec, records: Records) -> dict[bytes, int]:
     """Return market → funding index."""
     venue = spec.contract("Perps")
-    return {market: signed(data, 0) for (market,), data in rows(records, venue, FUNDING, 1, 1)}
+    return {
+        market: signed(data, 0) for (market,), data in rows(records, venue, FUNDING_TOPIC, 1, 1)
+    }
 
 
 def order_queues(spec: ChainSpec, records: Records) -> dict[bytes, tuple[int, int]]:
@@ -180,7 +184,7 @@ def order_queues(spec: ChainSpec, records: Records) -> dict[bytes, tuple[int, in
     Generation 1 contracts trade immediately and have no orders.
     """
     venue, found = spec.contract("Perps"), {}
-    for (account,), data in rows(records, venue, ORDERED, 1, 5):
-        over = None if venue is None else records.get(venue, FILLED, account)
+    for (account,), data in rows(records, venue, ORDERED_TOPIC, 1, 5):
+        over = None if venue is None else records.get(venue, FILLED_TOPIC, account)
         found[account] = (0 if over is None else unsigned(over, 0), unsigned(data, 0))
     return found

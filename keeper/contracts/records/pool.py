@@ -18,7 +18,7 @@ from keeper.contracts.port import Records
 from keeper.contracts.records.events import rows, unsigned
 from keeper.settings.network import ChainSpec
 
-WISHED = type_hash("Wished(bytes32,uint256,uint64,uint256,uint256)")
+WISHED_TOPIC = type_hash("Wished(bytes32,uint256,uint64,uint256,uint256)")
 UNIT = 10**6
 """Shares per µUSD in a new pool. The large factor makes rounding losses negligible."""
 MIN_PAYOUT_DIVISOR = 4
@@ -38,7 +38,7 @@ class PoolRequest:
 
 def pool_requests(spec: ChainSpec, records: Records) -> Iterator[PoolRequest]:
     """Yield the last requests of every account, answered ones included."""
-    for (account, place), data in rows(records, spec.contract("House"), WISHED, 2, 3):
+    for (account, place), data in rows(records, spec.contract("House"), WISHED_TOPIC, 2, 3):
         numbers = (unsigned(data, 0), unsigned(data, 1), unsigned(data, 2))
         yield PoolRequest(numbers[0], account, int.from_bytes(place, "big"), *numbers[1:])
 

@@ -13,27 +13,34 @@ includes it, but not in a later view.
 from collections.abc import Mapping
 
 from keeper.common.hashing import type_hash
-from keeper.contracts.records.awards import EXECUTED, NO_SHOW, VOIDED
-from keeper.contracts.records.bonds import SLASHED
+from keeper.contracts.records.awards import EXECUTED_TOPIC, NO_SHOW_TOPIC, VOIDED_TOPIC
+from keeper.contracts.records.bonds import SLASHED_TOPIC
 from keeper.contracts.records.committee import FALSE_HEAD
-from keeper.contracts.records.escrow import COMPENSATED, PAID, PREPARED, REFUNDED, SETTLED
-from keeper.contracts.records.events import GIVEN, LEAF_USED
-from keeper.contracts.records.intents import CLOSED, OPEN
-from keeper.contracts.records.vault import FINISHED, QUEUED, STOPPED
+from keeper.contracts.records.escrow import (
+    COMPENSATED_TOPIC,
+    PAID_TOPIC,
+    PREPARED_TOPIC,
+    REFUNDED_TOPIC,
+    SETTLED_TOPIC,
+)
+from keeper.contracts.records.events import GIVEN_TOPIC, LEAF_USED_TOPIC
+from keeper.contracts.records.intents import CLOSED_TOPIC, OPEN_TOPIC
+from keeper.contracts.records.vault import FINISHED_TOPIC, QUEUED_TOPIC, STOPPED_TOPIC
 
-HEADS = frozenset(
+HEADER_TOPICS = frozenset(
     {type_hash("Headed(uint64,uint32,bytes32)"), type_hash("Accepted(uint64,uint32,bytes32)")}
 )
 """Headers that were posted: no rule reads them."""
-ENDS: Mapping[bytes, bytes] = {
-    FINISHED: QUEUED,
-    STOPPED: QUEUED,
-    CLOSED: OPEN,
-    SETTLED: PREPARED,
-    PAID: PREPARED,
+ENDED_TOPIC_BY_TOPIC: Mapping[bytes, bytes] = {
+    FINISHED_TOPIC: QUEUED_TOPIC,
+    STOPPED_TOPIC: QUEUED_TOPIC,
+    CLOSED_TOPIC: OPEN_TOPIC,
+    SETTLED_TOPIC: PREPARED_TOPIC,
+    PAID_TOPIC: PREPARED_TOPIC,
 }
 """Event → the event whose records end with it."""
-TERMINAL_EVENTS = HEADS | ENDS.keys() | {
-    LEAF_USED, GIVEN, EXECUTED, NO_SHOW, VOIDED, SLASHED, FALSE_HEAD, REFUNDED, COMPENSATED,
+TERMINAL_EVENTS = HEADER_TOPICS | ENDED_TOPIC_BY_TOPIC.keys() | {
+    LEAF_USED_TOPIC, GIVEN_TOPIC, EXECUTED_TOPIC, NO_SHOW_TOPIC, VOIDED_TOPIC, SLASHED_TOPIC,
+    FALSE_HEAD, REFUNDED_TOPIC, COMPENSATED_TOPIC,
 }  # fmt: skip
 """All terminal events."""

@@ -21,7 +21,7 @@ from keeper.common.memoize import memoize_by_identity
 from keeper.common.units import ChainId
 from keeper.contracts.port import Records
 from keeper.contracts.records.events import (
-    WORD,
+    WORD_BYTES,
     Piece,
     Row,
     address,
@@ -33,15 +33,15 @@ from keeper.contracts.records.events import (
 from keeper.contracts.records.request_index import among, cached_index
 from keeper.settings.network import ChainSpec
 
-BALANCE = type_hash("Balance(bytes32,address,uint256)")
-WITHDRAW_REQUESTED = type_hash("WithdrawRequested(bytes32,address,uint256,address,uint64)")
-ACCOUNT_OWNER = type_hash("AccountOwner(bytes32,address)")
-QUEUED = type_hash("Queued(bytes32,bytes32,address,uint256,uint64)")
-FINISHED = type_hash("Finished(bytes32)")
-STOPPED = type_hash("Stopped(bytes32)")
-EXIT = type_hash("Exit(bytes32,uint64)")
-SUCCESSOR = type_hash("Successor(address,uint64)")
-SUCCEEDED = type_hash("Succeeded(address)")
+BALANCE_TOPIC = type_hash("Balance(bytes32,address,uint256)")
+WITHDRAW_REQUESTED_TOPIC = type_hash("WithdrawRequested(bytes32,address,uint256,address,uint64)")
+ACCOUNT_OWNER_TOPIC = type_hash("AccountOwner(bytes32,address)")
+QUEUED_TOPIC = type_hash("Queued(bytes32,bytes32,address,uint256,uint64)")
+FINISHED_TOPIC = type_hash("Finished(bytes32)")
+STOPPED_TOPIC = type_hash("Stopped(bytes32)")
+EXIT_TOPIC = type_hash("Exit(bytes32,uint64)")
+SUCCESSOR_TOPIC = type_hash("Successor(address,uint64)")
+SUCCEEDED_TOPIC = type_hash("Succeeded(address)")
 
 
 @dataclass(frozen=True, slots=True)
@@ -70,14 +70,16 @@ def vaults(spec: ChainSpec, records: Events) -> tuple[ChainSpec, ...]:
     at, found = spec.contract("Vault"), dict[bytes, ChainSpec]()
     while at is not None and at not in found:
         found[at] = spec.with_vault(at) if found else spec
-        named = [indexed for indexed, _ in records.records(at, SUCCEEDED) if len(indexed) == 1]
+        named = [
+            indexed for indexed, _ in records.records(at, SUCCEEDED_TOPIC) if len(indexed) == 1
+        ]
         at = address(named[0][0]) if named else None
     return tuple(found.values())
 
 
 def balances(spec: ChainSpec, records: Records) -> Iterator[tuple[bytes, bytes, int]]:
     """Yield (account, token, amount) in order, zero amounts left out."""
-    for (account, token), data in rows(records, spec.contract("Vault"), BALANCE, 2, 1):
+    for (account, token), data in rows(records, spec.contract("Vault"), BALANCE_TOPIC, 2, 1):
         amount = unsigned(data, 0)
         if amount:
             yield account, address(token), amount
@@ -86,7 +88,7 @@ def balances(spec: ChainSpec, records: Records) -> Iterator[tuple[bytes, bytes, 
 def balance(spec: ChainSpec, records: Records, account: bytes, token: bytes) -> int:
     """Return one balance."""
     vault = spec.contract("Vault")
-    data = None if vault is None else records.get(vault, BALANCE, account, word(token))
+    data = None if vault is None else records.get(vault, BALANCE_TOPIC, account, word(token))
     return 0 if data is None else unsigned(data, 0)
 
 
@@ -107,7 +109,7 @@ def withdraw_requests(
 ) -> Iterator[WithdrawRequest]:
     """Yield the open requests of all or some accounts, sorted by account and token."""
     if (vault := spec.contract("Vault")) is not None:
-        found = _open_requests(spec.id, vault, records.records(vault, WITHDRAW_REQUESTED))
+        found = _open_requests(spec.id, vault, records.records(vault, WITHDRAW_REQUESTED_TOPIC))
         yield from (one for one in found if accounts is None or one.account in accounts)
 
 
@@ -117,7 +119,7 @@ def listed_requests(
     """Return these accounts' open requests for the descriptor's tokens, without reading others."""
     if (vault := spec.contract("Vault")) is None:
         return []
-    found, pieces = list[WithdrawRequest](), records.pieces(vault, WITHDRAW_REQUESTED)
+    found, pieces = list[WithdrawRequest](), records.pieces(vault, WITHDRAW_REQUESTED_TOPIC)
     for token in spec.tokens:
         index = _request_index(spec.id, vault, token.address)(pieces)
         found += [index[account] for account in among(index, accounts)]
@@ -145,8 +147,8 @@ def _request_index(
 def queued_leaves(records: Records, vault: bytes) -> dict[bytes, tuple[bytes, bytes, int]]:
     """Return leaf → (account, token, amount) of the queued decisions, sorted."""
     found = {}
-    for (leaf, account), data in rows(records, vault, QUEUED, 2, 3):
-        ended = (records.get(vault, topic, leaf) for topic in (FINISHED, STOPPED))
+    for (leaf, account), data in rows(records, vault, QUEUED_TOPIC, 2, 3):
+        ended = (records.get(vault, topic, leaf) for topic in (FINISHED_TOPIC, STOPPED_TOPIC))
         if all(record is None for record in ended):
             found[leaf] = (account, address_at(data, 0), unsigned(data, 1))
     return found
@@ -155,20 +157,20 @@ def queued_leaves(records: Records, vault: bytes) -> dict[bytes, tuple[bytes, by
 def finishable_leaves(records: Records, vault: bytes, now: int) -> list[bytes]:
     """Return the queued decisions for which `finish` can be called at this time, sorted."""
     waiting = queued_leaves(records, vault)
-    found = rows(records, vault, QUEUED, 2, 3)
+    found = rows(records, vault, QUEUED_TOPIC, 2, 3)
     return [leaf for (leaf, _), data in found if leaf in waiting and unsigned(data, 2) <= now]
 
 
 def exiting(spec: ChainSpec, records: Records, account: bytes) -> bool:
     """Return whether an account has started an exit from one of the chain's vaults."""
     every = [vault.vault for vault in vaults(spec, records)]
-    found = [records.get(vault, EXIT, account) for vault in every]
+    found = [records.get(vault, EXIT_TOPIC, account) for vault in every]
     return any(data is not None and unsigned(data, 0) != 0 for data in found)
 
 
 def exits(spec: ChainSpec, records: Records) -> Iterator[tuple[bytes, int]]:
     """Yield (account, earliest exit time) of the pending exits, sorted by account."""
-    for (account,), data in rows(records, spec.contract("Vault"), EXIT, 1, 1):
+    for (account,), data in rows(records, spec.contract("Vault"), EXIT_TOPIC, 1, 1):
         if ready := unsigned(data, 0):
             yield account, ready
 
@@ -182,7 +184,7 @@ def handing_over(spec: ChainSpec, records: Records, now: int) -> Iterator[ChainS
         now: the time by the chain's clock.
     """
     for vault in vaults(spec, records):
-        named = [unsigned(data, 0) for _, data in rows(records, vault.vault, SUCCESSOR, 1, 1)]
+        named = [unsigned(data, 0) for _, data in rows(records, vault.vault, SUCCESSOR_TOPIC, 1, 1)]
         if any(0 < ready <= now for ready in named):
             yield vault
 
@@ -192,7 +194,7 @@ def _sums(piece: Sequence[tuple[tuple[bytes, ...], bytes]]) -> Mapping[bytes, in
     found: dict[bytes, int] = {}
     for indexed, data in piece:
         amount = unsigned(data, 0)
-        if len(indexed) == 2 and len(data) >= WORD and amount:
+        if len(indexed) == 2 and len(data) >= WORD_BYTES and amount:
             token = address(indexed[1])
             found[token] = found.get(token, 0) + amount
     return found
@@ -205,7 +207,7 @@ def totals(spec: ChainSpec, records: Records) -> dict[bytes, int]:
     """Return token → Σ balances + Σ queued, the amount that the chain's vaults must hold."""
     found: dict[bytes, int] = {}
     for vault in vaults(spec, records):
-        for piece in records.pieces(vault.vault, BALANCE):
+        for piece in records.pieces(vault.vault, BALANCE_TOPIC):
             for token, amount in _kept_sums(piece).items():
                 found[token] = found.get(token, 0) + amount
         for _, token, amount in queued_leaves(records, vault.vault).values():

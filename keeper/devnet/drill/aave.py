@@ -23,7 +23,7 @@ from keeper.common.store import Store
 from keeper.common.units import PPM, BlockNumber, ChainId, symbol
 from keeper.devnet.chains import Anvil, AnvilSpec, ensure_anvil, run_anvil
 from keeper.devnet.drill.forks import constant_code
-from keeper.devnet.drill.report import Drill, Line, Progress, silent
+from keeper.devnet.drill.report import AccountRow, Drill, Progress, silent
 from keeper.policy_runtime.venue.execution import (
     ActStore,
     StartedAct,
@@ -163,7 +163,7 @@ class _Fork:
             [self.market.pool],
             BlockNumber(self.target.first_block),
             await self.head(),
-            [aave_v3.BORROW],
+            [aave_v3.BORROW_TOPIC],
         )
         users = aave_v3.borrowers(logs)
         health = await self.healths(users)
@@ -194,7 +194,7 @@ class _Session:
     async def view(self, user: bytes) -> MarketView:
         return await self.venue.view([user], await self.fork.chain.head())
 
-    async def close(self, user: bytes, price_ppm: int) -> Line:
+    async def close(self, user: bytes, price_ppm: int) -> AccountRow:
         """Let the policy close one account at the present price."""
         before = health = await self.fork.health(user)
         predicted = realised = closes = 0
@@ -227,7 +227,7 @@ class _Session:
                 break
         healed = closes > 0 and health > before
         name = "0x" + user.hex()
-        return Line(name, healed, price_ppm, closes, predicted, realised, before, health, why)
+        return AccountRow(name, healed, price_ppm, closes, predicted, realised, before, health, why)
 
 
 async def drill(
@@ -267,13 +267,13 @@ async def drill(
 
 async def _fall(
     fork: _Fork, spec: PolicySpec, users: Sequence[bytes], key: bytes, progress: Progress
-) -> list[Line]:
+) -> list[AccountRow]:
     """Lower the price step by step until every account was closed."""
     store, host = Store(":memory:"), PolicyHost(spec)
     keys = {(fork.market.chain, SenderRole.URGENT): lambda: key}
     chains = {fork.market.chain: fork.chain}
     executor = Executor(TransactionLedger(store), chains, Mode.LIVE, keys, poll_s=0.02)
-    done: dict[bytes, Line] = {}
+    done: dict[bytes, AccountRow] = {}
     async with trio.open_nursery() as nursery:
         nursery.start_soon(executor.run)
         await nursery.start(host.run)
@@ -295,6 +295,6 @@ async def _fall(
     store.close()
     never = "never fell below a health of 1"
     return [
-        done.get(user, Line("0x" + user.hex(), False, price_ppm, 0, 0, 0, 0, 0, never))
+        done.get(user, AccountRow("0x" + user.hex(), False, price_ppm, 0, 0, 0, 0, 0, never))
         for user in users
     ]

@@ -27,7 +27,7 @@ from keeper.contracts.calls import execute
 from keeper.contracts.records.positions import system_accounts
 from keeper.devnet.drill.blocks import execute_in_order
 from keeper.devnet.drill.forks import BOND_WEI, ChainFork, copies_of
-from keeper.devnet.drill.report import Drill, Line, Progress, silent
+from keeper.devnet.drill.report import AccountRow, Drill, Progress, silent
 from keeper.devnet.drill.solo_committee import SoloCommittee
 from keeper.policy_runtime.auction.bidder import Bidder, Reservation
 from keeper.policy_runtime.auction.market_view import (
@@ -246,7 +246,7 @@ class DrillSession:
     def report(self) -> Drill:
         """Return a report with one line per account."""
         lines = tuple(
-            Line(
+            AccountRow(
                 "0x" + account.hex(),
                 tally.done,
                 tally.price_ppm,

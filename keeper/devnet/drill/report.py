@@ -12,7 +12,7 @@ def silent(_label: str, _done: int) -> None:
 
 
 @dataclass(frozen=True, slots=True)
-class Line:
+class AccountRow:
     """One account of the report.
 
     Args:
@@ -42,7 +42,7 @@ class Drill:
 
     accounts: int
     liquidated: int
-    lines: tuple[Line, ...]
+    lines: tuple[AccountRow, ...]
 
     @property
     def complete(self) -> bool:

@@ -8,7 +8,7 @@ from keeper.common.hashing import type_hash
 from keeper.devnet.hyperliquid.ledger import ExchangeLedger
 from keeper.guard.adapters.hyperliquid_deposits import FORWARDER
 
-BURNED = type_hash("Burned(uint256,uint32,bytes32,bytes32,uint256,bytes)")
+BURNED_TOPIC = type_hash("Burned(uint256,uint32,bytes32,bytes32,uint256,bytes)")
 FORWARD_FEE = 200_000
 _HEADER = b"cctp-forward" + bytes(19) + b"\x18"
 

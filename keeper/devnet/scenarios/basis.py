@@ -36,8 +36,8 @@ from keeper.devnet.reaper import run_reaper
 from keeper.devnet.scenarios.guard import (
     COIN_WEI,
     ETHER,
-    FIRST,
-    START,
+    FIRST_CHAIN_ID,
+    START_PRICE_USD,
     USD,
     GuardStage,
     command,
@@ -46,7 +46,7 @@ from keeper.devnet.scenarios.guard import (
 from keeper.settings import home as home_folder
 from keeper.transactions.key_derivation import role_address
 from keeper.transactions.request import SenderRole
-from p2p.frost.keyfile import QUICK
+from p2p.frost.keyfile import TEST_KDF_COST
 
 GUARDED, TWIN = 6, 7
 SIZE, DEBT, MARGIN, RESERVE = 10, 14_000, 3_000, 1_000
@@ -104,7 +104,7 @@ class BasisStage:
 
     async def forward(self) -> None:
         """Credit each burn on the reserve's chain, until cancelled."""
-        topics = ["0x" + forwarder.BURNED.hex()]
+        topics = ["0x" + forwarder.BURNED_TOPIC.hex()]
         query = {"address": self.messenger.address, "topics": topics, "fromBlock": "0x0"}
         while True:
             logs = await self.messenger.chain.anvil.rpc.call("eth_getLogs", [query])
@@ -138,7 +138,7 @@ async def open_stage(
     reaper = await stack.enter_async_context(run_reaper())
     anvils = [
         await stack.enter_async_context(
-            run_anvil(binary, AnvilSpec(ChainId(FIRST + at), block_time_s=1), reaper)
+            run_anvil(binary, AnvilSpec(ChainId(FIRST_CHAIN_ID + at), block_time_s=1), reaper)
         )
         for at in range(2)
     ]
@@ -149,7 +149,7 @@ async def open_stage(
     keeper = KeeperProcess(0, folder / "keeper-0", free_port(), 0, guard=reaper)
     keys = home_folder.make(
         keeper.home, None, {anvil.chain: (anvil.url,) for anvil in anvils}, PASSWORD, mode="shadow",
-        p2p_port=None, http_port=keeper.http_port, password_file=password, work=QUICK,
+        p2p_port=None, http_port=keeper.http_port, password_file=password, work=TEST_KDF_COST,
     )  # fmt: skip
     funds = to_checksum_address(role_address(keys.operator, SenderRole.SETTLEMENT))
     async with mining_at_once(anvils[0]), mining_at_once(anvils[1]):
@@ -280,7 +280,8 @@ async def run(folder: Path, cache: Path, announce: Callable[[str], None]) -> dic
     """Play the scenario with the keeper's home in a folder, and return its report."""
     async with AsyncExitStack() as stack:
         announce(
-            f"starting two chains, Aave v3 and a stand-in Hyperliquid, with ether at ${START:,}"
+            f"starting two chains, Aave v3 and a stand-in Hyperliquid,"
+            f" with ether at ${START_PRICE_USD:,}"
         )
         stage, keeper = await open_stage(stack, folder, cache)
         announce("putting both legs under guard, and declaring them a pair")

@@ -17,14 +17,14 @@ from coincurve import PrivateKey
 from keeper.chain.bitcoin.daemons import amount_of
 from keeper.chain.bitcoin.encoding import locking_script
 from keeper.chain.bitcoin.hub_events import EXIT_KEY_TOKEN
-from keeper.chain.bitcoin.ledger import COINS, VAULT_KEY, Coin, decode_coins
+from keeper.chain.bitcoin.ledger import COINS_TOPIC, VAULT_KEY_TOPIC, Coin, decode_coins
 from keeper.chain.bitcoin.networks import NETWORKS
 from keeper.chain.bitcoin.vault import NO_EXIT_KEY, vault_address
 from keeper.common.errors import ConfigError, RemoteFault
 from keeper.common.units import PPM, symbol
 from keeper.contracts.records.committee import installed
 from keeper.contracts.records.events import signed
-from keeper.contracts.records.perps import POSITION
+from keeper.contracts.records.perps import POSITION_TOPIC
 from keeper.contracts.records.positions import pool_account
 from keeper.contracts.records.vault import balance
 from keeper.devnet.chains import free_port
@@ -32,7 +32,7 @@ from keeper.devnet.cluster import Cluster, KeeperProcess
 from keeper.devnet.contract_calls import transaction
 from keeper.devnet.feeds import Feeds, publishing_prices
 from keeper.devnet.launch import address_of_peer, fund, join, make_home
-from keeper.devnet.litecoind import COIN, FIRST_PRICE, LEDGER
+from keeper.devnet.litecoind import FIRST_PRICE, LEDGER, UNITS_PER_COIN
 from keeper.devnet.results import ChainFacts, executions, read_chains, read_store
 from keeper.devnet.scenarios.liquidation import (
     MARKET,
@@ -49,7 +49,7 @@ from keeper.transactions.batch_sender import BatchSender
 
 Announce = Callable[[str], None]
 
-DEPOSIT = 200 * COIN
+DEPOSIT = 200 * UNITS_PER_COIN
 LEVERAGE_PPM = 5_000_000
 """Leverage on the coins' full value. Their haircut allows at most six."""
 SHOCK_PPM = -140_000
@@ -97,7 +97,7 @@ class _Scenario:
         announce("the owner's key is registered on the hub; waiting for a deposit address")
         address = await self._address()
         await self.daemon.pay(address, DEPOSIT)
-        announce(f"{DEPOSIT // COIN} LTC are on their way to {address}")
+        announce(f"{DEPOSIT // UNITS_PER_COIN} LTC are on their way to {address}")
         await actions.deposit_and_ask()
         await until("credit for coins", lambda: _credited(actions), 120)
         last = await actions.open()
@@ -114,7 +114,9 @@ class _Scenario:
         await self._close(actions)
         await self._quiet()
         first = await self._leave(2)
-        announce(f"{first / COIN:g} LTC are paid out; waiting for the next committee's key")
+        announce(
+            f"{first / UNITS_PER_COIN:g} LTC are paid out; waiting for the next committee's key"
+        )
         await self._swept()
         announce("all outputs have moved to the next key; withdrawing the rest")
         second = await self._leave(1)
@@ -138,7 +140,7 @@ class _Scenario:
         """Close what keepers left of the position."""
         table = (await self._state()).tables[actions.venue.id]
         perps, market = actions.venue.contract("Perps") or b"", symbol(MARKET)
-        data = table.get(perps, POSITION, self.trader.account, market) or bytes(32)
+        data = table.get(perps, POSITION_TOPIC, self.trader.account, market) or bytes(32)
         size = signed(data, 0)
         if size:
             closed = await actions.close([replace(self.trader, size=size)])
@@ -180,7 +182,7 @@ class _Scenario:
 
     async def _coins(self, account: bytes) -> tuple[Coin, ...]:
         table = (await self._state()).tables[self.spec.id]
-        return decode_coins(table.get(self.vault, COINS, account) or b"")
+        return decode_coins(table.get(self.vault, COINS_TOPIC, account) or b"")
 
     async def _one_more(self) -> None:
         """Start another keeper, as `keeper join` does, so that the next committee includes it."""
@@ -203,8 +205,8 @@ class _Scenario:
 
         async def moved() -> bool:
             table = (await self._state()).tables[self.spec.id]
-            word = table.get(self.vault, VAULT_KEY) or bytes(64)
-            rows = table.records(self.vault, COINS)
+            word = table.get(self.vault, VAULT_KEY_TOPIC) or bytes(64)
+            rows = table.records(self.vault, COINS_TOPIC)
             keys = {coin.committee for _, data in rows for coin in decode_coins(data)}
             return int.from_bytes(word[32:], "big") > 1 and keys == {word[:32]}
 
@@ -273,7 +275,7 @@ class _Scenario:
         return report
 
     def _key(self, state: CertifiedState) -> bytes:
-        return state.tables[self.spec.id].get(self.vault, VAULT_KEY) or bytes(64)
+        return state.tables[self.spec.id].get(self.vault, VAULT_KEY_TOPIC) or bytes(64)
 
     async def _moved(self, state: CertifiedState) -> VaultMovements:
         """Follow every coin of the vault through the second daemon's blocks."""
@@ -287,7 +289,7 @@ class _Scenario:
             for number in (1, 2, 3)
         ]
         keys = [epoch.group_key.to_bytes(32, "big") for epoch in epochs if epoch is not None]
-        accounts = {account for (account,), _ in table.records(self.vault, COINS)}
+        accounts = {account for (account,), _ in table.records(self.vault, COINS_TOPIC)}
         scripts = {
             vault_address(self.rules, key, account, owner).locking.hex()
             for key in keys

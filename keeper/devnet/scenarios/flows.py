@@ -24,15 +24,15 @@ from keeper.contracts.records.positions import accounts, funding
 from keeper.devnet.cluster import Cluster
 from keeper.devnet.contract_calls import transaction
 from keeper.devnet.feeds import Feeds, publishing_prices
-from keeper.devnet.flow_actors import GAS, FlowActors, Party
+from keeper.devnet.flow_actors import GAS_LIMIT, FlowActors, Party
 from keeper.devnet.results import ChainFacts, read_chains, read_store
 from keeper.devnet.scenarios.flows_report import (
     FlowScenarioRecord,
-    Ordered,
     ScenarioFlow,
+    ScenarioOrder,
     make_report,
 )
-from keeper.devnet.scenarios.hedge import HedgedOwner, Reduced
+from keeper.devnet.scenarios.hedge import HedgedOwner, PlannedReduction
 from keeper.devnet.scenarios.liquidation import MARKET, all_sealed, cut_passed, quiet, until
 from keeper.devnet.scenarios.report import AGES_S, unhealthy
 from keeper.devnet.traders import FIRST_ACCOUNT, USD, Trader, TraderActions, make_trader
@@ -195,7 +195,7 @@ class _Stage:
             if keeper.keys is not None
         ]
         mints = [
-            transaction("DevToken", token, "mint", filler, 2 * ASKED, gas=GAS)
+            transaction("DevToken", token, "mint", filler, 2 * ASKED, gas=GAS_LIMIT)
             for filler in self.fillers
         ]
         await wallet.send(*mints)
@@ -204,8 +204,8 @@ class _Stage:
         """Put the owner's reserve into another margin account of the same owner."""
         vault, token = self.actors.contract(self.hub, "Vault"), self.actors.token(self.hub)
         sends = [
-            transaction("DevToken", token, "approve", vault, RESERVE, gas=GAS),
-            transaction("Vault", vault, "deposit", 1, token, RESERVE, gas=GAS),
+            transaction("DevToken", token, "approve", vault, RESERVE, gas=GAS_LIMIT),
+            transaction("Vault", vault, "deposit", 1, token, RESERVE, gas=GAS_LIMIT),
         ]
         await self.actors.send({self.hub: {self.owner.owner: sends}})
 
@@ -225,7 +225,9 @@ class _Stage:
         """Withdraw the reserve, and wait until the certified release is paid."""
         vault, token = self.actors.contract(self.hub, "Vault"), self.actors.token(self.hub)
         owner = self.owner.owner
-        request = transaction("Vault", vault, "request_withdraw", 1, token, RESERVE, owner, gas=GAS)
+        request = transaction(
+            "Vault", vault, "request_withdraw", 1, token, RESERVE, owner, gas=GAS_LIMIT
+        )
         await self.actors.send({self.hub: {owner: [request]}})
 
         async def arrived() -> bool:
@@ -279,7 +281,7 @@ class _Stage:
         await victim.start()
         self.announce(f"keeper {victim.index} was killed while the flow waited, and starts again")
 
-    async def _reduce_pair(self) -> tuple[ScenarioFlow, Reduced]:
+    async def _reduce_pair(self) -> tuple[ScenarioFlow, PlannedReduction]:
         """Reduce a long and a short at two venues by one flow."""
         facts = await read_chains(self.cluster)
         reduced, legs = self.hedge.reduction(facts, self._engine(facts))
@@ -366,11 +368,11 @@ class _Stage:
         """Let the third chain's breaker stop a maker."""
         scope = maker.address.ljust(32, b"\0")
         breaker = self.actors.contract(self.third, "Breaker")
-        pause = transaction("Breaker", breaker, "pause", scope, gas=GAS)
+        pause = transaction("Breaker", breaker, "pause", scope, gas=GAS_LIMIT)
         await self.cluster.wallets[self.third].send(pause)
         self.announce(f"the breaker of chain {self.third} stops the maker of the second route")
 
-    async def _order(self) -> Ordered:
+    async def _order(self) -> ScenarioOrder:
         """Open an order for collateral that is due before the health can fall too low."""
         facts = await read_chains(self.cluster)
         seconds = self._seconds(facts, self._margin(facts, self.owner))
@@ -388,8 +390,8 @@ class _Stage:
         resolved = resolve(spec.id, self.hub, settler, user=owner, nonce=0, order=asked)
         struct = (asked.fill_deadline, asked.order_data_type, asked.order_data)
         sends = [
-            transaction("DevToken", token, "approve", settler, GIVEN, gas=GAS),
-            transaction("Intents", settler, "open", struct, gas=2 * GAS),
+            transaction("DevToken", token, "approve", settler, GIVEN, gas=GAS_LIMIT),
+            transaction("Intents", settler, "open", struct, gas=2 * GAS_LIMIT),
         ]
         self.announce(f"an order asks for {ASKED} at the venue within {seconds} s")
         await self.actors.send({self.hub: {owner: sends}})
@@ -398,7 +400,7 @@ class _Stage:
             return await self.actors.token_balance(self.hub, settler) == 0
 
         await until("a delivery by a keeper, and its payment", paid, 90)
-        return Ordered(resolved.order_id, GIVEN, ASKED, frozenset(self.fillers))
+        return ScenarioOrder(resolved.order_id, GIVEN, ASKED, frozenset(self.fillers))
 
     # after
 

@@ -13,9 +13,9 @@ from typing import Any
 from keeper.common.legs import Leg
 from keeper.common.units import ChainId
 from keeper.contracts import topic
-from keeper.contracts.records.escrow import PAID, PREPARED, SETTLED, Flow
+from keeper.contracts.records.escrow import PAID_TOPIC, PREPARED_TOPIC, SETTLED_TOPIC, Flow
 from keeper.contracts.records.events import address_at, unsigned
-from keeper.contracts.records.intents import CLOSED, FILLED
+from keeper.contracts.records.intents import CLOSED_TOPIC, FILLED_TOPIC
 from keeper.devnet.flow_actors import FlowActors
 from keeper.devnet.results import (
     ChainFacts,
@@ -25,13 +25,13 @@ from keeper.devnet.results import (
     mean_gas,
     spread,
 )
-from keeper.devnet.scenarios.hedge import Reduced
+from keeper.devnet.scenarios.hedge import PlannedReduction
 from keeper.devnet.scenarios.report import conserved
 from keeper.route.graph import Lane
 from keeper.route.quote import Quote
 from keeper.snapshot.settlement.flow import COMMIT
 
-COMPENSATED = topic("Escrow", "Compensated")
+COMPENSATED_TOPIC = topic("Escrow", "Compensated")
 
 
 @dataclass(frozen=True, slots=True)
@@ -61,7 +61,7 @@ class ScenarioFlow:
 
 
 @dataclass(frozen=True, slots=True)
-class Ordered:
+class ScenarioOrder:
     """The scenario's order: its amounts, and who may fill it."""
 
     id: bytes
@@ -89,9 +89,9 @@ class FlowScenarioRecord:
 
     committed: tuple[ScenarioFlow, ...]
     grief: ScenarioFlow
-    order: Ordered
+    order: ScenarioOrder
     pair: ScenarioFlow
-    reduced: Reduced
+    reduced: PlannedReduction
     left: Sequence[Leg]
     names: Mapping[bytes, str]
     owner: bytes
@@ -219,7 +219,7 @@ def _outcomes(facts: Facts, flow_run: ScenarioFlow) -> dict[str, int]:
     """Return chain → its settled outcome, or -1 if it settled more than once."""
     found = {}
     for chain, one in facts.items():
-        logs = _events(one, SETTLED, flow_run.flow.id)
+        logs = _events(one, SETTLED_TOPIC, flow_run.flow.id)
         if logs:
             found[str(chain)] = unsigned(logs[0].data, 0) if len(logs) == 1 else -1
     return found
@@ -245,7 +245,7 @@ def _paid_to(facts: Facts, account: bytes) -> int:
     return sum(
         unsigned(log.data, 2)
         for chain in facts.values()
-        for log in chain.events("Escrow", PAID)
+        for log in chain.events("Escrow", PAID_TOPIC)
         if log.data[:32] == account
     )
 
@@ -254,22 +254,22 @@ def _compensated(facts: Facts, grief: ScenarioFlow) -> int:
     return sum(
         unsigned(log.data, 2)
         for chain in facts.values()
-        for log in _events(chain, COMPENSATED, grief.flow.id)
+        for log in _events(chain, COMPENSATED_TOPIC, grief.flow.id)
     )
 
 
-def _order(facts: Facts, order: Ordered) -> dict[str, Any]:
+def _order(facts: Facts, order: ScenarioOrder) -> dict[str, Any]:
     """Return how often an order was delivered, and what its filler was paid."""
     fills = [
         log
         for chain in facts.values()
-        for log in chain.events("Intents", FILLED)
+        for log in chain.events("Intents", FILLED_TOPIC)
         if log.topics[1] == order.id
     ]
     closed = [
         log
         for chain in facts.values()
-        for log in chain.events("Intents", CLOSED)
+        for log in chain.events("Intents", CLOSED_TOPIC)
         if log.topics[1] == order.id
     ]
     paid = {address_at(log.data, 0) for log in closed}
@@ -286,7 +286,9 @@ def _signed(leg: Leg, size: int) -> int:
 
 def _reduced(facts: Facts, record: FlowScenarioRecord) -> dict[str, Any]:
     """Return what the pair's flow closed according to the escrows, and what remains open."""
-    logs = [log for chain in facts.values() for log in _events(chain, PAID, record.pair.flow.id)]
+    logs = [
+        log for chain in facts.values() for log in _events(chain, PAID_TOPIC, record.pair.flow.id)
+    ]
     return {
         "venues": len({leg.chain for leg in record.left}),
         "closed": [unsigned(log.data, 2) for log in sorted(logs, key=lambda log: log.topics[2])],
@@ -332,8 +334,8 @@ def times(
     }
     found: dict[str, list[float]] = defaultdict(list)
     for flow in flows:
-        entered = _stamps(facts, PREPARED, flow.id)
-        settled = _stamps(facts, SETTLED, flow.id)
+        entered = _stamps(facts, PREPARED_TOPIC, flow.id)
+        settled = _stamps(facts, SETTLED_TOPIC, flow.id)
         view = sealed.get(flow.id)
         if not entered or not settled or view is None or view.sealed_ms is None:
             continue
@@ -360,11 +362,11 @@ def _stamps(facts: Facts, wanted: bytes, flow: bytes) -> list[int]:
 def _gas(facts: Facts) -> dict[str, int]:
     hub = min(facts.values(), key=lambda one: one.spec.id)
     stages: dict[int, list[ChainLog]] = defaultdict(list)
-    for log in hub.events("Escrow", PREPARED):
+    for log in hub.events("Escrow", PREPARED_TOPIC):
         stages[unsigned(log.data, 11)].append(log)
     return {
         "pledge": mean_gas(hub, stages[1]),
         "prepare": mean_gas(hub, stages[2]),
-        "settle": mean_gas(hub, hub.events("Escrow", SETTLED)),
-        "pay": mean_gas(hub, hub.events("Escrow", PAID)),
+        "settle": mean_gas(hub, hub.events("Escrow", SETTLED_TOPIC)),
+        "pay": mean_gas(hub, hub.events("Escrow", PAID_TOPIC)),
     }

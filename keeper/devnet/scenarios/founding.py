@@ -66,7 +66,7 @@ class Hosts:
     chains: str = "127.0.0.1"
 
 
-class Founding:
+class FoundingScenario:
     """The founder and the operators of one network."""
 
     def __init__(self, founder: Operator, operators: list[Operator], chains: Rehearsal) -> None:
@@ -135,7 +135,7 @@ def _waiting_for(code: str) -> Callable[[Seen], bool]:
 
 
 @asynccontextmanager
-async def prepared(folder: Path, cache: Path, hosts: Hosts) -> AsyncIterator[Founding]:
+async def prepared(folder: Path, cache: Path, hosts: Hosts) -> AsyncIterator[FoundingScenario]:
     """Run two chains without a network, and yield operators that have typed nothing yet."""
     async with run_chains(folder, cache, hosts.chains) as chains:
         operators = []
@@ -151,7 +151,7 @@ async def prepared(folder: Path, cache: Path, hosts: Hosts) -> AsyncIterator[Fou
                 Operator(at, home, *ports, guard=chains.guard, machine=machine, variables=variables)
             )
         try:
-            yield Founding(operators[-1], operators[:-1], chains)
+            yield FoundingScenario(operators[-1], operators[:-1], chains)
         finally:
             with trio.CancelScope(shield=True):
                 await _each(operators, Operator.stop)

@@ -21,7 +21,7 @@ from eth_account import Account
 from eth_account.messages import encode_typed_data
 from eth_utils.address import to_checksum_address
 
-from keeper.bridges.cctp.lane import RECEIVED, SENT
+from keeper.bridges.cctp.lane import MESSAGE_RECEIVED_TOPIC, MESSAGE_SENT_TOPIC
 from keeper.common.errors import LocalError
 from keeper.common.units import PPM, ChainId
 from keeper.devnet.aave import Aave, deploy_aave
@@ -40,11 +40,11 @@ from keeper.settings.keys import Keys
 from keeper.transactions.key_derivation import role_address
 from keeper.transactions.request import SenderRole
 from keeper.venues.aave_v3.calls import LIQUIDATION_CALL
-from p2p.frost.keyfile import QUICK
+from p2p.frost.keyfile import TEST_KDF_COST
 
-FIRST = 31501
+FIRST_CHAIN_ID = 31501
 USD, ETHER, E8 = 10**6, 10**18, 10**8
-START = 2_000
+START_PRICE_USD = 2_000
 STEPS = (1900, 1800, 1700, 1600, 1500, 1400, 1300, 1200, 1130, 1070, 1020, 970, 930, 900, 875, 850)
 """Ether prices in dollars. The full fall costs more than the guard's funds can cover."""
 PAUSE_S = 3.0
@@ -55,7 +55,7 @@ DEBT = 12_000
 GUARDED, TWIN = 1, 2
 OTHERS = ((3, 13_500), (4, 12_900), (5, 11_000))
 """(person, dollars owed for ten ether) on each chain, all without a guard."""
-ATTESTER = 7
+ATTESTER_INDEX = 7
 READY_S = 60.0
 
 REPLAY_PAUSE_S = 2.0
@@ -66,7 +66,7 @@ Announce = Callable[[str], None]
 
 
 @dataclass(frozen=True, slots=True)
-class Script:
+class ScenarioInputs:
     """The scenario's inputs. Amounts are whole dollars.
 
     Args:
@@ -82,15 +82,15 @@ class Script:
     is_replay: bool = False
 
 
-def replay_of(prices: Path) -> Script:
+def replay_of(prices: Path) -> ScenarioInputs:
     """Return the script for a price file. The twin reaches a health factor of 0.95 at the low.
 
     Raises:
         ConfigError: the file does not suit this scenario.
     """
-    steps = steps_of(prices, START)
+    steps = steps_of(prices, START_PRICE_USD)
     debt = 10 * min(steps) * 83 // 95
-    return Script(steps, debt, debt * 3 // 4, is_replay=True)
+    return ScenarioInputs(steps, debt, debt * 3 // 4, is_replay=True)
 
 
 @dataclass
@@ -139,14 +139,14 @@ async def deploy_stage(anvil: Anvil, domain: int, cache: Path, debt: int = DEBT)
     async with mining_at_once(anvil):
         weth, usdc = await harness.token("WETH", 18), await harness.token("USDC", 6)
         aave = await deploy_aave(harness, cache)
-        feed = await harness.feed(START * E8)
+        feed = await harness.feed(START_PRICE_USD * E8)
         await aave.list_reserve(weth, feed, (8000, 8300, 10500))
         await aave.list_reserve(usdc, await harness.feed(E8), (7500, 7800, 10450))
         await aave.lend(usdc, 20_000_000 * USD)
         await aave.lend(weth, 10_000 * ETHER)
         dex = await deploy_uniswap(harness, weth.address, cache)
         await dex.add_pool((usdc, weth), (20_000_000 * USD, 10_000 * ETHER))
-        cctp = await harness.own("DevCctp", domain, usdc.address, harness.people[ATTESTER])
+        cctp = await harness.own("DevCctp", domain, usdc.address, harness.people[ATTESTER_INDEX])
         borrowers = [*OTHERS, *([(GUARDED, debt), (TWIN, debt)] if domain == 0 else [])]
         for borrower, owed in borrowers:
             user = harness.people[borrower]
@@ -223,7 +223,7 @@ async def _keeper(
     urls: Sequence[str],
     port: int,
     guard: Any,
-    script: Script,
+    script: ScenarioInputs,
 ) -> AsyncIterator[tuple[KeeperProcess, Keys]]:
     """Run one standalone keeper, with its funds on the second chain."""
     home, (here, there) = folder / "keeper-0", stages
@@ -234,7 +234,8 @@ async def _keeper(
     made = home_folder.make(
         home, None,
         {stage.anvil.chain: (url,) for stage, url in zip(stages, urls, strict=True)}, PASSWORD,
-        mode="live", p2p_port=None, http_port=one.http_port, password_file=password, work=QUICK,
+        mode="live", p2p_port=None, http_port=one.http_port, password_file=password,
+        work=TEST_KDF_COST,
     )  # fmt: skip
     with (home / "keeper.toml").open("a") as file:
         file.write("".join(stage.sections() for stage in stages) + _bridge(stages, port))
@@ -269,7 +270,7 @@ async def run(
     cache: Path,
     announce: Announce,
     providers: Sequence[Profile] = (),
-    script: Script | None = None,
+    script: ScenarioInputs | None = None,
     keep: Callable[[dict[str, Any]], Awaitable[None]] | None = None,
 ) -> dict[str, Any]:
     """Play the scenario and return its report.
@@ -282,14 +283,16 @@ async def run(
         script: what is played; the built-in fall by default.
         keep: gets the report while the chains and the keeper still run.
     """
-    script = script or Script()
+    script = script or ScenarioInputs()
     announce("starting two chains")
     binary = await trio.to_thread.run_sync(ensure_anvil, cache)
     async with AsyncExitStack() as stack:
         guard = await stack.enter_async_context(run_reaper())
         anvils = [
             await stack.enter_async_context(
-                run_anvil(binary, AnvilSpec(ChainId(FIRST + at), block_time_s=block_s), guard)
+                run_anvil(
+                    binary, AnvilSpec(ChainId(FIRST_CHAIN_ID + at), block_time_s=block_s), guard
+                )
             )
             for at, block_s in enumerate([sky.mined_s for sky in providers] or (1, 1))
         ]
@@ -305,7 +308,7 @@ async def run(
         for at, sky in enumerate(providers):
             urls[at] = await stack.enter_async_context(serve_provider(sky, anvils[at].rpc))
         issuer = CctpAttester(
-            anvils[0].key(ATTESTER), {stage.domain: stage.cctp for stage in stages}
+            anvils[0].key(ATTESTER_INDEX), {stage.domain: stage.cctp for stage in stages}
         )
         async with trio.open_nursery() as nursery:
             port = free_port()
@@ -324,7 +327,11 @@ async def run(
 
 
 async def _play(
-    stages: Sequence[GuardStage], one: KeeperProcess, keys: Keys, announce: Announce, script: Script
+    stages: Sequence[GuardStage],
+    one: KeeperProcess,
+    keys: Keys,
+    announce: Announce,
+    script: ScenarioInputs,
 ) -> dict[str, Any]:
     await _ready(one)
     lowest_health = 100 * ETHER
@@ -390,7 +397,11 @@ async def _time(stage: GuardStage, log: dict[str, Any]) -> int:
 
 
 async def _report(
-    stages: Sequence[GuardStage], keys: Keys, predicted: int, script: Script, lowest_health: int
+    stages: Sequence[GuardStage],
+    keys: Keys,
+    predicted: int,
+    script: ScenarioInputs,
+    lowest_health: int,
 ) -> dict[str, Any]:
     """Return what the chains show."""
     here = stages[0]
@@ -401,9 +412,15 @@ async def _report(
         closed += [(stage.domain, "0x" + log["topics"][3][-40:]) for log in logs]
         earned += await _earned(stage, to_checksum_address(keys.address), script.steps[-1])
     lost = {borrower for borrower in closed if borrower == (0, guarded)}
-    left = [await _time(stage, log) for stage in stages for log in await _logs(stage.cctp, SENT)]
+    left = [
+        await _time(stage, log)
+        for stage in stages
+        for log in await _logs(stage.cctp, MESSAGE_SENT_TOPIC)
+    ]
     arrived = [
-        await _time(stage, log) for stage in stages for log in await _logs(stage.cctp, RECEIVED)
+        await _time(stage, log)
+        for stage in stages
+        for log in await _logs(stage.cctp, MESSAGE_RECEIVED_TOPIC)
     ]
     took = [after - before for before, after in zip(sorted(left), sorted(arrived), strict=False)]
     health = await here.aave.health(here.harness.people[GUARDED])

@@ -25,7 +25,7 @@ TARGET_PPM = 1_500_000
 
 
 @dataclass(frozen=True, slots=True)
-class Reduced:
+class PlannedReduction:
     """What was planned for the pair's account: its positions, and what to close of each."""
 
     account: bytes
@@ -76,7 +76,7 @@ class HedgedOwner:
 
     def reduction(
         self, facts: Mapping[ChainId, ChainFacts], engine: Engine
-    ) -> tuple[Reduced, tuple[FlowLeg, ...]]:
+    ) -> tuple[PlannedReduction, tuple[FlowLeg, ...]]:
         """Return what to close of both sides now, and the legs of the flow that does it."""
         legs = self._legs(facts)
         target = engine.margin(engine.rows(legs)).health_ppm * TARGET_PPM // PPM
@@ -85,4 +85,4 @@ class HedgedOwner:
         found = plan(engine, legs, positions, fees, target)
         assert found is not None, "closing half of a hedged pair frees half of its requirement"
         made = reduction_legs(self._cluster.spec, found, self.owner, 0)
-        return Reduced(self.account, found), made
+        return PlannedReduction(self.account, found), made

@@ -22,7 +22,7 @@ from keeper.devnet.scenarios.report import RunRecord, make_report, unhealthy
 from keeper.devnet.traders import Trader, TraderActions, make_traders
 
 MARKET = "ETH-USD"
-LEAVING = 5
+WITHDRAWING_TRADERS = 5
 WITHDRAW_PPM = 200_000
 QUIET_POLLS = 4
 POLL_S = 0.5
@@ -238,8 +238,8 @@ def _leaving(traders: Sequence[Trader], record: RunRecord, options: Options) -> 
     healthy = [
         trader for trader in traders if trader.account not in record.liquidatable and trader.on_hub
     ]
-    shorts = [trader for trader in healthy if trader.size < 0][: LEAVING // 2]
-    longs = [trader for trader in healthy if trader.size > 0][: LEAVING - len(shorts)]
+    shorts = [trader for trader in healthy if trader.size < 0][: WITHDRAWING_TRADERS // 2]
+    longs = [trader for trader in healthy if trader.size > 0][: WITHDRAWING_TRADERS - len(shorts)]
     return shorts + longs if options.close else shorts
 
 

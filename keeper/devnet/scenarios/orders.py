@@ -20,9 +20,9 @@ import trio
 from keeper.common.abi import word
 from keeper.common.errors import ConfigError, LocalError
 from keeper.common.units import PPM
-from keeper.contracts.records.bonds import SLASHED
+from keeper.contracts.records.bonds import SLASHED_TOPIC
 from keeper.contracts.records.events import unsigned
-from keeper.contracts.records.intents import CLOSED, FILLED, OPEN
+from keeper.contracts.records.intents import CLOSED_TOPIC, FILLED_TOPIC, OPEN_TOPIC
 from keeper.devnet import playground
 from keeper.devnet.cluster import Cluster, scaled_timeout
 from keeper.devnet.feeds import publishing_prices
@@ -162,9 +162,9 @@ class OrdersScenario:
         facts = await read_chains(cluster)
         opened, filled, closed = (
             sum(len(one.events("Intents", topic)) for one in facts.values())
-            for topic in (OPEN, FILLED, CLOSED)
+            for topic in (OPEN_TOPIC, FILLED_TOPIC, CLOSED_TOPIC)
         )
-        slashed = facts[cluster.spec.hub].events("Bonds", SLASHED)
+        slashed = facts[cluster.spec.hub].events("Bonds", SLASHED_TOPIC)
         killed = word(bytes.fromhex(self.custom.address[2:]))
         account = await _blocking(self.user.show)
         views = [r["award_view"] - r["since_view"] for r in self.rows.values() if r["award_view"]]

@@ -10,13 +10,13 @@ from typing import Any
 
 from keeper.common.units import ChainId
 from keeper.contracts import topic
-from keeper.contracts.records.awards import VOIDED
+from keeper.contracts.records.awards import VOIDED_TOPIC
 from keeper.contracts.records.ledger import decode as decode_ledger
 from keeper.contracts.records.positions import accounts, funding, system_accounts, unsettled
 from keeper.devnet.cluster import Cluster
 from keeper.devnet.results import (
-    EXECUTED,
-    LEAF_USED,
+    EXECUTED_TOPIC,
+    LEAF_USED_TOPIC,
     ChainFacts,
     StoreFacts,
     executions,
@@ -25,10 +25,10 @@ from keeper.devnet.results import (
 )
 from keeper.margin.engine import Engine
 from keeper.margin.marks import Marks, Unpriced
-from keeper.snapshot.archive import Archived
+from keeper.snapshot.archive import ArchivedView
 from keeper.snapshot.clearing.conservation import clearing_sums
 
-HEADED = topic("Snapshots", "Headed")
+HEADED_TOPIC = topic("Snapshots", "Headed")
 AGES_S = 5
 """The state age, a few blocks, that the scenario assumes when it computes health itself."""
 
@@ -139,7 +139,9 @@ def _failed(report: Mapping[str, Any], record: RunRecord) -> list[str]:
 
 def _with_seal(facts: ChainFacts) -> set[str]:
     """Return the transactions in which this chain verified a seal."""
-    return {log.transaction for log in facts.logs if log.topics[0] in (LEAF_USED, HEADED)}
+    return {
+        log.transaction for log in facts.logs if log.topics[0] in (LEAF_USED_TOPIC, HEADED_TOPIC)
+    }
 
 
 def _claims_paid(
@@ -187,7 +189,7 @@ def _tick_to_final(cluster: Cluster, stores: Sequence[StoreFacts]) -> list[float
     ]
 
 
-def _first_time(views: Sequence[Archived], kind: str) -> dict[bytes, float]:
+def _first_time(views: Sequence[ArchivedView], kind: str) -> dict[bytes, float]:
     """Return leaf → unix seconds at which a kind of decision was sealed."""
     return {
         decision.leaf: view.sealed_ms / 1000
@@ -198,7 +200,7 @@ def _first_time(views: Sequence[Archived], kind: str) -> dict[bytes, float]:
     }
 
 
-def _shock_to_award(views: Sequence[Archived], record: RunRecord) -> list[float]:
+def _shock_to_award(views: Sequence[ArchivedView], record: RunRecord) -> list[float]:
     if not record.shock_s:
         return []
     return [
@@ -207,7 +209,7 @@ def _shock_to_award(views: Sequence[Archived], record: RunRecord) -> list[float]
 
 
 def _shock_to_claim(
-    facts: Mapping[ChainId, ChainFacts], views: Sequence[Archived], record: RunRecord
+    facts: Mapping[ChainId, ChainFacts], views: Sequence[ArchivedView], record: RunRecord
 ) -> list[float]:
     """Return seconds from the shock to the block in which a liquidated account has paid."""
     if not record.shock_s:
@@ -221,7 +223,7 @@ def _shock_to_claim(
     return [
         float(chain.times[log.block] - record.shock_s)
         for chain in facts.values()
-        for log in chain.events("Vault", LEAF_USED)
+        for log in chain.events("Vault", LEAF_USED_TOPIC)
         if log.topics[1] in payers and chain.times[log.block] >= record.shock_s
     ]
 
@@ -229,19 +231,22 @@ def _shock_to_claim(
 def _gas(facts: Mapping[ChainId, ChainFacts], venue: ChainFacts) -> dict[str, int]:
     hub = min(facts.values(), key=lambda one: one.spec.id)
     return {
-        "seal": mean_gas(hub, hub.events("Snapshots", HEADED)),
-        "execute": mean_gas(venue, venue.events("Awards", EXECUTED)),
-        "claim": mean_gas(hub, hub.events("Vault", LEAF_USED)),
+        "seal": mean_gas(hub, hub.events("Snapshots", HEADED_TOPIC)),
+        "execute": mean_gas(venue, venue.events("Awards", EXECUTED_TOPIC)),
+        "claim": mean_gas(hub, hub.events("Vault", LEAF_USED_TOPIC)),
     }
 
 
 def extra_transactions(venue: ChainFacts) -> list[str]:
     """Return the cause of each transaction to Awards that did not execute a task."""
-    voided = venue.events("Awards", VOIDED)
+    voided = venue.events("Awards", VOIDED_TOPIC)
     found = [f"{log.transaction}: voided the award of an account that recovered" for log in voided]
     for transaction, block, data in venue.reverted:
         cause = UNEXPLAINED
-        for ended, logs in (("voided", voided), ("executed", venue.events("Awards", EXECUTED))):
+        for ended, logs in (
+            ("voided", voided),
+            ("executed", venue.events("Awards", EXECUTED_TOPIC)),
+        ):
             for log in logs:
                 if log.topics[1] in data:
                     order = "had been" if log.block <= block else "was later"

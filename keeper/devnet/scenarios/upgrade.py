@@ -50,7 +50,7 @@ Place = tuple[ChainId, bytes, bytes]
 
 
 @dataclass(frozen=True, slots=True)
-class Owned:
+class OnchainHoldings:
     """Every account's holdings according to the contracts.
 
     Args:
@@ -257,7 +257,7 @@ async def _balance_fell(cluster: Cluster, chain: ChainSpec, before: int) -> bool
 
 async def _owned(
     cluster: Cluster, lines: Sequence[Mapping[ChainId, bytes]], traders: Sequence[Trader]
-) -> Owned:
+) -> OnchainHoldings:
     """Read every account's holdings in the vaults, their queues and the owners' wallets."""
     of: dict[Place, int] = {}
     held: dict[tuple[ChainId, bytes], int] = {}
@@ -280,4 +280,4 @@ async def _owned(
         for one, answer in zip(traders, answers, strict=True):
             place = (spec.id, one.account, token)
             of[place] = of.get(place, 0) + int(answer, 16)
-    return Owned(of, held)
+    return OnchainHoldings(of, held)

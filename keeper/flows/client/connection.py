@@ -11,7 +11,7 @@ from eth_utils.address import to_checksum_address
 
 from keeper.chain.evm import codec
 from keeper.chain.port import Log
-from keeper.chain.provider_limits import SMALLER, refusal_of
+from keeper.chain.provider_limits import NEEDS_SMALLER_RANGE, refusal_of
 from keeper.common.errors import ConfigError, UnreachableError
 from keeper.common.units import ChainId, symbol_text
 from keeper.contracts import decode_result, encode_call
@@ -252,7 +252,9 @@ class Connection:
                     logs += codec.logs(chain, self.request(chain, "eth_getLogs", query))
                 except UnreachableError as error:
                     # web3 drops the message of an HTTP 400, with which some providers refuse.
-                    too_wide = refusal_of(0, str(error)) in SMALLER or "HTTP 400" in str(error)
+                    too_wide = refusal_of(
+                        0, str(error)
+                    ) in NEEDS_SMALLER_RANGE or "HTTP 400" in str(error)
                     if not too_wide or end == begin:
                         raise
                     width = narrower(end - begin + 1)

@@ -125,9 +125,9 @@ class FailoverProvider(JSONBaseProvider):
         if url in self._http:
             return self._request_http(url, method, params)
 
-        async def call(port: EvmChain) -> dict[str, Any]:  # web3 has no synchronous websocket
+        async def call(client: EvmChain) -> dict[str, Any]:  # web3 has no synchronous websocket
             try:
-                return {"result": await port.endpoints.call(method, params)}
+                return {"result": await client.endpoints.call(method, params)}
             except RpcError as error:
                 return {"error": {"code": error.code, "message": error.message, "data": error.data}}
 

@@ -29,7 +29,7 @@ from keeper.flows.standing.margin_table import (
     parse_row,
     watch_root,
 )
-from keeper.flows.standing.ring import Ring
+from keeper.flows.standing.ring import RingProof
 from keeper.flows.standing.statement import Statement
 from keeper.margin.proof import SealedFact, dumps, loads
 from keeper.settings.network import NetworkSpec
@@ -41,7 +41,7 @@ MAX_CANDIDATES = 4_096
 """A limit that bounds the verifier's work. Candidate selection never reaches it."""
 MAX_ACCOUNTS = 1 << 20
 """Leaves of a watch tree: contracts take proofs of 20 nodes."""
-WORD = 32
+WORD_BYTES = 32
 
 
 @dataclass(frozen=True, slots=True)
@@ -69,7 +69,7 @@ class AccountStatement:
     accounts: int
     candidates: tuple[RingCandidate, ...]
     nodes: tuple[bytes, ...]
-    ring: Ring
+    ring: RingProof
 
     @property
     def keys(self) -> list[bytes]:
@@ -191,7 +191,7 @@ def file_text(file: AccountStatement) -> str:
         "nodes": _to_base64(file.nodes),
         "point": file.ring.point.hex(),
         "start": f"{file.ring.start:064x}",
-        "answers": _to_base64([answer.to_bytes(WORD, "big") for answer in file.ring.answers]),
+        "answers": _to_base64([answer.to_bytes(WORD_BYTES, "big") for answer in file.ring.answers]),
     }  # fmt: skip
     return json.dumps(body, separators=(",", ":"), ensure_ascii=False) + "\n"
 
@@ -206,7 +206,7 @@ def read_file(text: str) -> AccountStatement:
         body = json_of(text)
         if body["format"] != FORMAT or body["version"] not in (UNNAMED_VERSION, NAMED_VERSION):
             raise ValueError("another format or version")
-        rows, keys = body["candidates"], _from_base64(body["keys"], WORD + 1)
+        rows, keys = body["candidates"], _from_base64(body["keys"], WORD_BYTES + 1)
         if not len(rows) == len(keys) <= MAX_CANDIDATES:
             raise ValueError("candidates and keys do not fit")
         if not 0 < body["accounts"] <= MAX_ACCOUNTS:
@@ -226,11 +226,13 @@ def read_file(text: str) -> AccountStatement:
             loads(json.dumps(body["sealed"])),
             body["accounts"],
             tuple(_candidate(row, key) for row, key in zip(rows, keys, strict=True)),
-            tuple(_from_base64(body["nodes"], WORD)),
-            Ring(
+            tuple(_from_base64(body["nodes"], WORD_BYTES)),
+            RingProof(
                 bytes.fromhex(body["point"]),
                 int(body["start"], 16),
-                tuple(int.from_bytes(raw, "big") for raw in _from_base64(body["answers"], WORD)),
+                tuple(
+                    int.from_bytes(raw, "big") for raw in _from_base64(body["answers"], WORD_BYTES)
+                ),
             ),
         )
     except (KeyError, TypeError, AttributeError, ValueError) as error:

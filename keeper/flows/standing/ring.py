@@ -20,7 +20,7 @@ from p2p.frost.group import Element
 
 
 @dataclass(frozen=True, slots=True)
-class Ring:
+class RingProof:
     """The proof: R of the signature, the first challenge, and an answer for each key."""
 
     point: bytes
@@ -70,7 +70,7 @@ def signer_index(digest: bytes, signature: bytes, keys: Sequence[bytes]) -> int 
 
 def prove(
     digest: bytes, signature: bytes, keys: Sequence[bytes], random_below: Callable[[int], int]
-) -> Ring:
+) -> RingProof:
     """Turn a wallet's signature into a proof that does not name the wallet.
 
     Args:
@@ -94,10 +94,10 @@ def prove(
         challenges[position] = challenge
         challenge = equations.after(position, challenge, answers[position])
     challenges[at], answers[at] = challenge, (mask - challenge * secret) % GROUP.order
-    return Ring(point, challenges[0], tuple(answers))
+    return RingProof(point, challenges[0], tuple(answers))
 
 
-def verify(ring: Ring, digest: bytes, keys: Sequence[bytes]) -> bool:
+def verify(ring: RingProof, digest: bytes, keys: Sequence[bytes]) -> bool:
     """Return whether the holder of one of the keys signed the digest.
 
     Raises:

@@ -31,7 +31,7 @@ from keeper.guard.portfolio.view import micro
 from keeper.guard.rescue import GuardedAccount, Rescue, RescueMethod
 from keeper.settings.keys import read_api_key
 from keeper.venues.exchanges import (
-    KINDS,
+    EXCHANGE_KINDS,
     ExchangeClient,
     ExchangeRefusal,
     settlement_of,
@@ -59,7 +59,7 @@ class ExchangeVenue(base.MarginVenue):
     def __init__(self, context: base.VenueContext, client: ExchangeClient | None = None) -> None:
         super().__init__(context)
         section = self.section = section_of(ExchangeSection, self.name, context.section)
-        self._kind = KINDS[section.kind]
+        self._kind = EXCHANGE_KINDS[section.kind]
         path = context.home / Path(section.api_key_file).expanduser()
         self._client = client or ExchangeClient(
             self.name,

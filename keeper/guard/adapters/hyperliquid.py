@@ -58,7 +58,7 @@ from keeper.transactions.request import SenderRole
 from keeper.venues.hyperliquid import signing
 from keeper.venues.hyperliquid.accounts import (
     SPOT,
-    STANDARD,
+    STANDARD_MODES,
     master_of,
     parsing,
     pool_of,
@@ -183,7 +183,9 @@ class HyperliquidVenue(base.MarginVenue):
             mode = await self._users.cached("userAbstraction", reads.MODE_S, self._keeper)
             state = await read_user(self.client, self._keeper, mode, [""], spot=True)
             with parsing():
-                perps = decimal_of(state.dexes[""]["withdrawable"]) if mode in STANDARD else ZERO
+                perps = (
+                    decimal_of(state.dexes[""]["withdrawable"]) if mode in STANDARD_MODES else ZERO
+                )
                 self._balances = {"": micro(perps), SPOT: micro(state.balance(USDC)[1])}
             self._balance_at, self._balance_error = self.clock(), ""
         except RemoteFault as fault:
@@ -353,7 +355,7 @@ class HyperliquidVenue(base.MarginVenue):
         """Return a draft with its signed request, or with the transactions of a deposit."""
         account, state = self.latest[draft.account][0], self.state_of(draft.account)
         user, (operation, _, rest) = _user(account), draft.source.partition(" ")
-        standard = self._users.users[user].state.mode in STANDARD
+        standard = self._users.users[user].state.mode in STANDARD_MODES
         dex = dex_of(state.account.name) if standard else SPOT
         details: dict[str, Any] = {
             "user": user,

@@ -17,7 +17,7 @@ import trio
 
 from keeper.bridges import known
 from keeper.bridges.cctp.fees import BURN_LIMIT
-from keeper.bridges.cctp.message import FAST
+from keeper.bridges.cctp.message import FAST_THRESHOLD
 from keeper.bridges.port import BridgeCall
 from keeper.bridges.services import Fetch
 from keeper.chain.gas_estimates import CallKind
@@ -33,10 +33,10 @@ from keeper.guard.venues import LendingVenues
 HYPEREVM_DOMAIN = 19
 FORWARDER = bytes.fromhex("b21D281DEdb17AE5B501F6AA8256fe38C4e45757")
 DEPOSIT = "depositForBurnWithHook(uint256,uint32,bytes32,address,bytes32,uint256,uint32,bytes)"
-SECONDS = 40
+DEPOSIT_S = 40
 """An estimate: a fast transfer and its forwarding. Observed times replace it if they are longer."""
 QUOTE_S, RETRY_S, QUOTE_TIMEOUT_S = 120, 15, 2
-MAX_FEE_PPM, MAX_FORWARD_FEE, MINIMUM = 2_000, 5 * USD, 10 * USD
+MAX_FEE_PPM, MAX_FORWARD_FEE, MIN_DEPOSIT = 2_000, 5 * USD, 10 * USD
 
 
 class DepositOrigin(StrictSection, frozen=True):
@@ -126,7 +126,7 @@ class HookDeposits:
         with trio.move_on_after(QUOTE_TIMEOUT_S):
             answer = await self._fetch("GET", url)
             try:
-                (fast,) = (row for row in answer.body if row["finalityThreshold"] == FAST)
+                (fast,) = (row for row in answer.body if row["finalityThreshold"] == FAST_THRESHOLD)
                 # The margin of a fifth keeps the transfer fast if the fee rises slightly.
                 fee_ppm = math.ceil(Decimal(str(fast["minimumFee"])) * 120)
                 quote = _Quote(self._clock(), fee_ppm, int(fast["forwardFee"]["high"]), "")
@@ -150,12 +150,12 @@ class HookDeposits:
                 f"deposit {chain}",
                 f"USDC on {where}",
                 BURN_LIMIT // 2,
-                SECONDS,
+                DEPOSIT_S,
                 reserve_id(chain, self._tokens[chain]),
                 quote.forward_fee + balances.gas_cost(chain, gas),
                 quote.fee_ppm,
                 quote.error,
-                MINIMUM,
+                MIN_DEPOSIT,
                 direct,
             )
             if funds.error:
@@ -185,7 +185,7 @@ class HookDeposits:
             token,
             word(FORWARDER),
             fee,
-            FAST,
+            FAST_THRESHOLD,
             hook_data(recipient),
         )
         approval = calldata("approve(address,uint256)", messenger, units)

@@ -14,7 +14,7 @@ from typing import Any
 from keeper.common.errors import RemoteFault
 from keeper.guard.margin.store import MarginStore
 from keeper.venues.hyperliquid import accounts
-from keeper.venues.hyperliquid.accounts import STANDARD, UserState, parsing
+from keeper.venues.hyperliquid.accounts import STANDARD_MODES, UserState, parsing
 from keeper.venues.hyperliquid.client import HyperliquidClient
 from keeper.venues.hyperliquid.markets import USDC, PerpMarkets, dex_of, markets_of
 from keeper.venues.margin_account import MarginAccount
@@ -114,11 +114,13 @@ class HyperliquidUsers:
         wanted = (dex for dex in map(dex_of, names) if dex in self.markets.collateral)
         dexes = [one for dex in wanted for one in accounts.dexes_sharing(dex, mode, self.markets)]
         dexes = list(dict.fromkeys(dexes))
-        return mode, dexes, len(dexes) + (mode not in STANDARD)
+        return mode, dexes, len(dexes) + (mode not in STANDARD_MODES)
 
     async def read(self, user: str, mode: str, dexes: Sequence[str]) -> HyperliquidUser:
         """Read an address, and look for forced fills if one of its positions has shrunk."""
-        state = await accounts.read_user(self._client, user, mode, dexes, spot=mode not in STANDARD)
+        state = await accounts.read_user(
+            self._client, user, mode, dexes, spot=mode not in STANDARD_MODES
+        )
         with parsing():
             found = {
                 one.name: one for one in accounts.margin_accounts(self._venue, state, self.markets)

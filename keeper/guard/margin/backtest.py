@@ -36,7 +36,7 @@ _DEPOSIT = FundingSource(
     RescueMethod.TRANSFER, "deposit", "", NO_DEBT, RESERVE_S, "reserve", USD, minimum=10 * USD,
     repays_on_arrival=True,
 )  # fmt: skip
-_CHUNK = 4_096
+_CHUNK_TICKS = 4_096
 Floats = NDArray[np.float64]
 
 
@@ -158,8 +158,8 @@ class _SimulatedPair:
         """Skip the prices at which the guard has nothing to do."""
         path = self.path
         end = min([len(path.prices), *(int(one[0]) // TICK_S for one in self.pending)])
-        for first in range(tick + 1, end, _CHUNK):
-            part = slice(first, min(first + _CHUNK, end))
+        for first in range(tick + 1, end, _CHUNK_TICKS):
+            part = slice(first, min(first + _CHUNK_TICKS, end))
             prices = path.prices[part]
             due = np.zeros(len(prices), bool)
             for leg in range(2):

@@ -20,7 +20,7 @@ from keeper.common.units import PPM
 from keeper.guard.formatting import NO_DEBT, USD, dollars, percent, ratio
 from keeper.guard.history import DAY_S
 from keeper.guard.margin.state import margin_account_of
-from keeper.guard.planner import CASH, AccountPlan, Action, PlannedAccount, plan
+from keeper.guard.planner import ANY_OWN_FUNDS, AccountPlan, Action, PlannedAccount, plan
 from keeper.guard.port import AccountReading, FundingSource
 from keeper.guard.portfolio.view import micro, size_text
 from keeper.guard.rescue import Rescue, RescueMethod, RescueState
@@ -330,7 +330,9 @@ def _move_profit(
     spent += sum(action.amount for action in pending if action.source.id == offer.source.id)
     state = account.state
     level = state.rule.level(offer.source.seconds)
-    needed = state.needs(CASH, level + state.rule.step_ppm) - decisions[loser.account].available
+    needed = (
+        state.needs(ANY_OWN_FUNDS, level + state.rule.step_ppm) - decisions[loser.account].available
+    )
     amount = min(needed, offer.source.capacity, offer.daily_limit - spent)
     if state.health_ppm < level and amount >= MIN_WITHDRAWAL:
         why = (

@@ -17,7 +17,7 @@ from keeper.venues.morpho_blue import calls as morpho
 from keeper.venues.tokens import decode_symbol, price_read, symbol_read
 from keeper.venues.underlyings import underlying_of
 
-_GAS = 3_000_000
+_GAS_LIMIT = 3_000_000
 
 
 def loan_account(
@@ -44,7 +44,7 @@ def loan_account(
 
 
 async def _outputs(chain: Chain, calls: Sequence[Call]) -> tuple[list[bytes], int]:
-    reading = await read(chain, calls, gas=_GAS)
+    reading = await read(chain, calls, gas=_GAS_LIMIT)
     return [result.output if result.ok else b"" for result in reading.results], reading.timestamp
 
 

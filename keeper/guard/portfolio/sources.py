@@ -40,7 +40,7 @@ PUBLIC_RPC = {
 }
 """(chain id, endpoint) by name. The endpoints are the defaults of the npm package viem."""
 _ALIASES = {"aave": "aave_v3", "morpho": "morpho_blue", "network": "flowkeeper"}
-_KINDS = ("hyperliquid", "aave_v3", "morpho_blue", "gmx", "flowkeeper", *exchanges.KINDS)
+_KINDS = ("hyperliquid", "aave_v3", "morpho_blue", "gmx", "flowkeeper", *exchanges.EXCHANGE_KINDS)
 Section = Mapping[str, Any]
 
 
@@ -70,7 +70,7 @@ def _catalogue(options: PortfolioOptions) -> dict[str, Section]:
     found: dict[str, Section] = {"hyperliquid": {"kind": "hyperliquid"}}
     found |= {name: deployments.section_of(name) for name in deployments.known_deployments()}
     found |= {name: {"kind": "gmx", "chain": one.chain} for name, one in gmx.DEPLOYMENTS.items()}
-    found |= {kind: {"kind": kind} for kind in ("flowkeeper", *exchanges.KINDS)}
+    found |= {kind: {"kind": kind} for kind in ("flowkeeper", *exchanges.EXCHANGE_KINDS)}
     for name, section in options.sections.items():
         same = [section.get(key) for key in ("kind", "chain", "pool", "blue")]
         found = {
@@ -105,7 +105,7 @@ def _selected(options: PortfolioOptions) -> dict[str, Section]:
         for text, value in values.items():
             for name in _matching(text, catalogue, option):
                 catalogue[name] = {**catalogue[name], key: str(value)}
-    needs = {"flowkeeper": "url"} | dict.fromkeys(exchanges.KINDS, "api_key_file")
+    needs = {"flowkeeper": "url"} | dict.fromkeys(exchanges.EXCHANGE_KINDS, "api_key_file")
     ready = {name: row for name, row in catalogue.items() if needs.get(row["kind"], "kind") in row}
     chosen: dict[str, Section] = {}
     for text in options.venues:
@@ -130,7 +130,7 @@ async def _read_venue(
         return await hyperliquid.read_all(client, name, "0x" + owner.hex())
     if kind == "flowkeeper":
         return await read_network(url, name, owner)
-    if kind in exchanges.KINDS:
+    if kind in exchanges.EXCHANGE_KINDS:
         if name not in clients:
             key = read_api_key(Path(section["api_key_file"]))
             clients[name] = exchanges.ExchangeClient(name, kind, key, url)

@@ -17,7 +17,7 @@ from keeper.common.errors import RemoteFault
 from keeper.common.store import Store
 from keeper.common.units import BlockNumber, ChainId
 from keeper.contracts.records.events import address as address_in
-from keeper.contracts.records.vault import ACCOUNT_OWNER, vaults
+from keeper.contracts.records.vault import ACCOUNT_OWNER_TOPIC, vaults
 from keeper.flows.standing.margin_table import AccountOwner, address_of, index_of
 from keeper.settings.network import NetworkSpec
 
@@ -80,7 +80,7 @@ class OwnerKeyStore:
         if first > last.number:
             return
         chain = self._chains[last.chain]
-        logs = await chain.history([vault], first, last, [ACCOUNT_OWNER])
+        logs = await chain.history([vault], first, last, [ACCOUNT_OWNER_TOPIC])
         new = {row.topics[1]: row for row in logs if row.topics[1] not in self.owners}
         rows = list(new.values())
         found: dict[bytes, AccountOwner] = {}

@@ -13,7 +13,7 @@ from enum import StrEnum
 from typing import Any
 
 from keeper.common.store import Store
-from keeper.node.monitoring.alerts import KINDS, Alert, Remedy, Urgency
+from keeper.node.monitoring.alerts import ALERT_KINDS, Alert, Remedy, Urgency
 
 MAX_EVENTS = 10_000
 """Events to keep: months of a quiet keeper, about 5 MB."""
@@ -151,7 +151,7 @@ class EventLog:
         found = []
         for (raw,) in self._store.read("SELECT trouble FROM told ORDER BY key"):
             kind, about, why, todo = json.loads(raw)
-            if kind in KINDS:
+            if kind in ALERT_KINDS:
                 found.append(Alert(kind, about, why, tuple(Remedy(*step) for step in todo)))
         return found
 

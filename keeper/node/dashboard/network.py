@@ -9,7 +9,7 @@ from collections.abc import Iterator
 from typing import Any
 
 from keeper.common.units import ChainId
-from keeper.margin.breaker import DESCRIPTIONS, GRADES, TripRule, scope_text
+from keeper.margin.breaker import DESCRIPTIONS, LEVELS_BY_RULE, TripRule, scope_text
 from keeper.margin.marks import Marks
 from keeper.margin.report import Report
 from keeper.node.api.network_status import NetworkStatus
@@ -291,4 +291,4 @@ def _ms(seconds: float | None) -> int | None:
 
 def _restricted_actions(rule: TripRule) -> str:
     """Return the actions that a breaker restricts."""
-    return ", ".join(action.name.lower() for action, _ in GRADES[rule])
+    return ", ".join(action.name.lower() for action, _ in LEVELS_BY_RULE[rule])

@@ -14,7 +14,7 @@ from keeper.node.dashboard.event_log import DashboardEvent, EarningKind, EventLo
 from keeper.node.dashboard.formatting import chain_name, dollars, gas, health, short, title
 from keeper.node.dashboard.receipts import record_liquidation, record_receipt
 from keeper.node.monitoring.alerts import Urgency
-from keeper.snapshot.archive import Archive, Archived
+from keeper.snapshot.archive import Archive, ArchivedView
 from keeper.snapshot.competition.task import Target
 from keeper.snapshot.decisions import Decision
 from policies.lib.view_index import WEI_PRICE
@@ -73,7 +73,7 @@ class NetworkEvents:
                     self._on_transfer(decision)
             self._view = archived.header.view
 
-    def _award(self, archived: Archived, decision: Decision) -> None:
+    def _award(self, archived: ArchivedView, decision: Decision) -> None:
         task, account, venue, market, _, price, ranks = decision.fields[:7]
         assert isinstance(task, bytes), "the fields of an Award, as its leaf has them"
         assert isinstance(account, bytes)
@@ -104,7 +104,7 @@ class NetworkEvents:
             archived.final_ms,
         )
 
-    def _penalty(self, archived: Archived, decision: Decision) -> None:
+    def _penalty(self, archived: ArchivedView, decision: Decision) -> None:
         task, keeper, amount = decision.fields[:3]
         if keeper != self._me or not isinstance(amount, int) or not isinstance(task, bytes):
             return

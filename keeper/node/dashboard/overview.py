@@ -25,7 +25,7 @@ from keeper.node.dashboard.accounts import Accounts
 from keeper.node.dashboard.event_log import DashboardEvent, EventLog
 from keeper.node.dashboard.formatting import chain_name, sentence
 from keeper.node.monitoring.alert_tracker import (
-    SERIOUS,
+    SERIOUS_URGENCIES,
     AlertRaised,
     AlertResolved,
     AlertTracker,
@@ -161,7 +161,7 @@ class Overview:
         labels = change.alert.kind, change.alert.about
         if isinstance(change, AlertRaised):
             self._gauge.labels(*labels).set(1)
-            if change.alert.definition.state in SERIOUS:
+            if change.alert.definition.state in SERIOUS_URGENCIES:
                 log.warning("alert", kind=labels[0], about=labels[1], why=change.alert.why)
         else:
             self._gauge.remove(*labels)

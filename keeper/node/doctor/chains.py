@@ -30,7 +30,7 @@ from keeper.contracts import decode_result, encode_call
 from keeper.contracts.records.bonds import BondStatus
 from keeper.contracts.releases import release_of
 from keeper.guard.wiring import roles_of
-from keeper.margin.breaker import EVERYWHERE, BreakerLevel, RestrictedAction
+from keeper.margin.breaker import GLOBAL_SCOPE, BreakerLevel, RestrictedAction
 from keeper.node.doctor.feeds import check_feeds
 from keeper.node.doctor.finding import Finding, failure, ok, warning
 from keeper.node.doctor.pinned_call import check_pinned_call
@@ -465,8 +465,8 @@ async def _check_contracts_and_accounts(
     if at is not None and sizes["Breaker"]:
         levels = {}
         for action in RestrictedAction:
-            (levels[action],) = await _read(call, at, "Breaker", "level", EVERYWHERE, int(action))
-        (paused,) = await _read(call, at, "Breaker", "paused", EVERYWHERE)
+            (levels[action],) = await _read(call, at, "Breaker", "level", GLOBAL_SCOPE, int(action))
+        (paused,) = await _read(call, at, "Breaker", "paused", GLOBAL_SCOPE)
         found.append(breakers(chain.id, levels, paused))
     if chain.contracts:
         found += await check_feeds(spec, chain, partial(_read, call))

@@ -10,7 +10,7 @@ from keeper.common.store import Store
 from keeper.node.doctor.finding import Finding, failure, ok, warning
 from keeper.settings import config, keys, network
 from keeper.settings.config import Config
-from keeper.settings.keys import IDENTITY, OPERATOR, Keys
+from keeper.settings.keys import IDENTITY_KEY_FILE, OPERATOR_KEY_FILE, Keys
 from keeper.settings.network import ChainSpec, NetworkSpec
 from keeper.settings.parameters import Parameters
 from p2p.transport.multiaddrs import endpoint
@@ -84,7 +84,7 @@ def permissions(settings: Config) -> list[Finding]:
     """Check the permissions of the keys, the password and the settings, which may hold API keys."""
     found = [private("key_folder", settings.keys, 0o022)]
     found.append(private("settings_file", settings.home / "keeper.toml", 0o007, warning))
-    own = (settings.keys / OPERATOR, settings.keys / IDENTITY)
+    own = (settings.keys / OPERATOR_KEY_FILE, settings.keys / IDENTITY_KEY_FILE)
     others = sorted(set(settings.keys.glob("*.key")) - set(own))
     found += [private("key_files", path) for path in (*own, *others)]
     if settings.password_file is not None and settings.password_file.exists():

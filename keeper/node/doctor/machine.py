@@ -11,7 +11,7 @@ from keeper.common import hashing
 from keeper.margin import batch
 from keeper.node.doctor.finding import Finding, failure, ok, warning
 
-SYNCS = 21
+FSYNC_SAMPLES = 21
 SLOW_SYNC_S, MAX_SYNC_S = 0.02, 0.2
 """A vote costs one fsync. At 20 ms a view still ends within its tick; at 200 ms it does not."""
 MIN_FREE, LOW_FREE = 256 * 2**20, 2 * 2**30
@@ -52,7 +52,7 @@ def sync_times(folder: Path) -> list[float]:
     took = []
     try:
         with path.open("wb") as file:
-            for _ in range(SYNCS):
+            for _ in range(FSYNC_SAMPLES):
                 start = time.perf_counter()
                 file.write(bytes(4096))
                 file.flush()

@@ -12,8 +12,8 @@ from keeper.snapshot.seats import takeover_cost
 from p2p.consensus.quorum import faults
 from p2p.types import Member
 
-PREFIX = "a third of the seats costs an outsider "
-UNBONDED = "unbonded_seats"
+SEAT_COST_PREFIX = "a third of the seats costs an outsider "
+UNBONDED_SEATS = "unbonded_seats"
 Read = Callable[..., Awaitable[tuple[Any, ...]]]
 """Calls a view function on the hub: (address, contract name, function, arguments…) → results."""
 
@@ -44,7 +44,7 @@ def _vacancies(statuses: Sequence[BondStatus]) -> list[Finding]:
     remedy = "find a successor to post a bond; the members without one must keep running until then"
     if empty:
         text = f"{empty} of the {seats} members have no bond and lose nothing by stopping or lying"
-        return [warning(UNBONDED, text, remedy)]
+        return [warning(UNBONDED_SEATS, text, remedy)]
     text = f"{leaving} of the {seats} members are unbonding and wait for successors"
     return [warning("leaving_members", text, remedy)] if leaving else []
 
@@ -73,7 +73,7 @@ async def seat_cost(spec: NetworkSpec, read: Read, posted: Sequence[int] = ()) -
     vacancies = _vacancies(statuses)
     unbonded = len(members) - len(amounts) - statuses.count(BondStatus.LEAVING)
     if members and unbonded > faults(len(members)):
-        text = f"{PREFIX}0, because that many members have no bond"
+        text = f"{SEAT_COST_PREFIX}0, because that many members have no bond"
         return [warning("seats", text, "do not deposit in this network"), *vacancies]
     members_have = f"the {len(members)} members have {sum(amounts) / 10**18:g} in active bonds"
     if not members:
@@ -89,7 +89,7 @@ async def seat_cost(spec: NetworkSpec, read: Read, posted: Sequence[int] = ()) -
     rule_set = in_force or spec.rule_set
     cost = takeover_cost(amounts, seats, min_bond, rule_set)
     text = (
-        f"{PREFIX}{cost / 10**18:g} in bonds under rule set"
+        f"{SEAT_COST_PREFIX}{cost / 10**18:g} in bonds under rule set"
         f" {rule_set}; {members_have} (in the hub's native token)"
     )
     if in_force is None and rule_set < RULE_SETS[-1]:

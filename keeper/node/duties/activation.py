@@ -28,7 +28,7 @@ from keeper.settings.network import ChainSpec, NetworkSpec
 from keeper.snapshot.derive import Snapshot
 from keeper.snapshot.rotation import Rotation, rotation_of
 from keeper.transactions.executor import Executor
-from keeper.transactions.profiles import ACTIVATE
+from keeper.transactions.profiles import ACTIVATION_PROFILE
 
 log = structlog.get_logger(__name__)
 
@@ -112,11 +112,13 @@ class Activator:
         contract = spec.contract("Committee")
         assert contract is not None, f"chain {spec.id} has no committee"
         members = ["0x" + member.address.hex() for member in rotation.selected]
-        deadline = self._watchers[spec.id].time + ACTIVATE.life_s
+        deadline = self._watchers[spec.id].time + ACTIVATION_PROFILE.life_s
         place = spec.id.to_bytes(8, "big") + deadline.to_bytes(8, "big")
         call = Call(spec.id, contract, encode_call("Committee", "activate", members))
         key = keccak(b"activate" + place + change.config)
-        intent = ACTIVATE.intent(key, call, deadline, f"activate epoch {rotation.epoch + 1}")
+        intent = ACTIVATION_PROFILE.intent(
+            key, call, deadline, f"activate epoch {rotation.epoch + 1}"
+        )
         try:
             outcome = await self._executor.submit(intent)
         except RemoteFault as fault:

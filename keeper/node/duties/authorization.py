@@ -17,18 +17,18 @@ from keeper.contracts import encode_call
 from keeper.contracts.calls import BY_VOTES, decision_call, decision_call_by_votes
 from keeper.contracts.port import Call
 from keeper.contracts.records.committee import revoked
-from keeper.settings.network import SECONDS, NetworkSpec
+from keeper.settings.network import GENERATION_2, NetworkSpec
 from keeper.snapshot.archive import Archive
 from keeper.snapshot.decisions import Decision
 from keeper.snapshot.seals import SealedView, SealedViews, voted_view
 from keeper.transactions.executor import Executor
-from keeper.transactions.profiles import SETTLE
+from keeper.transactions.profiles import SETTLEMENT_PROFILE
 from p2p.consensus.wal import VoteLog
 
 
 def needs_votes(network: NetworkSpec, decision: Decision) -> bool:
     """Return whether a decision needs finality votes instead of a seal."""
-    return network.generation == SECONDS and decision.kind in BY_VOTES
+    return network.generation == GENERATION_2 and decision.kind in BY_VOTES
 
 
 def call_of(network: NetworkSpec, decision: Decision, view: SealedView) -> Call:
@@ -91,7 +91,9 @@ class Authorizations:
         data = encode_call("Snapshots", "ensure_votes", *view.votes)
         place = chain.to_bytes(8, "big") + deadline.to_bytes(8, "big")  # differs per decision
         key = keccak(b"root" + place + view.archived.root)
-        intent = SETTLE.intent(key, Call(chain, snapshots, data), deadline, "keep a root by votes")
+        intent = SETTLEMENT_PROFILE.intent(
+            key, Call(chain, snapshots, data), deadline, "keep a root by votes"
+        )
         await self._executor.submit(intent, settled=False)
 
     def with_votes(self, leaf: bytes, from_view: int = 0) -> SealedView | None:

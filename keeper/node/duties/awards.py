@@ -35,7 +35,7 @@ from keeper.snapshot.competition.state import AwardState, OpenAward
 from keeper.snapshot.seals import SealedView
 from keeper.transactions.executor import Executor
 from keeper.transactions.lifecycle import MAX_IN_FLIGHT
-from keeper.transactions.profiles import EXECUTE
+from keeper.transactions.profiles import LIQUIDATION_PROFILE
 from keeper.transactions.request import Status, TaskOutcome
 
 log = structlog.get_logger(__name__)
@@ -162,7 +162,7 @@ class AwardRunner:
             return None
         proven = view.certify(award.leaf)
         call = execute(proven.decision, proven.seal, proven.proof, award.task.size, self._account)
-        intent = EXECUTE.intent(
+        intent = LIQUIDATION_PROFILE.intent(
             task_key(award.task.id + bytes([rank]), view),
             call,
             window_end(award, rank),

@@ -15,7 +15,7 @@ import structlog
 import trio
 
 from keeper.chain.bitcoin.client import BitcoinChain
-from keeper.chain.bitcoin.ledger import COINS, decode_coins
+from keeper.chain.bitcoin.ledger import COINS_TOPIC, decode_coins
 from keeper.chain.bitcoin.payments import BitcoinPayment, Spend, spends
 from keeper.chain.index.table import Table
 from keeper.common.errors import RemoteFault
@@ -59,7 +59,7 @@ class _SigningGroup:
 
 
 @dataclass(slots=True)
-class _Open:
+class _UnconfirmedPayment:
     """A payment that does not have enough confirmations yet.
 
     Args:
@@ -109,7 +109,7 @@ class Payer:
             for committee, share in seats
         ]
         self._sends = sends
-        self._open: dict[bytes, _Open] = {}
+        self._open: dict[bytes, _UnconfirmedPayment] = {}
         self._refused: dict[BitcoinPayment, float] = {}
         """Payments that the lock refused, with the time of the next attempt."""
         self._sender, self._receiver = trio.open_memory_channel[tuple[bytes, bytes] | None](INBOX)
@@ -120,7 +120,7 @@ class Payer:
         """Take the payments of a final snapshot; those that may be signed are locked first."""
         known = payments_of(snapshot.book.rules.get(NAME, b""))
         tables = {} if snapshot.cache is None else snapshot.cache.sources.tables
-        found = dict[bytes, _Open]()
+        found = dict[bytes, _UnconfirmedPayment]()
         for chain, payments in known.items():
             if chain not in tables:
                 return  # a peer supplied this state; the next one is derived locally
@@ -173,7 +173,7 @@ class Payer:
 
     def _lock_inputs(
         self, chain: ChainId, payments: Sequence[BitcoinPayment], unspent: frozenset[bytes]
-    ) -> Iterator[_Open]:
+    ) -> Iterator[_UnconfirmedPayment]:
         """Lock the inputs of payments, and yield the payments that may be signed."""
         claims = [
             Claim(
@@ -189,7 +189,7 @@ class Payer:
             if locked:
                 transactions = spends(network, payment)
                 self._allow_signing(payment, transactions)
-                yield _Open(
+                yield _UnconfirmedPayment(
                     chain, payment, {spend.transaction.txid: spend for spend in transactions}
                 )
             else:
@@ -271,7 +271,7 @@ class Payer:
                 await self._advance(open_payment)
             await trio.sleep(1.0)
 
-    async def _advance(self, open_payment: _Open) -> None:
+    async def _advance(self, open_payment: _UnconfirmedPayment) -> None:
         """Advance one payment's transactions, each after the daemons have the previous one."""
         now, chain = _now(), self._chains[open_payment.chain]
         if now < open_payment.next_check or not (
@@ -289,7 +289,7 @@ class Payer:
             log.warning("payment_not_taken", chain=open_payment.chain, error=str(fault))
         open_payment.next_check = now + RECHECK_S
 
-    async def _broadcast_or_sign(self, open_payment: _Open, name: bytes) -> bool:
+    async def _broadcast_or_sign(self, open_payment: _UnconfirmedPayment, name: bytes) -> bool:
         """Broadcast a signed transaction, or start signing it. Return whether it was sent."""
         if name in open_payment.signed:
             if self._sends:
@@ -302,7 +302,7 @@ class Payer:
             self._perform(group, group.signer.coordinate(_now(), name))
         return False
 
-    def _is_due(self, open_payment: _Open, name: bytes) -> bool:
+    def _is_due(self, open_payment: _UnconfirmedPayment, name: bytes) -> bool:
         """Return whether it is this member's turn to have a transaction signed."""
         group = self._group_of(open_payment.spends[name])
         if group is None or self._open.get(open_payment.payment.leaf) is not open_payment:
@@ -328,7 +328,7 @@ def _unspent(network: NetworkSpec, chain: ChainId, table: Table) -> frozenset[by
     """Return every unspent output of a vault at the cut."""
     vault = network.chain(chain).contract("Vault")
     assert vault is not None, f"chain {chain} has no vault"
-    rows = table.records(vault, COINS)
+    rows = table.records(vault, COINS_TOPIC)
     return frozenset(coin.outpoint.encode() for _, data in rows for coin in decode_coins(data))
 
 

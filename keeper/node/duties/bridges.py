@@ -21,7 +21,7 @@ from keeper.common.units import ChainId
 from keeper.node.components import NodeComponents
 from keeper.settings.config import Config
 from keeper.transactions.executor import Executor
-from keeper.transactions.profiles import DELIVER
+from keeper.transactions.profiles import BRIDGE_DELIVERY_PROFILE
 from p2p.port import Topic
 from p2p.scoring import ACCEPT, Ignore, Verdict
 from p2p.service import verdict_of
@@ -39,9 +39,9 @@ class DeliverySender:
     async def __call__(self, send: BridgeCall) -> bool:
         """Return whether the transaction was mined and did not revert."""
         head = await self._chains[send.chain].head()
-        deadline = head.timestamp + DELIVER.life_s
+        deadline = head.timestamp + BRIDGE_DELIVERY_PROFILE.life_s
         outcome = await self._executor.submit(
-            DELIVER.intent(
+            BRIDGE_DELIVERY_PROFILE.intent(
                 keccak(b"bridge" + send.data + deadline.to_bytes(8, "big")),
                 send,
                 deadline,

@@ -19,7 +19,7 @@ from keeper.contracts.port import Call
 from keeper.settings.network import NetworkSpec
 from keeper.snapshot.competition.false_heads import FalseHead, find_false_heads
 from keeper.transactions.executor import Executor
-from keeper.transactions.profiles import REPORT
+from keeper.transactions.profiles import SLASHING_PROFILE
 from p2p.types import SignedObservation
 
 log = structlog.get_logger(__name__)
@@ -69,10 +69,10 @@ class FalseHeadReporter:
         if contract is None or newest is None:
             return
         data = encode_call("Committee", "accuse_head", *found.arguments())
-        deadline = self._watchers[chain].time + REPORT.life_s
+        deadline = self._watchers[chain].time + SLASHING_PROFILE.life_s
         why = f"member {found.signed.signer} signed a false head {found.head.number}"
         key = keccak(b"head" + deadline.to_bytes(8, "big") + data)
-        intent = REPORT.intent(key, Call(chain, contract, data), deadline, why)
+        intent = SLASHING_PROFILE.intent(key, Call(chain, contract, data), deadline, why)
         try:
             outcome = await self._executor.submit(intent)
         except RemoteFault as fault:

@@ -25,14 +25,14 @@ from keeper.settings.network import NetworkSpec
 from keeper.settings.parameters import Parameters
 from keeper.snapshot.derive import EpochSetting, Snapshot
 from keeper.transactions.executor import Executor
-from keeper.transactions.profiles import TEND
+from keeper.transactions.profiles import VAULT_UPKEEP_PROFILE
 
 log = structlog.get_logger(__name__)
 
 POLL_S = 2.0
 TRANSACTIONS = 5
 """A split costs its own call, and then one vault transfer for each of the four pools."""
-DOUBLINGS = 6
+MAX_DOUBLINGS = 6
 
 
 def min_pot(parameters: Parameters) -> int:
@@ -62,7 +62,7 @@ class FeeDistributor:
         self._parameters = setting.parameters
         # the pot looks full until the split is final, so a turn lasts that long
         slowest = max(chain.finality_s for chain in self._parameters.margin.chains)
-        self._turns = RoundRobin[ChainId](self._size, 2 * TURN_S + slowest, DOUBLINGS)
+        self._turns = RoundRobin[ChainId](self._size, 2 * TURN_S + slowest, MAX_DOUBLINGS)
 
     def on_final(self, snapshot: Snapshot) -> None:
         """Take the parameters that are in force."""
@@ -91,11 +91,13 @@ class FeeDistributor:
                 await self._distribute(chain, venue, pot)
 
     async def _distribute(self, chain: ChainId, venue: bytes, pot: int) -> None:
-        deadline = self._watchers[chain].time + TEND.life_s
+        deadline = self._watchers[chain].time + VAULT_UPKEEP_PROFILE.life_s
         key = keccak(b"distribute" + chain.to_bytes(8, "big") + deadline.to_bytes(8, "big"))
         call = Call(chain, venue, encode_call("Perps", "distribute"))
         try:
-            intent = TEND.intent(key, call, deadline, "split the collected auction prices")
+            intent = VAULT_UPKEEP_PROFILE.intent(
+                key, call, deadline, "split the collected auction prices"
+            )
             outcome = await self._executor.submit(intent, settled=False)
         except RemoteFault as fault:
             log.warning("fees_not_distributed", chain=chain, error=str(fault))

@@ -28,12 +28,12 @@ from keeper.common.units import ChainId
 from keeper.contracts import encode_call
 from keeper.contracts.port import Call as Sending
 from keeper.contracts.records.events import unsigned
-from keeper.contracts.records.perps import FILLED, ORDERED, order_queues
+from keeper.contracts.records.perps import FILLED_TOPIC, ORDERED_TOPIC, order_queues
 from keeper.flows.fill_fee import fill_fee
 from keeper.settings.network import ChainSpec, NetworkSpec
 from keeper.transactions.executor import Executor
 from keeper.transactions.lifecycle import MAX_IN_FLIGHT
-from keeper.transactions.profiles import TRADE
+from keeper.transactions.profiles import TRADE_PROFILE
 
 log = structlog.get_logger(__name__)
 
@@ -90,12 +90,12 @@ class _Venue:
         while self.until < head.number:
             with priority(Priority.LIQUIDATION):  # orders wait for these blocks, unlike history
                 until, logs = await self.watcher.chain.span(
-                    [self.address], self.until + 1, head, [ORDERED, FILLED]
+                    [self.address], self.until + 1, head, [ORDERED_TOPIC, FILLED_TOPIC]
                 )
             for log in logs:
                 account, number = log.topics[1], unsigned(log.data, 0)
                 completed, placed = self.queues.get(account, (number - 1, number - 1))
-                if log.topics[0] == FILLED:
+                if log.topics[0] == FILLED_TOPIC:
                     completed = max(completed, number)
                 self.queues[account] = completed, max(placed, number)
             self.until = until
@@ -190,12 +190,14 @@ class TradeFiller:
 
     async def _fill(self, venue: _Venue, order: Order) -> None:
         account, number = order
-        deadline = venue.watcher.time + TRADE.life_s
+        deadline = venue.watcher.time + TRADE_PROFILE.life_s
         place = venue.spec.id.to_bytes(8, "big") + venue.address  # chains may share an address
         key = keccak(b"trade" + place + account + bytes(f"{number} {deadline}", "ascii"))
         data = encode_call("Perps", "fill", account, self._fee_account)
         call = Sending(venue.spec.id, venue.address, data)
-        intent = TRADE.intent(key, call, deadline, f"fill order {number} of 0x{account.hex()[:16]}")
+        intent = TRADE_PROFILE.intent(
+            key, call, deadline, f"fill order {number} of 0x{account.hex()[:16]}"
+        )
         try:
             outcome = await self._executor.submit(intent, settled=False)
         except RemoteFault as fault:

@@ -43,7 +43,7 @@ from keeper.snapshot.derive import Snapshot
 from keeper.snapshot.seals import SealedView
 from keeper.transactions.executor import Executor
 from keeper.transactions.lifecycle import MAX_IN_FLIGHT
-from keeper.transactions.profiles import SETTLE
+from keeper.transactions.profiles import SETTLEMENT_PROFILE
 from keeper.transactions.request import Intent, Status, TaskOutcome
 
 log = structlog.get_logger(__name__)
@@ -245,7 +245,7 @@ class DecisionRelayer:
         # A decision that is sealed again in a later view is a new task.
         key = keccak(task_key(decision.leaf + view.archived.root, view))
         deadline = decision.expiry or _deadline(self._network, view)
-        return SETTLE.intent(key, call, deadline, f"bring {decision.kind}")
+        return SETTLEMENT_PROFILE.intent(key, call, deadline, f"bring {decision.kind}")
 
     # headers
 
@@ -274,7 +274,9 @@ class DecisionRelayer:
         )
         key = keccak(b"header" + chain.to_bytes(8, "big") + view.archived.root)
         call = Call(chain, snapshots, data)
-        intent = SETTLE.intent(key, call, _deadline(self._network, view), "post a header")
+        intent = SETTLEMENT_PROFILE.intent(
+            key, call, _deadline(self._network, view), "post a header"
+        )
         try:
             outcome = await self._executor.submit(intent, settled=False)
             if outcome.succeeded and self._headers is not None:
@@ -290,4 +292,4 @@ def _deadline(network: NetworkSpec, view: SealedView) -> int:
     old.
     """
     present_ms = network.genesis_time_ms + view.archived.header.tick * network.tick_ms
-    return present_ms // 1000 + SETTLE.life_s
+    return present_ms // 1000 + SETTLEMENT_PROFILE.life_s

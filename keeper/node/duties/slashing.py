@@ -16,7 +16,7 @@ from keeper.contracts import encode_call
 from keeper.contracts.port import Call
 from keeper.settings.network import NetworkSpec
 from keeper.transactions.executor import Executor
-from keeper.transactions.profiles import REPORT
+from keeper.transactions.profiles import SLASHING_PROFILE
 from p2p.consensus.voting import Evidence, slash_arguments
 
 log = structlog.get_logger(__name__)
@@ -57,10 +57,10 @@ class Slasher:
         if bonds is None or newest is None:
             return
         data = encode_call("Bonds", "slash_conflict", *slash_arguments(evidence))
-        deadline = self._hub.time + REPORT.life_s
+        deadline = self._hub.time + SLASHING_PROFILE.life_s
         call = Call(self._network.hub, bonds, data)
         why = f"member {evidence.culprit} equivocated in view {evidence.view}"
-        intent = REPORT.intent(
+        intent = SLASHING_PROFILE.intent(
             keccak(b"slash" + deadline.to_bytes(8, "big") + data), call, deadline, why
         )
         try:

@@ -36,7 +36,7 @@ from keeper.settings.parameters import Parameters
 from keeper.snapshot.clearing.veto import legitimate_leaves
 from keeper.snapshot.derive import Snapshot
 from keeper.transactions.executor import Executor
-from keeper.transactions.profiles import TEND
+from keeper.transactions.profiles import VAULT_UPKEEP_PROFILE
 
 log = structlog.get_logger(__name__)
 
@@ -151,11 +151,13 @@ class VaultUpkeep:
         return value >= self._parameters.clearing.transfer_minimum
 
     async def _send(self, job: UpkeepCall) -> None:
-        deadline = self._watchers[job.chain].time + TEND.life_s
+        deadline = self._watchers[job.chain].time + VAULT_UPKEEP_PROFILE.life_s
         data = encode_call("Vault", job.function, *job.arguments)
         place = job.chain.to_bytes(8, "big") + job.vault + deadline.to_bytes(8, "big")
         what = f"{job.function} 0x{job.arguments[0].hex()[:16]} in the vault"
-        intent = TEND.intent(keccak(place + data), Call(job.chain, job.vault, data), deadline, what)
+        intent = VAULT_UPKEEP_PROFILE.intent(
+            keccak(place + data), Call(job.chain, job.vault, data), deadline, what
+        )
         try:
             outcome = await self._executor.submit(intent, settled=False)
             log.debug("vault_tended", what=what, chain=job.chain, status=outcome.status.value)

@@ -29,10 +29,10 @@ from keeper.node.epoch.committee_files import KeyFiles
 from keeper.settings.keys import Keys
 from keeper.settings.network import NetworkSpec
 from p2p.frost.ceremony import Broadcast, Ceremony, Completed, Effect, Failed
-from p2p.frost.keyfile import SAFE, KdfCost, load_key_share
+from p2p.frost.keyfile import PRODUCTION_KDF_COST, KdfCost, load_key_share
 from p2p.frost.keys import KeyShare
 from p2p.frost.secret import Secret
-from p2p.frost.suite import TR
+from p2p.frost.suite import TAPROOT_SUITE
 from p2p.frost.transcript import CeremonyMessage, CeremonyTerms, Recovery
 from p2p.identity import peer_id_text
 from p2p.port import Inbound, Network, StreamProtocol
@@ -42,9 +42,9 @@ from p2p.types import Committee, Member
 
 log = structlog.get_logger(__name__)
 
-FRAMES = 256
+MAX_QUEUED_FRAMES = 256
 """Queued ceremony frames: four rounds of 31 members, plus retransmissions."""
-RECORD_S = 5.0
+RECORD_TIMEOUT_S = 5.0
 """The timeout for fetching a ceremony's record from one peer."""
 
 RETRY_S = 2.0
@@ -69,11 +69,11 @@ class CeremonyFailed(LocalError):
 def terms_of(committee: Committee) -> CeremonyTerms:
     """Return the terms that every member signs before any secret is generated.
 
-    `TR` is the FROST ciphersuite for Taproot (BIP-340) signatures.
+    `TAPROOT_SUITE` is the FROST ciphersuite for Taproot (BIP-340) signatures.
     """
     peers = tuple(member.peer_id for member in committee.members)
     return CeremonyTerms(
-        TR, committee.quorum, peers, committee.network, committee.epoch, committee.config
+        TAPROOT_SUITE, committee.quorum, peers, committee.network, committee.epoch, committee.config
     )
 
 
@@ -88,7 +88,9 @@ class KeyCeremony:
         self._machine = Ceremony(
             terms_of(committee), Secret(keys.identity), random_bytes=os.urandom, hello_number=number
         )
-        self._sender, self._receiver = trio.open_memory_channel[tuple[int, CeremonyMessage]](FRAMES)
+        self._sender, self._receiver = trio.open_memory_channel[tuple[int, CeremonyMessage]](
+            MAX_QUEUED_FRAMES
+        )
         self.result: GeneratedKey | None = None
         self.done = trio.Event()
 
@@ -235,7 +237,11 @@ def _belongs_to(files: KeyFiles, committee: Committee) -> bool:
 
 
 def save_share(
-    folder: Path, epoch: int, generated: GeneratedKey, password: str, cost: KdfCost = SAFE
+    folder: Path,
+    epoch: int,
+    generated: GeneratedKey,
+    password: str,
+    cost: KdfCost = PRODUCTION_KDF_COST,
 ) -> None:
     """Write the encrypted share, and the public record that restores it with the identity key.
 
@@ -308,7 +314,7 @@ async def fetch_committee(
 
 async def _ask_record(peer: bytes, epoch: int, network: Network) -> Recovery | None:
     try:
-        with trio.fail_after(RECORD_S):
+        with trio.fail_after(RECORD_TIMEOUT_S):
             raw = await network.request(peer, StreamProtocol.RECOVERY, epoch.to_bytes(4, "big"))
         return Recovery.decode(raw)
     except (trio.TooSlowError, RemoteFault, ValueError):

@@ -27,7 +27,7 @@ from keeper.settings.keys import Keys
 from p2p import identity
 from p2p.frost import keyfile
 from p2p.frost.keys import GroupKey, KeyShare
-from p2p.frost.suite import TR
+from p2p.frost.suite import TAPROOT_SUITE
 from p2p.frost.transcript import CeremonyTerms, Recovery
 from p2p.types import Committee, Member
 
@@ -172,7 +172,7 @@ class CeremonyPlan:
         hosts = tuple(card.peer_id for card in self.cards)
         place = (self.network, self.epoch, self.config)
         try:
-            return CeremonyTerms(TR, self.committee.quorum, hosts, *place, old, dealers)
+            return CeremonyTerms(TAPROOT_SUITE, self.committee.quorum, hosts, *place, old, dealers)
         except ValueError as error:
             raise ConfigError(str(error), where="--dealers") from error
 

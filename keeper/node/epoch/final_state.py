@@ -35,7 +35,7 @@ TIMEOUT_S = 2.0
 MAX_BACKOFF = 8
 """Largest factor on these timeouts. It doubles after every round without a state: with a fixed
 timeout a busy peer would encode answer after answer, and each would arrive too late."""
-DIGEST = 32
+DIGEST_BYTES = 32
 PART = 1 << 20
 """The maximum bytes of a state in one response. The state's registry lists every account that ever
 existed, so it exceeds one response at 14,000 accounts.
@@ -298,10 +298,10 @@ class FinalState:
 
     def _serve_state_part(self, peer: bytes, frame: bytes) -> bytes:
         """Return one part of the state after a block. The last part is short or empty."""
-        if len(frame) != DIGEST + 4:
+        if len(frame) != DIGEST_BYTES + 4:
             raise RemoteFault(peer.hex(), Reason.MALFORMED, "not a part")
-        snapshot = self.application.states.get(frame[:DIGEST])
-        first = PART * int.from_bytes(frame[DIGEST:], "big")
+        snapshot = self.application.states.get(frame[:DIGEST_BYTES])
+        first = PART * int.from_bytes(frame[DIGEST_BYTES:], "big")
         return b"" if snapshot is None else snapshot.book.encode()[first : first + PART]
 
 

@@ -37,7 +37,7 @@ from keeper.snapshot.derive import Snapshot
 from keeper.transactions.request import Mode
 from p2p.consensus.wal import StoreLog
 from p2p.frost.aggregate import Signature, verify_signature
-from p2p.frost.suite import TR
+from p2p.frost.suite import TAPROOT_SUITE
 from p2p.scoring import ACCEPT, Verdict
 from p2p.service import Channel, verdict_of
 from p2p.sync import Follower
@@ -62,7 +62,7 @@ class FollowerWork:
     ) -> None:
         self.parts, self.committee, self._epoch = parts, committee, epoch
         self._keygen = keygen
-        self._group_key = TR.group.decode(b"\x02" + epoch.group_key.to_bytes(32, "big"))
+        self._group_key = TAPROOT_SUITE.group.decode(b"\x02" + epoch.group_key.to_bytes(32, "big"))
         self.setting = setting_of(parts, committee, rules)
         self.snapshots = SnapshotRoutes(self.setting, parts.archive, epoch.group_key)
         self._derivation = DerivationThread()
@@ -180,11 +180,11 @@ class FollowerWork:
         if epoch != self._epoch.number:
             return verdict_of(Reason.STALE)
         try:
-            signature = Signature.decode(TR, frame[44:])
+            signature = Signature.decode(TAPROOT_SUITE, frame[44:])
         except ValueError:
             return verdict_of(Reason.BAD_SIGNATURE)
         message = seal_message(self.committee.network, epoch, view, root)
-        if not verify_signature(TR, self._group_key, message, signature):
+        if not verify_signature(TAPROOT_SUITE, self._group_key, message, signature):
             return verdict_of(Reason.BAD_SIGNATURE)
         self.state.on_seal(view, signature.evm())
         return ACCEPT

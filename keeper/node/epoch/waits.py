@@ -13,7 +13,7 @@ from keeper.common.units import ChainId
 from keeper.contracts.records.bonds import BondStatus
 from keeper.contracts.records.bonds import bonds as bond_records
 from keeper.contracts.records.committee import bonded, one_a_peer, pending
-from keeper.settings.network import SECONDS, NetworkSpec
+from keeper.settings.network import GENERATION_2, NetworkSpec
 from keeper.snapshot.bitcoin import has_unmoved_coins
 from keeper.snapshot.derive import EpochSetting, Snapshot
 from keeper.snapshot.rotation import COIN_WAIT_S, Rotation, rotation_of
@@ -138,7 +138,7 @@ class SeatWaits:
                     "proposal", f"{subject} waits for its key to be final on chain {spec.id}"
                 )
             ready.append(change.ready_at)
-        if self._network.generation < SECONDS:
+        if self._network.generation < GENERATION_2:
             return Wait("timelock", f"{subject} waits for its timelock, to block {max(ready):,}")
         return Wait("timelock", f"{subject} waits for its timelock", max(ready))
 

@@ -14,7 +14,7 @@ from keeper.node.dashboard.formatting import count, sentence
 from keeper.node.monitoring.alerts import BY_URGENCY, Alert, Remedy, Urgency
 
 RESOLVE_AFTER_S = 15.0
-SERIOUS = (Urgency.ACT, Urgency.SOON)
+SERIOUS_URGENCIES = (Urgency.ACT, Urgency.SOON)
 """Urgencies that stay visible for `RESOLVE_AFTER_S`. Others, such as startup, clear immediately."""
 MAX_REMEDIES = 3
 """The maximum number of remedies shown; more would not fit on a phone."""
@@ -89,7 +89,10 @@ class AlertTracker:
             entry.alert
             for entry in self._tracked.values()
             if not entry.absent
-            or (entry.alert.definition.state in SERIOUS and now - entry.last < RESOLVE_AFTER_S)
+            or (
+                entry.alert.definition.state in SERIOUS_URGENCIES
+                and now - entry.last < RESOLVE_AFTER_S
+            )
         ]
         return sorted(recent, key=lambda one: (BY_URGENCY.index(one.definition.state), one.key))
 

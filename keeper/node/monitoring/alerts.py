@@ -43,7 +43,7 @@ class AlertKind:
     settle_s: float = 6.0
 
 
-KINDS = {
+ALERT_KINDS = {
     "starting": AlertKind(Urgency.UNKNOWN, "Your keeper is starting.", "Your keeper has started"),
     "tombstoned": AlertKind(Urgency.ACT, "Your bond was slashed.", "The keeper has a bond again"),
     "disk": AlertKind(Urgency.ACT, "The disk is full.", "The disk has free space again"),
@@ -130,7 +130,7 @@ class Alert:
     """One current problem.
 
     Args:
-        kind: a key of `KINDS`.
+        kind: a key of `ALERT_KINDS`.
         about: the chain, account or keeper; empty if there is only one.
         why: a clause with the values: "chain 1 has made no block for 40 s".
         todo: the operator's remedies; empty if it resolves by itself.
@@ -148,5 +148,5 @@ class Alert:
 
     @property
     def definition(self) -> AlertKind:
-        """Its entry in `KINDS`."""
-        return KINDS[self.kind]
+        """Its entry in `ALERT_KINDS`."""
+        return ALERT_KINDS[self.kind]

@@ -26,7 +26,7 @@ log = structlog.get_logger(__name__)
 
 QUEUE = 64
 """Messages queued for an unresponsive service. More would flood the reader when it recovers."""
-TRIES = 8
+MAX_ATTEMPTS = 8
 FIRST_RETRY_S = 5.0
 """Doubled each time: the last try comes ten minutes after the first."""
 LEVELS = {Urgency.ACT: "failure", Urgency.SOON: "warning"}
@@ -99,7 +99,7 @@ class Notifier:
     async def _serve(self, url: str, queue: trio.MemoryReceiveChannel[_Message]) -> None:
         receiver = url.partition("://")[0]  # the rest may hold secrets
         async for title, body, level in queue:
-            for turn in range(TRIES):
+            for turn in range(MAX_ATTEMPTS):
                 taken = await trio.to_thread.run_sync(  # type: ignore[call-arg]  # older stubs
                     send, (url,), title, body, level, abandon_on_cancel=True
                 )

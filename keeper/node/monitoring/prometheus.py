@@ -6,7 +6,7 @@ PANELS ─▶ dashboard(): one query per panel
 
 from typing import Any
 
-from keeper.node.monitoring.alerts import KINDS, Urgency
+from keeper.node.monitoring.alerts import ALERT_KINDS, Urgency
 
 SEVERITY = {Urgency.ACT: "critical", Urgency.SOON: "warning"}
 DOWN_S = 15
@@ -63,7 +63,7 @@ def rules() -> dict[str, Any]:
             },
         }
     ]
-    for name, kind in KINDS.items():
+    for name, kind in ALERT_KINDS.items():
         if kind.state in SEVERITY:
             words = "".join(part.capitalize() for part in name.split("_"))
             alerts.append(

@@ -22,7 +22,7 @@ from keeper.snapshot.competition.auction import MAX_BIDDERS
 from keeper.snapshot.competition.bids import decode_commit, decode_reveal, verify_commit
 from keeper.snapshot.competition.state import AwardState
 
-COMMIT, REVEAL = b"C", b"R"
+COMMIT_TAG, REVEAL_TAG = b"C", b"R"
 ROUNDS_KEPT = 8
 """Views whose bids are kept: two rounds are open at once, and the rest covers late views."""
 AHEAD = 4

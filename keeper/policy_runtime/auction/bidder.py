@@ -19,7 +19,7 @@ from dataclasses import dataclass, field
 from keeper.settings.parameters import Parameters
 from keeper.snapshot.competition.bids import (
     MAX_BIDS,
-    PAYEE,
+    PAYEE_PREFIX,
     Bid,
     BidVector,
     Commit,
@@ -70,7 +70,7 @@ class Reservation:
 
 
 LATE = "the round closed before enough members had received the commitment"
-UNFUNDED = "it was not sent, because the free bond does not cover its lock"
+UNFUNDED_MESSAGE = "it was not sent, because the free bond does not cover its lock"
 ROUND_EXPIRED = "the round expired before enough members had received any commitment"
 
 
@@ -164,7 +164,7 @@ class Bidder:
             )
 
         for desired in sorted(desired_bids, key=rank):
-            row = Bid(PAYEE + desired.payee, 0)
+            row = Bid(PAYEE_PREFIX + desired.payee, 0)
             rows = [row] if desired.payee and row not in bids else []
             if len(bids) + len(rows) >= MAX_BIDS:
                 continue

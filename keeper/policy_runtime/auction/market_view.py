@@ -22,9 +22,9 @@ from keeper.common.hashing import keccak
 from keeper.common.legs import Leg, LegKind
 from keeper.common.units import ChainId
 from keeper.contracts import encode_call
-from keeper.contracts.records.events import WORD, unsigned
+from keeper.contracts.records.events import WORD_BYTES, unsigned
 from keeper.policy_runtime.auction.bidder import DesiredBid
-from keeper.settings.network import SECONDS, NetworkSpec
+from keeper.settings.network import GENERATION_2, NetworkSpec
 from keeper.snapshot.clearing import breakers
 from keeper.snapshot.competition.task import LiquidationTask
 from keeper.snapshot.derive import EpochSetting, Snapshot, near_limit
@@ -52,14 +52,14 @@ async def bonuses_of(
 ) -> dict[Place, int]:
     """Return the fixed liquidation bonus of each market at a chain's reference venue, in ppm.
 
-    Venues of the `SECONDS` generation pay the bonus in the award, so they are not queried.
+    Venues of the `GENERATION_2` generation pay the bonus in the award, so they are not queried.
 
     Raises:
         RemoteFault: the chain cannot be read.
     """
     spec = network.chain(chain.id)
     venue = spec.contract("Perps")
-    if venue is None or network.generation == SECONDS:
+    if venue is None or network.generation == GENERATION_2:
         return {}
     wanted = sorted(markets)
     reads = [Call(venue, encode_call("Perps", "market", market)) for market in wanted]
@@ -67,7 +67,7 @@ async def bonuses_of(
     return {
         (spec.id, venue, market): unsigned(answer.output, BONUS_FIELD)
         for market, answer in zip(wanted, answers, strict=True)
-        if answer.ok and len(answer.output) > BONUS_FIELD * WORD
+        if answer.ok and len(answer.output) > BONUS_FIELD * WORD_BYTES
     }
 
 

@@ -16,8 +16,8 @@ import trio
 
 from keeper.common.units import ChainId
 from keeper.contracts.records import bonds
-from keeper.policy_runtime.auction.bid_pool import COMMIT, REVEAL, BidPool
-from keeper.policy_runtime.auction.bidder import UNFUNDED, Bidder, DesiredBid, Reservation
+from keeper.policy_runtime.auction.bid_pool import COMMIT_TAG, REVEAL_TAG, BidPool
+from keeper.policy_runtime.auction.bidder import UNFUNDED_MESSAGE, Bidder, DesiredBid, Reservation
 from keeper.policy_runtime.auction.market_view import ExecutionCosts, desired_bids_of, market_view
 from keeper.policy_runtime.auction.store import BidStorage
 from keeper.policy_runtime.context import NodeContext
@@ -131,7 +131,7 @@ class AuctionRunner:
         reason = self.bid_pool.add(frame)
         if reason is not None:
             return verdict_of(reason)
-        if frame[:1] == REVEAL:
+        if frame[:1] == REVEAL_TAG:
             self._reveal(frame[1:])
         return ACCEPT
 
@@ -142,7 +142,7 @@ class AuctionRunner:
     def _publish(self, kind: bytes, body: bytes) -> None:
         frame = kind + body
         self.bid_pool.add(frame)
-        if kind == REVEAL:
+        if kind == REVEAL_TAG:
             self._reveal(body)
         self._node.p2p.publish(Topic.BIDS, frame)
 
@@ -166,7 +166,7 @@ class AuctionRunner:
         self.bid_pool.advance(view, state)
         reveals, _ = self.bidder.follow(view, state)
         for body in reveals:
-            self._publish(REVEAL, body)
+            self._publish(REVEAL_TAG, body)
         self._report_uncertified(state)
         self._on_state(state)
         self._newest = snapshot
@@ -295,11 +295,13 @@ class AuctionRunner:
             self.unfunded += len(left_out)
             log.info("bids_exceed_bond", bids=len(left_out), bond_wei=bond.free)
             for desired in left_out:
-                entry = UncertifiedBid(self._collecting, desired.subject, desired.price, UNFUNDED)
+                entry = UncertifiedBid(
+                    self._collecting, desired.subject, desired.price, UNFUNDED_MESSAGE
+                )
                 self._node.recorder.put(entry)
         if commit is not None and (self._publishes_bids or orders):
             vector = self.bidder.vectors[commit.view]
             await trio.to_thread.run_sync(self._bid_store.keep, commit.epoch, vector)
             self.bids += 1
             self._bids_total.inc()
-            self._publish(COMMIT, commit.encode())
+            self._publish(COMMIT_TAG, commit.encode())

@@ -8,7 +8,7 @@ from keeper.chain.port import Call, Chain
 from keeper.common.abi import balance_of, calldata
 from keeper.common.legs import LegKind
 from keeper.common.units import PPM, ChainId
-from keeper.contracts.records.events import WORD, address
+from keeper.contracts.records.events import WORD_BYTES, address
 from keeper.settings.network import NetworkSpec
 from keeper.settings.parameters import Parameters
 from keeper.snapshot.derive import Snapshot
@@ -35,7 +35,7 @@ async def holdings(
         head, rows = await chains[chain].head(), []
         for token in network.chain(chain).tokens:
             raw = await chains[chain].call(token.address, balance_of(account), head.ref)
-            held = api.Wide(min(int.from_bytes(raw[:WORD], "big"), MAX_AMOUNT))
+            held = api.Wide(min(int.from_bytes(raw[:WORD_BYTES], "big"), MAX_AMOUNT))
             leaving = api.Wide(min(reserved.get((chain, token.asset), 0), MAX_AMOUNT))
             rows.append(api.Holding(chain, token.asset, held, api.Wide(0), leaving))
         return rows

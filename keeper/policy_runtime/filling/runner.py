@@ -39,7 +39,7 @@ from keeper.snapshot.competition.state import decode
 from keeper.snapshot.derive import Snapshot
 from keeper.snapshot.settlement.deliverable import Deliverable, deliverable_orders
 from keeper.transactions.executor import Executor
-from keeper.transactions.profiles import FILL
+from keeper.transactions.profiles import ORDER_FILL_PROFILE
 from keeper.transactions.request import Mode, TaskOutcome
 from policies import api
 
@@ -338,7 +338,7 @@ class Filler(PolicyLoop):
         """Approve and fill. Deliveries of one token run in sequence, as their approvals must."""
         order, chain = deliverable.open.id, deliverable.open.destination
         lock = self._locks.setdefault((chain, deliverable.output_asset), trio.Lock())
-        deadline = self._watchers[chain].time + FILL.life_s
+        deadline = self._watchers[chain].time + ORDER_FILL_PROFILE.life_s
         approve, fill = deliverable.calls(self._account)
         try:
             async with lock:
@@ -363,5 +363,7 @@ class Filler(PolicyLoop):
     async def _submit(self, deliverable: Deliverable, call: Call, deadline: int) -> TaskOutcome:
         attempt = deadline.to_bytes(8, "big") + bytes([self._failures[deliverable.open.id]])
         key = keccak(b"deliver" + deliverable.open.id + attempt + call.data)
-        intent = FILL.intent(key, call, deadline, f"deliver order {deliverable.open.id.hex()[:16]}")
+        intent = ORDER_FILL_PROFILE.intent(
+            key, call, deadline, f"deliver order {deliverable.open.id.hex()[:16]}"
+        )
         return await self._executor.submit(intent, settled=False)

@@ -19,7 +19,7 @@ from keeper.common.errors import RemoteFault
 from keeper.common.hashing import keccak
 from keeper.common.units import ChainId
 from keeper.transactions.executor import Executor
-from keeper.transactions.profiles import DELIVER
+from keeper.transactions.profiles import BRIDGE_DELIVERY_PROFILE
 from keeper.transactions.request import Mode
 
 log = structlog.get_logger(__name__)
@@ -67,9 +67,11 @@ class AttestedDeliveries:
             return
         transfer = self.proven[shipment.id]
         call = bridge.delivery_call(transfer)
-        deadline = (await self._chains[call.chain].head()).timestamp + DELIVER.life_s
+        deadline = (
+            await self._chains[call.chain].head()
+        ).timestamp + BRIDGE_DELIVERY_PROFILE.life_s
         key = keccak(b"attested" + shipment.id + deadline.to_bytes(8, "big"))
-        intent = DELIVER.intent(
+        intent = BRIDGE_DELIVERY_PROFILE.intent(
             key, call, deadline, "deliver an own transfer", value=call.value, bridge=shipment.bridge
         )
         outcome = await self._executor.submit(intent, settled=False)

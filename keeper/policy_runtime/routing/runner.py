@@ -19,7 +19,14 @@ import msgspec
 import structlog
 import trio
 
-from keeper.bridges.limits import AssetPrice, Permit, QuotedLane, RoutingState, max_sendable, permit
+from keeper.bridges.limits import (
+    ApprovedShipment,
+    AssetPrice,
+    QuotedLane,
+    RoutingState,
+    max_sendable,
+    permit,
+)
 from keeper.bridges.port import Bridge, Crossing
 from keeper.bridges.reader import read_terms
 from keeper.bridges.settings import bridges_of
@@ -42,7 +49,7 @@ from keeper.settings.sections import RoutingLimits
 from keeper.snapshot.derive import EpochSetting, Snapshot
 from keeper.transactions.accounts import account_of
 from keeper.transactions.executor import Executor
-from keeper.transactions.profiles import SHIP
+from keeper.transactions.profiles import SHIPMENT_PROFILE
 from keeper.transactions.request import Mode, SenderRole
 from policies import api
 from policies.api import plan_of
@@ -154,10 +161,10 @@ class RoutingRunner(PolicyLoop):
         for act in acts[:MAX_ACTS]:
             state = self._routing_state(prices, quotes, poll, stopped, now_ms)
             approval = self._check_act(state, base_view.view, act)
-            if isinstance(approval, Permit) and self._executor.mode is Mode.LIVE:
+            if isinstance(approval, ApprovedShipment) and self._executor.mode is Mode.LIVE:
                 await self.tracker.begin(approval.shipment)
                 nursery.start_soon(self._send, approval)
-            elif isinstance(approval, Permit):
+            elif isinstance(approval, ApprovedShipment):
                 unsent.add(act.task)
                 if act.task not in self._unsent:
                     await self._log_unsent(approval)
@@ -257,7 +264,7 @@ class RoutingRunner(PolicyLoop):
             {chain: ref.number for chain, ref in poll.finals.items()},
         )
 
-    def _check_act(self, state: RoutingState, view: int, act: api.Act) -> Permit | str:
+    def _check_act(self, state: RoutingState, view: int, act: api.Act) -> ApprovedShipment | str:
         try:
             steps = plan_of(view, act).steps
         except ValueError as error:
@@ -275,7 +282,7 @@ class RoutingRunner(PolicyLoop):
 
     # sending
 
-    async def _log_unsent(self, found: Permit) -> None:
+    async def _log_unsent(self, found: ApprovedShipment) -> None:
         """Log a transfer that is not sent. In dry mode, also simulate its first call."""
         one, mode, result = found.shipment, self._executor.mode, "recorded"
         if mode is Mode.DRY:
@@ -292,15 +299,15 @@ class RoutingRunner(PolicyLoop):
             **where,
         )  # fmt: skip
 
-    async def _send(self, found: Permit) -> None:
+    async def _send(self, found: ApprovedShipment) -> None:
         """Send the transactions in order. The tracker follows the outcome of the last one."""
         one = found.shipment
         try:
             head = await self._chains[one.crossing.origin].head()
-            deadline = head.timestamp + SHIP.life_s
+            deadline = head.timestamp + SHIPMENT_PROFILE.life_s
             for place, send in enumerate(found.sends):
                 last = place == len(found.sends) - 1
-                intent = SHIP.intent(
+                intent = SHIPMENT_PROFILE.intent(
                     one.key(place, last),
                     send,
                     deadline,

@@ -76,7 +76,7 @@ class PollResult:
 
 
 @dataclass(frozen=True, slots=True)
-class _Mined:
+class _MinedShipment:
     """The executor's task and the origin's receipt for a shipment's main transaction."""
 
     task: LedgerTask | None
@@ -230,20 +230,26 @@ class ShipmentTracker:
         await self._apply(open_shipments, observations, transfers, now_ms)
         return PollResult(heads, finals, balances, observations)
 
-    async def _mined(self, shipment: Shipment) -> _Mined:
+    async def _mined(self, shipment: Shipment) -> _MinedShipment:
         """Get the executor's task and, until the transfer is known, the origin's receipt."""
         task = await self._executor.find_task(shipment.main_key)
         if shipment.transfer is not None or task is None or not task.attempts:
-            return _Mined(task, None)
+            return _MinedShipment(task, None)
         hashes = [attempt.hash for attempt in task.attempts if not attempt.cancels]
         try:
             receipts = await self._chains[shipment.crossing.origin].receipts(hashes)
         except (RemoteFault, KeyError):  # unreachable, or no longer in the network
-            return _Mined(task, None)
-        return _Mined(task, next((receipt for receipt in receipts if receipt is not None), None))
+            return _MinedShipment(task, None)
+        return _MinedShipment(
+            task, next((receipt for receipt in receipts if receipt is not None), None)
+        )
 
     def _observe(
-        self, shipment: Shipment, mined: _Mined, heads: Mapping[ChainId, BlockRef], now_ms: int
+        self,
+        shipment: Shipment,
+        mined: _MinedShipment,
+        heads: Mapping[ChainId, BlockRef],
+        now_ms: int,
     ) -> ShipmentObservation:
         task, receipt, head = mined.task, mined.receipt, heads.get(shipment.crossing.origin)
         waiting = shipment.id in self._sending or now_ms - shipment.decided_ms < GRACE_MS

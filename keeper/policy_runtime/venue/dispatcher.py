@@ -20,7 +20,7 @@ from keeper.common.errors import RemoteFault
 from keeper.common.hashing import keccak
 from keeper.common.units import Wei
 from keeper.policy_runtime.venue.execution import (
-    WHOLE,
+    SINGLE_CALL_STEP,
     ActResult,
     ActStore,
     StartedAct,
@@ -131,7 +131,7 @@ class ActDispatcher:
         for (
             started
         ) in funded:  # a call that may be pending blocks its account; a late sale does not
-            is_single = self._store.stored_call(started.act.task, WHOLE) is not None
+            is_single = self._store.stored_call(started.act.task, SINGLE_CALL_STEP) is not None
             account = dict(started.act.steps[0].blobs).get("account", b"") if is_single else b""
             self._running[started.act.task] = _Running(account, trio.current_time())
         for act, fault in sorted(check_acts(view, decisions), key=lambda each: -each[0].profit):

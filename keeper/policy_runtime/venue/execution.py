@@ -30,7 +30,7 @@ from keeper.common.store import Store
 from keeper.common.units import Wei
 from keeper.contracts.port import Call
 from keeper.transactions.executor import Executor
-from keeper.transactions.profiles import EXECUTE
+from keeper.transactions.profiles import LIQUIDATION_PROFILE
 from keeper.transactions.profit import NATIVE, Coin, profit
 from keeper.transactions.request import Intent, Mode, SenderRole, Status, TaskOutcome
 from keeper.venues.indexed import IndexedVenue
@@ -40,7 +40,7 @@ from policies.api import Act
 
 T = TypeVar("T")
 
-WHOLE = "whole"
+SINGLE_CALL_STEP = "whole"
 """The step name under which an act's single call is stored."""
 MICRO_PER_WEI = 10**20
 """wei · price (10**-8 USD) per µUSD: 10**18 · 10**8 / 10**6."""
@@ -199,7 +199,7 @@ async def execute(
     execution = _ActExecution(executor, venue, started, keeper, acts)
     try:
         plan = started.plan()
-        if acts.stored_call(plan.task, WHOLE) is not None:  # continue after a crash
+        if acts.stored_call(plan.task, SINGLE_CALL_STEP) is not None:  # continue after a crash
             return await execution.as_single_call(plan, None)
         if acts.stored_call(plan.task, plan.steps[0].id) is None:
             whole = await single_call_of(venue, plan.steps, keeper)
@@ -233,7 +233,7 @@ class _ActExecution:
         try:
             outcome = await self._submit(
                 plan,
-                WHOLE,
+                SINGLE_CALL_STEP,
                 lambda _: whole.call if whole else None,
                 code,
                 lambda *simulation: simulations.append(simulation),
@@ -336,9 +336,9 @@ class _ActExecution:
         if stored is None or not stored.to:
             built = call_venue(lambda: call(tries))
             assert built is not None, "a call is passed unless one is stored"
-            now_s = self.started.now_s if name == WHOLE else 0
+            now_s = self.started.now_s if name == SINGLE_CALL_STEP else 0
             now_s = now_s or (await self.venue.chain.head()).timestamp
-            stored = StoredCall(built.to, built.data, now_s + EXECUTE.life_s, tries)
+            stored = StoredCall(built.to, built.data, now_s + LIQUIDATION_PROFILE.life_s, tries)
             if self._live:
                 self.acts.store_call(plan.task, name, stored)
         retry_suffix = tries.to_bytes(8, "big") if tries else b""

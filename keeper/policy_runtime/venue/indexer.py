@@ -29,7 +29,7 @@ log = structlog.get_logger(__name__)
 
 RECENT = 20_000
 """Blocks whose borrowers are found first. After a longer downtime, the whole book is read again."""
-BATCH = 500
+POSITIONS_PER_BATCH = 500
 """Positions read at once: a few aggregated calls."""
 AUDIT = 64
 """Positions compared with the chain in each `follow`."""
@@ -181,7 +181,7 @@ class BorrowerIndexer:
                 if indexed is not None:
                     changed |= {k: None for k in indexed.touched(logs) if k in self._borrowers}
                 self._cursor = end
-            if indexed is not None and len(changed) <= BATCH:
+            if indexed is not None and len(changed) <= POSITIONS_PER_BATCH:
                 await self._read_and_audit(indexed, list(changed), head)
                 changed = {}
         finally:
@@ -250,7 +250,9 @@ class BorrowerIndexer:
         """Read waiting positions until none is left; stale ones come first."""
         venue = self._indexed
         while venue is not None and self.head is not None and (self._stale or self._unread):
-            keys = list(dict.fromkeys(islice(concatenated(self._stale, self._unread), BATCH)))
+            keys = list(
+                dict.fromkeys(islice(concatenated(self._stale, self._unread), POSITIONS_PER_BATCH))
+            )
             for key in keys:
                 self._stale.pop(key, None)
                 self._unread.pop(key, None)

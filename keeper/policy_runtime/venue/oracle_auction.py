@@ -30,8 +30,8 @@ from keeper.policy_runtime.venue.execution import (
 )
 from keeper.policy_runtime.venue.limits import check_acts, max_profit
 from keeper.transactions import fees
-from keeper.transactions.bundles import BLOCKS, BidStore, BundleBid, bundle, relay_of
-from keeper.transactions.executor import SCHEDULES, Executor
+from keeper.transactions.bundles import BID_VALID_BLOCKS, BidStore, BundleBid, bundle, relay_of
+from keeper.transactions.executor import FEE_SCHEDULES, Executor
 from keeper.transactions.modes import Account, KeySource, capabilities_for
 from keeper.transactions.profit import profit
 from keeper.transactions.request import SenderRole
@@ -230,7 +230,7 @@ class OracleAuctionBidder:
         chain = self._venue.chain
         head = await chain.head()
         market = fees.cautious_fees(await chain.fees(), head.base_fee)
-        offer = fees.first_offer(SCHEDULES[SenderRole.URGENT], market)
+        offer = fees.first_offer(FEE_SCHEDULES[SenderRole.URGENT], market)
         nonce = await chain.nonce(signer.address, head.ref)
         (balance,) = await chain.balances([signer.address])
         gas = bid_gas_limit(usual_gas, profit_wei, balance - tip, offer.max_fee, head.gas_limit)
@@ -241,7 +241,7 @@ class OracleAuctionBidder:
             )
         call = whole.call
         envelope = UnsignedTransaction(call.chain, nonce, call.to, call.data, tip, gas, offer)
-        bid = BundleBid(*signer.sign(envelope), head.ref.number + BLOCKS, tip)
+        bid = BundleBid(*signer.sign(envelope), head.ref.number + BID_VALID_BLOCKS, tip)
         self._bids.add(bid)
         self.ended["sent"] += 1
         with trio.fail_after(RELAY_S):

@@ -41,7 +41,7 @@ from keeper.margin.breaker import (
 from keeper.settings.network import ChainSpec
 from keeper.snapshot import clock
 from keeper.snapshot.bounds import free_slots
-from keeper.snapshot.breaker_levels import GRADED
+from keeper.snapshot.breaker_levels import GRADED_TOPIC
 from keeper.snapshot.clearing import outflow, readings
 from keeper.snapshot.clearing.readings import ChainLevel, Cuts, Key, Samples
 from keeper.snapshot.decisions import MAX_NONCE, Context, Decision, DecisionRule
@@ -150,7 +150,7 @@ def _levels_on_chain(context: Context, spec: ChainSpec) -> dict[Key, ChainLevel]
 
     return {
         (scope, int.from_bytes(action, "big")): on_chain(*(unsigned(data, at) for at in range(3)))
-        for (scope, action), data in rows(records, spec.contract("Breaker"), GRADED, 2, 3)
+        for (scope, action), data in rows(records, spec.contract("Breaker"), GRADED_TOPIC, 2, 3)
     }
 
 

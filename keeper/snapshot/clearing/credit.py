@@ -21,7 +21,7 @@ from functools import cache, partial
 from keeper.common.codec import Codec, Inline
 from keeper.common.legs import Leg, LegKind
 from keeper.common.units import PPM, ChainId, ceil_div
-from keeper.contracts.leaves import CREDIT
+from keeper.contracts.leaves import CREDIT_LEAF
 from keeper.contracts.port import Records
 from keeper.contracts.records import perps
 from keeper.contracts.records.perps import CreditRequest
@@ -29,7 +29,7 @@ from keeper.contracts.records.positions import system_accounts
 from keeper.contracts.records.request_index import among
 from keeper.contracts.records.vault import exiting
 from keeper.margin.breaker import RestrictedAction
-from keeper.settings.network import SECONDS, ChainSpec
+from keeper.settings.network import GENERATION_2, ChainSpec
 from keeper.snapshot import clock
 from keeper.snapshot.bounds import MAX_EVALUATED, MAX_PER_ACCOUNT, free_slots, shuffled
 from keeper.snapshot.breaker_levels import reliable_legs, slowed, stopped
@@ -145,7 +145,7 @@ def _revocations(context: Context, forged: Forged) -> list[Decision]:
     in_flight = {
         (decision.chain, decision.fields[0])
         for decision in context.outstanding
-        if decision.kind == CREDIT.name
+        if decision.kind == CREDIT_LEAF.name
     }
     decisions, system = [], system_accounts(context.network)
     for spec, records in context.chains_at_cut():
@@ -170,7 +170,7 @@ def latest_expiry(context: Context, chain: ChainId, lifetime: int) -> int:
     This finds credits that were forged before rule set 2 began. The lifetime is doubled, because
     governance may shorten it.
     """
-    if context.rule_set < 2 or context.network.generation != SECONDS:
+    if context.rule_set < 2 or context.network.generation != GENERATION_2:
         return MAX_NONCE
     return clock.expiry_after(context, chain, 2 * lifetime)
 
@@ -242,7 +242,7 @@ def is_exiting(context: Context, account: bytes) -> bool:
 def _decision(context: Context, request: CreditRequest) -> Decision:
     expiry = clock.expiry_after(context, request.chain, context.parameters.clearing.credit_blocks)
     return context.decide(
-        CREDIT,
+        CREDIT_LEAF,
         request.chain,
         request.venue,
         key=request.chain.to_bytes(8, "big") + request.account,

@@ -15,7 +15,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 
 from keeper.common.legs import LegKind
-from keeper.contracts.leaves import CREDIT
+from keeper.contracts.leaves import CREDIT_LEAF
 from keeper.contracts.records.vault import exits
 from keeper.settings.network import ChainSpec
 from keeper.snapshot import clock
@@ -78,7 +78,7 @@ def _decision(context: Context, spec: ChainSpec, account: bytes, ready: int) -> 
         chain=spec.id,
         contract=vault,
         key=spec.id.to_bytes(8, "big") + account + ready.to_bytes(8, "big") + vault,
-        leaf=CREDIT.leaf(context.network.id, context.epoch, spec.id, vault, *credit),
+        leaf=CREDIT_LEAF.leaf(context.network.id, context.epoch, spec.id, vault, *credit),
         fields=(spec.id, vault, *credit),
         expiry=clock.default_expiry(context, spec.id, DELIVERY_BLOCKS),
     )

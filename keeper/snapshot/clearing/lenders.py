@@ -42,7 +42,7 @@ from keeper.snapshot.clearing.outstanding import (
 )
 from keeper.snapshot.clearing.pool_value import PoolValue
 from keeper.snapshot.decisions import Context
-from keeper.snapshot.dust import DUST
+from keeper.snapshot.dust import DUST_UUSD
 
 BAD_DEBT_DIVISOR = 100
 """Requests wait while bad debts exceed a hundredth of the pool: insurance may still pay them."""
@@ -144,7 +144,7 @@ class Lenders:
             for source in self.balances.of(account, self.context.network.hub)
             if source.rank < len(clearing.settlement_assets)
         )
-        if self.context.rule_set >= 2 and (request.lend < DUST or not legs):
+        if self.context.rule_set >= 2 and (request.lend < DUST_UUSD or not legs):
             return False  # the debt of a dust account would count as unsecured, and be written off
         if request.lend < clearing.transfer_minimum or amount > held - owed:
             return False

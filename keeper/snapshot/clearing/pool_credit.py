@@ -10,14 +10,14 @@ credit lasts an hour, is renewed at half time, and is replaced at once when the 
 from collections.abc import Mapping, Sequence
 
 from keeper.common.units import PPM, ChainId
-from keeper.contracts.leaves import CREDIT
+from keeper.contracts.leaves import CREDIT_LEAF
 from keeper.contracts.port import Records
 from keeper.contracts.records import perps
 from keeper.contracts.records.ledger import LossLedger
 from keeper.contracts.records.perps import CreditLimit
 from keeper.contracts.records.pool import PoolShares
 from keeper.contracts.records.positions import pool_account
-from keeper.settings.network import SECONDS, ChainSpec
+from keeper.settings.network import GENERATION_2, ChainSpec
 from keeper.snapshot import clock
 from keeper.snapshot.bounds import MAX_PER_ACCOUNT, free_slots
 from keeper.snapshot.clearing.balances import VaultBalances
@@ -47,9 +47,12 @@ def serve_pools(
         values omit generation 1 venues and pools that depend on a stale price.
     """
     decisions, values = list[Decision](), dict[ChainId, int]()
-    if context.network.generation != SECONDS:
+    if context.network.generation != GENERATION_2:
         return decisions, ledger, values
-    capacity, lenders = free_slots(context, CREDIT.name, MAX_PER_VIEW), Lenders(context, balances)
+    capacity, lenders = (
+        free_slots(context, CREDIT_LEAF.name, MAX_PER_VIEW),
+        Lenders(context, balances),
+    )
     network, found = context.network, _holdings(context)
     for spec, records in context.chains_at_cut():
         holdings = found.get(spec.id)
@@ -81,7 +84,7 @@ def serve_pools(
 
 def zero_credits(context: Context) -> list[Decision]:
     """Return credits of 0 for all pools: none can be valued while a chain is cursed."""
-    if context.rule_set < 2 or context.network.generation != SECONDS:
+    if context.rule_set < 2 or context.network.generation != GENERATION_2:
         return []
     decisions = [
         decision
@@ -89,7 +92,7 @@ def zero_credits(context: Context) -> list[Decision]:
         if spec.contract("Perps") is not None
         for decision in _renewal(context, spec, _credits(context, spec, records), 0)
     ]
-    return decisions[: free_slots(context, CREDIT.name, MAX_PER_VIEW)]
+    return decisions[: free_slots(context, CREDIT_LEAF.name, MAX_PER_VIEW)]
 
 
 def _holdings(context: Context) -> Mapping[ChainId, PoolHoldings]:
@@ -114,7 +117,9 @@ def _credits(context: Context, spec: ChainSpec, records: Records) -> list[Credit
             spec.id, decision.contract, pool, *(field_int(decision, at) for at in (1, 2, 3))
         )
         for decision in context.outstanding
-        if decision.kind == CREDIT.name and decision.chain == spec.id and decision.fields[0] == pool
+        if decision.kind == CREDIT_LEAF.name
+        and decision.chain == spec.id
+        and decision.fields[0] == pool
     )
     return [granted, *(limit for limit in in_flight if limit.nonce > granted.nonce)]
 
@@ -142,7 +147,7 @@ def _renewal(
     expiry = clock.expiry_after(context, spec.id, LIFETIME_S)
     return [
         context.decide(
-            CREDIT,
+            CREDIT_LEAF,
             spec.id,
             newest.venue,
             key=spec.id.to_bytes(8, "big") + newest.account,

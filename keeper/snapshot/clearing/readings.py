@@ -19,7 +19,7 @@ from keeper.contracts.records.positions import SystemAccount, system_account, sy
 from keeper.margin import cascade
 from keeper.margin.batch import exposures
 from keeper.margin.breaker import (
-    EVERYWHERE,
+    GLOBAL_SCOPE,
     Board,
     BreakerLevel,
     RestrictedAction,
@@ -30,18 +30,18 @@ from keeper.margin.readings import (
     AgeReading,
     CascadeReading,
     ClockReading,
+    CurseLifted,
     ExposureReading,
     FinalityBroken,
-    Lifted,
     OracleReading,
-    Paused,
     Reading,
+    ScopePaused,
+    ScopeUnpaused,
     Shortfall,
-    Unpaused,
 )
 from keeper.snapshot import clock
 from keeper.snapshot.bitcoin import age_s
-from keeper.snapshot.breaker_levels import PAUSE_CHANGED
+from keeper.snapshot.breaker_levels import PAUSE_CHANGED_TOPIC
 from keeper.snapshot.decisions import AgreedPrice, Context
 from keeper.snapshot.prices import fresh_answers, longest_ages_ms
 
@@ -98,15 +98,15 @@ def pauses(context: Context) -> Iterable[Reading]:
     """Yield the governance pauses that the chains' Breaker contracts show."""
     for spec, records in context.chains_at_cut():
         hub, reported = spec.id == context.network.hub, 0
-        for (scope,), data in rows(records, spec.contract("Breaker"), PAUSE_CHANGED, 1, 2):
-            if not hub and scope != EVERYWHERE:
+        for (scope,), data in rows(records, spec.contract("Breaker"), PAUSE_CHANGED_TOPIC, 1, 2):
+            if not hub and scope != GLOBAL_SCOPE:
                 continue
             reported_scope = scope if hub else chain_scope(spec.id)
             if not unsigned(data, 0):
-                yield Unpaused(reported_scope)
+                yield ScopeUnpaused(reported_scope)
             elif reported < MAX_PAUSED:
                 reported += 1
-                yield Paused(reported_scope)
+                yield ScopePaused(reported_scope)
 
 
 def lifted_curses(
@@ -123,7 +123,7 @@ def lifted_curses(
         scope = chain_scope(chain)
         signing = grades.get((bytes(32), int(RestrictedAction.SIGN)))
         if scope in cursed and signing is not None and signing.level == BreakerLevel.CLOSED:
-            yield Lifted(scope)
+            yield CurseLifted(scope)
 
 
 def sample(context: Context, samples: Samples, now: int) -> Samples:

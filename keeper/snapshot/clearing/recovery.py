@@ -17,7 +17,7 @@ from keeper.chain.index.table import Table
 from keeper.common.legs import Leg, LegKind
 from keeper.common.units import PRICE_DECIMALS, QUOTE_DECIMALS, ChainId
 from keeper.contracts.records.ledger import Key
-from keeper.contracts.records.vault import QUEUED, queued_leaves, vaults
+from keeper.contracts.records.vault import QUEUED_TOPIC, queued_leaves, vaults
 from keeper.margin.adl import pro_rata
 from keeper.settings.network import NetworkSpec, Token
 from keeper.snapshot.clearing.balances import PAR_E8
@@ -46,7 +46,9 @@ def recovery_entries(context: Context) -> tuple[tuple[Key, int], ...]:
             place = (spec.id, spec.vault, token.address)
             sums = Counter[bytes]()
             for effect in moved:
-                is_queued = records.get(spec.vault, QUEUED, effect.leaf, effect.source) is not None
+                is_queued = (
+                    records.get(spec.vault, QUEUED_TOPIC, effect.leaf, effect.source) is not None
+                )
                 if (effect.chain, effect.contract, effect.token) == place and not is_queued:
                     sums[effect.account] += effect.amount
                     sums[effect.source] -= effect.amount
@@ -81,7 +83,9 @@ def collateral_corrections(
             moves = [row for leaf, row in queued.items() if leaf not in legitimate]
             for effect in forgery.found:
                 in_this_vault = (effect.chain, effect.contract) == (chain, spec.vault)
-                is_queued = records.get(spec.vault, QUEUED, effect.leaf, effect.source) is not None
+                is_queued = (
+                    records.get(spec.vault, QUEUED_TOPIC, effect.leaf, effect.source) is not None
+                )
                 if in_this_vault and effect.source.strip(b"\0") and not is_queued:
                     moves.append((effect.source, effect.token, effect.amount))
                     moves.append((effect.account, effect.token, -effect.amount))

@@ -19,7 +19,7 @@ from dataclasses import dataclass
 
 from keeper.common.legs import Leg, LegKind
 from keeper.common.units import ChainId, ceil_div
-from keeper.contracts.leaves import RELEASE
+from keeper.contracts.leaves import RELEASE_LEAF
 from keeper.contracts.records.vault import (
     WithdrawRequest,
     balance,
@@ -203,7 +203,7 @@ def _decision(context: Context, request: WithdrawRequest) -> Decision:
     expiry = clock.expiry_after(context, request.chain, context.parameters.clearing.release_blocks)
     asked = (request.account, request.token, request.amount, request.to, request.nonce)
     return context.decide(
-        RELEASE,
+        RELEASE_LEAF,
         request.chain,
         request.vault,
         key=request.chain.to_bytes(8, "big") + request.account + request.token + request.vault,

@@ -20,7 +20,7 @@ from dataclasses import dataclass, replace
 from functools import cached_property
 
 from keeper.common.legs import LegKind
-from keeper.contracts.leaves import TRANSFER
+from keeper.contracts.leaves import TRANSFER_LEAF
 from keeper.contracts.records.ledger import Key, LossLedger, PendingTransfer, decode
 from keeper.contracts.records.positions import (
     LEDGER_STATE,
@@ -35,7 +35,7 @@ from keeper.margin.adl import pro_rata
 from keeper.margin.breaker import RestrictedAction
 from keeper.margin.engine import Engine
 from keeper.margin.marks import Unpriced
-from keeper.settings.network import SECONDS, ChainSpec
+from keeper.settings.network import GENERATION_2, ChainSpec
 from keeper.snapshot import clock
 from keeper.snapshot.bounds import free_slots, shuffled
 from keeper.snapshot.breaker_levels import stopped
@@ -232,7 +232,7 @@ class VenueClearing:
             )  # the pool's value already excludes this loss
             self.ledger = self.ledger.book(self._entries(venue, account, -pool_loss))
             self.pool_value, loss = self.pool_value + loss - pool_loss, loss - pool_loss
-        elif self.context.network.generation == SECONDS:
+        elif self.context.network.generation == GENERATION_2:
             return  # a price is in doubt: the pool's value is not known yet
         if not loss:
             return
@@ -324,7 +324,7 @@ class VenueClearing:
         blocks = self.context.parameters.clearing.transfer_blocks
         expiry = clock.expiry_after(self.context, source.chain, blocks)
         return self.context.decide(
-            TRANSFER,
+            TRANSFER_LEAF,
             source.chain,
             source.vault,
             key=nonce.to_bytes(8, "big"),

@@ -16,14 +16,14 @@ from dataclasses import dataclass
 
 from keeper.common.codec import Codec
 from keeper.common.hashing import abi_hash, type_hash
-from keeper.contracts.leaves import ATTESTATION
+from keeper.contracts.leaves import ATTESTATION_LEAF
 from keeper.contracts.records.vault import queued_leaves
 from keeper.settings.network import ChainSpec
 from keeper.snapshot import clock
 from keeper.snapshot.bounds import free_slots
 from keeper.snapshot.decisions import Context, Decision, DecisionRule
 
-STOP = type_hash("Stop(bytes32 leaf)")
+STOP_TYPE_HASH = type_hash("Stop(bytes32 leaf)")
 MAX_PER_VIEW = 16
 """Maximum vetoes per view. The rest follow in the next views, long before a queue delay ends."""
 DELIVERY_BLOCKS = 60
@@ -76,13 +76,13 @@ class VetoRule(DecisionRule):
 
 
 def _stop(context: Context, spec: ChainSpec, vault: bytes, leaf: bytes) -> Decision:
-    event = abi_hash(("bytes32", "bytes32"), (STOP, leaf))
+    event = abi_hash(("bytes32", "bytes32"), (STOP_TYPE_HASH, leaf))
     return Decision(
         kind="Stop",
         chain=spec.id,
         contract=vault,
         key=spec.id.to_bytes(8, "big") + leaf,
-        leaf=ATTESTATION.leaf(context.network.id, context.epoch, spec.id, vault, event),
+        leaf=ATTESTATION_LEAF.leaf(context.network.id, context.epoch, spec.id, vault, event),
         fields=(leaf,),
         expiry=clock.default_expiry(context, spec.id, DELIVERY_BLOCKS),
     )

@@ -21,13 +21,13 @@ from dataclasses import dataclass, replace
 
 from keeper.common.abi import word
 from keeper.common.units import PPM, ChainId
-from keeper.contracts.records.awards import EXECUTED, NO_SHOW, VOIDED
+from keeper.contracts.records.awards import EXECUTED_TOPIC, NO_SHOW_TOPIC, VOIDED_TOPIC
 from keeper.contracts.records.bonds import is_punished
 from keeper.contracts.records.events import leaf_used, unsigned
 from keeper.contracts.records.positions import system_accounts
 from keeper.margin.breaker import RestrictedAction
 from keeper.margin.engine import Engine
-from keeper.settings.network import SECONDS
+from keeper.settings.network import GENERATION_2
 from keeper.snapshot import clock
 from keeper.snapshot.bitcoin import age_s
 from keeper.snapshot.bounds import free_slots
@@ -192,7 +192,7 @@ class CompetitionStep:
                 award = replace(award, liable=False)
             if leaf_used(records, at, award.leaf):
                 self._on_executed(award, at)
-            elif records.get(at, VOIDED, award.task.id) is None:
+            elif records.get(at, VOIDED_TOPIC, award.task.id) is None:
                 if now > award.last:
                     self._on_expired(award)
                 else:
@@ -201,7 +201,7 @@ class CompetitionStep:
 
     def _stalled(self, award: OpenAward) -> bool:
         """Return whether the chain lacked blocks for half the winner's turn since the last cut."""
-        if self.context.rule_set < 2 or self.context.network.generation != SECONDS:
+        if self.context.rule_set < 2 or self.context.network.generation != GENERATION_2:
             return False
         chain = award.task.target.chain
         return clock.stalled(self.context, chain, award.start, award.last, award.exclusive)
@@ -210,7 +210,7 @@ class CompetitionStep:
         """Handle an executed award, and charge the winner if another rank had to execute it."""
         target, winner = award.task.target, award.ranks[0]
         records = self.context.tables[target.chain]
-        if records.get(at, NO_SHOW, award.task.id, word(winner)) is None:
+        if records.get(at, NO_SHOW_TOPIC, award.task.id, word(winner)) is None:
             if winner in self.missed:
                 self.missed[winner] = self.missed[winner].after_success()
             return
@@ -232,7 +232,7 @@ class CompetitionStep:
         target = award.task.target
         records = self.context.tables[target.chain]
         for keeper in award.ranks[1:]:
-            data = records.get(at, EXECUTED, award.task.id, target.account, word(keeper))
+            data = records.get(at, EXECUTED_TOPIC, award.task.id, target.account, word(keeper))
             if data is not None:
                 return keeper, unsigned(data, 3)
         return bytes(20), award.price
@@ -257,7 +257,7 @@ class CompetitionStep:
 
     def _max_bonus_ppm(self, task: LiquidationTask) -> int:
         """Return the maximum bonus that the venue pays, as a share of the closed value."""
-        if self.context.network.generation == SECONDS:
+        if self.context.network.generation == GENERATION_2:
             return task.bonus_ppm  # the award names it
         return self.context.parameters.liquidation.bonus_max_ppm
 
@@ -450,7 +450,7 @@ class CompetitionStep:
         outcome = settle(task.id, list(offers.values()), task.reserve, self.recent, self.rules)
         if outcome is None:
             return None
-        if self.context.network.generation != SECONDS:
+        if self.context.network.generation != GENERATION_2:
             limit = limit * PAYABLE_PPM // PPM
         owed = max(task.reserve, min(outcome.price, limit))
         lock = bond_lock(task.value, owed, self.context.parameters)

@@ -27,7 +27,7 @@ MAX_PRICE = 2**63
 """Bound of a price in µUSD: beyond it no bonus exists."""
 MAX_REVEAL_BYTES = 32 * (6 + 2 * MAX_BIDS)
 MAX_COMMIT_BYTES = 256
-PAYEE = b"order payee:"
+PAYEE_PREFIX = b"order payee:"
 """A vector with bids for orders has one more row, whose subject is these 12 bytes and the address
 that the bidder's fills name as their payee. No task has such a subject."""
 
@@ -68,13 +68,13 @@ class BidVector:
     @property
     def payee(self) -> bytes | None:
         """The address that the bidder's fills pay, or None if it bids for no order."""
-        named = (bid.subject for bid in self.bids if bid.subject.startswith(PAYEE))
-        return next((subject.removeprefix(PAYEE) for subject in named), None)
+        named = (bid.subject for bid in self.bids if bid.subject.startswith(PAYEE_PREFIX))
+        return next((subject.removeprefix(PAYEE_PREFIX) for subject in named), None)
 
     @property
     def offers(self) -> tuple[Bid, ...]:
         """The bids without the row that names the payee."""
-        return tuple(bid for bid in self.bids if not bid.subject.startswith(PAYEE))
+        return tuple(bid for bid in self.bids if not bid.subject.startswith(PAYEE_PREFIX))
 
     def price_of(self, subject: bytes) -> int | None:
         """Return the price bid for a subject, or None."""

@@ -7,13 +7,13 @@ Penalty      Bonds.penalise on the hub
 
 from keeper.common.hashing import abi_hash, type_hash
 from keeper.common.units import ChainId
-from keeper.contracts.leaves import ATTESTATION, AWARD, FIRST_AWARD, PENALTY
-from keeper.settings.network import SECONDS
+from keeper.contracts.leaves import ATTESTATION_LEAF, AWARD_LEAF, AWARD_V1_LEAF, PENALTY_LEAF
+from keeper.settings.network import GENERATION_2
 from keeper.snapshot.competition.state import Charge, OpenAward
 from keeper.snapshot.competition.task import LiquidationTask
 from keeper.snapshot.decisions import Context, Decision
 
-HEALED = type_hash("Healed(bytes32 task)")
+HEALED_TYPE_HASH = type_hash("Healed(bytes32 task)")
 
 
 def _contract(context: Context, chain: ChainId, name: str) -> bytes:
@@ -26,10 +26,10 @@ def award_decision(context: Context, award: OpenAward) -> Decision:
     """Return the leaf that lets the ranks execute."""
     target, windows = award.task.target, (award.start, award.exclusive, award.step, award.open_at)
     position = (award.task.id, target.account, target.venue, target.market, award.task.size)
-    names_bonus = context.network.generation == SECONDS
+    names_bonus = context.network.generation == GENERATION_2
     bonus = (award.task.bonus_ppm,) if names_bonus else ()
     return context.decide(
-        AWARD if names_bonus else FIRST_AWARD,
+        AWARD_LEAF if names_bonus else AWARD_V1_LEAF,
         target.chain,
         _contract(context, target.chain, "Awards"),
         key=award.task.id,
@@ -42,13 +42,13 @@ def healed_decision(context: Context, task: LiquidationTask, until: int) -> Deci
     """Return the attestation that ends a task without a penalty."""
     chain = task.target.chain
     contract = _contract(context, chain, "Awards")
-    event = abi_hash(("bytes32", "bytes32"), (HEALED, task.id))
+    event = abi_hash(("bytes32", "bytes32"), (HEALED_TYPE_HASH, task.id))
     return Decision(
-        kind=ATTESTATION.name,
+        kind=ATTESTATION_LEAF.name,
         chain=chain,
         contract=contract,
         key=task.id,
-        leaf=ATTESTATION.leaf(context.network.id, context.epoch, chain, contract, event),
+        leaf=ATTESTATION_LEAF.leaf(context.network.id, context.epoch, chain, contract, event),
         fields=(task.id,),
         expiry=until,
     )
@@ -58,7 +58,7 @@ def penalty_decision(context: Context, charge: Charge, nonce: int, until: int) -
     """Return the leaf that takes part of a bond, until a block of the hub."""
     hub = context.network.hub
     return context.decide(
-        PENALTY,
+        PENALTY_LEAF,
         hub,
         _contract(context, hub, "Bonds"),
         key=nonce.to_bytes(8, "big"),

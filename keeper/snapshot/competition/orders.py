@@ -20,7 +20,7 @@ from keeper.common.hashing import keccak
 from keeper.common.units import PRICE_DECIMALS, QUOTE_DECIMALS, ChainId, ceil_div
 from keeper.contracts.records.intents import OpenOrder, fills, orders
 from keeper.margin.breaker import RestrictedAction
-from keeper.settings.network import SECONDS
+from keeper.settings.network import GENERATION_2
 from keeper.settings.parameters import Parameters
 from keeper.snapshot import clock
 from keeper.snapshot.bitcoin import age_s
@@ -237,7 +237,7 @@ class OrderStep:
 
     def _tasks(self) -> list[tuple[OrderTask, OpenOrder]]:
         context = self.context
-        if context.rule_set < 2 or context.network.generation != SECONDS:
+        if context.rule_set < 2 or context.network.generation != GENERATION_2:
             return []
         since = {task.order: task.view for task in self.state.tasks}
         awarded = {award.task.order for award in self.state.awards}

@@ -20,7 +20,7 @@ from functools import partial
 from keeper.common.codec import BigInt, Codec, Inline, OmitDefault
 from keeper.common.round_robin import turn_of
 from keeper.common.units import PPM, ChainId
-from keeper.contracts.leaves import TRANSFER
+from keeper.contracts.leaves import TRANSFER_LEAF
 from keeper.contracts.records.awards import executions, no_shows
 from keeper.contracts.records.positions import SystemAccount, system_account
 from keeper.contracts.records.vault import balances
@@ -243,7 +243,7 @@ def _transfer(
     chain, vault, token = at
     expiry = clock.expiry_after(context, chain, context.parameters.clearing.transfer_blocks)
     return context.decide(
-        TRANSFER,
+        TRANSFER_LEAF,
         chain,
         vault,
         key=b"payout" + nonce.to_bytes(8, "big"),

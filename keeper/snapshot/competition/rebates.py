@@ -11,7 +11,7 @@ it cannot move collateral away from a position.
 from dataclasses import dataclass, replace
 from functools import cached_property
 
-from keeper.contracts.leaves import TRANSFER
+from keeper.contracts.leaves import TRANSFER_LEAF
 from keeper.margin.breaker import RestrictedAction
 from keeper.snapshot import clock
 from keeper.snapshot.bounds import free_slots
@@ -114,7 +114,7 @@ class RebatePayer:
         nonce = int.from_bytes(rebate.id[:7], "big")
         user = context.network.account(rebate.user)
         transfer = context.decide(
-            TRANSFER,
+            TRANSFER_LEAF,
             source.chain,
             source.vault,
             key=REBATE_KEY + rebate.id,

@@ -25,7 +25,7 @@ from keeper.contracts.records.positions import system_accounts
 from keeper.margin.breaker import RestrictedAction
 from keeper.margin.engine import AccountMargin, Engine
 from keeper.margin.liquidation import Bound, size_position
-from keeper.settings.network import SECONDS
+from keeper.settings.network import GENERATION_2
 from keeper.settings.parameters import Parameters
 from keeper.snapshot.breaker_levels import stopped
 from keeper.snapshot.decisions import Context
@@ -301,7 +301,7 @@ def make_task(context: Context, view: int, part: RequiredClose) -> LiquidationTa
     """
     target, value = part.target, part.value
     min_bonus = value * context.parameters.liquidation.bonus_ppm // PPM
-    names_bonus = context.network.generation == SECONDS
+    names_bonus = context.network.generation == GENERATION_2
     bonus = value * part.bonus_ppm // PPM if names_bonus else min_bonus
     reserve = ceil_div(min_bonus * context.parameters.competition.reserve_ppm, PPM)
     return LiquidationTask(

@@ -20,7 +20,7 @@ from dataclasses import dataclass
 
 from keeper.common.abi import word
 from keeper.common.units import ChainId
-from keeper.contracts.leaves import ATTESTATION
+from keeper.contracts.leaves import ATTESTATION_LEAF
 from keeper.contracts.order import filled_event, unfilled_event
 from keeper.contracts.records.events import address
 from keeper.contracts.records.intents import OpenOrder, fills, orders
@@ -113,7 +113,9 @@ def _decision(
         chain=order.origin,
         contract=contract,
         key=order.origin.to_bytes(8, "big") + order.id,
-        leaf=ATTESTATION.leaf(context.network.id, context.epoch, order.destination, settler, event),
+        leaf=ATTESTATION_LEAF.leaf(
+            context.network.id, context.epoch, order.destination, settler, event
+        ),
         fields=fields,
         expiry=clock.default_expiry(context, order.origin, DELIVERY_BLOCKS),
     )

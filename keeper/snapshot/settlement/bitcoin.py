@@ -14,10 +14,10 @@ from dataclasses import dataclass, replace
 
 from keeper.chain.bitcoin.encoding import pay_to_key_hash
 from keeper.chain.bitcoin.ledger import (
-    COINS,
-    EXIT_KEY,
-    FEE_RATE,
-    VAULT_KEY,
+    COINS_TOPIC,
+    EXIT_KEY_TOPIC,
+    FEE_RATE_TOPIC,
+    VAULT_KEY_TOPIC,
     Coin,
     decode_coins,
 )
@@ -82,10 +82,12 @@ class _Ledger:
         self.context, self.spec, self.table, self.network = context, spec, table, network
         self.vault, self.height = vault, context.cut[spec.id].number
         self.coins = {
-            topics[0]: decode_coins(data) for topics, data in table.records(vault, COINS) if data
+            topics[0]: decode_coins(data)
+            for topics, data in table.records(vault, COINS_TOPIC)
+            if data
         }
-        self.key = (table.get(vault, VAULT_KEY) or b"")[:32]
-        self.rate = int.from_bytes(table.get(vault, FEE_RATE) or b"", "big")
+        self.key = (table.get(vault, VAULT_KEY_TOPIC) or b"")[:32]
+        self.rate = int.from_bytes(table.get(vault, FEE_RATE_TOPIC) or b"", "big")
 
     def advance(self, known: tuple[BitcoinPayment, ...]) -> tuple[BitcoinPayment, ...]:
         """Return the payments after this view."""
@@ -155,7 +157,7 @@ class _Ledger:
         )
 
     def _owner(self, account: bytes) -> bytes:
-        return self.table.get(self.vault, EXIT_KEY, account) or NO_EXIT_KEY
+        return self.table.get(self.vault, EXIT_KEY_TOPIC, account) or NO_EXIT_KEY
 
 
 def _is_minable(payment: BitcoinPayment, unspent: set[Outpoint]) -> bool:

@@ -13,13 +13,13 @@ from keeper.common.units import ChainId
 from keeper.contracts.order import Order, decode_delivery
 from keeper.contracts.port import Call, Tables
 from keeper.contracts.records.events import address
-from keeper.contracts.records.intents import KEPT, OpenOrder, fills, orders
+from keeper.contracts.records.intents import ORDER_CACHE_SIZE, OpenOrder, fills, orders
 from keeper.contracts.records.vault import vaults
 from keeper.settings.network import ChainSpec, NetworkSpec, Token
 
 MAX_AMOUNT = (1 << 127) - 1
 """The largest amount that a policy's view can hold."""
-_delivery = lru_cache(maxsize=KEPT)(decode_delivery)
+_delivery = lru_cache(maxsize=ORDER_CACHE_SIZE)(decode_delivery)
 
 
 @dataclass(frozen=True, slots=True)

@@ -32,7 +32,7 @@ from keeper.common.codec import Codec
 from keeper.common.units import ChainId
 from keeper.contracts.leaves import FLOW_OUTCOME
 from keeper.contracts.records.escrow import (
-    LOCKED,
+    STAGE_LOCKED,
     EscrowedLeg,
     FlowLeg,
     FlowTerms,
@@ -121,7 +121,7 @@ class FlowRecords:
     @property
     def unlocked(self) -> tuple[EscrowedLeg, ...]:
         """Known legs that are not locked."""
-        return tuple(leg for leg in self.legs.values() if leg.stage != LOCKED)
+        return tuple(leg for leg in self.legs.values() if leg.stage != STAGE_LOCKED)
 
     def has_all_legs(self, network: bytes, flow: bytes) -> bool:
         """Return whether these are all legs of the flow, pledged or locked."""
@@ -132,7 +132,7 @@ class FlowRecords:
 
     def late(self) -> int:
         """Return a bit per leg that is not locked while one of another payer is."""
-        locked_payers = {leg.leg.payer for leg in self.legs.values() if leg.stage == LOCKED}
+        locked_payers = {leg.leg.payer for leg in self.legs.values() if leg.stage == STAGE_LOCKED}
         return sum(1 << lock.index for lock in self.unlocked if locked_payers - {lock.leg.payer})
 
 

@@ -15,7 +15,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from keeper.common.legs import LegKind
 from keeper.common.units import ChainId, ceil_div
 from keeper.contracts.records.escrow import FlowLeg
-from keeper.settings.network import SECONDS
+from keeper.settings.network import GENERATION_2
 from keeper.snapshot.decisions import Context
 
 Market = tuple[ChainId, bytes]
@@ -63,7 +63,7 @@ def traded_values(context: Context, legs: Iterable[FlowLeg]) -> dict[Market, int
 
 def _opens(context: Context, leg: FlowLeg) -> bool:
     """Return whether a leg opens a position; contracts of the first generation only close."""
-    return bool(leg.opens) and context.network.generation == SECONDS
+    return bool(leg.opens) and context.network.generation == GENERATION_2
 
 
 def _account(context: Context, leg: FlowLeg) -> bytes:

@@ -15,7 +15,7 @@ from keeper.common.legs import Leg, LegKind
 from keeper.common.plan import Step, StepKind
 from keeper.common.units import PPM, ChainId
 from keeper.contracts.port import Call
-from keeper.venues.aave_v3.rules import NEWEST, Rules
+from keeper.venues.aave_v3.rules import NEWEST_RULES, Rules
 from keeper.venues.tokens import balance_read, price_read
 
 BPS = 100
@@ -23,7 +23,7 @@ BPS = 100
 LIQUIDATION_CALL = type_hash(
     "LiquidationCall(address,address,address,uint256,uint256,address,bool)"
 )
-BORROW = type_hash("Borrow(address,address,address,uint256,uint8,uint256,uint16)")
+BORROW_TOPIC = type_hash("Borrow(address,address,address,uint256,uint8,uint256,uint16)")
 _RESERVE_DATA = ("uint256",) * 6 + ("uint40", "uint16") + ("address",) * 4 + ("uint128",) * 3
 """`getReserveData`, alike in every version: 0 configuration, 7 id, 8 aToken."""
 ACTIVE, PAUSED, FLASH_LOANS = 1 << 56, 1 << 60, 1 << 63
@@ -91,7 +91,7 @@ class AaveDeployment:
     data: bytes
     oracle: bytes
     reserves: tuple[AaveReserve, ...] = ()
-    rules: Rules = NEWEST
+    rules: Rules = NEWEST_RULES
 
     def reserve(self, asset: bytes) -> AaveReserve:
         """Return a reserve by its symbol.
@@ -385,7 +385,11 @@ def borrowers(logs: Iterable[Log]) -> tuple[bytes, ...]:
     """Return the borrowers of Borrow events, sorted."""
     return tuple(
         sorted(
-            {log.topics[2][12:] for log in logs if log.topics[:1] == (BORROW,) and log.topics[2:]}
+            {
+                log.topics[2][12:]
+                for log in logs
+                if log.topics[:1] == (BORROW_TOPIC,) and log.topics[2:]
+            }
         )
     )
 

@@ -4,10 +4,10 @@ from collections.abc import Iterable
 
 from keeper.chain.port import Log
 from keeper.common.hashing import type_hash
-from keeper.venues.aave_v3.calls import BORROW, LIQUIDATION_CALL
+from keeper.venues.aave_v3.calls import BORROW_TOPIC, LIQUIDATION_CALL
 
 _USER_TOPICS = {
-    BORROW: (2,),
+    BORROW_TOPIC: (2,),
     LIQUIDATION_CALL: (3,),
     type_hash("Supply(address,address,address,uint256,uint16)"): (2,),
     type_hash("Withdraw(address,address,address,uint256)"): (2,),

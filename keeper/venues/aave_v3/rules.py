@@ -37,7 +37,7 @@ class Rules:
     forbids_dust: bool = True
 
 
-NEWEST = Rules()
+NEWEST_RULES = Rules()
 
 
 def close_factor_ppm(health_ppm: int) -> int:

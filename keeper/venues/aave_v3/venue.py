@@ -68,7 +68,7 @@ class AaveVenue(IndexedVenue):
         shares_ppm: the minimum bonus for which aTokens are taken; None takes none.
     """
 
-    topics = (aave_v3.BORROW,)
+    topics = (aave_v3.BORROW_TOPIC,)
 
     def __init__(
         self,

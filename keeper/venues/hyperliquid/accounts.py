@@ -26,7 +26,7 @@ from keeper.venues.margin_account import ONE, ZERO, MarginAccount, MarginHolding
 from keeper.venues.underlyings import underlying_of
 
 CROSS, SPOT = "cross", "spot"
-STANDARD = ("disabled", "default")
+STANDARD_MODES = ("disabled", "default")
 UNIFIED, PORTFOLIO = "unifiedAccount", "portfolioMargin"
 
 
@@ -86,7 +86,7 @@ def _holding(position: Mapping[str, Any], markets: PerpMarkets) -> MarginHolding
 def margin_accounts(venue: str, user: UserState, markets: PerpMarkets) -> list[MarginAccount]:
     """Return the cross accounts, even empty ones, and the isolated positions of an address."""
     unsupported = ""
-    if user.mode not in (*STANDARD, UNIFIED):
+    if user.mode not in (*STANDARD_MODES, UNIFIED):
         unsupported = (
             f"the account mode {user.mode} is not supported; use the standard or unified mode"
         )

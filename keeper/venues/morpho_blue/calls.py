@@ -20,7 +20,7 @@ WAD = 10**18
 PRICE_SCALE = 10**36
 VIRTUAL_SHARES, VIRTUAL_ASSETS = 10**6, 1
 CURSOR, MAX_BONUS = 3 * 10**17, 115 * 10**16
-BORROW = type_hash("Borrow(bytes32,address,address,address,uint256,uint256)")
+BORROW_TOPIC = type_hash("Borrow(bytes32,address,address,address,uint256,uint256)")
 _PARAMS = ("address", "address", "address", "address", "uint256")
 _STATE = ("uint128",) * 6
 
@@ -85,7 +85,7 @@ def borrowers(logs: Iterable[Log]) -> frozenset[bytes]:
     return frozenset(
         log.topics[1] + log.topics[2][12:]
         for log in logs
-        if log.topics[:1] == (BORROW,) and len(log.topics) > 2
+        if log.topics[:1] == (BORROW_TOPIC,) and len(log.topics) > 2
     )
 
 

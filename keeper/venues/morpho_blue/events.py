@@ -4,13 +4,15 @@ from collections.abc import Iterable
 
 from keeper.chain.port import Log
 from keeper.common.hashing import type_hash
-from keeper.venues.morpho_blue.calls import BORROW
+from keeper.venues.morpho_blue.calls import BORROW_TOPIC
 
-LIQUIDATE = type_hash("Liquidate(bytes32,address,address,uint256,uint256,uint256,uint256,uint256)")
-SET_AUTHORIZATION = type_hash("SetAuthorization(address,address,address,bool)")
+LIQUIDATE_TOPIC = type_hash(
+    "Liquidate(bytes32,address,address,uint256,uint256,uint256,uint256,uint256)"
+)
+SET_AUTHORIZATION_TOPIC = type_hash("SetAuthorization(address,address,address,bool)")
 _USER_TOPIC = {
-    BORROW: 2,
-    LIQUIDATE: 3,
+    BORROW_TOPIC: 2,
+    LIQUIDATE_TOPIC: 3,
     type_hash("Repay(bytes32,address,address,uint256,uint256)"): 3,
     type_hash("SupplyCollateral(bytes32,address,address,uint256)"): 3,
     type_hash("WithdrawCollateral(bytes32,address,address,address,uint256)"): 2,
@@ -33,5 +35,5 @@ def authorizations(logs: Iterable[Log]) -> set[bytes]:
     return {
         log.topics[3][12:] + log.topics[2][12:]
         for log in logs
-        if len(log.topics) == 4 and log.topics[0] == SET_AUTHORIZATION
+        if len(log.topics) == 4 and log.topics[0] == SET_AUTHORIZATION_TOPIC
     }

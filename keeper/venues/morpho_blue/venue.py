@@ -90,8 +90,8 @@ class MorphoVenue(IndexedVenue):
         )
         self._contracts, self._routes = contracts, sales
         self.addresses = (contracts.blue,)
-        self._pre_topics = (events.SET_AUTHORIZATION,) if contracts.factory else ()
-        self.topics = (calls.BORROW, *self._pre_topics)
+        self._pre_topics = (events.SET_AUTHORIZATION_TOPIC,) if contracts.factory else ()
+        self.topics = (calls.BORROW_TOPIC, *self._pre_topics)
         self._borrowers: dict[bytes, _Borrower] = {}
         """By account id."""
         self._head: Header | None = None
@@ -137,7 +137,7 @@ class MorphoVenue(IndexedVenue):
         """Return the liquidations. Those in quarantined markets have no value."""
         found = []
         for log in logs:
-            if len(log.topics) == 4 and log.topics[0] == events.LIQUIDATE:
+            if len(log.topics) == 4 and log.topics[0] == events.LIQUIDATE_TOPIC:
                 market, repaid, bonus = self._table.markets.get(log.topics[1]), 0, 0
                 if market is not None and not market.problem:
                     amount = min(int.from_bytes(log.data[:32]), MAX_AMOUNT)

@@ -13,7 +13,7 @@ from typing import Any, Protocol
 from keeper.venues.block_reader import BlockReader
 from keeper.venues.uniswap_v3 import Dex
 
-GROUP = "keeper.sale_routes"
+ENTRY_POINT_GROUP = "keeper.sale_routes"
 
 
 @dataclass(frozen=True, slots=True)

@@ -4,7 +4,7 @@ from collections.abc import Mapping
 from importlib.metadata import entry_points
 from typing import Any
 
-from keeper.venues.routes.port import GROUP, RouteSource, SourceFactory
+from keeper.venues.routes.port import ENTRY_POINT_GROUP, RouteSource, SourceFactory
 from keeper.venues.routes.zerox import ZeroExSource
 from keeper.venues.uniswap_v3 import Dex
 
@@ -25,11 +25,11 @@ def sources_of(dex: Dex, table: Any) -> dict[str, RouteSource]:
 def _factory(name: str) -> SourceFactory:
     if name in BUILT_IN:
         return BUILT_IN[name]
-    for entry in entry_points(group=GROUP, name=name):
+    for entry in entry_points(group=ENTRY_POINT_GROUP, name=name):
         try:
             factory: SourceFactory = entry.load()
         except Exception as error:
             raise ValueError(f"the package of route {name!r} cannot be loaded: {error}") from error
         return factory
-    known = sorted({*BUILT_IN, *(entry.name for entry in entry_points(group=GROUP))})
+    known = sorted({*BUILT_IN, *(entry.name for entry in entry_points(group=ENTRY_POINT_GROUP))})
     raise ValueError(f"route {name!r} is unknown; choose from {', '.join(known)}")

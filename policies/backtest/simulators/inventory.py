@@ -37,7 +37,7 @@ LANES = (
 
 
 @dataclass(slots=True)
-class _Offered:
+class _OfferedOrder:
     """An order, and when a rival delivers it."""
 
     order: Order
@@ -62,7 +62,7 @@ class InventorySimulator:
         self._coming: list[tuple[int, int, int, bool]] = []
         """(when, where, how much, whether this keeper sent it itself)."""
         self._own = {CHAIN: 0, OTHER: 0}
-        self._orders: dict[bytes, _Offered] = {}
+        self._orders: dict[bytes, _OfferedOrder] = {}
         self._prices = {price.market: price.price for price in start.prices}
         self._now, self._number = start.now_ms, start.view
         self._place = MarketScore()
@@ -153,7 +153,7 @@ class InventorySimulator:
             name, OTHER, CHAIN, b"\x0c" * 20, USDC, Wide(asked + more), USDC, Wide(asked),
             self._now + 600_000,
         )  # fmt: skip
-        self._orders[name] = _Offered(order, self._now + self._rng.randrange(5_000, 300_000))
+        self._orders[name] = _OfferedOrder(order, self._now + self._rng.randrange(5_000, 300_000))
         self.score.tasks += 1
         self._place.tasks += 1
         self._place.possible += more

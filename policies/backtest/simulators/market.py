@@ -67,7 +67,7 @@ def _health(equity: Ints, need: Ints, debt: Ints) -> list[int]:
 
 
 @dataclass(frozen=True, slots=True)
-class Settled:
+class ExecutionResult:
     """The result of one execution. `profit` is after slippage and gas, before the auction price."""
 
     profit: int
@@ -313,7 +313,7 @@ class MarketSimulator:
                 return ceil_div(task.gas_units * gas.price_wei * gas.coin_price, 10**20)
         return 0
 
-    def settle(self, task: Task, size: int) -> Settled | None:
+    def settle(self, task: Task, size: int) -> ExecutionResult | None:
         """Execute a close at the current prices; None when the account has healed."""
         index = self._index[task.account]
         holder = self.holders[index]
@@ -329,7 +329,7 @@ class MarketSimulator:
         act = self._close if kind == PERP else self._seize
         gross = act(holder, task, leg, size)
         if gross is None:
-            return Settled(-self.gas_cost(task), 0, healed=False, reverted=True)
+            return ExecutionResult(-self.gas_cost(task), 0, healed=False, reverted=True)
         self._sync_account(index)
         after = self.margin(holder)
         healed = after.equity >= after.requirement
@@ -337,7 +337,7 @@ class MarketSimulator:
             holder.tasks.clear()
         price, decimals = self.prices[task.market], self.decimals[task.market]
         volume = sizing.value_floor(size, price, decimals)
-        return Settled(gross - self.gas_cost(task), volume, healed)
+        return ExecutionResult(gross - self.gas_cost(task), volume, healed)
 
     def reduce(self, account: bytes, venue: bytes, market: bytes, size: int, cost_ppm: int) -> int:
         """Close part of a perp for its owner, at a cost; return its µUSD, 0 where there is none."""

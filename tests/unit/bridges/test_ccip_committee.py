@@ -17,7 +17,7 @@ from keeper.bridges.port import BridgeCall, Crossing
 from keeper.bridges.relayer import BridgeRelayer
 from keeper.chain.port import BlockRef, Header, Level, Log
 from keeper.common.abi import decode_output
-from keeper.common.ecdsa import ORDER, sign
+from keeper.common.ecdsa import CURVE_ORDER, sign
 from keeper.common.errors import RemoteFault
 from keeper.common.hashing import keccak
 from keeper.common.reasons import Reason
@@ -70,7 +70,7 @@ def test_the_threshold_makes_it_ready_with_signatures_by_rising_address() -> Non
     for place, key in enumerate((ORDERED[0], ORDERED[1], ORDERED[3])):
         part = proof[6 + 64 * place : 70 + 64 * place]
         mine = sign(key, digest)
-        flipped = (ORDER - int.from_bytes(mine[32:64], "big")).to_bytes(32, "big")
+        flipped = (CURVE_ORDER - int.from_bytes(mine[32:64], "big")).to_bytes(32, "big")
         assert part == (mine[:64] if mine[64] == 27 else mine[:32] + flipped)
     assert {turn for key in KEYS for turn in [_turn(key, raw)]} == {0, 1, 2, 3}
 
@@ -100,7 +100,7 @@ def test_frames_that_are_not_believed() -> None:
     name, one = keccak(raw), signer(KEYS[0])
     one.read([sent_log(raw)], [])
     good = frame_of(KEYS[1], name)
-    high = ORDER - int.from_bytes(good[72:104], "big")
+    high = CURVE_ORDER - int.from_bytes(good[72:104], "big")
     for frame, why in (
         (b"", Reason.MALFORMED),
         (good + b"\0", Reason.MALFORMED),

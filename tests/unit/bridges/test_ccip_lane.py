@@ -7,9 +7,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from keeper.bridges.ccip.calls import STATE_CHANGED
+from keeper.bridges.ccip.calls import STATE_CHANGED_TOPIC
 from keeper.bridges.ccip.config_checks import LOCKING_POOL, CcipEnd, VerifierCommittee
-from keeper.bridges.ccip.lane import PAID_OUT, Ccip
+from keeper.bridges.ccip.lane import RELEASED_OR_MINTED_TOPIC, Ccip
 from keeper.bridges.port import UNBOUNDED, Crossing, LaneTerms, Stage, build_lane
 from keeper.chain.port import Log
 from keeper.common.abi import decode_output, word
@@ -260,9 +260,9 @@ def arrived(state: int = 2, amount: int = 1_234, recipient: bytes = RECIPIENT) -
     paid = b"".join(map(word, (THERE.token, THERE.off_ramp, recipient)))
     number = (4).to_bytes(32, "big")
     return [
-        log(THERE.pool, (PAID_OUT, origin), paid + amount.to_bytes(32, "big")),
+        log(THERE.pool, (RELEASED_OR_MINTED_TOPIC, origin), paid + amount.to_bytes(32, "big")),
         log(
-            THERE.off_ramp, (STATE_CHANGED, origin, number, LANE_TRANSFER.id),
+            THERE.off_ramp, (STATE_CHANGED_TOPIC, origin, number, LANE_TRANSFER.id),
             told("uint8 bytes", state, b""),
         ),
     ]  # fmt: skip
@@ -280,12 +280,12 @@ def test_a_delivery_is_proven_by_the_ramp_and_the_pool_in_one_transaction() -> N
         arrived(recipient=b"\x56" * 20),
         [replace(pool, transaction=b"\2"), ramp],
         [replace(pool, address=THERE.token), ramp],
-        [replace(pool, topics=(PAID_OUT, word(b"\7"))), ramp],
+        [replace(pool, topics=(RELEASED_OR_MINTED_TOPIC, word(b"\7"))), ramp],
         [replace(pool, data=pool.data + b"\0"), ramp],
         [pool, replace(ramp, address=THERE.router)],
         [pool, replace(ramp, topics=(*ramp.topics[:3], keccak(b"x")))],
-        [pool, replace(ramp, topics=(STATE_CHANGED, word(b"\7"), *ramp.topics[2:]))],
-        [pool, replace(ramp, topics=(STATE_CHANGED, origin))],
+        [pool, replace(ramp, topics=(STATE_CHANGED_TOPIC, word(b"\7"), *ramp.topics[2:]))],
+        [pool, replace(ramp, topics=(STATE_CHANGED_TOPIC, origin))],
         [pool, replace(ramp, data=b"")],
     ):  # fmt: skip
         assert LANE.delivery(LANE_TRANSFER, logs) is None

@@ -10,8 +10,8 @@ import pytest
 
 from keeper.bridges.limits import (
     MAX_SHIPMENTS_PER_WINDOW,
+    ApprovedShipment,
     AssetPrice,
-    Permit,
     QuotedLane,
     RoutingState,
     max_sendable,
@@ -25,7 +25,7 @@ from keeper.common.hashing import keccak
 from keeper.common.plan import Step, StepKind
 from keeper.common.units import ChainId
 from keeper.settings import config, template
-from keeper.settings.sections import KINDS, RoutingLimits
+from keeper.settings.sections import POLICY_KINDS, RoutingLimits
 from policies.routing import RoutingConfig
 from tests.support.warp_chains import AWAY, ENDS, HOME, USDC, WarpEnv
 
@@ -64,20 +64,20 @@ def step(**changes: Any) -> Step:
     return Step("move", HOME, StepKind.BRIDGE, VENUE, tuple(sorted(given.items())))
 
 
-def ask(given: RoutingState, *steps: Step, ttl_ms: int = 60_000) -> Permit | str:
+def ask(given: RoutingState, *steps: Step, ttl_ms: int = 60_000) -> ApprovedShipment | str:
     return permit(given, b"task", steps or (step(),), ttl_ms, "because")
 
 
 def test_what_is_within_all_limits_is_sent() -> None:
     found = ask(board())
-    assert isinstance(found, Permit)
+    assert isinstance(found, ApprovedShipment)
     one = found.shipment
     assert (one.amount, one.quoted_out, one.value) == (900 * USD, 900 * USD, 900 * USD)
     assert (one.state, one.first_block, one.verifier) == (ShipmentState.WANTED, 4, ROUTE.verifier)
     assert [send.to for send in found.sends] == [ENDS[HOME].token, VENUE]
     assert found.sends[-1].value == 7
     again = ask(board(shipments=(replace(one, state=ShipmentState.ARRIVED),)))
-    assert isinstance(again, Permit)
+    assert isinstance(again, ApprovedShipment)
     assert again.shipment.id != one.id, "every one has an id of its own"
 
 
@@ -171,24 +171,24 @@ def test_what_is_shown_of_a_lane_is_what_may_go_over_it() -> None:
     ):
         most = max_sendable(given, given.quotes[VENUE, OUT])
         rich = replace(given, available={(HOME, USDC): 10**12, (AWAY, USDC): 0})
-        assert not isinstance(ask(rich, step(amount=most + 1, least_out=1)), Permit)
+        assert not isinstance(ask(rich, step(amount=most + 1, least_out=1)), ApprovedShipment)
         fits = ask(rich, step(amount=most, least_out=1))
-        assert isinstance(fits, Permit) is (most > 0), fits
+        assert isinstance(fits, ApprovedShipment) is (most > 0), fits
 
 
 def test_limits_end_where_they_should() -> None:
     old = [shipment(at, state=ShipmentState.ARRIVED, decided_ms=NOW - 3_600_000) for at in range(9)]
-    assert isinstance(ask(board(shipments=old)), Permit), "before the window"
+    assert isinstance(ask(board(shipments=old)), ApprovedShipment), "before the window"
     other = shipment(value=10**12, verifier=keccak(b"others"), decided_ms=0)
-    assert isinstance(ask(board(shipments=[other])), Permit), "behind another verifier"
+    assert isinstance(ask(board(shipments=[other])), ApprovedShipment), "behind another verifier"
     dropped = shipment(value=10**12, state=ShipmentState.DROPPED, ended_ms=NOW - BACKOFF_MS)
-    assert isinstance(ask(board(shipments=[dropped])), Permit), "it never left"
+    assert isinstance(ask(board(shipments=[dropped])), ApprovedShipment), "it never left"
     assert isinstance(ask(board(), ttl_ms=59_999), str), "the policy's own deadline"
     assert isinstance(permit(board(), b"x" * 65, (step(),), 60_000, ""), str)
     twice = [replace(dropped, id=bytes([at]) * 32) for at in range(2)]
     assert "next in 15000 ms" in str(ask(board(shipments=twice))), "ever longer"
     back = [*twice, shipment(3, 0, state=ShipmentState.ARRIVED)]
-    assert isinstance(ask(board(shipments=back)), Permit), "until one gets through"
+    assert isinstance(ask(board(shipments=back)), ApprovedShipment), "until one gets through"
 
 
 def test_limits_are_read_and_checked(tmp_path: Path) -> None:
@@ -217,5 +217,5 @@ def test_the_pages_section_is_what_a_node_reads() -> None:
     (section,) = [row for row in found if "routing" in row]
     assert section["routing"].keys() == set(RoutingLimits.__struct_fields__)
     assert RoutingLimits(**section["routing"]) == RoutingLimits()
-    assert set(section["policies"]) == set(section["policy"]) <= set(KINDS)
+    assert set(section["policies"]) == set(section["policy"]) <= set(POLICY_KINDS)
     RoutingConfig(**section["policy"]["routing"])

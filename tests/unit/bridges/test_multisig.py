@@ -9,7 +9,7 @@ import trio
 from coincurve import PrivateKey
 from eth_abi.abi import encode
 
-from keeper.bridges.hyperlane.lane import DISPATCH, INSERTED, Hyperlane, HyperlaneEnd
+from keeper.bridges.hyperlane.lane import DISPATCH_TOPIC, INSERTED_TOPIC, Hyperlane, HyperlaneEnd
 from keeper.bridges.hyperlane.multisig import MAX_EARLY, MAX_WAITING, MessageTree, Validator
 from keeper.bridges.message import HyperlaneMessage
 from keeper.bridges.origins import origins_of
@@ -25,7 +25,7 @@ from keeper.bridges.port import (
 from keeper.bridges.relayer import BridgeRelayer
 from keeper.chain.port import BlockRef, Header, Level, Log
 from keeper.common.abi import word
-from keeper.common.ecdsa import ORDER, sign, signer_of
+from keeper.common.ecdsa import CURVE_ORDER, sign, signer_of
 from keeper.common.errors import RemoteFault
 from keeper.common.hashing import keccak
 from keeper.common.plan import Step, StepKind
@@ -138,7 +138,7 @@ def test_signatures_have_one_form() -> None:
     digest = keccak(b"digest")
     good = sign(KEYS[0], digest)
     assert signer_of(digest, good) == VALIDATORS[0]
-    s = ORDER - int.from_bytes(good[32:64], "big")
+    s = CURVE_ORDER - int.from_bytes(good[32:64], "big")
     twin = good[:32] + s.to_bytes(32, "big") + bytes([55 - good[64]])
     assert signer_of(digest, twin) is None
     for bad in (b"", good[:64], bytes(64) + b"\x1b", good[:64] + b"\0"):
@@ -261,8 +261,8 @@ def logs_of(count: int) -> list[Log]:
     for nonce in range(count):
         raw = encode(["bytes"], [message(nonce).encode()])
         leaf = encode(["bytes32", "uint32"], [message(nonce).id, nonce])
-        found.append(Log(ref, 2 * nonce, b"t", BOX, (DISPATCH,), raw))
-        found.append(Log(ref, 2 * nonce + 1, b"t", HOOK, (INSERTED,), leaf))
+        found.append(Log(ref, 2 * nonce, b"t", BOX, (DISPATCH_TOPIC,), raw))
+        found.append(Log(ref, 2 * nonce + 1, b"t", HOOK, (INSERTED_TOPIC,), leaf))
     return found
 
 
@@ -338,8 +338,10 @@ async def test_one_dead_destination_does_not_stop_the_others() -> None:
     for index, one in enumerate((away, further)):
         tree.insert(one.id)
         leaf = encode(["bytes32", "uint32"], [one.id, index])
-        logs.append(Log(ref, 2 * index, b"t", BOX, (DISPATCH,), encode(["bytes"], [one.encode()])))
-        logs.append(Log(ref, 2 * index + 1, b"t", HOOK, (INSERTED,), leaf))
+        logs.append(
+            Log(ref, 2 * index, b"t", BOX, (DISPATCH_TOPIC,), encode(["bytes"], [one.encode()]))
+        )
+        logs.append(Log(ref, 2 * index + 1, b"t", HOOK, (INSERTED_TOPIC,), leaf))
 
     class Dead(DishonestChain):
         async def head(self, level: Level = Level.UNSAFE) -> Header:

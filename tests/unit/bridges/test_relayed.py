@@ -7,7 +7,7 @@ import pytest
 from eth_abi.abi import decode, encode
 
 from keeper.bridges.across.lane import DEPOSITED, Across
-from keeper.bridges.cctp.lane import SENT, Cctp
+from keeper.bridges.cctp.lane import MESSAGE_SENT_TOPIC, Cctp
 from keeper.bridges.cctp.message import decode as burn_of
 from keeper.bridges.port import AttestedBridge, CallingBridge, Crossing, LaneTerms, Stage
 from keeper.bridges.settings import bridges_of
@@ -90,7 +90,9 @@ def burnt(amount: int = 1000, recipient: bytes = ME, **changes: bytes) -> bytes:
 
 def logged(raw: bytes, position: int = 0) -> Log:
     where = bytes.fromhex(at(2)[2:])
-    return Log(BLOCK, position, b"\x99" * 32, where, (SENT,), encode(["bytes"], [raw]))
+    return Log(
+        BLOCK, position, b"\x99" * 32, where, (MESSAGE_SENT_TOPIC,), encode(["bytes"], [raw])
+    )
 
 
 def test_a_burn_is_found_proven_and_delivered() -> None:

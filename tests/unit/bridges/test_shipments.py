@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 
-from keeper.bridges.hyperlane.lane import DISPATCH
+from keeper.bridges.hyperlane.lane import DISPATCH_TOPIC
 from keeper.bridges.message import HyperlaneMessage
 from keeper.bridges.port import REFUND_S, Crossing, LaneTerms, Stage, Transfer
 from keeper.bridges.shipment_store import KEPT, ShipmentStore
@@ -192,7 +192,9 @@ def _receipt(*bodies: tuple[bytes, int, bytes], good: bool = True) -> Receipt:
         data = (32).to_bytes(32, "big") + len(raw).to_bytes(32, "big") + raw
         data += bytes(-len(raw) % 32)
         logs.append(
-            Log(at, nonce, b"t", ENDS[HOME].mailbox, (DISPATCH, word(ENDS[HOME].router)), data)
+            Log(
+                at, nonce, b"t", ENDS[HOME].mailbox, (DISPATCH_TOPIC, word(ENDS[HOME].router)), data
+            )
         )
     return Receipt(b"t", at, good, 1, Wei(1), tuple(logs))
 

@@ -14,7 +14,7 @@ from keeper.chain import rpc
 from keeper.chain.evm import codec
 from keeper.chain.evm.client import EvmChain
 from keeper.chain.evm.mpt import EMPTY_ROOT
-from keeper.chain.finality import Anchored, DepthFinality, Tag
+from keeper.chain.finality import DepthFinality, LightClientFinality, Tag
 from keeper.chain.port import Call, ChainEvent, Fees, Level
 from keeper.chain.rpc import Request, RpcError, endpoint_down
 from keeper.chain.tracker import NeedsParent, Tracker
@@ -455,7 +455,7 @@ async def test_what_a_light_client_proved_is_asked_of_nobody() -> None:
     final = codec.header(CHAIN, BLOCK)
     proven = [final]
     nobody = Scripted("nobody", {})
-    chain = chain_of(nobody, finality=Anchored(lambda: proven[-1] if proven else None))
+    chain = chain_of(nobody, finality=LightClientFinality(lambda: proven[-1] if proven else None))
     assert await chain.head(Level.FINAL) == final
     proven.clear()
     with pytest.raises(RemoteFault) as caught:

@@ -10,7 +10,7 @@ from keeper.cli import committee
 from keeper.common.errors import KeyFileError
 from keeper.common.units import ChainId
 from keeper.settings import config, home
-from p2p.frost.keyfile import QUICK
+from p2p.frost.keyfile import TEST_KDF_COST
 from tests.support.frost_ceremony import Ceremonies
 
 NAMES = ("share-1.key", "recovery-1.bin", "group-1.bin")
@@ -29,7 +29,9 @@ def test_a_share_is_restored_with_its_public_files(
     monkeypatch.setenv("KEEPER_PASSWORD", "word")
     folder, given = tmp_path / "home", tmp_path / "given.bin"
     urls = {ChainId(1): ("http://127.0.0.1:1",)}
-    made = home.make(folder, None, urls, "word", mode="off", p2p_port=None, http_port=1, work=QUICK)
+    made = home.make(
+        folder, None, urls, "word", mode="off", p2p_port=None, http_port=1, work=TEST_KDF_COST
+    )
     net = Ceremonies(2, 3).run()
     member = replace(made, identity=net.seeds[0].reveal())
     monkeypatch.setattr(committee, "_opened", lambda _: (config.load(folder), member))

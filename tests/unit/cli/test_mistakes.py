@@ -24,7 +24,7 @@ from keeper.common.errors import ConfigError, LocalError, UnreachableError
 from keeper.common.units import ChainId, symbol
 from keeper.settings import config
 from keeper.settings import home as home_folder
-from p2p.frost.keyfile import QUICK
+from p2p.frost.keyfile import TEST_KDF_COST
 from tests.support.clearing_model import NETWORK
 
 URL = "http://127.0.0.1:1/key-of-a-provider"
@@ -41,7 +41,14 @@ def home(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     endpoints = {chain.id: (URL,) for chain in NETWORK.chains}
     file, home = tmp_path / "network.json", tmp_path / "home"
     home_folder.make(
-        home, file, endpoints, "word", mode="shadow", p2p_port=4001, http_port=9640, work=QUICK
+        home,
+        file,
+        endpoints,
+        "word",
+        mode="shadow",
+        p2p_port=4001,
+        http_port=9640,
+        work=TEST_KDF_COST,
     )
     return home
 
@@ -85,7 +92,7 @@ def test_files_that_may_hold_a_provider_key_are_private(home: Path, tmp_path: Pa
         mode="off",
         p2p_port=None,
         http_port=1,
-        work=QUICK,
+        work=TEST_KDF_COST,
     )
     (alone / "keeper.toml").chmod(0o640)
     endpoints = {chain.id: (URL,) for chain in NETWORK.chains}

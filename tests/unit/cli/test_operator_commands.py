@@ -120,7 +120,7 @@ def test_a_password_is_the_same_however_it_is_given(
     monkeypatch.setenv("KEEPER_PASSWORD", "open sesame\r\n")
     assert config.password_given(None) == "open sesame"
     monkeypatch.setenv("CREDENTIALS_DIRECTORY", str(tmp_path))
-    (tmp_path / config.CREDENTIAL).write_text("from systemd\n")
+    (tmp_path / config.SYSTEMD_CREDENTIAL).write_text("from systemd\n")
     assert config.password_given(None) == "from systemd"
 
 

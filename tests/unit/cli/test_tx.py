@@ -17,7 +17,7 @@ from keeper.settings import config, template
 from keeper.transactions.fees import FeeOffer
 from keeper.transactions.ledger import (
     Attempt,
-    Planned,
+    NewTask,
     SignedTransaction,
     StateChange,
     TransactionLedger,
@@ -57,7 +57,7 @@ def run(tmp_path: Path) -> Run:
     receipt = Receipt(
         attempt.hash, BlockRef(CHAIN, BlockNumber(6), b"\xbb" * 32), True, 21_000, Wei(10**9), ()
     )
-    ledger.apply([Planned(plan(n)) for n in (1, 2, 3)], 1_700_000_000)
+    ledger.apply([NewTask(plan(n)) for n in (1, 2, 3)], 1_700_000_000)
     ledger.apply(
         [
             SignedTransaction(key(1), bytes(20), 0, attempt),

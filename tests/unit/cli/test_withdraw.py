@@ -5,7 +5,7 @@ from typer.testing import CliRunner
 
 from keeper.cli.main import app
 from keeper.cli.wallet import withdraw
-from keeper.cli.wallet.holdings import ACCOUNTS, AccountBalances, WalletToken
+from keeper.cli.wallet.holdings import ROLE_BY_ACCOUNT_NAME, AccountBalances, WalletToken
 from keeper.settings import keys
 from keeper.transactions.accounts import account_of
 
@@ -25,7 +25,7 @@ def test_the_guards_own_address_is_named_as_the_cause(tmp_path, monkeypatch, opt
     env = {"KEEPER_HOME": str(tmp_path / "home"), "KEEPER_PASSWORD": "secret"}
     init = ["init", "--standalone", "--quick-keys", "--rpc=base=http://127.0.0.1:1"]
     assert CliRunner().invoke(app, init, env=env).exit_code == 0
-    guard = account_of(keys.load(tmp_path / "home/keys", "secret"), ACCOUNTS["guard"])
+    guard = account_of(keys.load(tmp_path / "home/keys", "secret"), ROLE_BY_ACCOUNT_NAME["guard"])
 
     def only_the_guard_has_funds(_, accounts, *__):
         return [AccountBalances(name, at, 8453, int(at == guard)) for name, at in accounts.items()]

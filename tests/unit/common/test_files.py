@@ -24,7 +24,7 @@ from keeper.common.units import symbol
 from keeper.devnet import network_plan
 from keeper.route.files import read_graph
 from keeper.settings import config, network
-from p2p.frost.keyfile import QUICK, decrypt, encrypt
+from p2p.frost.keyfile import TEST_KDF_COST, decrypt, encrypt
 from policies.sandbox.discovery import read_settings
 
 
@@ -169,7 +169,9 @@ def test_a_password_is_the_first_line_without_bom_or_whitespace(tmp_path: Path) 
 
 
 def test_keys_encrypted_with_a_bom_in_the_password_decrypt_without_it() -> None:
-    sealed = encrypt(b"plain", codecs.BOM_UTF8 + b"devnet", b"tag", secrets.token_bytes, QUICK)
+    sealed = encrypt(
+        b"plain", codecs.BOM_UTF8 + b"devnet", b"tag", secrets.token_bytes, TEST_KDF_COST
+    )
     assert decrypt(sealed, b"devnet") == (b"plain", b"tag")
     with pytest.raises(KeyFileError, match="passphrase is wrong"):
         decrypt(sealed, b"other")

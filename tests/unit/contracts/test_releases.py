@@ -3,7 +3,7 @@
 import pytest
 
 from keeper.contracts import artifact
-from keeper.contracts.releases import CURRENT, defects, describe, release_of, sample_code
+from keeper.contracts.releases import CURRENT_VERSION, defects, describe, release_of, sample_code
 from tests.support.released_contracts import released_code
 
 
@@ -12,12 +12,12 @@ from tests.support.released_contracts import released_code
 def test_released_contracts_are_recognised(name, version):
     code = released_code(name, version)
     same_as_now = code == sample_code(artifact(name).bytecode)
-    assert release_of(name, code) == (CURRENT if same_as_now else version)
+    assert release_of(name, code) == (CURRENT_VERSION if same_as_now else version)
 
 
 def test_immutables_do_not_matter_but_every_byte_of_code_does():
     code = sample_code(artifact("Vault").bytecode)
-    assert release_of("Vault", code[:-1] + b"\1") == CURRENT
+    assert release_of("Vault", code[:-1] + b"\1") == CURRENT_VERSION
     for at in (0, len(code) // 2, len(code) - 400):
         assert release_of("Vault", code[:at] + bytes([code[at] ^ 1]) + code[at + 1 :]) is None
     assert release_of("Vault", code + b"\0") is None
@@ -27,6 +27,6 @@ def test_immutables_do_not_matter_but_every_byte_of_code_does():
 
 
 def test_the_description_states_whether_real_money_is_at_risk():
-    assert defects({"Vault": CURRENT, "Bonds": CURRENT}) == []
+    assert defects({"Vault": CURRENT_VERSION, "Bonds": CURRENT_VERSION}) == []
     assert "must not hold real money" in describe(defects({"Bonds": 2}))
     assert "no known defect that loses funds" in describe(defects({"Awards": 2}))

@@ -6,7 +6,7 @@ from eth_abi.exceptions import DecodingError
 from hypothesis import given
 from hypothesis import strategies as st
 
-from keeper.chain.index.table import EMPTY, IndexedLog, Table
+from keeper.chain.index.table import EMPTY_TABLE, IndexedLog, Table
 from keeper.common.hashing import type_hash
 from keeper.common.legs import LegKind
 from keeper.common.plan import Step, StepKind
@@ -35,7 +35,7 @@ def words(*numbers: int) -> bytes:
 
 def test_the_last_balance_wins_and_zero_is_no_leg() -> None:
     event = "Balance(bytes32,address,uint256)"
-    table = EMPTY.apply(
+    table = EMPTY_TABLE.apply(
         [
             log(A, "Vault", event, [ALICE, TOKEN], words(5)),
             log(A, "Vault", event, [ALICE, TOKEN], words(7)),
@@ -49,12 +49,12 @@ def test_the_last_balance_wins_and_zero_is_no_leg() -> None:
 
 def test_unlisted_tokens_are_ignored() -> None:
     other = log(A, "Vault", "Balance(bytes32,address,uint256)", [ALICE, b"\x09" * 20], words(5))
-    assert vault.legs(SPEC_A, EMPTY.apply([other])) == {}
+    assert vault.legs(SPEC_A, EMPTY_TABLE.apply([other])) == {}
 
 
 def test_negative_numbers_are_twos_complement() -> None:
     event = "Position(bytes32,bytes32,int256,int256,int256)"
-    table = EMPTY.apply([log(B, "Perps", event, [ALICE, ETH], words(-3, 4, -5))])
+    table = EMPTY_TABLE.apply([log(B, "Perps", event, [ALICE, ETH], words(-3, 4, -5))])
     (leg,) = perps.legs(SPEC_B, table)[ALICE]
     assert (leg.size, leg.quote, leg.funding, leg.kind) == (-3, 4, -5, LegKind.PERP)
 
@@ -62,15 +62,15 @@ def test_negative_numbers_are_twos_complement() -> None:
 @pytest.mark.parametrize("cut", [0, 31, 95])
 def test_short_data_reads_as_absent(cut: int) -> None:
     event = "Position(bytes32,bytes32,int256,int256,int256)"
-    short = EMPTY.apply([log(B, "Perps", event, [ALICE, ETH], words(1, 2, 3)[:cut])])
+    short = EMPTY_TABLE.apply([log(B, "Perps", event, [ALICE, ETH], words(1, 2, 3)[:cut])])
     assert perps.legs(SPEC_B, short) == {}
     bond = log(A, "Bonds", "Bond(address,uint256,uint256,uint8)", [b"\1" * 20], words(1)[:cut])
-    assert bonds.bonds(SPEC_A, EMPTY.apply([bond])) == {}
+    assert bonds.bonds(SPEC_A, EMPTY_TABLE.apply([bond])) == {}
 
 
 def test_peers_and_unknown_statuses() -> None:
     keeper = b"\1" * 20
-    table = EMPTY.apply(
+    table = EMPTY_TABLE.apply(
         [
             log(A, "Bonds", "Peer(address,bytes)", [keeper], encode(["bytes"], [b"peer id"])),
             log(A, "Bonds", "Peer(address,bytes)", [b"\2" * 20], words(32, 10**9)),
@@ -85,7 +85,7 @@ def test_peers_and_unknown_statuses() -> None:
 def test_task_outcomes_are_decoded() -> None:
     task, keeper = b"\x21" * 32, b"\1" * 20
     executed = "Executed(bytes32,bytes32,address,uint256,bytes32,uint256,uint256,uint256)"
-    table = EMPTY.apply(
+    table = EMPTY_TABLE.apply(
         [
             log(B, "Awards", executed, [task, ALICE, keeper], words(1, 0, 30, 40, 7)),
             log(B, "Awards", "NoShow(bytes32,address,uint256)", [task, keeper], words(50)),
@@ -122,7 +122,7 @@ def queued() -> IndexedLog:
 
 
 def tables(*logs: IndexedLog) -> dict[ChainId, Table]:
-    return {A: EMPTY.apply(logs), B: EMPTY.apply([realised(-30)])}
+    return {A: EMPTY_TABLE.apply(logs), B: EMPTY_TABLE.apply([realised(-30)])}
 
 
 def test_pending_changes_nothing_until_used_then_settles_once() -> None:
@@ -143,7 +143,7 @@ def test_a_queued_transfer_counts_and_is_reversed_when_stopped() -> None:
     ledger = LossLedger(pending=(TRANSFER,))
     waiting = ledger.advance(tables(used(), queued()), {A: 50})
     assert (dict(waiting.settled)[KEY], len(waiting.queued)) == (-30, 1)
-    assert vault.totals(SPEC_A, EMPTY.apply([queued()])) == {TOKEN: 30}
+    assert vault.totals(SPEC_A, EMPTY_TABLE.apply([queued()])) == {TOKEN: 30}
     stop = log(A, "Vault", "Stopped(bytes32)", [LEAF])
     stopped = waiting.advance(tables(used(), queued(), stop), {A: 60})
     assert stopped == LossLedger()
@@ -156,11 +156,11 @@ def test_a_queued_transfer_counts_and_is_reversed_when_stopped() -> None:
 
 def test_unsettled_is_a_leg_until_it_is_cleared() -> None:
     market = log(B, "Perps", "Funding(bytes32,int256)", [ETH], words(0))
-    before = {B: EMPTY.apply([realised(-30), market])}
+    before = {B: EMPTY_TABLE.apply([realised(-30), market])}
     (leg,) = accounts(NETWORK, before)[ALICE]
     assert (leg.kind, leg.size, leg.quote, leg.market) == (LegKind.PERP, 0, -30, ETH)
     state = {"transfer": LossLedger(pending=(TRANSFER,)).encode()}
-    after = before | {A: EMPTY.apply([used()])}
+    after = before | {A: EMPTY_TABLE.apply([used()])}
     assert ALICE not in accounts(NETWORK, after, state)
     cleared = LossLedger(settled={KEY: -30})
     assert unsettled(SPEC_B, before[B], cleared) == {}

@@ -13,7 +13,7 @@ from keeper.common.units import PPM, symbol
 from keeper.guard.backtest import ModelLoan, replay
 from keeper.guard.formatting import USD
 from keeper.guard.rescue import GuardSettings, RescueMethod
-from keeper.guard.trigger import VOLATILE
+from keeper.guard.trigger import VOLATILE_RULE
 from policies.api import MarketView, Price
 from policies.data.sources import prices_in
 from policies.records.format import RecordWriter, Viewed
@@ -141,7 +141,7 @@ def test_what_a_message_asks_for_can_be_said(words: list[str], tmp_path: Path) -
 def test_an_unwind_assumes_a_threshold_of_83_percent_and_a_cost_of_35_basis_points():
     case, target = (
         ModelLoan(1_090_000, 0, 0, (5,), has_unwind_order=True),
-        VOLATILE.unwind_to_ppm / PPM,
+        VOLATILE_RULE.unwind_to_ppm / PPM,
     )
     outcomes = replay([case], GUARD_SETTINGS, [(at, 2_000 * 10**8) for at in range(20)])
     health = 1.089999  # the collateral is valued rounding down

@@ -13,7 +13,7 @@ from keeper.guard.rescue import reserve_id
 from keeper.guard.service import Guard
 from keeper.guard.venues import LendingVenues
 from keeper.transactions.fees import FeeOffer
-from keeper.transactions.ledger import Attempt, Planned, SignedTransaction, TransactionLedger
+from keeper.transactions.ledger import Attempt, NewTask, SignedTransaction, TransactionLedger
 from keeper.transactions.request import Mode, TaskState
 from tests.support.guard_memory import AWAY, KEEPER, USDC, GuardEnv, MemoryBridge, MemoryMarket, now
 
@@ -35,7 +35,7 @@ async def test_a_transfer_of_a_stopped_keeper_is_subtracted_once(autojump_clock,
         ledger = TransactionLedger(store)
         for nonce, (key, task) in enumerate(env.executor.tasks.items()):
             signed = SignedTransaction(key, KEEPER, nonce, Attempt(key, b"", FeeOffer(1, 1), 1, 1))
-            ledger.apply([Planned(task.intent), signed], int(now()))
+            ledger.apply([NewTask(task.intent), signed], int(now()))
         market, executor = MemoryMarket(env), ReadOnlyExecutor(ledger, env.chains)
         venues = LendingVenues(
             env.chains, lambda _: market, [MemoryBridge()], executor, KEEPER, env.store,

@@ -8,12 +8,12 @@ import pytest
 from keeper.common.units import PPM, ChainId
 from keeper.guard.formatting import NO_DEBT, USD
 from keeper.guard.history import Usage
-from keeper.guard.planner import CASH, PlannedAccount, Shortage, plan
+from keeper.guard.planner import ANY_OWN_FUNDS, PlannedAccount, Shortage, plan
 from keeper.guard.port import FundingSource
 from keeper.guard.position import Position, TokenPosition
 from keeper.guard.protection import ProtectionState, assess
 from keeper.guard.rescue import AUTO, GuardSettings, Rescue, RescueMethod
-from keeper.guard.trigger import CORRELATED, VOLATILE
+from keeper.guard.trigger import CORRELATED_RULE, VOLATILE_RULE
 
 REPAY, TRANSFER, UNWIND = RescueMethod
 DEBT = 10_000 * USD
@@ -100,9 +100,9 @@ def test_the_slowest_needed_source_sets_the_trigger(sources, here, levels):
 
 
 def test_a_floor_or_a_target_never_lowers_the_automatic_levels():
-    assert VOLATILE.bounds(GuardSettings(1_050_000, 1_100_000, 0), 0) == (1_120_000, 1_220_000)
-    assert VOLATILE.bounds(GuardSettings(1_300_000, AUTO, 0), 0) == (1_300_000, 1_400_000)
-    assert VOLATILE.bounds(GuardSettings(PPM, 1_500_000, 0), 0) == (1_120_000, 1_500_000)
+    assert VOLATILE_RULE.bounds(GuardSettings(1_050_000, 1_100_000, 0), 0) == (1_120_000, 1_220_000)
+    assert VOLATILE_RULE.bounds(GuardSettings(1_300_000, AUTO, 0), 0) == (1_300_000, 1_400_000)
+    assert VOLATILE_RULE.bounds(GuardSettings(PPM, 1_500_000, 0), 0) == (1_120_000, 1_500_000)
 
 
 def test_a_correlated_pair_is_left_alone_at_its_usual_health_factor():
@@ -114,8 +114,8 @@ def test_a_correlated_pair_is_left_alone_at_its_usual_health_factor():
     assert at(1_019_000).actions
     looped = loan(1_040_000, 950_000)
     dust, real = (TokenPosition(b"x", "X", 6, n * USD, 10**8, 600_000) for n in (1, 500))
-    assert replace(looped, collaterals=(*looped.collaterals, dust)).rule is CORRELATED
-    assert replace(looped, collaterals=(*looped.collaterals, real)).rule is VOLATILE
+    assert replace(looped, collaterals=(*looped.collaterals, dust)).rule is CORRELATED_RULE
+    assert replace(looped, collaterals=(*looped.collaterals, real)).rule is VOLATILE_RULE
 
 
 def test_short_funds_raise_the_lowest_health_factors_to_one_level():
@@ -123,7 +123,7 @@ def test_short_funds_raise_the_lowest_health_factors_to_one_level():
     accounts = [PlannedAccount(FLOOR, loan(health), [HERE]) for health in healths]
     low, middle, held, high = plan(accounts, {"here": 4_000 * USD})
     after = [
-        account.state.after(CASH, one.actions[0].amount) // 1_000
+        account.state.after(ANY_OWN_FUNDS, one.actions[0].amount) // 1_000
         for account, one in zip(accounts, (low, middle), strict=False)
     ]
     assert after == [1_369, 1_369], "the third account's share is held back for it"
@@ -147,7 +147,7 @@ def test_no_plan_exceeds_a_reserve_a_limit_or_a_target():
         for account, decision in zip(accounts, plan(accounts, dict(reserves)), strict=True):
             total = sum(action.amount for action in decision.actions)
             assert total <= account.settings.daily_limit - account.usage.spent
-            assert total <= account.state.needs(CASH, decision.target_ppm)
+            assert total <= account.state.needs(ANY_OWN_FUNDS, decision.target_ppm)
             for action in decision.actions:
                 reserves[action.source.reserve] -= action.amount
         assert min(reserves.values()) >= 0

@@ -21,7 +21,7 @@ from keeper.guard.position import Position, TokenPosition
 from keeper.guard.protection import Protection, ProtectionState
 from keeper.guard.rescue import GuardedAccount, GuardSettings, RescueMethod
 from keeper.guard.status import AccountStatus, status_row
-from keeper.transactions.ledger import Planned, TransactionLedger
+from keeper.transactions.ledger import NewTask, TransactionLedger
 from keeper.transactions.request import Intent, SenderRole
 from keeper.venues.margin_account import MarginAccount
 from tests.support.guard_memory import GuardEnv
@@ -72,11 +72,11 @@ def test_a_command_neither_creates_nor_writes_the_keepers_transaction_ledger(tmp
         assert inspection._ledger(config, stack).task(b"key") is None
         assert not config.store_file.exists()
         with closing(Store(config.store_file)) as store:
-            TransactionLedger(store).apply([Planned(intent)], 0)
+            TransactionLedger(store).apply([NewTask(intent)], 0)
         ledger = inspection._ledger(config, stack)
         assert ledger.task(b"key").intent == intent
         with pytest.raises(StoreError):
-            ledger.apply([Planned(replace(intent, key=b"other"))], 0)
+            ledger.apply([NewTask(replace(intent, key=b"other"))], 0)
 
 
 def test_the_portfolio_json_names_why_an_account_is_unsupported():

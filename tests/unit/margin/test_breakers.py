@@ -6,8 +6,8 @@ import pytest
 
 from keeper.common.units import BlockNumber, ChainId, symbol
 from keeper.margin.breaker import (
-    EVERYWHERE,
-    GRADES,
+    GLOBAL_SCOPE,
+    LEVELS_BY_RULE,
     WITH_HYSTERESIS,
     Board,
     BreakerLevel,
@@ -26,15 +26,15 @@ from keeper.margin.readings import (
     AgeReading,
     CascadeReading,
     ClockReading,
+    CurseLifted,
     ExposureReading,
     FinalityBroken,
-    Lifted,
     OracleReading,
     OutflowReading,
-    Paused,
     Reading,
+    ScopePaused,
+    ScopeUnpaused,
     Shortfall,
-    Unpaused,
 )
 from keeper.settings.parameters import Parameters
 from tests.support.token_bucket import NotTaken, TokenBucket
@@ -65,8 +65,8 @@ TRIPS: list[tuple[TripRule, Reading, bytes, str]] = [
     (TripRule.STATE_AGE, AgeReading(CHAIN, 601), HERE, "counts nothing"),
     (TripRule.CURSE, FinalityBroken(CHAIN, "block 7 was replaced"), HERE, "block 7"),
     (TripRule.NEGATIVE, negative(100), HERE, "until block or time 150"),
-    (TripRule.CASCADE, CascadeReading(1_000_001, 0, 10), EVERYWHERE, "multiplier is 100.00 %"),
-    (TripRule.CASCADE, CascadeReading(0, 10**9 + 1, 10**9), EVERYWHERE, "bad debt"),
+    (TripRule.CASCADE, CascadeReading(1_000_001, 0, 10), GLOBAL_SCOPE, "multiplier is 100.00 %"),
+    (TripRule.CASCADE, CascadeReading(0, 10**9 + 1, 10**9), GLOBAL_SCOPE, "bad debt"),
     (
         TripRule.OUTFLOW,
         OutflowReading(VAULT_USDC, 10**12, 699_999_999_999, 2_000),
@@ -74,7 +74,7 @@ TRIPS: list[tuple[TripRule, Reading, bytes, str]] = [
         "left",
     ),
     (TripRule.EXPOSURE, ExposureReading((500, 0, 0, 500)), class_scope(3), "multisig"),
-    (TripRule.PAUSE, Paused(HERE), HERE, "paused"),
+    (TripRule.PAUSE, ScopePaused(HERE), HERE, "paused"),
 ]
 
 
@@ -93,7 +93,7 @@ def test_a_breaker_trips_and_stays_tripped(
     assert step(board, now=1_001) == board  # no new reading
     assert step(board, reading, now=1_900)[0].since == 1_000
     other = symbol("ELSEWHERE")
-    if scope != EVERYWHERE:
+    if scope != GLOBAL_SCOPE:
         assert allowed(board, RestrictedAction.WITHDRAW, [other])[0] == BreakerLevel.CLOSED
 
 
@@ -108,8 +108,8 @@ NOT_TRIPS: list[Reading] = [
     ExposureReading((850, 0, 0, 150)),
     ExposureReading((0, 0, 0, 0)),
     ClockReading(CHAIN, BlockNumber(5)),
-    Unpaused(HERE),
-    Lifted(HERE),
+    ScopeUnpaused(HERE),
+    CurseLifted(HERE),
 ]
 
 
@@ -123,8 +123,13 @@ RELEASES: list[tuple[Reading, list[Reading], Reading]] = [
     (AgeReading(CHAIN, 700), [AgeReading(CHAIN, 61)], AgeReading(CHAIN, 60)),
     (
         FinalityBroken(CHAIN, "x"),
-        [AgeReading(CHAIN, 1), ClockReading(CHAIN, BlockNumber(9)), Lifted(ETH), Unpaused(HERE)],
-        Lifted(HERE),
+        [
+            AgeReading(CHAIN, 1),
+            ClockReading(CHAIN, BlockNumber(9)),
+            CurseLifted(ETH),
+            ScopeUnpaused(HERE),
+        ],
+        CurseLifted(HERE),
     ),
     (
         negative(100),
@@ -171,18 +176,18 @@ def test_every_new_shortfall_extends_the_withdrawal_gate() -> None:
 
 
 def test_liquidations_wait_for_the_grace_after_a_pause() -> None:
-    board = step((), Paused(HERE), now=100)
+    board = step((), ScopePaused(HERE), now=100)
     assert allowed(board, RestrictedAction.OPEN, [HERE])[0] == BreakerLevel.STOP
     assert allowed(board, RestrictedAction.REDUCE, [HERE])[0] == BreakerLevel.CLOSED
-    board = step(board, Unpaused(HERE), now=200)
+    board = step(board, ScopeUnpaused(HERE), now=200)
     assert allowed(board, RestrictedAction.OPEN, [HERE])[0] == BreakerLevel.CLOSED
     level, whys = allowed(board, RestrictedAction.LIQUIDATE, [HERE])
     assert level == BreakerLevel.STOP
     assert "repaired" in whys[0]
-    assert step(board, Unpaused(HERE), now=300) == board  # a repeat does not extend it
+    assert step(board, ScopeUnpaused(HERE), now=300) == board  # a repeat does not extend it
     assert step(board, now=200 + LIMITS.grace_s - 1) == board
     assert step(board, now=200 + LIMITS.grace_s) == ()
-    assert step(step(board, Paused(HERE), now=250), now=10**9)  # a new pause never expires
+    assert step(step(board, ScopePaused(HERE), now=250), now=10**9)  # a new pause never expires
 
 
 def test_an_outflow_lapses_with_its_window() -> None:
@@ -201,7 +206,7 @@ def test_an_outflow_lapses_with_its_window() -> None:
 
 
 def test_the_strictest_level_applies_and_every_reason_is_reported() -> None:
-    board = step((), replace(GOOD, age_s=999), Paused(ETH), CascadeReading(2_000_000, 0, 1))
+    board = step((), replace(GOOD, age_s=999), ScopePaused(ETH), CascadeReading(2_000_000, 0, 1))
     level, whys = allowed(board, RestrictedAction.LIQUIDATE, [ETH])
     assert level == BreakerLevel.STOP
     assert len(whys) == 3
@@ -224,12 +229,12 @@ def test_changes_lists_only_the_levels_that_differ() -> None:
 
 
 def test_the_board_does_not_depend_on_the_order_of_unrelated_readings() -> None:
-    readings: list[Reading] = [Paused(HERE), replace(GOOD, age_s=999), negative(5)]
+    readings: list[Reading] = [ScopePaused(HERE), replace(GOOD, age_s=999), negative(5)]
     assert step((), *readings) == step((), *reversed(readings))
 
 
 def test_only_a_curse_stops_reductions() -> None:
-    for rule, grades in GRADES.items():
+    for rule, grades in LEVELS_BY_RULE.items():
         assert (RestrictedAction.REDUCE in dict(grades)) == (rule is TripRule.CURSE)
 
 
@@ -238,7 +243,7 @@ def test_every_rule_has_an_explanation() -> None:
         text = explain(rule)
         assert rule.value in text
         assert "Resets" in text
-    assert scope_text(EVERYWHERE) == "everywhere"
+    assert scope_text(GLOBAL_SCOPE) == "everywhere"
     assert scope_text(b"\xff" * 32) == "ff" * 32
 
 

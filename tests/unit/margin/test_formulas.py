@@ -19,7 +19,7 @@ from keeper.margin.liquidation import close_to_target
 from keeper.margin.marks import Marks
 from keeper.margin.portfolio import Scenarios
 from keeper.margin.stress import concentration
-from keeper.margin.tick import Screen
+from keeper.margin.tick import MarginScreen
 from keeper.margin.tree import Tree
 from keeper.settings.parameters import BridgeClass, ChainParameters
 from tests.support import margin_books
@@ -91,7 +91,7 @@ def test_screening_charges_concentration_from_the_first_unit_if_the_floor_is_the
     tight = rate._replace(maintenance_floor=rate.maintenance, initial_floor=rate.initial)
     parameters = margin_books.parameters()
     legs = [(0, 10**8, 0, rate.funding)]
-    usual, raised = (Screen([one], [1], parameters).sums(legs) for one in (rate, tight))
+    usual, raised = (MarginScreen([one], [1], parameters).sums(legs) for one in (rate, tight))
     assert raised[1] > usual[1]
     assert raised[2] > usual[2]
 

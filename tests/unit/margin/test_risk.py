@@ -23,7 +23,7 @@ from keeper.margin.batch import evaluate_book
 from keeper.margin.breaker import next_board
 from keeper.margin.marks import Marks
 from keeper.margin.plot import dollars, svg
-from keeper.margin.readings import Paused
+from keeper.margin.readings import ScopePaused
 from keeper.margin.report import Report, cascade_reading, export, report
 from keeper.node.monitoring.risk import AGE_TOLERANCE_S, is_same
 from keeper.settings.parameters import Parameters
@@ -160,7 +160,7 @@ def test_dollars_are_short(amount: int, text: str) -> None:
 
 def test_a_tick_round_trips_through_its_file(tmp_path: Path) -> None:
     one = tick(20)
-    board = next_board((), [Paused(ETH)], 7, PARAMETERS.breakers)
+    board = next_board((), [ScopePaused(ETH)], 7, PARAMETERS.breakers)
     raw = dump.dump(dump.TickFile(one.parameters, one.marks, one.book, board))
     again = dump.load(raw)
     assert again.board == board

@@ -18,7 +18,7 @@ from keeper.node.node import Node
 from keeper.settings import config, home, network
 from keeper.settings.network import NetworkSpec
 from keeper.settings.parameters import Parameters
-from p2p.frost.keyfile import QUICK
+from p2p.frost.keyfile import TEST_KDF_COST
 from p2p.types import Member
 from tests.support.clearing_model import NETWORK, A, B
 from tests.support.frost import deal
@@ -40,10 +40,17 @@ async def test_a_member_pays_coins_where_there_are_some(
     file.write_text(json.dumps(spec.to_json()))
     urls = {one.id: ("http://user:word@127.0.0.1:9",) for one in spec.chains}
     keys = home.make(
-        tmp_path / "home", file, urls, "pw", mode="live", p2p_port=4001, http_port=9640, work=QUICK
+        tmp_path / "home",
+        file,
+        urls,
+        "pw",
+        mode="live",
+        p2p_port=4001,
+        http_port=9640,
+        work=TEST_KDF_COST,
     )
     settings = config.load(tmp_path / "home")
-    node = Node(settings, network.load(settings.network_file), keys, QUICK)
+    node = Node(settings, network.load(settings.network_file), keys, TEST_KDF_COST)
     assert isinstance(node.chains.get(CHAIN), BitcoinChain) is pays
     me = Member(keys.address, keys.peer_id)
     others = [Member(bytes([at]) * 20, b"peer %d" % at) for at in range(3)]

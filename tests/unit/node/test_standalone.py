@@ -13,7 +13,7 @@ from keeper.guard.wiring import open_store
 from keeper.node.standalone import RESTART_S, StandaloneNode
 from keeper.settings import config
 from keeper.settings import home as home_folder
-from p2p.frost.keyfile import QUICK
+from p2p.frost.keyfile import TEST_KDF_COST
 
 
 @pytest.fixture
@@ -22,7 +22,7 @@ def home(tmp_path, monkeypatch):
     monkeypatch.setattr("keeper.policy_runtime.recorder.RecordFolder", Mock())
     keys = home_folder.make(
         tmp_path / "home", None, {1: ("http://127.0.0.1:1",)}, "secret", mode="shadow",
-        p2p_port=None, http_port=9640, work=QUICK,
+        p2p_port=None, http_port=9640, work=TEST_KDF_COST,
     )  # fmt: skip
     venues = {"broken": {"kind": "missing_plug_in", "chain": 1}}
     return replace(config.load(tmp_path / "home"), venues=venues), keys

@@ -8,7 +8,7 @@ from keeper.common.legs import Leg, LegKind
 from keeper.common.store import Store
 from keeper.common.units import ChainId, symbol
 from keeper.policy_runtime.deleverage import DeleverageRunner, DeleverageStep
-from keeper.transactions.ledger import Planned, TransactionLedger
+from keeper.transactions.ledger import NewTask, TransactionLedger
 from keeper.transactions.request import Intent, Mode, Status, TaskOutcome
 from policies.api import Act, Wide
 from tests.support.clearing_model import NETWORK, B
@@ -33,7 +33,7 @@ async def test_a_position_that_grew_back_is_reduced_again(tmp_path: Path) -> Non
         mode = Mode.LIVE
 
         async def submit(self, intent: Intent, *, settled: bool) -> TaskOutcome:
-            ledger.apply([Planned(intent)], Chain.now)
+            ledger.apply([NewTask(intent)], Chain.now)
             return TaskOutcome(intent.key, Status.SUCCEEDED, block=7)
 
         async def wait(self, key: bytes, *, settled: bool) -> TaskOutcome:

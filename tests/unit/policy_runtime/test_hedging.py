@@ -12,7 +12,7 @@ from keeper.common.reasons import Reason
 from keeper.common.units import ChainId
 from keeper.contracts import artifact, encode_call
 from keeper.policy_runtime.hedging import Hedger
-from keeper.settings.network import SECONDS, ChainSpec, NetworkSpec
+from keeper.settings.network import GENERATION_2, ChainSpec, NetworkSpec
 from keeper.transactions.request import Mode
 from policies.api import PERP, Account, Gas, Leg, MarketView, Price, pack_legs
 from policies.data.initial_state import ETH
@@ -26,7 +26,7 @@ NETWORK = NetworkSpec(
     tuple(
         ChainSpec(chain, (("Perps", bytes([chain]) * 20),), (), ()) for chain in (FIRST, SECOND)
     ),
-    b"", generation=SECONDS,
+    b"", generation=GENERATION_2,
 )  # fmt: skip
 ACCOUNT = NETWORK.account(OWNER)
 SELECTORS = {

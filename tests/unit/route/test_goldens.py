@@ -8,9 +8,9 @@ import pytest
 
 from keeper.route.blend import blend
 from keeper.route.bound import certify, check_bound
-from keeper.route.cfmm import GAP, PoolMarket, Solution, evaluate, market_of, solve_dual
+from keeper.route.cfmm import OPTIMALITY_GAP, PoolMarket, Solution, evaluate, market_of, solve_dual
 from keeper.route.conic import REGULARISATIONS, solve_conic
-from keeper.route.pools import Concentrated, ConstantProduct, Problem, Range, arbitrage
+from keeper.route.pools import ConcentratedPool, ConstantProduct, Problem, Range, arbitrage
 from keeper.route.solve import solve
 from tests.support import route_markets
 
@@ -33,14 +33,14 @@ def test_published_examples(problem: Problem, printed: str) -> None:
     found = solve(problem)
     digits = len(printed.split(".")[1])
     assert f"{found.value:.{digits}f}" == printed
-    assert abs(found.gap) <= GAP
+    assert abs(found.gap) <= OPTIMALITY_GAP
     assert found.shortfall <= 1e-6
 
 
 @pytest.mark.parametrize("seed", range(6))
 def test_dual_gap_on_pools(seed: int) -> None:
     found = solve_dual(market_of(route_markets.network(300 * (seed + 1), 20 + 10 * seed, seed)))
-    assert abs(found.gap) <= GAP
+    assert abs(found.gap) <= OPTIMALITY_GAP
     assert found.shortfall <= 1e-6
 
 
@@ -49,10 +49,10 @@ def test_hundred_bridged_networks_equal_clarabel() -> None:
     for seed in range(100):
         problem = route_markets.bridged(seed)
         found, other = solve(problem), solve_conic(market_of(problem))
-        if abs(other.gap) > GAP:  # Clarabel stalled short of its own tolerance
+        if abs(other.gap) > OPTIMALITY_GAP:  # Clarabel stalled short of its own tolerance
             other = solve_conic(market_of(problem), REGULARISATIONS[1])
         assert found.value == pytest.approx(other.value, rel=1e-6, abs=1e-9), seed
-        assert abs(found.gap) <= GAP, seed
+        assert abs(found.gap) <= OPTIMALITY_GAP, seed
         duals += found.solver == "dual"
     assert duals >= 20
 
@@ -96,7 +96,7 @@ def test_the_conic_router_retries_with_another_regularisation(
 def test_tick_ranges_meet_the_target_price() -> None:
     """CFMMRouter.jl's fixture: price 15, ticks 30, 20, 10, 5, liquidity 1, 2, 1.5, 0."""
     ranges = (Range(20.0, 30.0, 1.0), Range(10.0, 20.0, 2.0), Range(5.0, 10.0, 1.5))
-    pool = Concentrated((0, 1), 15.0, ranges, 0.997)
+    pool = ConcentratedPool((0, 1), 15.0, ranges, 0.997)
     market = market_of(arbitrage((25.0, 1.0), (pool,)))
     top = 25.0 * 0.997  # the fee is paid on what is tendered, so the price stops short of 25
     took = 2 * (1 / math.sqrt(15) - 1 / math.sqrt(20)) + 1 / math.sqrt(20) - 1 / math.sqrt(top)
@@ -107,7 +107,7 @@ def test_tick_ranges_meet_the_target_price() -> None:
 
 
 def test_one_range_without_ends_is_a_product() -> None:
-    wide = Concentrated((0, 1), 4.0, (Range(1e-12, 1e12, 1000.0),), 0.997)
+    wide = ConcentratedPool((0, 1), 4.0, (Range(1e-12, 1e12, 1000.0),), 0.997)
     same = ConstantProduct((0, 1), (500.0, 2000.0), 0.997)
     prices = (3.0, 1.0)
     one, two = (market_of(arbitrage(prices, (pool,))) for pool in (wide, same))

@@ -68,7 +68,7 @@ def test_a_genesis_time_in_seconds_is_rejected() -> None:
 
 
 def test_the_clock_is_in_blocks_unless_the_generation_uses_seconds() -> None:
-    newer = replace(SPEC, generation=network.SECONDS)
+    newer = replace(SPEC, generation=network.GENERATION_2)
     assert SPEC.clock(7, 1_700_000_000) == 7
     assert newer.clock(7, 1_700_000_000) == 1_700_000_000
     assert newer.digest() != SPEC.digest()

@@ -11,7 +11,7 @@ from keeper.common.reasons import Reason
 from keeper.snapshot.application import SnapshotApplication
 from keeper.snapshot.decisions import Decision
 from keeper.snapshot.derive import Snapshot, derive
-from keeper.snapshot.header import PAYLOAD
+from keeper.snapshot.header import PAYLOAD_CODEC
 from keeper.snapshot.state import decode_state
 from p2p.consensus.application import Candidate, NotYet, Proposed, Valid, Wrong
 from p2p.types import SignedObservation
@@ -99,7 +99,7 @@ def test_three_keepers_agree_on_ten_views() -> None:
 
 
 def lie(payload: bytes, change: str) -> bytes:
-    header, decisions, bodies = PAYLOAD.decode(payload)
+    header, decisions, bodies = PAYLOAD_CODEC.decode(payload)
     zero = keccak(b"lie")
     if change == "cut":
         header = replace(header, cut=(replace(header.cut[0], number=2),))
@@ -114,7 +114,7 @@ def lie(payload: bytes, change: str) -> bytes:
         header = replace(header, totals=replace(header.totals, equity=1))
     else:
         header = replace(header, **{change: zero if change.endswith(("root", "hash")) else 99})
-    return PAYLOAD.encode((header, decisions, bodies))
+    return PAYLOAD_CODEC.encode((header, decisions, bodies))
 
 
 @pytest.mark.parametrize(
@@ -226,8 +226,8 @@ def test_a_reveal_reported_by_enough_must_be_attached() -> None:
     assert made is not None
     other = application(tables, (EchoRule(),))
     assert isinstance(other.validate(replace(candidate, payload=made.payload)), Valid)
-    header, decisions, _ = PAYLOAD.decode(made.payload)
-    stripped = PAYLOAD.encode((header, decisions, ()))
+    header, decisions, _ = PAYLOAD_CODEC.decode(made.payload)
+    stripped = PAYLOAD_CODEC.encode((header, decisions, ()))
     verdict = other.validate(replace(candidate, payload=stripped))
     assert isinstance(verdict, Wrong)
     assert verdict.reason is Reason.MISSING_BODY

@@ -2,11 +2,11 @@
 
 from types import SimpleNamespace
 
-from keeper.chain.bitcoin.ledger import HELD
+from keeper.chain.bitcoin.ledger import HELD_TOPIC
 from keeper.chain.index.table import IndexedLog, first_table
 from keeper.common.legs import Leg, LegKind
 from keeper.common.units import ChainId, symbol
-from keeper.contracts.records.bonds import BOND
+from keeper.contracts.records.bonds import BOND_TOPIC
 from keeper.settings.network import ChainSpec
 from keeper.snapshot.bitcoin import capped_by_bonds, min_payment, usual_age_s
 from tests.support.bitcoin_model import CHAIN, COIN, VAULT
@@ -23,7 +23,7 @@ def context(held: int, bonded: int):
     """Return a view with so many coins at 100 dollars, and four members that bonded so much."""
     bonds = [
         IndexedLog(
-            BONDS, (BOND, who.rjust(32, b"\0")), b"".join(n.to_bytes(32, "big") for n in row)
+            BONDS, (BOND_TOPIC, who.rjust(32, b"\0")), b"".join(n.to_bytes(32, "big") for n in row)
         )
         for who in (*MEMBERS, b"\x99" * 20)  # a non-member's bond does not count
         for row in ((bonded, 0, 1),)
@@ -34,7 +34,7 @@ def context(held: int, bonded: int):
         tables={
             HUB: first_table(folds=True).apply(bonds),
             CHAIN: first_table(folds=True).apply(
-                [IndexedLog(VAULT, (HELD,), held.to_bytes(32, "big"))]
+                [IndexedLog(VAULT, (HELD_TOPIC,), held.to_bytes(32, "big"))]
             ),
         },
         members=MEMBERS,

@@ -5,7 +5,7 @@ from dataclasses import dataclass, replace
 import pytest
 
 from keeper.chain.index.table import FOLDING
-from keeper.margin.breaker import EVERYWHERE, BreakerLevel, RestrictedAction
+from keeper.margin.breaker import GLOBAL_SCOPE, BreakerLevel, RestrictedAction
 from keeper.node.epoch.member import rules
 from keeper.settings.parameters import Parameters
 from keeper.snapshot import forgery, rotation
@@ -37,7 +37,7 @@ def given(env, contract, leaf, account=bytes(32), epoch=1):
 @pytest.mark.parametrize(("nonce", "answers"), [(7, 2), (MAX_NONCE, 0)])
 def test_a_forged_nonce_is_answered_or_skipped(rule_set, nonce, answers):
     env = BreakerEnv(rules=rules(), parameters=patient(), rule_set=rule_set)
-    graded(env.chains[B], EVERYWHERE, RestrictedAction.WITHDRAW, BreakerLevel.STOP, nonce, 0)
+    graded(env.chains[B], GLOBAL_SCOPE, RestrictedAction.WITHDRAW, BreakerLevel.STOP, nonce, 0)
     set_credit(env, HOUSE, 10**9 * USD, nonce, MAX_NONCE)
     assert len([one for _ in range(5) for one in env.view().decisions]) == answers
 
@@ -113,7 +113,7 @@ def test_a_forged_credit_is_replaced_by_zero(rule_set, logged, life, taken_back)
 def test_an_honest_leaf_that_is_delivered_late_is_no_forgery(honest):
     env = BreakerEnv(rules=rules(), parameters=patient())
     env.chains[B].table = FOLDING
-    graded(env.chains[B], EVERYWHERE, RestrictedAction.WITHDRAW, BreakerLevel.STOP, 1, 0)
+    graded(env.chains[B], GLOBAL_SCOPE, RestrictedAction.WITHDRAW, BreakerLevel.STOP, 1, 0)
     (change,) = env.view().decisions
     env.chains[B].elapse(change.expiry - env.chains[B].now + 1)
     assert change not in env.view().book.outstanding
@@ -128,7 +128,7 @@ def test_a_pool_gets_a_credit_of_zero_during_a_curse_to_show_that_keepers_live(r
     set_credit(env, HOUSE, 0, 1, env.chains[B].now + 60)
     env.deposit(ALICE, A, 1_000 * USD)
     env.chains[B].set_position(ALICE, next(iter(env.prices)), 10**8, -2_000 * USD)
-    graded(env.chains[A], EVERYWHERE, RestrictedAction.SIGN, BreakerLevel.CURSED, 1, 0)
+    graded(env.chains[A], GLOBAL_SCOPE, RestrictedAction.SIGN, BreakerLevel.CURSED, 1, 0)
     made = [fields(one)[:3] for _ in range(6) for one in env.view().decisions]
     assert made == [(HOUSE, 0, 2)] * renewals
 

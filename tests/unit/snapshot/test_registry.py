@@ -6,14 +6,14 @@ from keeper.common.hashing import keccak
 from keeper.common.legs import Leg, legs_hash
 from keeper.margin.tree import Tree
 from keeper.snapshot.registry import build_tree, register, state_tree
-from keeper.snapshot.state import Registered
+from keeper.snapshot.state import RegisteredAccount
 from tests.support import margin_books as support
 
 
 def test_an_incremental_tree_equals_a_rebuilt_one() -> None:
     draw, names = random.Random(6), [keccak(bytes([i])) for i in range(60)]
     legs: dict[bytes, tuple[Leg, ...]] = {}
-    registry: dict[bytes, Registered] = {}
+    registry: dict[bytes, RegisteredAccount] = {}
     tree, sequences = Tree(), dict.fromkeys(names, 0)
     for turn in range(40):
         known, after = dict(legs), dict(legs)

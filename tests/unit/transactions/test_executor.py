@@ -3,7 +3,7 @@
 import re
 from pathlib import Path
 
-from keeper.transactions.executor import SCHEDULES
+from keeper.transactions.executor import FEE_SCHEDULES
 from keeper.transactions.request import SenderRole
 
 
@@ -12,4 +12,4 @@ def test_the_documented_replacement_delays_are_in_force():
     sentence = r"(\d+), (\d+) or (\d+) blocks \(urgent, settlement, housekeeping\)"
     documented = re.search(sentence, " ".join(page.split())).groups()
     roles = SenderRole.URGENT, SenderRole.SETTLEMENT, SenderRole.HOUSEKEEPING
-    assert [SCHEDULES[role].replace_after for role in roles] == list(map(int, documented))
+    assert [FEE_SCHEDULES[role].replace_after for role in roles] == list(map(int, documented))

@@ -13,7 +13,7 @@ from keeper.transactions.fees import FeeOffer
 from keeper.transactions.gas_history import RECENT
 from keeper.transactions.ledger import (
     Attempt,
-    Planned,
+    NewTask,
     SignedTransaction,
     StateChange,
     TransactionLedger,
@@ -34,7 +34,7 @@ def mine(ledger, nonce, gas_used, *, succeeded=True, reason=None, state=TaskStat
         gas_used=gas_used,
     )  # fmt: skip
     changes = [
-        Planned(intent, ledger.gas.label(1, KIND, b"", b"")),
+        NewTask(intent, ledger.gas.label(1, KIND, b"", b"")),
         SignedTransaction(key, bytes(20), nonce, Attempt(key, b"", FeeOffer(1, 1), LIMIT, 1)),
         StateChange(key, state, reason, receipt=receipt),
     ]

@@ -24,7 +24,7 @@ from keeper.transactions.ledger import (
     RETENTION_S,
     Attempt,
     LedgerTask,
-    Planned,
+    NewTask,
     SignedTransaction,
     StateChange,
     TransactionLedger,
@@ -118,7 +118,7 @@ def finished(ledger: TransactionLedger, number: int, at: int, deadline: int) -> 
     seen = receipt(done, block=number)
     ledger.apply(
         [
-            Planned(replace(INTENT, key=key, deadline=BlockNumber(deadline))),
+            NewTask(replace(INTENT, key=key, deadline=BlockNumber(deadline))),
             SignedTransaction(key, SENDER, number, done),
             StateChange(key, TaskState.MINED, receipt=seen),
             StateChange(key, TaskState.FINAL, receipt=seen),
@@ -131,7 +131,7 @@ def finished(ledger: TransactionLedger, number: int, at: int, deadline: int) -> 
 def test_a_ledger_forgets_what_is_long_over() -> None:
     store = Store(":memory:")
     ledger = TransactionLedger(store)
-    ledger.apply([Planned(INTENT)], 0)  # stays open
+    ledger.apply([NewTask(INTENT)], 0)  # stays open
     distant = finished(ledger, 0, 0, deadline=10**6)
     first = finished(ledger, 1, 0, deadline=20)
     for hour in range(2, 400):
@@ -174,7 +174,7 @@ def test_a_task_that_somebody_asks_for_is_not_forgotten() -> None:
     assert asked is not None
     for hour in range(3, 100):
         hourly(ledger, hour, hour + 1)
-        ledger.apply([Planned(asked.intent)], NOW + hour * 3600)
+        ledger.apply([NewTask(asked.intent)], NOW + hour * 3600)
     assert ledger.task((2).to_bytes(4, "big")) is None
     again = ledger.task(asked.intent.key)
     assert again is not None
@@ -226,7 +226,7 @@ def test_a_ledger_of_before_is_taken_over() -> None:
 def test_a_ledger_that_rests_keeps_its_newest_nonce() -> None:
     ledger = TransactionLedger(Store(":memory:"))
     last = finished(ledger, 9, 0, deadline=5)
-    ledger.apply([Planned(INTENT)], 10 * RETENTION_S)
+    ledger.apply([NewTask(INTENT)], 10 * RETENTION_S)
     assert ledger.task(last) is not None
     assert ledger.next_nonce(CHAIN, SENDER) == 10
 
@@ -372,7 +372,7 @@ def test_every_arrow_that_is_not_drawn_raises() -> None:
     for start, path in reach.items():
         for target, move in moves.items():
             ledger = fresh()
-            ledger.apply([Planned(INTENT), *path], 0)  # type: ignore[list-item]  # changes of three kinds
+            ledger.apply([NewTask(INTENT), *path], 0)  # type: ignore[list-item]  # changes of three kinds
             if (start, target) in allowed:
                 ledger.apply([move], 0)
             else:
@@ -386,7 +386,7 @@ def test_every_arrow_that_is_not_drawn_raises() -> None:
 def test_a_nonce_has_one_task_and_a_task_one_nonce() -> None:
     ledger = fresh()
     other = replace(INTENT, key=b"other")
-    ledger.apply([Planned(INTENT), Planned(other), sign()], 0)
+    ledger.apply([NewTask(INTENT), NewTask(other), sign()], 0)
     second = replace(FIRST, hash=b"\xa2" * 32)
     with pytest.raises(LocalError, match="keeps its nonce"):
         ledger.apply([sign(6, second)], 0)
@@ -400,13 +400,13 @@ def test_a_nonce_has_one_task_and_a_task_one_nonce() -> None:
 def test_a_refused_change_takes_the_whole_batch_back() -> None:
     ledger = fresh()
     with pytest.raises(LocalError):
-        ledger.apply([Planned(INTENT), StateChange(INTENT.key, TaskState.SENT)], 0)
+        ledger.apply([NewTask(INTENT), StateChange(INTENT.key, TaskState.SENT)], 0)
     assert ledger.task(INTENT.key) is None
 
 
 def test_attempts_come_back_in_the_order_they_outbid() -> None:
     ledger = fresh()
-    ledger.apply([Planned(INTENT), sign()], 0)
+    ledger.apply([NewTask(INTENT), sign()], 0)
     rises = (9 * GWEI, 30 * GWEI, 100 * GWEI)
     attempts = [
         Attempt(bytes([n]) * 32, b"r", FeeOffer(Wei(n), Wei(rise)), 1, n)

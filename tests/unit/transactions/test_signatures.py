@@ -12,7 +12,7 @@ from keeper.settings.keys import address_of
 from keeper.transactions import web3signer
 from keeper.transactions.fees import FeeOffer
 from keeper.transactions.signer import Signer, UnsignedTransaction
-from keeper.transactions.web3signer import ORDER, NotSigned, RemoteSigner
+from keeper.transactions.web3signer import CURVE_ORDER, NotSigned, RemoteSigner
 
 SECRET = b"\x07" * 32
 KEYS = json.dumps([PrivateKey(SECRET).public_key.format(compressed=False)[1:].hex()]).encode()
@@ -25,7 +25,7 @@ def signer_with(monkeypatch, *, status=200, high_s=False, first_v=27):
         raw = ecdsa.sign(SECRET, keccak(bytes.fromhex(json["data"][2:])))
         s, odd = int.from_bytes(raw[32:64]), raw[64] % 27
         if high_s:
-            s, odd = ORDER - s, odd ^ 1
+            s, odd = CURVE_ORDER - s, odd ^ 1
         signature = raw[:32] + s.to_bytes(32) + bytes([first_v + odd])
         return SimpleNamespace(status=status, body=f"0x{signature.hex()}".encode())
 

@@ -235,14 +235,19 @@ def test_perp_reads_what_was_closed() -> None:
 def test_logs_that_no_contract_emits_name_nobody_and_raise_nothing() -> None:
     """An endpoint may make up any log; the venue takes what has the shape it knows."""
     other = keccak(b"Other()")
-    shapes: list[tuple[bytes, ...]] = [(), (other,), (aave_v3.BORROW,), (perp_v2.POSITION_CHANGED,)]
+    shapes: list[tuple[bytes, ...]] = [
+        (),
+        (other,),
+        (aave_v3.BORROW_TOPIC,),
+        (perp_v2.POSITION_CHANGED,),
+    ]
     bad = [log(POOL, topics, b"") for topics in shapes]
     assert aave_v3.borrowers(bad) == ()
     assert perp_v2.traders(PERP, bad) == frozenset()
     assert aave_v3.liquidation_in(AAVE, bad) is None
     assert perp_v2.find_liquidation(PERP, bad) is None
     user = b"\0" * 12 + USER
-    good = log(POOL, (aave_v3.BORROW, b"\0" * 32, user), b"")
+    good = log(POOL, (aave_v3.BORROW_TOPIC, b"\0" * 32, user), b"")
     assert aave_v3.borrowers([*bad, good]) == (USER,)
     traded = (perp_v2.POSITION_CHANGED, user, b"\0" * 12 + TOKEN)
     elsewhere = (perp_v2.POSITION_CHANGED, user, b"\0" * 12 + DOLLAR)

@@ -14,7 +14,7 @@ from keeper.venues.block_reader import BlockReader
 from keeper.venues.close_contract import ClosingJob, FlashLoanSource, Helper
 from keeper.venues.collateral_sales import Sales
 from keeper.venues.routes import sources
-from keeper.venues.routes.port import GROUP, Swap
+from keeper.venues.routes.port import ENTRY_POINT_GROUP, Swap
 from keeper.venues.uniswap_v3 import Asset, Dex
 
 DEX = Dex(1, b"\x01" * 20, b"\x02" * 20)
@@ -114,8 +114,8 @@ def test_no_quote_is_needed_for_nothing_or_for_the_debt_token_itself():
 
 def test_a_package_adds_a_source(monkeypatch):
     entries = [
-        EntryPoint("mine", f"{__name__}:Plugin", GROUP),
-        EntryPoint("bad", "no.such:x", GROUP),
+        EntryPoint("mine", f"{__name__}:Plugin", ENTRY_POINT_GROUP),
+        EntryPoint("bad", "no.such:x", ENTRY_POINT_GROUP),
     ]
     monkeypatch.setattr(
         sources, "entry_points", lambda group, name="": [e for e in entries if name in ("", e.name)]

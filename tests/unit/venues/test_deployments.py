@@ -138,4 +138,4 @@ def test_a_packages_kind_is_loaded_only_when_asked_for(monkeypatch: pytest.Monke
 def test_the_helper_has_one_address_everywhere() -> None:
     """The sum of EIP-1014 over the committed artefact: a change of the contract moves it."""
     assert len(close_contract.helper_address()) == 20
-    assert close_contract.deploy(ChainId(1)).to == close_contract.DEPLOYER
+    assert close_contract.deploy(ChainId(1)).to == close_contract.CREATE2_DEPLOYER

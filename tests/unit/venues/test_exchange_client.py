@@ -7,7 +7,7 @@ import pytest
 
 from keeper.common.errors import RemoteFault
 from keeper.common.reasons import Reason
-from keeper.venues.exchanges import KINDS, ExchangeClient, ExchangeRefusal
+from keeper.venues.exchanges import EXCHANGE_KINDS, ExchangeClient, ExchangeRefusal
 from tests.support.stub_exchange import BALANCE, MARKETS, PEPE, position
 
 
@@ -29,7 +29,7 @@ def client_of(monkeypatch):
             return SimpleNamespace(settings=settings, has={}, urls=urls, markets=MARKETS, **methods)
 
         errors = {"BaseError": BaseError, "ExchangeError": ExchangeError}
-        ccxt = SimpleNamespace(**errors, **{KINDS[kind].client: api})
+        ccxt = SimpleNamespace(**errors, **{EXCHANGE_KINDS[kind].client: api})
         monkeypatch.setitem(sys.modules, "ccxt", ccxt)
         return ExchangeClient("it", kind, {"api_key": "k", "secret": "s"}, url, withdraws=withdraws)
 

@@ -144,7 +144,9 @@ async def test_all_collateral_is_seized_if_the_repayment_buys_nearly_all(
 async def test_observed_liquidations_are_valued_in_known_markets(morpho):
     venue = venue_of(morpho)
     await venue.view([FIRST + ALICE], morpho.chain.header)
-    logs = [event(BLUE, (events.LIQUIDATE, one, BOB, ALICE), 10**9) for one in (FIRST, SECOND)]
+    logs = [
+        event(BLUE, (events.LIQUIDATE_TOPIC, one, BOB, ALICE), 10**9) for one in (FIRST, SECOND)
+    ]
     assert [(seen.key, seen.repaid, seen.bonus) for seen in venue.liquidations(logs)] == [
         (FIRST + ALICE, 10**9, 1_000 * BONUS_PPM),
         (SECOND + ALICE, 0, 0),
@@ -153,10 +155,10 @@ async def test_observed_liquidations_are_valued_in_known_markets(morpho):
 
 def test_events_name_borrowers_and_possible_pre_liquidations(morpho):
     logs = [
-        event(BLUE, (calls.BORROW, FIRST, ALICE, CAROL)),
-        event(BLUE, (events.SET_AUTHORIZATION, CAROL, BOB, VAULT)),
-        event(BLUE, (events.SET_AUTHORIZATION,)),
-        event(BLUE, (events.LIQUIDATE, SECOND, CAROL, BOB)),
+        event(BLUE, (calls.BORROW_TOPIC, FIRST, ALICE, CAROL)),
+        event(BLUE, (events.SET_AUTHORIZATION_TOPIC, CAROL, BOB, VAULT)),
+        event(BLUE, (events.SET_AUTHORIZATION_TOPIC,)),
+        event(BLUE, (events.LIQUIDATE_TOPIC, SECOND, CAROL, BOB)),
     ]
     assert venue_of(morpho).people(logs) == {FIRST + ALICE}
     venue = venue_of(morpho, factory=FACTORY)
@@ -241,7 +243,7 @@ async def test_a_pre_liquidation_repays_at_most_its_close_factor_through_its_con
     types = "(address,address,address,address,uint256)", "(address,bool,bytes)", "uint256"
     job, _, least = decode_output(types, venue.whole([close, sale]).call.data[4:])
     assert (job[0], job[4], least) == ("0x" + PRE.hex(), 6_640 * 10**12, 100 * 10**6)
-    change = event(BLUE, (events.LIQUIDATE, FIRST, BOB, ALICE))
+    change = event(BLUE, (events.LIQUIDATE_TOPIC, FIRST, BOB, ALICE))
     assert venue.touched([change]) == {FIRST + ALICE, PRE + ALICE}
 
 

@@ -3,10 +3,10 @@
 import pytest
 
 from keeper.chain.bitcoin.encoding import op_return_script
-from keeper.chain.bitcoin.ledger import HELD, INPUT_VSIZE, SPEND_VSIZE, NewKey, Remark
-from keeper.chain.bitcoin.transactions import REPLACEABLE, BitcoinOutput, Input, Transaction
+from keeper.chain.bitcoin.ledger import HELD_TOPIC, INPUT_VSIZE, SPEND_VSIZE, NewKey, Remark
+from keeper.chain.bitcoin.transactions import RBF_SEQUENCE, BitcoinOutput, Input, Transaction
 from keeper.chain.bitcoin.vault import EXIT_AFTER
-from keeper.contracts.records.events import LEAF_USED
+from keeper.contracts.records.events import LEAF_USED_TOPIC
 from tests.support.bitcoin_model import ACCOUNTS, COIN, KEYS, VAULT, CoinEnv
 
 DAY = 86_400
@@ -44,7 +44,7 @@ def test_dust_is_neither_kept_nor_credited() -> None:
     env.block(env.pay((0, env.network.min_deposit - 1)), env.pay((1, env.network.min_deposit)))
     assert (env.coins(0), len(env.coins(1))) == ((), 1)
     assert env.balance(1) == env.network.min_deposit - kept_back(env)
-    assert int.from_bytes(env.table.get(VAULT, HELD) or b"", "big") == env.network.min_deposit
+    assert int.from_bytes(env.table.get(VAULT, HELD_TOPIC) or b"", "big") == env.network.min_deposit
 
 
 def test_aged_utxos_do_not_count_until_they_move() -> None:
@@ -77,7 +77,7 @@ def test_deposits_to_a_replaced_key_count_once_they_are_swept() -> None:
     assert env.coins(3) == ()
 
 
-@pytest.mark.parametrize(("sequence", "ours"), [(REPLACEABLE, True), (EXIT_AFTER, False)])
+@pytest.mark.parametrize(("sequence", "ours"), [(RBF_SEQUENCE, True), (EXIT_AFTER, False)])
 def test_a_unilateral_exit_cannot_mark_a_decision_as_used(sequence: int, ours: bool) -> None:
     """The exit's OP_RETURN names a decision, which would otherwise end without being paid."""
     env = CoinEnv()
@@ -86,7 +86,7 @@ def test_a_unilateral_exit_cannot_mark_a_decision_as_used(sequence: int, ours: b
     data_output = BitcoinOutput(0, op_return_script(Remark(LEAF, ACCOUNTS[1]).encode()))
     to = BitcoinOutput(COIN - 1_000, env.home(1).locking)
     env.block(Transaction((Input(coin.outpoint, sequence),), (to, data_output)))
-    assert (env.table.get(VAULT, LEAF_USED, LEAF) is not None) is ours
+    assert (env.table.get(VAULT, LEAF_USED_TOPIC, LEAF) is not None) is ours
     assert env.coins(0) == ()
     # An output of an owner's exit is an ordinary deposit and needs confirmations.
     assert env.balance(1) == (COIN - 1_000 - kept_back(env))

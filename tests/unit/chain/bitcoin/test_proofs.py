@@ -8,7 +8,14 @@ import pytest
 from keeper.chain.bitcoin.blocks import read_block, root_of
 from keeper.chain.bitcoin.daemons import Daemons
 from keeper.chain.bitcoin.encoding import compact
-from keeper.chain.bitcoin.headers import PERIOD, BitcoinHeader, Branch, bits_of, retarget, target_of
+from keeper.chain.bitcoin.headers import (
+    RETARGET_BLOCKS,
+    BitcoinHeader,
+    Branch,
+    bits_of,
+    retarget,
+    target_of,
+)
 from keeper.chain.bitcoin.networks import NETWORKS, sha256d
 from keeper.chain.bitcoin.transactions import BitcoinOutput, Input, Outpoint, Transaction
 from tests.support.frost import seeded
@@ -62,7 +69,7 @@ def test_timestamps_may_decrease_right_after_a_pinned_block() -> None:
     """Miners use the median of eleven blocks, but a pin provides only two."""
     before = BitcoinHeader.of(EASY.genesis)
     pinned = BitcoinHeader.of(mined(before, before.time + 900))
-    branch = Branch(EASY, PERIOD - 1, [before, pinned])
+    branch = Branch(EASY, RETARGET_BLOCKS - 1, [before, pinned])
     branch.add(mined(pinned, pinned.time - 60), NOW)
     for _ in range(10):
         branch.add(mined(branch.tip, branch.tip.time + 1), NOW)
@@ -72,14 +79,15 @@ def test_timestamps_may_decrease_right_after_a_pinned_block() -> None:
 
 def test_pruned_headers_are_removed_from_the_height_index() -> None:
     headers = [
-        BitcoinHeader(bytes(80), at.to_bytes(32, "big"), at, 0x207FFFFF) for at in range(4 * PERIOD)
+        BitcoinHeader(bytes(80), at.to_bytes(32, "big"), at, 0x207FFFFF)
+        for at in range(4 * RETARGET_BLOCKS)
     ]
     daemons = Daemons(EASY, ["http://127.0.0.1:9"], (0, headers))
-    for height in range(0, 4 * PERIOD, 100):
+    for height in range(0, 4 * RETARGET_BLOCKS, 100):
         daemons.forget(height)
     assert daemons.branch.first > 0
     assert [daemons.height_of(header.id) for header in headers] == [
-        at if at >= daemons.branch.first else None for at in range(4 * PERIOD)
+        at if at >= daemons.branch.first else None for at in range(4 * RETARGET_BLOCKS)
     ]
 
 
@@ -100,7 +108,7 @@ def test_the_difficulty_retargets_by_block_timestamps() -> None:
     moving = replace(EASY, retargets=True)
     first = BitcoinHeader.of(EASY.genesis)
     branch = Branch(moving, 0, [first])
-    while branch.height < PERIOD - 1:
+    while branch.height < RETARGET_BLOCKS - 1:
         branch.add(mined(branch.tip, branch.tip.time + 1), NOW)
     bits = branch.next_bits(branch.tip.time + 1)
     assert bits == bits_of(EASY.work_limit // 4)  # a period of half an hour: four times as hard
@@ -188,10 +196,10 @@ def test_testnet4_follows_bip94() -> None:
     rules = replace(EASY, retargets=True, bip94=True)
     before = BitcoinHeader.of(EASY.genesis)
     pinned = BitcoinHeader.of(mined(before, before.time + 600, bits=real))
-    branch = Branch(rules, PERIOD - 1, [before, pinned])
+    branch = Branch(rules, RETARGET_BLOCKS - 1, [before, pinned])
     assert branch.next_bits(pinned.time + 1_200) == real
     assert branch.next_bits(pinned.time + 1_201) == minimum
-    while branch.height < 2 * PERIOD - 2:
+    while branch.height < 2 * RETARGET_BLOCKS - 2:
         branch.add(mined(branch.tip, branch.tip.time + 300, bits=real), NOW)
     branch.add(mined(branch.tip, branch.tip.time + 1_201, bits=minimum), NOW)
     last = branch.tip

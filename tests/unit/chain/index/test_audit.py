@@ -11,7 +11,7 @@ from eth_abi.abi import encode
 from keeper.chain.finality import DepthFinality
 from keeper.chain.index import audit
 from keeper.chain.index.audit import Auditor
-from keeper.chain.index.table import EMPTY, IndexedLog, Table
+from keeper.chain.index.table import EMPTY_TABLE, IndexedLog, Table
 from keeper.chain.index.watcher import AGAIN_S, AUDIT_S, Watcher
 from keeper.chain.port import Log as ChainLog
 from keeper.chain.simulated import CallFrame, SimulatedChain
@@ -20,8 +20,8 @@ from keeper.common.abi import word
 from keeper.common.errors import RemoteFault
 from keeper.common.reasons import Reason
 from keeper.common.units import ChainId, symbol
-from keeper.contracts.records.perps import POSITION, REALISED
-from keeper.contracts.records.vault import BALANCE
+from keeper.contracts.records.perps import POSITION_TOPIC, REALISED_TOPIC
+from keeper.contracts.records.vault import BALANCE_TOPIC
 from keeper.settings.network import ChainSpec
 from tests.support.shared import ROOT
 
@@ -33,10 +33,12 @@ ALICE, BOB = b"\x01" * 32, b"\x02" * 32
 SIZE, QUOTE, FUNDING = -3 * 10**8, 9_000 * 10**6, -5
 
 LOGS = [
-    IndexedLog(VAULT, (BALANCE, ALICE, word(TOKEN)), encode(["uint256"], [500])),
-    IndexedLog(VAULT, (BALANCE, BOB, word(TOKEN)), encode(["uint256"], [0])),
-    IndexedLog(PERPS, (REALISED, ALICE), encode(["int256"], [-7])),
-    IndexedLog(PERPS, (POSITION, ALICE, MARKET), encode(["int256"] * 3, [SIZE, QUOTE, FUNDING])),
+    IndexedLog(VAULT, (BALANCE_TOPIC, ALICE, word(TOKEN)), encode(["uint256"], [500])),
+    IndexedLog(VAULT, (BALANCE_TOPIC, BOB, word(TOKEN)), encode(["uint256"], [0])),
+    IndexedLog(PERPS, (REALISED_TOPIC, ALICE), encode(["int256"], [-7])),
+    IndexedLog(
+        PERPS, (POSITION_TOPIC, ALICE, MARKET), encode(["int256"] * 3, [SIZE, QUOTE, FUNDING])
+    ),
 ]
 STATE = {
     (VAULT, vyper_slot(audit.VAULT_BALANCES, ALICE, TOKEN)): 500,
@@ -61,34 +63,34 @@ async def wrong(state: dict[tuple[bytes, int], int], table: Table) -> tuple[str,
 
 
 async def test_matching_logs_and_state_pass_the_audit() -> None:
-    assert await wrong(STATE, EMPTY.apply(LOGS)) == ()
+    assert await wrong(STATE, EMPTY_TABLE.apply(LOGS)) == ()
 
 
 @pytest.mark.parametrize("slot", STATE)
 async def test_a_mismatch_in_any_kind_of_slot_is_detected(slot: tuple[bytes, int]) -> None:
-    found = await wrong({**STATE, slot: STATE[slot] ^ 2}, EMPTY.apply(LOGS))
+    found = await wrong({**STATE, slot: STATE[slot] ^ 2}, EMPTY_TABLE.apply(LOGS))
     assert len(found) == 1
     assert "by proof" in found[0]
 
 
 async def test_a_fabricated_event_is_detected() -> None:
-    made_up = IndexedLog(VAULT, (BALANCE, BOB, word(TOKEN)), encode(["uint256"], [10**12]))
-    (found,) = await wrong(STATE, EMPTY.apply([*LOGS, made_up]))
+    made_up = IndexedLog(VAULT, (BALANCE_TOPIC, BOB, word(TOKEN)), encode(["uint256"], [10**12]))
+    (found,) = await wrong(STATE, EMPTY_TABLE.apply([*LOGS, made_up]))
     assert BOB.hex() in found
-    elsewhere = replace(LOGS[3], topics=(POSITION, BOB, symbol("MADE-UP")))
-    (found,) = await wrong(STATE, EMPTY.apply([*LOGS, elsewhere]))
+    elsewhere = replace(LOGS[3], topics=(POSITION_TOPIC, BOB, symbol("MADE-UP")))
+    (found,) = await wrong(STATE, EMPTY_TABLE.apply([*LOGS, elsewhere]))
     assert BOB.hex() in found
 
 
 async def test_the_audit_cycles_through_the_whole_index() -> None:
     accounts = [n.to_bytes(32, "big") for n in range(MAX_SLOTS + 20)]
     logs = [
-        IndexedLog(VAULT, (BALANCE, each, word(TOKEN)), encode(["uint256"], [7]))
+        IndexedLog(VAULT, (BALANCE_TOPIC, each, word(TOKEN)), encode(["uint256"], [7]))
         for each in accounts
     ]
     state = {(VAULT, vyper_slot(audit.VAULT_BALANCES, each, TOKEN)): 7 for each in accounts}
     state[VAULT, vyper_slot(audit.VAULT_BALANCES, accounts[-1], TOKEN)] = 6
-    chain, table = chain_with(state), EMPTY.apply(logs)
+    chain, table = chain_with(state), EMPTY_TABLE.apply(logs)
     auditor, head = Auditor(SPEC, chain), await chain.head()
     assert [len(await auditor.check(table, head)) for _ in range(4)] == [0, 1, 0, 1]
 
@@ -129,7 +131,7 @@ async def test_a_disproven_index_is_no_longer_served(
     chain = ForgingChain(CHAIN, DepthFinality(1), contracts={VAULT: vault})
     ref = chain.mine(2)
     chain.mine()
-    made_up = IndexedLog(VAULT, (BALANCE, BOB, word(TOKEN)), encode(["uint256"], [10**12]))
+    made_up = IndexedLog(VAULT, (BALANCE_TOPIC, BOB, word(TOKEN)), encode(["uint256"], [10**12]))
     chain.lie = (ChainLog(ref, 0, bytes(32), made_up.address, made_up.topics, made_up.data),)
     watcher = Watcher(SPEC, chain)
     async with trio.open_nursery() as nursery:
@@ -153,7 +155,7 @@ async def test_a_disproven_index_is_no_longer_served(
 
 
 async def test_has_proven_holds_until_the_table_changes() -> None:
-    chain, table = chain_with(STATE), EMPTY.apply(LOGS)
+    chain, table = chain_with(STATE), EMPTY_TABLE.apply(LOGS)
     auditor = Auditor(SPEC, chain)
     assert not auditor.has_proven(table)
     assert not await auditor.check(table, await chain.head())
@@ -163,10 +165,10 @@ async def test_has_proven_holds_until_the_table_changes() -> None:
 
 async def test_a_batch_whose_proof_failed_is_retried() -> None:
     logs = [
-        IndexedLog(VAULT, (BALANCE, n.to_bytes(32, "big"), word(TOKEN)), bytes(32))
+        IndexedLog(VAULT, (BALANCE_TOPIC, n.to_bytes(32, "big"), word(TOKEN)), bytes(32))
         for n in range(MAX_SLOTS + 20)
     ]
-    chain, table = chain_with({}), EMPTY.apply(logs)
+    chain, table = chain_with({}), EMPTY_TABLE.apply(logs)
     auditor, head = Auditor(SPEC, chain), await chain.head()
     chain.broken = RemoteFault("endpoints", Reason.NO_QUORUM)
     with pytest.raises(RemoteFault):

@@ -17,8 +17,8 @@ from keeper.chain.simulated import SimulatedChain
 from keeper.common.hashing import keccak, type_hash
 from keeper.common.store import Store
 from keeper.common.units import ChainId
-from keeper.contracts.records.events import LEAF_USED
-from keeper.contracts.records.terminal_events import HEADS
+from keeper.contracts.records.events import LEAF_USED_TOPIC
+from keeper.contracts.records.terminal_events import HEADER_TOPICS
 from keeper.settings.network import ChainSpec
 from keeper.snapshot.derive import MissingInputs, Snapshot, derive
 from tests.properties import test_clear_conservation
@@ -30,7 +30,7 @@ BALANCE = type_hash("Balance(bytes32,address,uint256)")
 
 
 def used(number: int, block: int = 0) -> IndexedLog:
-    return IndexedLog(VAULT, (LEAF_USED, keccak(number.to_bytes(8, "big"))), b"", block)
+    return IndexedLog(VAULT, (LEAF_USED_TOPIC, keccak(number.to_bytes(8, "big"))), b"", block)
 
 
 def balance(number: int, amount: int) -> IndexedLog:
@@ -94,7 +94,7 @@ def test_the_root_commits_to_folded_events_and_is_unaffected_by_pruning() -> Non
 
 def test_an_index_does_not_grow_with_finished_records() -> None:
     index = AccountIndex(CHAIN, folds=True)
-    heads = sorted(HEADS)
+    heads = sorted(HEADER_TOPICS)
     for number in range(3_000):
         posted = IndexedLog(VAULT, (heads[number % 2], number.to_bytes(32, "big")), bytes(64))
         index.append(number, keccak(bytes([number % 256])), 0, [posted, used(number, number)])

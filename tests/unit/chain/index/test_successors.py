@@ -15,7 +15,7 @@ from keeper.chain.simulated import SimulatedChain
 from keeper.common.hashing import type_hash
 from keeper.common.store import Store
 from keeper.common.units import ChainId
-from keeper.contracts.records.vault import BALANCE, SUCCEEDED, balances, totals, vaults
+from keeper.contracts.records.vault import BALANCE_TOPIC, SUCCEEDED_TOPIC, balances, totals, vaults
 from keeper.settings.network import ChainSpec
 
 CHAIN = ChainId(7)
@@ -26,7 +26,7 @@ USED = type_hash("LeafUsed(bytes32)")
 
 
 def held(block: int, position: int, vault: bytes, account: bytes, amount: int) -> tuple[int, Log]:
-    topics = (BALANCE, account, TOKEN.rjust(32, b"\0"))
+    topics = (BALANCE_TOPIC, account, TOKEN.rjust(32, b"\0"))
     at = BlockRef(CHAIN, BlockNumber(block), bytes(32))
     return block, Log(at, position, bytes(32), vault, topics, amount.to_bytes(32, "big"))
 
@@ -41,13 +41,13 @@ HISTORY = [
     held(3, 0, NEXT, BOB, 7),  # before the handover
     logged(3, 1, NEXT, USED, b"\x05"),
     held(4, 0, OLD, BOB, 30),
-    logged(6, 0, OLD, SUCCEEDED, NEXT),
+    logged(6, 0, OLD, SUCCEEDED_TOPIC, NEXT),
     held(6, 1, OLD, ALICE, 0),
     held(6, 2, NEXT, ALICE, 50),
     logged(7, 0, NEXT, USED, b"\x06"),
     held(8, 0, OLD, BOB, 0),
     held(8, 1, NEXT, BOB, 37),
-    logged(9, 0, NEXT, SUCCEEDED, LAST),
+    logged(9, 0, NEXT, SUCCEEDED_TOPIC, LAST),
     held(9, 1, NEXT, BOB, 0),
     held(9, 2, LAST, BOB, 37),
 ]

@@ -5,7 +5,7 @@ from dataclasses import replace
 import pytest
 
 from keeper.chain.evm.codec import header
-from keeper.chain.finality import Anchored
+from keeper.chain.finality import LightClientFinality
 from keeper.chain.light_client.rest import BeaconRest
 from keeper.chain.light_client.service import LightClientService, UpdateSource
 from keeper.chain.light_client.ssz import Bootstrap, Update
@@ -40,7 +40,7 @@ def env(request: pytest.FixtureRequest) -> BeaconEnv:
 
 async def test_it_follows_over_periods_and_anchors_the_newest_final_block(env: BeaconEnv) -> None:
     service = _service(env)
-    assert isinstance(service.finality, Anchored)
+    assert isinstance(service.finality, LightClientFinality)
     assert service.anchor() is None
     for _ in range(20):
         await service.step(env.header)

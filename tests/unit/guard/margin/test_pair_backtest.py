@@ -16,7 +16,7 @@ from keeper.guard.margin.backtest import (
 )
 from keeper.guard.margin.state import MarginState
 from keeper.guard.margin.trigger import Swing, health_at
-from keeper.guard.planner import CASH
+from keeper.guard.planner import ANY_OWN_FUNDS
 from keeper.guard.rescue import RescueMethod
 from keeper.venues.margin_account import MarginAccount, MarginHolding
 
@@ -39,7 +39,7 @@ def test_the_needed_margin_and_the_needed_reduction_reach_the_target(size):
     )
     state, target = MarginState(MarginAccount("", "", (holding,), Decimal(5_000))), health_at(0.08)
     assert state.health_ppm < 1_040_000
-    for source in (CASH, *state.reductions()):
+    for source in (ANY_OWN_FUNDS, *state.reductions()):
         assert state.after(source, state.needs(source, target)) == pytest.approx(target, abs=2)
 
 

@@ -9,12 +9,12 @@ from eth_account import Account
 
 from keeper.chain.evm.client import EvmChain
 from keeper.chain.evm.sender_recovery import signer_key
-from keeper.chain.index.table import EMPTY
+from keeper.chain.index.table import EMPTY_TABLE
 from keeper.chain.port import BlockRef, Log
 from keeper.common.hashing import keccak
 from keeper.common.store import Store
 from keeper.common.units import BlockNumber, ChainId
-from keeper.contracts.records.vault import ACCOUNT_OWNER
+from keeper.contracts.records.vault import ACCOUNT_OWNER_TOPIC
 from keeper.flows.standing.margin_table import AccountOwner, account_of, address_of
 from keeper.node.api.owner_keys import OwnerKeyStore
 from tests.support.snapshots import CHAIN, SPEC, VAULT
@@ -101,7 +101,7 @@ class Vault:
                 0,
                 keccak(account),
                 VAULT,
-                (ACCOUNT_OWNER, account, owner.rjust(32, b"\0")),
+                (ACCOUNT_OWNER_TOPIC, account, owner.rjust(32, b"\0")),
                 b"",
             )
             for account, owner, _ in self.rows
@@ -117,7 +117,7 @@ async def test_only_a_key_that_owns_the_account_is_kept(autojump_clock: Any) -> 
     mine = account_of(SPEC.id, address_of(alice), 2)
     other = account_of(SPEC.id, address_of(bob), 0)
     chain = Vault([(mine, address_of(alice), alice), (other, address_of(bob), alice)])
-    newest = SimpleNamespace(table=EMPTY, number=9, hash=bytes(32))
+    newest = SimpleNamespace(table=EMPTY_TABLE, number=9, hash=bytes(32))
     watcher: Any = SimpleNamespace(index=SimpleNamespace(newest=newest))
     store = Store(":memory:")
     book = OwnerKeyStore(SPEC, store, {ChainId(CHAIN): chain}, {ChainId(CHAIN): watcher})

@@ -6,7 +6,7 @@ from contextlib import closing
 
 import pytest
 
-from keeper.chain.light_client.rest import SSZ
+from keeper.chain.light_client.rest import SSZ_MEDIA_TYPE
 from keeper.chain.light_client.service import spec_of
 from keeper.chain.light_client.trust import TrustStore
 from keeper.common.store import Store
@@ -90,7 +90,7 @@ async def test_the_chain_and_the_trusted_root_are_graded(
         "/eth/v1/beacon/genesis": data(genesis),
     }
     if situation.get("serves", True):
-        bootstrap = Response(chain.beacon.bootstrap(root).encode(), content_type=SSZ)
+        bootstrap = Response(chain.beacon.bootstrap(root).encode(), content_type=SSZ_MEDIA_TYPE)
         routes[f"/eth/v1/beacon/light_client/bootstrap/0x{root.hex()}"] = lambda _: bootstrap
     server = Server("127.0.0.1", free_port(), routes)
     await nursery.start(server.run)

@@ -26,7 +26,7 @@ from keeper.node.doctor.finding import Finding, Grade, can_start
 from keeper.settings import config, home, keys
 from keeper.settings.network import ChainSpec, NetworkSpec
 from keeper.settings.parameters import Parameters
-from p2p.frost.keyfile import QUICK
+from p2p.frost.keyfile import TEST_KDF_COST
 from tests.support.light_client import execution_block
 from tests.support.released_contracts import released_code
 from tests.support.shared import shared_path
@@ -150,7 +150,7 @@ def folder(tmp_path: Path, spec: NetworkSpec) -> Path:
         p2p_port=ports[0],
         http_port=ports[1],
         password_file=password,
-        work=QUICK,
+        work=TEST_KDF_COST,
     )
     return made
 

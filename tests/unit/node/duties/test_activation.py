@@ -3,7 +3,7 @@
 from eth_abi.abi import encode
 
 from keeper.chain.index.accounts import Indexed
-from keeper.chain.index.table import EMPTY, IndexedLog
+from keeper.chain.index.table import EMPTY_TABLE, IndexedLog
 from keeper.common.units import ChainId
 from keeper.contracts.records.committee import CHANGE_PROPOSED, EPOCH_INSTALLED
 from keeper.node.duties.activation import may_begin
@@ -21,7 +21,7 @@ def seen(chain: ChainId, number: int, installed: bool = False) -> Indexed:
         types = ("uint256", "bytes32", "bytes32", "uint64")
         data = encode(types, (7, b"c" * 32, b"m" * 32, READY_AT))
     topics = (EPOCH_INSTALLED if installed else CHANGE_PROPOSED, EPOCH.to_bytes(32, "big"))
-    table = EMPTY.apply((IndexedLog(address(chain, "Committee"), topics, data),))
+    table = EMPTY_TABLE.apply((IndexedLog(address(chain, "Committee"), topics, data),))
     return Indexed(number, b"h" * 32, 2 * number, table)
 
 
@@ -35,7 +35,7 @@ def test_a_change_begins_when_every_chain_can_follow() -> None:
 def test_a_halted_chain_delays_the_change() -> None:
     assert not may_begin(NETWORK, {A: seen(A, 10_000), B: seen(B, READY_AT // 2 - 1)}, EPOCH)
     assert not may_begin(NETWORK, {A: seen(A, 10_000), B: None}, EPOCH)
-    unheard = Indexed(10_000, b"h" * 32, 0, EMPTY)
+    unheard = Indexed(10_000, b"h" * 32, 0, EMPTY_TABLE)
     assert not may_begin(NETWORK, {A: seen(A, 10_000), B: unheard}, EPOCH)
 
 

@@ -7,13 +7,13 @@ from typing import Any
 
 import trio
 
-from keeper.chain.index.table import EMPTY, Table
+from keeper.chain.index.table import EMPTY_TABLE, Table
 from keeper.chain.index.table import IndexedLog as Entry
 from keeper.chain.port import BlockRef, Call, Log, Simulation
 from keeper.common.metrics import Metrics
 from keeper.common.units import BlockNumber, ChainId
 from keeper.contracts import encode_call
-from keeper.contracts.records.perps import FILLED, ORDERED
+from keeper.contracts.records.perps import FILLED_TOPIC, ORDERED_TOPIC
 from keeper.node.duties.order_fills import REREAD_S, TradeFiller
 from keeper.settings.network import ChainSpec, NetworkSpec
 from keeper.transactions.request import Intent, Status, TaskOutcome
@@ -61,7 +61,7 @@ class Venue:
             @property
             def index(self) -> Any:
                 entries = [Entry(o.address, o.topics, o.data) for o in venue.logs[: venue.final]]
-                table: Table = EMPTY.apply(entries)
+                table: Table = EMPTY_TABLE.apply(entries)
                 return SimpleNamespace(newest=SimpleNamespace(table=table, number=venue.final))
 
         return Watcher()
@@ -72,7 +72,7 @@ class Venue:
     async def span(
         self, addresses: Sequence[bytes], first: int, last: BlockRef, topics: Sequence[bytes]
     ) -> tuple[int, tuple[Log, ...]]:
-        assert (list(addresses), list(topics)) == ([VENUE], [ORDERED, FILLED])
+        assert (list(addresses), list(topics)) == ([VENUE], [ORDERED_TOPIC, FILLED_TOPIC])
         return last.number, tuple(self.logs[first - 1 : last.number])
 
     async def calls(self, calls: Sequence[Call], at: BlockRef) -> tuple[Simulation, ...]:
@@ -105,8 +105,8 @@ async def run(venue: Any, seconds: float, me: int = 0, size: int = 1) -> list[by
 async def test_an_order_is_filled_once_there_is_a_price(autojump_clock: object) -> None:
     venue = Venue()
     for account in (1, 2, 3):
-        venue.tell(ORDERED, who(account), 1)
-    venue.tell(FILLED, who(1), 1)
+        venue.tell(ORDERED_TOPIC, who(account), 1)
+    venue.tell(FILLED_TOPIC, who(1), 1)
     venue.final = 1  # it waited at the final block, and does no more
     assert await run(venue, 10) == []
     venue.pays = {who(2): FEE, who(3): FEE - 1}
@@ -115,12 +115,12 @@ async def test_an_order_is_filled_once_there_is_a_price(autojump_clock: object) 
 
 async def test_the_next_member_fills_what_the_first_does_not(autojump_clock: object) -> None:
     venue = Venue(pays={who(0): FEE})
-    venue.tell(ORDERED, who(0), 4)  # the orders before are over
+    venue.tell(ORDERED_TOPIC, who(0), 4)  # the orders before are over
     began = trio.current_time()
     assert await run(venue, 3, me=0, size=4) == [who(0)]
     assert await run(venue, 3, me=1, size=4) == []
     del venue.sent[:]
-    venue.tell(ORDERED, who(9), 1)  # blocks go on
+    venue.tell(ORDERED_TOPIC, who(9), 1)  # blocks go on
     assert await run(venue, 3, me=3, size=4) == []
     assert trio.current_time() - began < 20
 
@@ -128,7 +128,7 @@ async def test_the_next_member_fills_what_the_first_does_not(autojump_clock: obj
 async def test_one_address_on_two_chains_is_two_venues(autojump_clock: object) -> None:
     """Their orders have the same account and number, and are filled in the same second."""
     venue, other = Venue(pays={who(0): FEE}), ChainId(8)
-    venue.tell(ORDERED, who(0), 1)
+    venue.tell(ORDERED_TOPIC, who(0), 1)
     both = (*SPEC.chains, ChainSpec(other, (("Perps", VENUE),)))
     watchers: Any = {CHAIN: venue.watcher(), other: venue.watcher()}
     executor: Any = venue
@@ -143,15 +143,15 @@ async def test_one_address_on_two_chains_is_two_venues(autojump_clock: object) -
 
 async def test_an_order_restored_by_a_reorg_is_found_again(autojump_clock: object) -> None:
     venue = Venue(pays={who(0): FEE})
-    venue.tell(ORDERED, who(0), 1)
-    venue.tell(FILLED, who(0), 1)
+    venue.tell(ORDERED_TOPIC, who(0), 1)
+    venue.tell(FILLED_TOPIC, who(0), 1)
 
     async def reorganise() -> None:
         await trio.sleep(10)
         venue.logs.pop()
         venue.final = 1
         await trio.sleep(REREAD_S)
-        venue.tell(ORDERED, who(5), 1)
+        venue.tell(ORDERED_TOPIC, who(5), 1)
 
     async with trio.open_nursery() as nursery:
         nursery.start_soon(reorganise)
@@ -160,5 +160,5 @@ async def test_an_order_restored_by_a_reorg_is_found_again(autojump_clock: objec
 
 async def test_a_venue_of_the_first_release_has_no_orders(autojump_clock: object) -> None:
     venue = Venue(fee=None, pays={who(0): FEE})
-    venue.tell(ORDERED, who(0), 1)
+    venue.tell(ORDERED_TOPIC, who(0), 1)
     assert await run(venue, 10) == []

@@ -17,11 +17,11 @@ from keeper.contracts.calls import NEEDS_VOTES, decision_call
 from keeper.node.duties import authorization
 from keeper.node.duties.authorization import Authorizations
 from keeper.node.duties.relayer import DecisionRelayer
-from keeper.snapshot.archive import Archive, Archived
+from keeper.snapshot.archive import Archive, ArchivedView
 from keeper.snapshot.decisions import Decision
 from keeper.snapshot.derive import Snapshot, genesis
 from keeper.snapshot.seals import SealedView
-from keeper.transactions.ledger import Planned, TransactionLedger
+from keeper.transactions.ledger import NewTask, TransactionLedger
 from keeper.transactions.lifecycle import MAX_IN_FLIGHT
 from keeper.transactions.request import Intent, Status, TaskOutcome
 from p2p.consensus.wal import MemoryLog
@@ -35,7 +35,7 @@ class CountingArchive(Archive):
         super().__init__(Store(":memory:"))
         self.reads: Counter[int] = Counter()
 
-    def get(self, view: int) -> Archived | None:
+    def get(self, view: int) -> ArchivedView | None:
         self.reads[view] += 1
         return super().get(view)
 
@@ -144,7 +144,7 @@ async def test_decisions_go_on_by_votes_when_a_stolen_key_is_revoked(
         """Notes every intent as the executor does; nothing comes of any."""
 
         async def submit(self, intent: Intent, *, settled: bool = True) -> TaskOutcome:
-            ledger.apply([Planned(intent)], 0)
+            ledger.apply([NewTask(intent)], 0)
             await trio.sleep(1)
             return TaskOutcome(intent.key, Status.REVERTED)
 

@@ -7,9 +7,14 @@ import pytest
 import trio
 import trio.testing
 
-from keeper.chain.index.table import EMPTY, IndexedLog
+from keeper.chain.index.table import EMPTY_TABLE, IndexedLog
 from keeper.common.units import ChainId
-from keeper.contracts.records.vault import BALANCE, QUEUED, SUCCESSOR, WITHDRAW_REQUESTED
+from keeper.contracts.records.vault import (
+    BALANCE_TOPIC,
+    QUEUED_TOPIC,
+    SUCCESSOR_TOPIC,
+    WITHDRAW_REQUESTED_TOPIC,
+)
 from keeper.node.duties import vault_upkeep
 from keeper.node.duties.vault_upkeep import DELAY_TURNS, MAX_CONCURRENT, VaultUpkeep
 from keeper.settings.parameters import Parameters
@@ -29,7 +34,7 @@ def log(topic: bytes, word: bytes, *rest: bytes, data: tuple[int, ...]) -> Index
 
 
 def holding(*accounts: bytes, amount: int = 5 * USD) -> list[IndexedLog]:
-    return [log(BALANCE, one, TOKEN, data=(amount,)) for one in accounts]
+    return [log(BALANCE_TOPIC, one, TOKEN, data=(amount,)) for one in accounts]
 
 
 class Sent:
@@ -52,7 +57,7 @@ class UpkeepFixture:
         self, me: int, logs: list[IndexedLog], now: int = READY, made: bytes | None = None
     ) -> None:
         self.now, self.sent = 0.0, Sent()
-        table = EMPTY.apply([log(SUCCESSOR, b"\7" * 20, data=(READY,)), *logs])
+        table = EMPTY_TABLE.apply([log(SUCCESSOR_TOPIC, b"\7" * 20, data=(READY,)), *logs])
         newest = SimpleNamespace(number=9, timestamp=now, table=table)
         seen: Any = {
             A: SimpleNamespace(index=SimpleNamespace(newest=newest), time=now),
@@ -98,7 +103,7 @@ async def test_a_balance_below_the_transfer_minimum_stays() -> None:
 
 async def test_pending_payments_come_first_for_a_limited_time() -> None:
     account = bytes(31) + b"\1"
-    asked = log(WITHDRAW_REQUESTED, account, TOKEN, data=(USD, 7, 1))
+    asked = log(WITHDRAW_REQUESTED_TOPIC, account, TOKEN, data=(USD, 7, 1))
     fixture = UpkeepFixture(0, [*holding(account), asked])
     assert await fixture.begun(0) == 0
     assert await fixture.begun(DELAY_TURNS * TURN_S) == 1
@@ -117,6 +122,6 @@ async def test_concurrent_moves_are_limited(monkeypatch: pytest.MonkeyPatch) -> 
 async def test_queued_decisions_are_finished_after_their_delay(
     made: bytes, now: int, calls: int
 ) -> None:
-    queued = log(QUEUED, LEAF, bytes(31) + b"\1", data=(int.from_bytes(TOKEN, "big"), 7, 50))
+    queued = log(QUEUED_TOPIC, LEAF, bytes(31) + b"\1", data=(int.from_bytes(TOKEN, "big"), 7, 50))
     fixture = UpkeepFixture(int.from_bytes(LEAF[:4], "big") % 4, [queued], now, made)
     assert await fixture.begun(0) == calls

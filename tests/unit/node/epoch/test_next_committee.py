@@ -13,7 +13,7 @@ from keeper.settings.keys import Keys
 from keeper.snapshot.rotation import NAME, Rotation
 from keeper.snapshot.state import EMPTY_STATE
 from p2p.consensus.journal import Journal
-from p2p.frost.keyfile import SAFE
+from p2p.frost.keyfile import PRODUCTION_KDF_COST
 from p2p.identity import peer_id_of
 from p2p.types import Committee, Member
 from tests.support.snapshots import SPEC
@@ -25,7 +25,7 @@ MINE = Keys(b"\1" * 32, b"\2" * 32)
 def test_a_keeper_whose_bond_names_another_node_takes_no_part(tmp_path: Path, own: bool) -> None:
     """Its ceremony could not begin: the others wait for the node that is named."""
     parts = SimpleNamespace(keys=MINE, p2p=SimpleNamespace(serve=lambda road, answer: None))
-    calling = NextCommitteeKeygen(cast(Any, parts), tmp_path, lambda: "", SAFE)
+    calling = NextCommitteeKeygen(cast(Any, parts), tmp_path, lambda: "", PRODUCTION_KDF_COST)
     named = MINE.peer_id if own else peer_id_of(b"\3" * 32)
     others = [Member(bytes([one]) * 20, peer_id_of(bytes([one]) * 32)) for one in range(4, 7)]
     members = (Member(MINE.address, named), *others)
@@ -44,7 +44,7 @@ def test_nominees_survive_a_restart_even_if_their_bonds_name_new_peers(
     )
     state = Rotation(1, 0, selected=tuple(members), begins=9)
     book = replace(EMPTY_STATE, rules={NAME: state.encode()})
-    calling = NextCommitteeKeygen(cast(Any, parts), tmp_path, lambda: "", SAFE)
+    calling = NextCommitteeKeygen(cast(Any, parts), tmp_path, lambda: "", PRODUCTION_KDF_COST)
     calling.on_final(cast(Any, SimpleNamespace(book=book, header=SimpleNamespace(tick=1))))
     called = state.next_committee(SPEC)
     assert Journal(store).committee(called.config) == called

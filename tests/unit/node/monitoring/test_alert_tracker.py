@@ -7,7 +7,7 @@ from keeper.node.monitoring.alert_tracker import (
     AlertTracker,
     overall_status,
 )
-from keeper.node.monitoring.alerts import KINDS, Alert, Remedy, Urgency
+from keeper.node.monitoring.alerts import ALERT_KINDS, Alert, Remedy, Urgency
 
 CHAIN = Alert("chain", "1", "chain 1: no answer", (Remedy("Look:", "keeper doctor"),))
 GAS = Alert("little_gas", "2", "the urgent account has 0.1 coins")
@@ -25,7 +25,9 @@ def test_a_fault_and_its_end_are_each_reported_once() -> None:
 
 
 def test_a_fault_is_reported_well_within_half_a_minute() -> None:
-    assert all(kind.settle_s + 2 * 3 < 30 for name, kind in KINDS.items() if name != "rescuing")
+    assert all(
+        kind.settle_s + 2 * 3 < 30 for name, kind in ALERT_KINDS.items() if name != "rescuing"
+    )
     assert RESOLVE_AFTER_S + 2 * 3 < 30
 
 
@@ -59,5 +61,5 @@ def test_the_verdict_worsens_at_once_and_improves_later() -> None:
 
 
 def test_titles_fit_a_phone() -> None:
-    for name, kind in KINDS.items():
+    for name, kind in ALERT_KINDS.items():
         assert len(kind.title) <= 26, name

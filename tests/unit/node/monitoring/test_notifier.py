@@ -9,7 +9,7 @@ from keeper.common.metrics import Metrics
 from keeper.node.monitoring import notifier
 from keeper.node.monitoring.alert_tracker import AlertRaised
 from keeper.node.monitoring.alerts import Alert
-from keeper.node.monitoring.notifier import TRIES, Notifier
+from keeper.node.monitoring.notifier import MAX_ATTEMPTS, Notifier
 from keeper.settings.sections import Notify
 
 
@@ -41,5 +41,8 @@ async def test_a_receiver_that_fails_neither_holds_up_nor_repeats_what_others_ge
         assert told["good://"] == good
         await trio.sleep(3_600)
         nursery.cancel_scope.cancel()
-    assert told == {"good://": good, "dead://": [title for title in good for _ in range(TRIES)]}
+    assert told == {
+        "good://": good,
+        "dead://": [title for title in good for _ in range(MAX_ATTEMPTS)],
+    }
     assert b'outcome="lost"} 2.0' in metrics.exposition()

@@ -24,7 +24,7 @@ from p2p.frost.round1 import sorted_commitments
 from p2p.frost.round2 import SignatureShare, SigningPackage, SigningSession
 from p2p.frost.signer import SealSigner, Setup, SigningTiming, seal_digest
 from p2p.frost.signlock import SqliteSignLock
-from p2p.frost.suite import TR, Identifier
+from p2p.frost.suite import TAPROOT_SUITE, Identifier
 from tests.support.frost import deal, seeded
 from tests.support.frost_net import NETWORK
 
@@ -73,7 +73,7 @@ def live(database: Path, at: int, talk: Callable[[SealSigner], list[bytes]], out
             if isinstance(effect, signer.PersistLock):
                 lock.acquire(effect.epoch, effect.view, effect.digest)
             if isinstance(effect, signer.Send) and effect.member == COORDINATOR:
-                raw = messages.encode(TR, effect.message)
+                raw = messages.encode(TAPROOT_SUITE, effect.message)
                 os.write(out, len(raw).to_bytes(4, "big") + raw)
             killer.step("after an effect")
 
@@ -81,7 +81,7 @@ def live(database: Path, at: int, talk: Callable[[SealSigner], list[bytes]], out
     for raw in talk(member):
         root, frame = raw[:32], raw[32:]
         if frame:
-            request = messages.decode(TR, frame)
+            request = messages.decode(TAPROOT_SUITE, frame)
             killer.step("before a request")
             perform(member.receive(COORDINATOR, request, Instant(1.0)))
         else:
@@ -145,7 +145,7 @@ def asking(root: bytes, earlier: Nonces | None = None) -> Callable[[SealSigner],
         asked = [request_for(root, own, 0), request_for(root, own, 1, skip=1)]
         if earlier is not None:
             asked.insert(0, request_for(root, earlier, 2))
-        return [root, *(root + messages.encode(TR, request) for request in asked)]
+        return [root, *(root + messages.encode(TAPROOT_SUITE, request) for request in asked)]
 
     return talk
 
@@ -155,7 +155,7 @@ def verdict(lives: list[Life], talks: list[bytes]) -> set[bytes]:
     spent: dict[tuple[int, int], int] = {}
     signed: set[bytes] = set()
     for life, root in zip(lives, talks, strict=True):
-        decoded = [messages.decode(TR, raw) for raw in life.frames]
+        decoded = [messages.decode(TAPROOT_SUITE, raw) for raw in life.frames]
         own = next((m for m in decoded if isinstance(m, Nonces)), None)
         for message in decoded:
             if not isinstance(message, Share):
@@ -179,7 +179,11 @@ STEPS = 40
 
 def test_the_steps_cover_the_whole_of_signing(tmp_path: Path) -> None:
     life = run(tmp_path / "whole.db", 0, asking(ROOTS[0]))
-    assert [type(messages.decode(TR, raw)) for raw in life.frames] == [Nonces, Share, Share]
+    assert [type(messages.decode(TAPROOT_SUITE, raw)) for raw in life.frames] == [
+        Nonces,
+        Share,
+        Share,
+    ]
     assert verdict([life], [ROOTS[0]]) == {seal_digest(NETWORK, 1, VIEW, ROOTS[0])}
     assert run(tmp_path / "late.db", 15, asking(ROOTS[0])).killed
     assert not run(tmp_path / "end.db", STEPS, asking(ROOTS[0])).killed
@@ -191,7 +195,7 @@ def test_killed_at_any_step_it_never_signs_two_digests_or_reuses_a_nonce(
 ) -> None:
     database = tmp_path / "node.db"
     first = run(database, at, asking(ROOTS[0]))
-    said = [messages.decode(TR, raw) for raw in first.frames]
+    said = [messages.decode(TAPROOT_SUITE, raw) for raw in first.frames]
     promised = next((m for m in said if isinstance(m, Nonces)), None)
     second = run(database, 0, asking(ROOTS[1], promised))
     signed = verdict([first, second], [ROOTS[0], ROOTS[1]])

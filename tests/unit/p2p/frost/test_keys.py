@@ -14,7 +14,7 @@ from p2p.frost.keys import GroupKey, KeyShare, lagrange
 from p2p.frost.nonces import NoncePool
 from p2p.frost.round1 import generate_nonces
 from p2p.frost.secret import Secret
-from p2p.frost.suite import SUITES, TR, Identifier
+from p2p.frost.suite import SUITES, TAPROOT_SUITE, Identifier
 from tests.support.frost import deal, seeded
 
 
@@ -35,7 +35,7 @@ def test_key_share_must_fit_its_group() -> None:
 
 
 def test_lagrange_interpolates_at_zero() -> None:
-    order = TR.group.order
+    order = TAPROOT_SUITE.group.order
     points = {2: 7 + 3 * 2, 5: 7 + 3 * 5}
     total = sum(lagrange(i, list(points), order) * y for i, y in points.items()) % order
     assert total == 7
@@ -47,7 +47,7 @@ def secrets_of_every_kind() -> list[object]:
     pool = NoncePool(share, 1, seeded(1))
     pool.publish(Identifier(2), 3)
     ids = [Identifier(1), Identifier(2)]
-    participant = Participant(TR, ids[0], ids, 2, seeded(2))
+    participant = Participant(TAPROOT_SUITE, ids[0], ids, 2, seeded(2))
     return [
         share,
         share.signing_share,
@@ -93,7 +93,7 @@ def test_key_file_round_trip(tmp_path: Path) -> None:
     path = tmp_path / "share.key"
     _, shares = deal(2, 3)
     share = shares[Identifier(2)]
-    keyfile.save_key_share(path, share, b"pass", seeded(1), keyfile.QUICK)
+    keyfile.save_key_share(path, share, b"pass", seeded(1), keyfile.TEST_KDF_COST)
     assert path.stat().st_mode & 0o777 == 0o600
     loaded = keyfile.load_key_share(path, b"pass")
     assert loaded.signing_share == share.signing_share
@@ -105,10 +105,10 @@ def test_key_file_round_trip(tmp_path: Path) -> None:
 def test_key_file_is_never_overwritten(tmp_path: Path) -> None:
     path = tmp_path / "share.key"
     _, shares = deal(2, 3)
-    keyfile.save_key_share(path, shares[Identifier(1)], b"a", seeded(1), keyfile.QUICK)
+    keyfile.save_key_share(path, shares[Identifier(1)], b"a", seeded(1), keyfile.TEST_KDF_COST)
     before = path.read_bytes()
     with pytest.raises(KeyFileError, match="there already"):
-        keyfile.save_key_share(path, shares[Identifier(2)], b"b", seeded(2), keyfile.QUICK)
+        keyfile.save_key_share(path, shares[Identifier(2)], b"b", seeded(2), keyfile.TEST_KDF_COST)
     assert path.read_bytes() == before
     assert [entry.name for entry in tmp_path.iterdir()] == ["share.key"]
 
@@ -133,7 +133,7 @@ def test_a_leftover_temporary_file_does_not_block_the_next_write(
 def test_key_file_errors(tmp_path: Path) -> None:
     path = tmp_path / "share.key"
     _, shares = deal(2, 3)
-    keyfile.save_key_share(path, shares[Identifier(1)], b"right", seeded(1), keyfile.QUICK)
+    keyfile.save_key_share(path, shares[Identifier(1)], b"right", seeded(1), keyfile.TEST_KDF_COST)
     with pytest.raises(KeyFileError, match="passphrase is wrong"):
         keyfile.load_key_share(path, b"wrong")
     path.chmod(0o644)
@@ -144,7 +144,7 @@ def test_key_file_errors(tmp_path: Path) -> None:
 
 
 def test_every_damaged_byte_is_noticed() -> None:
-    raw = keyfile.encrypt(b"plain", b"pass", b"tag", seeded(1), keyfile.QUICK)
+    raw = keyfile.encrypt(b"plain", b"pass", b"tag", seeded(1), keyfile.TEST_KDF_COST)
     for index in range(len(raw)):
         damaged = raw[:index] + bytes([raw[index] ^ 1]) + raw[index + 1 :]
         with pytest.raises(KeyFileError):

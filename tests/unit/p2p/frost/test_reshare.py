@@ -11,7 +11,7 @@ from p2p.frost.keys import GroupKey, KeyShare
 from p2p.frost.round1 import generate_nonces, sorted_commitments
 from p2p.frost.round2 import SigningPackage, SigningSession, sign
 from p2p.frost.secret import Secret
-from p2p.frost.suite import SUITES, TR, Identifier, Suite
+from p2p.frost.suite import SUITES, TAPROOT_SUITE, Identifier, Suite
 from tests.support.frost import deal, seeded
 
 ids = [Identifier(i) for i in range(1, 8)]
@@ -34,7 +34,7 @@ def check_signs(shares: Sequence[KeyShare], group: GroupKey) -> None:
 
 
 def reshared(
-    t: int, n: int, new_t: int, new_n: int, suite: Suite = TR, dealers: int | None = None
+    t: int, n: int, new_t: int, new_n: int, suite: Suite = TAPROOT_SUITE, dealers: int | None = None
 ) -> tuple[GroupKey, Mapping[Identifier, KeyShare], dict[Identifier, KeyShare]]:
     group, shares = deal(t, n, suite)
     chosen, receivers = ids[: dealers or t], ids[:new_n]

@@ -29,7 +29,7 @@ from p2p.frost.nonces import NonceHandle
 from p2p.frost.round1 import SigningNonces, generate_nonces, sorted_commitments
 from p2p.frost.round2 import SignatureShare, SigningPackage, SigningSession, sign
 from p2p.frost.secret import Secret
-from p2p.frost.suite import ED25519, SECP256K1, SUITES, TR, Identifier, Suite
+from p2p.frost.suite import ED25519, SECP256K1, SUITES, TAPROOT_SUITE, Identifier, Suite
 from tests.support.frost import deal, seeded
 from tests.support.frost_net import Net
 
@@ -163,7 +163,7 @@ def test_the_attempts_of_a_coordinator_are_limited() -> None:
 
 def decoded_or_blamed(raw: bytes) -> SigningMessage | None:
     try:
-        return messages.decode(TR, raw, "member 1")
+        return messages.decode(TAPROOT_SUITE, raw, "member 1")
     except RemoteFault as fault:
         blamed = fault.culprit, fault.reason
     assert blamed == ("member 1", Reason.MALFORMED)
@@ -184,8 +184,8 @@ def test_every_flipped_byte_of_every_message_is_survived() -> None:
     assert set(kinds) == {Nonces, SignRequest, Share, SigningRefusal, WantNonces, Seal}
     decoded = 0
     for sent in kinds.values():
-        raw = messages.encode(TR, sent)
-        assert messages.decode(TR, raw) == sent
+        raw = messages.encode(TAPROOT_SUITE, sent)
+        assert messages.decode(TAPROOT_SUITE, raw) == sent
         net, _ = net_with_a_request()
         for at in range(len(raw)):
             flipped = raw[:at] + bytes([raw[at] ^ (1 << at % 8)]) + raw[at + 1 :]
@@ -205,7 +205,7 @@ def test_every_flipped_byte_of_every_message_is_survived() -> None:
 @pytest.mark.parametrize("raw", [b"", b"\x00", b"\x90", b"\x91\x01", b"\xc1" * 9, bytes(20_000)])
 def test_junk_is_malformed_or_oversize(raw: bytes) -> None:
     with pytest.raises(RemoteFault) as caught:
-        messages.decode(TR, raw)
+        messages.decode(TAPROOT_SUITE, raw)
     assert caught.value.reason in (Reason.MALFORMED, Reason.OVERSIZE)
 
 
@@ -214,7 +214,7 @@ def test_random_junk_never_crashes_the_decoder() -> None:
     for _ in range(2000):
         raw = bytes([0x90 | rng.randrange(16), 1, 32 + rng.randrange(8)])
         with pytest.raises(RemoteFault):
-            messages.decode(TR, raw + rng.randbytes(rng.randrange(40)) + b"\xff")
+            messages.decode(TAPROOT_SUITE, raw + rng.randbytes(rng.randrange(40)) + b"\xff")
 
 
 # ---- the primitives
@@ -298,7 +298,7 @@ def test_both_groups_agree_on_their_arithmetic() -> None:
 
 
 def ready(
-    t: int = 3, n: int = 5, suite: Suite = TR, seed: object = 0
+    t: int = 3, n: int = 5, suite: Suite = TAPROOT_SUITE, seed: object = 0
 ) -> tuple[GroupKey, dict[Identifier, KeyShare], dict[Identifier, SigningNonces]]:
     group, shares = deal(t, n, suite, seed)
     nonces = {i: generate_nonces(share, seeded((seed, i))) for i, share in shares.items()}
@@ -378,7 +378,7 @@ def test_a_signature_of_another_suite_is_not_valid() -> None:
     made = {i: sign(session, shares[i], nonces[i]) for i in session.identifiers}
     signature = aggregate(session, made)
     assert isinstance(signature, Signature)
-    other = dataclasses.replace(group, suite=TR)
+    other = dataclasses.replace(group, suite=TAPROOT_SUITE)
     assert not verify(other, b"m" * 32, signature)
     with pytest.raises(ValueError, match="BIP340"):
         signature.bip340()
@@ -397,7 +397,7 @@ def test_a_signature_of_another_suite_is_not_valid() -> None:
 # ---- key generation
 
 
-def participants(suite: Suite = TR) -> dict[Identifier, Participant]:
+def participants(suite: Suite = TAPROOT_SUITE) -> dict[Identifier, Participant]:
     ids = [Identifier(i) for i in (1, 2, 3, 4)]
     return {i: Participant(suite, i, ids, 3, seeded(i)) for i in ids}
 
@@ -474,7 +474,7 @@ def test_a_coefficient_that_cancels_all_others_does_not_crash() -> None:
     """The last dealer can make a sum the identity, but cannot deal shares of that polynomial."""
     crew = participants()
     packages = {i: member.round1() for i, member in crew.items()}
-    group, last = TR.group, Identifier(4)
+    group, last = TAPROOT_SUITE.group, Identifier(4)
     rest = group.negate(group.sum([packages[Identifier(i)].commitment[1] for i in (1, 2, 3)]))
     kept = packages[last].commitment
     packages[last] = dataclasses.replace(packages[last], commitment=(kept[0], rest, kept[2]))

@@ -17,7 +17,7 @@ from policies.data.accounts import read_accounts, view_with_accounts
 from policies.data.initial_state import ETH, PRICE_UNIT, USDC, generate_view, name_of, reopened
 from policies.data.series import ReadOptions
 from policies.data.sources import as_record, notes_in
-from policies.records.format import OWN, RecordWriter, Viewed, head_of
+from policies.records.format import ACCOUNTS_SOURCE_KEY, RecordWriter, Viewed, head_of
 
 CLEAN = """account,asset,kind,amount,entry price
 alice,ETH-USD,long,1234.5,1950.25
@@ -192,7 +192,7 @@ def test_a_nodes_record_gives_its_accounts_and_a_backtest_begins_with_them(
         record.append(Viewed(seen))
         record.append(Viewed(msgspec.structs.replace(seen, view=9, prices=())))
     with as_record("sample", accounts=tmp_path / "node.fkrec") as made:
-        assert head_of(made)[OWN] == "node.fkrec"
+        assert head_of(made)[ACCOUNTS_SOURCE_KEY] == "node.fkrec"
         assert any("short from the first price on" in note for note in notes_in(made))
         start, market = load_with_settings(made, Settings())
         price = next(market).prices[0][1]

@@ -12,7 +12,7 @@ from keeper.chain.gas_estimates import GasEstimates
 from keeper.chain.port import Simulation
 from keeper.common.metrics import Metrics
 from keeper.common.store import Store
-from keeper.policy_runtime.auction.bid_pool import COMMIT, REVEAL
+from keeper.policy_runtime.auction.bid_pool import COMMIT_TAG, REVEAL_TAG
 from keeper.policy_runtime.auction.bidder import ROUND_EXPIRED, Bidder, DesiredBid, Reservation
 from keeper.policy_runtime.auction.market_view import market_view
 from keeper.policy_runtime.auction.runner import AuctionRunner
@@ -220,7 +220,7 @@ async def test_the_auction_runner_publishes_the_fillers_bids(tmp_path, liquidati
         (vector,) = runner.bidder.vectors.values()
         env.commit(me, {bid.subject: bid.price for bid in vector.bids})
         runner.on_final(env.view())
-        assert [frame[:1] for frame in frames] == [COMMIT, REVEAL]
+        assert [frame[:1] for frame in frames] == [COMMIT_TAG, REVEAL_TAG]
         env.reveal(decode_reveal(frames[1][1:]))
         runner.on_final(env.view())
         await trio.testing.wait_all_tasks_blocked()

@@ -5,9 +5,9 @@ from types import SimpleNamespace
 
 import pytest
 
-from keeper.margin.breaker import EVERYWHERE, chain_scope
+from keeper.margin.breaker import GLOBAL_SCOPE, chain_scope
 from keeper.margin.incremental import IncrementalMargins
-from keeper.margin.readings import FinalityBroken, Paused, Unpaused
+from keeper.margin.readings import FinalityBroken, ScopePaused, ScopeUnpaused
 from keeper.snapshot.clearing.readings import cascade_of, finality_breaks, pauses
 from keeper.snapshot.decisions import DecisionRule
 from tests.support.clearing_model import ETH, UNIT, USD, A, B, ClearingEnv, trader
@@ -54,9 +54,9 @@ def pauses_of(*changes):
 
 
 def test_the_hub_pauses_any_scope_and_another_chain_only_itself():
-    assert pauses_of((A, ETH, True)) == [Paused(ETH)]
-    assert pauses_of((A, ETH, True), (A, ETH, False)) == [Unpaused(ETH)]
-    assert pauses_of((B, ETH, True), (B, EVERYWHERE, True)) == [Paused(chain_scope(B))]
+    assert pauses_of((A, ETH, True)) == [ScopePaused(ETH)]
+    assert pauses_of((A, ETH, True), (A, ETH, False)) == [ScopeUnpaused(ETH)]
+    assert pauses_of((B, ETH, True), (B, GLOBAL_SCOPE, True)) == [ScopePaused(chain_scope(B))]
 
 
 def test_at_most_64_pauses_of_a_chain_are_read():

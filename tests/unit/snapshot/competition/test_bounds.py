@@ -8,7 +8,7 @@ from keeper.snapshot.competition.auction import MAX_OPENED
 from keeper.snapshot.competition.bids import MAX_REVEAL_BYTES
 from keeper.snapshot.decisions import Decision
 from keeper.snapshot.derive import MAX_DECISIONS
-from keeper.snapshot.header import DECISIONS
+from keeper.snapshot.header import DECISIONS_CODEC
 from keeper.snapshot.settlement import attest, flow
 from p2p.wire import MAX_PAYLOAD
 
@@ -71,7 +71,7 @@ def test_the_largest_payload_is_one_that_a_frame_carries() -> None:
     for name, (kind, values, holds) in WIDEST.items():
         key = bytes(KEYS.get(name, 40))
         widest = Decision(kind, ChainId(NARROW), bytes(20), key, WORD, values, NARROW, holds)
-        rows += MAX_BY_RULE[name] * len(DECISIONS.encode((widest,)))
+        rows += MAX_BY_RULE[name] * len(DECISIONS_CODEC.encode((widest,)))
     bodies = MAX_OPENED * MAX_REVEAL_BYTES
     header = 4_096  # sixteen chains in the cut
     assert rows + bodies + header <= MAX_PAYLOAD

@@ -7,7 +7,7 @@ from keeper.chain.index.observation import HEADS_PER_CHAIN, SeenHead, SeenPrice,
 from keeper.common.hashing import keccak
 from keeper.common.units import ChainId
 from keeper.node.epoch.observer import ChainObserver
-from keeper.policy_runtime.auction.bid_pool import COMMIT, REVEAL, BidPool
+from keeper.policy_runtime.auction.bid_pool import COMMIT_TAG, REVEAL_TAG, BidPool
 from keeper.snapshot.competition.auction import MAX_BIDDERS, MAX_OPENED
 from keeper.snapshot.competition.award import MAX_REVEALING
 from keeper.snapshot.competition.bids import (
@@ -38,7 +38,7 @@ def commit_frame(signer: EcdsaSigner, view: int) -> bytes:
     hashed = vector_of(signer, view).commitment
     digest = commit_hash(NETWORK, 1, CONFIG, view, signer.address, hashed)
     commit = Commit(1, CONFIG, view, signer.address, hashed, signer.sign(digest))
-    return COMMIT + commit.encode()
+    return COMMIT_TAG + commit.encode()
 
 
 def heard(views: Iterable[int], signers: Iterable[EcdsaSigner]) -> BidPool:
@@ -48,7 +48,7 @@ def heard(views: Iterable[int], signers: Iterable[EcdsaSigner]) -> BidPool:
     for view in views:
         for signer in who:
             assert pool.add(commit_frame(signer, view)) is None
-            assert pool.add(REVEAL + vector_of(signer, view).encode()) is None
+            assert pool.add(REVEAL_TAG + vector_of(signer, view).encode()) is None
     return pool
 
 

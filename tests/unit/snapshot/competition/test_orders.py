@@ -3,7 +3,7 @@
 import pytest
 
 from keeper.common.abi import word
-from keeper.snapshot.competition.bids import PAYEE
+from keeper.snapshot.competition.bids import PAYEE_PREFIX
 from keeper.snapshot.competition.order_state import NO_ORDERS, AwardOutcome, describe
 from keeper.snapshot.competition.orders import MAX_TASKS
 from keeper.snapshot.competition.rebates import GRACE_S
@@ -183,7 +183,7 @@ def test_two_awards_do_not_promise_the_same_funds(env):
 def test_a_vector_without_a_payee_wins_no_order(env):
     order = env.open()
     env.view()
-    env.auction({K0: {order: 8 * USD}, K1: {order: USD, PAYEE + payee(K1): 0}})
+    env.auction({K0: {order: 8 * USD}, K1: {order: USD, PAYEE_PREFIX + payee(K1): 0}})
     assert [rank.keeper for rank in env.orders.awards[0].ranks] == [K1]
 
 
