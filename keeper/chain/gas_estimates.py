@@ -3,6 +3,8 @@
 An estimate is the highest of this keeper's recent receipts for that kind of call, on that chain and
 under its current gas schedule. Before the first receipt it is a measured figure plus `MARGIN_PPM`.
 Tests compare the figures with fresh measurements; docs/reference/gas.md gives their sources.
+
+A gas schedule is that of Ethereum's Osaka hard fork, or of its successor Amsterdam.
 """
 
 import time

@@ -17,7 +17,9 @@ from keeper.common.text import printable
 
 ABOUT = (
     "Flowkeeper protects loans from liquidation with funds from other chains, liquidates on Aave"
-    " and Morpho, and runs keeper networks for cross-chain derivatives."
+    " and Morpho, and runs keeper networks for cross-chain derivatives.\n\n"
+    "Start with 'keeper portfolio ADDRESS' to see a wallet's loans, 'keeper init --standalone' to"
+    " set up a keeper, or 'keeper devnet up' to watch a network on local chains."
 )
 RECURSION = 1_000
 """Python's default limit. py_ecc, which eth-account imports, raises it to 100,000, and a deeply

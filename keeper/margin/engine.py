@@ -1,4 +1,4 @@
-"""Margin model v1 in Python integers: the reference that other engines must match exactly.
+"""Compute margin and health factors in Python integers. Other engines must match this exactly.
 
 A leg is one collateral balance, debt or perpetual position (perp). IMR and MMR are the initial and
 maintenance margin requirements, h is a haircut, and λ the latency haircut (latency.py).

@@ -43,7 +43,8 @@ RULE_SETS = (1, 2)
 """The rule versions that this release supports (docs/explanation/epochs.md)."""
 
 GENERATION_1, GENERATION_2 = 1, 2
-"""Generations of contracts, named after what their expiries, delays and windows are counted in."""
+"""Generation 1 contracts count expiries, delays and windows in blocks, and generation 2 in seconds.
+"""
 
 _ORIGINAL_FIELDS = frozenset(
     {

@@ -137,7 +137,9 @@ class Status(StrEnum):
     DROPPED = "dropped"
     SUPERSEDED = "superseded"
     REHEARSED = "rehearsed"
+    """Simulated and not sent, as in dry mode."""
     RECORDED = "recorded"
+    """Accepted and not sent. In shadow mode this is the final status."""
     REFUSED = "refused"
 
 

@@ -1,4 +1,4 @@
-"""Calls of the helper contract `Close`, which liquidates and sells in one transaction.
+"""Calls of the helper contract `Close`, which liquidates with a flash loan in one transaction.
 
 The contract has no owner and no settings, so one deployment serves every keeper on a chain. It is
 created through the deterministic deployment proxy, at an address derived from its code. The code at

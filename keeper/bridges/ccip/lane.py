@@ -24,7 +24,7 @@ from keeper.bridges.ccip.calls import (
     stage_of,
     state_read,
 )
-from keeper.bridges.ccip.calls import Message as Sending
+from keeper.bridges.ccip.calls import Message as CcipMessage
 from keeper.bridges.ccip.config_checks import CcipEnd, VerifierCommittee, lane_checks
 from keeper.bridges.deployments import DeployedBridge
 from keeper.bridges.message import CcipTokens, ccip_extra_args, decode_ccip, decode_ccip_tokens
@@ -266,7 +266,7 @@ class Ccip(DeployedBridge[CcipEnd]):
         )
 
 
-def _transfer_message(origin: CcipEnd, amount: int, recipient: bytes) -> Sending:
+def _transfer_message(origin: CcipEnd, amount: int, recipient: bytes) -> CcipMessage:
     """Return a message that only moves tokens, with its fee in the native token."""
     extra = ccip_extra_args(0, True)
     return word(recipient), b"", [(origin.token, amount)], bytes(20), extra

@@ -26,7 +26,7 @@ from keeper.common.metrics import Metrics
 from keeper.common.round_robin import RoundRobin, turn_of
 from keeper.common.units import ChainId
 from keeper.contracts import encode_call
-from keeper.contracts.port import Call as Sending
+from keeper.contracts.port import Call as ContractCall
 from keeper.contracts.records.events import unsigned
 from keeper.contracts.records.perps import FILLED_TOPIC, ORDERED_TOPIC, order_queues
 from keeper.flows.fill_fee import fill_fee
@@ -194,7 +194,7 @@ class TradeFiller:
         place = venue.spec.id.to_bytes(8, "big") + venue.address  # chains may share an address
         key = keccak(b"trade" + place + account + bytes(f"{number} {deadline}", "ascii"))
         data = encode_call("Perps", "fill", account, self._fee_account)
-        call = Sending(venue.spec.id, venue.address, data)
+        call = ContractCall(venue.spec.id, venue.address, data)
         intent = TRADE_PROFILE.intent(
             key, call, deadline, f"fill order {number} of 0x{account.hex()[:16]}"
         )

@@ -4,6 +4,8 @@
 
 Every honest keeper sees the pair and submits it, and the first receives the reporter's reward. The
 same evidence maps to one intent, so a restart does not send it twice.
+
+Slashing for a missed award or a falsely signed block is in keeper/snapshot/competition.
 """
 
 import structlog

@@ -52,7 +52,7 @@ async def bonuses_of(
 ) -> dict[Place, int]:
     """Return the fixed liquidation bonus of each market at a chain's reference venue, in ppm.
 
-    Venues of the `GENERATION_2` generation pay the bonus in the award, so they are not queried.
+    Generation 2 venues pay the bonus in the award, so they are not queried.
 
     Raises:
         RemoteFault: the chain cannot be read.

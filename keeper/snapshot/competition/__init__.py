@@ -1,4 +1,4 @@
-"""The rules of the keepers' auctions: tasks, sealed bids, awards, bonds and rewards.
+"""The rules of the keepers' auctions: tasks, sealed bids, awards, bonds, slashing and rewards.
 
 The bidder's side is in keeper/policy_runtime.
 """

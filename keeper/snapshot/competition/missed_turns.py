@@ -1,4 +1,4 @@
-"""The penalties and cooldowns for missed turns.
+"""Slashing and cooldowns for keepers that miss their turn in an auction.
 
     a missed turn ─▶ an incident begins ── INCIDENT_S ──▶ the next miss is a new incident
                      └─ all its misses together cost as much as the largest one
