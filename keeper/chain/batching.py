@@ -162,5 +162,5 @@ def count_calls(metrics: Metrics, chains: Mapping[ChainId, Chain]) -> None:
         "Current calls a day to a chain's busiest endpoint; 0 in the first minutes.",
         ("chain",),
     )
-    for chain, port in chains.items():
-        calls.labels(str(chain)).set_function(partial(getattr, port, "calls_a_day"))
+    for chain, client in chains.items():
+        calls.labels(str(chain)).set_function(partial(getattr, client, "calls_a_day"))

@@ -42,7 +42,7 @@ _REPEAT_S = 5.0
 _FORGET_S = 600.0
 """A limit without a refusal for this long is dropped, so that a plan upgrade takes effect."""
 _MIN_RATE = 1.0
-_DECREASE = 0.7
+_DECREASE_FACTOR = 0.7
 _BURST_S = 2.0
 """The throughput over this period before a refusal shows whether a burst caused it."""
 _GROWTH, _HISTORY_GROWTH = (0.1, 1.0), (0.005, 8.0)
@@ -164,7 +164,7 @@ class RateLimiter:
         repeated = _PAUSE_S[Priority.EXECUTOR] <= now - self._refused_at < _REPEAT_S
         if (repeated or self.rate < math.inf) and now - self._lowered_at >= 1:
             rate = self._throughput(_WINDOW_S) if self.rate == math.inf else self.rate
-            lowered = _DECREASE * max(rate, self._throughput(_BURST_S))
+            lowered = _DECREASE_FACTOR * max(rate, self._throughput(_BURST_S))
             self.rate, self._lowered_at = max(_MIN_RATE, min(rate, lowered)), now
         self._refused_at, self._retry_after_s = now, retry_after_s or 0.0
 

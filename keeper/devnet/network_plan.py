@@ -19,7 +19,7 @@ from typing import Any
 
 from keeper.bridges.known import native_symbol
 from keeper.chain.evm.client import EvmChain
-from keeper.chain.index.watcher import DECIMALS, LATEST_ROUND
+from keeper.chain.index.watcher import DECIMALS_SELECTOR, LATEST_ROUND
 from keeper.chain.port import Call, Level
 from keeper.common.errors import ConfigError, RemoteFault
 from keeper.common.files import any_figure, json_of, read_text, toml_of
@@ -336,7 +336,11 @@ async def measure(chain: EvmChain, feeds: Sequence[bytes] = ()) -> BlockTiming:
     (old,) = await chain.by_number([head.ref.number - span])
     block_ms = 1000 * (head.timestamp - old.timestamp) // max(1, span)
     has_history = await _reports_block_hashes(chain, int(old.ref.number), old.ref.hash)
-    reads = [Call(feed, view) for feed in feeds for view in (LATEST_ROUND, DECIMALS, _DESCRIPTION)]
+    reads = [
+        Call(feed, view)
+        for feed in feeds
+        for view in (LATEST_ROUND, DECIMALS_SELECTOR, _DESCRIPTION)
+    ]
     answers = await chain.calls(reads, head.ref) if feeds else ()
     rounds, scales = answers[::3], answers[1::3]
     silent_s = {

@@ -127,7 +127,7 @@ async def signing_of(
             " `keeper guard deploy-helper` deploys it"
         )
     helper = helper_of(pool, max(deployed))
-    a_token = aave_v3.reserve_of(b"", sold.token, reserve).a_token
+    a_token = aave_v3.decode_reserve(b"", sold.token, reserve).a_token
     reads = [
         Call(a_token, calldata("name()")),
         Call(a_token, calldata("nonces(address)", owner)),

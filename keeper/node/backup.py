@@ -32,7 +32,7 @@ from keeper.settings import config
 from keeper.settings.keys import IDENTITY_KEY_FILE, OPERATOR_KEY_FILE
 from keeper.transactions.bitcoin_lock import SIGNED_MARKER_FILE
 
-RESTORED = "restored"
+RESTORED_FILE = "restored"
 """File in `keys` that holds the Unix time at which the home was restored."""
 EXCLUDED_SCHEMAS = {
     "agreement": ("agreement_*",),
@@ -63,7 +63,7 @@ TRANSIENT = (
     "keeper.log",
     "tick",
     "keys",
-    f"keys/{RESTORED}",
+    f"keys/{RESTORED_FILE}",
     "lost+found",
 )
 """Entries of a home that a restored keeper does not need, so omitting them is not reported."""
@@ -153,7 +153,7 @@ def restore(source: Path, home: Path) -> None:
     try:
         home.mkdir(parents=True, exist_ok=True, mode=0o700)
         # The markers come first and the settings last, so that a killed restore cannot vote.
-        _write(home / "keys" / RESTORED, BytesIO(f"{int(time.time())}\n".encode()))
+        _write(home / "keys" / RESTORED_FILE, BytesIO(f"{int(time.time())}\n".encode()))
         _write(
             home / "keys" / SIGNED_MARKER_FILE, BytesIO(b"these keys may have signed payments\n")
         )
@@ -199,7 +199,7 @@ def _unpack(source: Path, home: Path) -> None:
                 total += member.size
                 _check(member, count, total)
                 stream.left = member.size + _MAX_HEADER
-                if member.name in (f"keys/{RESTORED}", f"keys/{SIGNED_MARKER_FILE}"):
+                if member.name in (f"keys/{RESTORED_FILE}", f"keys/{SIGNED_MARKER_FILE}"):
                     continue  # markers of an earlier restore; the new ones replace them
                 file = archive.extractfile(member)
                 assert file is not None, "only plain files pass the check"

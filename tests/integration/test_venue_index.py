@@ -117,7 +117,7 @@ class Env:
         market = calls.AaveDeployment(CHAIN, self.pool.raw, b"", b"")
         reads = [calls.account_data_read(market, user) for user in users]
         found = await outputs(self.keeper.chain, reads, head.ref)
-        real = np.array([calls.health_of(data) / 1e6 for data in found])
+        real = np.array([calls.decode_health_factor(data) / 1e6 for data in found])
         local = venue._scores.health[[venue.book.row(user) for user in users]]
         assert np.all(local[real < 1] < CANDIDATE_HEALTH_FACTOR), (
             "no liquidatable borrower is missed"

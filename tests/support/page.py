@@ -14,7 +14,7 @@ from unittest.mock import Mock
 import trio
 
 from keeper.chain.gas_estimates import GasEstimates
-from keeper.chain.index.accounts import Indexed
+from keeper.chain.index.accounts import IndexedBlock
 from keeper.common.metrics import Metrics
 from keeper.common.store import Store
 from keeper.common.units import ChainId
@@ -190,7 +190,7 @@ class DashboardFixture:
         self.snapshots.on_seal(header.view)
         for chain, model in self.env.chains.items():
             head = model.head()
-            newest = Indexed(head.number, head.hash, head.timestamp, model.table)
+            newest = IndexedBlock(head.number, head.hash, head.timestamp, model.table)
             self.parts.watchers[chain].index = cast(Any, SimpleNamespace(newest=newest))
         self.log.write(
             (Certificate(1, Kind.FINALIZE, header.view, digest, 0b1111, (bytes(64),) * 4),)

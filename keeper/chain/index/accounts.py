@@ -1,6 +1,6 @@
 """The account index: every watched contract's records at each recent final block of one chain.
 
-    block 7 ──▶ Table ──▶ block 8 ──▶ Table ──▶ block 9 ──▶ Table      the last `WINDOW` are kept
+    block 7 ──▶ Table ──▶ block 8 ──▶ Table ──▶ block 9 ──▶ Table    (at most `RETAINED_BLOCKS`)
 
 Only final blocks are added, in order, so nothing is ever rolled back. Tables share their unchanged
 buckets, so a block costs memory only for its changes. The index also keeps the blocks at which the
@@ -21,16 +21,16 @@ from keeper.chain.index.observation import HEADS_PER_CHAIN, SeenHead
 from keeper.chain.index.table import IndexedLog, Table, first_table
 from keeper.common.units import ChainId
 
-WINDOW = 1024
+RETAINED_BLOCKS = 1024
 """Blocks kept: enough for a keeper that lags by 15 minutes on a chain with one-second blocks."""
 
 
-PINNED = 256
+PINNED_BLOCKS = 256
 """Blocks kept from the latest agreed cut on, because the next views are cut shortly after it."""
 
 
 @dataclass(frozen=True, slots=True)
-class Indexed:
+class IndexedBlock:
     """A final block, the table after it and that table's cached root. `hash` may be empty."""
 
     number: int
@@ -56,14 +56,14 @@ class AccountIndex:
         self.wanted: set[int] = set()
         """Blocks whose hash a caller needed. Any thread may add to it."""
         self._first = first_table(folds=folds)
-        self._blocks: OrderedDict[int, Indexed] = OrderedDict()
+        self._blocks: OrderedDict[int, IndexedBlock] = OrderedDict()
         self._agreed = -1
-        self._old: dict[int, Indexed] = {}
-        """Blocks before the newest `WINDOW` that lie close above `_cut`."""
+        self._old: dict[int, IndexedBlock] = {}
+        """Blocks before the newest `RETAINED_BLOCKS` that lie close above `_cut`."""
         self._cut = -1
 
     @property
-    def newest(self) -> Indexed | None:
+    def newest(self) -> IndexedBlock | None:
         """The highest block taken, or None before the first."""
         return next(reversed(self._blocks.values())) if self._blocks else None
 
@@ -78,7 +78,7 @@ class AccountIndex:
             raise ValueError(f"block {number} does not follow block {last.number}")
         if last is None:
             self._cut = number
-        self._take(Indexed(number, block_hash, timestamp, table))
+        self._take(IndexedBlock(number, block_hash, timestamp, table))
 
     def append(
         self, number: int, block_hash: bytes, timestamp: int, logs: Iterable[IndexedLog]
@@ -93,13 +93,13 @@ class AccountIndex:
             raise ValueError(f"block {number} does not follow block {last.number}")
         before = self._first if last is None else last.table
         table = before.apply(logs)
-        self._take(Indexed(number, block_hash, timestamp, table.forget(self._agreed)))
+        self._take(IndexedBlock(number, block_hash, timestamp, table.forget(self._agreed)))
 
-    def _take(self, block: Indexed) -> None:
+    def _take(self, block: IndexedBlock) -> None:
         self._blocks[block.number] = block
-        while len(self._blocks) > WINDOW:
+        while len(self._blocks) > RETAINED_BLOCKS:
             old, gone = self._blocks.popitem(last=False)
-            if self._cut <= old < self._cut + PINNED:
+            if self._cut <= old < self._cut + PINNED_BLOCKS:
                 self._old[old] = gone
 
     def agree(self, number: int) -> None:
@@ -108,7 +108,7 @@ class AccountIndex:
         for old in [old for old in self._old if old < self._cut]:
             del self._old[old]
 
-    def _find(self, number: int) -> Indexed | None:
+    def _find(self, number: int) -> IndexedBlock | None:
         found = self._blocks.get(number) or self._old.get(number)
         if found is not None and not found.hash:
             self.wanted.add(number)

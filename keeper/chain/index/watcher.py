@@ -22,7 +22,7 @@ import structlog
 import trio
 
 from keeper.chain.health import RETRY_S, ChainHealth
-from keeper.chain.index.accounts import PINNED, WINDOW, AccountIndex, Indexed
+from keeper.chain.index.accounts import PINNED_BLOCKS, RETAINED_BLOCKS, AccountIndex, IndexedBlock
 from keeper.chain.index.audit import Auditor
 from keeper.chain.index.lag import CutLag
 from keeper.chain.index.observation import HEADS_PER_CHAIN, SeenHead, SeenPrice
@@ -52,14 +52,14 @@ from keeper.settings.network import ChainSpec
 log = structlog.get_logger(__name__)
 
 LATEST_ROUND = keccak(b"latestRoundData()")[:4]
-DECIMALS = keccak(b"decimals()")[:4]
+DECIMALS_SELECTOR = keccak(b"decimals()")[:4]
 AUDIT_S = 10.0
 """The interval between audit batches. A proof of 256 slots is an expensive request."""
 AGAIN_S = 60.0
 """The audit interval while the index is fully proven and unchanged, to detect withheld events.
 It is also the pause after a failed audit, since an endpoint may have pruned every final state.
 """
-_FAR = 8 * WINDOW
+_FAR = 8 * RETAINED_BLOCKS
 """A lag of more blocks than this skips most of them. It exceeds any rollup's finality lag."""
 _STRETCH = 100
 """Blocks indexed at once. A failed request loses no more, and progress is visible in between."""
@@ -242,7 +242,7 @@ class Watcher:
             log.warning("index_read_again", chain=self.spec.id, block=cut.number)
             self._store.forget(self.spec.start_block)
 
-    async def _first(self, ref: BlockRef) -> Indexed:
+    async def _first(self, ref: BlockRef) -> IndexedBlock:
         """Read history up to the cut of the newest archived view, or to the final block `ref`."""
         cut = self._cut
         if cut is not None and cut.number <= ref.number:
@@ -255,7 +255,7 @@ class Watcher:
                 log.warning("cut_is_gone", chain=self.spec.id, block=str(at))
         return await self._read_to(self.index, ref)
 
-    async def _read_to(self, index: AccountIndex, ref: BlockRef) -> Indexed:
+    async def _read_to(self, index: AccountIndex, ref: BlockRef) -> IndexedBlock:
         """Fetch the events up to a final block that are not on disk, and index that block."""
         header = await self._header(ref.hash)
         await self._check_store(ref)
@@ -279,20 +279,22 @@ class Watcher:
                 log.warning("index_read_again", chain=self.spec.id, block=kept.until)
                 kept.forget(self.spec.start_block)
 
-    async def _skip_ahead(self, newest: Indexed, ref: BlockRef) -> Indexed:
+    async def _skip_ahead(self, newest: IndexedBlock, ref: BlockRef) -> IndexedBlock:
         """After a long downtime, skip the blocks at which no view will be cut.
 
         The blocks just above the newest indexed one are kept, because views that were agreed
         earlier may be cut there. So is a full window below `ref`.
         """
-        near, low = await self.chain.by_number([newest.number + PINNED, ref.number - WINDOW])
+        near, low = await self.chain.by_number(
+            [newest.number + PINNED_BLOCKS, ref.number - RETAINED_BLOCKS]
+        )
         first, *following = await self.chain.ancestors(near.ref, newest.number)
         if first.ref.hash != newest.hash:
             return newest  # the caller detects and reports the mismatch
         await self._append(self.index, following)
         return await self._read_to(self.index, low.ref)
 
-    def _begin(self, index: AccountIndex, at: SeenHead, table: Table) -> Indexed:
+    def _begin(self, index: AccountIndex, at: SeenHead, table: Table) -> IndexedBlock:
         index.begin(at.number, at.hash, at.timestamp, table)
         self._addresses = self._contracts(table)
         self._notify()
@@ -314,7 +316,7 @@ class Watcher:
             headers = headers[taken:]
             self._notify()
 
-    async def _append_without_headers(self, newest: Indexed, ref: BlockRef) -> Indexed:
+    async def _append_without_headers(self, newest: IndexedBlock, ref: BlockRef) -> IndexedBlock:
         """Index final blocks up to `ref`, fetching only the headers that an observation names.
 
         It stops early at a block in which another vault takes over.
@@ -392,7 +394,7 @@ class Watcher:
         self.moved.set()
         self.moved = trio.Event()
 
-    async def _contradicted(self, newest: Indexed, now: Header) -> None:
+    async def _contradicted(self, newest: IndexedBlock, now: Header) -> None:
         """Handle a finality violation: index the conflicting blocks, then stop following.
 
         Keepers that report the conflict make the network curse the chain (`margin/breaker.py`),
@@ -506,7 +508,7 @@ class Watcher:
     async def _learn_decimals(self, ref: BlockRef) -> None:
         if self._decimals:
             return
-        calls = [Call(feed.address, DECIMALS) for feed in self.spec.feeds]
+        calls = [Call(feed.address, DECIMALS_SELECTOR) for feed in self.spec.feeds]
         learned: dict[bytes, int] = {}
         for feed, answer in zip(self.spec.feeds, await self.chain.calls(calls, ref), strict=True):
             decimals = int.from_bytes(answer.output, "big") if answer.ok else -1

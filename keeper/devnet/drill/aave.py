@@ -122,7 +122,7 @@ class _Fork:
         self.market = await read_reserves(self.chain, target.market, target.tokens)
         at = await self.head()
         prices = await outputs(self.chain, aave_v3.price_reads(self.market), at)
-        self._start = aave_v3.prices_of(self.market, prices)
+        self._start = aave_v3.decode_prices(self.market, prices)
         reads = [
             aave_v3.source_read(self.market.oracle, reserve.token)
             for reserve in self.market.reserves
@@ -130,7 +130,7 @@ class _Fork:
         found = await outputs(self.chain, reads, at)
         named = {asset for asset, _ in target.tokens}
         for one, data in zip(self.market.reserves, found, strict=True):
-            self._feeds[one.asset] = aave_v3.source_of(data)
+            self._feeds[one.asset] = aave_v3.decode_price_source(data)
             try:
                 await self._fund(one)
             except RemoteFault as fault:
@@ -174,7 +174,9 @@ class _Fork:
         reads = [aave_v3.account_data_read(self.market, user) for user in users]
         found = await outputs(self.chain, reads, await self.head())
         return {
-            user: aave_v3.health_of(data) for user, data in zip(users, found, strict=True) if data
+            user: aave_v3.decode_health_factor(data)
+            for user, data in zip(users, found, strict=True)
+            if data
         }
 
     async def health(self, user: bytes) -> int:

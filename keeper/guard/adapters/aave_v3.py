@@ -112,8 +112,10 @@ class AaveMarket:
         """Read which reserves and which eMode each owner uses, and then the amounts."""
         reads = [call for owner in owners for call in aave_v3.configuration_reads(pool, owner)]
         first = await read_outputs(self.chain, reads)
-        reserve_ids = [aave_v3.configuration_of(output).reserve_ids for output in first[::2]]
-        modes = [aave_v3.emode_of(output) for output in first[1::2]]
+        reserve_ids = [
+            aave_v3.decode_user_configuration(output).reserve_ids for output in first[::2]
+        ]
+        modes = [aave_v3.decode_user_emode(output) for output in first[1::2]]
         used = [pool.with_reserves(bits) for bits in reserve_ids]
         emodes, reads = sorted(set(modes) - {0}), []
         for emode in emodes:
@@ -125,7 +127,7 @@ class AaveMarket:
         for emode in emodes:
             rows = list(islice(outputs, 3))
             categories[emode] = (
-                aave_v3.category_of(pool, emode, rows),
+                aave_v3.decode_emode_category(pool, emode, rows),
                 aave_v3.first_word(rows[2]),
             )
         return [
@@ -152,8 +154,8 @@ class AaveMarket:
         """Value the cached holdings at the prices of this reading."""
         count = len(self._used_reserves.reserves)
         shared = count * (1 + aave_v3.STATE_READS)
-        prices = aave_v3.prices_of(self._used_reserves, outputs[:count])
-        state = aave_v3.state_of(self._used_reserves, outputs[count:shared], block_time_s)
+        prices = aave_v3.decode_prices(self._used_reserves, outputs[:count])
+        state = aave_v3.decode_state(self._used_reserves, outputs[count:shared], block_time_s)
         self.native_price = prices.get(self._native_asset, 0)
         reserves = {
             reserve.asset: (reserve, symbol_text(reserve.asset)) for reserve in state.reserves
@@ -240,10 +242,10 @@ def _holdings_of(
     zero_ltv_bitmap: int,
 ) -> _Holdings:
     try:
-        legs = aave_v3.legs_of(used, outputs)
+        legs = aave_v3.decode_legs(used, outputs)
     except ValueError:
         return _Holdings(error=f"0x{used.data.hex()} does not answer as Aave's data provider")
-    terms = aave_v3.terms_of(used, legs, category)
+    terms = aave_v3.thresholds_and_bonuses(used, legs, category)
     collaterals = [leg for leg in legs if leg.kind is LegKind.COLLATERAL]
     return _Holdings(
         reserve_ids,

@@ -14,7 +14,7 @@ from collections.abc import Callable, Mapping
 
 import structlog
 
-from keeper.chain.index.accounts import Indexed
+from keeper.chain.index.accounts import IndexedBlock
 from keeper.chain.index.watcher import Watcher
 from keeper.common.aligned_sleep import aligned_sleep
 from keeper.common.errors import RemoteFault
@@ -34,7 +34,7 @@ log = structlog.get_logger(__name__)
 
 
 def may_begin(
-    network: NetworkSpec, newest_blocks: Mapping[ChainId, Indexed | None], epoch: int
+    network: NetworkSpec, newest_blocks: Mapping[ChainId, IndexedBlock | None], epoch: int
 ) -> bool:
     """Return whether a change is ready on every chain, or is already installed on one.
 

@@ -22,7 +22,7 @@ from keeper.common.aligned_sleep import aligned_sleep
 from keeper.common.reasons import Reason
 from keeper.common.units import ChainId
 from keeper.contracts.records.committee import rule_set_of
-from keeper.node.backup import RESTORED
+from keeper.node.backup import RESTORED_FILE
 from keeper.node.components import NodeComponents
 from keeper.node.epoch.derivation_thread import DerivationThread
 from keeper.node.epoch.final_state import FinalState, ViewGauges, epoch_start
@@ -321,7 +321,7 @@ class Session:
         """
         keys = self.parts.home / "keys"
         marker = keys / f"epoch-{self.committee.epoch}.voted"
-        if marker.exists() or self._began_before_restoring(keys / RESTORED):
+        if marker.exists() or self._began_before_restoring(keys / RESTORED_FILE):
             return False
         marker.write_text("this keeper has voted in this epoch; keep its database with its keys\n")
         return True

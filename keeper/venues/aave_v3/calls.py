@@ -122,7 +122,7 @@ def reserves_list_read(market: AaveDeployment) -> Read:
     return Read(market.pool, calldata("getReservesList()"))
 
 
-def reserve_tokens_of(data: bytes) -> tuple[bytes, ...]:
+def decode_reserve_tokens(data: bytes) -> tuple[bytes, ...]:
     """Return the tokens' addresses, from the answer to `reserves_list_read`."""
     (found,) = decode_output(("address[]",), data)
     return tuple(address(one) for one in found)
@@ -133,7 +133,7 @@ def reserve_data_read(market: AaveDeployment, token: bytes) -> Read:
     return Read(market.pool, calldata("getReserveData(address)", token))
 
 
-def reserve_of(asset: bytes, token: bytes, data: bytes) -> AaveReserve:
+def decode_reserve(asset: bytes, token: bytes, data: bytes) -> AaveReserve:
     """Return the reserve that the answer to a `reserve_data_read` describes.
 
     Raises:
@@ -179,7 +179,7 @@ def state_reads(market: AaveDeployment) -> tuple[Read, ...]:
     return tuple(reads)
 
 
-def state_of(market: AaveDeployment, outputs: Sequence[bytes], now_s: int) -> AaveDeployment:
+def decode_state(market: AaveDeployment, outputs: Sequence[bytes], now_s: int) -> AaveDeployment:
     """Return the market from the outputs of `state_reads`. A failed read means inactive."""
     reserves = []
     for place, reserve in enumerate(market.reserves):
@@ -209,7 +209,7 @@ def rules_reads(market: AaveDeployment, token: bytes) -> tuple[Read, ...]:
     )
 
 
-def rules_of(outputs: Sequence[bytes]) -> Rules:
+def decode_rules(outputs: Sequence[bytes]) -> Rules:
     """Return the rules of the pool that gave the answers to `rules_reads`."""
     return Rules(*(len(data) == 32 for data in outputs))
 
@@ -219,7 +219,7 @@ def price_reads(market: AaveDeployment) -> tuple[Read, ...]:
     return tuple(price_read(market.oracle, reserve.token) for reserve in market.reserves)
 
 
-def prices_of(market: AaveDeployment, outputs: Sequence[bytes]) -> dict[bytes, int]:
+def decode_prices(market: AaveDeployment, outputs: Sequence[bytes]) -> dict[bytes, int]:
     """Return asset → 10**-8 USD from the answers to `price_reads`; 0 where there is none."""
     return {
         reserve.asset: first_word(data)
@@ -232,7 +232,7 @@ def premium_read(market: AaveDeployment) -> Read:
     return Read(market.pool, calldata("FLASHLOAN_PREMIUM_TOTAL()"))
 
 
-def premium_of(data: bytes) -> int:
+def decode_flash_loan_premium(data: bytes) -> int:
     """Return ppm from the answer to `premium_read`."""
     return first_word(data) * BPS
 
@@ -254,15 +254,15 @@ class UserAccountData:
     health_ppm: int
 
 
-def account_data_of(data: bytes) -> UserAccountData:
+def decode_account_data(data: bytes) -> UserAccountData:
     """Return a user's totals and health factor from an `account_data_read`."""
     held, owed, *_, factor = decode_output(("uint256",) * 6, data)
     return UserAccountData(held, owed, min(2**62, factor // 10**12))
 
 
-def health_of(data: bytes) -> int:
+def decode_health_factor(data: bytes) -> int:
     """Return the health factor in ppm from an `account_data_read`; 2**62 without debt."""
-    return account_data_of(data).health_ppm
+    return decode_account_data(data).health_ppm
 
 
 def configuration_reads(market: AaveDeployment, user: bytes) -> tuple[Read, Read]:
@@ -286,7 +286,7 @@ class UserConfiguration:
         return self.debts | self.collaterals
 
 
-def configuration_of(data: bytes) -> UserConfiguration:
+def decode_user_configuration(data: bytes) -> UserConfiguration:
     """Return which reserves a user uses: the pool keeps two bits for each."""
     pairs, debts, collaterals = first_word(data), 0, 0
     for reserve_id in range(128):
@@ -295,7 +295,7 @@ def configuration_of(data: bytes) -> UserConfiguration:
     return UserConfiguration(debts, collaterals)
 
 
-def emode_of(data: bytes) -> int:
+def decode_user_emode(data: bytes) -> int:
     """Return a user's eMode, 0 for none."""
     return first_word(data) & 255
 
@@ -311,7 +311,9 @@ def category_reads(market: AaveDeployment, category: int) -> tuple[Read, Read]:
     )
 
 
-def category_of(market: AaveDeployment, category: int, outputs: Sequence[bytes]) -> EModeCategory:
+def decode_emode_category(
+    market: AaveDeployment, category: int, outputs: Sequence[bytes]
+) -> EModeCategory:
     """Return an eMode from the answers to `category_reads`."""
     terms = outputs[0]
     if not market.rules.has_liquid_emodes:
@@ -351,7 +353,7 @@ def account_reads(market: AaveDeployment, user: bytes) -> tuple[Read, ...]:
     )
 
 
-def legs_of(market: AaveDeployment, outputs: Sequence[bytes]) -> list[Leg]:
+def decode_legs(market: AaveDeployment, outputs: Sequence[bytes]) -> list[Leg]:
     """Return a user's legs from the answers to `account_reads`."""
     legs = []
     for reserve, data in zip(market.reserves, outputs, strict=True):
@@ -367,7 +369,7 @@ def legs_of(market: AaveDeployment, outputs: Sequence[bytes]) -> list[Leg]:
     return legs
 
 
-def terms_of(
+def thresholds_and_bonuses(
     market: AaveDeployment, legs: Iterable[Leg], category: EModeCategory | None
 ) -> dict[bytes, tuple[int, int]]:
     """Return (threshold, bonus) in ppm of each collateral, for a user in an eMode or in none."""
@@ -473,6 +475,6 @@ def source_read(oracle: bytes, token: bytes) -> Read:
     return Read(oracle, calldata("getSourceOfAsset(address)", token))
 
 
-def source_of(data: bytes) -> bytes:
+def decode_price_source(data: bytes) -> bytes:
     """Return the feed's address from the answer to `source_read`."""
     return address(decode_output(("address",), data)[0])

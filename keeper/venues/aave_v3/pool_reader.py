@@ -111,7 +111,7 @@ class PoolReader:
             await self.read_terms(reader)
         rest = iter(outputs[2 * count :])
         self._categories = {
-            mode: aave_v3.category_of(self.state.market, mode, (next(rest), next(rest)))
+            mode: aave_v3.decode_emode_category(self.state.market, mode, (next(rest), next(rest)))
             for mode in modes
         }
         self._indexes |= indexes
@@ -128,9 +128,9 @@ class PoolReader:
         outputs = iter(await reader([*terms, *funds, aave_v3.premium_read(market)]))
         if len(self.state.market.reserves) != len(market.reserves):
             return  # a reserve was listed meanwhile, and `_reload_reserves` reads the terms again
-        market = aave_v3.state_of(market, [next(outputs) for _ in terms], reader.head.timestamp)
+        market = aave_v3.decode_state(market, [next(outputs) for _ in terms], reader.head.timestamp)
         own, *free = [{r.asset: first_word(next(outputs)) for r in market.reserves} for _ in owners]
-        premium = aave_v3.premium_of(next(outputs))
+        premium = aave_v3.decode_flash_loan_premium(next(outputs))
         self.state = PoolState(market, self.state.prices, own, free[0] if free else {}, premium)
 
     async def _reload_reserves(self, reader: BlockReader) -> None:
@@ -221,8 +221,8 @@ class PoolReader:
 
         Forks can differ from the local formula, for example by stable-rate debt.
         """
-        account_data = aave_v3.account_data_of(responses[0])
-        legs = aave_v3.legs_of(self._used_reserves(sides), responses[1:])
+        account_data = aave_v3.decode_account_data(responses[0])
+        legs = aave_v3.decode_legs(self._used_reserves(sides), responses[1:])
         self._exact.pop(user, None)
         local = self.borrower(user, self.state)
         self._exact[user] = at, account_data, tuple(sorted(legs, key=lambda leg: leg.key))
@@ -256,7 +256,7 @@ class PoolReader:
         at, account_data, exact = self._exact.get(user, (None, None, ()))
         if at != self._priced_at or state.onchain_prices:
             account_data, exact = None, tuple(sorted(legs, key=lambda leg: leg.key))
-        terms = aave_v3.terms_of(market, exact, self._categories.get(mode))
+        terms = aave_v3.thresholds_and_bonuses(market, exact, self._categories.get(mode))
         return Borrower(user, account_data or state.account_data(exact, terms), exact, terms)
 
     def unit_values(self, state: PoolState) -> dict[int, UnitValue]:

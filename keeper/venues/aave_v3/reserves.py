@@ -28,7 +28,7 @@ async def read_reserves(
     (found,) = await outputs(chain, [aave_v3.reserves_list_read(market)], at)
     if not found:
         raise ValueError(f"0x{market.pool.hex()} does not answer as an Aave v3 pool")
-    addresses = aave_v3.reserve_tokens_of(found)
+    addresses = aave_v3.decode_reserve_tokens(found)
     for asset, token in tokens:
         if token not in addresses:
             name = asset.rstrip(b"\0").decode()
@@ -44,13 +44,13 @@ async def read_reserves(
             names[token] = _name(decode_symbol(data), token, taken)
             taken.add(names[token])
     reserves = [
-        aave_v3.reserve_of(names[token], token, data)
+        aave_v3.decode_reserve(names[token], token, data)
         for token, data in zip(addresses, answers[:count], strict=True)
     ]
     return replace(
         market,
         reserves=tuple(sorted(reserves, key=lambda reserve: reserve.asset)),
-        rules=aave_v3.rules_of(answers[2 * count :]),
+        rules=aave_v3.decode_rules(answers[2 * count :]),
     )
 
 

@@ -9,6 +9,21 @@ from keeper.transactions import profiles
 from keeper.transactions.profiles import TransactionProfile
 from keeper.transactions.request import SenderRole
 
+NAME_BY_VERB = {
+    "settle": "SETTLEMENT",
+    "execute": "LIQUIDATION",
+    "activate": "ACTIVATION",
+    "report": "SLASHING",
+    "deliver": "BRIDGE_DELIVERY",
+    "fill": "ORDER_FILL",
+    "trade": "TRADE",
+    "tend": "VAULT_UPKEEP",
+    "ship": "SHIPMENT",
+    "reduce": "DELEVERAGE",
+    "hedge": "HEDGE",
+}
+"""The profile of each row of the documented table, by the row's first word."""
+
 
 def test_without_a_price_the_fee_cap_assumes_3_000_dollars_for_the_native_token():
     call = SimpleNamespace(chain=1, to=bytes(20), data=b"")
@@ -22,8 +37,10 @@ def test_the_documented_lifetimes_and_fee_caps_are_in_force():
     row = r"^\| (\w+).*\| (\w+) \| (\d+) s \| \$(\d+) \|$"
     rows = re.findall(row, page.replace(",", ""), re.MULTILINE)
     documented = {
-        kind.upper(): TransactionProfile(SenderRole(sender), int(life_s), int(cap))
-        for kind, sender, life_s, cap in rows
+        f"{NAME_BY_VERB[verb]}_PROFILE": TransactionProfile(
+            SenderRole(sender), int(life_s), int(cap)
+        )
+        for verb, sender, life_s, cap in rows
     }
     in_force = {n: one for n, one in vars(profiles).items() if isinstance(one, TransactionProfile)}
     assert documented == {name: replace(one, kind=None) for name, one in in_force.items()}

@@ -324,7 +324,9 @@ async def test_an_emode_of_a_pool_before_version_3_2_is_named_by_its_reserves(aa
         rules=rules.Rules(has_liquid_emodes=False),
     )
     data = words(32, 9_000, 9_300, 10_200, 0, 160, 0)
-    assert calls.category_of(old, 2, (data, data)) == calls.EModeCategory(930_000, 20_000, 0b10)
+    assert calls.decode_emode_category(old, 2, (data, data)) == calls.EModeCategory(
+        930_000, 20_000, 0b10
+    )
 
 
 @pytest.mark.parametrize("place", [0, 1, 5])
@@ -339,9 +341,9 @@ def test_an_emode_decides_whether_its_own_collateral_backs_new_debt(place):
 
 async def test_a_missing_answer_about_a_reserve_is_not_read_as_no_position(aave):
     with pytest.raises(ValueError, match="shorter"):
-        calls.legs_of(await deployment(aave), [words(*[0] * 9)])
+        calls.decode_legs(await deployment(aave), [words(*[0] * 9)])
     with pytest.raises(ValueError, match="shorter"):
-        calls.prices_of(await deployment(aave), [words(DOLLAR)])
+        calls.decode_prices(await deployment(aave), [words(DOLLAR)])
 
 
 @pytest.mark.parametrize("account", [7, ALICE, bytes(33), b"\x01" + bytes(31)])

@@ -69,22 +69,22 @@ def test_aave_reads_legs_and_terms() -> None:
     def stored(bits: int) -> bytes:
         return encode(shape, [bits, 0, 0, 0, 0, 0, 0, 3, QUOTER, *[USER] * 3, 0, 0, 0])
 
-    assert aave_v3.reserve_of(WETH, TOKEN, stored(bits)) == AAVE.reserves[1]
-    assert aave_v3.reserve_of(WETH, TOKEN, stored(bits | 1 << 60)).blocked_reason == "is paused"
+    assert aave_v3.decode_reserve(WETH, TOKEN, stored(bits)) == AAVE.reserves[1]
+    assert aave_v3.decode_reserve(WETH, TOKEN, stored(bits | 1 << 60)).blocked_reason == "is paused"
     with pytest.raises(ValueError, match="no reserve"):
-        aave_v3.reserve_of(WETH, TOKEN, stored(0))
+        aave_v3.decode_reserve(WETH, TOKEN, stored(0))
     holds = ["uint256"] * 7 + ["uint40", "bool"]
     data = [
         encode(holds, [0, 3, 4, 0, 0, 0, 0, 0, False]),
         encode(holds, [9, 0, 0, 0, 0, 0, 0, 0, True]),
     ]
-    legs = aave_v3.legs_of(AAVE, data)
+    legs = aave_v3.decode_legs(AAVE, data)
     assert [(leg.market, leg.kind, leg.size) for leg in legs] == [
         (USDC, LegKind.DEBT, 7),
         (WETH, LegKind.COLLATERAL, 9),
     ]
     data[1] = encode(holds, [9, 0, 0, 0, 0, 0, 0, 0, False])
-    assert len(aave_v3.legs_of(AAVE, data)) == 1, "what is not pledged is no collateral"
+    assert len(aave_v3.decode_legs(AAVE, data)) == 1, "what is not pledged is no collateral"
 
 
 def test_aave_closes_half_of_everything_or_all() -> None:
@@ -104,8 +104,10 @@ def test_aave_closes_half_of_everything_or_all() -> None:
 
 def test_aave_says_which_rules_it_follows_and_who_uses_what() -> None:
     word = bytes(32)
-    assert aave_v3.rules_of([word, b"", b""]) == Rules(has_liquid_emodes=False, forbids_dust=False)
-    used = aave_v3.configuration_of((0b01_10_00_11).to_bytes(32, "big"))
+    assert aave_v3.decode_rules([word, b"", b""]) == Rules(
+        has_liquid_emodes=False, forbids_dust=False
+    )
+    used = aave_v3.decode_user_configuration((0b01_10_00_11).to_bytes(32, "big"))
     assert (used.debts, used.collaterals, used.reserve_ids) == (0b1001, 0b0101, 0b1101)
     assert [one.asset for one in AAVE.with_reserves(used.reserve_ids).reserves] == [USDC, WETH]
     assert [one.asset for one in AAVE.with_reserves(0b1000).reserves] == [WETH]

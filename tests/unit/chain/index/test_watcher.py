@@ -14,7 +14,7 @@ from structlog.testing import capture_logs
 from keeper.chain.finality import DepthFinality
 from keeper.chain.index.observation import ObservationBody, SeenHead, SeenPrice, decode
 from keeper.chain.index.store import IndexStore
-from keeper.chain.index.watcher import DECIMALS, LATEST_ROUND, Watcher
+from keeper.chain.index.watcher import DECIMALS_SELECTOR, LATEST_ROUND, Watcher
 from keeper.chain.port import BlockRef, Call, Header, Log, Simulation
 from keeper.chain.simulated import CallFrame, Reverted, SimulatedChain
 from keeper.common.errors import RemoteFault
@@ -52,7 +52,7 @@ class Chain(SimulatedChain):
 
     def feed(self, frame: CallFrame) -> bytes:
         price, updated = self.answer
-        if frame.call.data == DECIMALS and self.decimals >= 0:
+        if frame.call.data == DECIMALS_SELECTOR and self.decimals >= 0:
             return self.decimals.to_bytes(32, "big")
         if frame.call.data == LATEST_ROUND:
             return b"".join(n.to_bytes(32, "big") for n in (1, price, updated, updated, 1))

@@ -2,7 +2,7 @@
 
 from eth_abi.abi import encode
 
-from keeper.chain.index.accounts import Indexed
+from keeper.chain.index.accounts import IndexedBlock
 from keeper.chain.index.table import EMPTY_TABLE, IndexedLog
 from keeper.common.units import ChainId
 from keeper.contracts.records.committee import CHANGE_PROPOSED, EPOCH_INSTALLED
@@ -12,7 +12,7 @@ from tests.support.clearing_model import FIRST_NETWORK, NETWORK, A, B, address
 EPOCH, READY_AT = 2, 50
 
 
-def seen(chain: ChainId, number: int, installed: bool = False) -> Indexed:
+def seen(chain: ChainId, number: int, installed: bool = False) -> IndexedBlock:
     """Return a chain at a block, to which the change was proposed, or that has made it."""
     if installed:
         members = ["0x" + "11" * 20] * 4
@@ -22,7 +22,7 @@ def seen(chain: ChainId, number: int, installed: bool = False) -> Indexed:
         data = encode(types, (7, b"c" * 32, b"m" * 32, READY_AT))
     topics = (EPOCH_INSTALLED if installed else CHANGE_PROPOSED, EPOCH.to_bytes(32, "big"))
     table = EMPTY_TABLE.apply((IndexedLog(address(chain, "Committee"), topics, data),))
-    return Indexed(number, b"h" * 32, 2 * number, table)
+    return IndexedBlock(number, b"h" * 32, 2 * number, table)
 
 
 def test_a_change_begins_when_every_chain_can_follow() -> None:
@@ -35,7 +35,7 @@ def test_a_change_begins_when_every_chain_can_follow() -> None:
 def test_a_halted_chain_delays_the_change() -> None:
     assert not may_begin(NETWORK, {A: seen(A, 10_000), B: seen(B, READY_AT // 2 - 1)}, EPOCH)
     assert not may_begin(NETWORK, {A: seen(A, 10_000), B: None}, EPOCH)
-    unheard = Indexed(10_000, b"h" * 32, 0, EMPTY_TABLE)
+    unheard = IndexedBlock(10_000, b"h" * 32, 0, EMPTY_TABLE)
     assert not may_begin(NETWORK, {A: seen(A, 10_000), B: unheard}, EPOCH)
 
 
