@@ -36,7 +36,8 @@ async def daemons(chain: ChainSpec, urls: Sequence[str], rpc: RpcCall) -> list[F
             found.append(failure(check, f"{name} does not answer as a daemon: {error}", remedy))
             continue
         if first != network.genesis_id[::-1].hex():
-            text = f"{name} serves another ledger than {network.name}"
+            served = f": {str(state['chain'])[:20]!r}" if "chain" in state else ""
+            text = f"{name} serves another ledger than {network.name}{served}"
             found.append(failure(check, text, "give the address of a daemon of this ledger"))
         elif behind > 1:
             text = f"{name} is still syncing {behind} blocks"

@@ -91,7 +91,7 @@ def endpoints(chain: ChainId, samples: Sequence[Sample]) -> list[Finding]:
 
 
 def compare_endpoints(
-    chain: ChainId, hashes: Mapping[str, str], samples: Sequence[Sample]
+    chain: ChainId, hashes: Mapping[str, str], samples: Sequence[Sample], proven: bool = False
 ) -> Finding:
     """Compare the endpoints of one chain with each other.
 
@@ -99,8 +99,11 @@ def compare_endpoints(
         chain: its id.
         hashes: endpoint → hash of one block that all should have.
         samples: of the endpoints that responded.
+        proven: whether a light client is configured for the chain.
     """
     check = f"chain_{chain}_agreement"
+    if len(hashes) < 2 and proven:
+        return ok(check, "there is one endpoint, and the light client verifies its finality")
     if len(hashes) < 2:
         return warning(
             check,
@@ -264,11 +267,11 @@ async def _chain(
         return await rpc(best, method, params)
 
     try:
+        client, hashes = settings.light_client.get(chain.id), await _hashes(responding, rpc)
         findings.found.append(
-            compare_endpoints(chain.id, await _hashes(responding, rpc), responding)
+            compare_endpoints(chain.id, hashes, responding, proven=client is not None)
         )
         max_age_s = _max_state_age(spec)
-        client = settings.light_client.get(chain.id)
         before_gloas = client is not None and client.gloas_epoch < 0
         findings.found += await _check_finality_and_forks(
             chain.id, responding, max_age_s, before_gloas, rpc

@@ -44,6 +44,10 @@ async def _trust(
 ) -> Finding:
     beacon, spec = BeaconRest(settings.beacon), spec_of(settings)
     section, root = f"[light_client.{chain}]", settings.trusted_root
+    versions = [version for _, version in spec.forks]
+    if versions != sorted(versions):
+        text = "the versions in forks do not rise with their epochs, so some are another chain's"
+        return failure(check, text, f"correct forks in {section}")
     served, genesis_time, validators = await beacon.identity()
     if served not in (0, chain):
         text = f"the beacon node belongs to chain {served}, not {chain}"

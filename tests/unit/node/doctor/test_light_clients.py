@@ -70,6 +70,7 @@ def chain():
         ({"chain_id": "11155111"}, Grade.FAILURE, "belongs to chain 11155111, not 1"),
         ({"chain_id": "main"}, Grade.WARNING, "no valid chain id"),
         ({"validators": bytes(32)}, Grade.FAILURE, "differ from the settings"),
+        ({"forks": {10**6: bytes(4)}}, Grade.FAILURE, "do not rise"),
         ({"serves": False}, Grade.FAILURE, "cannot start from trusted_root"),
         ({"serves": False, "stored": True}, Grade.OK, "trusts slot"),
         ({"age_s": 15 * 86_400}, Grade.FAILURE, "older than the trusting period"),
@@ -95,6 +96,7 @@ async def test_the_chain_and_the_trusted_root_are_graded(
     server = Server("127.0.0.1", free_port(), routes)
     await nursery.start(server.run)
     url, forks = f"http://127.0.0.1:{server.port}", dict(chain.beacon.spec.forks)
+    forks |= situation.get("forks", {})
     settings = LightClientConfig(url, root, began, situation.get("validators", validators), forks)
     if situation.get("stored"):
         with closing(Store(tmp_path / "db")) as store:

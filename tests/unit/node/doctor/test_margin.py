@@ -524,3 +524,8 @@ def test_unreachable_endpoints_make_the_command_fail(folder: Path) -> None:
     assert code == 1
     assert rows[f"chain_{A}"]["grade"] == "bad"
     assert rows["clock"]["grade"] == "odd"
+
+
+def test_a_light_client_makes_one_endpoint_enough() -> None:
+    found = [chains.compare_endpoints(A, {}, [sample()], proven) for proven in (False, True)]
+    assert [one.grade for one in found] == [ODD, FINE]
