@@ -2,14 +2,16 @@
 
 key        generate an exit key, which can spend the deposits without the keepers
 register   register the exit key on the hub, once
-address    show the deposit address and the recovery line to keep
+address    show the deposit address and the descriptor to keep
 ask        request a withdrawal on the hub
 exit       spend outputs that have not moved for 90 days; needs a daemon, the line and the exit key
 """
 
 import os
 import secrets
+from datetime import UTC, datetime, timedelta
 from decimal import Decimal, InvalidOperation
+from functools import cache
 from pathlib import Path
 from typing import Annotated, Any
 
@@ -21,17 +23,21 @@ from keeper.chain.bitcoin.daemons import amount_of
 from keeper.chain.bitcoin.encoding import locking_script
 from keeper.chain.bitcoin.exit import ExitPath, exit_transaction, parse_descriptor
 from keeper.chain.bitcoin.hub_events import EXIT_KEY_TOKEN
+from keeper.chain.bitcoin.ledger import EXIT_KEY_TOPIC
 from keeper.chain.bitcoin.networks import NETWORKS, BitcoinNetwork
 from keeper.chain.bitcoin.transactions import Outpoint
 from keeper.chain.bitcoin.vault import is_key
 from keeper.chain.http import HttpRpc
+from keeper.chain.rpc import RpcError
 from keeper.cli.common.onchain import read_secret, send
-from keeper.cli.common.output import Home, Index, JsonFlag, print_value
-from keeper.common.errors import ConfigError
+from keeper.cli.common.output import Home, Index, JsonFlag, print_json, print_rows, print_value
+from keeper.common.errors import ConfigError, FlowkeeperError
 from keeper.contracts import encode_call
-from keeper.flows.certified_state import account_id, load_state
+from keeper.contracts.records.vault import balance, withdraw_requests
+from keeper.flows.certified_state import CertifiedState, account_id, load_state
 from keeper.flows.deposits import deposit_address
 from keeper.settings import config, network
+from keeper.settings.keys import address_of
 from keeper.settings.network import ChainSpec, NetworkSpec
 from keeper.transactions.batch_sender import BatchCall
 
@@ -44,21 +50,24 @@ Ledger = Annotated[int, typer.Option(help="Id of the UTXO chain, if there are se
 
 @app.command()
 def key(
-    file: Annotated[Path, typer.Argument(help="Output file; it must not exist.")],
+    file: Annotated[Path, typer.Argument(help="The key file; a missing one is created.")],
     as_json: JsonFlag = False,
 ) -> None:
     """Generate an exit key, which can withdraw without keepers, and show its public key."""
-    secret = secrets.token_bytes(32)
-    path = file.expanduser()
-    try:
-        with os.fdopen(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "w") as target:
-            target.write(secret.hex() + "\n")
-    except OSError as error:
-        raise ConfigError(
-            f"cannot write the key: {error.strerror}", where=str(path), remedy="name a new file"
-        ) from error
-    public = PrivateKey(secret).public_key.format()[1:]
-    print_value("Protect this file like a wallet key", {"public": public}, as_json=as_json)
+    path, title = file.expanduser(), "The existing key"
+    if not path.exists():
+        title, flags = "Protect this file like a wallet key", os.O_WRONLY | os.O_CREAT | os.O_EXCL
+        try:
+            with os.fdopen(os.open(path, flags, 0o600), "w") as target:
+                target.write(secrets.token_hex(32) + "\n")
+        except OSError as error:
+            raise ConfigError(
+                f"cannot write the key: {error.strerror}", where=str(path), remedy="name a new file"
+            ) from error
+    else:
+        typer.echo(f"{path} exists, so no new key was generated.", err=True)
+    public = PrivateKey(read_secret(path)).public_key.format()[1:]
+    print_value(title, {"public": public}, as_json=as_json)
 
 
 @app.command()
@@ -79,6 +88,13 @@ def register(
         raise ConfigError(
             f"{public!r} is not a public key", where="PUBLIC", remedy="`keeper coins key` shows one"
         )
+    if known := _account_state(home, wallet, index, "whether the account has an exit key"):
+        registered = _exit_key(*known)
+        if registered is not None and registered != raw:
+            raise ConfigError(
+                f"this account already has the permanent exit key 0x{registered.hex()}",
+                remedy="keep that key's file; another key needs a new account with --index",
+            )
     _request_on_hub(
         home, wallet, index, EXIT_KEY_TOKEN, int.from_bytes(raw, "big"), b"\x01" * 20, as_json
     )
@@ -92,9 +108,9 @@ def address(
     chain: Ledger = 0,
     as_json: JsonFlag = False,
 ) -> None:
-    """Show the deposit address, and the recovery line that `exit` needs.
+    """Show the deposit address, and the descriptor that `exit` needs.
 
-    Both change with each committee: run this before every deposit, and keep every line.
+    Both change with each committee: run this before every deposit, and keep every descriptor.
     """
     state = load_state(home)
     spec = _ledger(state.spec, chain)
@@ -104,7 +120,12 @@ def address(
         "line": found.recovery_descriptor,
         "least": coins_text(found.min_deposit),
     }
-    print_value("Deposit address", value, as_json=as_json)
+    if as_json:
+        print_json(value)
+        return
+    rows = [("address", found.address), ("smallest deposit", f"{value['least']} coins")]
+    print_rows("Deposit address", rows)
+    typer.echo(f"Keep this descriptor for `keeper coins exit`:\n{found.recovery_descriptor}")
 
 
 @app.command()
@@ -132,12 +153,27 @@ def ask(
     if units < rules.min_deposit:
         remedy = f"ask for {coins_text(rules.min_deposit)} at least"
         raise ConfigError(f"{amount} is not worth its fee", where="AMOUNT", remedy=remedy)
-    _request_on_hub(home, wallet, index, spec.tokens[0].address, units, locking[2:], as_json)
+    token = spec.tokens[0].address
+    if known := _account_state(home, wallet, index, "the account's balance"):
+        state, account = known
+        held = balance(spec, state.tables[spec.id], account, token)
+        if units > held:
+            raise ConfigError(
+                f"the account has {coins_text(held)} coins, not {coins_text(units)}",
+                where="AMOUNT",
+                remedy="give coins, not satoshis, and wait until your deposits count",
+            )
+    _request_on_hub(home, wallet, index, token, units, locking[2:], as_json)
+    typer.echo(
+        f"Requested {coins_text(units)} coins for {to.strip()}. Keepers pay from free collateral;"
+        " `keeper account show` lists the pending decision.",
+        err=True,
+    )
 
 
 @app.command("exit")
 def exit_(
-    line: Annotated[str, typer.Argument(help="The recovery line that `address` showed.")],
+    line: Annotated[str, typer.Argument(help="The descriptor that `address` showed.")],
     to: Annotated[str, typer.Argument(help="Any segwit address.")],
     key_file: Annotated[Path, typer.Option("--key", help="File that `keeper coins key` wrote.")],
     daemon: Annotated[str, typer.Option(help="http://USER:PASSWORD@HOST:PORT of a daemon.")],
@@ -159,7 +195,13 @@ def exit_(
     except ValueError as error:
         raise ConfigError(str(error), where="LINE") from error
     value = trio.run(_exit, way, secret, parse_address(rules, to), daemon, rate, dry)
-    print_value("Not sent" if dry else "Sent", value, as_json=as_json)
+    if as_json:
+        print_json(value)
+        return
+    rows = [("transaction", value["transaction"]), ("outputs spent", value["coins"])]
+    rows.append(("pays", f"{coins_text(value['units'])} coins"))
+    print_rows("Not sent" if dry else "Sent", rows)
+    typer.echo(value["raw"])
 
 
 async def _exit(
@@ -175,16 +217,16 @@ async def _exit(
         ]
         if not coins:
             raise ConfigError(
-                "this line's address has no unspent outputs",
+                "this descriptor's address has no unspent outputs",
                 where=rpc.name,
-                remedy="the committee may have moved the coins: try the next line that you saved",
+                remedy="the committee may have moved the coins: try the next one that you saved",
             )
         try:
             made = exit_transaction(way, coins, secret, to, rate)
         except ValueError as error:
             raise ConfigError(str(error), where="the exit transaction") from error
         if not dry:
-            await rpc.call("sendrawtransaction", [made.encode().hex()])
+            await _broadcast(rpc, made.encode(), max(row["height"] for row in found["unspents"]))
         return {
             "transaction": made.txid[::-1].hex(),
             "coins": len(coins),
@@ -193,6 +235,52 @@ async def _exit(
         }
     finally:
         await rpc.aclose()
+
+
+async def _broadcast(rpc: HttpRpc, raw: bytes, newest: int) -> None:
+    """Send an exit whose newest output is in the block at height `newest`."""
+    try:
+        await rpc.call("sendrawtransaction", [raw.hex()])
+    except RpcError as error:
+        if "non-BIP68-final" not in error.message:
+            raise
+        header = await rpc.call("getblockheader", [await rpc.call("getblockhash", [newest])])
+        day = datetime.fromtimestamp(header["mediantime"], UTC) + timedelta(days=90)
+        raise ConfigError(
+            "the outputs have moved within the last 90 days",
+            remedy=f"repeat this after {day:%Y-%m-%d}, or use `keeper coins ask`",
+        ) from error
+
+
+def _account_state(
+    home: Path, wallet: Path, index: int, purpose: str
+) -> tuple[CertifiedState, bytes] | None:
+    """Return the home's agreed state and the wallet's account, or warn that there is no state."""
+    try:
+        state = load_state(home)
+    except FlowkeeperError as error:
+        typer.echo(f"warning: could not check {purpose}: {error}", err=True)
+        return None
+    return state, state.spec.account(address_of(_wallet_key(wallet)), index)
+
+
+@cache
+def _wallet_key(wallet: Path) -> bytes:
+    """Read a wallet's key once, because a keystore asks for its password."""
+    return read_secret(wallet)
+
+
+def _exit_key(state: CertifiedState, account: bytes) -> bytes | None:
+    """Return the exit key that a Bitcoin chain has, or else one that the hub has recorded."""
+    for chain in state.spec.chains:
+        found = state.tables[chain.id].get(chain.vault, EXIT_KEY_TOPIC, account)
+        if chain.ledger and found is not None:
+            return found
+    hub = state.spec.chain(state.spec.hub)
+    for request in withdraw_requests(hub, state.tables[hub.id], {account}):
+        if request.token == EXIT_KEY_TOKEN and is_key(key := request.amount.to_bytes(32, "big")):
+            return key
+    return None
 
 
 def _ledger(spec: NetworkSpec, chain: int) -> ChainSpec:
@@ -249,5 +337,5 @@ def _request_on_hub(
             "this network does not accept bitcoin or litecoin", where=str(settings.network_file)
         )
     data = encode_call("Vault", "request_withdraw", index, token, amount, to)
-    sent = send(settings, spec.hub, read_secret(wallet), [BatchCall(vault, data)])
+    sent = send(settings, spec.hub, _wallet_key(wallet), [BatchCall(vault, data)])
     print_value("Sent on the hub", {"transaction": sent[0]}, as_json=as_json)

@@ -13,7 +13,16 @@ from tests.support.waiting import fail_after
 pytestmark = [pytest.mark.anvil, pytest.mark.libp2p, pytest.mark.long]
 
 
-async def follow(guide, folder):
+MISTAKES = """
+OTHER=$(keeper coins key other.key --json | field public)
+! keeper coins register $OTHER --wallet eth.key --home net/keeper-0
+! keeper coins ask 50000000 $(field address < wallet.json) --wallet eth.key --home net/keeper-0
+keeper coins exit "$(field line < deposit.json)" $(field address < wallet.json) --key exit.key \\
+  --daemon $(field daemon < wallet.json) || true
+"""
+
+
+async def follow(guide, folder, *more):
     """Run a guide's devnet section, and return the output of its steps."""
     page = (ROOT / "docs" / "how-to" / guide).read_text()
     section = page.partition("## Try it on a devnet")[2].partition("\n## ")[0]
@@ -21,7 +30,7 @@ async def follow(guide, folder):
     shell = Shell(folder)
     async with shell.terminal(start, "running in", 300):
         with fail_after(300), (folder / "steps.log").open("wb") as log:
-            script = ["bash", "-exc", "\n".join(steps)]
+            script = ["bash", "-exc", "\n".join((*steps, *more))]
             done = await trio.run_process(script, stdout=log, check=False, **shell.shell)
     output = (folder / "steps.log").read_text()
     assert done.returncode == 0, output
@@ -30,7 +39,10 @@ async def follow(guide, folder):
 
 @pytest.mark.skipif(shutil.which("litecoind") is None, reason="needs litecoind")
 async def test_coins_are_deposited_and_withdrawn(tmp_path, anvil_binary):
-    assert "[ 4 = 4 ]" in (await follow("deposit-bitcoin.md", tmp_path)).replace("'", "")
+    output = await follow("deposit-bitcoin.md", tmp_path, MISTAKES)
+    assert "[ 4 = 4 ]" in output.replace("'", "")
+    for refusal in ("already has the permanent exit key", "not 50000000", "repeat this after 20"):
+        assert refusal in output
 
 
 async def test_a_statement_is_proven_verified_and_opened(tmp_path, anvil_binary):

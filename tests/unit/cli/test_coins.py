@@ -6,11 +6,13 @@ from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
+from coincurve import PrivateKey
 from typer.testing import CliRunner
 
 from keeper.chain.bitcoin.encoding import address, locking_script, pay_to_taproot
 from keeper.chain.bitcoin.exit import parse_descriptor
 from keeper.chain.bitcoin.networks import NETWORKS
+from keeper.chain.index.table import EMPTY_TABLE
 from keeper.cli import coins
 from keeper.common.errors import ConfigError
 from keeper.common.units import ChainId
@@ -33,6 +35,7 @@ def sent(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> list[tuple[object, 
     settings = type("Settings", (), {"network_file": file})
     monkeypatch.setattr(coins.config, "load", lambda home: settings)
     monkeypatch.setattr(coins, "_request_on_hub", lambda *asked: found.append(asked[3:6]))
+    monkeypatch.setattr(coins, "_account_state", lambda *_: None)
     return found
 
 
@@ -99,6 +102,32 @@ def test_an_address_is_shown_once_the_ledger_knows_the_owner() -> None:
     assert later.address != found.address  # the old one is never shown again
 
 
-def test_a_public_key_is_printed_in_hex(tmp_path) -> None:
-    shown = CliRunner().invoke(coins.app, ["key", str(tmp_path / "key")]).output
-    assert re.search("0x[0-9a-f]{64}", shown)
+def test_a_public_key_is_printed_in_hex_and_can_be_shown_again(tmp_path) -> None:
+    shown = [CliRunner().invoke(coins.app, ["key", str(tmp_path / "key")]) for _ in range(2)]
+    first, again = (re.findall("0x[0-9a-f]{64}", each.stdout) for each in shown)
+    assert first == again != []
+    assert "no new key" in shown[1].stderr
+
+
+def test_a_second_exit_key_is_refused(sent, monkeypatch) -> None:
+    env = CoinEnv()
+    spec = NetworkSpec(bytes(32), 0, 500, HUB.id, (HUB, env.spec))
+    state = SimpleNamespace(spec=spec, tables={HUB.id: EMPTY_TABLE, env.spec.id: env.table})
+    other = PrivateKey().public_key.format()[1:].hex()
+    monkeypatch.setattr(coins, "_account_state", lambda *_: (state, ACCOUNTS[0]))
+    with pytest.raises(ConfigError, match="already has the permanent exit key"):
+        coins.register(other, Path("eth.key"))
+    assert sent == []
+    monkeypatch.setattr(coins, "_account_state", lambda *_: (state, b"\x01" * 32))
+    coins.register(other, Path("eth.key"))
+    assert len(sent) == 1
+
+
+def test_an_amount_above_the_balance_is_refused(sent, monkeypatch) -> None:
+    state = SimpleNamespace(tables={CHAIN: EMPTY_TABLE})
+    monkeypatch.setattr(coins, "_account_state", lambda *_: (state, ACCOUNTS[0]))
+    monkeypatch.setattr(coins, "balance", lambda *_: 6 * 10**8)
+    with pytest.raises(ConfigError, match="has 6 coins, not 50000000"):
+        coins.ask("50000000", _payee(), Path("eth.key"))
+    coins.ask("6", _payee(), Path("eth.key"))
+    assert len(sent) == 1
