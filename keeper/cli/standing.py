@@ -9,14 +9,25 @@ import json
 import math
 import os
 import secrets
+import shlex
 import time
+from collections.abc import Mapping
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import Annotated
+from unicodedata import normalize
 
 import typer
 
-from keeper.cli.common.output import Home, JsonFlag, console, print_value
+from keeper.cli.common.output import (
+    Home,
+    JsonFlag,
+    console,
+    print_json,
+    print_out,
+    print_rows,
+    print_value,
+)
 from keeper.cli.common.wallet import sign_in_browser
 from keeper.cli.status import fetch
 from keeper.common.durations import parse_duration
@@ -42,6 +53,12 @@ WITHOUT = {
     "date": "the statement's date is unknown; add --network FILE to see it",
 }
 """The warning for each thing that a verified statement may lack."""
+LIMITS = (
+    "The statement locks no funds. It shows that an owner signed this claim, not that the holder"
+    " owns the account."
+)
+_LABELS = {"stand so well": "accounts that meet it", "one of": "candidates"}
+"""Clearer names in tables for released JSON keys."""
 
 
 @app.command()
@@ -103,7 +120,9 @@ def ask(
     }
     if earlier is not None:
         value["earlier statement moved to"] = str(earlier)
-    print_value("Statement to sign", value, as_json=as_json)
+    if count < MIN_OWNERS and not as_json:
+        del value["next"]
+    _print("Statement to sign", value, as_json)
     if count < MIN_OWNERS and not as_json:
         console(err=True).print(
             f"warning: {count} accounts meet this claim, and `prove` needs {MIN_OWNERS}"
@@ -142,13 +161,15 @@ def prove(
     except ValueError as error:
         raise ConfigError(str(error), where=str(folder)) from error
     out.write_text(files.file_text(made))
+    check = ["keeper", "standing", "verify", str(out), "--network", "network.json"]
+    check += ["--max-age", "24h", *(f"--{name}={text}" for name, text in claim.texts.items())]
     value = {
         "file": str(out),
         "one of": len(made.candidates),
         "for": claim.reader,
-        "to check": f"keeper standing verify {out} --group-key 0x{made.sealed.group_key:064x}",
+        "to check": shlex.join(check),
     }
-    print_value("Statement of account", value, as_json=as_json)
+    _print("Statement of account", value, as_json)
 
 
 @app.command()
@@ -180,10 +201,11 @@ def verify(
     max_age_s = _max_age_s(max_age, network)
     for name, wanted in (("reader", reader), ("holder", holder), ("challenge", challenge)):
         found = claim.texts.get(name)
-        if wrong is None and wanted is not None and found != wanted:
+        if wrong is None and wanted is not None and not _same_text(found, wanted):
             wrong = f"its {name} is {found!r}, not {wanted!r}" if found else f"it has no {name}"
     if wrong is None and network is not None:
         date, wrong = _dated(made, network, max_age_s)
+    options = {"reader": reader, "holder": holder, "challenge": challenge, "max-age": max_age}
     value = {
         "valid": wrong is None,
         "fault": wrong,
@@ -196,9 +218,10 @@ def verify(
         "challenge": claim.challenge or None,
         "one of": len(made.candidates),
         "lacks": _lacks(claim) + ([] if date else ["date"]),
+        "not checked": [name for name, wanted in options.items() if wanted is None],
     }
     if wrong is None or as_json:
-        print_value("The owner of one of these accounts signed this claim", value, as_json=as_json)
+        _print("A candidate signed this claim", value, as_json)
     else:
         console(err=True).print(f"not proven: {wrong}", style="red", markup=False)
     if wrong is not None:
@@ -206,6 +229,28 @@ def verify(
     if not as_json:
         for name in _lacks(claim) + ([] if date else ["date"]):
             console(err=True).print(f"warning: {WITHOUT[name]}", style="yellow")
+        if skipped := [f"--{name}" for name, wanted in options.items() if wanted is None]:
+            text = f"warning: without {', '.join(skipped)}, an old or copied statement may pass"
+            console(err=True).print(text, style="yellow")
+        print_out(LIMITS)
+
+
+def _same_text(found: str | None, wanted: str) -> bool:
+    """Compare two texts, whether their accents are composed or separate characters."""
+    return found is not None and normalize("NFC", found) == normalize("NFC", wanted)
+
+
+def _print(title: str, value: Mapping[str, object], as_json: bool) -> None:
+    """Print a result as JSON, or as a table without its empty rows."""
+    if as_json:
+        print_json(value)
+        return
+    rows = [
+        (_LABELS.get(name, name), ", ".join(item) if isinstance(item, list) else item)
+        for name, item in value.items()
+        if item not in (None, [])
+    ]
+    print_rows(title, rows)
 
 
 def _fault(made: files.AccountStatement, group_key: str) -> str | None:

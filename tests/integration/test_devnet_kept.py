@@ -2,6 +2,7 @@
 
 import json
 import os
+import shlex
 import signal
 import subprocess
 import sys
@@ -148,7 +149,8 @@ async def states_that_it_stands_well(control: Control, folder: Path) -> None:
     made = await keeper(
         "prove", str(folder), "--out", out, "--signature", str(folder / "signature"), "--json"
     )
-    check = json.loads(made.stdout)["to check"].split()[3:]
+    check = shlex.split(json.loads(made.stdout)["to check"])[3:]
+    check[check.index("network.json")] = str(control.folder / "network.json")
     assert (await keeper("verify", *check)).returncode == 0
 
 

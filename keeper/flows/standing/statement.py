@@ -60,7 +60,8 @@ class Statement:
             raise ValueError("claim a round health from 1 to 10 in tenths, like 1.3")
         for name, text in self.texts.items():
             if not 0 < len(text) <= MAX_TEXT or not text.isprintable():
-                raise ValueError(f"name the {name}, in one line of at most {MAX_TEXT} characters")
+                limit = f"in one line of at most {MAX_TEXT} characters"
+                raise ValueError(f"name the {name}, {limit}; found {text[:MAX_TEXT]!r}")
         if not 0 <= self.view < 1 << 64 or {len(self.network), len(self.secret_hash)} != {32}:
             raise ValueError("the statement names no view of a network")
 

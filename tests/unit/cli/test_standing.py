@@ -175,3 +175,22 @@ def test_without_a_group_key_the_hub_provides_it(
     found = json.loads(run("verify", file, "--network", tmp_path, "--json").stdout)
     assert found["valid"] if fault is None else fault in found["fault"]
     assert "no key to trust" in str(run("verify", file).exception)
+
+
+@pytest.mark.usefixtures("node")
+def test_the_reader_sees_what_was_not_checked(tmp_path) -> None:
+    words = ("verify", proven(tmp_path), "--group-key", KEY, "--reader", "A Lender")
+    assert json.loads(run(*words, "--json").stdout)["not checked"] == [
+        "holder",
+        "challenge",
+        "max-age",
+    ]
+    shown = run(*words)
+    assert "without --holder, --challenge, --max-age" in shown.stderr
+    assert "locks no funds" in shown.stdout
+    assert "None" not in shown.stdout
+
+
+def test_an_accent_matches_in_either_unicode_form() -> None:
+    assert standing._same_text("Soci\u00e9t\u00e9", "Socie\u0301te\u0301")
+    assert not standing._same_text("Soci\u00e9t\u00e9", "Societe")
