@@ -81,9 +81,16 @@ def costs(
     if as_json:
         print_json(asdict(found))
         return
+    sign = "-" if found.income_per_million < 0 else ""
     volume = found.break_even_volume
     never = "never: settling a trade costs more gas than its fee pays the members"
     rows = [(name, f"${getattr(found, name):,.2f}") for name in ("server", "rpc", "gas", "total")]
-    rows.append(("income per $1 million traded", f"${found.income_per_million:,.2f}"))
+    rows.append(("income per $1 million traded", f"{sign}${abs(found.income_per_million):,.2f}"))
     rows.append(("break-even volume", never if volume is None else f"${volume:,.0f}"))
+    schedule = "Amsterdam" if amsterdam else "Osaka (see --amsterdam)"
     print_rows("One member, one month", rows)
+    typer.echo(
+        f"Assumed: the gas schedule of {schedule}, {hub_gwei:g} gwei on the hub, {venue_gwei:g} on"
+        f" the venue, ${token_price:,g} per native token, and trades of ${trade:,g}.",
+        err=True,
+    )

@@ -44,7 +44,7 @@ async def test_the_commands_of_both_guides_found_a_network(tmp_path):
 
 
 def test_the_guide_shows_the_costs_that_the_command_computes():
-    lines = CliRunner().invoke(app, ["costs"]).output.splitlines()[1:]
+    lines = CliRunner().invoke(app, ["costs"]).stdout.splitlines()[1:]
     rows = [line.strip().rpartition(" ") for line in lines]
     table = "".join(f"| {name.strip()} | {value} |\n" for name, _, value in rows)
     assert len(rows) == 6

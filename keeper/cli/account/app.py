@@ -71,6 +71,11 @@ def _leg(leg: Leg) -> dict[str, Any]:
     }
 
 
+def _quote(leg: Leg) -> str:
+    """Return a leg's dollar balance. Collateral has none, which does not make it worthless."""
+    return "" if leg.kind == LegKind.COLLATERAL and not leg.quote else dollars(leg.quote)
+
+
 def _size(state: CertifiedState, leg: Leg) -> str:
     table = state.parameters.margin
     known = (table.market_of if leg.kind == LegKind.PERP else table.asset_of).get(leg.market)
@@ -220,7 +225,7 @@ def _show_certified(name: str, home: Path, index: int, as_json: bool) -> None:
     print_rows("Account", rows)
     columns = ("chain", "kind", "market", "size", "quote")
     cells = [
-        (r["chain"], r["kind"], r["market"], _size(state, leg), dollars(leg.quote))
+        (r["chain"], r["kind"], r["market"], _size(state, leg), _quote(leg))
         for r, leg in zip(value["legs"], legs, strict=True)
     ]
     print_table(columns, cells, "Legs")
