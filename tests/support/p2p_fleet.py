@@ -15,7 +15,7 @@ import signal
 import subprocess
 import sys
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import Any
@@ -44,6 +44,8 @@ from tests.support.p2p_ports import free_ports
 ROOT = Path(__file__).resolve().parents[2]
 TICK_S = 0.3
 STATE_S = 0.05
+TIMEOUT_S = 120.0
+"""Ends a wait for something that will never happen. It is not a time goal."""
 
 
 def committee_of(size: int) -> Committee:
@@ -71,6 +73,7 @@ class Node:
         self.timing = Timing(genesis, TICK_S, bound_s=0.15, heartbeat_s=0.3)
         self.final: tuple[int, str] = (0, "")
         self.chain: dict[int, str] = {}
+        self.core: Consensus | None = None
 
     def tell(self, effect: Effect) -> None:
         if isinstance(effect, Finalized):
@@ -87,6 +90,7 @@ class Node:
             application.states.add(final.digest)
             self.tell(final)
         core = Consensus(self.committee, self.index, signer, application, log, self.timing)
+        self.core = core
         service = ConsensusService(core, self.network, log, self.tell, lambda _seen: True)
         HistoryServer(log, lambda: 1).attach(self.network)
         await nursery.start(service.run)
@@ -115,7 +119,8 @@ class Node:
     async def report(self) -> None:
         while True:
             linked = [i for i in range(len(self.members)) if self.network.is_linked(id_of(i))]
-            self.say(linked=linked, final=self.final[0], digest=self.final[1])
+            view = self.core.view if self.core else 0
+            self.say(linked=linked, view=view, final=self.final[0], digest=self.final[1])
             await trio.sleep(STATE_S)
 
     async def obey(self) -> None:
@@ -156,29 +161,6 @@ def main() -> None:
             os.waitpid(child, 0)
 
 
-class Crowding:
-    """How many times slower than alone this machine runs us, felt by a little work now and then."""
-
-    def __init__(self) -> None:
-        self._wall = self._cpu = self._felt_at = 0.0
-
-    def feel(self) -> None:
-        """Work for two milliseconds, at most every fifty."""
-        wall, cpu = time.monotonic(), time.process_time()
-        if wall - self._felt_at < 0.05:
-            return
-        while time.process_time() - cpu < 0.002:
-            sum(range(100))
-        self._felt_at = time.monotonic()
-        self._wall += self._felt_at - wall
-        self._cpu += time.process_time() - cpu
-
-    @property
-    def factor(self) -> float:
-        """Return wall time over CPU time of that work; 1 on a machine with room."""
-        return max(1.0, self._wall / self._cpu) if self._cpu else 1.0
-
-
 class Fleet:
     """The test's side."""
 
@@ -194,10 +176,7 @@ class Fleet:
         )  # fmt: skip
         self.states: dict[int, dict[str, Any]] = {}
         self.chains: dict[int, dict[int, str]] = {}
-        self.linked_at: dict[int, float] = {}
         self.listening_at: dict[int, float] = {}
-        self.crowding = Crowding()
-        """Of the last wait."""
         self._buffer = b""
 
     def order(self, *words: Any) -> None:
@@ -213,19 +192,17 @@ class Fleet:
             self.listening_at.pop(index, None)
             self.order("start", index)
 
-    def until(self, fact: Callable[[], Any], within: float) -> None:
+    def until(self, fact: Callable[[], Any]) -> None:
         """Read states until a fact holds.
 
         Raises:
-            AssertionError: it did not in time.
+            AssertionError: it did not within `TIMEOUT_S`.
         """
         assert self.process.stdout is not None
-        source, deadline = self.process.stdout.fileno(), time.monotonic() + within
-        self.crowding = Crowding()
+        source, deadline = self.process.stdout.fileno(), time.monotonic() + TIMEOUT_S
         while not fact():
-            self.crowding.feel()
             left = deadline - time.monotonic()
-            assert left > 0, (within, self.states)
+            assert left > 0, self.states
             if select.select([source], [], [], left)[0]:
                 self._buffer += os.read(source, 65536)
                 *lines, self._buffer = self._buffer.split(b"\n")
@@ -247,6 +224,42 @@ class Fleet:
         return all(
             wanted - {i} <= set(self.states.get(i, {"linked": []})["linked"]) for i in wanted
         )
+
+    def separated(self, some: Sequence[int], others: Sequence[int]) -> bool:
+        """Return whether none of some nodes reports a link to any of the others."""
+        return not any(set(self.states[i]["linked"]) & set(others) for i in some)
+
+    def wait_for_mesh(self) -> float:
+        """Wait until all members are linked with each other, and return the time."""
+        self.until(lambda: self.meshed(*range(self.size)))
+        return time.monotonic()
+
+    def start_and_link(self, *indices: int) -> float:
+        """Start members. Return the seconds from when the last one listens to the full mesh."""
+        self.start(*indices)
+        self.until(lambda: set(indices) <= set(self.listening_at))
+        return self.wait_for_mesh() - max(self.listening_at.values())
+
+    def hang(self, index: int) -> float:
+        """Suspend a member. Return the seconds until all others have dropped their link to it."""
+        began, others = time.monotonic(), [i for i in range(self.size) if i != index]
+        self.order("signal", index, signal.SIGSTOP)
+        self.until(lambda: self.separated(others, [index]))
+        return time.monotonic() - began
+
+    def partition(self, left: Sequence[int], right: Sequence[int]) -> None:
+        """Split the members, and wait until both sides have dropped their links to the other."""
+        for side in (left, right):
+            for index in side:
+                self.order("tell", index, side)
+        self.until(lambda: self.separated(left, right) and self.separated(right, left))
+
+    def heal(self) -> float:
+        """End a partition. Return the seconds until the full mesh."""
+        began = time.monotonic()
+        for index in range(self.size):
+            self.order("tell", index, list(range(self.size)))
+        return self.wait_for_mesh() - began
 
     def reached(self, view: int, *indices: int) -> bool:
         """Return whether these nodes have a final view at least so high."""
