@@ -14,7 +14,7 @@ from keeper.guard.lending import LendingChain
 from keeper.guard.position import Position, TokenPosition
 from keeper.guard.quotes import RouteQuotes
 from keeper.guard.rescue import GuardedAccount, RescueMethod
-from tests.support.guard_memory import AWAY, GWEI, HOME, KEEPER, SETTINGS, USDC, MemoryBridge
+from tests.support.guard_memory import AWAY, GWEI, HOME, KEEPER, SETTINGS, TERMS, USDC, MemoryBridge
 
 REPAY_GAS = GasEstimates().with_approval(1, CallKind.REPAYMENT)
 SEND_GAS = GasEstimates().with_approval(1, CallKind.BRIDGE_SEND)
@@ -95,3 +95,17 @@ async def test_a_repayment_is_priced_by_the_chains_gas_schedule(balances, amster
     (source,) = finder.sources_for(ACCOUNT, Position(ACCOUNT.owner, HOME, 1_200_000, (DEBT,), ()))
     assert source.fixed_cost == 3 * gas, "a gwei costs 3 µUSD"
     assert ("lacks gas" in source.unusable) == amsterdam
+
+
+@pytest.mark.parametrize(("can_call", "seconds"), [(True, 20), (False, 24)])
+def test_a_transfer_takes_the_time_of_a_repayment_too_unless_it_repays_on_arrival(
+    balances, can_call, seconds
+):
+    routes = RouteQuotes([MemoryBridge()], balances, float, None)
+    routes.routes[0].quote = SimpleNamespace(
+        reason="", terms=TERMS, can_call=can_call, capacity=10**9, min_amount=0, seconds=20
+    )
+    finder = SourceFinder(HOME, balances.funds[HOME], balances, routes, 4)
+    sources = finder.sources_for(ACCOUNT, Position(ACCOUNT.owner, HOME, 1_200_000, (DEBT,), ()))
+    (source,) = (one for one in sources if one.method is RescueMethod.TRANSFER)
+    assert (source.seconds, source.repays_on_arrival) == (seconds, can_call)

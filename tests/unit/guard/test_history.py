@@ -5,7 +5,7 @@ import pytest
 
 from keeper.common.store import Store
 from keeper.guard import journal
-from keeper.guard.history import DAY_S, backoff, route_record, usage_of
+from keeper.guard.history import DAY_S, Usage, backoff, route_record, usage_of
 from keeper.guard.port import Phase, RescueProgress
 from keeper.guard.rescue import GuardedAccount, GuardSettings, Rescue, RescueMethod, RescueState
 from keeper.guard.store import GuardStore
@@ -81,3 +81,7 @@ def test_records_keep_the_field_names_of_the_released_format():
     assert msgspec.to_builtins(account)["wish"] == {"floor_ppm": 1, "target_ppm": 2, "most": 3}
     stored = msgspec.to_builtins(rescue(REPAY, Phase.DONE)[0])
     assert {"ward", "way", "works", "said", "left"} <= stored.keys()
+
+
+def test_an_account_without_rescues_has_the_default_usage():
+    assert usage_of([], {}, NOW) == Usage()

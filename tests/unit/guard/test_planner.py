@@ -190,3 +190,13 @@ def test_the_shortage_names_what_the_owner_can_change():
     assert decide(1_200_000, [HERE], Usage(spent=100_000 * USD)).shortage is Shortage.LIMIT
     assert decide(1_200_000, [HERE], reserves={"here": 0}).shortage is Shortage.FUNDS
     assert decide(1_200_000, [replace(FAR, unusable="403")]).shortage is Shortage.SOURCE
+
+
+def test_the_gas_of_a_repayment_does_not_count_against_the_daily_limit():
+    sources, reserves = [replace(HERE, fixed_cost=20 * USD), FAR], RICH | {"here": 1_000 * USD}
+    decision = decide(1_200_000, sources, Usage(spent=98_000 * USD), reserves=reserves)
+    assert actions(decision) == [("here", 1_000), ("far", 997)], "the transfer's $3 do count"
+
+
+def test_a_source_without_a_proportional_fee_costs_the_same_for_any_amount():
+    assert HERE.cost(USD) == HERE.cost(1_000_000 * USD) == USD

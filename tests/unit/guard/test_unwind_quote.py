@@ -93,6 +93,7 @@ async def test_only_an_order_that_allows_it_closes_a_single_debt(uniswap):
     assert repaid(await found.calls(POSITION, DEBT.amount)) == [UNLIMITED]
     assert repaid(await found.calls(POSITION, DEBT.amount - 1)) == [found.max_repay(POSITION)]
     assert not found.can_close(replace(POSITION, debts=(DEBT, replace(DEBT, token=BOB))))
+    assert not found.can_close(replace(POSITION, debts=()))
     assert not (await quote(uniswap)).can_close(POSITION)
 
 

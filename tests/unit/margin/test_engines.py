@@ -94,3 +94,10 @@ def test_a_file_of_positions_in_format_1_still_loads():
     assert positions.load(msgpack.packb([magic, 1, *body])).legs(1) == book.legs(1)
     with pytest.raises(ValueError, match="version 2"):
         positions.load(msgpack.packb([magic, 2, *body]))
+
+
+@pytest.mark.parametrize("engine", ["cuda", "rust"])
+def test_an_unknown_engine_is_refused(engine: str) -> None:
+    book = positions.build(support.accounts(1, 9))
+    with pytest.raises(ValueError, match=f"engine '{engine}' is not one of numba, numpy, python"):
+        evaluate_book(book, support.marks(9), engine)

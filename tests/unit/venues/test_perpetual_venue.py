@@ -59,6 +59,7 @@ async def test_a_view_holds_traders_with_a_position_below_a_health_of_1_2(chain)
     assert view.prices[0].price == 2_001 * DOLLAR
     (task,) = view.tasks
     assert (task.max_size, task.terms[0].bonus_ppm) == (4 * WAD, 12_500)
+    assert (task.reserve, task.lock) == (0, 0)
     arguments = ("account", account_of(ALICE)), ("size", WAD)
     call = venue.call(Step("one", CHAIN, StepKind.LIQUIDATE, CLEARING, arguments), ())
     assert decode_output(("address", "address", "int256"), call.data[4:])[2] == -WAD

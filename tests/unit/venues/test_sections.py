@@ -7,6 +7,7 @@ from keeper.common.units import symbol
 from keeper.venues import uniswap_v3
 from keeper.venues.aave_v3 import section as aave
 from keeper.venues.morpho_blue import section as morpho
+from keeper.venues.perpetual_v2.section import PerpSection
 from tests.support.stub_lenders import (
     BLUE,
     BOB,
@@ -108,3 +109,8 @@ async def test_a_morpho_venue_opens_only_if_its_contracts_answer(chain):
     chain.tokens[WETH_TOKEN].price = 0
     with pytest.raises(ValueError, match="has no price"):
         await morpho.open_morpho(morpho_spec(), chain, KEEPER)
+
+
+@pytest.mark.parametrize("section", [aave.AaveSection, morpho.MorphoSection, PerpSection])
+def test_a_section_cannot_be_changed_after_it_was_checked(section):
+    assert section.__struct_config__.frozen

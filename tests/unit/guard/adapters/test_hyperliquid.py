@@ -7,12 +7,14 @@ import pytest
 import trio
 
 from keeper.common.store import Store
+from keeper.guard.adapters.hyperliquid import HyperliquidVenue
 from keeper.guard.adapters.hyperliquid_agents import MISSING_APPROVAL_S, check_approval
 from keeper.guard.adapters.hyperliquid_outcomes import HyperliquidOutcomes
 from keeper.guard.adapters.hyperliquid_users import HyperliquidUsers
 from keeper.guard.margin.store import MarginStore
 from keeper.guard.margin.venue import with_action
 from keeper.guard.rescue import Rescue, RescueMethod
+from tests.support.guard_pairs import KEEPER, SHORT, PairEnv
 from tests.support.hyperliquid import EPOCH, Wire, now
 
 USER, AGENT = "0x" + "22" * 20, "0x" + "33" * 20
@@ -107,3 +109,17 @@ async def test_without_headroom_only_a_missing_and_needed_answer_is_requested(
     for answer in expected:
         assert await users.cached("meta", 60, needed=needed) == answer
         await trio.sleep(40)
+
+
+async def test_accounts_are_still_read_when_the_keepers_own_balance_is_not(autojump_clock):
+    env = PairEnv()
+    with closing(env.store.database):
+        await env.open_pair(reserve=20_000)
+        account, venue = env.guard(SHORT), HyperliquidVenue(env.context(), env.wire.client())
+        await venue.agent(b"")
+        env.wire.lose = lambda _, body: "request" if body.get("user") == KEEPER else ""
+        reading = await venue.read_accounts([account], urgent=False)
+    sources = reading.accounts[account.key].sources
+    causes = [one.unusable for one in sources if one.id.startswith("send")]
+    assert len(causes) == 2
+    assert all(cause.startswith("its balance cannot be read: ") for cause in causes)

@@ -6,6 +6,7 @@ from types import SimpleNamespace
 import pytest
 import trio
 
+from keeper.bridges.cctp.fees import BURN_LIMIT
 from keeper.chain.gas_estimates import CallKind
 from keeper.common.abi import calldata, decode_output, word
 from keeper.common.units import symbol
@@ -239,3 +240,8 @@ async def test_an_accepted_transfer_that_the_ledger_lacks_stays_counted_as_missi
     assert (found.phase, found.rescue.missing) == (phase, phase is Phase.FAILED)
     assert found.debited is outcomes.take_settled() is (phase is not Phase.SENDING)
     assert not outcomes.take_settled()
+
+
+async def test_the_largest_deposit_with_its_fee_fits_into_one_burn():
+    source = await Stage().source()
+    assert 0 < source.capacity + source.cost(source.capacity) <= BURN_LIMIT

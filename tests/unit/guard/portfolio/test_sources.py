@@ -7,6 +7,7 @@ import pytest
 from keeper.common.errors import ConfigError
 from keeper.guard.portfolio import loans
 from keeper.guard.portfolio.sources import PortfolioOptions, _read_venue, _selected
+from keeper.guard.portfolio.view import Portfolio
 from keeper.venues import gmx
 from keeper.venues.deployments import section_of
 
@@ -42,3 +43,15 @@ async def test_each_kind_of_venue_on_a_chain_is_read_by_its_own_reader(monkeypat
     assert await _read_venue("it", section, bytes(20), SimpleNamespace(id=42161), {}) == [kind]
     with pytest.raises(ValueError, match="add --rpc 42161=URL"):
         await _read_venue("it", section, bytes(20), None, {})
+
+
+@pytest.mark.parametrize("markets", [[], ["0x21"], ["0x21", "0x22"]])
+def test_the_markets_named_after_a_venue_are_collected(markets):
+    venue = "morpho_blue@base"
+    chosen = _selected(PortfolioOptions(venues=[venue, *(f"{venue}/{one}" for one in markets)]))
+    assert chosen[venue]["market_ids"] == markets
+
+
+@pytest.mark.parametrize(("unknown", "complete"), [({}, True), ({"gmx": "timeout"}, False)])
+def test_a_portfolio_is_complete_only_if_every_venue_was_read(unknown, complete):
+    assert Portfolio("0x", (), unknown=unknown).to_json()["complete"] is complete

@@ -79,3 +79,13 @@ def test_a_unit_of_an_unpriced_token_does_not_hide_an_account(rule_set, has_marg
     env.deposit(trader(1), A, 100 * USD)
     env.deposit(trader(1), A, 1, WETH)
     assert (trader(1) in env.view().margins) is has_margin
+
+
+@pytest.mark.parametrize(
+    ("rule_set", "amount", "released"), [(1, USD - 1, True), (2, USD - 1, False), (2, USD, True)]
+)
+def test_a_dust_account_gets_no_release_from_rule_set_2(rule_set, amount, released) -> None:
+    env = ClearingEnv(rule_set=rule_set)
+    env.deposit(trader(1), A, amount)
+    env.request_withdraw(trader(1), A, amount)
+    assert [one.kind for one in env.view().decisions] == ["Release"] * released

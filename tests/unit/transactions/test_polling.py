@@ -1,0 +1,64 @@
+"""How often a sender polls its chain while nothing changes."""
+
+from types import SimpleNamespace
+
+import pytest
+
+from keeper.chain.port import Level
+from keeper.transactions.fees import Schedule
+from keeper.transactions.observer import SenderObserver
+from keeper.transactions.request import SenderRole
+from keeper.transactions.worker import SenderWorker
+from tests.support.stub_lenders import KEEPER, StubChain
+from tests.unit.transactions.test_replacement import TASK
+
+
+class LaggingChain(StubChain):
+    """A chain whose final block is some blocks behind its head."""
+
+    def __init__(self, blocks, block_s):
+        super().__init__()
+        self.final, self.final_reads = self.header, 0
+        for _ in range(blocks):
+            self.mine(block_s)
+
+    async def head(self, level=None):
+        self.final_reads += level is Level.FINAL
+        return self.final if level is Level.FINAL else self.header
+
+
+@pytest.mark.parametrize(
+    ("blocks", "block_s", "reads"), [(30, 2, 2), (64, 12, 2), (29, 12, 4), (59, 1, 4)]
+)
+async def test_a_final_block_30_blocks_and_a_minute_behind_is_read_every_30_seconds(
+    mock_clock, blocks, block_s, reads
+):
+    chain = LaggingChain(blocks, block_s)
+    observer = SenderObserver(chain, KEEPER)
+    for _ in range(4):
+        assert await observer.heads() == (chain.header, chain.final)
+        mock_clock.jump(10)
+    assert chain.final_reads == reads
+
+
+@pytest.mark.parametrize(
+    ("all_mined", "blocks", "pauses"),
+    [
+        (True, 64, [0.5, 1, 50, 60]),
+        (True, 1, [0.5, 1, 2, 2]),
+        (False, 64, [0.5, 1, 2, 2]),
+    ],
+)
+async def test_polling_slows_to_a_minute_only_while_mined_tasks_wait_for_slow_finality(
+    mock_clock, all_mined, blocks, pauses
+):
+    ledger = SimpleNamespace(open_tasks=lambda *_: [TASK])
+    chain, signer = LaggingChain(blocks, 12), SimpleNamespace(address=KEEPER)
+    worker = SenderWorker(chain, SenderRole.URGENT, signer, Schedule(), ledger, None, None, 0.5)
+    mock_clock.jump(100)
+    await worker._open_tasks()
+    await worker._observer.heads()
+    worker._settling = all_mined
+    for seconds, pause in zip((0, 8, 392, 600), pauses, strict=True):
+        mock_clock.jump(seconds)
+        assert worker._pause() == pause
