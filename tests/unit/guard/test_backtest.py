@@ -1,6 +1,7 @@
 """`keeper guard backtest`: the guard over past prices, beside the same positions without one."""
 
 import json
+import random
 from pathlib import Path
 
 import pytest
@@ -10,7 +11,7 @@ from keeper.cli.guard.app import app
 from keeper.cli.main import app as every
 from keeper.common.errors import LocalError
 from keeper.common.units import PPM, symbol
-from keeper.guard.backtest import ModelLoan, replay
+from keeper.guard.backtest import ModelLoan, random_loan, replay
 from keeper.guard.formatting import USD
 from keeper.guard.rescue import GuardSettings, RescueMethod
 from keeper.guard.trigger import VOLATILE_RULE
@@ -156,3 +157,11 @@ def test_the_worst_health_factor_is_that_of_the_loans_that_survive() -> None:
     )
     ended = replay([lost, safe], GUARD_SETTINGS, prices)
     assert (ended.lost, ended.worst_ppm) == (1, 1_800_000)
+
+
+def test_random_loans_cover_each_size_of_local_and_remote_funds() -> None:
+    rng = random.Random(1)
+    loans = [random_loan(rng, 1.1, 1.5) for _ in range(50)]
+    assert {loan.local_funds / USD for loan in loans} == {0, 2_000, 20_000}
+    assert {loan.remote_funds / USD for loan in loans} == {5_000, 20_000, 60_000}
+    assert all(1_100_000 <= loan.health_ppm <= 1_500_000 for loan in loans)

@@ -200,3 +200,8 @@ def test_the_gas_of_a_repayment_does_not_count_against_the_daily_limit():
 
 def test_a_source_without_a_proportional_fee_costs_the_same_for_any_amount():
     assert HERE.cost(USD) == HERE.cost(1_000_000 * USD) == USD
+
+
+def test_collateral_is_sold_between_the_documented_health_factors():
+    rule = VOLATILE_RULE
+    assert (rule.unwind_below_ppm, rule.unwind_to_ppm) == (1_100_000, 1_150_000)

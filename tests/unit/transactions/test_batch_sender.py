@@ -1,5 +1,7 @@
 """A deployer's transactions over a provider that has enough of us now and then."""
 
+import runpy
+import sys
 from collections.abc import Sequence
 from typing import Any
 
@@ -174,3 +176,11 @@ async def test_nothing_is_sent_if_the_first_call_reverts():
     with pytest.raises(LocalError, match="reverted in simulation"):
         await BatchSender(node, 1, KEY).send(BatchCall(TO, value=1), BatchCall(TO))
     assert node.batches == []
+
+
+@pytest.mark.filterwarnings("ignore:.*found in sys.modules:RuntimeWarning")
+def test_the_module_loads_without_the_slow_import_of_web3(monkeypatch):
+    for name in ("web3", "web3.eth", "web3.types"):
+        monkeypatch.setitem(sys.modules, name, None)
+    name = "keeper.transactions.batch_sender"
+    assert "BatchCall" in runpy.run_module(name)

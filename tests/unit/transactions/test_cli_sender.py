@@ -17,7 +17,7 @@ from keeper.transactions.batch_sender import BatchCall
 from keeper.transactions.cli_sender import REPORT_S, CliSender, Notes
 from keeper.transactions.signer import Signer, call_of, nonce_of
 
-CHAIN = ChainId(7)
+CHAIN, MINED_S = ChainId(7), 1_000_000_016
 REF = BlockRef(CHAIN, BlockNumber(9), bytes(32))
 APPROVE, DEPOSIT = BatchCall(b"\x01" * 20, b"approve"), BatchCall(b"\x02" * 20, b"deposit")
 
@@ -35,7 +35,7 @@ class Ledger:
         """Whether the others arrive all the same."""
         self.disagree = 0
         self.mines = True
-        self.now = 1
+        self.now = MINED_S
         self.refused: set[bytes] = set()
         """Calls that revert unless the last mined transaction is an approval."""
         self.gas, self.mined_nonce = 50_000, 0
@@ -46,7 +46,7 @@ class Ledger:
     async def block(self, block_hash: bytes) -> Header:
         """Return the block that everything is mined in."""
         assert block_hash == REF.hash
-        return Header(REF, bytes(32), Timestamp(1), bytes(32), bytes(32), Wei(1), 1, 0)
+        return Header(REF, bytes(32), Timestamp(MINED_S), bytes(32), bytes(32), Wei(1), 1, 0)
 
     async def fees(self) -> Fees:
         return Fees(Wei(1), Wei(1))
@@ -152,7 +152,7 @@ async def test_an_interrupted_command_is_reported_for_an_hour_and_then_sent_agai
     with trio.move_on_after(5):
         await owner.send([APPROVE, DEPOSIT])
     assert len(ledger.pool) == 2, "it may still be mined"
-    ledger.mines, ledger.now = True, 1 + later_s
+    ledger.mines, ledger.now = True, MINED_S + later_s
     await owner.send([APPROVE, DEPOSIT])
     assert len(ledger.pool) == sent
 

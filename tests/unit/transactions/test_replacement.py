@@ -27,7 +27,7 @@ def decision(task=TASK, **changes):
     return type(lifecycle.decide(task, replace(FACTS, **changes), Schedule(replace_after=3)))
 
 
-@pytest.mark.parametrize(("block_ms", "blocks"), [(12_000, 3), (2_000, 3), (250, 12)])
+@pytest.mark.parametrize(("block_ms", "blocks"), [(12_000, 3), (2_000, 3), (250, 12), (1, 3_000)])
 def test_a_replacement_waits_for_three_blocks_and_three_seconds(block_ms, blocks):
     assert decision(head=SENT_AT + blocks - 1, block_ms=block_ms) is lifecycle.NoAction
     assert decision(head=SENT_AT + blocks, block_ms=block_ms) is lifecycle.Replace

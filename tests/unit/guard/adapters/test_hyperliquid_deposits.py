@@ -245,3 +245,10 @@ async def test_an_accepted_transfer_that_the_ledger_lacks_stays_counted_as_missi
 async def test_the_largest_deposit_with_its_fee_fits_into_one_burn():
     source = await Stage().source()
     assert 0 < source.capacity + source.cost(source.capacity) <= BURN_LIMIT
+
+
+@pytest.mark.parametrize(("now", "arrived_s"), [(1_179, 1_179), (1_180, 0)])
+async def test_the_arrival_time_is_recorded_only_while_the_ledger_is_read_often(now, arrived_s):
+    burn = replace(BURNED, rescue=SENT.changed(began_s=1_000))
+    found = await outcomes_of(ledger(**TRANSFER), now).deposit_progress(burn)
+    assert (found.phase, found.rescue.arrived_s) == (Phase.DONE, arrived_s)
