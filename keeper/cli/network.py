@@ -6,7 +6,8 @@
     found     check the first ceremony's signed record, and register its key on every chain
     costs     a member's monthly cost and break-even volume
 
-Repeat an interrupted deployment to resume it.
+Repeat an interrupted deployment to resume it. A plan's `ledgers` are its Bitcoin-family chains,
+which get no contracts. A seat is one member's place in the committee.
 """
 
 import json
@@ -225,6 +226,7 @@ async def _deploy(
     started: Mapping[str, Any],
 ) -> NetworkSpec:
     network = bytes.fromhex(started["network"])
+    # The accounts of the insurance fund, the committee, the consistency pool and the protocol.
     receivers = [account_id(network, bytes(19) + bytes([at])) for at in range(4)]
     specs = []
     for chain in plan.chains:

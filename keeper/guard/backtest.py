@@ -1,8 +1,9 @@
 """Replay prices against model loans, with the guard's own planner deciding. Pure.
 
 Each loan owes USDC against one token, and has its own local funds, its own funds behind a bridge
-and perhaps an unwind order. An action takes effect after the reaction time and two blocks, a
-transfer takes the time that was drawn for it, and an unwind costs 0.35 %.
+and perhaps an unwind order: the owner's permission to sell collateral to repay the debt. An action
+takes effect after the reaction time and two blocks, a transfer takes the time that was drawn for
+it, and an unwind costs 0.35 %.
 
 A loan is *savable* if it would survive with all its spendable funds repaid at the first price. That
 depends on no trigger and no latency, and no rule that only repays can save any other loan.
@@ -160,6 +161,7 @@ class _Loan:
             (TokenPosition(WETH, "WETH", 18, self._collateral, price, THRESHOLD_PPM),),
             fixed_rule=self._rule,
         )  # fmt: skip
+        # The guard avoids a bridge route that is overdue, or that refunds or loses transfers.
         blocked = route_record(self._rescues, progress, now).blocked.get("far", "")
         usage = usage_of(self._rescues, progress, now)
         account = PlannedAccount(self._settings, position, self._sources(position, blocked), usage)

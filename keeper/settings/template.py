@@ -19,9 +19,10 @@ from p2p.transport.multiaddrs import is_loopback, public_address, wildcard_for
 
 WIDTH = 100
 NEW_HOMES = "closer"
-"""The liquidation policy of a new home. Existing homes keep theirs.
+"""The liquidation policy for a new home (a keeper's directory). Existing homes keep theirs.
 
-It is the built-in policy that earned most on every backtested day (docs/how-to/backtest.md).
+`policies/closer.py` is the built-in policy that earned most on every backtested day
+(docs/how-to/backtest.md).
 """
 HEAD = """\
 # Flowkeeper node. Every value is checked when the node starts; unknown keys are refused.

@@ -78,7 +78,7 @@ class RemoteSigner(Sender):
 
     async def poll(self) -> None:
         """Check that the service has the key and, after a failure, that it can sign."""
-        with suppress(NotSigned):  # which is noted
+        with suppress(NotSigned):  # the cause is recorded in `last_error`
             if self.last_error:
                 await self.check()
             else:
@@ -101,12 +101,12 @@ class RemoteSigner(Sender):
         return with_signature(envelope, await self._seal(preimage(envelope)))
 
     async def _seal(self, message: bytes) -> bytes:
-        """Return r ‖ s ‖ v over the hash of a message."""
+        """Return the verified ECDSA signature r ‖ s ‖ v of a message's hash."""
         with self._noted():
             key = self._key or await self._find()
             asked = {"data": "0x" + message.hex()}
             status, answer = await self._request("POST", SIGN + key, asked)
-            if status == 404:  # it was there a moment ago
+            if status == 404:  # the key was removed after it was listed
                 self._key = ""
                 raise self._fault(f"it has no key of {self._who} any more", _LOAD)
             if status != 200:

@@ -88,7 +88,7 @@ class ReshareParticipant:
     """One member's side of a reshare, with the steps of `p2p.frost.dkg.Participant`.
 
     A dealer holds an old share; any other receiver only checks and takes. Identifiers keep their
-    meaning: seat i of the old set is seat i of the new one.
+    meaning: identifier i is the same participant in the old set and in the new one.
     """
 
     def __init__(

@@ -30,7 +30,7 @@ from policies.data.market_names import guess_market, is_market, market_in, marke
 from policies.data.parsing import DECIMAL_MARKS, day_first, decimal_mark, number, parse_time
 
 MAX_PRICE = 900_000
-"""Price limit in USD. Above it, a position's value overflows the columns of a backtest."""
+"""Price limit in USD. Above it, a position's value overflows a backtest's int64 arrays."""
 WICK_PERCENT = 25
 """A low or high this far from the prices around it is reported. The worst one-minute fall of
 eight recorded crash days without such a spike was 10.8 %."""

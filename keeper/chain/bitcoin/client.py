@@ -1,10 +1,11 @@
 """Adapt a Bitcoin-family chain to the common `Chain` interface: final blocks and vault records.
 
-    Daemons ─ proven headers ─▶ Follower ─▶ Advance, Retract, Finalized (`finality_depth` on top)
+    Daemons ─ proven headers ─▶ Follower ─▶ new, reorged and final blocks (`finality_depth`)
     Scan ◀─ full final blocks and the hub's events up to then ─▶ the logs of an emulated vault
 
-There are no contracts. `call` supports only `balanceOf(vault)`, so that totals can be checked
-across all chains. `submit` broadcasts a transaction to every daemon.
+There are no contracts. The vault's records are the event logs that the scan derives in place of a
+`Vault` contract. `call` supports only `balanceOf(vault)`, so that totals can be checked across all
+chains. `submit` broadcasts a transaction to every daemon.
 """
 
 import time
@@ -83,7 +84,7 @@ def new_ledger(spec: ChainSpec) -> BitcoinLedger:
 
 
 def table_at(store: Store, spec: ChainSpec, height: int) -> Table:
-    """Return the vault's records after a block that a node has read, from its database."""
+    """Return the vault's latest record per key at a scanned block, from the node's database."""
     scan, table = Scan(store, spec.id, partial(new_ledger, spec)), first_table(folds=spec.folds)
     vault = spec.contract("Vault") or b""
     for _, records in scan.records(spec.start_block, height):
@@ -95,7 +96,7 @@ class BitcoinChain:
     """One keeper's client of a Bitcoin-family chain.
 
     Args:
-        spec: the chain's entry in the descriptor, with one vault and one token.
+        spec: the chain's entry in the descriptor (`network.json`), with one vault and one token.
         urls: the daemons.
         store: the node's database.
         hub, hub_spec: the chain on which owners post requests and committees install keys.
@@ -150,7 +151,7 @@ class BitcoinChain:
         return ""
 
     async def run(self, emit: Emit) -> None:
-        """Follow the ledger until cancelled; return only after a DeepReorg beyond the window."""
+        """Follow the chain until cancelled, or until a reorg is deeper than the tracked headers."""
         await self._open()
         await self._follower.run(emit)
 

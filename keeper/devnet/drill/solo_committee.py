@@ -1,7 +1,11 @@
-"""A one-member committee that observes the forks, derives views and certifies decisions.
+"""Stand in for the committee in a drill, a liquidation test on local forks of real chains.
 
 account tables and feeds ─▶ observation ─▶ derive ─▶ snapshot ─▶ seal that a fork accepts
 bid commitments and bodies ──────┘
+
+The real committee cannot sign for a fork, so one member derives each snapshot without consensus.
+Its observation lists the blocks, prices and bids that it saw in one tick, the network's time step.
+An account table holds the latest contract event per key on one chain. A body is a revealed bid.
 """
 
 from dataclasses import dataclass, field, replace
@@ -27,7 +31,14 @@ class SoloCommittee:
     """Observes the forks, derives views and stores bids.
 
     Invariant: the view and the tick grow by at least one, and each view starts from the previous
-    book.
+    snapshot's state.
+
+    Args:
+        copies: the local forks of the network's chains.
+        setting: the network and the epoch's members.
+        snapshot: the newest snapshot.
+        commits: the bid commitments of the open auctions.
+        bodies: the revealed bids, by commitment.
     """
 
     copies: ChainForks
@@ -37,7 +48,7 @@ class SoloCommittee:
     bodies: dict[bytes, bytes] = field(default_factory=dict)
 
     def at(self, ref: CutBlock) -> Table | None:
-        """Return the table after exactly this block, or None."""
+        """Return the account table after exactly this block, or None."""
         index = self.copies.by_chain[ref.chain].watcher.index
         return index.at(ref.number, ref.hash, ref.account_root)
 

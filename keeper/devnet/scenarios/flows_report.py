@@ -1,8 +1,13 @@
-"""The report of the scenario `flows`: every figure is read from chains and stores.
+"""Check the devnet scenario `flows` against the chains and the keepers' databases.
 
 escrows' logs, block times, receipts ─┐
 keepers' archives ────────────────────┼─▶ outcomes, routes, sums, times ─▶ assertions ─▶ ok
 token balances ───────────────────────┘
+
+In the scenario (`flows.py`), an owner avoids liquidation by moving collateral between chains, while
+its twin, an identical account that moves nothing, is liquidated. A maker pays on one chain and is
+paid on another. Its lane is one such direction, and is cursed when a circuit breaker stops it.
+A payer first pledges a deposit, and then locks its amount in the escrow (`prepare`).
 """
 
 from collections import defaultdict
@@ -41,8 +46,9 @@ class ScenarioFlow:
     Args:
         why: its description.
         flow: its terms.
-        outcome, late: the expected result.
-        route: what it carries out, or None.
+        outcome: the expected result, commit or abort.
+        late: one bit for each leg that is expected to miss its time to lock.
+        route: the quoted route that it executes, or None.
         health_ppm: the account's health before the flow.
     """
 
@@ -75,12 +81,12 @@ class FlowScenarioRecord:
     """What was done, to be compared with what the chains show.
 
     Args:
-        committed: the migrations, in order.
+        committed: the flows that moved the owner's collateral, in order.
         grief: the flow whose first payer did not lock.
-        order: the intent.
+        order: the cross-chain order (ERC-7683) that a keeper fills.
         pair: the flow that reduces two positions at two venues.
         reduced: what it was planned to close.
-        left: the two positions at the end.
+        left: the two positions at the end. A `Leg` is a position here, not a flow's payment.
         names: address → who it is.
         owner, twin: margin accounts of the two equal positions.
         minted: (chain, who) → what a party began with.
@@ -322,7 +328,8 @@ def times(
 ) -> dict[str, list[float]]:
     """Return how long each committed flow took, by what is measured.
 
-    Block times are whole seconds, so a figure of seconds may be off by one.
+    Block times are whole seconds, so a figure of seconds may be off by one. A tick is the network's
+    time step.
     """
     spec = actors.cluster.spec
     sealed = {

@@ -4,6 +4,10 @@ Of the 1,200 weight per minute, 600 go to account states: 15 reads of weight 2 e
 rest is for account modes, approvals, markets, the keeper's own balance, look-ups and actions.
 Answers that rarely change are cached in `guard.db`, because commands share the IP address, and
 would otherwise use up the running keeper's limit.
+
+A dex is one of Hyperliquid's perpetual exchanges. An address's mode determines which positions
+share margin (`keeper.venues.hyperliquid.accounts`). An approval lets the keeper's agent wallet, a
+delegated trading key, act for the address.
 """
 
 from collections.abc import Callable, Iterable, Sequence
@@ -22,7 +26,8 @@ from keeper.venues.margin_account import MarginAccount
 POLL_S, MAX_READS = 3.0, 15
 MODE_S, APPROVAL_S, MARKETS_S, FILLS_S = 300, 300, 900, 30
 RECHECK_S = 20
-"""How soon a mismatch leads to a new request."""
+"""How soon the mode is read again if an account is unsupported, or if our liquidation price differs
+from the venue's."""
 MISSING_APPROVAL_S = 5
 """How often a missing approval is requested. Several take turns, within 240 weight a minute."""
 
