@@ -1,4 +1,8 @@
-"""The base class of bridges that have a deployment on each chain."""
+"""The base class of bridges that have a deployment on each chain.
+
+An end is the deployment on one chain. A crossing is an asset with its origin and destination
+chains.
+"""
 
 from collections.abc import Iterable
 from typing import Generic, Protocol, TypeVar
@@ -27,7 +31,7 @@ class DeployedBridge(Generic[End]):
         ends: its deployments.
         verifier: the party that secures the bridge, 32 bytes.
         timing: advertised times.
-        security: its class.
+        security: its trust model.
     """
 
     def __init__(

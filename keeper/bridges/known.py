@@ -1,4 +1,4 @@
-"""Built-in deployments of CCTP and Across, and the tokens that they carry (`known.toml`)."""
+"""Built-in deployments of the bridges CCTP and Across, and their tokens (`known.toml`)."""
 
 import json
 import tomllib

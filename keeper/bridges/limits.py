@@ -8,7 +8,8 @@ A policy is untrusted code. It chooses only a lane and an amount; everything els
 chains and the operator's `[routing]`. It sees only the capacity that these limits leave.
 
 A lane is one bridge for one asset in one direction. A shipment is a transfer of the keeper's own
-funds over a lane.
+funds over a lane. A crossing is a lane's asset and two chains. A verifier is the party that secures
+a bridge, and exposure is the value in flight that depends on it.
 """
 
 from collections.abc import Callable, Collection, Mapping, Sequence
@@ -45,8 +46,8 @@ class QuotedLane:
 
     Args:
         bridge, crossing: the route.
-        lane: observed fee and latency, capacity, and whether it is cursed.
-        terms: as final blocks have them.
+        lane: observed fee and latency, capacity, and whether it is cursed (halted).
+        terms: the bridge's fee and capacity, read at final blocks.
         native_cost: gas and the bridge's native fee, in the asset's unit; None if unknown.
         known_problem: a problem that one of the keeper's transfers revealed, or empty.
     """
@@ -89,7 +90,7 @@ class RoutingState:
         prices: per asset where it is known.
         shipments: all shipments that are kept, in the order they were decided.
         busy_chains: chains with a shipment that has not left yet.
-        is_stopped: whether a breaker stops a lane.
+        is_stopped: whether a circuit breaker stops a lane.
         final_blocks: newest final block per chain.
     """
 
@@ -116,7 +117,7 @@ class ApprovedShipment:
 def permit(
     state: RoutingState, task: bytes, steps: Sequence[Step], ttl_ms: int, why: str
 ) -> ApprovedShipment | str:
-    """Return the permit for an action, or the reason why it is rejected.
+    """Return the approved shipment for an action, or the reason why it is rejected.
 
     Args:
         state: the current state and limits.

@@ -1,4 +1,4 @@
-"""The interface for signing, verifying and delivering one chain's messages. Pure.
+"""The interface for signing, verifying and delivering one chain's bridge messages. Pure.
 
     logs of final blocks ─▶ read ─▶ SignedMessage: frames for all other keepers
     peers' frames ─▶ receive ─▶ threshold reached ─▶ ready: deliveries and this keeper's turn
@@ -26,7 +26,7 @@ class OriginWatch:
     Args:
         chain: the origin; `start` is the block from which it is read.
         addresses, topics: whose logs, and their first topics.
-        keepers: how many take turns.
+        keepers: the number of signers, which take turns to deliver.
         frame_size: bytes of a frame; `frame_prefix` is what each begins with.
         checks: calls made at the last block whose logs were read.
     """

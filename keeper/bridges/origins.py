@@ -2,6 +2,9 @@
 
 warp routes ─▶ one WarpOrigin per chain                            hyperlane/multisig.py
 CCIP tokens ─▶ one MessageSigner per chain, committee and on-ramp  ccip/committee.py
+
+An origin is the keeper's signing state for the bridge messages that leave one chain. A warp route
+is a Hyperlane token bridge. A frame is a gossip message with one keeper's signature.
 """
 
 from collections.abc import Sequence

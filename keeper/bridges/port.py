@@ -1,6 +1,6 @@
 """The interface of every bridge: its terms, how to send, and how to detect arrival.
 
-    quote_reads ─▶ results at final blocks ─▶ LaneTerms (fee, capacity, fault) ─▶ Lane of the graph
+    quote_reads ─▶ results at final blocks ─▶ LaneTerms (fee, capacity, fault) ─▶ Lane, for routing
     sends ─▶ BridgeCalls ─▶ receipt logs ─▶ sent ─▶ Transfer (its ID, amount and recipient)
     arrival_reads(transfer) ─▶ results ─▶ Stage              logs of a final block ─▶ delivery
 
@@ -31,7 +31,7 @@ meanwhile, because it could otherwise absorb all funds."""
 
 
 class Stage(IntEnum):
-    """The progress of a transfer."""
+    """A transfer's progress. READY: proven, not delivered. RETURNED: expired, to be refunded."""
 
     SENT = 0
     READY = 1
@@ -41,7 +41,7 @@ class Stage(IntEnum):
 
 @dataclass(frozen=True, slots=True, order=True)
 class Crossing:
-    """One direction for one asset."""
+    """An asset with its origin and destination chains."""
 
     origin: ChainId
     destination: ChainId

@@ -4,6 +4,8 @@
 
 The result is a `RouteQuote` with either the terms or the first reason why the route is unusable.
 One check costs one batch of calls per chain for all routes together.
+
+A route is a bridge and a crossing: an asset with its origin and destination chains.
 """
 
 from collections.abc import Mapping, Sequence
@@ -157,7 +159,7 @@ async def read_gas(
             (balance,), fees = await client.balances([account]), await client.fees()
         except RemoteFault:
             continue  # the callers report a chain that is missing here
-        estimates.observe(chain, fees.amsterdam)
+        estimates.observe(chain, fees.amsterdam)  # whether the Amsterdam fork's gas costs apply
         found[chain] = GasFunds(balance, fees.base + fees.tip)
     return found
 

@@ -1,10 +1,13 @@
-"""Read pools and bridge lanes from chains, for the routing graph.
+"""Read Uniswap v3 pools and bridge lanes from chains, for the route planner's graph.
 
     slot0, liquidity, spacing, fee ─▶ words of the tick bitmap around the price ─▶ ticks ─▶ TickBook
     a bridge's reads for a crossing ─▶ each at its chain's newest final block ─▶ Terms ─▶ Lane
 
 All reads of a pool are pinned to one block hash, and the result is checked to be a valid pool
 state. Only a window of ticks is read, so a quoted sale stops at the window's edge.
+
+A tick is Uniswap's price step, and `MAX_CROSSINGS` counts ticks. For a bridge, a crossing is an
+asset with its origin and destination chains, and a lane is a crossing over one bridge.
 """
 
 from collections.abc import Mapping, Sequence

@@ -6,8 +6,8 @@
 
 A frame is a gossip message with one keeper's signature. Each kind of bridge defines its signing and
 delivery (`origin.py`), and `keeper/common/round_robin.py` defines the order in which keepers try.
- A delivery that the destination rejects is
-simulated again with backoff, which costs no gas.
+A delivery that the destination rejects is simulated again with backoff, which costs no gas. An
+`Origin` is this keeper's signing state for the messages that leave one chain.
 """
 
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence

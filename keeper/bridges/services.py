@@ -1,4 +1,4 @@
-"""Query the HTTP services of bridges: fee quotes, limits and attestations."""
+"""Query the HTTP services of bridges: fee quotes, limits and attestations (signed proofs)."""
 
 import json
 from collections.abc import Awaitable, Callable, Mapping

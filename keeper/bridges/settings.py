@@ -2,6 +2,9 @@
 
 `sections.py` declares the keys. This module checks what concerns several keys or sections. A lane
 may appear in only one section, or its capacity would be counted twice.
+
+A lane is one bridge for one asset in one direction. It is public if outside parties, not the
+keepers, sign its messages. A verifier is the party that secures a bridge.
 """
 
 from collections.abc import Collection, Mapping, Sequence
@@ -65,7 +68,7 @@ def bridges_of(
 
 
 def bridges_of_home(config: Config) -> tuple[Bridge, ...]:
-    """Return the bridges of a home for moving the keeper's own funds, without a committee.
+    """Return the configured bridges for moving the keeper's own funds, without a committee.
 
     Raises:
         ConfigError: see `bridges_of`.

@@ -1,7 +1,7 @@
-"""Store shipments before they are sent, and load them at every start.
+"""Store shipments, the keeper's own bridge transfers, before they are sent; load them at start.
 
 Open shipments are always kept. Ended ones are kept while a spending window counts them, and so are
-the newest `KEPT`, which provide each lane's latency statistics.
+the newest `KEPT`, which provide the latency statistics of each lane (one direction of a bridge).
 """
 
 import sqlite3

@@ -10,7 +10,8 @@ A shipment is stored before it is sent, and its executor task has a key derived 
 crash the task shows the outcome, and a shipment without a task was never sent. Funds are in flight
 if they have left but not arrived at the blocks where balances are read, so they count exactly once.
 
-A shipment is one such transfer. A lane is one bridge for one asset in one direction.
+A shipment is one such transfer. A lane is one bridge for one asset in one direction. The
+executor is the component that sends the keeper's transactions.
 """
 
 from collections.abc import Collection, Iterable, Mapping
@@ -106,7 +107,7 @@ class Shipment:
         return self.quoted_out if self.transfer is None else self.transfer.amount
 
     def key(self, place: int, last: bool) -> bytes:
-        """Return the executor's key of its transaction at a place; the last one moves funds."""
+        """Return the executor's key of the transaction at index `place`; the last moves funds."""
         return keccak(b"shipment" + self.id + (b"" if last else place.to_bytes(4, "big")))
 
     @property
@@ -121,8 +122,8 @@ class ShipmentObservation:
 
     Args:
         planned: the executor has its task, or is about to.
-        failed: the task is closed for good, and moved nothing.
-        succeeded: the task is closed for good, and did what it should.
+        failed: the task has ended finally, and moved nothing.
+        succeeded: the task has ended finally, with success.
         left: the funds are gone from the origin's balance at the head that was read.
         receipt: of its transaction, where it is mined and could be read.
         head_stage: stage at the heads where balances are read.
@@ -290,7 +291,7 @@ def backoff_until(shipments: Iterable[Shipment], crossing: Crossing) -> int:
 
 
 def exposure(shipments: Iterable[Shipment], verifier: bytes) -> int:
-    """Return µUSD in flight behind a verifier."""
+    """Return the µUSD in flight over the bridges that one verifier secures."""
     return sum(
         shipment.value for shipment in shipments if shipment.open and shipment.verifier == verifier
     )

@@ -6,6 +6,9 @@
 
 Transfers in flight use capacity but add no delay, because these bridges carry messages in parallel.
 Another sender's undeliverable message is ignored; otherwise dust could close a lane.
+
+A lane is one bridge for one asset in one direction. A shipment is a transfer of the keeper's own
+funds over a lane.
 """
 
 from collections import deque

@@ -1,4 +1,5 @@
 """Read chains through untrusted RPC endpoints: final blocks, quorum reads and proofs.
 
-keeper/transactions sends transactions, and keeper/contracts/records interprets contract records.
+keeper/transactions sends transactions, and keeper/contracts/records interprets the contracts'
+events.
 """

@@ -50,7 +50,7 @@ class AdaptiveBatcher:
         """Calls sent, by method."""
         self._since: float | None = None
         self._learned = 0.0
-        """When `most` was last changed."""
+        """When `max_batch` was last changed."""
 
     @property
     def calls_a_day(self) -> int:

@@ -3,6 +3,8 @@
 Relayers fill a deposit only if it pays their gas and capital costs, and an unfilled deposit is
 refunded hours later. The quote therefore offers the suggested fee plus a margin, never more than
 the configured ceiling, and takes only amounts that relayers fill at once.
+
+`LaneTerms` are the fee and capacity of a route; their `fault` is the reason why it is unusable.
 """
 
 from dataclasses import dataclass, field, replace

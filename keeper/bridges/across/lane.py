@@ -1,4 +1,4 @@
-"""Across: the sender states the amount that must arrive, and a relayer pays it from its own funds.
+"""The Across bridge: the sender states the amount to arrive, and a relayer pays it from its funds.
 
     origin        SpokePool.depositNow(in, out, message) ─▶ FundsDeposited
     destination   fillRelay ─▶ the recipient has `out`, or the handler makes calls with it
@@ -8,6 +8,8 @@ A message is a list of calls that the handler makes within the fill. The handler
 or everything if a call fails, to the fallback recipient. A SpokePool unwraps the wrapped native
 token for an account without code, so that token always goes through the handler.
 Contracts: npm @across-protocol/contracts 5.0.27, SpokePool and MulticallHandler, unmodified.
+
+A crossing is an asset with its origin and destination chains. A lane is a crossing over one bridge.
 """
 
 from collections.abc import Sequence
@@ -62,7 +64,7 @@ _PAID = 2
 
 @dataclass(frozen=True, slots=True)
 class AcrossEnd:
-    """A token's end on one chain: its SpokePool, and the handler that makes calls, if any."""
+    """Across on one chain: the SpokePool, the token, and the handler that makes calls, if any."""
 
     chain: ChainId
     pool: bytes
@@ -85,7 +87,7 @@ class Across(DeployedBridge[AcrossEnd]):
         fill_window_s: seconds until a deposit expires; the pools allow at most six hours.
         verifier: the party that secures it, 32 bytes.
         timing: advertised times.
-        security: its class.
+        security: its trust model.
         api: the quote service.
     """
 
@@ -276,7 +278,7 @@ class Across(DeployedBridge[AcrossEnd]):
             return Stage.SENT
         if status == _PAID:
             return Stage.ARRIVED
-        return Stage.RETURNED if now > relay[9] else Stage.SENT
+        return Stage.RETURNED if now > relay[9] else Stage.SENT  # 9: the fill deadline
 
     def delivery_contracts(self, transfer: Transfer) -> tuple[bytes, ...]:
         """Return the SpokePool of the destination."""
@@ -286,6 +288,7 @@ class Across(DeployedBridge[AcrossEnd]):
         """Return the transaction that filled the deposit."""
         destination = self._ends[transfer.crossing.destination]
         relay, _ = decode_output((_RELAY, "uint256"), transfer.payload)
+        # The relay's fields 7 and 8 are the origin chain and the deposit ID.
         expected_topics = tuple(relay[place].to_bytes(32, "big") for place in (7, 8))
         for log in logs:
             if log.address == destination.pool and log.topics[:3] == (FILLED, *expected_topics):

@@ -1,1 +1,1 @@
-"""CCIP token pools as lanes, with keepers as the verifier's committee."""
+"""Token transfers over Chainlink's CCIP bridge, with keepers as the verifier's committee."""

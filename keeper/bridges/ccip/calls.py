@@ -3,10 +3,14 @@
     origin        Router.ccipSend ─▶ OnRamp: CCIPMessageSent(…, encoded MessageV1, …)
     keepers       sign keccak(tag, message id); r‖s of each, in the order of the signers' addresses
     destination   OffRamp.execute(message, verifiers, proofs) ─▶ receiver: Any2EVMMessage
-    RMN           isCursed(selector): the lane stands still
+    RMN           isCursed(selector): all messages with that chain are halted
 
-A failed message may be executed again with other proofs. Tokens that a message moves are the
-business of `lane.py`. Contracts: npm @chainlink/contracts-ccip 2.0.0, unmodified.
+A failed message may be executed again with other proofs. `lane.py` handles the tokens that a
+message moves. Contracts: npm @chainlink/contracts-ccip 2.0.0, unmodified.
+
+CCIP is Chainlink's bridge. A selector is its number for a chain, and a lane is a directed pair of
+chains. The RMN (Risk Management Network) halts a chain by cursing it. The tag is the verifier's
+version.
 """
 
 from collections.abc import Mapping, Sequence
@@ -48,7 +52,7 @@ def send(chain: ChainId, router: bytes, selector: int, message: Message, fee: in
 def message_of(on_ramp: bytes, selector: int, log: Log) -> bytes:
     """Return the encoded message that a log of an on-ramp sent to a chain, or nothing.
 
-    The id is recomputed: a log whose message is not the one it names is none.
+    The id is recomputed: a log whose message does not match its id is ignored.
     """
     if log.address != on_ramp or len(log.topics) != 4 or log.topics[0] != MESSAGE_SENT:
         return b""

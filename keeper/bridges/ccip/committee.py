@@ -1,4 +1,4 @@
-"""One keeper in CCIP's committee, for the messages of one chain, and as their relayer: no I/O.
+"""Sign one chain's CCIP bridge messages, and collect the signatures that deliver them. No I/O.
 
     final CCIPMessageSent, a transfer of ours ─▶ sign keccak(tag, id) ─▶ frame
     peers' frames ─▶ recover the signer ─▶ t of them ─▶ ready: the delivery, signed by t
@@ -7,7 +7,8 @@ The keeper signs only final, plain transfers between the configured pools, whose
 locked or burned. A message carries its own ID, so there is no tree to keep. If an endpoint
 withholds a message, t other keepers can still deliver it.
 
-A frame is a gossip message with one keeper's signature, and t is the signature threshold.
+A frame is a gossip message with one keeper's signature, and t is the signature threshold. An early
+frame arrives before its message is final here. `turn` is this keeper's place in the delivery order.
 """
 
 from collections.abc import Sequence
@@ -46,7 +47,7 @@ class MessageSigner:
     `MAX_ARRIVED` ids are kept; a signature counts once, for a signer of the committee.
 
     Args:
-        tokens: what is served; they share a committee, and on this chain selector and on-ramp.
+        tokens: the bridged tokens; they share a committee, and this chain's selector and on-ramp.
         chain: the origin.
         key: this keeper's, whose address is one of the signers.
     """

@@ -5,6 +5,9 @@
     destination   off-ramp ─▶ on-ramp, and one verifier: the resolver's, with our signers
                   registry ─▶ pool ─▶ pool and token of the origin    not cursed
 
+A lane is one direction of the bridge between two chains. It is cursed if CCIP's Risk Management
+Network (RMN) has halted it.
+
 Each check is one read and its expected result. The owner of a router, ramp, resolver or pool can
 change these in one transaction. A second on-ramp, signer, verifier version or remote pool would
 allow a payout without a deposit, so each must be the only one.
@@ -29,7 +32,7 @@ MINTING_POOLS = frozenset(
         "CrossChainPoolToken",
     )
 )
-"""Pools that pay out by their right to mint. All others hold funds in ways of their own."""
+"""Pools that pay out by their right to mint. Apart from these, only `LOCKING_POOL` is accepted."""
 _ON_RAMP = "(uint64,address,uint32,address)"
 _LANE_OUT = "(address,uint64,uint8,bool,uint16,uint16,uint32,address,address[],address[],bytes)"
 """Router, …, verifiers every message needs, verifiers by default, off-ramp."""
@@ -44,7 +47,7 @@ _UNEXPECTED_RESPONSE = "its contracts do not answer as CCIP 2.0's do"
 
 @dataclass(frozen=True, slots=True)
 class CcipEnd:
-    """A token's end of CCIP on one chain.
+    """A token's CCIP contracts on one chain.
 
     Args:
         chain: where; `selector` is its number in CCIP.
@@ -74,7 +77,7 @@ class CcipEnd:
 class VerifierCommittee:
     """The committee: any `threshold` of the signers sign, over a 4-byte version tag.
 
-    Signers are sorted: a proof has them by rising address, and so do turns.
+    Signers are sorted by ascending address, the order of a proof and of their turns to deliver.
     """
 
     tag: bytes
@@ -176,7 +179,7 @@ def _origin_checks(origin: CcipEnd, destination: CcipEnd) -> tuple[ConfigCheck, 
 def _destination_checks(
     origin: CcipEnd, destination: CcipEnd, committee: VerifierCommittee
 ) -> tuple[ConfigCheck, ...]:
-    """Return the checks on the destination of messages from `destination`."""
+    """Return the checks on the receiving chain, here `origin`, of messages from `destination`."""
 
     def lane(result: tuple[Any, ...]) -> bool:
         router, enabled, on_ramps, default, mandated = result[0]

@@ -1,4 +1,4 @@
-"""CCIP as a lane: a token with a pool on each chain, its messages signed by keepers.
+"""The CCIP bridge adapter: a token has a pool on each chain, and keepers sign its messages.
 
     origin        Router.ccipSend(token, amount) ─▶ pool locks or burns ─▶ TokenTransferV1
     keepers       sign the id of the message it is in            keeper/bridges/ccip/calls.py
@@ -8,6 +8,9 @@ The terms come from the contracts: the router's fee in the native token, the poo
 points (rounded down), and a capacity bounded by both rate limits and the destination's lock box.
 `config_checks.py` checks the configuration. A simulated payout of one unit by the destination's
 pool detects a revoked minting right before anything is sent.
+
+A crossing is an asset with its origin and destination chains. A lane is a crossing over one bridge.
+The lock box is the contract that holds a pool's locked tokens.
 """
 
 from collections.abc import Mapping, Sequence
@@ -47,9 +50,9 @@ from keeper.settings.parameters import BridgeClass
 RELEASED_OR_MINTED_TOPIC = type_hash("ReleasedOrMinted(uint64,address,address,address,uint256)")
 BPS = 10_000
 FINAL = bytes(4)
-"""Ask for full finality; faster messages have buckets and fees of their own."""
+"""Ask for full finality; faster messages have rate limits and fees of their own."""
 _BUCKET = "(uint128,uint32,bool,uint128,uint128)"
-"""Tokens in it, when, whether it counts, its size, tokens a second."""
+"""A rate limiter's token bucket: tokens, last update, enabled, capacity, tokens a second."""
 _POOL_FEE = ("uint256", "uint32", "uint32", "uint16", "bool")
 _PAY_OUT = "releaseOrMint((bytes,uint64,address,uint256,address,bytes,bytes,bytes),bytes4)"
 

@@ -6,6 +6,9 @@
 The same service attests transfers, so a route is unusable while it does not answer. If the fast fee
 is above the ceiling or the allowance is too small, Circle attests after finality; the quote then
 has that time.
+
+CCTP is Circle's USDC bridge. An attestation is Circle's signature of a burn, which allows the mint.
+`LaneTerms` are a route's fee and capacity; their `fault` is the reason why it is unusable.
 """
 
 import math

@@ -7,6 +7,9 @@
 The sender fetches the attestation and delivers it (`AttestedBridge`). The fee is taken on
 arrival, and a burn that offers too little waits for finality. A fast attestation expires at a block
 of the destination; Circle then signs again on request (POST /v2/reattest/NONCE).
+
+The attestation, also called the proof, is Circle's signature of the burn. A domain is CCTP's number
+for a chain. A crossing is an asset with its origin and destination chains.
 """
 
 from collections.abc import Sequence
@@ -39,7 +42,7 @@ MESSAGE_SENT_TOPIC = type_hash("MessageSent(bytes)")
 MESSAGE_RECEIVED_TOPIC = type_hash("MessageReceived(address,uint32,bytes32,bytes32,uint32,bytes)")
 _DEPOSIT = "depositForBurn(uint256,uint32,bytes32,address,bytes32,uint256,uint32)"
 _EXPIRED = "must be re-signed"
-"""TokenMessengerV2, of a message past its last block."""
+"""Part of TokenMessengerV2's revert reason for an expired attestation."""
 _SIGNATURE_BYTES = 65
 """Bytes of a signature: an attestation is one or more."""
 
@@ -65,7 +68,7 @@ class Cctp(DeployedBridge[CctpEnd]):
         service: http(s) address of its attestations.
         verifier: the party that secures it, 32 bytes.
         timing: advertised times.
-        security: its class: one company signs.
+        security: its trust model: one company signs.
     """
 
     name = "cctp"
@@ -210,7 +213,7 @@ class Cctp(DeployedBridge[CctpEnd]):
         """Return the transfer with its proof, or None while there is none.
 
         Args:
-            transfer: as `sent` has it.
+            transfer: as `sent` returned it.
             answer: the service's JSON. It is untrusted; the contract checks the signatures.
         """
         logged = transfer.payload[32:]

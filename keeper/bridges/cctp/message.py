@@ -1,4 +1,4 @@
-"""CCTP v2's message and the burn inside it, as published. Pure.
+"""Decode the burn message of CCTP v2, Circle's USDC bridge. Pure. The numbers are byte offsets.
 
     version 0 · source 4 · destination 8 · nonce 12 · sender 44 · recipient 76 · caller 108
     minimum finality 140 · finality reached 144 · body 148

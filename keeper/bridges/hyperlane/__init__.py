@@ -1,1 +1,1 @@
-"""Hyperlane warp routes as lanes, with keepers as validators."""
+"""Token transfers over Hyperlane's bridges (warp routes), with keepers as validators."""

@@ -10,6 +10,9 @@ for it, and newer routers may take a fee in the token.
 Routers can be reconfigured, so each quote checks that they refer to each other, and that the
 security module is the multisig with the configured validators and threshold.
 Contracts: npm @hyperlane-xyz/core 5.11.5 (Apache-2.0), unmodified.
+
+A warp route is Hyperlane's token bridge, and the ISM is its interchain security module. A crossing
+is an asset with its origin and destination chains.
 """
 
 from collections.abc import Sequence

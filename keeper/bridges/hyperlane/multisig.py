@@ -8,7 +8,8 @@ The validator signs only final messages, over a root that it computed itself, be
 checkpoint can be proven against its signer on the origin chain. Source: CheckpointLib, MerkleLib
 and AbstractMessageIdMultisigIsm of @hyperlane-xyz/core 5.11.5.
 
-A frame is a gossip message with one keeper's signature, and t is the signature threshold.
+A frame is a gossip message with one keeper's signature, and t is the signature threshold. A
+checkpoint is the root and index of the origin's message tree after a message was inserted.
 """
 
 from collections.abc import Callable
@@ -22,7 +23,7 @@ from keeper.settings.keys import address_of
 
 TREE_DEPTH = 32
 MAX_WAITING = 256
-"""Messages of one origin not yet delivered: a keeper brings them in seconds."""
+"""The most undelivered messages kept per origin; a delivery normally takes seconds."""
 MAX_EARLY = 64
 """Frames of one validator about messages not final here yet; the oldest go first."""
 HYPERLANE_FRAME = 4 + 4 + 32 + 32 + 65

@@ -2,6 +2,9 @@
 
 Mailbox: Dispatch ─┬─▶ Validator ─▶ frames      the local tree's root must equal the hook's at
 hook: Inserted ────┘                            the same block, or all leaves are read again
+
+Warp messages are the token transfers of the Hyperlane bridge. The hook is the contract that keeps
+their Merkle tree. A frame is a gossip message with one keeper's signature.
 """
 
 from collections.abc import Sequence

@@ -1,10 +1,10 @@
 """Verify a whole block against its proven header.
 
-Every transaction is hashed, so a daemon can neither omit nor insert one. A Merkle row of odd length
-repeats its last entry, so a repeated transaction is rejected (CVE-2012-2459). The first transaction
-must be a coinbase, which rules out presenting inner tree nodes as 64-byte transactions
-(CVE-2017-12842). Witnesses are checked against the coinbase's commitment (BIP141), because they
-count toward the block's size, and the size enters the fee rate that keepers agree on.
+Every transaction is hashed, so a daemon (a full node) can neither omit nor insert one. A Merkle row
+of odd length repeats its last entry, so a repeated transaction is rejected (CVE-2012-2459). The
+first transaction must be a coinbase, which rules out presenting inner tree nodes as 64-byte
+transactions (CVE-2017-12842). Witnesses are checked against the coinbase's commitment (BIP141),
+because they count toward the block's size, and the size enters the fee rate that keepers agree on.
 """
 
 from collections.abc import Sequence

@@ -1,7 +1,9 @@
-"""Follow the branch with the most work across untrusted daemons of the Bitcoin family.
+"""Follow the branch with the most work across untrusted Bitcoin-family full nodes (daemons).
 
 getbestblockhash ─▶ find the fork point ─▶ validate headers in batches ─▶ adopt if more work
 getblock         ─▶ verify every transaction against the proven header
+
+The pin is the trusted id of the block at which validation starts.
 """
 
 import re
