@@ -26,18 +26,20 @@ from keeper.cli.common.output import (
     print_json,
     print_out,
     print_rows,
-    print_value,
 )
 from keeper.cli.common.wallet import sign_in_browser
 from keeper.cli.status import fetch
+from keeper.common.amounts import dollars
 from keeper.common.durations import parse_duration
 from keeper.common.errors import ConfigError
 from keeper.common.files import json_of, read_text
 from keeper.common.hashing import keccak
+from keeper.common.units import PPM
 from keeper.flows.standing import file as files
 from keeper.flows.standing.margin_table import MAX_BYTES, MIN_OWNERS, parse_table
 from keeper.flows.standing.ring import nonce_point
 from keeper.flows.standing.statement import Statement, typed_data
+from keeper.margin.engine import HEALTH_LIMIT
 from keeper.settings import config
 from keeper.settings import network as descriptor
 
@@ -321,7 +323,8 @@ def open_(
     as_json: JsonFlag = False,
 ) -> None:
     """Identify a statement's account from the signature that its owner disclosed to you."""
-    found = files.identify_signer(_read(file), _signature(signature))
+    made = _read(file)
+    found = files.identify_signer(made, _signature(signature))
     if found is None:
         raise ConfigError("the signature is not of this statement", where=str(signature))
     value = {
@@ -329,7 +332,14 @@ def open_(
         "equity_uusd": found.row.equity,
         "health_ppm": found.row.health_ppm,
     }
-    print_value("The statement is by the owner of", value, as_json=as_json)
+    if as_json:
+        print_json(value)
+        return
+    health = found.row.health_ppm
+    rows = [("account", value["account"]), ("equity", dollars(found.row.equity))]
+    rows.append(("health factor", "unlimited" if health >= HEALTH_LIMIT else f"{health / PPM:.2f}"))
+    print_rows("The statement is by the owner of", [*rows, *made.statement.texts.items()])
+    print_out("This does not check the seal or the date; `keeper standing verify` does.")
 
 
 def _read(file: Path) -> files.AccountStatement:

@@ -40,7 +40,7 @@ async def daemons(chain: ChainSpec, urls: Sequence[str], rpc: RpcCall) -> list[F
             text = f"{name} serves another ledger than {network.name}{served}"
             found.append(failure(check, text, "give the address of a daemon of this ledger"))
         elif behind > 1:
-            text = f"{name} is still syncing {behind} blocks"
+            text = f"{name} is still syncing: it is at block {state['blocks']}, {behind} behind"
             found.append(failure(check, text, "wait until it has synced"))
         elif start != pin:
             text = f"{name} has {start} as block {chain.start_block}, but the pin is {pin}"

@@ -52,6 +52,8 @@ def test_from_the_question_to_the_auditor(tmp_path: Path) -> None:
     opened = json.loads(run("open", out, "--signature", signed, "--json").stdout)
     account = next(a for a, o in sheet(60).owners.items() if o.key == trader(7).public_key.format())
     assert opened["account"] == "0x" + account.hex()
+    shown = run("open", out, "--signature", signed).stdout
+    assert all(text in shown for text in ("$", "A Lender", "does not check the seal"))
     other = run("verify", out, "--group-key", "0x" + "11" * 32)
     assert other.exit_code == 1
     assert "another key" in other.stderr

@@ -21,7 +21,7 @@ FIRST = NETWORK.genesis_id[::-1].hex()
     ("first", "state", "grade", "said"),
     [
         (FIRST, {"headers": 9, "blocks": 9}, Grade.OK, "block 9"),
-        (FIRST, {"headers": 900, "blocks": 9}, Grade.FAILURE, "syncing 891 blocks"),
+        (FIRST, {"headers": 900, "blocks": 9}, Grade.FAILURE, "at block 9, 891 behind"),
         ("00" * 32, {"headers": 9, "blocks": 9}, Grade.FAILURE, "another ledger"),
         (FIRST, SYNCED | {"pruned": False}, Grade.OK, "block 9"),
         (FIRST, SYNCED | {"pruned": True, "pruneheight": 0}, Grade.WARNING, "prunes blocks"),
