@@ -1,10 +1,10 @@
-"""The endpoints of one chain: ranking, hedged requests, circuit breakers and quorum reads.
+"""The RPC endpoints of one chain: ranking, hedged requests, circuit breakers and quorum reads.
 
-    ask      the best endpoint first; the next one joins if it is late; the first good answer wins
-    agree    all endpoints; `quorum` equal decoded answers win, and a different one is counted
-    poll     all endpoints; once there are enough answers, the others get only a short time
-    hear     like `poll`, but at least one answer is required
-    tell     broadcast to all endpoints; one acceptance is enough
+    first_answer  the best endpoint first; the next joins if it is late; the first good answer wins
+    agree         all endpoints; `quorum` equal decoded answers win, and a different one is counted
+    poll          all endpoints; once there are enough answers, the others get only a short time
+    all_answers   like `poll`, but at least one answer is required
+    broadcast     send to all endpoints; one acceptance is enough
 
 Endpoints are ranked by the moving average of their response times. After several failures in a row
 the circuit opens, and the endpoint is asked last for a while. If the answers contradict each other
@@ -37,7 +37,7 @@ T = TypeVar("T")
 
 _LATENCY_EWMA_WEIGHT = 0.2
 _OPEN_AFTER = 3
-"""Failures in a row."""
+"""The failures in a row that open an endpoint's circuit."""
 _OPEN_S = 5.0
 _HEDGE_FACTOR = 3.0
 _HEDGE_FLOOR_S = 0.05
@@ -66,7 +66,7 @@ class TooFewAnswers(RemoteFault):
 
 @dataclass(slots=True)
 class EndpointHealth:
-    """Measurements of one endpoint. Its cooldown ends at `backoff_until`."""
+    """Measurements of one endpoint. Its cooldown ("rest") ends at `backoff_until`."""
 
     rpc: AdaptiveBatcher
     latency_s: float = 0.05
@@ -303,7 +303,7 @@ class Endpoints:
     ) -> T:
         """Return the answer that a quorum of endpoints gives.
 
-        An error about the question counts as an answer by its reason: a quorum of "reverted" is a
+        An error about the request counts as an answer by its reason: a quorum of "reverted" is a
         revert. One about the endpoint's own limits does not count.
 
         Args:
@@ -383,7 +383,7 @@ class Endpoints:
 
         Args:
             action: what to ask.
-            enough: answers after which the others get as long as `ask` waits before it hedges.
+            enough: answers after which the others get only the delay of a hedged request.
             skip_open: endpoints whose circuit is open are not waited for even so long.
         """
         answers: list[tuple[EndpointHealth, T]] = []

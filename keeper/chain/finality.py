@@ -1,8 +1,8 @@
 """The finality rule of a chain, which the operator chooses according to its risk.
 
-Tag       the chain's own `finalized` tag: proof-of-stake Ethereum and OP stack chains
-Depth(n)  n confirmations, for chains without a finality gadget; only probabilistic
-Anchored  the block that a light client has verified; the endpoints are not trusted
+Tag                  the chain's own `finalized` tag: proof-of-stake Ethereum and OP stack chains
+DepthFinality(n)     n confirmations, for chains without a finality gadget; only probabilistic
+LightClientFinality  the block that a light client has verified; the endpoints are not trusted
 """
 
 from collections.abc import Callable

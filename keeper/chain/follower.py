@@ -4,6 +4,9 @@
                          └▶ the finality rule ─────────▶ Finalized, however far below the head
                          └▶ nothing new for long ──────▶ Stalled;  nothing final ─▶ Unfinal
 
+`Advance` adds a block and `Retract` removes one in a reorg. A poke requests an immediate poll. The
+window is the recent headers that the tracker keeps.
+
 The follower polls when the next block is due, judging by the last ones. It reads the final block
 less often the further behind that is, and starts there if the window reaches it.
 
@@ -45,7 +48,7 @@ _SLOW_S = 1.5
 UNANSWERED_S = 10.0
 """The chain counts as unreachable after this long without a response, whatever its block time."""
 _FINAL_LAG = 16
-"""The final block is read again after this fraction of its lag behind the head."""
+"""The final block is read again after its lag behind the head divided by this number."""
 FINAL_OLD_S = 3600
 """All known chains finalize within an hour, so an older final block needs the operator's attention.
 """

@@ -23,7 +23,10 @@ _APPROVE = bytes.fromhex("095ea7b3")
 
 
 class CallKind(StrEnum):
-    """A kind of transaction. The ledger stores these values with the gas of receipts."""
+    """A kind of transaction. The keeper's ledger stores these values with the gas of receipts.
+
+    UNWIND repays a loan by selling its collateral, and HEADER posts a snapshot's sealed header.
+    """
 
     APPROVAL = auto()
     TOKEN_TRANSFER = auto()

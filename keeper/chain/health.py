@@ -27,7 +27,7 @@ class ChainHealth:
     """Follows one chain and records its status.
 
     Args:
-        chain: the chain's port.
+        chain: the chain's client.
         heard: called after each event has been applied.
     """
 

@@ -58,7 +58,7 @@ class HttpRpc:
             ConfigError: the URL is not http(s).
         """
         self.seal: Seal | None = None
-        """Signs every body, where the server asks for that."""
+        """Signs every request body, if the server requires it. Unrelated to a committee's seal."""
         self._at = endpoint_url.parse(url, ("http", "https"))
         self._tls = None
         if self._at.scheme == "https":

@@ -18,7 +18,7 @@ from keeper.common.errors import RemoteFault
 IDLE_S = 1200.0
 """A chain that nothing else reads is checked this often."""
 _FINAL_S = 3600.0
-"""The final block is only displayed here. The executor reads it when it needs it."""
+"""The final block is only displayed here. The transaction executor reads it when it needs it."""
 _RETRY_S, _MAX_RETRY_S = 1.0, 30.0
 _HALTED_S = 60.0
 """The same head for this long means that the chain has halted: five blocks of Ethereum."""

@@ -5,6 +5,8 @@
 
     head ──▶ BlockRef ──▶ call / logs / proof  *at that hash*      submit ──▶ hash ──▶ receipt
 
+The window is the recent headers that are kept to detect reorgs.
+
 Two implementations pass the same tests: `evm/client.py` over JSON-RPC and `simulated.py` in memory.
 Everything derived from a block is keyed by its hash and dropped when the hash is retracted.
 """
@@ -18,7 +20,7 @@ from keeper.common.units import BlockNumber, ChainId, Timestamp, Wei
 
 
 class Level(StrEnum):
-    """The confirmation level of a head."""
+    """The confirmation level of a head: the latest, the safe or the final block."""
 
     UNSAFE = "unsafe"
     SAFE = "safe"
@@ -117,9 +119,9 @@ class Fees:
     """The current market fees per gas.
 
     `data` is the additional L1 data fee for one of our transactions on an OP stack rollup.
-    `amsterdam` is whether that fork's gas schedule applies. Only `Chain.fees` reads it, because a
-    transaction that is about to be signed has a simulation.
-    `congested` is false if all recent blocks are known to have had room for more transactions.
+    `amsterdam` is whether that Ethereum fork's gas schedule applies. Only `Chain.fees` reads it,
+    because a transaction that is about to be signed has a simulation. `congested` is false if all
+    recent blocks are known to have had room for more transactions.
     """
 
     base: Wei

@@ -24,7 +24,7 @@ class Preflight:
         nonce: the number of the account's mined transactions.
         pending_nonce: the same, including those in the endpoints' mempools.
         simulations: of each transaction, or the fault that prevented it.
-        views: the result of each additional read.
+        views: the result of each additional view function call.
     """
 
     head: Header

@@ -24,7 +24,10 @@ import trio
 
 
 class Priority(IntEnum):
-    """The order in which requests are served when an endpoint is rate limited."""
+    """The order in which requests are served when an endpoint is rate limited.
+
+    EXECUTOR sends transactions, GUARD protects the owner's positions, and HISTORY scans old logs.
+    """
 
     EXECUTOR = 0
     GUARD = 1

@@ -1,9 +1,9 @@
-"""Read many contract views and native balances of one block with one billed RPC call.
+"""Read many view functions and native balances at one block with one billed RPC call.
 
     reading = await read(chain, [Call(pool, data), ...], balances=[account])
 
 `read` works with every `Chain`. A chain that implements `AggregatingChain`, as `EvmChain` does,
-answers in one `eth_call`. Any other chain is read through the basic methods of the port.
+answers in one `eth_call`. Any other chain is read through the basic methods of `Chain`.
 """
 
 from collections.abc import Sequence

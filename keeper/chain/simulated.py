@@ -45,10 +45,10 @@ class SimulatedChain(SimulatedNode):
 
     Args:
         chain: its id.
-        finality: a depth, or an anchor.
+        finality: a number of confirmations, or a light client.
         balances: funded accounts.
         contracts: by address.
-        stall_s: as in `EvmChain`.
+        stall_s, window: as in `EvmChain`.
     """
 
     def __init__(

@@ -1,7 +1,7 @@
 """Detect reorgs with a window of headers linked by parent hash. No other module decides on them.
 
     window   a ── b ── c ── d         new head d'  (parent c')
-                  └── c'── d'        Wants(c') … Wants none: Retract d, Retract c, Advance c', d'
+                  └── c'── d'        NeedsParent(c'), then Retract d, Retract c, Advance c', d'
 
 Notifications and block numbers are only hints. An unannounced rollback or reorg is detected too,
 because the new head does not link to the tracked one. The module is pure: the caller fetches each

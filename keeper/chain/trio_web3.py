@@ -1,4 +1,4 @@
-"""web3.py 8 on trio, for commands, the devnet and plug-ins. A running keeper uses the chain port.
+"""web3.py 8 on trio, for commands, the devnet and plug-ins. A running keeper uses `Chain`.
 
     w3 = trio_web3(endpoint)          an `Rpc`, or the `Endpoints` of a chain
     await w3.eth.contract(address, abi=abi).functions.f(7).call()

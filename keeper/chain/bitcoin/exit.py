@@ -1,4 +1,4 @@
-"""The unilateral exit: an owner's key alone can spend outputs that have not moved for 90 days.
+"""The unilateral exit: a depositor's key alone can spend Bitcoin deposits unmoved for 90 days.
 
     tr(I,and_v(v:pk(OWNER),older(N)))  ─▶ address, script      the descriptor that an owner keeps
     its UTXOs, its key, an address     ─▶ a signed transaction that any node relays
@@ -35,7 +35,7 @@ MAX_COINS: Final = 500
 
 @dataclass(frozen=True, slots=True)
 class ExitPath:
-    """The keys of a deposit address's output descriptor."""
+    """A deposit address's keys: Taproot's internal key I, the owner's key, the output key."""
 
     inner: bytes
     owner: bytes

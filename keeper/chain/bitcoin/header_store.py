@@ -1,4 +1,4 @@
-"""Store validated headers ahead of the block scan, so that a catch-up survives a restart."""
+"""Store validated Bitcoin headers ahead of the block scan, so a catch-up survives a restart."""
 
 from collections.abc import Sequence
 

@@ -1,4 +1,4 @@
-"""Validate block headers by proof of work, so that the daemon that sends them need not be trusted.
+"""Validate Bitcoin headers by proof of work, so that the full node (daemon) need not be trusted.
 
     trusted header ─▶ parent link ─▶ difficulty ─▶ median time ─▶ proof of work ─▶ next header
 

@@ -3,6 +3,9 @@
     blocks ───────────────┐                       Balance, WithdrawRequested, LeafUsed
     requests on the hub ──┴─▶ `take` ─▶           and its own records: Coins, Held and the keys
 
+The vault is the set of addresses at which the committee holds deposits. A record is an
+emulated event log, and a coin is a UTXO.
+
 Margins, credits, releases and transfers therefore need not know about UTXOs. The records follow
 from final blocks alone: a request or key applies from the first block that is not older than it.
 
@@ -13,9 +16,10 @@ highest rate. It does not count if its key had already been replaced, or once it
 A payment of the vault names its decision: leaf ‖ receiving account ‖ nonce. Only the committee's
 key can sign an input with `RBF_SEQUENCE`, because the owner's script forbids that sequence.
 
-Payments decided under rule set 2 have the lock time `RULES_2`. Their outputs count under either
-kept key, and the part of their inputs that did not count yet goes on maturing. The marker keeps the
-records of earlier payments identical in every release, although this ledger knows no epochs.
+Payments decided under rule set 2 have the lock time `RULES_2`. Their outputs count under the
+current and the previous committee's key, and the part of their inputs that did not count yet goes
+on maturing. This lock time keeps the records of earlier payments identical in every release,
+although this ledger knows no epochs.
 """
 
 from collections import Counter

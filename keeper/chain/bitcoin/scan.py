@@ -5,6 +5,9 @@
 
 A restart replays the rows, which is cheap for blocks without activity. The records of any block can
 be recomputed in this way, so they are not stored.
+
+The vault is the set of addresses at which the committee holds deposits. Records are the event logs
+that `ledger.py` derives in place of a `Vault` contract.
 """
 
 from collections import OrderedDict

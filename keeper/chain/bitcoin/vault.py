@@ -1,12 +1,14 @@
-"""The vault: a taproot address for each account, which keepers and the owner can all derive.
+"""The Bitcoin vault: a taproot deposit address per account, derived by keepers and the owner.
 
     P  committee's key      a = H(ledger ‖ P ‖ account)          I = even(P) + a·G
     exit = <owner> CHECKSIGVERIFY <90 days> CHECKSEQUENCEVERIFY
                             t = H(I ‖ hash of exit)              Q = even(I) + t·G   the address
 
+H is a tagged hash, `ledger` is the chain's genesis block id, and even() negates a point with odd y.
 The committee spends Q by the key path (`p2p.frost.tweak`). After 90 days without a move, the owner
-can spend by the script path. An account without an owner's key (a liquidity pool, a winner that
-never registered one) has no script: then t = H(I), as in BIP341, which rules out a hidden script.
+can spend by the script path. An account without an owner's key (a liquidity pool, a task's
+winner that never registered one) has no script: then t = H(I), as in BIP341, which rules out a
+hidden script.
 """
 
 from dataclasses import dataclass

@@ -90,9 +90,10 @@ class EvmChain:
         endpoints: addresses or transports.
         finality: when a block counts as final.
         quorum: endpoints that must agree; a majority by default.
-        poll_s: how often to look when no subscription wakes us.
+        poll_s: the polling interval when no subscription announces a new block.
         stall_s: without a new block for so long, the chain counts as stalled.
         attempt_s: how long one endpoint may take for one answer.
+        window: the number of recent headers kept to detect reorgs.
         prove_logs: rebuild the receipts trie of every block read, so that `logs` believes no
             endpoint at all; for chains whose receipts are encoded as Ethereum's.
         send: private relays that receive transactions instead of the endpoints.
@@ -157,7 +158,7 @@ class EvmChain:
     # following -------------------------------------------------------------------------------
 
     async def run(self, emit: Emit) -> None:
-        """Follow the chain until cancelled; return only after a DeepReorg beyond the window."""
+        """Follow the chain until cancelled; return only after a reorg deeper than `window`."""
         try:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self.endpoints.run)
@@ -324,7 +325,7 @@ class EvmChain:
     async def aggregate(
         self, calls: Sequence[Call], at: BlockRef | None, balances: Sequence[bytes], gas: int
     ) -> ReadResults:
-        """Read views and balances with one billed call; see `keeper.chain.reads.read`."""
+        """Read view functions and balances with one billed call; see `keeper.chain.reads.read`."""
 
         async def fetch(rpc: Rpc) -> ReadResults:
             return await self._multicaller.read(rpc, calls, at, balances, gas)

@@ -1,4 +1,4 @@
-"""Read the current fees from the endpoints."""
+"""Read the current gas fees from the RPC endpoints."""
 
 import math
 from collections.abc import Sequence
@@ -33,7 +33,7 @@ _LATEST: Request = ("eth_getBlockByNumber", ["latest", False])
 
 
 class FeeReader:
-    """Reads one chain's fees, and from time to time its gas schedule."""
+    """Reads one chain's fees, and periodically whether the Amsterdam fork's gas costs apply."""
 
     def __init__(self, endpoints: Endpoints) -> None:
         self._endpoints = endpoints

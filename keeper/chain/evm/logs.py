@@ -3,6 +3,8 @@
     first ──────── span ──────── span ──────── last       one eth_getLogs each, a quorum agrees
                      └▶ refused as too wide or too large ─▶ halved    └▶ accepted ─▶ doubled
 
+A span is the block range of one query. A stretch is a run of blocks whose headers are known.
+
 With proven logs, a block's receipts are verified against its header's root (`receipts.py`). This
 covers the blocks that an index follows; older history relies on the endpoints' quorum.
 """

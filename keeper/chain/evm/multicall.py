@@ -5,8 +5,8 @@ growing time:
 
 1. The deployless program of `aggregator.py`, placed by a state override. It comes first because it
    is the only method with a gas limit for each call inside one `eth_call`.
-2. Multicall3 at its canonical address, for endpoints without state overrides. It is used for views
-   only, because one call's writes would be visible to the next.
+2. Multicall3 at its canonical address, for endpoints without state overrides. It is used for view
+   functions only, because one call's writes would be visible to the next.
 3. One `eth_call` per call.
 """
 
@@ -183,7 +183,7 @@ class Multicaller:
         gas = size = 0
         for index in indexes:
             cost = self._costs.get(_cost_key(job, index), _ASSUMED_GAS)
-            length = 23 + len(job.targets[index][1] or b"")
+            length = 23 + len(job.targets[index][1] or b"")  # address 20, length field 3
             gas, size = gas + cost, size + length
             if chunks[-1] and (gas > budget or size > _MAX_INPUT or len(chunks[-1]) >= _MAX_CALLS):
                 chunks.append([])

@@ -1,4 +1,5 @@
 """Index our contracts' events at each final block, and build a keeper's observation from them.
 
-keeper/contracts/records interprets the records.
+An observation is a keeper's signed report of blocks and prices, its input to consensus. The indexed
+events are called records, and keeper/contracts/records interprets them.
 """

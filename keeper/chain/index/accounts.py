@@ -2,14 +2,17 @@
 
     block 7 ──▶ Table ──▶ block 8 ──▶ Table ──▶ block 9 ──▶ Table    (at most `RETAINED_BLOCKS`)
 
+A record is a contract event, and a `Table` holds the latest one per contract and topics.
+
 Only final blocks are added, in order, so nothing is ever rolled back. Tables share their unchanged
 buckets, so a block costs memory only for its changes. The index also keeps the blocks at which the
 next view may be cut, however long consensus stalls while the chain advances. If the network's
-tables fold (`table.py`), finished records are pruned once an agreed state includes their block.
+tables fold (replace finished records by a running hash, `table.py`), those are pruned once an
+agreed state includes their block.
 
-On a sampled chain most blocks are added without their hash, because each header is a billed call. A
-caller that needs such a block gets None, as if this keeper were lagging, and the block's number
-goes into `wanted`. The watcher then fetches the header.
+On a sampled chain (one with slow finality, see `follower.py`) most blocks are added without their
+hash, because each header is a billed call. A caller that needs such a block gets None, as if this
+keeper were lagging, and the block's number goes into `wanted`. The watcher then fetches the header.
 """
 
 from collections import OrderedDict
@@ -135,7 +138,7 @@ class AccountIndex:
         return None if found is None else found.hash
 
     def recent(self) -> tuple[SeenHead, ...]:
-        """Return the newest blocks as an observation names them, oldest first."""
+        """Return the newest blocks for this keeper's signed observation, oldest first."""
         count = 0 if self.distrusted else HEADS_PER_CHAIN
         blocks = list(islice(reversed(self._blocks.values()), count))[::-1]
         return tuple(

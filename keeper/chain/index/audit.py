@@ -4,9 +4,12 @@
                               one batch per check ─▶ state proof under that block's root
                                                                  └▶ descriptions of mismatches
 
+The index's table holds records: the latest contract event per address and topics.
+
 Endpoints can agree on false logs, but cannot forge a proof. A fabricated record, or an account
 whose last event was withheld, is detected when its batch is checked. An account that is withheld
-entirely is not; proven logs cover that case. The slot numbers are those that the compiler assigns.
+entirely is not; verifying receipts covers that case. The slot numbers are those that the compiler
+assigns.
 """
 
 from collections.abc import Iterator

@@ -6,6 +6,9 @@
     next     the progress of the next committee's key generation, if one is running
     rules    the newest rule set of the keeper's release, while an older one is in force
 
+Observations are the members' input to consensus. A tick is the network's fixed time step. The
+account root is the hash of a chain's indexed contract events. Bids are committed, then revealed.
+
 The bytes are canonical msgpack, so a verifier can recompute the three signed roots from the body.
 Each head is a Merkle leaf, so it can be proven individually on its own chain.
 """
@@ -30,6 +33,7 @@ SEEN_BYTES = 102
 """The maximum encoded size of one commitment and one reveal."""
 
 SIGHTS_HELD = 64
+"""Cache size for the Merkle roots of heads and of prices."""
 BODIES_HELD = 256
 """Cache size for decoded bodies. Each is needed on arrival, in a proposal, and on finalization."""
 MAX_ABSENT = 64
@@ -69,7 +73,7 @@ class SeenPrice:
 
 @dataclass(frozen=True, slots=True, order=True)
 class SeenCommitment:
-    """A bid commitment that came in: the round's view, the bidder's address, the hash."""
+    """A bid commitment that was received: the auction's view, the bidder's address, the hash."""
 
     view: int
     bidder: bytes
@@ -78,7 +82,7 @@ class SeenCommitment:
 
 @dataclass(frozen=True, slots=True)
 class NextKey:
-    """A keeper's view of the next committee's key generation.
+    """A keeper's report of the next committee's key generation.
 
     Args:
         config: digest of that committee, 32 bytes.

@@ -1,7 +1,8 @@
-"""The sorted records of one event, as a persistent list whose versions share unchanged pieces.
+"""The sorted logs of one contract event, as a persistent list whose versions share pieces.
 
     (topics, data) … │ (topics, data) … │ …       a change copies only the pieces that it touches
 
+The event index (`table.py`) keeps one such list per event, and one version per block.
 Reading one event costs only that event's rows, and keeping a version costs only its changes.
 """
 

@@ -3,6 +3,10 @@
     span ─▶ rows ─▶ span ─▶ rows ─▶ …        a restart resumes after the last span
                   └▶ fold: delete superseded and finished records
 
+A span is the block range of one log query. A record is a contract event; the latest one per address
+and topics holds the current value. A finished record, such as a closed order, is folded into a
+running hash (`table.py`).
+
 History is read only once, and storage grows with the number of records and not with their updates.
 A table can be rebuilt at any block from `folded_to` on. Rows are folded only up to blocks that the
 agreed state includes, and no earlier table is needed again.

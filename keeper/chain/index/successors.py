@@ -5,6 +5,9 @@
 
 A deposit into a successor before the handover counts from b on. Every keeper adds a successor in
 the same block, so tables are identical regardless of how and when each keeper reads the chain.
+
+A successor is the vault contract that replaces an earlier one in a migration. The tables are the
+indexed contract events (`table.py`).
 """
 
 from collections.abc import Awaitable, Callable, Sequence

@@ -2,6 +2,8 @@
 
     log(address, topics, data)   key = address ‖ topics     value = data      last one wins
 
+Each entry is a record. Snapshots are derived from these tables.
+
 Contracts emit absolute values, so the table at a block depends only on the logs. The root hashes
 256 buckets, so a block that changes a few keys re-hashes a few buckets:
 

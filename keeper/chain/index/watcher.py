@@ -7,6 +7,9 @@
     refresh ─▶ latestRoundData of every feed at a new head ─▶ prices
     periodically ─▶ audit a batch of the index (`audit.py`) ─▶ distrust the index on a mismatch
 
+The index holds tables of the contracts' events (`table.py`). A view is archived once this keeper
+has stored its result.
+
 The index starts at the cut of the newest archived view, if there is one. A view that was agreed but
 not archived before a shutdown can then still be derived, without any endpoint if the events up to
 that cut are on disk. A price includes its publication time, so a caller that cannot wait for a read
@@ -100,7 +103,7 @@ class Watcher:
 
     Args:
         spec: which contracts and feeds.
-        chain: the chain's port.
+        chain: the chain's client.
         cut: the block that the newest archived view was cut at, or None.
         kept: the index on disk; in memory by default.
         sample: skip headers on a chain with slow finality.
@@ -352,7 +355,7 @@ class Watcher:
                     self._notify()
 
     def _contracts(self, records: Events) -> tuple[bytes, ...]:
-        """Return the contracts to index: those of the descriptor, and successor vaults."""
+        """Return the contracts to index: those in `network.json`, and successor vaults."""
         successors = [vault.vault for vault in vaults(self.spec, records)[1:]]
         return (*(address for _, address in self.spec.contracts), *successors)
 
@@ -397,8 +400,8 @@ class Watcher:
     async def _contradicted(self, newest: IndexedBlock, now: Header) -> None:
         """Handle a finality violation: index the conflicting blocks, then stop following.
 
-        Keepers that report the conflict make the network curse the chain (`margin/breaker.py`),
-        which only governance lifts. `now` is the block at the height of `newest`.
+        Keepers that report the conflict make the network curse the chain (`margin/breaker.py`):
+        a halt that only governance lifts. `now` is the block at the height of `newest`.
         """
         indexed = {head.number: head.hash for head in self.index.recent()}
         changed = [now]

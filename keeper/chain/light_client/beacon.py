@@ -4,6 +4,9 @@
     update ─ decode ─ branches ─ signature ─▶ best update │ optimistic header │ finalized header
                                                           └ the next committee, one period ahead
 
+The sync committee is a set of Ethereum validators that serves for one period, not the keepers'
+committee. Altair, Electra and Gloas are Ethereum hard forks.
+
 `process` returns a verdict and never raises on input from a beacon node. The client adds two rules
 to the specification:
 

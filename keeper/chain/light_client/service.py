@@ -1,13 +1,13 @@
 """Poll a beacon node and anchor a chain's finality to the headers that the light client proves.
 
     stored state or bootstrap ─▶ one update per period ─▶ a finality update at every poll
-                                                       └▶ LightClient ─▶ anchor() ─▶ Anchored
+                                                       └▶ LightClient ─▶ anchor() ─▶ final block
                                                                    └▶ stored for the next start
 
-The beacon node is untrusted: a dead or Byzantine node can only delay finality. From Gloas on, the
-committee proves only the execution block's hash, so the service fetches that header from the RPC
-endpoints, which can then delay finality too. `last_error` holds the current error for the status
-page.
+The beacon node is untrusted: a dead or Byzantine node can only delay finality. From the Gloas hard
+fork on, Ethereum's sync committee proves only the execution block's hash, so the service fetches
+that header from the RPC endpoints, which can then delay finality too. `last_error` holds the
+current error for the status page.
 """
 
 import time

@@ -1,4 +1,7 @@
-"""The constants of a beacon chain, the proof positions of each fork, and update verdicts."""
+"""The constants of a beacon chain, the proof positions of each fork, and update verdicts.
+
+The Ethereum light client uses them. Electra, Fulu and Gloas are successive hard forks.
+"""
 
 from dataclasses import dataclass
 

@@ -5,6 +5,8 @@
     header in Electra and Fulu = beacon header │ execution header (584 + extra data) │ branch (4)
     header in Gloas            = beacon header │ execution block hash │ branch (11)
 
+Electra, Fulu and Gloas are Ethereum hard forks, and a branch is a Merkle proof.
+
 Every Gloas container has a fixed size that is smaller than its shortest Electra encoding, so the
 length selects the layout and no fork digest is needed. The decoders reject every other length and
 offset, so each value has one encoding. Source: consensus-specs, ssz/simple-serialize.md and the
