@@ -4,6 +4,10 @@
     awarded   its ranks, price, time windows on the target chain's clock, and how it ends
 
 A task or an award is selected by a prefix of its id or of its account id.
+
+The ranks are the keepers that may execute a task, the winner first. The reserve is the minimum
+price. An award is voided if its account recovers. A round collects bid commitments, which are then
+revealed.
 """
 
 from pathlib import Path

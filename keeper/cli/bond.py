@@ -2,6 +2,9 @@
 
 `join`, `post` and `claim` use the home's operator key. `leave`, `withdraw` and `unjail` need the
 admin's key file.
+
+A home is a keeper's directory of settings, keys and databases. The admin is a separate, offline key
+that alone can withdraw the bond.
 """
 
 import time
@@ -134,7 +137,7 @@ class _Bonds:
         return bool(read("is_member", *read("current"), self.keys.address)[0])
 
     def _cooldown(self, keeper: bytes) -> Cooldown | None:
-        """Return a keeper's cooldown in this home's latest finalized view, if there is one."""
+        """Return the period in which a keeper's bids rank last, as of the latest finalized view."""
         if not self.settings.store_file.exists():
             return None
         held = Archive(Store(self.settings.store_file, read_only=True)).newest_state()
@@ -174,6 +177,7 @@ def join_bond(home: Path, admin: str, amount: str) -> str:
 def fund_senders(home: Path, amount: str) -> None:
     """Top up the settlement and housekeeping accounts on every chain from the operator's account.
 
+    These accounts send the keeper's transactions that are not urgent.
     An account that holds at least half of the amount is skipped, so a repeat sends nothing.
     """
     wanted, bonds = wei_of(amount, "--gas"), _Bonds(home)

@@ -1,4 +1,8 @@
-"""`keeper breaker list | explain`: the open circuit breakers, their restrictions and causes."""
+"""`keeper breaker list | explain`: the open circuit breakers, their restrictions and causes.
+
+`list` reads a tick file: a saved copy of accounts, prices and breakers at one moment. A trip is one
+open breaker, and the board is the list of all trips.
+"""
 
 from pathlib import Path
 from typing import Annotated

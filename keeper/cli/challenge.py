@@ -1,7 +1,8 @@
 """`keeper challenge`: stop a large decision whose snapshot cites a block that is not on its chain.
 
-The command finds the decision's view in the archive, compares the snapshot's block hash with the
-endpoint's, and submits the header, decisions and seal to the vault.
+The vault, the contract that holds deposits, delays large payouts so that they can be challenged.
+The command finds the decision's view in this keeper's archive, compares the snapshot's block hash
+with the endpoint's, and submits the header, decisions and seal to the vault.
 
 Any account may challenge; the key only pays for gas. Without a key, the command only prints the
 comparison.

@@ -1,12 +1,15 @@
 """`keeper committee`: distributed key generation, run by each operator on its own machine.
 
-    join      each operator writes card.json: its address, peer id and multiaddr, signed by both
-    keys
+    join      each operator writes card.json: its address, peer id and multiaddr, signed by
+              its operator key and its peer key
     create    any operator writes committee.json from all cards; its config hash identifies it
     accept    each operator confirms the config hash, runs the ceremony and stores its share
     status    shows this home's shares and verifies them
     recover   restores a lost share from the ceremony's public record
     reshare   creates new shares of the same key, after a theft or the loss of a share
+
+A ceremony is one run of the key generation. A seat is a member's index in the committee, and the
+home is a keeper's directory.
 
 There is no trusted dealer, secrets are encrypted in transit, and key files are never overwritten. A
 failed ceremony names the missing or faulty members; restart it with or without them.

@@ -1,4 +1,9 @@
-"""`keeper devnet up`: run a network of ordinary keeper processes on local chains."""
+"""`keeper devnet up`: run a network of ordinary keeper processes on local chains.
+
+`--weather` simulates an RPC provider's limits and faults. The playground is the bridge, funds and
+faucet that a devnet kept with `--keep` offers. A filler delivers cross-chain orders from its own
+funds.
+"""
 
 import contextlib
 import json

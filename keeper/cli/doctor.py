@@ -1,4 +1,8 @@
-"""`keeper doctor`: check everything that a node needs, before it starts or while it runs."""
+"""`keeper doctor`: check everything that a node needs, before it starts or while it runs.
+
+The home is the keeper's directory of settings, keys and databases, and the descriptor is the
+network's `network.json`.
+"""
 
 import time
 from collections import Counter

@@ -1,4 +1,8 @@
-"""Check a network's first committee against the bonds, and register its key."""
+"""Check a network's first committee against the bonds, and register its key.
+
+The members generate the key in a ceremony (a distributed key generation), whose signed transcript
+is its record. The founder is the party that deploys the network.
+"""
 
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass

@@ -3,6 +3,10 @@
 With `--network`, `show` reads the chains' heads and estimates the margin. With a keeper's home, it
 shows the certified state; `certified` is false if an endpoint's logs do not match the agreed roots.
 `trace` lists the keepers' decisions from the home's archive.
+
+A home is a keeper's directory of settings, keys and databases. The certified state is the newest
+view that the committee finalized. Here a leg is one collateral balance, debt or position of an
+account.
 """
 
 from dataclasses import asdict

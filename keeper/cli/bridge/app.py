@@ -1,4 +1,7 @@
-"""`keeper bridge`: add a built-in bridge, list the routes with their state, and test one."""
+"""`keeper bridge`: add a built-in bridge, list the routes with their state, and test one.
+
+A route is a bridge and a crossing: an asset with its origin and destination chains.
+"""
 
 import re
 import tomllib

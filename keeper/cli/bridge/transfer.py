@@ -1,7 +1,9 @@
 """`keeper bridge test`: send a small real transfer from the guard account to itself, and time it.
 
-The sent transaction is recorded in the home until the funds arrive. Repeating an interrupted test
-finishes that transfer, because burned USDC stays unminted until its attestation is delivered.
+The guard account holds the funds that protect positions. The sent transaction is recorded in the
+keeper's directory until the funds arrive. Repeating an interrupted test
+finishes that transfer, because burned USDC stays unminted until its attestation (Circle's
+signature) is delivered.
 """
 
 import json

@@ -17,7 +17,7 @@ def chain_id(text: str) -> ChainId | None:
 
 
 def chain_of(text: str, configured: Collection[ChainId], where: str) -> ChainId:
-    """Return the ID of a chain for which the home has an endpoint.
+    """Return the ID of a chain for which the keeper has an endpoint.
 
     Raises:
         ConfigError: it is another chain.

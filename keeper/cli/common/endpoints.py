@@ -1,4 +1,4 @@
-"""Check that a home's endpoints serve the chains for which they are configured."""
+"""Check that a keeper's RPC endpoints serve the chains for which they are configured."""
 
 from collections.abc import Mapping
 from contextlib import suppress

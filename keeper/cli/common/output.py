@@ -1,4 +1,7 @@
-"""Options and output that all commands share: `--home`, `--json`, tables and JSON."""
+"""Options and output that all commands share: `--home`, `--json`, tables and JSON.
+
+A home is a keeper's directory of settings, keys and databases.
+"""
 
 import json
 import os

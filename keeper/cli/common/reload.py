@@ -1,4 +1,4 @@
-"""Apply a change of `keeper.toml` to the keeper that runs in the home, if one does."""
+"""Apply a change of `keeper.toml` to the keeper that runs in that directory (its home), if any."""
 
 import fcntl
 import time

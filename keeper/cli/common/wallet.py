@@ -20,7 +20,7 @@ _MAX_EXACT = 2**53
 
 
 def sign_in_browser(typed: Mapping[str, Any], port: int) -> bytes:
-    """Return the signature of a statement of account.
+    """Return the signature of the typed data with which `keeper standing` proves solvency.
 
     Raises:
         ConfigError: it was not signed in time, or the port is taken.
@@ -31,6 +31,7 @@ def sign_in_browser(typed: Mapping[str, Any], port: int) -> bytes:
 def sign_order_in_browser(page: Mapping[str, Any], port: int) -> tuple[bytes, bytes]:
     """Return the signatures of an unwind order and of its permit.
 
+    An unwind order lets the guard repay a loan by selling its collateral.
     A contract wallet's signature may have any length, and it has no permit.
 
     Raises:

@@ -5,6 +5,9 @@
     flow.json   must contain every payment of the plan; other legs are listed
 
 A payer runs this on files from another party. The lane state comes from this node.
+
+A maker pays on one chain and is paid on another, and a lane is one maker's offer for an asset
+between two chains.
 """
 
 from pathlib import Path

@@ -5,6 +5,9 @@ escrow logs up to the cut ─────────▶ makers' recent fees and
 amount or target health ─▶ a route that arrives while the account is still safe ─▶ legs, plan
 
 Other payers verify the plan with `keeper flow check`.
+
+A maker pays on one chain and is paid on another, and a lane is one maker's offer for an asset
+between two chains. `Leg` is a balance, debt or position of the account, and not a flow's payment.
 """
 
 import json

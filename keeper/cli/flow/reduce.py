@@ -1,6 +1,6 @@
 """`keeper flow reduce`: reduce positions at several venues atomically to restore an account.
 
-From the latest certified cut, it finds the smallest share of each position that reaches --health,
+From the latest finalized cut, it finds the smallest share of each position that reaches --health,
 checks the governance limit per market, and writes legs.json for `keeper flow draft`.
 """
 
@@ -62,7 +62,7 @@ def reduce(
     fees = {}
     for leg in positions:
         (row,) = ask(settings, leg.chain, leg.venue, "Perps", "market", leg.market)
-        fees[leg.chain, leg.market] = int(row[6])
+        fees[leg.chain, leg.market] = int(row[6])  # the market's fee_ppm
     engine = state.engine()
     try:
         found = plan(engine, legs, positions, fees, health_ppm)

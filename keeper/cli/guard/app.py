@@ -1,4 +1,9 @@
-"""`keeper guard`: keep a borrowing position from being liquidated."""
+"""`keeper guard`: keep a borrowing position from being liquidated.
+
+A rescue (a repayment, a bridge transfer or an unwind) starts below the floor, a health factor, and
+restores the target. An unwind repays a loan by selling its collateral, under an order that the
+owner signed.
+"""
 
 from collections.abc import Mapping, Sequence
 from datetime import UTC, datetime

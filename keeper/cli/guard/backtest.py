@@ -1,4 +1,9 @@
-"""`keeper guard backtest`: simulate the guard on historical prices."""
+"""`keeper guard backtest`: simulate the guard on historical prices.
+
+The trigger is the health factor at which the guard acts: the floor plus a margin for volatility. A
+pair is two perpetual positions (legs) that hedge each other. A record is a file of recorded market
+data.
+"""
 
 import random
 from pathlib import Path

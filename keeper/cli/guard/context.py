@@ -1,4 +1,8 @@
-"""A home's guard as the commands use it. They read the chains and send nothing."""
+"""Open the guard's settings and database for `keeper guard`. It reads chains and sends nothing.
+
+A home is a keeper's directory of settings, keys and databases. A section is a table of
+`keeper.toml`.
+"""
 
 import re
 from collections.abc import Awaitable, Callable, Iterator, Sequence
@@ -120,7 +124,7 @@ class GuardContext:
         return row
 
     def pool(self, name: str) -> bytes:
-        """Return the pool of Aave whose positions can be unwound.
+        """Return the Aave pool whose loans can be unwound (repaid by selling their collateral).
 
         Raises:
             ConfigError: it is a venue of another kind.
