@@ -1,8 +1,8 @@
 """`keeper guard backtest`: simulate the guard on historical prices.
 
-The trigger is the health factor at which the guard acts: the floor plus a margin for volatility. A
-pair is two perpetual positions (legs) that hedge each other. A record is a file of recorded market
-data.
+The trigger is the health factor below which the guard acts; it is higher for funds that take longer
+to arrive. A pair is two perpetual positions (legs) that hedge each other. A record is a file of
+recorded market data.
 """
 
 import random
