@@ -1,8 +1,6 @@
-"""Common fixtures, and the options `--update` (rewrite golden files) and `--no-skips` (for CI).
+"""Common fixtures, and the options `--update`, `--no-skips` and `--latency`.
 
-Hypothesis draws the same examples on every machine. Tests that measure real time between processes
-(`CROWDED`) are tried up to three times, because other programs may load the machine. The output
-reports each retry.
+Hypothesis draws the same examples on every machine. A failed test is never tried again.
 """
 
 import os
@@ -11,7 +9,6 @@ from pathlib import Path
 
 import hypothesis
 import pytest
-from _pytest.runner import runtestprotocol
 
 from tests.support.anvil import anvil_binary
 
@@ -20,8 +17,6 @@ __all__ = ["anvil_binary", "golden"]
 hypothesis.settings.register_profile("same", derandomize=True, deadline=None)
 hypothesis.settings.load_profile("same")
 
-CROWDED = ("integration/hostile", "test_p2p_processes", "test_policy_host")
-TRIES = 3
 DEVNETS = ("test_devnet_", "test_founding", "test_routing_tutorial", "test_trader_tutorials")
 
 _GOLDEN = Path(__file__).parent / "vectors" / "golden"
@@ -31,6 +26,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     """Add the flag; golden files change only by it, in their own commit."""
     parser.addoption("--update", action="store_true", help="rewrite golden files")
     parser.addoption("--no-skips", action="store_true", help="fail a test that would be skipped")
+    parser.addoption("--latency", action="store_true", help="for `scripts/bench hostile` only")
 
 
 @pytest.hookimpl(tryfirst=True)
@@ -61,23 +57,6 @@ def pytest_make_collect_report(collector):
     report = yield
     _fail_if_skipped(report, collector.config)
     return report
-
-
-def pytest_runtest_protocol(item: pytest.Item, nextitem: pytest.Item | None) -> bool | None:
-    """Try a test that measures real time again when it fails."""
-    if not isinstance(item, pytest.Function) or not any(w in item.nodeid for w in CROWDED):
-        return None
-    item.ihook.pytest_runtest_logstart(nodeid=item.nodeid, location=item.location)
-    for attempt in range(1, TRIES + 1):
-        reports = runtestprotocol(item, nextitem=nextitem, log=False)
-        if attempt == TRIES or not any(report.failed for report in reports):
-            break
-        print(f"\n{item.nodeid} failed on try {attempt}, tried again")
-        item._initrequest()  # fresh fixtures, as pytest makes them for a first run
-    for report in reports:
-        item.ihook.pytest_runtest_logreport(report=report)
-    item.ihook.pytest_runtest_logfinish(nodeid=item.nodeid, location=item.location)
-    return True
 
 
 @pytest.fixture(autouse=True, scope="session")

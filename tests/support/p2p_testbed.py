@@ -1,9 +1,11 @@
 """The test bed for hostile peers: victim, twin and honest processes, and an attacker.
 
-Bounds: p99 of honest traffic with the victim at most twice that with the twin at the same time (a
-p99 below 10 ms counts as 10 ms: below that the scheduler of a shared machine decides), nothing
-honest lost, memory within 48 MiB, no task left. An attack that harms does so every time, so the
-latency is judged by the best of three attempts; everything else by each.
+Tests require that no honest message is lost, memory grows by at most 48 MiB and no task is left.
+
+Latency depends on the machine, so only a timed target judges it, for `scripts/bench hostile`: the
+p99 of honest traffic with the victim may be twice that with the twin at the same time. A p99 below
+10 ms counts as 10 ms, because the scheduler decides below that. A harmful attack harms every time,
+so the best of three attempts counts.
 """
 
 import itertools
@@ -78,6 +80,7 @@ class Outcome:
     attacked: dict[str, Any]
     before: dict[str, Any]
     after: dict[str, Any]
+    timed: bool
     seen: dict[str, Any] = field(default_factory=dict)
 
     @property
@@ -98,9 +101,9 @@ class Outcome:
 
     @property
     def is_slowed(self) -> bool:
-        """Return whether honest traffic felt the attack."""
+        """Return whether latency is judged, and the attack delayed honest traffic."""
         limit = 2 * max(self.attacked["twin_p99"], FLOOR_S)
-        return bool(self.attacked["p99"] > limit)
+        return self.timed and self.attacked["p99"] > limit
 
     def check_unharmed(self) -> None:
         """Assert that honest peers were not affected."""
@@ -124,7 +127,8 @@ class Outcome:
 class AttackTarget:
     """Victim and honest peer, for a whole session."""
 
-    def __init__(self) -> None:
+    def __init__(self, *, timed: bool = True) -> None:
+        self._timed = timed
         ports = free_ports(3)
         self.port = ports[0]
         self.parts = [PeerProcess() for _ in PARTS]
@@ -208,7 +212,7 @@ class AttackTarget:
         trio.run(main)
         attacked = self.honest.read()
         after = self.victim.ask(stats=True)
-        return Outcome(attacker.me, attacked, before, after)
+        return Outcome(attacker.me, attacked, before, after, self._timed)
 
     def stop(self) -> None:
         """End all processes."""

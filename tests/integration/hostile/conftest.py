@@ -8,7 +8,7 @@ from tests.support.p2p_testbed import AttackTarget
 
 
 @pytest.fixture(scope="package")
-def arena() -> Iterator[AttackTarget]:
-    arena = AttackTarget()
+def arena(request: pytest.FixtureRequest) -> Iterator[AttackTarget]:
+    arena = AttackTarget(timed=request.config.getoption("--latency"))
     yield arena
     arena.stop()
