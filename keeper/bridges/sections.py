@@ -25,7 +25,7 @@ Security = Annotated[
 
 
 class BridgeSection(Section, frozen=True, kw_only=True):
-    """The keys of every kind of bridge. A lane may appear in only one section."""
+    """The keys of every bridge. A lane (one direction between two chains) is in one section."""
 
     kind: Annotated[str, about("hyperlane, ccip, across or cctp.")]
     asset: Annotated[str, about("The token's symbol, such as USDC.")]

@@ -162,7 +162,7 @@ class ChainSection(Section, frozen=True):
         int,
         msgspec.Meta(
             ge=0,
-            description="What the provider charges. The page of a keeper in a network counts "
+            description="What the provider charges. The dashboard of a network member counts "
             "its calls at this price; 0 leaves them out.",
         ),
     ] = 0
@@ -286,7 +286,10 @@ class RoutingLimits(Section, frozen=True):
         int, msgspec.Meta(ge=1, le=7 * 86_400, description="Length of that window.")
     ] = 3_600
     exposure_usd: Annotated[
-        int, msgspec.Meta(ge=1, description="Maximum value in flight that depends on one verifier.")
+        int,
+        msgspec.Meta(
+            ge=1, description="Maximum value in flight on bridges that share their signers."
+        ),
     ] = 50_000
     transfers: Annotated[
         int,
@@ -295,7 +298,7 @@ class RoutingLimits(Section, frozen=True):
         ),
     ] = 4
     deadline_s: Annotated[
-        int, msgspec.Meta(ge=1, description="Maximum 95th-percentile latency of a lane.")
+        int, msgspec.Meta(ge=1, description="Maximum 95th-percentile latency of a bridge route.")
     ] = 3_600
     cost_ppm: Annotated[
         int,

@@ -173,7 +173,7 @@ class ReshareParticipant:
                 share.wipe()
 
     def __repr__(self) -> str:
-        return f"Reshaper({self.identifier}, hidden)"
+        return f"ReshareParticipant({self.identifier}, hidden)"
 
     def __reduce_ex__(self, protocol: object) -> str:
         raise TypeError("a reshare participant is never pickled or copied")

@@ -75,7 +75,7 @@ class AaveSection(Section, frozen=True):
         about("Morpho Blue, for free flash loans. Otherwise the pool lends for 0.05 % on Aave."),
     ] = ""
     shares_ppm: Annotated[
-        int | None, about("The minimum bonus for which aTokens are taken if a reserve is lent out.")
+        int | None, about("The minimum bonus for which aTokens are taken if a reserve has no cash.")
     ] = None
     auction: price_auction.AuctionSection | None = None
 
