@@ -1,9 +1,9 @@
-"""Rules that apply to Bitcoin-family ledgers and not to chains with contracts.
+"""Snapshot rules that apply only to Bitcoin-family chains, which the code calls ledgers.
 
 payments    each one pays a fee, so there is a minimum amount and a fee reserve
 age         blocks take minutes and arrive at random, so state counts as old later
 exposure    a quorum can spend the coins, so they secure new credit only up to its members' bonds
-rotation    keepers hold two group keys, so coins must move before the older key is dropped
+rotation    keepers hold two committee keys, so coins (UTXOs) must move before the older is dropped
 """
 
 from collections.abc import Iterable

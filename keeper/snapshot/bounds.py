@@ -16,10 +16,10 @@ from keeper.snapshot.state import MAX_OUTSTANDING
 
 IN_FLIGHT: Mapping[str, int] = {
     "Transfer": 1_024,  # a venue that settles all its accounts at once
-    "Release": 512,
+    "Release": 512,  # pays a withdrawal
     "Credit": 512,
     "Award": 512,  # several liquidations a second, at a lifetime of a minute or two
-    "Attestation": 256,  # for awards whose accounts became healthy
+    "Attestation": 256,  # cancels an award whose account became healthy
     "Penalty": 256,
     "FlowOutcome": 256,
     "Filled": 128,
@@ -27,8 +27,8 @@ IN_FLIGHT: Mapping[str, int] = {
     "BreakerChange": 128,
     "CommitteeChange": 32,  # one a chain
     "Revocation": 32,  # of a stolen key, one a chain
-    "Stop": 64,
-    "Stay": 256,  # many simultaneous exits must all be challenged
+    "Stop": 64,  # vetoes a forged payment
+    "Stay": 256,  # challenges an exit (a withdrawal without keepers); many may come at once
 }
 """Maximum decisions in flight, by kind."""
 MAX_EVALUATED = 256

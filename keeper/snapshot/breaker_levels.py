@@ -7,6 +7,9 @@
 The relevant scopes are the global one, the chain itself, and those that the caller names, such as
 an account's markets. The stricter level applies while a change is in flight: a tightening counts as
 soon as it is decided, and a loosening only once the chain shows it.
+
+`Graded` is the contract's event for a new level. As in an electrical breaker, CLOSED means that the
+action is unrestricted.
 """
 
 from collections.abc import Iterable, Iterator

@@ -11,6 +11,9 @@ A block is eligible if at least f + 1 members report the same (number, hash, acc
 timestamp), so one of them is honest, and a quorum reports at least its height, so a minority cannot
 run ahead. The cut never moves back. If two blocks of one height are both eligible, the chain has
 forked and its cut does not advance.
+
+At most f members are Byzantine. The account root is the hash of the contract events that a member
+has indexed up to that block.
 """
 
 from collections import defaultdict

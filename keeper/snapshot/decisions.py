@@ -9,6 +9,9 @@ the agreed final block of each chain.
 A rule is pure: every keeper derives the same decisions from the same inputs, and validates a
 proposal by deriving it again. A new kind of decision needs only a new `DecisionRule`, with no
 change here or in consensus.
+
+The parent is the previous snapshot. An observation is a member's signed report of blocks and
+prices. A chain's table holds its contracts' newest event of each kind and key.
 """
 
 from collections.abc import Iterator, Mapping
@@ -97,7 +100,7 @@ class Context:
     """The inputs of the rules, which are the same for every keeper.
 
     Args:
-        network: the descriptor.
+        network: the contents of network.json.
         parameters: the set in force.
         governance_state: state of `keeper.snapshot.governance` after this view.
         block_rates: state of `keeper.snapshot.block_rate` after this view.
@@ -105,14 +108,14 @@ class Context:
         rule_set: number of the rules in force; a rule that changed branches on it
             (docs/explanation/epochs.md).
         view: the view being decided.
-        tick: its tick.
+        tick: its number among the network's fixed time steps.
         now_ms: unix milliseconds at which the tick starts: the only clock.
         faults: f, so that f + 1 reports contain an honest one.
         members: addresses of the committee in order.
         cut: the agreed block per chain.
         tables: the account table of every chain at its cut.
         prices: agreed price per market.
-        legs: the legs of every account that has any, sorted inside.
+        legs: the balances, positions and debts of every account that has any, sorted inside.
         engine: values any legs at this view's prices, for what-if calculations.
         incremental: the margins, and cached values derived from them.
         observed: the attached observations, by member.

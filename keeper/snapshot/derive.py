@@ -9,6 +9,10 @@ collateral balance, position or debt of an account.
 
 Everything here is a pure function, so the leader and the validators run the same code and compare
 bytes.
+
+The parent is the previous snapshot. An observation is a member's signed report of blocks and prices
+in one tick, a fixed time step. A chain's table holds its contracts' newest event of each kind and
+key. A body is data, such as revealed bids, that observations name by its hash.
 """
 
 from collections.abc import Callable, Mapping, Sequence
@@ -66,7 +70,7 @@ class EpochSetting:
     """The constants of an epoch.
 
     Args:
-        network, parameters: the descriptor and its initial parameters.
+        network, parameters: the contents of network.json, and its initial parameters.
         digest: keccak over both, inside the committee's config.
         epoch: committee epoch.
         config: digest of the committee: parent of the first block.
@@ -459,7 +463,7 @@ Watch = tuple[Mapping[bytes, int], IncrementalTree]
 
 
 def watch_root(context: Context) -> bytes:
-    """Return the root over the margins that are sealed."""
+    """Return the Merkle root of the margins that third parties can prove (see `watched`)."""
     margins, epoch, parameters = context.margins, context.epoch, context.parameters
 
     def make() -> Watch:

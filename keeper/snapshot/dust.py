@@ -1,8 +1,8 @@
 """Keep accounts that hold only dust out of the agreed state (rule set 2).
 
-Anyone can open accounts with one token unit each. Such an account has no legs, margin or place in
-the state tree, so it costs a view nothing. Its tokens stay in the vault and count again as soon as
-the account holds more.
+Anyone can open accounts with one token unit each. Such an account has no legs (balances or
+positions), margin or place in the snapshot's Merkle tree, so it costs a view nothing. Its tokens
+stay in the vault and count again as soon as the account holds more.
 
 The threshold of an asset is an amount of tokens, so a price change does not require a pass over all
 accounts. It is worth `DUST_UUSD` when it is set, and is set again when the price has halved or

@@ -1,5 +1,8 @@
 """Detect forged decisions: leaves that a contract carried out and that no view made.
 
+Contracts log the event `Given` when a decision takes effect. A release is the decision that pays a
+withdrawal, and the group key is the committee's threshold key.
+
     Given(leaf, account, …) since the parent's cut ─▶ did a view make the leaf? ─ no ─▶ forged
     forged ─┬▶ votes revoke the key, and the committee generates another     rotation.py
             ├▶ the receiver owes the tokens or the bonus that it got         clearing/recovery.py
@@ -23,7 +26,7 @@ STATE = "forged"
 """Key of the forgeries in the agreed state. It is absent until there is one."""
 BLOCK_RELEASES_S = 7 * 86_400
 """An account that received a forged credit or bonus gets no release for this long, which gives
-operators time to investigate. The exit rule is faster for an account that owes nothing."""
+operators time to investigate. An account that owes nothing can withdraw sooner without keepers."""
 RECOVERY_S = 3_600
 """The same for an account that received tokens. They are collected again in less time."""
 MAX_RECIPIENTS = 4_096

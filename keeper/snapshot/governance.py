@@ -29,7 +29,7 @@ PROPOSED_TOPIC = type_hash("ParametersProposed(uint64,bytes)")
 STATE = "parameters"
 """Key of the governance state in the agreed state."""
 NOTICE = 5
-"""Minimum notice for a new rule set, in step delays: about two weeks at a delay of three days.
+"""Minimum notice for a new rule set, in `step_delay_s`: about two weeks if that is three days.
 Operators need that time to install a release.
 """
 _RULES = "rules"
@@ -41,7 +41,7 @@ class GovernanceState:
     """The outcome of governance proposals so far.
 
     Args:
-        adopted: canonical bytes of the set in force; empty: the descriptor's.
+        adopted: canonical bytes of the set in force; empty: that of network.json.
         settled: digest of the proposal that was adopted or refused last.
         why: why it was refused; empty when it was adopted.
         rule_set: number of the set of rules that was announced last; 0 before the first.

@@ -9,6 +9,9 @@ block of each chain, and a leg is one balance, position or debt.
                                                  └─ state hash ── rules' states, outstanding
 
 The hash is the keccak of the ABI encoding, so a contract can verify a header too.
+
+`imr` and `mmr` are the initial and maintenance margin requirements. `book_hash` is the state hash
+above, and `tick` numbers the network's fixed time steps.
 """
 
 from dataclasses import dataclass

@@ -1,4 +1,7 @@
-"""Build a view's margin engine, which its margins and the rules' what-if calculations share."""
+"""Build a view's margin engine, which its margins and the rules' what-if calculations share.
+
+Marks are the prices and funding indices at which the engine values positions.
+"""
 
 from collections.abc import Mapping
 

@@ -1,6 +1,6 @@
 """Track which decisions the committee has signed (sealed) and no contract has executed yet.
 
-    sealed ──▶ outstanding ──▶ used (the table of its chain shows it)
+    sealed ──▶ outstanding ──▶ used (its contract's events show it)
                            └─▶ expired (its chain's clock is past it at the cut)
 
 An outstanding decision counts against its account, so nothing can be spent twice between sealing

@@ -1,5 +1,7 @@
 """Agreed prices: per market the lower median of fresh answers, or stale.
 
+An answer is an oracle price as one member reports it. The tick is the time step of the view.
+
 A price is fresh if its publication time is within the maximum age before the tick, and no further
 after it than the allowed clock skew. Many feeds publish only when the price moves or their
 heartbeat elapses, so a price stays valid until then.

@@ -3,7 +3,8 @@
 A seal is the committee's threshold signature of the Merkle root over one view's decisions.
 
 Votes are the stronger proof. Only they can change a committee. After a group key is revoked, a
-contract accepts a root that `Snapshots` stored by votes, and `seal` then only identifies it.
+contract accepts a root that the Snapshots contract stored on such votes, and `seal` then only
+identifies it.
 """
 
 from collections import OrderedDict
@@ -22,7 +23,7 @@ from p2p.frost.suite import TAPROOT_SUITE
 from p2p.types import Kind
 
 CACHED_VIEWS = 64
-"""Cached views: half a minute of half-second ticks, more than are relayed at one time."""
+"""Cached views: half a minute at two views a second, more than are relayed at one time."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -5,8 +5,9 @@
     rules         canonical bytes per decision rule
     outstanding   decisions sealed but not yet seen on their chain, nor expired
 
-It omits legs and margins, which follow from the cut and the prices. The header contains its hash,
-so a lagging keeper can fetch it from any peer and verify it.
+It omits the accounts' legs (balances, positions and debts) and margins, which follow from the cut
+and the prices. The header contains its hash, so a lagging keeper can fetch it from any peer and
+verify it.
 """
 
 from collections.abc import Mapping

@@ -3,6 +3,9 @@
 A snapshot is sealed once the committee has threshold-signed its Merkle root.
 
 account ─▶ state leaf (and watch leaf, if near its limit) ─▶ root in the header ─▶ seal
+
+The state leaf commits to an account's balances, positions and debts (its legs), and the watch leaf
+to its margin. `imr` and `mmr` are the initial and maintenance margin requirements.
 """
 
 from typing import Any

@@ -1,4 +1,7 @@
-"""The account and signer of each sender role, with a local or a remote key."""
+"""The account and signer of each sender role, with a local or a remote key.
+
+A keeper sends from three accounts, one per role, so that a stuck transaction delays only its role.
+"""
 
 from collections.abc import Callable, Iterable
 from functools import cache, partial

@@ -1,5 +1,8 @@
 """Lock UTXOs to decisions, so that no decision is paid twice, even after a crash.
 
+The committee pays withdrawals and transfers on Bitcoin-family chains with threshold signatures.
+Each member checks this lock before it signs.
+
     acquire((decision, UTXOs, payout), …)
         UTXO → decision             a UTXO serves one decision until its spend is deeply confirmed
         decision → UTXOs, payout    a fee bump keeps both, so that only one version can be mined

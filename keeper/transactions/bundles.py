@@ -1,5 +1,7 @@
 """Backrun bids: transactions that are mined directly after a target transaction, or not at all.
 
+The liquidator uses them to bid for the place after an oracle's price update.
+
     call ─▶ signed with the account's next nonce ─▶ on disk ─▶ relay: [target's hash, our bid]
     mined: won        its last block has passed: lost, and the nonce is still free
 
@@ -78,6 +80,7 @@ def relay_of(url: str, signer: Signer) -> HttpRpc:
     """
 
     def seal(body: bytes) -> tuple[str, str]:
+        """Return the HTTP header that authenticates a request."""
         signature = signer.sign_text("0x" + keccak(body).hex())
         who = to_checksum_address(signer.address)
         return "X-Flashbots-Signature", f"{who}:0x{signature.hex()}"

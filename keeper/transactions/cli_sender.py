@@ -4,7 +4,7 @@
                     └ no ─▶ estimate ─▶ nonce ─▶ sign ─▶ note on disk ──────┴▶ endpoints ─▶ mined
 
 A keeper's own transactions go through the executor. A command may end before a slow chain has
-mined its transaction, so it leaves a note in a file beside the home's keys. The note is removed
+mined its transaction, so it leaves a note in a file beside the keeper's keys. The note is removed
 when the transaction is seen mined or all endpoints refuse it; without an answer, it may be pending.
 A user who interrupted a command may repeat it to learn the result, or may want the same action
 again weeks later. So a note counts while its transaction can be mined, and for an hour afterwards.

@@ -1,5 +1,8 @@
 """Execute intents at most once: check the mode, simulate, store, and wait for the outcome.
 
+An intent is a request for one transaction. Once stored in the ledger, a database, it is a task. A
+sender is one account on one chain. The mode decides whether anything is sent (modes.py).
+
 submit ─▶ mode ─▶ simulation, fees and nonce at once ─▶ ledger ─▶ sender (`worker.py`)
 wait   ◀───────────────────────────────────────────── task closed, or mined if that is enough
 """

@@ -14,7 +14,8 @@ from keeper.chain.port import Fees
 from keeper.common.units import PPM, Wei, ppm_ceil
 
 MAX_GAS = 1 << 24
-"""The limit of one transaction under EIP-7825. Under Amsterdam, state creation may exceed it."""
+"""The limit of one transaction under EIP-7825. Since Ethereum's Amsterdam fork, state creation may
+exceed it."""
 
 
 @dataclass(frozen=True, slots=True)

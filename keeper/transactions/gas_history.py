@@ -1,4 +1,8 @@
-"""The ledger's table of the gas that recent successful transactions used, by chain and label."""
+"""The ledger's table of the gas that recent successful transactions used, by chain and label.
+
+The ledger is the database of this keeper's transactions. A label names a kind of call, and the
+figures give its gas estimate.
+"""
 
 import sqlite3
 

@@ -1,5 +1,7 @@
 """The ledger's only writer, which commits all queued changes in one durable transaction.
 
+The ledger is the database of this keeper's transactions, and a task is one request to send one.
+
     write(changes) ─┐
     write(changes) ─┼─▶ queue ─▶ Ledger.apply, one thread ─▶ on disk ─▶ each writer resumes
     write(changes) ─┘                                               └─▶ waiters are woken

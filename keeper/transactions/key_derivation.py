@@ -1,5 +1,7 @@
 """Derive each sender role's key from the operator's key, so that one backup covers all.
 
+A keeper sends from three accounts, one per role:
+
 urgent        the operator's own account, which awards refer to
 settlement    keccak("flowkeeper lane settlement" ‖ operator secret)
 housekeeping  likewise

@@ -6,10 +6,11 @@
        ▼          ▼         ▼
     dropped     superseded (a cancellation or an unrelated transaction used its nonce)
 
-A task owns at most one nonce. All transactions signed for it are its attempts (`tx_attempt`), and
-at most one of them can be mined. A transition that is not in the diagram raises, so a bug stops the
-keeper before it sends anything twice. A task that has released its nonce has no `sender`, so that
-another task can use the nonce. It stays open, because its transaction may still be mined.
+A task is one stored request to send a transaction (an intent), and owns at most one nonce. All
+transactions signed for it are its attempts (`tx_attempt`), and at most one of them can be mined. A
+transition that is not in the diagram raises, so a bug stops the keeper before it sends anything
+twice. A task that has released its nonce has no `sender`, so that another task can use the nonce.
+It stays open, because its transaction may still be mined.
 
 A closed task is pruned after two days if its deadline has passed, since a repeat of its intent
 would then be dropped. A task is kept while callers still look it up, because later steps depend on

@@ -1,5 +1,8 @@
 """Decide the next step of one signed task from what the chain shows. This module is pure.
 
+A task is one request to send a transaction. Its attempts are the transactions signed for it, which
+share a nonce, and an offer is an attempt's fees.
+
                           a receipt              that is final
     signed/sent ────────────────────────▶ mined ─┬────────────▶ final         of the action
         │  ▲ no receipt any more: reorg ──┘      └────────────▶ superseded    of the cancellation

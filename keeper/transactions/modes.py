@@ -8,6 +8,8 @@
 
 `capabilities_for` is the only function that interprets a mode, and the only one that creates a
 signer.
+
+An intent is a request for one transaction. `rehearses` is the column "simulates".
 """
 
 from collections.abc import Callable, Mapping

@@ -1,4 +1,7 @@
-"""Read the state of one account's signed transactions with as few calls as possible."""
+"""Read the state of one account's signed transactions with as few calls as possible.
+
+A task is one request to send a transaction, and its attempts are the versions signed for it.
+"""
 
 import math
 from collections.abc import Collection, Mapping, Sequence

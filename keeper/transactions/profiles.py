@@ -104,7 +104,7 @@ ORDER_FILL_PROFILE = TransactionProfile(SenderRole.SETTLEMENT, 600, 150, CallKin
 TRADE_PROFILE = TransactionProfile(SenderRole.SETTLEMENT, 120, 20)
 """Fills a trader's order at a venue, for its fee."""
 VAULT_UPKEEP_PROFILE = TransactionProfile(SenderRole.SETTLEMENT, 600, 50)
-"""Completes a delayed large decision, or moves a balance to the next vault: 110,000 gas."""
+"""Completes a large payment after its delay, or moves a balance to the next vault: 110,000 gas."""
 SHIPMENT_PROFILE = TransactionProfile(SenderRole.SETTLEMENT, 1_200, 150, CallKind.BRIDGE_SEND)
 """Bridges the keeper's own funds. The lifetime is a hundred blocks of the slowest chain."""
 DELEVERAGE_PROFILE = TransactionProfile(SenderRole.URGENT, 300, 150)

@@ -2,8 +2,9 @@
 
     Intent ──▶ ledger ──▶ sender ──▶ chain ──▶ Outcome
 
-An intent has no nonce, fee offer or private key; its sender supplies those. Its `key` is the task's
-id. Submitting the same intent again joins the first task, so nothing is executed twice.
+An intent has no nonce, fee offer or private key; its sender, one of the keeper's accounts, supplies
+those. Once stored in the ledger, a database, it is a task, and its `key` is the task's id.
+Submitting the same intent again joins the first task, so nothing is executed twice.
 """
 
 from dataclasses import dataclass

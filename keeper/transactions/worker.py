@@ -1,5 +1,9 @@
 """One sender: an account on one chain, with the only code that assigns its nonces.
 
+A task is one request to send a transaction (an intent), as stored in the ledger, a database. The
+preflight simulates it and reads the fees and the nonce. Logs and metrics call a sender's role
+`lane`.
+
     planned task ─▶ preflight ─▶ sign ─▶ ledger ─▶ broadcast
     signed task  ─▶ receipts and nonce (`observer.py`) ─▶ `lifecycle.decide` ─▶ ledger ─▶ broadcast
 

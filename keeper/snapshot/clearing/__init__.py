@@ -1,4 +1,5 @@
 """The clearing rules: credits, releases, transfers, vetoes and circuit breakers.
 
-They derive decisions, which the contracts execute.
+They derive decisions, which the contracts execute. A release pays a withdrawal, a transfer settles
+a profit or loss, and a veto stops a payment that was signed with a stolen key.
 """

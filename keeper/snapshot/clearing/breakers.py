@@ -1,8 +1,11 @@
 """Evaluate the circuit breakers in the agreed state, and send their levels to the chains.
 
+A breaker slows or stops an action, such as withdrawing, in a scope: the whole network, a chain, a
+market or a token. The Breaker contract logs each new level as `Graded`.
+
     margins, prices, cut ─┬▶ readings ─▶ next_board ─▶ levels per chain ──┐
-    PauseChanged records ─┘                                               │
-    Breaker's Graded records, changes in flight ─▶ levels on the chain ───┴▶ BreakerChange leaves
+    PauseChanged events ──┘                                               │
+    Breaker's Graded events, changes in flight ──▶ levels on the chain ───┴▶ BreakerChange leaves
 
 The rule's state holds the tripped breakers (the board), the prices of the last five minutes, the
 vaults' outflows (outflow.py), and the recent cut blocks. If more than f members report a different

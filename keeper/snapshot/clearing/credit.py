@@ -10,7 +10,8 @@ needs no keeper.
 
 A request is identified by its nonce. It is answered once, and again only if the answer expired
 undelivered. The rule also replaces two kinds of credit by a credit of 0 without a request: that of
-an insolvent account without positions, and a forged one. See docs/explanation/clearing.md.
+an insolvent account without positions, and one forged with a stolen committee key. Perps is the
+venue's contract, and a leg is one balance, position or debt. See docs/explanation/clearing.md.
 """
 
 from collections import Counter

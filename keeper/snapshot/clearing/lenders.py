@@ -8,7 +8,8 @@ request.
     committed ─▶ every chain's cut passes that moment ─▶ shares at the pool's value then
     queue ─▶ paid from what open positions and the pool's credit leave free
 
-Loans and payments are ledger entries, and the ordinary transfers move their tokens.
+Loans and payments are entries in the ledger of profits and losses (`LossLedger`), and the ordinary
+transfers (transfer.py) move their tokens.
 
 A lender may know of trades that are not final yet, and can void a request by emptying its account
 on a faster chain. Shares are therefore priced only when everything that the lender could know at

@@ -5,7 +5,8 @@
 
 Deposits offset withdrawals, so moving funds in and out does not use up the limit. The Breaker
 contract counts only the payments that it is asked to allow. This module sees every outflow,
-including exits without keepers.
+including exits, the withdrawals that need no keeper. Queued tokens belong to large payments that
+wait out a delay in the vault.
 """
 
 from collections.abc import Iterable, Mapping

@@ -3,14 +3,15 @@
 A decision (a credit limit, withdrawal or transfer) is in flight from the consensus round that makes
 it until it is executed or expires. A leg is one balance, position or debt of an account.
 
-    tokens    a release or transfer in flight counts as already gone from its vault
+    tokens    a release (withdrawal) or transfer in flight counts as already gone from its vault
     limits    a credit counts as fully used until it expires, whether or not it has arrived;
               the part that a flow's leg reserves counts until the leg is executed or returned
     free      = initial equity − max(requirement, worst requirement that active credits allow)
 
 The worst case ranges over all positions that the venues would accept within their limits. A venue
-applies its own flat ratio, and the certified model adds latency, concentration and scenarios. This
-is valid as long as a venue's ratio is at least the `initial_ppm` that governance set.
+applies its own flat ratio, and the committee's margin model adds latency, concentration and
+scenarios. This is valid as long as a venue's ratio is at least the `initial_ppm` that governance
+set.
 
 A venue with an active credit may hold any position within its limit, including one that no longer
 hedges another venue, so its limit counts without offsets. At a venue whose credit has expired,

@@ -3,8 +3,9 @@
     value − queued withdrawals − reserve ─▶ Credit(pool, limit) ──▶ Perps lets positions grow while
                                                                     a price gap costs no more
 
-Each venue has its own pool, so a wrong price at one venue costs the lenders of another nothing. A
-credit lasts an hour, is renewed at half time, and is replaced at once when the pool's value falls.
+Perps is the venue's contract. Each venue has its own pool, so a wrong price at one venue costs the
+lenders of another nothing. A credit lasts an hour, is renewed at half time, and is replaced at once
+when the pool's value falls.
 """
 
 from collections.abc import Mapping, Sequence
@@ -44,7 +45,7 @@ def serve_pools(
 
     Returns:
         The credits, the ledger including the loans, and each pool's resulting value by chain. The
-        values omit generation 1 venues and pools that depend on a stale price.
+        values omit venues with first-generation contracts and pools that depend on a stale price.
     """
     decisions, values = list[Decision](), dict[ChainId, int]()
     if context.network.generation != GENERATION_2:
@@ -83,7 +84,7 @@ def serve_pools(
 
 
 def zero_credits(context: Context) -> list[Decision]:
-    """Return credits of 0 for all pools: none can be valued while a chain is cursed."""
+    """Return credits of 0 for all pools: none can be valued after a chain broke finality."""
     if context.rule_set < 2 or context.network.generation != GENERATION_2:
         return []
     decisions = [

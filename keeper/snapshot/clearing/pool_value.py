@@ -3,8 +3,9 @@
     tokens + what traders owe − what they have won, realised or not ─▶ high
                                 − what traders owe and cannot pay    ─▶ low
 
-Settlement assets count at par, because transfers take them at par. `PoolHoldings` also records the
-exposure to each market, in case its price is stale.
+Settlement assets, in which profits and losses are paid, count at par (one dollar), because
+transfers take them at par. `PoolHoldings` also records the exposure to each market, in case its
+price is stale.
 """
 
 from collections import Counter

@@ -7,6 +7,9 @@
 `keeper.margin.breaker` evaluates these readings, and `breakers.py` sends the result to the chains.
 
 The cut is the agreed final block of each chain. A curse is the stop after a chain broke finality.
+
+Tables hold the contracts' events, and observations are the members' reports of blocks and prices. A
+leg is one balance, position or debt. The board is the list of tripped breakers.
 """
 
 from collections.abc import Iterable, Mapping, Sequence

@@ -3,11 +3,11 @@
 A decision is forged if it was signed with a stolen committee key and not agreed in consensus.
 
     forged   victim ─ 100 ─▶ thief ─ 60 ─▶ friend
-    ledger     +100           −40           −60      cleared like a result at a venue
+    ledger     +100           −40           −60      settled like a profit or loss at a venue
 
-The thief therefore gets no release, its exit is challenged, and the tokens go back. An honest
-account that was sent tokens returns them and is free again. Tokens that have left the vault are a
-bad debt, which insurance pays; the vault's hourly limit bounds it.
+The thief therefore cannot withdraw, with keepers (a release) or without (an exit), and the tokens
+go back. An honest account that was sent tokens returns them and is free again. Tokens that have
+left the vault are a bad debt, which insurance pays; the vault's hourly limit bounds it.
 """
 
 from collections import Counter

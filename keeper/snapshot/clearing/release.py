@@ -4,8 +4,8 @@ A decision is in flight from the consensus round that makes it until its contrac
 expires.
 
     WithdrawRequested(account, token, amount, to, nonce)
-        └─ the vault holds it after every decision in flight        local rule
-        └─ free collateral without it ≥ 0                           certified rule
+        └─ the vault holds it after every decision in flight        this vault alone
+        └─ free collateral without it ≥ 0                           over all chains
         └─ breakers allow
              └─▶ Release(account, token, amount, to, nonce, expiry) ─▶ Vault
 
@@ -86,11 +86,11 @@ class ReleaseRule(DecisionRule):
 
 
 def _open_requests(context: Context) -> dict[bytes, WithdrawRequest]:
-    """Return the requests by name, for tokens that the descriptor names.
+    """Return the requests by name, for tokens that network.json names.
 
     Members pay the gas of every release, and an unknown token could make that arbitrarily high.
     From rule set 2 on, requests of dust accounts and requests above the balance are ignored too.
-    The exit rule serves unknown tokens and dust.
+    An exit, the withdrawal without keepers, serves unknown tokens and dust.
     """
     funded = context.legs if context.rule_set >= 2 else None
     return {

@@ -10,9 +10,9 @@
 Insurance therefore pays only what an account lost over all venues together (write_off.py). The
 venue's liquidity pool is called its house in the contracts.
 
-Results are netted over a window of ticks. A transfer moves two ledger entries by opposite amounts
-(keeper/contracts/records/ledger.py) and is rounded against the payer. Tokens in flight count as
-spent, so none are promised twice.
+Profits and losses (results) are netted over a window of `netting_ticks` fixed time steps. A
+transfer moves two ledger entries by opposite amounts (keeper/contracts/records/ledger.py) and is
+rounded against the payer. Tokens in flight count as spent, so none are promised twice.
 """
 
 from collections.abc import Iterable, Iterator, Mapping

@@ -6,9 +6,10 @@ It is forged if it was signed with a stolen key and not agreed in consensus.
     a vault shows Queued(leaf) ─▶ was the leaf outstanding here? ─ yes ─▶ let it wait
                                         └─ no ─▶ Attestation(Stop(leaf)) ─▶ Vault.stop, put back
 
-A stolen group key can seal any leaf, but cannot add one to the agreed state. The rule's state is
-the leaves of releases and transfers that were outstanding and may still be queued, so any other
-queued leaf is forged. This rule runs last, so that it sees the other rules' decisions.
+A decision is outstanding from consensus until it is executed or expires. A stolen key can seal any
+leaf, but cannot add one to the agreed state. The rule's state is the leaves of releases and
+transfers that were outstanding and may still be queued, so any other queued leaf is forged. This
+rule runs last, so that it sees the other rules' decisions.
 """
 
 from collections.abc import Mapping

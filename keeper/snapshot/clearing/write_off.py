@@ -1,5 +1,8 @@
 """Value what a debtor may still pay with, so that only the rest of its debt is written off.
 
+The debtor is a margin account that cannot pay its trading loss. Insurance, the liquidity pool and
+other traders bear what is written off (transfer.py).
+
 Under rule set 1 any holding, position or incoming payment postpones the whole write-off. From rule
 set 2 on each postpones only its own value, so dust cannot keep a bad debt open.
 """

@@ -1,11 +1,16 @@
-"""The sealed-bid second-price auction, as pure functions of agreed payloads.
+"""The keepers' sealed-bid second-price auction for tasks, as pure functions of agreed data.
+
+A bidder gossips the hash of its bids (a commitment), and later the bids (the reveal's body).
+Members report what they received in signed observations; at most f of them are Byzantine. A
+cooldown follows a missed turn (missed_turns.py).
 
     f + 1 reports of a commitment ─▶ frozen        consensus, not a clock, excludes late bids
     f + 1 reports of its reveal   ─▶ its body must be attached to the proposal
     order: bidders without a cooldown first, then bid ↓, then keccak(task, bidder) ↑
     price: the second bid, at least the reserve
 
-A keeper that has won more than its share of the last awards yields to the next bidder within ε.
+A keeper that has won more than its share of the last awards yields to the next bidder whose bid is
+within `rival_ppm` of its own.
 """
 
 from collections import Counter

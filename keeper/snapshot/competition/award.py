@@ -1,7 +1,7 @@
 """Award liquidation tasks to keepers by auction, inside the agreed payload.
 
 A task is a position that must be reduced. An award gives the highest bidders exclusive time
-windows, in rank order, to execute it. A view is one round of consensus.
+windows, in rank order, to execute it; rank 0 is the winner. At most f members are Byzantine.
 
     view v     unhealthy in the snapshot ─▶ task, round v opened         bidders commit
     view v+1   commitments with f + 1 reports ─▶ frozen                  bidders reveal
@@ -11,9 +11,11 @@ windows, in rank order, to execute it. A view is one round of consensus.
           ─▶ healthy again ─▶ Attestation(Healed) ─▶ voided              no penalty
           ─▶ its last block is past ─▶ if never healthy, Penalty         then a new task
 
-A bid vector may include accounts that are only near liquidation. If one becomes liquidatable before
-the reveal, it is awarded without a round of its own. Windows use the target chain's clock.
-Cross-chain orders are auctioned in the same rounds (orders.py). See docs/explanation/auctions.md.
+`Healed` is the signed statement (attestation) that the account has recovered. A bid vector, all
+bids of one keeper in a round, may include accounts that are only near liquidation. If one becomes
+liquidatable before the reveal, it is awarded without a round of its own. Windows use the target
+chain's clock. Cross-chain orders are auctioned in the same rounds (orders.py). See
+docs/explanation/auctions.md.
 """
 
 from collections.abc import Sequence

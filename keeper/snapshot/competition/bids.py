@@ -1,5 +1,8 @@
 """Sealed bids: one commitment per bidder and round over its whole vector of bids.
 
+Keepers bid for tasks. A bid's subject is the id of the position to liquidate or of the order to
+fill. `config` is the hash that identifies the committee.
+
     body       = abi.encode(view, bidder, [(subject, price)…], salt)      revealed later
     commitment = keccak(body)                                             gossiped now, signed
     Commitment(uint32 epoch,bytes32 config,uint64 view,address bidder,bytes32 hash)     EIP-712

@@ -1,4 +1,8 @@
-"""Report a keeper's auction cooldown to its operator."""
+"""Report a keeper's auction cooldown to its operator.
+
+A keeper that missed its turn to execute an award or reveal a bid ranks last for a time
+(missed_turns.py).
+"""
 
 from dataclasses import dataclass
 from datetime import UTC, datetime

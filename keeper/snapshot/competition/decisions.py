@@ -3,6 +3,9 @@
 Award        Awards.execute on the target chain, Bonds.lock on the hub
 Attestation  Awards.void: keccak(abi.encode(keccak("Healed(bytes32 task)"), task))
 Penalty      Bonds.penalise on the hub
+
+The right column names the contract functions that accept each leaf. The attestation is a signed
+statement that the account is healthy again, which cancels its award.
 """
 
 from keeper.common.hashing import abi_hash, type_hash

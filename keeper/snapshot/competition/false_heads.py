@@ -11,9 +11,9 @@ The contract checks the chain's block history, and the whole penalty goes to ins
 that trusted a faulty RPC endpoint is slashed too.
 
 When a chain reverts final blocks, honest members have signed false heads. From rule set 2 on, no
-head is charged up to `FORK_BLOCKS` past a cut at which the chain was cursed or at which more than
-f members were accused of one head. A member that is charged is not charged again for blocks up to
-the cut of that view.
+head is charged up to `FORK_BLOCKS` past a cut at which a circuit breaker had stopped the chain for
+that reason (a curse) or at which more than f members were accused of one head. A member that is
+charged is not charged again for blocks up to the cut of that view.
 """
 
 from collections import Counter

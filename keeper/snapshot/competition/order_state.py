@@ -1,5 +1,8 @@
 """The agreed state of order auctions (rule set 2).
 
+Keepers compete to fill a user's cross-chain order by bidding a rebate, which they pay to the user.
+A rank is a bidder's place in the award, and a lock is the part of its bond that is at stake.
+
     OrderTask ─▶ OrderAward ─▶ Rebate ─▶ OrderResult
     open for bids    one rank's turn    owed to the user    kept for `keeper auction list`
 

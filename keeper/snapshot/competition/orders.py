@@ -1,5 +1,8 @@
 """Auction cross-chain orders in the rounds of the liquidation auction (rule set 2).
 
+Keepers bid a rebate that they will pay to the order's user. The best bidders (ranks) get turns to
+fill it. Each names a payee, the address that receives the order's input.
+
     view v     the order is final ─▶ task           bidders commit to a rebate
     view v+2   the reveals are agreed ─▶ award      the winner fills the order
 
@@ -7,7 +10,7 @@
           ─▶ a final fill pays another address  ─▶ the award ends; no rebate and no penalty
           ─▶ a final block after the window has no fill ─▶ Penalty; the next rank gets a window
 
-No contract knows of an award, so the settler stays open to everybody.
+No contract knows of an award, so the order contract (ERC-7683's settler) accepts anyone's fill.
 See docs/explanation/auctions.md.
 """
 

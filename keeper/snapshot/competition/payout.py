@@ -3,14 +3,14 @@
 A view is one round of consensus. Rank 0 is an auction's winner, and a no-show is a win that it did
 not execute.
 
-    committee account   ─▶ members by the views whose payload carries their observation
+    committee account   ─▶ members by the views that include their report of the chains
     consistency account ─▶ keepers by executions as rank 0 against no-shows, over all time
     protocol account    ─▶ winners, for the gas of their executions and half of what they saved
                         ─▶ members, a fixed amount for every decision that they relayed
 
-Payouts happen every `reward_ticks`, as `Transfer` decisions from the pool's own vault balances, in
-settlement assets only. Amounts left over by rounding or the minimum stay in the pool. A gas refund
-is a debt of the protocol account, so an unpaid part carries over to the next payout.
+Payouts happen every `reward_ticks` time steps, as `Transfer` decisions from the pool's own vault
+balances, in settlement assets only. Amounts left over by rounding or the minimum stay in the pool.
+A gas refund is a debt of the protocol account, so an unpaid part carries over to the next payout.
 """
 
 from collections.abc import Mapping
@@ -144,7 +144,7 @@ class PayoutRule(DecisionRule):
 def _add_executions(
     context: Context, known: Mapping[bytes, TrackRecord], *, folds: bool
 ) -> dict[bytes, TrackRecord]:
-    """Add the executions and no-shows of the chains whose `folds` setting equals `folds`."""
+    """Add executions and no-shows: of chains that drop old events if `folds`, else of the rest."""
     rules, after = context.parameters.competition, dict(known)
     for spec, records in context.chains_at_cut():
         if spec.folds != folds:

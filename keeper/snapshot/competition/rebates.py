@@ -1,5 +1,7 @@
 """Pay the rebates of delivered orders from the keeper's margin account to the user's.
 
+A rebate is what a keeper bid for the right to fill a user's cross-chain order (orders.py).
+
     owed ─▶ Transfer ─ carried out ─▶ paid
        ▲        └─ expired ─┐
        └────────────────────┘        no funds for `GRACE_S` ─▶ Penalty; the user gets half
@@ -59,7 +61,7 @@ class RebatePayer:
         return active_limits(self.context, self.context.outstanding)
 
     def _sources(self, account: bytes) -> list[VaultBalance]:
-        """Return an account's balances in settlement assets, on chains that are not cursed."""
+        """Return an account's balances in settlement assets, on chains with intact finality."""
         settlement = len(self.context.parameters.clearing.settlement_assets)
         return [
             one

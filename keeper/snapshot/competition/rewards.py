@@ -1,10 +1,13 @@
 """Split a task's price among the reward pools, and each pool among the keepers.
 
+The price is what the auction's winner pays. The numbers below are percentages.
+
     price ─▶ insurance 60 │ committee 15 │ consistency 15 │ protocol 10        the venue splits it
     committee pool   ─▶ members by the views they took part in                  bitmaps
     consistency pool ─▶ keepers by executions that their awards promised        success
 
-Participation counts the signers of certificates, or the members whose observations a payload
+Participation counts the signers of consensus certificates, or the members whose reports of the
+chains a proposal
 carries: both are bit sets over member indices. All shares are integers that sum to the whole.
 Source: docs/explanation/auctions.md.
 """

@@ -3,10 +3,11 @@
     healthy, health < standing_health ─▶ assume equity equals the requirement
                                          └─▶ smallest size that reaches the target ─▶ Task, bid now
 
-Bids name subjects, so a bid on such a task also applies to the real one, which is then awarded in
-the view in which the account becomes liquidatable. The hypothetical task is the smallest possible
-at current prices, so the real bonus covers the bid. If the real task is so much larger that its
-reserve exceeds the bid, the bid loses and an ordinary round follows.
+A bid names a position (its subject) and not a task, so a bid on such a task also applies to the
+real one, which is then awarded in the view in which the account becomes liquidatable. The
+hypothetical task is the smallest possible at current prices, so the real bonus covers the bid. If
+the real task is so much larger that its reserve price exceeds the bid, the bid loses and an
+ordinary round follows.
 """
 
 from collections.abc import Iterator, Mapping

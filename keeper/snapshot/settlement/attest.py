@@ -1,5 +1,8 @@
 """Attest to an order's origin chain whether the order was filled on its destination.
 
+An attestation is a sealed statement of a fact that a contract on another chain cannot observe. A
+settler is the contract that opens and fills cross-chain orders (ERC-7683), here `Intents`.
+
     Open on the origin, not Closed
         ├─ Filled(id, data hash) on the destination                  ─▶ Filled   ─▶ claim
         └─ its clock at the cut is past the deadline, no such fill   ─▶ Unfilled ─▶ refund
@@ -9,10 +12,10 @@ order names. A different recipient, token, chain, amount or deadline therefore d
 attestations rest on final blocks, and a settler rejects fills after the deadline, so they are
 mutually exclusive and this rule needs no state.
 
-Orders with a chain, settler or input token that the descriptor does not list are left to the
+Orders with a chain, settler or input token that network.json does not list are left to the
 settler's own fallback. Members pay the gas of every attestation, and an unknown token could make
 that arbitrarily high. Nothing is attested from a chain that broke finality until governance lifts
-its curse. See docs/explanation/flows.md.
+the stop (its curse). See docs/explanation/flows.md.
 """
 
 from collections.abc import Iterator

@@ -1,5 +1,8 @@
 """Select the UTXOs (coins) for each payment on a Bitcoin-family ledger, in the agreed state.
 
+A ledger is a chain without contracts. A Release pays a withdrawal, and a Transfer settles a profit
+or loss between two accounts.
+
     Release, Transfer on such a ledger ─▶ coins of the payer ─▶ Payment ─▶ members sign it
     coins under an old key, long unmoved, or too many ──────▶ Payment to their own account
     its coins are spent at the cut ─▶ removed            not mined for long ─▶ higher fee

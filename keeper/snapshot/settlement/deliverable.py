@@ -1,7 +1,8 @@
 """The open orders that a keeper of this network can fill, and the calls that fill one.
 
-These are orders between the network's own settlers, for tokens that its descriptor names, into an
-address or one of its vaults. Any other order could make the filler call unknown code.
+These are cross-chain orders between the network's own settlers (ERC-7683 contracts), for tokens
+that network.json names, into an address or one of its vaults. Any other order could make the filler
+call unknown code.
 """
 
 from collections.abc import Collection, Iterator
@@ -18,7 +19,7 @@ from keeper.contracts.records.vault import vaults
 from keeper.settings.network import ChainSpec, NetworkSpec, Token
 
 MAX_AMOUNT = (1 << 127) - 1
-"""The largest amount that a policy's view can hold."""
+"""The largest amount that fits in the data that a policy receives."""
 _delivery = lru_cache(maxsize=ORDER_CACHE_SIZE)(decode_delivery)
 
 

@@ -1,5 +1,8 @@
 """Decide atomic flows: each flow id gets one permanent outcome for all chains.
 
+A payer first pledges its leg by placing a deposit, and then locks the amount in the chain's Escrow
+contract.
+
 A flow is a set of payments or trades (its legs) on several chains that all happen or all fail. The
 cut is the agreed final block of each chain.
 
@@ -20,9 +23,9 @@ outcome is sealed again until each chain has taken it, even by a later committee
 was unreachable for a day gets the same outcome.
 
 A flow that reduces positions must also fit within governance's limit (reductions.py). No flow
-commits while one of its chains is cursed for broken finality. If that lasts past the lock deadline,
-the flow aborts, which is safe regardless of that chain's later state. Sources: Herlihy, Liskov,
-Shrira (1905.09743), docs/explanation/flows.md.
+commits while one of its chains is stopped for broken finality (cursed). If that lasts past the lock
+deadline, the flow aborts, which is safe regardless of that chain's later state. Sources: Herlihy,
+Liskov, Shrira (1905.09743), docs/explanation/flows.md.
 """
 
 from collections.abc import Iterable

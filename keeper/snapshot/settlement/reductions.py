@@ -6,8 +6,8 @@
 
 An owner can trade at a venue at any time. Flows let many owners trade at once, and the venue fills
 any amount at the oracle price, so flows have the same limit as liquidations
-(`liquidation.window_value`). The venue reserves the credit for an opening when its leg is locked.
-An account that has become liquidatable since then opens nothing.
+(`liquidation.window_value`). The venue reserves the credit for a new position when the leg that
+opens it is locked in escrow. An account that has become liquidatable since then opens nothing.
 """
 
 from collections.abc import Iterable, Mapping, Sequence

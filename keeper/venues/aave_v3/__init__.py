@@ -1,1 +1,1 @@
-"""Aave v3 and its forks: contract calls, the position book, and the venue."""
+"""Liquidate on Aave v3 and its forks: contract calls, tracking of borrowers, and the adapter."""

@@ -1,6 +1,6 @@
 """Contract calls of unmodified Aave v3 and its forks, and the decoding of their results.
 
-Each `*_read` function builds a call, and the matching `*_of` function decodes its output. The
+Each `*_read` function builds a call, and the matching `decode_*` function decodes its output. The
 limits of a liquidation are in `rules.py`.
 """
 
@@ -354,7 +354,7 @@ def account_reads(market: AaveDeployment, user: bytes) -> tuple[Read, ...]:
 
 
 def decode_legs(market: AaveDeployment, outputs: Sequence[bytes]) -> list[Leg]:
-    """Return a user's legs from the answers to `account_reads`."""
+    """Return a user's collateral and debts (legs) from the answers to `account_reads`."""
     legs = []
     for reserve, data in zip(market.reserves, outputs, strict=True):
         held, stable, variable, _, _, _, _, _, is_collateral = decode_output(

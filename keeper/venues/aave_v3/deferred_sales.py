@@ -1,7 +1,8 @@
-"""Sales that wait for a route, or for a reserve whose cash is lent out.
+"""Sales of seized collateral that wait for a swap route, or for a reserve whose cash is lent out.
 
 If all of a borrower's collateral is lent out, the keeper can repay from its own funds and take
-aTokens. Once the pool has the cash again, `Close.redeem` withdraws and sells it in one call.
+aTokens. Once the pool has the cash again, `redeem` of the keeper's helper contract (Close.vy)
+withdraws and sells it in one call.
 """
 
 from collections.abc import Mapping
@@ -84,7 +85,7 @@ class DeferredSales:
         """Return the Uniswap path of a sale.
 
         Raises:
-            ValueError: none is known yet; the next view searches for one.
+            ValueError: none is known yet; the next `prepare` searches for one.
         """
         assert self._sales is not None, "a sale needs routes"
         path = self._sales.path(pair)

@@ -1,7 +1,9 @@
 """Read an Aave v3 pool: prices and interest indexes, terms, and borrowers' scaled balances.
 
-A slot of the position book is `eMode << 8 | reserve id << 1 | is debt`, and its amount is a scaled
-balance. Collateral that the user has not enabled is left out, and so is a user without debt.
+Terms are liquidation thresholds and bonuses. The position book is the in-memory table of all
+borrowers. Its slot (column) for a balance is `eMode << 8 | reserve id << 1 | is debt`, and its
+amount is a scaled balance. Collateral that the user has not enabled is left out, and so is a user
+without debt.
 """
 
 import math

@@ -15,7 +15,7 @@ UNLIMITED = 2**120
 MARGIN_PPM = 2_000
 """Added when a whole debt is repaid, for the interest until the call is mined."""
 TWO_STEP_GAS = 410_000
-"""The gas of a liquidation and a separate sale under Osaka, used until receipts measure it."""
+"""The gas of a liquidation and a separate sale (Osaka fork), used until receipts measure it."""
 
 
 @dataclass(frozen=True, slots=True)
