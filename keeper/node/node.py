@@ -2,6 +2,9 @@
 
 start ─▶ chains respond, indexes start ─▶ p2p ─▶ EpochManager: the first key, then each epoch
                                                  member: MemberWork     otherwise: FollowerWork
+
+The home is the keeper's data directory. A watcher keeps the index of one chain's contract events. A
+keeper outside the committee is a follower.
 """
 
 from collections.abc import Callable, Iterable
@@ -69,10 +72,10 @@ class Node(BaseNode):
 
         Args:
             config: this node's settings.
-            network: the descriptor.
+            network: the contents of network.json.
             keys: this keeper's decrypted keys.
             work: the key derivation cost for new key files.
-            record: opens an epoch's flight record, or None.
+            record: opens the file that records an epoch's consensus inputs, or None.
 
         Raises:
             LocalError: a setting, the store or an address cannot be used.

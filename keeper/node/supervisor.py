@@ -1,4 +1,4 @@
-"""Lock a keeper's home while it runs, and restart the node after a storage outage.
+"""Lock a running keeper's home (its data directory), and restart the node after a storage outage.
 
     lock the home ─▶ Node ─▶ run ─▶ disk full, or another program writes to the database
                        ▲                     └─▶ wait; /readyz and a notification give the cause ─┐

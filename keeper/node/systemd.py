@@ -1,6 +1,7 @@
 """Generate the systemd unit that starts, restarts and confines a keeper.
 
-The unit can read the system and write only the home. A test checks it with `systemd-analyze`.
+The unit can read the system and write only the home, the keeper's data directory. A test checks it
+with `systemd-analyze`.
 """
 
 import sys

@@ -25,7 +25,7 @@ class NodeContext(Protocol):
 
     @property
     def network(self) -> NetworkSpec:
-        """The network descriptor."""
+        """The contents of network.json."""
 
     @property
     def parameters(self) -> Parameters:
@@ -57,7 +57,7 @@ class NodeContext(Protocol):
 
     @property
     def recorder(self) -> CompetitionRecorder:
-        """The writer of the auction record."""
+        """The writer of the log of decisions, bids and receipts."""
 
     @property
     def random_bytes(self) -> Callable[[int], bytes]:

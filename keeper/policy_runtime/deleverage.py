@@ -7,6 +7,8 @@ The venue identifies the owner by the sender, so no other account can be reduced
 validated here: it must reduce an existing position of an own account by at most its size.
 
 A cut is the final block of each chain that a snapshot is based on. An act is a policy's decision.
+
+A leg here is one position of an account.
 """
 
 from collections.abc import Callable, Mapping
@@ -73,7 +75,7 @@ class DeleverageRunner(PolicyLoop):
 
     Args:
         network: the descriptor.
-        owner: the urgent sender's address, which owns the accounts.
+        owner: the keeper's address for urgent transactions, which owns the accounts.
         policy: chooses the reductions.
         executor: sends the transactions.
         chains: queried for their heads.

@@ -92,7 +92,7 @@ class Hedger(PolicyLoop):
 
     Args:
         network: the descriptor.
-        owner: the urgent sender's address, which owns the margin accounts.
+        owner: the keeper's address for urgent transactions, which owns the margin accounts.
         wallet: the address that holds the keeper's tokens on every chain.
         policy: chooses the trades.
         executor: sends the transactions.
@@ -444,7 +444,7 @@ def hedger_of(
 ) -> Hedger | None:
     """Return the hedger, or None if no hedging policy is configured.
 
-    First-generation venues accept no orders, so nothing is traded there.
+    Venues of the first contract generation accept no orders, so nothing is traded there.
 
     Raises:
         LookupError: the policy does not exist.

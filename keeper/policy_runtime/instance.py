@@ -4,6 +4,9 @@ view ─▶ PolicyHost ─▶ Outcome ─▶ caller
           ▲   │          ├─▶ state, on disk      restored after a restart
           │   └──────────┴─▶ Viewed, Decided     read by backtest, replay and explain
    [policy.KIND] of keeper.toml, reloaded
+
+A view here is the market data that the policy decides on. The record is the node's log of these
+views (`Viewed`) and of the decisions (`Decided`).
 """
 
 from collections.abc import Callable
@@ -29,7 +32,7 @@ class PolicyInstance:
         kind: the section of `keeper.toml` with its settings.
         venue: its venue; empty for the network's own tasks.
         policy: the policy to run.
-        home: the node's home.
+        home: the node's data directory.
         store: stores its state.
         record: receives entries for the node's record.
         metrics: counts its faults.

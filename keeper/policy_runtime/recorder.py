@@ -61,7 +61,7 @@ class CompetitionRecorder:
 
     Args:
         folder: of the records.
-        head: facts for every record's head.
+        head: facts for the header of every record file.
         archive: where sealed views are read.
         chains: asked for receipts.
         metrics: counts what could not be written.

@@ -5,6 +5,9 @@
 
 The flows only give the proportions in which a place's funds are split. If a place holds more than
 its outgoing edges can take, the surplus has no value to the optimiser and its flows are arbitrary.
+
+A place is an asset on a chain, and an edge is one direction of a swap pool or of a bridge (a lane).
+A flow here is the amount on an edge. A verifier is the party that could compromise a bridge.
 """
 
 from collections.abc import Mapping, Sequence

@@ -8,6 +8,10 @@ that of ν, and g = −ln γ the fee. The pool does not trade while |D| ≤ g, a
 sign(D)·max(|D|−g, 0) gives the direction and size of the trade. `Curves` use one square root
 instead (x = √(kν₂/ν₁), clipped). A tick range is a constant product over virtual reserves, clipped
 to where the range runs out.
+
+A bank holds all pools of one kind as arrays. R are a pool's reserves, Δ what it is tendered, Λ what
+it pays out, and γ is one minus its fee (pools.py). A lane is one direction of a bridge, and `loads`
+are the prices of the limits that lanes share.
 """
 
 import math

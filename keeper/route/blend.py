@@ -6,6 +6,9 @@
 A pool's feasible set is convex, so every combination of its trades is feasible. The solutions have
 small errors in different pools. The combination takes the best part of each, and its error is of
 second order.
+
+The routers are the two solvers of the routing problem (cfmm.py and conic.py). A best response is a
+pool's most profitable trade at given prices. A lane is one direction of a bridge.
 """
 
 from collections.abc import Sequence

@@ -7,6 +7,9 @@ By weak duality, g(ν, θ) is an upper bound for any prices, so the peer need no
 the proposer. Wrong prices only loosen the bound, and a bound below g is rejected. Prices are
 integers in units of 2**-96. The error of evaluating g in floats is below `ROUNDING`, relative to
 its terms.
+
+A plan is a route for funds over pools and bridges. c is the given worth of each token, ν its dual
+price, and θ the dual price of each limit on bridges. g is the dual function (cfmm.py).
 """
 
 from collections.abc import Sequence

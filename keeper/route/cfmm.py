@@ -5,6 +5,10 @@
 
 L-BFGS-B minimises g. The gradient is h + Ψ(ν), the leftover tokens, so the trades balance at the
 optimal prices. Linear lanes and constant sums make g non-smooth and need `keeper.route.conic`.
+Ψ is the net trade with all pools, c the worth of each token, and h the holdings. ν are the token
+prices, and θ (`loads`) the prices of the limits. A lane is one direction of a bridge, and a bank
+holds all pools of one kind as arrays. CFMM means constant function market maker.
+
 Source: arXiv 2302.04938, sections 3 and 4. The memory and the stopping rule are scipy's.
 """
 

@@ -8,6 +8,9 @@
 
 Shares of the reserve keep the numbers near one; the unscaled model fails. The multipliers give the
 same bound as the dual router's, so one checker serves both.
+Clarabel is an interior point solver. A lane is one direction of a bridge, and a bank holds all
+pools of one kind as arrays. pools.py and cfmm.py define the symbols.
+
 Source: Diamandis, Angeris, Edelman, "Convex Network Flows", arXiv 2404.00765, section 4.
 """
 

@@ -7,6 +7,9 @@
                 "p95_ms", "capacity", "security", "verifier", "queue"?, "curvature"?, "cursed"?}]}
 
 Addresses and verifiers are 0x text, assets are symbols, `security` is a class's name.
+
+A lane is one bridge for one asset in one direction, and its verifier is the party that could
+compromise it. A "cursed" lane is halted. "ticks" and "words" describe a Uniswap v3 pool.
 """
 
 from pathlib import Path

@@ -4,7 +4,7 @@ A lane is one bridge for one asset in one direction. A "way" is a pool or a lane
 
     (1, USDC) ──pool──▶ (1, WETH)
         │ lane                 │ lane          a lane has a fee, latency quantiles, queue, cap,
-        ▼                      ▼               curse flag, security class and verifier
+        ▼                      ▼               halt flag, security class and verifier
     (10, USDC) ─pool──▶ (10, WETH)
 
 All amounts are integers in 10**-decimals of their asset. An edge's output is rounded down as in its

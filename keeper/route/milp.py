@@ -10,6 +10,11 @@ x is a path's amount after fixed fees. The per-need, per-surplus and k-lane rows
 exclude only fractional solutions, on which the search spends most of its time. The programme is a
 relaxation of the task, so its bound holds for every plan. Costs are scaled up because HiGHS uses
 absolute tolerances, and reports wrong optima if costs are a millionth of the amounts.
+
+A rebalancing (the task here) moves one asset from chains with a surplus to chains with a need. A
+lane is one bridge for one asset in one direction, and its verifier is the party that could
+compromise it. u is 1 if a lane is used. t and z express the CVaR, the mean loss in the worst
+scenarios (rebalance.py).
 """
 
 from collections.abc import Sequence

@@ -2,6 +2,10 @@
 
 MILP amounts ─▶ add fixed fees ─▶ cap by capacity, surplus, limits ─▶ top up ─▶ MoveStore
                           if a need is unmet or CVaR is too high: a tighter task ◀─┘
+
+A rebalancing (the task here) moves one asset from chains with a surplus to chains with a need. A
+lane is one bridge for one asset in one direction, and its verifier is the party that could
+compromise it. CVaR is the mean loss in the worst bridge failures.
 """
 
 from collections.abc import Sequence

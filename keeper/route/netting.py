@@ -1,5 +1,7 @@
 """Net opposing intents against each other, so that only the remainder must be bridged.
 
+An intent here is a wanted transfer of one asset between two chains.
+
     intents (from, to, amount) ──▶ largest circulation ──▶ netted part of each + remainder
 
     1→2: 10, 2→3: 8, 3→1: 9        8 round the cycle       1→2: 2, 3→1: 1

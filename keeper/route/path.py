@@ -5,6 +5,8 @@
 
 The optimiser considers all flows at once. If the amount is small compared with the arbitrage
 between pools, its flow consists mostly of cycles, and removing them may leave no route at all.
+
+A place is an asset on a chain. A hop is one swap or one bridge transfer (a lane).
 """
 
 from dataclasses import dataclass

@@ -5,8 +5,11 @@
     Product        x₁x₂ ≥ R₁R₂                                     Uniswap v2
     Weighted       Π xᵢ^wᵢ ≥ Π Rᵢ^wᵢ                               Balancer, two or more tokens
     Concentrated   (x₁ + α)(x₂ + β) ≥ k in each tick range         Uniswap v3
-    Total          Σ xᵢ ≥ Σ Rᵢ, x ≥ 0                              constant sum
+    Sum            Σ xᵢ ≥ Σ Rᵢ, x ≥ 0                              constant sum
     Bridge         0 ≤ Δ ≤ C,  Λ ≤ g·Δ − Δ²/(2κ)                   a lane; κ may be infinite
+
+R are the reserves before the trade, and γ is one minus the fee. A lane is one direction of a
+bridge, with capacity C, gain g and curvature κ.
 
 Tokens are positions in a problem's token list. Numbers are floats here and nowhere outside the
 optimiser: results are converted back to integers (`keeper.route.quote`).

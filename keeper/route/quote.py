@@ -7,6 +7,9 @@
 The flows only give the proportions in which each place's funds are split. Amounts come from exact
 integer arithmetic, so rounding, fixed fees and float noise can lower the quoted output but never
 overstate it. A verifier's limit applies to all its lanes, across bridges.
+
+A place is an asset on a chain. A lane is one bridge for one asset in one direction, and its
+verifier is the party that could compromise it. A cursed lane is halted. A way is a pool or a lane.
 """
 
 from dataclasses import dataclass

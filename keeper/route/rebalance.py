@@ -11,6 +11,11 @@
 A mixed-integer programme (`keeper.route.milp`: HiGHS, one thread, a bounded number of nodes
 and no clock), then integer amounts within every limit (`keeper.route.moves`). If fixed fees and
 rounding leave a need unmet, the programme is solved again with that need increased.
+A lane is one bridge for one asset in one direction, and its verifier is the party that could
+compromise it. A cursed lane is halted. x is the amount on a path, and u is 1 if a lane is used.
+CVaR is the mean loss in the worst 1 − α of the failure scenarios s, which have the probabilities
+pₛ.
+
 Source: Rockafellar and Uryasev, "Optimization of Conditional Value-at-Risk", 2000, for the CVaR.
 """
 

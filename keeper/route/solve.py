@@ -5,6 +5,9 @@
                            still above 1e-7 ? the best combination of all trades found
 
 Every solution includes prices whose dual value bounds all other solutions (`keeper.route.bound`).
+
+The routers are two solvers for routing funds over pools and lanes (bridge directions): cfmm.py and
+conic.py. The gap is the relative distance between a solution and its upper bound.
 """
 
 from keeper.route.best_response import Floats

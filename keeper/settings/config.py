@@ -2,12 +2,12 @@
 
     HOME/keeper.toml    the settings        HOME/network.json     chains and contracts of a network
     HOME/keys/          encrypted keys      HOME/keeper.db        votes, signed digests,
-    transactions
+                                                                  transactions
                                             HOME/guard.db         guarded accounts
 
 A policy is a plug-in that makes one kind of decision, such as liquidation or hedging. For each
-kind,
-`[policies]` selects the plug-in, `[policy.KIND]` holds its settings, and `[modes]` limits its mode.
+kind, `[policies]` selects the plug-in, `[policy.KIND]` holds its settings, and `[modes]` limits its
+mode.
 
 No other module reads the environment. A relative path is relative to the home directory. Values
 that all keepers must share (committee, parameters) come from the network, never from this file.

@@ -1,6 +1,6 @@
 """Create and load a node's two private keys, which are encrypted with its password.
 
-keys/operator.key   secp256k1: signs votes, observations, bids and transactions; its address
+keys/operator.key   secp256k1: signs votes, chain reports, bids and transactions; its address
                     identifies the keeper on every chain
 keys/identity.key   Ed25519 seed: the libp2p identity
 keys/share-E.key    the FROST share of epoch E, written by key generation (p2p.frost.keyfile)

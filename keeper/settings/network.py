@@ -1,6 +1,6 @@
 """The network descriptor, which lists the chains and contracts of one Flowkeeper network.
 
-Every keeper of a network holds the same descriptor. Its digest is part of the committee's config,
+Every keeper of a network holds the same descriptor. Its digest is part of the committee's hash,
 so keepers with different descriptors cannot exchange votes. `keeper init` copies it from a file
 that the deployer of the contracts publishes.
 
@@ -132,7 +132,7 @@ class NetworkSpec:
     Args:
         id: 32-byte network id, inside every signature and leaf.
         genesis_time_ms: unix milliseconds of tick 0.
-        tick_ms: length of a tick.
+        tick_ms: length of a tick, the fixed time step of consensus.
         hub: chain that holds the bonds.
         chains: all chains, sorted by id.
         parameters: the encoded governance parameters (keeper.settings.parameters).

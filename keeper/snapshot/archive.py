@@ -8,6 +8,8 @@ views, so that decisions can be relayed late and proofs can be built.
 The states after non-final blocks are kept until the block is final or can no longer become final. A
 vote is synced to the same file after its block's state was written. After any outage of a quorum,
 the voters therefore still have the state that the next block needs.
+
+A block here is a consensus block, and its state (`book`) is what the next snapshot builds on.
 """
 
 import sqlite3
@@ -37,7 +39,7 @@ _KEPT = (
 )
 
 HISTORY = 20_000
-"""Views kept: nearly three hours of half-second ticks, far beyond any decision's expiry."""
+"""Views kept: nearly three hours at two views a second, far beyond any decision's expiry."""
 
 
 @dataclass(frozen=True, slots=True)

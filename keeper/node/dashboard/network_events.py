@@ -2,6 +2,9 @@
 
 archive ─ decisions since the last poll ─▶ Award, Penalty ──┐
 recorder ─ receipts ─▶ liquidations, other transactions ────┴─▶ EventLog
+
+The archive stores the finalized views. The recorder logs this keeper's bids and transactions, and
+`Received` is its entry for a receipt. An award's target is the position to liquidate.
 """
 
 import time

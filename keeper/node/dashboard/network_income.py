@@ -1,4 +1,7 @@
-"""Book a network keeper's payouts from the pools, and the cost of its RPC calls."""
+"""Book a network keeper's payouts from the pools, and the cost of its RPC calls.
+
+The pools are the system accounts that pay members' rewards, award rewards and gas refunds.
+"""
 
 from collections.abc import Callable
 

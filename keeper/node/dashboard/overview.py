@@ -6,6 +6,8 @@
     rows, on request: GET /positions, /history
 
 A standalone keeper supplies fewer sources, so its dashboard has fewer sections.
+
+A section is one panel of the page, and the verdict is the keeper's overall status.
 """
 
 import json

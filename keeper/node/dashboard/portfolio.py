@@ -1,4 +1,8 @@
-"""The dashboard's portfolio: all guarded accounts in one table, their net delta, and the pairs."""
+"""The dashboard's portfolio: all guarded accounts in one table, their net delta, and the pairs.
+
+The net delta is the sum of all long and short positions in each underlying asset. A pair is a long
+and a short that hedge each other; it has an open delta when their sizes no longer match.
+"""
 
 from typing import Any
 
@@ -15,7 +19,7 @@ MAX_ROWS = 50
 
 
 def portfolio_part(guard: Guard) -> dict[str, Any]:
-    """Return the part from the guard's last readings. An account without one is unknown."""
+    """Return the section from the guard's last readings. An account without one is unknown."""
     statuses = sorted(
         guard.statuses(), key=lambda one: one.planned.state.health_ppm if one.planned else 0
     )

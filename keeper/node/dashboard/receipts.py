@@ -2,6 +2,8 @@
 
 venue runner ─▶ record ─▶ Received ─┬▶ earnings, net of gas
                                     └▶ one event per liquidation, at its last receipt
+
+The record is the keeper's log of decisions and transactions. `Received` is its entry for a receipt.
 """
 
 import time

@@ -1,4 +1,7 @@
-"""The dashboard of a standalone keeper: its chains, venues and earnings."""
+"""The dashboard of a standalone keeper: its chains, venues and earnings.
+
+In a status, `trouble` is the current error, and `acts` counts the liquidation attempts by outcome.
+"""
 
 import math
 import time
@@ -29,7 +32,7 @@ class StandaloneDashboard:
     """The dashboard's data source for a standalone keeper.
 
     Args:
-        config: provides the home and the mode.
+        config: provides the data directory and the mode.
         address: the operator's address.
         chains: the chains that the keeper follows.
         status: returns a chain follower's status: `head`, `final`, `trouble`.

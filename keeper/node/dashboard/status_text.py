@@ -1,4 +1,8 @@
-"""Format the JSON of `/status` for `keeper status`: one sentence per venue, position and chain."""
+"""Format the JSON of `/status` for `keeper status`: one sentence per venue, position and chain.
+
+Among its keys, "desks" are the liquidators, and "lanes" the sending accounts. Within "routing", a
+lane is one direction of a bridge, and a shipment is one transfer of the keeper's own funds.
+"""
 
 from collections.abc import Iterator, Mapping
 from typing import Any

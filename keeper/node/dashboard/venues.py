@@ -1,4 +1,9 @@
-"""The liquidator's state on each venue, as text for `keeper status` and the dashboard."""
+"""The liquidator's state on each venue, as text for `keeper status` and the dashboard.
+
+In a venue's status, "people" counts the borrowers, "acts" counts the liquidation attempts by
+outcome, and "trouble" is the current error. Bids are for the right to liquidate right after an
+oracle's price update.
+"""
 
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Any

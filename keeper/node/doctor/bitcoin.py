@@ -1,4 +1,7 @@
-"""Check that each Bitcoin daemon answers, serves the right chain, is synced and is not pruned."""
+"""Check that each Bitcoin daemon answers, serves the right chain, is synced and is not pruned.
+
+This is a check of `keeper doctor`. The pin is the hash that network.json gives for the start block.
+"""
 
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Any

@@ -1,8 +1,11 @@
-"""Check each chain's endpoints, contracts, bond and gas.
+"""`keeper doctor`: check each chain's endpoints, contracts, bond and gas.
 
 every endpoint ─▶ Sample ─┬▶ reachable, right chain, fast?       graded individually
                           └▶ same hash at a common height, lag?  graded together
 fastest endpoint ─▶ code, bond, balances, nonces, breaker
+
+The breaker is the circuit breaker contract. Amsterdam and Gloas are the execution and consensus
+parts of one Ethereum fork.
 """
 
 import math
@@ -45,7 +48,7 @@ from keeper.transactions.ledger import stored_gas_estimates
 from keeper.transactions.request import SenderRole
 
 SLOW_S = 1.0
-"""Two ticks: an endpoint this slow makes every observation late."""
+"""Two consensus time steps: with an endpoint this slow, a member reports every block late."""
 MAX_LAG = 5
 """The maximum difference in height between the endpoints of one chain."""
 MIN_TRANSACTIONS = 20
@@ -128,7 +131,7 @@ def compare_endpoints(
 
 
 def contracts(chain: ChainId, sizes: Mapping[str, int]) -> Finding:
-    """Check that every contract in the descriptor has code."""
+    """Check that every contract in network.json has code."""
     absent = sorted(name for name, size in sizes.items() if size == 0)
     if absent:
         return failure(

@@ -1,4 +1,4 @@
-"""Check that each price feed of a network belongs to the asset that it prices."""
+"""`keeper doctor`: check that each price feed of a network belongs to the asset that it prices."""
 
 from eth_abi.exceptions import DecodingError
 

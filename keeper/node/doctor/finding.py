@@ -1,4 +1,4 @@
-"""The result of a check: a grade, the measured values, and a remedy."""
+"""The result of a `keeper doctor` check: a grade, the measured values, and a remedy."""
 
 from collections.abc import Iterable
 from dataclasses import dataclass

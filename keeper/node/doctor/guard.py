@@ -1,4 +1,7 @@
-"""Report the protection of every guarded account."""
+"""`keeper doctor`: report the protection of every guarded account.
+
+An agent wallet is a key that may trade for an exchange account.
+"""
 
 from keeper.common.errors import FlowkeeperError, RemoteFault
 from keeper.guard.inspection import inspect

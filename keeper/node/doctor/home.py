@@ -1,4 +1,7 @@
-"""Check the home: configuration, descriptor, keys, database, policies and ports."""
+"""`keeper doctor`: check the home's configuration, descriptor, keys, database, policies and ports.
+
+The home is the keeper's data directory, and the descriptor is its network.json.
+"""
 
 import errno
 import socket

@@ -1,4 +1,7 @@
-"""Compare each light client's settings with its beacon node: chain, trusted root and Gloas."""
+"""Compare each light client's settings with its beacon node: chain, trusted root and Gloas.
+
+This is a check of `keeper doctor`. Gloas is a fork of Ethereum's consensus layer.
+"""
 
 import time
 from contextlib import closing, suppress

@@ -1,4 +1,8 @@
-"""Check the machine: hash backend, margin engines, disk and clock."""
+"""`keeper doctor`: check the machine's hash backend, margin engines, disk and clock.
+
+A margin engine is one implementation of the batch margin computation. The home is the keeper's data
+directory.
+"""
 
 import os
 import shutil
@@ -13,7 +17,7 @@ from keeper.node.doctor.finding import Finding, failure, ok, warning
 
 FSYNC_SAMPLES = 21
 SLOW_SYNC_S, MAX_SYNC_S = 0.02, 0.2
-"""A vote costs one fsync. At 20 ms a view still ends within its tick; at 200 ms it does not."""
+"""A vote costs one fsync. At 20 ms a view ends within its time step; at 200 ms it does not."""
 MIN_FREE, LOW_FREE = 256 * 2**20, 2 * 2**30
 """Free bytes for a day and for a month of journals."""
 AHEAD_S = 2

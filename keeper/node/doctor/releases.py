@@ -1,4 +1,7 @@
-"""Check which release deployed a chain's contracts. Deployed contracts cannot be upgraded."""
+"""Check which release deployed a chain's contracts. Deployed contracts cannot be upgraded.
+
+This is a check of `keeper doctor`. Amsterdam is an Ethereum fork that changes gas costs.
+"""
 
 from collections.abc import Iterator, Mapping
 

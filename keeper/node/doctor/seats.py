@@ -1,4 +1,8 @@
-"""Report what it costs an outsider to take a third of the committee's seats."""
+"""Report what it costs an outsider to take a third of the committee's seats.
+
+This is a check of `keeper doctor`. A seat is one member's place in the committee, and a third of
+the seats can halt consensus. An epoch's config is the hash that identifies its committee.
+"""
 
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Any
@@ -52,7 +56,7 @@ def _vacancies(statuses: Sequence[BondStatus]) -> list[Finding]:
 async def seat_cost(spec: NetworkSpec, read: Read, posted: Sequence[int] = ()) -> list[Finding]:
     """Price a third of the seats by the members' current bonds, and report seats without one.
 
-    The rule set is the one in force, and the number of seats is that of the descriptor.
+    The rule set is the one in force, and the number of seats is that of network.json.
 
     Args:
         spec: the network.

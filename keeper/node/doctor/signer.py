@@ -1,4 +1,4 @@
-"""Check that the remote signer signs for each account, and how fast."""
+"""`keeper doctor`: check that the remote signer signs for each account, and how fast."""
 
 import trio
 

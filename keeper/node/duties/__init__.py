@@ -1,4 +1,6 @@
-"""Transactions that a node sends for the network: decisions, awards, reports, bridge messages.
+"""Duties: the transactions that a node sends for the network.
+
+They carry decisions, awards, reports and bridge messages.
 
 Work on the keeper's own account is in keeper/policy_runtime.
 """

@@ -39,13 +39,13 @@ def may_begin(
     """Return whether a change is ready on every chain, or is already installed on one.
 
     Args:
-        network: the descriptor.
+        network: the contents of network.json.
         newest_blocks: the latest finalized block of each chain.
         epoch: the next epoch.
     """
     ready = []
     for spec in network.chains:
-        if spec.ledger:
+        if spec.ledger:  # a Bitcoin-family chain, which has no contracts
             continue
         newest = newest_blocks.get(spec.id)
         if newest is None:

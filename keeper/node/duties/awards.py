@@ -13,6 +13,9 @@ account cannot reuse the calldata.
 
 A sender has at most `MAX_IN_FLIGHT` unmined transactions. Further awards wait here, where the most
 pressing one is chosen next: those that this keeper has won, because a missed window costs its bond.
+
+`exclusive` is the length of the winner's window, and `step` the delay between later ranks. An
+intent is a request to the transaction executor.
 """
 
 import math

@@ -4,7 +4,10 @@
                                                       one member leads; the next after TURN_S
 
 Each member derives a payment's bytes from its own finalized snapshot, and signs nothing else.
-Outputs under the previous committee's key are signed by its members that are still seated.
+Outputs under the previous committee's key are signed by its members that are still in office.
+
+The payments are the network's payouts on Bitcoin-family chains. The lock is a record on disk of the
+outputs that this member has signed for. A frame is one peer-to-peer message.
 """
 
 import math

@@ -3,6 +3,10 @@
 [bridges.*] ─▶ origins ─▶ BridgeRelayer ─┬─ frames ─▶ messages gossip topic ─▶ other keepers
                                          ├─ deliveries ─▶ executor, settlement account
                                          └─ latencies ─▶ LaneTraffic
+
+The signers of a bridge sign its messages on the origin chain, exchange the signatures as frames
+(gossip messages), and deliver each message on its destination. `LaneTraffic` keeps the latencies
+per bridge and direction.
 """
 
 from collections.abc import Sequence
@@ -30,7 +34,7 @@ log = structlog.get_logger(__name__)
 
 
 class DeliverySender:
-    """Sends deliveries through the executor, with a separate intent for each attempt."""
+    """Sends deliveries through the executor, with a separate request for each attempt."""
 
     def __init__(self, parts: NodeComponents) -> None:
         self._executor: Executor = parts.executor

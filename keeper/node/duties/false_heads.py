@@ -1,8 +1,11 @@
 """Report members that signed a final block which its chain does not contain.
 
-The evidence goes to `Committee.accuse_head` on that chain, and the penalty rule decides the charge.
+The evidence goes to `Committee.accuse_head` on that chain, and the penalty rule decides the amount.
 The hub is no exception: `Bonds.slash_head` of older contracts slashes at once, even when the chain
 itself broke finality. One report per member and epoch is enough.
+
+Such a block is a false head. Heads come from observations, the members' signed reports of what they
+see on the chains.
 """
 
 from collections.abc import Mapping, Sequence

@@ -2,8 +2,11 @@
 
     pot at a final block ─▶ at least 20 times the gas? ─▶ this member's turn? ─▶ Perps.distribute
 
-The call is permissionless and members take turns. The pot is read from the index, so an idle member
-makes no RPC call for this duty.
+The call is permissionless and members take turns. The pot is read from the local event index, so an
+idle member makes no RPC call for this duty.
+
+The pot holds the prices that auction winners paid to liquidate. It is split among four pools: the
+insurance fund, the committee, the consistency pool and the protocol.
 """
 
 import time

@@ -7,6 +7,8 @@
 An order has one price, which was unknown when it was placed, and any account may fill it. Members
 fill promptly, because an order that cannot execute must end before its stale price becomes a free
 option. An order that pays less than the full fee, such as a tiny close, is left to its owner.
+
+The reference venues are the network's own perpetual futures contracts (Perps.vy).
 """
 
 import time

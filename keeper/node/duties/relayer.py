@@ -15,6 +15,8 @@ third-party contracts always find a recent one.
 After a price shock, hundreds of decisions are outstanding at once. Each sealed view is therefore
 read once for all its decisions, an unsealed decision costs one lookup, concurrency is limited, and
 turns grow with the backlog.
+
+A header summarizes one view's snapshot. An intent is a request to the transaction executor.
 """
 
 import math

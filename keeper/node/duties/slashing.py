@@ -1,9 +1,9 @@
 """Slashing: submit proof of equivocation to the Bonds contract, which takes the member's bond.
 
-    Evidence (two signed votes) ─▶ hub, slash_conflict ─▶ tombstoned
+    Evidence (two signed votes) ─▶ hub, slash_conflict ─▶ banned permanently
 
 Every honest keeper sees the pair and submits it, and the first receives the reporter's reward. The
-same evidence maps to one intent, so a restart does not send it twice.
+same evidence maps to one transaction, so a restart does not send it twice.
 
 Slashing for a missed award or a falsely signed block is in keeper/snapshot/competition.
 """
@@ -34,7 +34,7 @@ class Slasher:
         self._network, self._executor, self._hub = network, executor, hub
         self._sender, self._receiver = trio.open_memory_channel[Evidence](QUEUE)
         self._culprits: set[tuple[bytes, int]] = set()
-        """The reported members of the latest committee, as (config hash, seat)."""
+        """The reported members of the latest committee, as (config hash, member index)."""
 
     def offer(self, evidence: Evidence) -> None:
         """Queue a verified pair. One per member is enough to slash its bond."""

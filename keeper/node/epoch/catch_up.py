@@ -5,6 +5,8 @@
         Sync(later epoch, 0)       ─▶ a verified history ─▶ left behind: switch, fetch its state
 
 If neither returns anything, the epoch has not ended, and it may need this keeper's vote.
+
+`Sync` asks a peer for a history: the finalized consensus blocks after a view, with a certificate.
 """
 
 from collections.abc import Awaitable, Callable

@@ -149,8 +149,7 @@ def hello_number(spec: NetworkSpec, committee: Committee) -> int | None:
     """Return the sequence number for HELLO, the first message that a member sends in a ceremony.
 
     It grows with every restart, so that peers can ignore an older HELLO. It is None under rule set
-    1,
-    the first version of the network's rules, whose members send no number.
+    1, the first version of the network's rules, whose members send no number.
     """
     return time.time_ns() if rule_set_of(spec, committee) >= 2 else None
 
@@ -246,8 +245,8 @@ def save_share(
     """Write the encrypted share, and the public record that restores it with the identity key.
 
     Existing files of this epoch are retired. They belong to a committee that was never installed,
-    or
-    remain after a share was lost. `cost` is the Argon2id cost of deriving a key from the password.
+    or remain after a share was lost. `cost` is the Argon2id cost of deriving a key from the
+    password.
 
     Raises:
         KeyFileError: a file cannot be written.

@@ -6,6 +6,9 @@
            overwritten: a reshare renames them.
 
 A plan contains no secret. Operators compare its config hash out of band.
+
+A share is one member's part of the threshold key, and a record is the public transcript from which
+a member can restore its share. The home is the keeper's data directory.
 """
 
 import json

@@ -5,6 +5,8 @@ application ── ask ─▶ ready? ─ yes ─▶ the result, once
 
 The newest request runs first. An older one may belong to a view that has already failed, and would
 make every later view miss its deadline.
+
+The application is `SnapshotApplication`, which builds and validates the proposals of consensus.
 """
 
 from collections.abc import Awaitable, Callable

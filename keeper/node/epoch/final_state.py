@@ -6,6 +6,9 @@
 
 A finalized block's header commits to the hash of the state, so any peer may supply the
 state. Members and followers both use this module.
+
+A block here is a consensus block, and its state (`book`) is what the next snapshot builds on. To
+adopt a block is to derive its snapshot locally. A follower is a keeper outside the committee.
 """
 
 import time
@@ -77,8 +80,7 @@ class FinalState:
     """The finalized snapshots of one epoch, in order.
 
     Invariants: `view` never decreases; every emitted snapshot was derived locally or verified
-    against
-    the header of a finalized block; nothing is emitted after the epoch's last snapshot.
+    against the header of a finalized block; nothing is emitted after the epoch's last snapshot.
     """
 
     def __init__(
@@ -211,8 +213,7 @@ class FinalState:
         """Fetch states that stay missing: those of finalized blocks and of possible parents.
 
         After many nodes restart, a notarized block may no longer be derivable here, although the
-        next
-        block must extend it.
+        next block must extend it.
         """
         waited: frozenset[bytes] = frozenset()
         while True:

@@ -6,6 +6,8 @@ A view is one round of consensus. Its seal is the committee's threshold signatur
     seals topic ─▶ BIP340 under the registered group key ─▶ archive, execution of awards
 
 It trusts only quorum certificates and the group key that every chain registered.
+
+A history is a run of finalized consensus blocks that a peer supplies.
 """
 
 from typing import Any

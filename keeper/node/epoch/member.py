@@ -1,4 +1,7 @@
-"""A member's work in one epoch: the consensus session, and the duties of its finalized views."""
+"""A member's work in one epoch: the consensus session, and the duties of its finalized views.
+
+Duties are the transactions that a member sends for the network, such as relaying decisions.
+"""
 
 from collections.abc import Sequence
 from functools import partial

@@ -5,6 +5,9 @@
 
 Both current members and followers can be selected, and the consensus state decides when the
 ceremony ends. A release that lacks the next epoch's rules does not take part and gets no seat.
+
+The ceremony is the distributed key generation, and a peer's record of it restores this keeper's
+share. Observations are the signed reports that members send to consensus.
 """
 
 from collections.abc import Callable

@@ -3,6 +3,9 @@
 Committee records of every chain ─▶ epochs ─┐
 Bonds records of the hub ─▶ peers ──────────┴─▶ Committee, if its config is the registered one
 journal: committees seen before ────────────┘   (a member may have changed its peer since)
+
+A table holds one chain's latest contract events (records) at a block. A config is the hash that
+identifies a committee, and the journal is this node's consensus diagnostics in its database.
 """
 
 from collections.abc import Callable, Mapping

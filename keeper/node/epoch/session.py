@@ -3,6 +3,10 @@
 watchers ─▶ observer ─▶ ConsensusService ─ Finalized ─▶ FinalState ─▶ relayer, bidder, status
                               │                             ▲  └─ the last one: close, seal, end
                               └── root of a final view ─▶ SealService ─ seal
+
+A watcher indexes one chain. An observation is a member's signed report of the blocks, prices and
+bids that it sees in one tick, a fixed time step. The journal stores consensus events for `keeper
+explain`.
 """
 
 import time
@@ -67,7 +71,7 @@ JOURNAL_S = 3.0
 HEADS_S = 5.0
 """The interval for refreshing the heads in heartbeats, which are informational only."""
 LINGER_S = 5.0
-"""How long a closed epoch waits for the seal of its last view: ROAST needs a second at most."""
+"""How long a closed epoch waits for the seal of its last view: signing needs a second at most."""
 OWN_OBSERVATIONS = 8
 """Own observations queued while consensus is busy: four seconds of half-second ticks."""
 

@@ -1,4 +1,8 @@
-"""What a keeper waits for while a network is founded or its committee changes, and until when."""
+"""What a keeper waits for while a network is founded or its committee changes, and until when.
+
+A ceremony is a committee's distributed key generation, and a seat is a place in the committee. A
+tick is the network's fixed time step. Coins are the outputs of a Bitcoin-family vault.
+"""
 
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass

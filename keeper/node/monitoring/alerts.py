@@ -11,7 +11,10 @@ from enum import StrEnum
 
 
 class Urgency(StrEnum):
-    """The severity of an alert or status. `BY_URGENCY` lists them from most to least urgent."""
+    """The severity of an alert or status. `BY_URGENCY` lists them from most to least urgent.
+
+    `ACT` needs the operator now, and `SOON` is a warning.
+    """
 
     FINE = "fine"
     INFO = "info"

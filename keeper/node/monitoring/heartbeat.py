@@ -1,6 +1,8 @@
 """Make a stopped guard noticeable: a periodic heartbeat, and a message at an orderly shutdown.
 
 A keeper that crashes or loses power cannot send a message. Only the heartbeat covers that case.
+
+The guard is the component that protects the owner's positions from liquidation.
 """
 
 from collections.abc import Callable

@@ -4,6 +4,9 @@ latest finalized snapshot ─▶ clearing sums ─┐
 balanceOf(vault) at the cut's blocks ───────┴─▶ faults ─▶ gauges, one log line each
 
 A surplus is not a fault, because any account can send tokens to a vault.
+
+The clearing sums compare what the accounts own with what the vaults, the contracts that hold the
+collateral, have on each chain.
 """
 
 from collections.abc import Mapping

@@ -20,7 +20,7 @@ from keeper.node.monitoring.alerts import Alert
 log = structlog.get_logger(__name__)
 
 LIMIT_S = 0.02
-"""1/25 of the fastest tick. A timer that fires this late has no effect on consensus."""
+"""1/25 of the shortest consensus time step. A timer that fires this late has no effect."""
 EVERY_S = 60.0
 """The time between two warnings."""
 READ_S = 1.0

@@ -1,4 +1,8 @@
-"""Derive a network node's alerts from its running components."""
+"""Derive a network node's alerts from its running components.
+
+A commitment is the hash of this keeper's bids in one auction round. It is certified when consensus
+includes it in that round.
+"""
 
 import re
 import shutil

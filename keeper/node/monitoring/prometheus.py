@@ -1,6 +1,6 @@
 """Generate the Prometheus alert rules and the Grafana dashboard.
 
-KINDS ─▶ keeper_trouble{kind, about} ─▶ rules(): one rule per alert kind, with its title
+ALERT_KINDS ─▶ keeper_trouble{kind, about} ─▶ rules(): one rule per alert kind, with its title
 PANELS ─▶ dashboard(): one query per panel
 """
 

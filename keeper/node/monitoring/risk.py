@@ -3,6 +3,9 @@
 latest finalized snapshot ─ every `EVERY_S` ─┬▶ positions, marks ─▶ report (in a thread) ─▶ gauges
                                              │           └──▶ HOME/tick (replaced atomically)
                                              └▶ the clearing sum (invariants.py)
+
+The tick file holds one snapshot's positions, marks (prices, funding indices and state ages) and
+tripped circuit breakers. HOME is the keeper's data directory.
 """
 
 from collections.abc import Callable, Mapping

@@ -87,8 +87,7 @@ class Bidder:
     """One keeper's open bids.
 
     Invariants: at most one vector is ever signed per view; the reservations cover every bid that
-    may
-    still win and every award held.
+    may still win and every award held.
     """
 
     network: bytes

@@ -6,6 +6,9 @@
 
 Unknown values are omitted, never estimated, and a policy skips tasks that it has no price for. Bids
 refer to subjects, so the policy receives subjects as its task ids.
+
+A market view is the data that a policy decides on, and an act is its decision to bid. A subject is
+the id of the position that a bid is for. Breakers are the network's circuit breakers.
 """
 
 import math
@@ -52,7 +55,7 @@ async def bonuses_of(
 ) -> dict[Place, int]:
     """Return the fixed liquidation bonus of each market at a chain's reference venue, in ppm.
 
-    Generation 2 venues pay the bonus in the award, so they are not queried.
+    Venues of the second contract generation pay the bonus in the award, so they are not queried.
 
     Raises:
         RemoteFault: the chain cannot be read.

@@ -6,6 +6,9 @@
 The policy sees only the latest view, so a slow policy misses views but never delays them. Besides
 open tasks, it receives the positions near liquidation as the tasks that they would become. The
 filler's bids for orders share the commitment, because a keeper may make only one per round.
+
+An act is the policy's decision to bid. Bids are first published as a hash, the commitment, and are
+revealed once consensus has included (certified) it. The filler delivers cross-chain orders.
 """
 
 from collections import deque

@@ -1,4 +1,8 @@
-"""Read a filler's funds, and check that a token would let it deliver an order."""
+"""Read a filler's funds, and check that a token would let it deliver an order.
+
+A filler delivers a cross-chain order from its own funds and is repaid on the origin chain. Its bid
+for an order is a rebate, which it pays from its margin account.
+"""
 
 from collections.abc import Mapping
 from functools import partial

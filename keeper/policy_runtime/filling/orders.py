@@ -3,6 +3,9 @@
 deliverable orders ─▶ api.Order
 order auctions ─────▶ whether it is auctioned, and the highest rebate
 margins ────────────▶ whether a delivery brings what its account needs, and until when
+
+The policy chooses the cross-chain orders that this keeper delivers from its own funds. Its bid for
+an auctioned order is a rebate. A delivery may be a deposit that saves a margin account.
 """
 
 from collections.abc import Mapping

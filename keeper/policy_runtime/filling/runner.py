@@ -10,6 +10,10 @@ the delivery, so two bids never count on the same tokens. The relayers claim the
 
 For an order that is not auctioned, keepers take turns: the order's id selects the first, and the
 next may try after each `TURN_MS`. A second delivery fails in its simulation and is not sent.
+
+To deliver (fill) a cross-chain order is to pay its output on the destination chain. A bid is a
+rebate that the filler offers, and an `Act` is the policy's decision to take an order. The
+settlement account is one of the keeper's sending addresses.
 """
 
 from collections import Counter
@@ -107,7 +111,7 @@ class Filler(PolicyLoop):
         self.reserved_elsewhere: Callable[[], Mapping[Place, int]] = dict
         """Returns what other parts of this keeper are about to take from the same account."""
         self.lanes: Callable[[], tuple[api.BridgeQuote, ...]] = tuple
-        """Returns the lanes that the routing policy may use."""
+        """Returns the bridge routes that the routing policy may use."""
         self._attempts = metrics.counter(
             "keeper_orders_delivered_total", "Orders this keeper tried to deliver.", ("status",)
         )

@@ -1,4 +1,8 @@
-"""Add the configured filling policy to a node. It uses the settlement account's funds."""
+"""Add the configured filling policy to a node. It uses the settlement account's funds.
+
+The policy chooses the cross-chain orders that this keeper delivers. The settlement account is one
+of the keeper's sending addresses.
+"""
 
 import msgspec
 
@@ -23,7 +27,7 @@ def filler_of(
 ) -> Filler | None:
     """Add a filler to the auction and return it, or None if the operator named no policy.
 
-    `me` is the member's index, or None for a keeper without a seat.
+    `me` is the member's index, or None for a keeper outside the committee.
 
     Raises:
         LookupError: there is no such policy.
@@ -59,6 +63,6 @@ def filler_of(
 
 
 def share_funds(filler: Filler | None, routing: RoutingRunner | None) -> None:
-    """Show the filler the routing policy's lanes, and the tokens that it is about to send."""
+    """Show the filler the routing policy's bridge routes, and the tokens it is about to send."""
     if filler is not None and routing is not None:
         filler.reserved_elsewhere, filler.lanes = routing.tracker.leaving, lambda: routing.quotes

@@ -4,6 +4,9 @@
 
 Attestations are kept in memory and fetched again after a restart. A second delivery fails in its
 simulation and is not sent.
+
+An attestation here is the bridge's signed proof of a transfer. A shipment is one transfer of the
+keeper's own funds, and its stage is its progress at the bridge.
 """
 
 from collections.abc import Mapping

@@ -8,7 +8,8 @@ The funds are those of the settlement account on every chain. Each round reads f
 last, so that a decision reflects all earlier ones.
 
 A lane is one bridge for one asset in one direction, and a shipment is one transfer over it. An act
-is a policy's decision.
+is a policy's decision, and `permit` checks it against the operator's limits. The settlement account
+is one of the keeper's sending addresses.
 """
 
 import time

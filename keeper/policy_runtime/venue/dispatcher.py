@@ -3,7 +3,8 @@
 An act that uses a flash loan is independent of all others. Acts that spend the keeper's own funds,
 and the approvals that they need, hold the chain's lock, because all venues share one account.
 
-An act is a policy's decision to liquidate one position, with the sale of its collateral.
+An act is a policy's decision to liquidate one position, with the sale of its collateral. Its view
+is the market data of the block on which the policy decided.
 """
 
 from collections import Counter

@@ -4,6 +4,7 @@ A policy is untrusted code in its own process. The worst that it can cause is a 
 venue offers, within the available funds, sold at most `MAX_LOSS_PPM` below the view's price.
 
 An act is a policy's decision to liquidate one position (a task): a liquidation step, then sales.
+The view is the market data on which the policy decided.
 """
 
 from collections.abc import Iterable, Mapping

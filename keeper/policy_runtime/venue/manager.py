@@ -36,7 +36,7 @@ RETRY_S, MAX_RETRY_S = 2.0, 60.0
 
 
 def auction_of(spec: VenueSpec) -> Auction | None:
-    """Return the venue's oracle auction, if one is configured."""
+    """Return the venue's auction of oracle price updates, if one is configured."""
     return spec.parsed.auction if isinstance(spec.parsed, AaveSpec) else None
 
 

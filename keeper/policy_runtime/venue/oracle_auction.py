@@ -6,6 +6,10 @@ Borrowers that are already liquidatable are left to the venue runner. A bid cann
 because its price is not on the chain yet. `Close` enforces its profit, and a bundle that fails is
 not mined and costs nothing. Shadow and dry mode only count the bids. An error is shown in the
 status and never stops the runner.
+
+An oracle auction sells the place directly after a price update in the block. The forecast view is
+the market data at the announced prices, and an act is the policy's decision to liquidate. `Close`
+is the flash-loan helper contract, and a `Whole` is all steps of an act as one call.
 """
 
 from collections import Counter

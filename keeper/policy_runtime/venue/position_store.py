@@ -1,4 +1,7 @@
-"""The position book on disk, so that a restart does not read every borrower again."""
+"""The position book on disk, so that a restart does not read every borrower again.
+
+The book is the liquidator's local copy of every borrower's position on one venue.
+"""
 
 import trio
 

@@ -4,6 +4,9 @@
 
 The indexer, the venue's slow refresh and the acts run in tasks of their own, so none of them delays
 the next block. The executor's mode decides how far an act goes: shadow and dry mode send nothing.
+
+A view here is one block's market data, and an act is the policy's decision to liquidate. Dry mode
+simulates the transactions. In the status, "people" counts borrowers and "trouble" holds errors.
 """
 
 from collections import Counter

@@ -18,7 +18,7 @@ from keeper.venues.indexed import IndexedVenue, ObservedLiquidation
 MAX_ROWS = 10_000
 """Liquidations kept per venue; older ones are deleted."""
 DECISION_S = 120
-"""A decision expires when its task has not been in a view for this long: four reviews."""
+"""A decision expires when its account has had no task for this long: four times `REVIEW_S`."""
 SAVE_S = 60
 """How often the observed time and the RPC rate are stored. A longer gap counts as downtime."""
 USD_PER_MILLION_CALLS = 11.7
@@ -165,7 +165,7 @@ class Scoreboard:
         self._own.extend(transactions)
 
     def observe(self, logs: Sequence[Log], pending: Collection[bytes]) -> None:
-        """Score the liquidations among new events, except those of accounts with a pending act."""
+        """Score the liquidations among new events, except those of accounts being liquidated."""
         found, self._postponed = [*self._postponed, *self._venue.liquidations(logs)], []
         scores = []
         for each in found:

@@ -1,4 +1,4 @@
-"""What all venue runners of a node share."""
+"""The components that a node's liquidators, one runner per venue, share."""
 
 from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass
@@ -17,11 +17,11 @@ class RunnerServices:
     """The node's parts that a runner uses.
 
     Args:
-        home: the node's home, whose `keeper.toml` has the policy's settings.
+        home: the node's data directory, whose `keeper.toml` has the policy's settings.
         store: the database.
         executor: sends transactions.
-        keeper: the address of the urgent sender, which pays and is paid.
-        record: takes entries for the node's record.
+        keeper: the address that sends the liquidations, and that pays and is paid.
+        record: takes entries for the node's log of decisions and receipts.
         metrics: the node's metrics.
         spending_locks: one lock per chain, held while the keeper's own funds are spent.
         guarded: returns the addresses that must not be liquidated.

@@ -11,8 +11,8 @@
     change_limits.py  size and delay of changes        devnet.py  values for a devnet only
     json_format.py    the editable JSON form
 
-Keepers compare the digest, which is part of the consensus `config`, and never a local file.
-Volatilities are part of the signed set and are never computed from a keeper's own ticks. Rates are
+Keepers compare the digest, which is part of the committee's hash, and never a local file.
+Volatilities are part of the signed set and are never computed from a keeper's own prices. Rates are
 in ppm, money in µUSD and times in seconds. Fields that end in `_blocks` are also in seconds, except
 on networks of the first release, whose contracts count blocks.
 """

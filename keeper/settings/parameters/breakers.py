@@ -1,4 +1,8 @@
-"""Limits of the circuit breakers."""
+"""Limits of the circuit breakers.
+
+A circuit breaker restricts actions while a price, a chain or a bridge looks unsafe. A lane is one
+direction of a bridge. A cascade is a price fall that liquidations amplify.
+"""
 
 from dataclasses import dataclass
 

@@ -1,4 +1,9 @@
-"""Parameters of the task auctions."""
+"""Parameters of the task auctions.
+
+An award ranks the bidders, and rank 0 is the winner. The price is what the winner pays for the
+task. A tick is the fixed time step of consensus. Fields that end in `_blocks` are in seconds,
+except on networks of the first release.
+"""
 
 from dataclasses import dataclass
 
@@ -14,8 +19,8 @@ class CompetitionParameters:
         ranks: the maximum number of keepers in one award.
         lock_minimum, lock_price_ppm, lock_value_ppm: bond locked by an award: the largest of a
             minimum, a share of its price, a share of the value to close.
-        lapse_blocks: how long after `openAt` an award may still be executed; then it is
-            voided, so that a fresh task can be made.
+        lapse_blocks: how long an award may still be executed after `openAt`, when it opens to any
+            bonded keeper; then it is voided, so that a fresh task can be made.
         bond_per_unit: smallest units of the bond's native token that are worth 1 µUSD.
         no_reveal_penalty: µUSD, for a commitment that is not revealed.
         jail_after: each of a keeper's incidents, up to this number, doubles the time for which it

@@ -1,4 +1,4 @@
-"""Values that are safe for a devnet only."""
+"""Governance parameters that are safe for a devnet only."""
 
 from collections.abc import Sequence
 

@@ -2,6 +2,10 @@
 
 underlyings ─┬─ assets (haircut)    chains ── latency buckets ─▶ λ(asset, L)
              └─ markets (ratios)    scenarios, offsets, watch threshold
+
+λ is the share by which a price may move during the latency L of bringing funds from another chain.
+IMR and MMR are the initial and maintenance margin requirements. A leg here is one balance, debt or
+position of an account.
 """
 
 from dataclasses import dataclass, field

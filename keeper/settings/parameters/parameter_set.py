@@ -2,7 +2,7 @@
 
 encode() ── msgpack [version, sections as arrays in field order] ── digest = keccak
 
-The bytes come from a descriptor file or an on-chain proposal, so they are untrusted. Decoding
+The bytes come from network.json or an on-chain proposal, so they are untrusted. Decoding
 requires exact types, a canonical encoding and valid values (checks.py).
 """
 

@@ -1,4 +1,7 @@
-"""Parameters of committee rotation."""
+"""Parameters of committee rotation.
+
+Rotation replaces the committee between epochs. A tick is the fixed time step of consensus.
+"""
 
 from dataclasses import dataclass
 
