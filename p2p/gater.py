@@ -1,5 +1,8 @@
 """Admission control and rate limits for inbound traffic, shared by all transports.
 
+A peer is a committee member, another bonded keeper, or a follower, which has no bond and only
+reads. A verdict (`p2p.scoring`) judges one message and may cost the peer penalty points.
+
     admitted? ─► not banned? ─► size ─► token bucket ─► inbox ─► node ─► report(verdict)
        │              │           │          │                                 │
        └──────────────┴── dropped, counted by peer and reason ──► score ──► disconnect

@@ -1,5 +1,7 @@
 """Delay the rebroadcast of other members' messages, and skip it when it is redundant.
 
+A certificate is a quorum (q) of equal consensus votes. Up to f members may be Byzantine.
+
     own messages, replies ──────────────────────────────────────▶ sent at once
     certificates, others' messages ─┬─ to a distant member ─────▶ sent at once
                                     └─ to a near one ─ `HOLD_S` ─▶ sent if it may lack them

@@ -5,7 +5,8 @@
     own observation ─► core.observe ─┘                               └─ rebroadcasts may be delayed
 
 The first byte of a consensus frame selects a channel, so sealing shares the links with voting. This
-module only does I/O; the core validates the messages.
+module only does I/O; the state machine (the core) validates the messages. An observation is a
+member's signed report of the chain heads and prices that it sees.
 """
 
 import math
@@ -79,7 +80,9 @@ class Channel(IntEnum):
     CONSENSUS = 1
     SEALING = 2
     CEREMONY = 3
+    """Generation of the committee's key."""
     COINS = 4
+    """Signing of Bitcoin payments."""
 
 
 Act = Callable[[], Sequence[Effect]]

@@ -4,7 +4,8 @@
              ◄── History: blocks and one certificate ── hash chain valid? ──► deliver each block
 
 The sender is not trusted. One finality certificate is verified, and the parent digests extend that
-proof to every block. A follower needs no bond or key, and serves the blocks that it has.
+proof to every block. A follower is a node that reads consensus without voting. It needs no bond or
+key, and serves the blocks that it has.
 """
 
 from collections.abc import Callable, Sequence

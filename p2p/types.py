@@ -1,5 +1,9 @@
 """Consensus message types: committee, votes, proposals and certificates.
 
+The votes are those of the Simplex protocol: notarize (N) accepts a view's block, nullify (Z) ends
+the view without a block, and finalize (F) commits a notarized block. A tick is a fixed time step.
+At the start of each, a member signs an observation: the chain heads and prices that it sees.
+
     Committee ── config ──▶ inside every signature
     SignedObservation ─┐
                        ├─▶ Proposal ──▶ Vote N, Z, F ──▶ Certificate ──▶ final
@@ -69,17 +73,17 @@ class Committee:
 
     @property
     def size(self) -> int:
-        """Return n."""
+        """Return n, the number of members."""
         return len(self.members)
 
     @property
     def faults(self) -> int:
-        """Return f."""
+        """Return f, the number of Byzantine members tolerated."""
         return faults(len(self.members))
 
     @property
     def quorum(self) -> int:
-        """Return q."""
+        """Return q, the number of votes that make a certificate."""
         return quorum(len(self.members))
 
     def index_of(self, address: bytes) -> int | None:

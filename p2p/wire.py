@@ -4,6 +4,8 @@
 
 Canonical means that each value has one encoding. Input that does not re-encode to the same bytes is
 rejected, so a hash of the bytes identifies the value. Golden files pin each message's bytes.
+
+`p2p.types` describes the messages.
 """
 
 from collections.abc import Callable, Sequence

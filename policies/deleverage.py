@@ -5,6 +5,9 @@
 
 It acts only on the accounts in its configuration, whose owners have authorised this keeper. It
 opens no position, moves no collateral and makes no bid, so it is safe to leave running.
+
+Equity is an account's value after haircuts, and the requirement is the margin that it must keep.
+Health is their ratio, and `start` and `target` are configured levels of it. A leg is one position.
 """
 
 import hashlib

@@ -3,12 +3,13 @@
     orders ─▶ in time? enough here? priced? ─▶ payment − delivery − gas − return − time ─▶ profit
     orders that an account needs soon come first, and are filled for a smaller profit
 
-An order locks its payment on the origin chain. The keepers' attestation releases it to the filler
-that delivered on the destination chain. A filler therefore needs funds at the destination, is paid
-at the origin a little later, and pays the cheapest lane's fee to move the payment back.
+An order locks its payment on the origin chain. The keepers' attestation, a sealed statement of the
+fill, releases it to the filler that delivered on the destination chain. A filler therefore needs
+funds at the destination, is paid at the origin a little later, and pays the fee of the cheapest
+lane (bridge route) to move the payment back.
 
-In an auction the policy bids all profit above its minimum as a rebate. The winner pays the second
-bid, so bidding less would only lose orders that pay.
+In an auction the policy bids all profit above its minimum as a rebate to the user. The winner pays
+the second bid, so bidding less would only lose orders that pay.
 """
 
 from collections.abc import Sequence
@@ -33,6 +34,7 @@ from policies.lib import sizing
 
 DAY_MS = 86_400_000
 STOP = 2
+"""The level at which a circuit breaker stops an action."""
 
 
 class FillingConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):

@@ -7,6 +7,9 @@
 A decision trades in one direction and first closes positions on the opposite side. In a basis
 trade, which is long on one venue and short on another, it grows the smaller side instead, because a
 closed leg would have to be reopened.
+
+A coin is an underlying asset, such as ETH, and its band is the net exposure that is tolerated. A
+leg is here one balance, debt or position, and a view is the policy's input.
 """
 
 import hashlib

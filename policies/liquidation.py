@@ -1,6 +1,6 @@
 """The built-in liquidation policy: close just enough to restore health, and bid on the profit.
 
-    task ─▶ guards ─▶ size for target health ─▶ caps ─▶ cost ─▶ Act(price) | Skip(why)
+    task ─▶ checks ─▶ size for target health ─▶ caps ─▶ cost ─▶ Act(price) | Skip(why)
             price known and fresh    close factor, dust,   gas, slippage,
             breaker closed           depth, volume,        expected slash
             bond and funds free      inventory
@@ -9,7 +9,9 @@ The bid is a share of the expected profit. Auctions are second-price, so a high 
 The remainder covers estimation errors. Venues differ only in their terms: a perpetual pays a bonus
 on the closed notional, and a lending market pays in collateral that must be sold.
 
-A task is a position that can be liquidated. Keepers bid for the right to execute it.
+A task is a position that can be liquidated. Keepers bid for the right to execute it. Its `reserve`
+is the minimum bid, and its `lock` is the part of the bond that a winner loses by not executing. A
+view is the policy's input: prices, accounts and tasks at one moment.
 """
 
 from collections.abc import Sequence

@@ -1,6 +1,6 @@
 """The safe built-in policy, which reports what it sees and never acts.
 
-The host falls back to it while another policy is down, and a new node runs it first.
+A keeper falls back to it while another policy is down, and a new node runs it first.
 """
 
 from collections.abc import Sequence

@@ -4,12 +4,12 @@
 
 A place is one asset on one chain. Its levels follow from a forecast of its outflow. A forecast
 cannot foresee a crash, and an empty place shows no outflow at all, so a place that was recently
-spent from also keeps a reserve. A transfer takes the cheapest lane that arrives before the place
-runs empty, or otherwise the fastest lane.
+spent from also keeps a reserve. A transfer takes the cheapest lane (one-way bridge route) that
+arrives before the place runs empty, or otherwise the fastest lane.
 
 The policy bids for nothing. Funds in flight count as present, so a transfer is ordered only once.
-The keeper's own transfers do not count as demand. If a view does not report them, they are
-estimated from the funds in flight.
+The keeper's own transfers do not count as demand. If a view (the policy's input) does not report
+them, they are estimated from the funds in flight.
 """
 
 import hashlib

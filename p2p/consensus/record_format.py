@@ -1,5 +1,9 @@
 """The file format of a flight record: checksummed entries and their encodings.
 
+A flight record logs every input of the consensus state machine (the core), so that a run can be
+replayed. In its header, `me` is this member's index and `begins` is the view and
+tick (time step) at which the previous epoch ended.
+
     file    = entry …            entry = length (4) ‖ crc32 (4) ‖ msgpack
     header  ["flowkeeper-record", 1, committee, me, timing, begins]
     input   ["in", now, name, arguments…]

@@ -1,5 +1,8 @@
 """An append-only flight recorder of the core's inputs and the results of its queries.
 
+The core is the consensus state machine. The driver feeds it inputs and performs the effects that it
+returns. `p2p.consensus.replay` repeats a recorded run.
+
     driver ─► RecordedConsensus ─► core ─► Recording{Application, Log, Signer} ─► the real ones
                     └─ inputs, effects ──► Recorder ◄── answers ──┘
 

@@ -1,5 +1,8 @@
 """Replay a flight record through the core and check that the effects are identical.
 
+A flight record (`p2p.consensus.recorder`) logs the inputs of the consensus state machine (the
+core), the answers to its queries, and a hash of the effects that it returned.
+
 record ─► inputs ─► core ─► effects ═?═ what was recorded
              answers ─┘ in recorded order, or `ReplayMismatch`
 """

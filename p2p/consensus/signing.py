@@ -1,12 +1,15 @@
-"""Signatures of the protocol: secp256k1 ECDSA over EIP-712, 64 bytes (EIP-2098, low s).
+"""Consensus signatures: secp256k1 ECDSA over EIP-712, 64 bytes (EIP-2098, low s).
 
     domain = EIP712Domain(name "Flowkeeper", version "1", salt = network)     no chain, no contract
     Vote(uint32 epoch,bytes32 config,uint8 kind,uint64 view,bytes32 digest)
     Observation(uint32 epoch,bytes32 config,uint64 tick,
                 bytes32 headsRoot,bytes32 pricesRoot,bytes32 restRoot)
 
-Without chain and contract in the domain, one vote is evidence on every chain. The core sees only
-`VoteSigner`; simulations hand it a cheap one.
+Without chain and contract in the domain, one vote is evidence on every chain. The consensus state
+machine sees only `VoteSigner`; simulations hand it a cheap one.
+
+`config` is the hash of the committee and its parameters. An observation is a member's report of
+chain heads and prices at one tick, the fixed time step of consensus.
 """
 
 from functools import lru_cache
@@ -57,7 +60,7 @@ class VoteSigner(Scheme, Protocol):
 
 
 class Ecdsa:
-    """The real scheme, without a key: what a follower needs."""
+    """The real scheme, without a key: enough for a node that only follows consensus."""
 
     def verify(self, digest: bytes, signature: bytes, address: bytes) -> bool:
         """Return whether the signature recovers to `address`; never raises."""

@@ -1,4 +1,4 @@
-"""The core's timers, kept together so that a clock jump can shift them all."""
+"""The consensus state machine's timers, kept together so that a clock jump can shift them all."""
 
 from enum import Enum, auto
 
@@ -13,7 +13,7 @@ class Due(Enum):
     NEED = auto()
     """Request a missing block or certificate."""
     PROPOSE = auto()
-    """A tick begins, or its observations are complete enough."""
+    """A tick (time step) begins, or enough members have reported on it for a proposal."""
     HEARTBEAT = auto()
     RECALL = auto()
     """The wait for others to return this keeper's lost votes is over."""

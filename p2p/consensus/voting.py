@@ -1,5 +1,9 @@
 """Leader election, voting rules, vote counting, certificates and equivocation evidence.
 
+Consensus follows the Simplex protocol, which has three votes: notarize (N) accepts a view's block,
+nullify (Z) ends the view without a block, and finalize (F) commits a notarized block. f is the
+number of Byzantine members tolerated, and `config` is the hash of the committee and its parameters.
+
     Vote ─▶ Tally ─┬─ a quorum of equal ones ─▶ Certificate   checked by anyone, shown to any chain
                    └─ two that exclude each other ─▶ Evidence   takes the culprit's bond
 

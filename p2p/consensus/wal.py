@@ -1,14 +1,15 @@
-"""The write-ahead log, which prevents double signing and serves history to lagging peers.
+"""The consensus write-ahead log, which prevents double signing and serves history to lagging peers.
 
     votes         every own vote, written before it is sent                   fsync
     proposals     the body of every block that it voted for or holds          fsync
     certificates  of every view
     finals        the final chain: view → digest
     evidence      a few conflicting pairs of votes per equivocator            fsync
-    opened        the configs in which it may vote without a doppelganger wait  fsync
+    opened        the configs in which it may vote without first waiting       fsync
 
-Both implementations pass the same tests. If the log was not opened for a config, because it was
-lost or never created, the core waits until it cannot contradict a vote that the log lacks.
+A config is the hash of a committee and its parameters. If the log was not opened for a config,
+because it was lost or never created, the consensus state machine (the core) waits until it cannot
+contradict a vote that the log lacks. Both implementations pass the same tests.
 """
 
 import contextlib
@@ -24,7 +25,8 @@ from p2p.wire import decode, digest_of, encode
 
 HISTORY_VIEWS = 20_000
 """Views retained behind the final one, across epochs: five hours at one view a second. A keeper
-that is further behind jumps. Without a bound, 50 kB bodies would fill 4 GB a day.
+that is further behind skips to a recent certified block. Without a bound, 50 kB bodies would fill
+4 GB a day.
 """
 PAIRS_KEPT = 4
 """Evidence kept per member and committee. One pair suffices, and a member can cause one per view.

@@ -1,9 +1,11 @@
-"""Aggregate signature shares into a signature, or identify the signers of invalid shares.
+"""Aggregate FROST signature shares into a signature, or identify the signers of invalid shares.
 
     z = Σ z_i      verify (R, z) once; only if that fails check every share  z_i·G = R_i + λ_i·c·Y_i
 
-One `Signature` has a Bitcoin view (`bip340()`, 64 bytes) and an Ethereum view (`evm()`, with the Y
+One `Signature` has a Bitcoin form (`bip340()`, 64 bytes) and an Ethereum form (`evm()`, with the Y
 coordinate of R as a hint for the ecrecover trick of `Committee.vy`).
+
+The symbols are those of RFC 9591 and `p2p.frost.round2`.
 """
 
 from collections.abc import Mapping

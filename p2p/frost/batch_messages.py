@@ -1,5 +1,8 @@
 """The messages of batch signing and their canonical msgpack encoding.
 
+`p2p.frost.batch` signs all inputs of a Bitcoin transaction together. That is a job, and `name`
+identifies it. t is the number of signers that a FROST signature needs.
+
     frame = [version, tag, epoch, name, attempt, …]        points are 66 bytes a pair, in one string
 
 A value of these types is well formed: points are on the curve, scalars are canonical and counts are

@@ -1,5 +1,8 @@
 """Encrypt shares to a member's host key so that the sender can later open one publicly.
 
+In a key generation ceremony, every member sends each other member a secret share, in a box. A host
+key is the key behind a member's libp2p peer id. `esk` and `epk` are the sender's one-time key pair.
+
     box = epk ‖ XSalsa20-Poly1305(share; X25519(esk, pk))     the format of libsodium's sealed boxes
 
 The receiver decrypts with its Ed25519 host key (converted to X25519), during the ceremony or when

@@ -1,4 +1,4 @@
-"""Run one member's `Ceremony` over a network until it completes or fails.
+"""Run one member's key generation `Ceremony` over a network until it completes or fails.
 
     inbox ─ frames of the ceremony's channel ─▶ Ceremony ─▶ broadcast
     on_wait(peers)   called whenever the set of awaited peers changes

@@ -1,4 +1,7 @@
-"""Distributed key generation without a dealer (SimplPedPop; ZF `keys::dkg`, RFC 9591 appendix C).
+"""Distributed key generation for FROST, without a trusted dealer.
+
+Each of the n participants is a dealer: it sends the others shares of its own secret. Any t can then
+sign. Sources: SimplPedPop, the Zcash Foundation's `keys::dkg`, RFC 9591 appendix C.
 
     round1()            commitment φ_k = a_k·G to a random polynomial, proof of knowledge of a_0
     round2(packages)    checks every package; one secret share f(j) per other participant
@@ -91,7 +94,7 @@ def verify_proof(suite: Suite, package: Round1Package, context: bytes = b"") -> 
 
 
 class Participant:
-    """One member's side of a key generation; see the drawing above.
+    """One member's side of a key generation; the module docstring lists the steps.
 
     Args:
         identifier: this participant.

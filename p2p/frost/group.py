@@ -1,4 +1,4 @@
-"""Prime-order groups: secp256k1 over coincurve's raw CFFI, Ed25519 over libsodium.
+"""Prime-order groups for FROST: secp256k1 over coincurve's raw CFFI, Ed25519 over libsodium.
 
     secret scalar   Secret      only base_point / multiply_add / add / negate / reduce_*: constant
                                 time inside the C library, result in a fresh buffer

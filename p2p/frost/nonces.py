@@ -1,5 +1,8 @@
 """Precomputed nonces, so that a threshold signature takes one round trip.
 
+Each FROST signature uses up one pair of secret nonces per signer. The pair's public points are its
+commitments, which the coordinator (the member that collects the signature shares) needs first.
+
     signer       NoncePool          secret pairs in RAM, each promised to one coordinator
       │  NonceBatch(boot, first, commitments)        published ahead
       ▼

@@ -1,5 +1,8 @@
 """Polynomials in the exponent: a dealer's commitment, against which its shares are checked.
 
+In FROST key generation, a dealer picks a secret polynomial f with coefficients a_k, and sends
+member x the share f(x). G is the group's generator.
+
     F(x) = Σ φ_k·x^k with φ_k = a_k·G        f(x)·G = F(x) for every honest share
 
 A malicious dealer can make a sum of commitments the identity, so a coefficient is an element or

@@ -1,5 +1,8 @@
 """Deal new shares of the same key within an epoch. A new committee always gets a new key.
 
+A dealer is a member that splits its FROST signing share s_i among the receivers. t is the signing
+threshold, and λ_i is the dealer's Lagrange coefficient.
+
     t old members deal polynomials with f(0) = λ_i·s_i to any new set and threshold
     (Desmedt–Jajodia, Wong–Wing): replaces a dead keeper, or gives one its lost share back
 

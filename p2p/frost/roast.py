@@ -1,5 +1,7 @@
 """Robust signing despite silent, late and Byzantine signers (ROAST, Ruffing et al. 2022, §4).
 
+A coordinator needs FROST signature shares from t of the n members. An attempt asks one set of t.
+
     ready ── open(): t of them ──▶ attempt k ── all shares right ──▶ signature
       ▲                              │  │
       │  share arrived               │  └─ share wrong, or refused ──▶ excluded for good

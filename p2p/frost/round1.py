@@ -1,10 +1,12 @@
-"""Round one of signing: nonces and their commitments (RFC 9591 §5.1).
+"""Round one of FROST signing: nonces and their commitments (RFC 9591 §5.1).
 
     d, e = H3(random ‖ s_i)  twice         SigningNonces: secret, used once, never stored
     D, E = d·G, e·G                        SigningCommitments: published
 
 Three signatures with one pair give away the signing share, so a pair is consumed when it is taken:
 `SigningNonces.take` works once.
+
+d is the hiding nonce, e the binding nonce, s_i the signing share, and G the group's generator.
 """
 
 from collections.abc import Sequence

@@ -1,4 +1,4 @@
-"""Round two of signing: signature shares (RFC 9591 §4.4–5.2).
+"""Round two of FROST signing: signature shares (RFC 9591 §4.4–5.2).
 
     ρ_i = H1(P ‖ H4(m) ‖ H5(list) ‖ i)         BindingFactor: ties round two to the exact list
     R   = Σ D_i + ρ_i·E_i                      GroupCommitment
@@ -8,6 +8,9 @@
 Under BIP340 the group key is normalised to even Y *before* it enters ρ (no published vector shows
 this; a differential run against another implementation does); nonces are negated if R is odd, and
 signing shares if P is odd.
+
+P is the group key, m the message, and `list` holds every signer's nonce commitments (D_i, E_i).
+Signer i has the nonces d_i and e_i, the signing share s_i, and the Lagrange coefficient λ_i.
 """
 
 from dataclasses import dataclass

@@ -2,8 +2,8 @@
 
 A seal is the committee's threshold signature of the decisions of one consensus round (a view).
 
-    inbox ─ frames from members, views that became final ─▶ Signer ─▶ effects in order
-    PersistLock   the database, before anything later        Sealed ─▶ on_seal
+    inbox ─ frames from members, views that became final ─▶ SealSigner ─▶ effects in order
+    PersistLock   the database, before anything later        RootSigned ─▶ on_seal
 
 The service addresses members by index, and a `FrameTransport` delivers the frames.
 """

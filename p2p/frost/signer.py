@@ -9,7 +9,7 @@ its decisions, which contracts verify.
     tick(now)                      at `deadline`, or later
                   ▼ effects, to be performed in order
     Send, Broadcast     messages           PersistLock   durable before any later effect
-    Sealed              the signature      ShareRefused  a rejected message
+    RootSigned          the signature      ShareRefused  a rejected message
 
         leader(view)                     other members
           │ SignRequest(nonces of t) ─────▶ │ final here? same root? lock, sign
@@ -21,7 +21,8 @@ without a seal. Each runs `p2p.frost.roast`. A nonce is reserved for one coordin
 work concurrently. A leader's first attempt is free. Every retry and takeover spends from one
 budget, which successful seals refund and which otherwise refills slowly, so a backlog does not
 increase the traffic. A member signs only a digest that it computed from its own final block, and
-only if the sign lock allows it. Usage (members are indices from 0):
+only if the sign lock, a durable table of one digest per view, allows it. t is the signing
+threshold. Usage (members are indices from 0):
 
     lock = SqliteSignLock(store); signer = SealSigner(Setup(share, network, epoch, leaders),
         boot=lock.next_boot(), locks=lock.load(epoch), random_bytes=os.urandom)

@@ -1,12 +1,12 @@
-"""Ciphersuites: a group and the hashes around it (RFC 9591 §6).
+"""FROST ciphersuites: a group and the hashes around it (RFC 9591 §6).
 
     TR         FROST-secp256k1-SHA256-TR-v1   challenge of BIP340; key and nonce have even Y
     SECP256K1  FROST-secp256k1-SHA256-v1      RFC 9591 §6.5
     ED25519    FROST-ED25519-SHA512-v1        RFC 9591 §6.1; the output is plain RFC 8032
 
-H1 binding factor, H3 nonce, H4 message, H5 commitment list, plus "dkg" for the proof of knowledge.
-H2, the challenge, is what a verifier computes. A group key belongs to one suite: sharing a key
-between two challenges would give away nothing known today, and is refused all the same.
+TR stands for Taproot. The hashes are H1 (binding factor), H3 (nonce), H4 (message), H5 (commitment
+list) and "dkg" (proof of knowledge). H2, the challenge, is what a verifier computes. A group key
+belongs to one suite. Using a key with two challenge hashes has no known weakness, but is refused.
 """
 
 import hashlib

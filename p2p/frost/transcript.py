@@ -1,5 +1,9 @@
 """The terms, signed messages and recovery record of a key generation ceremony.
 
+`p2p.frost.ceremony` runs the steps: each member says Hello, each dealer commits to a polynomial and
+deals one encrypted share (a box) per member, and each member confirms what it saw. A host is a
+member's libp2p peer id, and the host key is the key behind it.
+
     Hello = [digest of the terms, nonce], signed first by every operator
     session = hash of the terms and all nonces ──▶ inside every later signature, against replay
     CeremonyMessage(kind, body, signature by the host key)

@@ -1,5 +1,8 @@
 """Derive keys from the group key by public tweaks, so that the same members can sign for them.
 
+A tweak is a public offset added to a key, as Bitcoin's Taproot addresses require. P is the group
+key, Q the derived key, s a signing share and Y its public point.
+
     for each tweak t (BIP341, BIP327's x-only tweak)      Q = even(Q) + t·G
     over all of them                                      Q = g·P + T·G            g = ±1
     every share moves by the same constant, as Σλ = 1     s' = g·s + T       Y' = g·Y + T·G

@@ -8,6 +8,9 @@ The origin signs each message (StrictSign) and is accountable for its content. T
 accountable for messages that it should have dropped. Stock py-libp2p reads lengths byte by byte,
 acknowledges every read, re-verifies a signed record in every message and sends IDONTWANT to every
 peer. That costs 3.7 ms per delivery, against 0.7 ms here.
+
+"Guard N" is a fix for a weakness of py-libp2p, as numbered in docs/reference/wire-protocol.md. A
+follower is a peer without a bond, and the gate (`p2p.gater`) applies admission and rate limits.
 """
 
 import time

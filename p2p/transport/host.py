@@ -6,6 +6,10 @@
                                                       └─ saver      scores to disk
 
 A crash in the library does not stop the keeper: it is counted and the host restarts.
+
+A link is the consensus stream to one peer, and the gate (`p2p.gater`) applies admission and rate
+limits. "Guard N" is a fix for a weakness of py-libp2p, as numbered in
+docs/reference/wire-protocol.md.
 """
 
 import logging

@@ -8,6 +8,9 @@ A frame is 4 bytes of length, big endian, then one byte of kind, then the body. 
 protocol adds two kinds for `p2p.relay`. There is one writer task per stream, because two writers of
 more than 64 KiB interleave (guard 6). The lower peer id dials first and the other waits briefly, so
 a pair ends up with one connection (guard 8). A failed dial closes nothing.
+
+The gate (`p2p.gater`) applies admission and rate limits. An envelope is a frame that a third member
+relays. "Guard N" is a fix for py-libp2p, as numbered in docs/reference/wire-protocol.md.
 """
 
 import math

@@ -1,10 +1,12 @@
-"""Guard 3: read and write Noise packets with few system calls and task switches.
+"""Read and write libp2p's encrypted Noise packets with few system calls and task switches.
 
     muxer ─► SecureSession ─► Packets: length ‖ ciphertext ─► Socket ─► kernel
 
 Stock py-libp2p makes two reads per packet through six layers, and yields to the scheduler after
 every read and write even if it did not block. That is half the cost of a message. It also retries a
 closed socket 100 times, which costs 5 ms for each connection that a peer opens and drops.
+
+This is guard 3 of the fixes for py-libp2p in docs/reference/wire-protocol.md.
 """
 
 import os

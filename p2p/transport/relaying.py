@@ -1,4 +1,8 @@
-"""Carry the envelopes and connection reports of `p2p.relay` over consensus links."""
+"""Carry the envelopes and connection reports of `p2p.relay` over consensus links.
+
+An envelope is a signed frame that a third member forwards between two members without a direct
+connection. A report lists a keeper's connections, so that others know where it can forward.
+"""
 
 import time
 from collections.abc import Callable

@@ -77,7 +77,8 @@ class RequestServer:
     """The server for all request protocols.
 
     Invariants: at most `requests_at_once` handlers run for one peer, and at most
-    `follower_requests_at_once` for all followers, because each may hold an unread 1 MiB response.
+    `follower_requests_at_once` for all followers (peers without a bond), because each may hold an
+    unread 1 MiB response.
     """
 
     def __init__(self, gate: Gate) -> None:
@@ -120,7 +121,7 @@ class RequestServer:
                 del self._running[peer]
 
     def _is_busy(self, peer: bytes) -> bool:
-        """Return whether a peer, or all followers together, reached the concurrency limit."""
+        """Return whether a peer, or all unbonded peers together, reached the concurrency limit."""
         if self._running[peer] >= self._gate.limits.requests_at_once:
             return True
         if self._gate.role(peer) is not Role.FOLLOWER:

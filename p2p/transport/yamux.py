@@ -1,13 +1,17 @@
 """A yamux implementation that enforces receive windows and limits streams and frames.
 
+Yamux is the multiplexer (muxer) that carries many libp2p streams over one connection.
+
     read loop ─┬─ DATA ─────► stream buffer, at most one window; beyond it the connection ends
                ├─ WINDOW ───► send window; FIN and RST end a stream
                ├─ SYN ──────► a new stream, unless the peer has its share: then RST
                └─ PING ─────► answered
 
-Stock py-libp2p buffers data beyond the window (guard 5), accepts unlimited streams, sends a window
+Stock py-libp2p buffers data beyond the window, accepts unlimited streams, sends a window
 update for every read, and polls for send capacity. Here an update is sent once half the window has
 been read, and writers wait on an event. Source: hashicorp/yamux spec.md.
+
+This is guard 5 of the fixes for py-libp2p in docs/reference/wire-protocol.md.
 """
 
 import itertools

@@ -1,5 +1,9 @@
 """Check that a policy is deterministic, free of look-ahead, fast and documented.
 
+`keeper policy check` runs the policy over a list of views. A view is here a policy's input: prices,
+accounts and tasks at one moment. A record is a file of views, and an act is a decision to bid or to
+execute steps.
+
     run A  hash seed 1                  the reference
     run B  hash seed 1 again            differs: it reads a clock or a random generator
     run C  hash seed 2                  differs: it iterates over a set

@@ -1,8 +1,9 @@
-"""Sample views for checking a policy without a record: a crash with work for every policy kind.
+"""Sample inputs (views) for `keeper policy check`: a crash with work for every kind of policy.
 
 Falling prices create tasks. The keeper's funds run low on one chain and are spare on another, with
-lanes between them. Orders open and close, and a token accumulates that two venues can hedge. All of
-it is generated from a seed, identically on every machine.
+lanes (one-way bridge routes) between them. Orders open and close, and a token accumulates that two
+venues can hedge. All of it is generated from a seed, identically on every machine, so no recorded
+data is needed.
 """
 
 import hashlib
@@ -16,7 +17,7 @@ from policies.data.initial_state import CHAIN, ETH, PRICE_UNIT, USDC, generate_v
 OTHER = 10
 """A second chain, where this keeper's funds are spare."""
 DEVNET = (31501, 31502)
-"""The chains of a devnet, which policies that are written for one name in their settings."""
+"""The chain ids of a devnet. A policy that is written for a devnet names them in its settings."""
 OWN = b"own".ljust(32, b"\0")
 VIEWS, ACCOUNTS = 40, 60
 USD = 10**6

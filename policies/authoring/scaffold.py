@@ -1,7 +1,7 @@
 """The package that `keeper policy new` writes. It works, has a test, and passes the checks.
 
 NAME/pyproject.toml          entry point in `keeper.policies`
-NAME/NAME.py                 a policy of the wished kind
+NAME/NAME.py                 a policy of the requested kind
 NAME/config.json             its configuration
 NAME/test_NAME.py            a test that runs it and checks it
 NAME/README.md               the next five commands

@@ -13,7 +13,7 @@ WITH_GAS = (Kind.LIQUIDATION, Kind.OBSERVER, Kind.FILLING)
 
 
 def assumptions_of(record: Path, settings: Settings) -> tuple[str, ...]:
-    """Return the assumptions of a backtest over a record.
+    """Return the assumptions of a backtest over a record (a file of market data).
 
     Raises:
         ValueError: the settings name a chain that is unknown or has no effect on this kind.

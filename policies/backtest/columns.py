@@ -1,5 +1,9 @@
 """All accounts of a backtest as integer columns: exact, and a few array operations a tick.
 
+A tick is one price update. A leg is here one collateral balance, debt or perpetual position. Equity
+is an account's value after haircuts, requirement is the margin that it must keep, and worth is its
+value without haircuts. A limb is one digit of a large number.
+
 size · price as Horner's rule over limbs of base 10**5, floored at every limb = floored once
 equity, requirement, debt, worth per account = segment sums over its legs
 
@@ -22,7 +26,10 @@ MAX_INT64_UUSD = 9 * 10**12
 MAX_LEG_UUSD = 10**16
 """µUSD of a leg: ten billion dollars, so that sums over accounts fit too."""
 NEAR_PPM = 200_000
-"""Watched: equity below requirement + 20 % of requirement and debt, as the watch tree's 1.2."""
+"""Watched: equity below requirement + 20 % of requirement and debt (a health factor of 1.2).
+
+A network's snapshot watches accounts below the same level.
+"""
 BAND_PPM = 5_000
 """How far prices may move before the choice of accounts is made again."""
 Ints = np.ndarray[Any, np.dtype[np.int64]]

@@ -4,6 +4,9 @@
          └▶ `on` an address: Ray carries record and policy there (the extra `cluster`)
 
 A score depends only on the record, the policy and the settings, so it is the same on any machine.
+
+A record is a file of market data, and a tick is one of its price updates. A trial is one backtest,
+and its score holds its results.
 """
 
 import os

@@ -2,6 +2,10 @@
 
 The page holds its plots as inline SVG and loads nothing, so it can be mailed, archived, and read
 without a network.
+
+A close is one liquidation, a rival is a simulated competing bidder, and a tick is one price update.
+A no-show is an award that was not executed. Regret is the best possible profit less the actual one.
+A place is a group of tasks that is scored separately, such as one market.
 """
 
 from collections.abc import Callable, Sequence

@@ -5,6 +5,8 @@
 The random draws depend only on the seed, the rival and the task. Two policies therefore meet the
 same rivals on the same task, whatever they did before. `fit` estimates rivals from the bids in a
 node's record.
+
+A record is the log that a node writes. A tick is one price update, and a close is one liquidation.
 """
 
 import hashlib

@@ -1,9 +1,12 @@
 """Run policies over recorded market data, each in its own simulator (`worker.py`).
 
-    run_policy ── Job ──▶ child: simulator, rivals, policy      ◀── Rows … Done, or Fault
+    run_policy ── Job ──▶ child: simulator, rivals, policy      ◀── progress, then score or Fault
 
 A backtest runs the policy's real code in the same sandbox as a node does. The same record, policy
 and settings give an identical report.
+
+A record is a file of market data, and a tick is one of its price updates. A trial is one backtest,
+and rivals are its simulated competing bidders.
 """
 
 from collections.abc import Callable, Iterator

@@ -1,4 +1,8 @@
-"""The results of a backtest, per policy, liquidation and decision. Money is in µUSD."""
+"""The results of a backtest, per policy, liquidation and decision. Money is in µUSD.
+
+A close is one liquidation, and a rival is a simulated competing bidder. A view is a policy's input
+at one tick (price update), and an act is its decision to bid or to execute steps.
+"""
 
 from dataclasses import asdict, dataclass, field
 from typing import Any
@@ -74,7 +78,9 @@ class Score:
     executed: int = 0
     lost: int = 0
     void: int = 0
+    """Acts without effect, such as awards whose account had recovered before the execution."""
     no_shows: int = 0
+    """Awards that the policy won and did not execute."""
     refused: int = 0
     """Acts that a node would not try: without a size or steps, or above the own funds."""
     volume: int = 0
@@ -86,6 +92,7 @@ class Score:
     worst_bad_debt: int = 0
     max_inventory: int = 0
     regret: int = 0
+    """The best possible profit less the actual one."""
     gas: int = 0
     """Gas of executed and reverted liquidations. It is already deducted from `gross`."""
     capital: int = 0
@@ -109,12 +116,14 @@ class Score:
     reverted: int = 0
     """Liquidations that paid gas for nothing, because their sale would have lost money."""
     places: dict[str, MarketScore] = field(default_factory=dict)
+    """The results by group of tasks, such as one market."""
     decide_p50_us: int = 0
     decide_p99_us: int = 0
     decisions_hash: str = ""
     curves: dict[str, list[int]] = field(default_factory=lambda: {name: [] for name in CURVES})
     closes: list[AwardResult] = field(default_factory=list)
     said: list[ReportedDecision] = field(default_factory=list)
+    """Every decision with its reason, if the backtest was asked to keep them."""
     prints: str = ""
     _peak: int = 0
 

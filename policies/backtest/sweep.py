@@ -5,6 +5,9 @@
 An interrupted sweep resumes, and does not repeat the runs in OUT.part. OUT has the same bytes
 whether one machine or a cluster wrote it. A walk-forward test splits the record into periods, and
 scores the best settings of each period on the next.
+
+This tunes a policy by backtests. A record is a file of market data, a stretch is one of its
+periods, and rivals are simulated competing bidders.
 """
 
 import hashlib

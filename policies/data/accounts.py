@@ -6,6 +6,9 @@
 
 If a file gives an asset's price, `view_with_accounts` scales its sizes to keep their value, so an
 account starts as healthy as it was.
+
+A record is the log that a keeper node writes. A view is a policy's input, here the backtest's
+starting state, and a leg is one balance, debt or position of an account.
 """
 
 from collections.abc import Collection, Iterator, Mapping, Sequence

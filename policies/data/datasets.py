@@ -1,7 +1,7 @@
-"""Named days of prices: the synthetic `sample`, and real days from a public source.
+"""Named days of prices for backtests: the synthetic `sample`, and real days from a public source.
 
     name ─▶ minutes made from a seed ────────────────────────────────┐
-         └▶ a file of SOURCE in the folder that its owner names ─────┴▶ Series
+         └▶ a file of SOURCE in the folder that the user names ──────┴▶ Series
 
 Real prices are not part of Flowkeeper. The user downloads the file, compressed or not.
 """

@@ -1,4 +1,4 @@
-"""Export results as columns for pandas and polars, or as CSV and Parquet files."""
+"""Export backtest results as columns for pandas and polars, or as CSV and Parquet files."""
 
 import csv
 from collections.abc import Iterable, Mapping, Sequence

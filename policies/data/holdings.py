@@ -1,7 +1,7 @@
-"""Read holdings from a file, with the column names that exchanges and wallets use.
+"""Read a backtest's account holdings from a file, with the column names of exchanges and wallets.
 
 account, asset, kind, amount          a deposit, a debt, or a perp with its entry price
-collateral asset, amount, debt …      a loan whole
+collateral asset, amount, debt …      a whole loan in one row
 JSON                                  the same rows, or holdings within their account
 """
 

@@ -3,6 +3,9 @@
 Half of the accounts hold perpetuals, and half borrow dollars against an asset. Their leverage is
 drawn from a seed, and is high enough for a price move to liquidate them. Position sizes and market
 depth have the same dollar value in every market.
+
+The state is a view, the type that a policy receives. A leg is here one balance, debt or position.
+The view's tasks are templates, from which the simulator opens a task for each unhealthy account.
 """
 
 import random

@@ -1,5 +1,8 @@
 """Read exchanges' exports, spreadsheets and indices as ordered series of candles.
 
+The series are the prices of backtests. A bar is a candle: the open, high, low and close of a
+period.
+
     columns by name ─▶ times, prices ─▶ sorted, equal rows once ─▶ Series(market, bars, notes)
 
     open high low close     bars: ccxt, Binance (without a header too), Coinbase, Yahoo

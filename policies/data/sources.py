@@ -1,5 +1,8 @@
 """Turn any source of a backtest into a record.
 
+A record is the file that a backtest reads: accounts and their price updates (ticks). A day is a
+named price series from `datasets.py`.
+
     a record · a node's folder of them · any price file · the name of a day ─▶ one record
 
 Prices are converted into a temporary record. A caller that needs no accounts reads one market's
@@ -107,7 +110,7 @@ def as_record(
 
 
 def own_or_count(accounts: int | Path | str, decimal: str = "") -> int | HoldingsFile:
-    """Return how many accounts are meant, or those of the file that is named.
+    """Return `accounts` as a number, or the accounts in the file that it names.
 
     Its fractions are written with a `decimal` point or comma.
 

@@ -1,12 +1,15 @@
 """An (s, S) inventory rule that decides when to move funds, and how much.
 
+The routing policy applies it to each place: one asset on one chain. The lead time is the duration
+of a bridge transfer. K is a transfer's fixed cost, D the demand and h the cost of holding funds.
+
     position = held + in flight − promised          the projected balance
     s = need over the lead time + safety            below s: order up to S
     S = s + what one fixed fee justifies            S − s = √(2·K·D/h), the economic lot size
 
     demand per second: an exponentially weighted mean and deviation of the outflow
 
-Funds in flight count as present, so an order is placed once and not in every tick until it arrives.
+Funds in flight count as present, so an order is placed once and not again until it arrives.
 """
 
 from dataclasses import dataclass
@@ -68,7 +71,7 @@ def levels(
 
     Args:
         demand: expected net outflow.
-        lead_ms: 95th percentile of the lane that would refill the place.
+        lead_ms: 95th percentile latency of the bridge route that would refill the place.
         fixed_cost: fee and gas of one transfer, in the asset's unit.
         holding_ppm_per_day: cost of funds that lie idle.
         safety: mean absolute deviations to cover, scaled by the root of the lead time.

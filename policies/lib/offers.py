@@ -7,6 +7,10 @@
 
 A larger liquidation is not always better, because beyond some depth the sale costs more than the
 bonus. Every breakpoint of the depth curve is therefore tried.
+
+The liquidation policies bid on the best offer. A term holds a venue's bonus and threshold for one
+asset, a leg is one balance, debt or position, and a depth curve gives a sale's price impact by
+size.
 """
 
 from collections.abc import Sequence

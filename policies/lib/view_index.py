@@ -1,5 +1,8 @@
 """Lookups over one view, and the checks that every policy makes before it acts.
 
+A view is here a policy's input: prices, accounts, tasks and own funds at one moment. A leg is one
+balance, debt or position of an account.
+
 A check returns the reason for a refusal, or an empty text. A missing price is always a refusal,
 never a reason to skip the check.
 """
@@ -23,6 +26,7 @@ from policies.api import (
 INCREASE, REDUCE, LIQUIDATE = 1, 3, 4
 """The actions that a circuit breaker can stop."""
 STOPPED = 2
+"""The level at which a circuit breaker stops an action."""
 EVERYWHERE = bytes(32)
 WEI_PRICE = 10**20
 """wei · price (10**-8 USD) per µUSD: 10**18 · 10**8 / 10**6."""

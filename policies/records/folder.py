@@ -1,4 +1,7 @@
-"""A node's folder of records: a bounded sequence of short files."""
+"""A node's folder of records: a bounded sequence of short files.
+
+A record logs a policy's inputs (views) and decisions, for replays and backtests (`format.py`).
+"""
 
 from collections.abc import Mapping
 from pathlib import Path

@@ -1,5 +1,8 @@
 """Read decisions back from a record, and ask a policy again.
 
+A record is a node's log of its policy's inputs (views) and decisions. An entry's `desk` names its
+venue, and is empty for the network's own tasks. The fallback decides while a policy is down.
+
 `history_of` collects everything that a record holds about one task. `replay` checks whether a
 policy decides as it did then. `compare` sets a policy that sends nothing beside the actual winners.
 """

@@ -1,4 +1,7 @@
-"""Name the view, task and field of a decision that does not fit the policy API."""
+"""Name the view, task and field of a decision that does not fit the policy API.
+
+A view is here one numbered input of a policy. An act is a decision that lists steps to execute.
+"""
 
 import re
 from collections.abc import Container, Iterable, Iterator

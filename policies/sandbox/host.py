@@ -1,6 +1,6 @@
 """Run one policy in a child process, and fall back to a safe policy when it fails.
 
-    MarketView ──▶ PolicyHost.decide ──pipe──▶ Child (process.py, worker.py)
+    MarketView ──▶ PolicyHost.decide ──pipe──▶ ChildProcess (process.py, worker.py)
                         │   ▲                     │
                         │   └── Answer ◀──────────┤
                         │                         └─ Fault, timeout, invalid frame, exit
@@ -9,6 +9,8 @@
 
 A failing plug-in never makes the host raise. `decide` always returns decisions, if necessary those
 of the fallback. The host keeps the policy's state, so a restart does not lose it.
+
+A view is here one input of the policy, and its budget is the time allowed to answer it.
 """
 
 from collections import Counter, deque

@@ -1,7 +1,7 @@
 """List the files that a sandboxed policy may read: installed libraries and Python modules.
 
 A directory on `sys.path` is not readable as a whole unless it holds installed packages. The folder
-of a policy file, or the current directory, may also contain a keeper's home or a `.env` file, so
+of a policy file, or the current directory, may also contain a keeper's keys or a `.env` file, so
 only its Python modules are listed, one by one.
 """
 

@@ -1,5 +1,8 @@
 """The child process of one policy. It exchanges msgpack frames with the host and nothing else.
 
+The host is the parent process (host.py). Each request carries a view: the prices, accounts and
+tasks that the policy decides on.
+
     host ── 4-byte length + Request ──▶ child ── 4-byte length + Reply ──▶ host
 
 Before any plug-in code runs, the child redirects prints to stderr, sets resource limits and lets

@@ -6,6 +6,9 @@
 The accounts that hold a perpetual belong to this keeper. The result is the negative sum of trading
 fees and liquidation bonuses, so closer to zero is better. A policy that does nothing shows how much
 there was to save.
+
+An account is short when its equity is below its margin requirement. A tick is one price update, and
+a view is the policy's input at that tick.
 """
 
 from itertools import islice

@@ -7,6 +7,9 @@ Three venues on three chains differ in fee and latency, and their funding rates 
 stopped once by a circuit breaker, and congested once, with many times its usual gas and latency.
 The result is the cost of hedging: fees, gas and funding. The profit or loss of the unhedged rest is
 reported as the tracking error.
+
+A coin is a volatile asset, and its band is the net exposure that is tolerated. A wave is a period
+of steady inflow or outflow, and a view is the policy's input after each price update.
 """
 
 import random

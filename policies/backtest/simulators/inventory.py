@@ -1,5 +1,9 @@
 """The simulator for routing and filling policies, which use this keeper's own funds.
 
+A routing policy moves funds between chains over lanes (one-way bridge routes). A filling policy
+delivers users' cross-chain orders, in competition with simulated rivals. A view is the policy's
+input after each price update.
+
     routing   liquidations spend dollars on one chain as prices fall, and bring 1 %; what they
               seize is sold on another, so funds must come back over lanes that cost and take time
     filling   orders ask for dollars here and give more of them there; rivals deliver them too

@@ -8,6 +8,10 @@ are shown to the policy.
 
     perp     E = Σ (size·p + quote) + cash         R = Σ |size|·p·margin
     lending  E = Σ C·p·LT − Σ D·p                   R = 0,  health = ΣC·LT / ΣD
+
+E is equity, R the margin requirement, p a price, C collateral, D debt and LT the liquidation
+threshold. An account is short when E < R. A leg is here one balance, debt or position, a tick is
+one price update, and a view is the policy's input at that tick.
 """
 
 import hashlib
