@@ -7,6 +7,8 @@ collateral has no buyer. They must neither cost a read in every block nor hide a
   Afterwards it is chosen only in a review, every `REVIEW_S`.
 - Half of the places go to the highest profit. The other half go to the positions that have waited
   longest, new ones first, so every position is reached.
+
+A row is a position's index in the table of all borrowers (position_book.py).
 """
 
 from dataclasses import dataclass
@@ -16,7 +18,7 @@ import numpy as np
 from keeper.venues.position_book import Floats, HealthScores, Rows, with_capacity
 
 MAX_CANDIDATES = 64
-"""Positions in one view: four times the transactions that an account can have pending."""
+"""Positions shown per block: four times the transactions that an account can have pending."""
 ACTIVE_S = REVIEW_S = 30
 CANDIDATE_HEALTH_FACTOR = 1.00001
 """Positions below this local health factor are checked on chain. It covers rounding."""

@@ -3,6 +3,9 @@
 The contract has no owner and no settings, so one deployment serves every keeper on a chain. It is
 created through the deterministic deployment proxy, at an address derived from its code. The code at
 that address is therefore known without trusting the deployer.
+
+A sale that is not a plain Uniswap path runs in a sandbox, a separate contract that holds only the
+collateral to sell.
 """
 
 from collections.abc import Sequence

@@ -1,5 +1,8 @@
 """Choose a sale route for each pair of tokens, and quote its depth curve.
 
+The tokens are seized collateral and the debt that its sale repays. A depth curve gives the price
+impact by size. Routes other than a Uniswap path run in a sandbox contract (routes/port.py).
+
 A search quotes every likely route, and the result is kept for an hour. Sources from the venue's
 `routes` table use outside services, so they are searched only if the on-chain routes are poor. A
 source that fails is reported and never stops the others.

@@ -1,4 +1,4 @@
-"""Known deployments: the `keeper.toml` section of each `KIND@PLACE`.
+"""Known deployments: the `keeper.toml` section of each `KIND@PLACE`, such as `aave_v3@base`.
 
 The table is `places.toml`, with its date and sources. A venue checks the contracts when it opens.
 """

@@ -1,8 +1,8 @@
 """Linear perpetuals on Binance, Bybit and OKX, through the optional package ccxt.
 
-ccxt unifies positions and orders. The equity of a cross account and a key's permissions come from
-each exchange's raw answers. ccxt gets API keys only and never a wallet key, because it signs fee
-approvals with one by itself. Its synchronous client runs in a thread, one call at a time.
+ccxt unifies positions and orders. The equity of a cross-margin account and a key's permissions come
+from each exchange's raw answers. ccxt gets API keys only and never a wallet key, because it signs
+fee approvals with one by itself. Its synchronous client runs in a thread, one call at a time.
 """
 
 import importlib

@@ -7,6 +7,9 @@ and reverts unless it pays. The runner then asks for the confirmed view at once.
 
 The position book holds every borrower's balances in memory. A view is the market data of one block
 that the liquidation policy receives, and an act is the policy's decision to liquidate.
+
+The runner is the liquidator's loop (keeper/policy_runtime/venue). The helper is the contract that
+liquidates and sells in one call (close_contract.py).
 """
 
 from abc import ABC, abstractmethod
@@ -324,7 +327,7 @@ class IndexedVenue(ABC):
         return await self._sales.swaps(_pair(steps[1]), amount, sandbox, sender)
 
     def scaled(self, osaka_gas: int) -> int:
-        """Return gas under the chain's schedule, by the ratio of the measured liquidation."""
+        """Convert gas under the Osaka fork to this chain's fork, by the ratio for a liquidation."""
         measured = CallKind.LIQUIDATION.measured
         return osaka_gas * measured(self._amsterdam) // measured(False)
 

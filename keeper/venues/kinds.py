@@ -1,7 +1,7 @@
 """The kinds of venues: `aave_v3`, `morpho_blue`, `perp_v2`, and those of installed packages.
 
 A package adds a kind with an entry point in the group `keeper.venues`. It runs inside the node and
-is fully trusted. Its acts are checked like all others.
+is fully trusted. A policy's decisions on it are checked like all others.
 """
 
 from importlib.metadata import entry_points

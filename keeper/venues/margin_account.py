@@ -1,5 +1,8 @@
 """One model for every account that can be liquidated. Pure.
 
+The guard uses it for loans and perpetuals alike. An underlying is the asset whose price a holding
+follows, such as ETH for WETH.
+
     surplus = equity − maintenance margin          the account is liquidated below zero
     maintenance margin of a holding = max over its tiers of (|value| · rate − deduction)
 

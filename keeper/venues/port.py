@@ -1,4 +1,4 @@
-"""The interface between the venue runner and a venue, such as a lending protocol.
+"""The interface between the liquidator's loop (the runner) and a venue, such as a lending protocol.
 
     events -> borrowers        reads at one block -> MarketView        step, receipts -> Call
 
@@ -7,7 +7,8 @@ plug-in implements `Venue`, and the runner passes it a rotating share of its bor
 block.
 
 A venue is a third-party market. A task is a position that can be liquidated, and an act is a
-policy's decision on a task: a list of steps, such as a liquidation and a sale.
+policy's decision on a task: a list of steps, such as a liquidation and a sale. A view is the market
+data of one block that the policy receives.
 """
 
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence

@@ -1,5 +1,7 @@
 """Decode the Chainlink SVR price updates that MEV-Share announces on Ethereum.
 
+SVR (Smart Value Recapture) feeds auction the right to liquidate directly after a price update.
+
 An announced transaction calls `forward(feed, transmitSecondary(…, report, …))`, and the new price
 is the median of the report's observations. The highest bidder is placed directly after it. Events
 are untrusted: anything that is not an update of a configured feed is ignored, and a false one can

@@ -6,6 +6,9 @@
 
 A payload is a pure function of the parent's state and the attached signed observations, so a
 validator recomputes it and compares bytes. The first block's parent is the committee's `config`.
+
+An observation is a member's signed report for one tick, a fixed time step. `config` is the hash
+that identifies the committee.
 """
 
 from dataclasses import dataclass

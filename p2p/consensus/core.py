@@ -5,6 +5,10 @@
        │  deadline, wrong, silent leader
        └────────────▶ Z(v) ── q × Z ──▶ enter v+1          (f+1 × Z: join; any certificate: follow)
 
+The votes are N (notarize block d of view v), F (finalize it) and Z (nullify: end v without a
+block). At most f members are Byzantine, q is a quorum, and q equal votes form a certificate. A tick
+is a fixed time step. A block carries a quorum's observations, their signed reports for one tick.
+
 Keep two things apart when changing it. Input handlers only record facts: a vote, a certificate, a
 block or a timeout. All reactions to facts are in `RULES`. After each input, the first applicable
 rule runs, until none applies. docs/explanation/consensus.md contains the output of `rules_table`.

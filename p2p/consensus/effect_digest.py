@@ -1,4 +1,8 @@
-"""The digests by which a flight record checks that a replay has the same effects."""
+"""The digests by which a flight record checks that a replay has the same effects.
+
+A flight record is a recording of the consensus core's inputs. Effects are the core's outputs, such
+as messages to send.
+"""
 
 from collections.abc import Sequence
 from typing import Any

@@ -4,6 +4,9 @@ Persist                          must be durable before any later effect is perf
 Broadcast, Send                  messages to members (by index)
 Finalized, Jumped, Equivocated   results for the node
 Refused, Noted                   rejected messages, and events for `keeper explain`
+
+The driver is the loop that does the I/O for the pure core. A tick is a fixed time step, and an
+observation is a member's signed report for one tick.
 """
 
 from dataclasses import dataclass
@@ -32,7 +35,7 @@ class Timing:
     heartbeat_s: float = 1.0
     beat_s: float = 0.0
     """Heartbeats are sent at multiples of this, so that a member reads them all in one wake-up. At
-    0, as in old flight records, each is sent `heartbeat_s` after the previous one.
+    0, as in old recordings for replay, each is sent `heartbeat_s` after the previous one.
     """
 
     def tick_at(self, now: float) -> int:

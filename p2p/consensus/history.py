@@ -1,10 +1,10 @@
-"""Answer `Need` and `Sync` requests from the log.
+"""Answer a lagging keeper's `Need` and `Sync` requests from the consensus log.
 
     Need(view)        ──▶ proposal, certificates, own votes
     Sync(from_view)   ──▶ History: blocks in chain order and one finalize certificate for the last
 
-The core uses this for members, and the sync protocol for followers. A receiver verifies one
-certificate, and the parent digests extend that proof to the oldest block.
+The core uses this for members, and the sync protocol for followers, which do not vote. A receiver
+verifies one certificate, and the parent digests extend that proof to the oldest block.
 """
 
 from collections.abc import Iterator, Sequence

@@ -24,7 +24,7 @@ class Received:
 
 @dataclass(frozen=True, slots=True)
 class Observed:
-    """An observation came: this keeper's own, or from gossip."""
+    """A member's signed report for one time step came: this keeper's own, or from gossip."""
 
     observation: SignedObservation
 

@@ -7,6 +7,9 @@ Doppelganger    a keeper without its log signs nothing until a view is final tha
 OwnVoteCheck    a starting keeper asks the others for own votes that its log lacks
 ViewTimeout     estimates the message delay bound from recent views
 HistoryTurns    chooses the member that a lagging keeper syncs from next
+
+The committee has n members, of which at most f are Byzantine. D is the bound on message delay.
+`Need` requests one view, and `Sync` a run of final blocks.
 """
 
 from p2p.types import Committee

@@ -7,8 +7,8 @@ The price is what the auction's winner pays. The numbers below are percentages.
     consistency pool ─▶ keepers by executions that their awards promised        success
 
 Participation counts the signers of consensus certificates, or the members whose reports of the
-chains a proposal
-carries: both are bit sets over member indices. All shares are integers that sum to the whole.
+chains a proposal carries: both are bit sets over member indices. All shares are integers that sum
+to the whole.
 Source: docs/explanation/auctions.md.
 """
 

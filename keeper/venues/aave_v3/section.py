@@ -1,4 +1,4 @@
-"""`kind = "aave_v3"`: a pool of Aave v3, or of a fork such as Spark."""
+"""Parse and open a venue of `kind = "aave_v3"` in keeper.toml: Aave v3, or a fork such as Spark."""
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field
@@ -19,7 +19,7 @@ from keeper.venues.routes.sources import sources_of
 
 ALL = "all"
 DOLLARS = ("USDC", "USDT", "DAI", "USDS")
-"""The first of these that the pool lists is a hub for Uniswap paths."""
+"""The first of these that the pool lists is an intermediate token of Uniswap paths."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -1,8 +1,11 @@
-"""A pool of Aave v3, or of a fork, as a venue.
+"""The liquidator's adapter for a pool of Aave v3 or of a fork.
 
 Each liquidatable borrower gets one task, and the policy chooses the collateral. With the helper
 contract, a flash loan, the liquidation and the sale are one call. Without it, the keeper repays
 from its own funds and sells in a second transaction.
+
+The helper contract is Close.vy. The book holds all borrowers' balances in memory, and a view is the
+market data of one block that the policy receives.
 """
 
 from collections.abc import Iterable, Mapping, Sequence
@@ -49,7 +52,7 @@ from policies import api
 from policies.api import Account, MarketView, Wide
 
 ASSUMED_GAS = round(CallKind.LIQUIDATION.measured(amsterdam=False) + 5_000, -4)
-"""The measured figure, rounded up to ten thousand."""
+"""The measured gas of a liquidation before the Amsterdam fork, rounded up to ten thousand."""
 SWAP_SECONDS = 600
 BASES_S = 3600
 """How often the feeds behind derived prices are read again; governance changes them rarely."""

@@ -1,12 +1,16 @@
 """Read the margin accounts of a Hyperliquid address.
 
+A dex is one of the perpetual exchanges within Hyperliquid. The mode is the address's setting for
+how margin is shared. An agent wallet is a key that may trade for an address but not withdraw.
+
 | mode            | one margin account is                                   | name             |
 | standard        | the cross positions of one dex                          | cross, DEX:cross |
 | unified         | the cross positions of all dexes with the same token    | of the first dex |
 | portfolio       | everything; shown with the venue's own figures          | cross            |
 | any             | one isolated position                                   | its coin         |
 
-In the last two modes the equity is in the spot state, and a dex's `accountValue` is not used.
+In the unified and portfolio modes the equity is in the spot state, and a dex's `accountValue` is
+not used.
 Source: "Account abstraction modes", "Margining" and "Portfolio margin" in the venue's docs.
 """
 

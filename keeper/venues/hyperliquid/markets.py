@@ -1,5 +1,7 @@
 """Hyperliquid's perpetual markets: asset ids, margin tiers and rounding. Pure.
 
+A dex is one of the perpetual exchanges within Hyperliquid, and an action is a signed request.
+
 Source: "Asset IDs", "Margin tiers" and "Tick and lot size" in the venue's documentation.
 """
 

@@ -2,7 +2,7 @@
 
 Orders and margin changes are signed as a hash of their MessagePack form, so the order of an
 action's keys matters. Transfers and approvals are plain EIP-712 messages, which an agent wallet
-cannot sign.
+(a key that an account has authorized to trade for it) cannot sign.
 Source: "Signing" and "Exchange endpoint" in the venue's documentation.
 """
 

@@ -30,7 +30,7 @@ ORACLE_GAS = 1_000_000
 MAX_RATE = 100 * WAD // (365 * 86_400)
 """Interest per second: 10,000 % a year."""
 MAX_AMOUNT, MAX_DEBT_USD = 2**120, 10**11
-"""Bounds that keep amounts within 128 bits and µUSD within 64 bits in a policy's view."""
+"""Bounds that keep amounts within 128 bits and µUSD within 64 bits in the data for a policy."""
 DORMANT_USD = 10
 """The oracle of a market with less debt is read only at the slow refresh."""
 QUOTE_S, QUOTED_TOKENS = 1800, 8
@@ -41,7 +41,7 @@ MAX_VAULT_MARKETS = 30
 
 @dataclass(frozen=True, slots=True)
 class MorphoContracts:
-    """What a section names.
+    """The contracts and the allowlist from the venue's section in keeper.toml.
 
     Args:
         blue: Morpho Blue.
@@ -92,7 +92,7 @@ _PRICE = calldata("price()")
 
 
 class MarketTable:
-    """All markets that have a position in the book."""
+    """All markets that have a borrower in the position book (position_book.py)."""
 
     def __init__(self, contracts: MorphoContracts, names: TokenMetadata) -> None:
         self.markets: dict[bytes, TrackedMarket] = {}

@@ -1,4 +1,4 @@
-"""`kind = "morpho_blue"`: the markets of Morpho Blue on one chain."""
+"""Parse and open a venue of `kind = "morpho_blue"` in keeper.toml: its markets on one chain."""
 
 from dataclasses import dataclass, field, replace
 from typing import Annotated, Any

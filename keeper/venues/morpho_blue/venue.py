@@ -1,8 +1,11 @@
-"""All markets of Morpho Blue on one chain, as a venue.
+"""The liquidator's adapter for all markets of Morpho Blue on one chain.
 
 A position's key is the market's id, or a pre-liquidation contract, followed by the borrower's
 address. Morpho sends the collateral before it takes the debt, so a liquidation needs no funds and
-no flash loan. It does need the helper contract.
+no flash loan. It does need the helper contract, Close.vy.
+
+The book holds all borrowers' balances in memory, and a view is the market data of one block that
+the policy receives.
 """
 
 from collections.abc import Iterable, Mapping, Sequence

@@ -1,4 +1,4 @@
-"""`kind = "perp_v2"` of `[venues.NAME]`: one market of Perpetual Protocol v2."""
+"""Parse and open a venue of `kind = "perp_v2"` in keeper.toml: a Perpetual Protocol v2 market."""
 
 from dataclasses import dataclass
 from typing import Annotated
@@ -48,7 +48,7 @@ def parse(chain: ChainId, section: PerpSection) -> PerpSpec:
 
 
 async def open_perp(spec: PerpSpec, chain: Chain, keeper: bytes) -> PerpVenue:
-    """Return the venue; its terms are read with every view.
+    """Return the venue; its margin and penalty ratios are read with each examined block.
 
     Raises:
         RemoteFault: the chain cannot be asked.

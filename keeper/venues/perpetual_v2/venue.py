@@ -1,10 +1,12 @@
-"""A Perpetual Protocol v2 market as a venue.
+"""The liquidator's adapter for a Perpetual Protocol v2 market.
 
     each trader's value, requirement, size and notional ─▶ liquidatable? ─▶ size to close, gas
     liquidate step ─▶ ClearingHouse.liquidate ─▶ receipt: the penalty, half of it the liquidator's
 
 A liquidator takes the position over at the mark price. A liquidation that fails in simulation, for
 example without free collateral in the vault, gets no task, and the status shows the reason.
+
+A view is the market data of one block that the policy receives.
 """
 
 from collections.abc import Iterable, Mapping, Sequence

@@ -1,4 +1,8 @@
-"""Routes that need only the chain: Uniswap v3 paths, ERC-4626 redemption, and unwrapping."""
+"""Routes that need only the chain: Uniswap v3 paths, ERC-4626 redemption, and unwrapping.
+
+A route sells collateral. Unless it is a plain Uniswap path, its calls run in a sandbox, a contract
+that holds only that collateral.
+"""
 
 from collections.abc import Sequence
 from dataclasses import dataclass

@@ -1,9 +1,10 @@
 """The interface of sale routes.
 
-A `RouteSource` proposes routes for a pair of tokens. The liquidator and the guard's unwind quote
-them and sell along the best. A route's calls run in a sandbox contract that holds only the
-collateral to sell, and the helper contract reverts if the proceeds are too low. A package adds a
-source with an entry point in the group `keeper.sale_routes` that names a `SourceFactory`.
+A `RouteSource` proposes routes for a pair of tokens. The liquidator and the guard's unwind
+(repaying a loan by selling its collateral) quote them and sell along the best. A route's calls run
+in a sandbox contract that holds only the collateral to sell, and the calling contract reverts if
+the proceeds are too low. A package adds a source with an entry point in the group
+`keeper.sale_routes` that names a `SourceFactory`.
 """
 
 from collections.abc import Callable, Mapping, Sequence

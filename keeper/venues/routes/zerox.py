@@ -1,6 +1,7 @@
-"""Sell through the 0x Swap API, version 2, with its AllowanceHolder contract.
+"""Sell collateral through the 0x Swap API, version 2, with its AllowanceHolder contract.
 
-The API is not trusted. Its call data runs in the sandbox, and the helper's profit check decides.
+The API is not trusted. Its call data runs in a sandbox contract that holds only the collateral, and
+the transaction reverts if the proceeds are too low.
 Source: docs.0x.org, "getPrice (Allowance Holder)" and "getQuote (Allowance Holder)".
 """
 
