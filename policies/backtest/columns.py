@@ -28,7 +28,7 @@ MAX_LEG_UUSD = 10**16
 NEAR_PPM = 200_000
 """Watched: equity below requirement + 20 % of requirement and debt (a health factor of 1.2).
 
-A network's snapshot watches accounts below the same level.
+On a network, the parameter `watch_health_ppm` plays this role.
 """
 BAND_PPM = 5_000
 """How far prices may move before the choice of accounts is made again."""
