@@ -1,7 +1,7 @@
 """Traders of a scenario: funded accounts that deposit, ask for credit, trade, close, withdraw.
 
     collateral on the hub (some also on the venue) ─▶ credit at the venue ─▶ positions
-    … prices move …                                 ─▶ some close ─▶ their result is cleared ─▶ out
+    … prices move …                                 ─▶ some close ─▶ PnL is settled ─▶ withdraw
 
 The trades are derived from a seed. Traders talk to contracts only, never to a keeper.
 """
@@ -33,7 +33,7 @@ latter exceeds half of the largest position.
 """
 SAFE_LEVERAGE_PPM = (1_500_000, 2_500_000, 3_500_000)
 HIGH_LEVERAGE_PPM = (6_400_000, 6_800_000, 7_200_000)
-"""After a fall of 12 %, bold longs are liquidatable and safe longs are not."""
+"""After a fall of 12 %, longs with high leverage are liquidatable and safe longs are not."""
 CREDIT_SLACK_PPM = 1_050_000
 """Credit asked for beyond the venue's own margin: the opening fee counts against it."""
 
@@ -59,7 +59,7 @@ class Trader:
 
 
 def make_traders(cluster: Cluster, seed: int, count: int, price_e8: int) -> list[Trader]:
-    """Return traders drawn from a seed: longs and shorts, safe and bold."""
+    """Return traders drawn from a seed: longs and shorts, with safe or high leverage."""
     draw = random.Random(seed)
     traders = []
     for at in range(count):

@@ -19,6 +19,7 @@ ROUTERS = "@uniswap/swap-router-contracts@1.3.1"
 EDGE = 887_270
 """The highest usable tick of a pool with a tick spacing of 10."""
 LATER = 2**40
+"""A deadline, in unix seconds, that never passes."""
 
 
 @dataclass

@@ -1,8 +1,8 @@
 """Rebuild the certified state (the state that consensus finalized) for commands that read it.
 
-The inputs are the archive and the index in the keeper's home directory. The RPC endpoints supply
-only the logs that the index lacks. A cut is one agreed
-final block per chain, and a table holds the contract records that a chain's logs produce.
+The inputs are the archive of finalized views and the index of contract logs in the keeper's home
+directory. The RPC endpoints supply only the logs that the index lacks. A table holds one chain's
+contract state as key-value records, which are derived from its logs.
 
     latest finalized view ─ cut ─▶ logs up to exactly these blocks ─▶ tables ─▶ compare the roots
 
@@ -47,12 +47,14 @@ from keeper.snapshot.state import SnapshotState
 LOG_SPAN = 5_000
 """Blocks per log query, unless the provider allows fewer."""
 STALE_S, STALE_TICKS = 30, 5
-"""A view is outdated once it is older than both. A working network makes one every tick."""
+"""A view is outdated once it is older than both. A working network makes one every tick, which is
+its fixed time step.
+"""
 
 
 @dataclass(frozen=True, slots=True)
 class CertifiedState:
-    """The newest final view with everything it was derived from."""
+    """The newest final view with its snapshot state (`book`) and the tables it was derived from."""
 
     spec: NetworkSpec
     view: ArchivedView
@@ -98,7 +100,7 @@ class CertifiedState:
         return Engine(marks)
 
     def margin(self, legs: tuple[Leg, ...]) -> AccountMargin | None:
-        """Return the margin of legs at the view's marks, or None where a price is missing."""
+        """Return the margin of an account's holdings, or None if the view lacks a price."""
         engine = self.engine()
         try:
             return engine.margin(engine.rows(legs))

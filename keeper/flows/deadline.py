@@ -4,9 +4,9 @@
     RequiredDeposit + the user's input ─▶ Order: recipient = account, vault = its vault
 
 The user states an outcome, and fillers choose the source, bridge and swap. The worst loss within a
-time comes from the margin model's governance parameters (λ by latency bucket), so the deadline is
-as reliable as the margin requirement. The requirement is treated as constant, because it moves by
-only a small fraction of the position's loss.
+time comes from the margin model's governance parameters (the worst price move per duration), so
+the deadline is as reliable as the margin requirement. The requirement is treated as constant,
+because it moves by only a small fraction of the position's loss.
 
 A filler is a third party that delivers an ERC-7683 order from its own funds.
 """

@@ -6,7 +6,8 @@ sufficient share is found by bisection on the margin model.
 Equal shares keep hedges intact, and atomicity ensures that no side is left open. Positions close at
 the mark price less the venue's fee, rounded against the account.
 
-A flow executes its legs atomically across chains, through each chain's `Escrow` contract.
+A flow executes its legs atomically across chains, through each chain's `Escrow` contract. A
+`FlowLeg` is one of them, whereas a `Leg` is one balance, debt or position of a margin account.
 """
 
 from collections.abc import Iterable, Mapping, Sequence
@@ -63,7 +64,7 @@ def plan(
     """Return the smallest reduction that reaches a health factor; None if none does.
 
     Args:
-        engine: the margin engine of the tick.
+        engine: the margin engine at the current prices.
         legs: all legs of the account.
         positions: the legs to reduce by the same share.
         fees: the venue's closing fee in ppm, per chain and market.
@@ -104,7 +105,7 @@ def reduction_legs(
     """Return the legs of the flow that executes a plan.
 
     Args:
-        network: the descriptor.
+        network: the contents of `network.json`.
         reduction: the sizes to close.
         owner: the 20-byte address that locks the legs.
         index: the index of the owner's margin account.

@@ -1,10 +1,12 @@
 """Read the recent deliveries of each maker's lane (see lanes.py) from an RPC endpoint.
 
-Reading stops at the latest cut, which is the final block per chain that consensus agreed on.
+A maker is paid on one chain and pays on another, through a flow. A lane is its offer for one asset
+in one direction. Reading stops at the latest cut.
 
     cut ─▶ recent escrow logs ─▶ flows that used a lane ─▶ timestamps of their blocks
 
-Amounts and outcomes come from the certified tables. The endpoint is trusted only for times.
+Amounts and outcomes come from the contract state that consensus finalized (the tables). The
+endpoint is trusted only for times.
 """
 
 from dataclasses import dataclass

@@ -1,5 +1,8 @@
 """Measure the fee and the delivery time of makers' lanes (see lanes.py) from on-chain data.
 
+A maker is paid on one chain and pays on another, through a flow. A lane is its offer for one asset
+in one direction. Each payer first places a security deposit, and then locks its amount in escrow.
+
     certified tables ─▶ complete, committed and paid flows ─▶ received on A, paid on B ─▶ fee
     logs, block times ─▶ the time of each step ─────────────────────────────────────────▶ time
 
@@ -18,7 +21,7 @@ maker kept. Otherwise a few tiny flows could make a lane look expensive. The kep
 maker received of an asset in the whole flow, less its payments and its fixed fee. Several legs thus
 form one delivery, a maker that serves two lanes in a flow has the same rate on both, and a route
 through its own account on a third chain counts as one lane. Only payments to and from the maker's
-address, in tokens of the descriptor, count. Flows that also reduce positions are left out, because
+address, in tokens of `network.json`, count. Flows that also reduce positions are left out, because
 they may wait for a governance limit instead of the maker.
 
 A third party cannot change a maker's statistics, because a maker pays only in flows that it locked.
@@ -112,7 +115,7 @@ def flows_by_lane(
     """Return the newest flows that went over each lane, oldest first.
 
     Args:
-        network: the descriptor.
+        network: the contents of `network.json`.
         tables: certified records of its chains.
         logs: of the escrows; a flow whose steps are not all there is left out.
         offers: the lanes that matter.

@@ -11,7 +11,7 @@ from keeper.chain.provider_limits import NEEDS_SMALLER_RANGE
 from keeper.chain.rpc import RpcError
 
 NARROWEST = 10
-"""The range that the smallest known plan allows. It is tried before anything narrower."""
+"""Blocks per query on the most limited known provider plan. It is tried before anything less."""
 
 
 def narrower(blocks: int) -> int:

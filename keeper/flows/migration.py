@@ -7,7 +7,8 @@
 A route of n hops is a flow of n + 1 payments on as many chains. The flow is atomic, so no party
 pays without being paid. Funds that leave a vault must first pass that vault's own limits.
 
-A maker is paid on one chain and pays on another; lanes.py turns its offers into routable lanes.
+A maker is paid on one chain and pays on another; lanes.py turns its offers into routable lanes,
+one for each asset and direction. The need is the collateral that restores the health factor.
 """
 
 from dataclasses import replace
@@ -94,7 +95,7 @@ def route_legs(
     """Return the payments that carry a route out, the owner's first.
 
     Args:
-        network: the descriptor.
+        network: the contents of `network.json`.
         route: a route over lanes of makers.
         owner: 20 bytes, who pays at the origin.
         account: margin account at the destination.

@@ -1,4 +1,4 @@
-"""Build the permissionless calls that pay out a settled flow, from the certified tables.
+"""Build the permissionless calls that pay out a settled flow, from the finalized contract state.
 
 leg locked, its chain settled        ─▶ pay: to the receiver, or back to the payer
 committed and paid, with a deposit   ─▶ pay again: refunds the deposit

@@ -10,6 +10,7 @@ deposits must be those that the reader expects.
 
 A flow is a set of payments (legs) that commit atomically across chains. A lane is one maker's offer
 to pay on one chain and be paid on another. The bound proves how far the route can be from the best.
+A verifier is the party on which a lane's security depends.
 """
 
 from collections import Counter
@@ -111,12 +112,12 @@ def check_plan(
     """Return the faults of a plan and of the flow that should execute it.
 
     Args:
-        network: the descriptor.
+        network: the contents of `network.json`.
         graph: the lanes as this node sees them.
         planned: the untrusted plan.
         legs: the flow's legs.
         deadline_ms: how long the account is sure to stay healthy by this node's view; 0: no limit.
-        allowed_ppb: the largest acceptable gap.
+        allowed_ppb: the largest acceptable gap between the route and its bound, in parts per 10**9.
     """
     plan = planned.plan
     faults = [*_deadline_faults(graph, plan, deadline_ms), *overdraft_faults(graph, plan)]

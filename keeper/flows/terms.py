@@ -177,7 +177,7 @@ def _parse_leg(spec: NetworkSpec, row: Mapping[str, Any]) -> FlowLeg:
 
 
 def _contract(chain: ChainSpec, text: str) -> bytes:
-    """Return a contract's address, given as an address or as a name in the descriptor."""
+    """Return a contract's address, given as an address or as a name in `network.json`."""
     if text.startswith("0x"):
         return read_address(text)
     address = chain.contract(text)

@@ -3,7 +3,8 @@
 Each loan owes USDC against one token, and has its own local funds, its own funds behind a bridge
 and perhaps an unwind order: the owner's permission to sell collateral to repay the debt. An action
 takes effect after the reaction time and two blocks, a transfer takes the time that was drawn for
-it, and an unwind costs 0.35 %.
+it, and an unwind costs 0.35 %. A rescue is any of these actions: a repayment, a transfer or an
+unwind. The trigger is the health factor below which the guard acts.
 
 A loan is *savable* if it would survive with all its spendable funds repaid at the first price. That
 depends on no trigger and no latency, and no rule that only repays can save any other loan.

@@ -88,7 +88,7 @@ class Balances:
 
     @property
     def urgent(self) -> bool:
-        """Whether an account was recently near its trigger, or a transfer was leaving."""
+        """Whether an account was recently close to needing help, or a transfer was leaving."""
         return self._clock() < self._urgent_until
 
     def hurry(self) -> None:

@@ -7,7 +7,9 @@ Progress is derived again at every reading, so a reorg needs no special handling
 sends each key at most once, so after a crash the same rescue is simply executed again.
 
 A rescue is one action of the guard: a repayment, a bridge transfer, or an unwind (a sale of the
-loan's own collateral).
+loan's own collateral). The executor sends the keeper's transactions, and the ledger is its durable
+list of them, with one task per transaction. An attestation is a bridge's signed proof that a
+transfer left its origin. A `crossing` is a transfer's origin, destination and asset.
 """
 
 from collections.abc import Callable, Sequence

@@ -1,10 +1,12 @@
 """The funding sources of a lending position, and the transactions that use them.
 
-The funds are those of the settlement account, so no liquidation spends what is meant for a rescue.
+The funds are those of the keeper's `settlement` account. Liquidations are sent from another
+account, so they never spend what is meant for a rescue.
 A source that cannot be used is listed with its reason.
 
 A rescue is one action of the guard. A reserve is a balance that several accounts may draw on. An
-unwind repays a loan by selling its own collateral, under an order that the owner signed.
+unwind repays a loan by selling its own collateral, under an order that the owner signed. A funding
+source is one way to help a position: local funds, a bridge transfer, or an unwind.
 """
 
 from collections.abc import Mapping

@@ -1,4 +1,7 @@
-"""Read a home's guard once from another process, for commands. Nothing is stored or sent."""
+"""Read a keeper's guard once from another process, for commands. Nothing is stored or sent.
+
+A home is a keeper's directory. The ledger is its stored list of transactions, one task each.
+"""
 
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import ExitStack, closing, suppress

@@ -4,7 +4,8 @@ One RPC call reads every position, the guard's balances and allowances, and the 
 transfer, all at the same block.
 
 A rescue is a repayment, a bridge transfer, or an unwind (a sale of the loan's own collateral). A
-draft is a rescue that the planner has decided and that has no transactions yet.
+draft is a rescue that the planner has decided and that has no transactions yet. A reserve is a
+balance of the keeper, not an Aave reserve. The ledger is the keeper's list of its transactions.
 """
 
 from collections import defaultdict, deque
@@ -51,6 +52,7 @@ PREPARE_S = 8.0
 MAX_SEARCH_BLOCKS = 200
 """Bounds the log query for a liquidation, since free plans allow ten blocks per call."""
 MAX_SUSPECTS = 1_000
+"""Bounds the accounts that may have been liquidated and wait for a check of the logs."""
 
 
 @dataclass(frozen=True, slots=True)

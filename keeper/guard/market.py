@@ -29,7 +29,7 @@ class LendingMarket(Protocol):
 
     @property
     def dex(self) -> Dex | None:
-        """Where collateral can be sold, if unwinding is possible."""
+        """Where collateral can be sold, if the guard can sell it to repay debt."""
         ...
 
     @property

@@ -7,7 +7,9 @@
 4. An account that remains below the unwind level sells collateral, if its owner ordered that.
 
 A trigger is the health factor below which the guard acts, and a target is the one that it restores.
-A reserve is a balance of the keeper that several accounts may draw on.
+A reserve is a balance of the keeper that several accounts may draw on. A funding source is one way
+to help an account: funds at the venue, a bridge transfer, or an unwind (a sale of the position's
+own collateral). A rescue is one use of a source.
 """
 
 from collections import defaultdict

@@ -1,11 +1,12 @@
-"""A position in a lending market, as an `AccountState`. Pure.
+"""A position in a lending market, as an `AccountState`, the input of the guard's planner. Pure.
 
     health factor h = Σ collateral value · liquidation threshold / debt D
 
     x = D · (1 − h/t)                  repayment that raises h to t
     x = D · (t − h) / (t − l·(1 + c))  the same by selling collateral of threshold l at a cost c
 
-Values are µUSD and ratios are ppm. Needed amounts are rounded up.
+Values are µUSD and ratios are ppm. Needed amounts are rounded up. A repayment by selling collateral
+is an unwind. The `rule` holds the trigger levels: the health factors at which the guard acts.
 """
 
 from dataclasses import dataclass, field, replace

@@ -1,6 +1,9 @@
 """How well an account is protected, computed from observed facts. Pure.
 
 `explain`, `doctor`, the dashboard, the metrics and the notifications all show this one result.
+
+A rescue is one action of the guard, such as a repayment, a transfer or a sale of collateral. A
+trigger is the health factor below which the guard acts.
 """
 
 from collections.abc import Mapping

@@ -1,7 +1,11 @@
 """Cached checks of bridge routes and unwind orders.
 
-The planner uses the cached results, so a rescue does not wait for them. They are renewed rarely
-while all accounts are far from their triggers, and often when one is near.
+An unwind repays a loan by selling its own collateral, under an order that the owner signed.
+A hedge order is an unwind order that may also sell beyond the debt, to keep a hedge matched.
+A trigger is the health factor below which the guard acts.
+
+The guard's planner uses the cached results, so an action does not wait for them. They are renewed
+rarely while all accounts are far from their triggers, and often when one is near.
 """
 
 from collections.abc import Awaitable, Callable, Sequence

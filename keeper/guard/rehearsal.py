@@ -1,4 +1,4 @@
-"""Simulate the transactions of a rescue in order, without sending them."""
+"""Simulate the transactions of one guard action in order, without sending them."""
 
 from collections.abc import Sequence
 

@@ -1,5 +1,6 @@
 """Build calls of `ConditionalRepay`, which repays only while the health factor is below a bound.
 
+The guard repays through it where it is deployed.
 The contract has the same address on every chain, derived from its code (EIP-1014). The payer
 approves that address. A call that is no longer needed reverts with `NOT_NEEDED` and moves nothing.
 """

@@ -1,5 +1,6 @@
 """The guard's stored records: accounts, their settings, and rescues. Pure.
 
+A rescue is one action of the guard. A trigger is the health factor below which the guard acts.
 `guard.db` stores these records by field name. `rename` keeps the names of the released format.
 """
 
@@ -13,7 +14,7 @@ from keeper.common.hashing import keccak
 from keeper.common.units import ChainId
 
 AUTO = 0
-"""The target that follows the trigger."""
+"""As a target: restore the health factor to a fixed step above the trigger."""
 
 
 class GuardSettings(msgspec.Struct, frozen=True, rename={"daily_limit": "most"}):
@@ -97,7 +98,7 @@ class Rescue(msgspec.Struct, frozen=True, rename=_STORED_NAMES):
         sends: its transactions in order; the last one moves the money.
         deadline: the chain time by which they must be mined.
         fee_cap: the maximum gas fee of each transaction, in wei.
-        bridge, crossing: the route of a transfer.
+        bridge, crossing: a transfer's bridge, and its origin, destination and asset.
         repays_on_arrival: the transfer's delivery repays the debt.
         token: the token that leaves the keeper's account; empty for an unwind.
         state: open, or how it ended.
@@ -113,7 +114,7 @@ class Rescue(msgspec.Struct, frozen=True, rename=_STORED_NAMES):
         missing: the bridge reported a delivery that did not raise the keeper's balance, or funds
             may have left for an exchange and did not show there.
         venue, action: the exchange that carries it out, and the signed request as JSON.
-        paid_from: the id of its reserve, if that is at an exchange.
+        paid_from: the id of its reserve (the balance that pays for it), if that is at an exchange.
         outgoing: it withdraws the account's profit for the other leg of a pair.
     """
 

@@ -2,6 +2,10 @@
 
 Each venue has its own task, so an unreachable one delays no other. Outside live mode nothing is
 sent, and each danger is recorded once with what the guard would have done.
+
+A rescue is one action of the guard: a repayment, a transfer, or an unwind (a sale of the position's
+own collateral). A trigger is the health factor below which the guard acts. A danger lasts while an
+account is below it. A reserve is a balance of the keeper that several accounts may draw on.
 """
 
 import time

@@ -1,4 +1,8 @@
-"""The status of a guarded account, as /status and the metrics show it."""
+"""The status of a guarded account, as /status and the metrics show it.
+
+A rescue is one action of the guard, such as a repayment, a transfer or a sale of collateral. A
+trigger is the health factor below which the guard acts.
+"""
 
 import secrets
 from collections.abc import Iterable, Sequence

@@ -1,5 +1,8 @@
 """An owner's unwind order: the data that a wallet signs, and the calls that use it. Pure.
 
+The order lets the guard repay an Aave loan by selling the loan's own collateral (an unwind). The
+helper is the contract that makes the sale.
+
     owner signs ─┬─ Permit of the collateral's aToken ─▶ lets the helper take the aToken
                  └─ Order                             ─▶ unwind(…), until it expires
 

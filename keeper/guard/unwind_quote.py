@@ -4,6 +4,10 @@
 
 The simulation is sent from the owner with the health factor limits lifted, so it exercises the
 pool, the permit and the route while the position is still healthy.
+
+An unwind repays a loan by selling its own collateral, under an order that the owner signed. The
+helper is the contract that makes the sale. A hedge order is an unwind order that may also sell
+beyond the debt, to keep a hedge matched. The sandbox is explained in `unwind_routes.py`.
 """
 
 from collections.abc import Mapping, Sequence

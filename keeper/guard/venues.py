@@ -1,4 +1,8 @@
-"""The lending markets of all chains, as a `VenueDirectory`, with the background work they share."""
+"""The lending markets of all chains, as a `VenueDirectory`, with the background work they share.
+
+A rescue is one action of the guard, such as a repayment, a transfer or a sale of collateral. An
+unwind order is an owner's signed permission for such a sale.
+"""
 
 import time
 from collections.abc import Awaitable, Callable, Mapping, Sequence

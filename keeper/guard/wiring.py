@@ -1,4 +1,4 @@
-"""Build the guard of a home from `keeper.toml` and `guard.db`.
+"""Build the guard of a home (a keeper's directory) from `keeper.toml` and `guard.db`.
 
 The guard has its own database, because commands write to it while the keeper runs.
 """

@@ -1,4 +1,4 @@
-"""Share an amount over positive profits, pro rata (auto-deleveraging).
+"""Share an uncovered loss among profitable accounts, pro rata (auto-deleveraging).
 
 A queue would take far more than is missing from the first account in it. Shares are rounded down,
 and the remainder goes by largest fraction, with ties by account id. They therefore add up exactly,

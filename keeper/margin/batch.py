@@ -1,11 +1,15 @@
-"""Evaluate all accounts at one tick, with a choice of engines that give identical results.
+"""Compute the margin of all accounts, with a choice of engines that give identical results.
 
     python   the reference, account by account
     numpy    vectorized over columns          ┐ accounts outside their overflow guards
     numba    one compiled loop                ┘ fall back to the reference
 
 A snapshot needs exact totals, but an exact health factor only for accounts that may be below the
-watch threshold. tick.py uses that to skip work.
+watch threshold, which marks those near liquidation. tick.py uses that to skip work.
+
+A leg is one balance, debt or position of an account. The book holds the legs of all accounts. The
+marks are the agreed prices, funding and state ages of one consensus time step (tick). A rate holds
+the constants that value one kind of leg (marks.py).
 """
 
 from collections.abc import Callable, Iterable
@@ -40,7 +44,7 @@ def rows(book: Positions, marks: Marks, index: int) -> list[Row]:
 
 
 def exposures(legs: Iterable[Row]) -> tuple[int, int]:
-    """Return Σ notional of perps and debts, and the direction: see `Margins`."""
+    """Return Σ notional of perps and debts, and the equity lost if non-stable prices fell to 0."""
     gross = direction = 0
     for rate, size, _, _ in legs:
         signed = -size if rate.kind == LegKind.DEBT else size

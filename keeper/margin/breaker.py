@@ -8,6 +8,11 @@ derives the same one, and `Breaker.vy` enforces it. Each action has a level (gra
 throttled, 2 stopped, 3 cursed. Only governance lifts a curse. If trips overlap, the strictest level
 applies. Only a curse stops reductions, so traders are otherwise never locked into a position.
 
+A curse halts a chain whose finality failed. A reading is one input of a breaker (readings.py), and
+a tick is one time step of consensus. A scope is what a trip applies to, such as a chain, a market
+or a bridge class (a bridge's trust model). LaR′/depth measures whether liquidations cause further
+liquidations (stress.py), and the probe drop is a simulated price fall.
+
     rule       trips when                                      resets when
     oracle     a price is ≤ 0, stale, far from its 5-minute    readings are normal for hold_s
                mean, or uncertain
@@ -139,8 +144,7 @@ class Trip:
         scope: the 32-byte ID of what it applies to; zero means everywhere.
         since: the agreed time of the trip, in seconds.
         until: the agreed time or block at which it expires, or 0 for never. For a rule in
-            `WITH_HYSTERESIS`,
-            the earliest time at which it can reset.
+            `WITH_HYSTERESIS`, the earliest time at which it can reset.
         why: an explanation for the operator, with the values.
     """
 

@@ -8,6 +8,11 @@
 
     multiplier = worst LaR′(x)/depth over moves x in both directions; bad debt at the probe drop
 
+LaR(x) is the notional that a price move x liquidates, and LaR′ its slope (stress.py). The probe
+drop is a simulated price fall. A leg is one balance, debt or position of an account.
+The book holds the legs of all accounts.
+The marks are the agreed prices, funding and state ages of one consensus time step (tick).
+
 Depths are governance parameters and not live data, because a flash loan can inflate a pool for one
 block. By the Cauchy-Schwarz inequality, opening positions cannot raise the combined depth above the
 sum of the depths. All arithmetic is in integers, rounded so that the depth is never overstated.

@@ -1,4 +1,8 @@
-"""Close part of a perp position at the mark, with its funding settled first."""
+"""Close part of a perp position at the mark, with its funding settled first.
+
+The mark is the agreed price. A row is a position with its valuation constants (engine.py). Its
+quote is the µUSD paid in so far, negative for a long. The bonus is the cost of closing, in ppm.
+"""
 
 from keeper.common.units import ceil_div, ppm_ceil
 from keeper.margin.engine import FUNDING_UNIT, Row

@@ -1,4 +1,8 @@
-"""Data structures of the array engines: the rate matrix, result arrays and overflow guards.
+"""Data structures of the numpy and numba margin engines: rates, results and overflow guards.
+
+A leg is one balance, debt or position of an account. The book holds the legs of all accounts.
+A key is a leg's (kind, chain, venue, market), and its rate holds the constants that value it
+(marks.py). IMR, MMR and R are margin requirements (engine.py).
 
 The product of a size and a price needs 128 bits. A floating-point estimate of the quotient is off
 by at most a few units, so the remainder a·p − q·d is small and wrapping 64-bit arithmetic computes
@@ -77,7 +81,7 @@ class BookColumns:
 
 
 def table(book: Positions, marks: Marks) -> BookColumns:
-    """Return the table of a book at a tick.
+    """Return the rates and parameters for a book at the given prices, as arrays.
 
     Raises:
         Unpriced: a key has no price or parameters.

@@ -1,6 +1,10 @@
 """The tick file, which holds all that `keeper risk` and `keeper breaker` need to work offline.
 
 msgpack [magic, version, parameters, prices, funding, ages, book, board]
+
+A tick is one fixed time step of consensus. The file holds the margin inputs of one: the book (all
+accounts' positions), the marks (prices, funding and the age of each chain's state) and the board
+(the tripped circuit breakers).
 """
 
 from collections.abc import Mapping

@@ -1,7 +1,10 @@
 """Compute margin and health factors in Python integers. Other engines must match this exactly.
 
 A leg is one collateral balance, debt or perpetual position (perp). IMR and MMR are the initial and
-maintenance margin requirements, h is a haircut, and λ the latency haircut (latency.py).
+maintenance margin requirements, h is a haircut, and λ the latency haircut (latency.py). R is the
+maintenance requirement after hedges are netted (portfolio.py). A perp's quote is the µUSD paid in
+so far, ΔF the change of its funding index, and conc a surcharge for large positions.
+The marks are the agreed prices, funding and state ages of one consensus time step (tick).
 
     legs ──▶ value, notional per leg ──▶ per venue (local) ──▶ Σ equity ─┐
                                     └──▶ per underlying (portfolio) ─▶ R ─┴─▶ healthy?

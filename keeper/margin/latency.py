@@ -3,6 +3,7 @@
     L = age of the agreed state + finality + bridge p95 + execution, rounded up to a bucket
     λ = J(L) + k · max(σ_ewma, 2 σ_long) · √L
 
+σ_ewma and σ_long are the recent and the long-run volatility per minute, and k is a parameter.
 Scaling by √time alone understates the price jumps of crash days, so J is a static floor per bucket.
 Above the last bucket λ is 100 %: funds that are unreachable for that long count as worthless.
 """

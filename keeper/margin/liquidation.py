@@ -1,11 +1,16 @@
-"""The size and the bonus of a liquidation.
+"""The size and the bonus of a liquidation of a network's margin account.
 
     health ≥ 1 ─▶ nothing      below ─▶ partial, to the target (1.02)
                                at or below the toxic bound ─▶ full close, insurance, ADL
 
-For a position of notional N whose closing costs bonus b per unit and frees r_m of requirement, the
+For a position of notional N whose closing costs bonus b per unit and frees m of requirement, the
 minimum x with E − b·x ≥ h·(R − m·x) is (h·R − E) / (h·m − b); toxic once h·m ≤ b.
 Sizes are rounded up (enough to reach the target), a seizure is rounded down by the venue.
+
+E is the equity, R the margin requirement, h the target health factor and m the requirement per unit
+of notional. Toxic means that a partial close cannot reach the target. ADL (auto-deleveraging) takes
+the remaining loss from profitable accounts. A market's window limits the value that is liquidated
+per period.
 """
 
 from dataclasses import dataclass

@@ -1,7 +1,10 @@
 """The margin model as one numba loop over columns; imported only if numba is installed.
 
-It uses the guards and wrapping remainder described in columns.py, and processes one account at a
-time without allocating. All values except the estimates are 64-bit integers.
+It uses the overflow guards and wrapping remainder described in columns.py, and processes one
+account at a time without allocating. All values except the estimates are 64-bit integers.
+
+engine.py defines the model and its terms. `keep` and `open_` are the maintenance and initial
+ratios. `kind` is a `LegKind`: 0 for collateral, 1 for a debt and 2 for a perpetual position.
 """
 
 import numba as nb

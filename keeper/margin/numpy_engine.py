@@ -1,6 +1,9 @@
 """The margin model over numpy columns. columns.py explains why 64 bits are enough.
 
 Per-account sums are differences of one cumulative sum, which are exact even if that sum overflows.
+
+engine.py defines the model and its terms. `keep` and `open_` are the maintenance and initial
+ratios. The guards are the limits within which 64-bit arithmetic is exact.
 """
 
 import numpy as np

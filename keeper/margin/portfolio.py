@@ -3,6 +3,9 @@
     R_u = ⌈|net_u| · r_u⌉ + ⌈min(long_u, short_u) · (basis_u + bridge class)⌉   per underlying
     R   = max( Σ R_u, worst of 16 scenarios ) + leg costs
 
+A leg is one position or debt. Basis is the assumed price gap between venues, and the bridge class
+adds a surcharge for a hedge across chains. A risk group is a set of assets that move together.
+
 net is computed from notionals that are rounded up, and r is the largest ratio of the underlying's
 legs. A scenario moves whole risk groups. Its loss is that of perps and debts, less the premium that
 equity already deducts for the debts. The haircut covers the risk of collateral, so collateral never
@@ -28,7 +31,7 @@ class Hedge:
 
     Args:
         long, short: Σ ceiled notional per side, µUSD.
-        maintenance, initial: the largest ratios of the legs, with concentration and λ, ppm.
+        maintenance, initial: the largest ratios of the legs, with size and latency add-ons, ppm.
         chains: bit set of chains, by position in `MarginParameters.chains`.
     """
 

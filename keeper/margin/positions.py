@@ -5,6 +5,9 @@
     key, size, quote, funding                      one entry per leg, 8 bytes each
     accounts, hashes (32 bytes each), seqs, flags  one entry per account
 
+A leg is one balance, debt or position of an account. `seqs` counts the changes of each
+account's legs, and `hashes` holds the hash of those legs.
+
 A leg of a token with many decimals does not fit 64 bits: its key gets the scale 10**9, `size` holds
 the high part and `quote`, which only perps need, the low digits. A leg that still overflows is
 kept as Python integers in `wide`, and its account is left to the reference engine.

@@ -4,6 +4,9 @@
                                                                     │ keccak
     seal ◀─ decision root ◀─ proof ─ Header(…, headerHash) ◀────────┘
 
+A fact is one leaf. The state tree holds the accounts, the watch tree their margins, and the price
+tree the prices. The snapshot's header holds the roots of these trees.
+
 A decision needs no header: its leaf is under the decision root itself. Types are EIP-712 struct
 strings, so no struct layout is hard-coded. Only the header field that holds each tree's root is
 fixed here. The seal's signature is checked by a function that the caller supplies.

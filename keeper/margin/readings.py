@@ -1,4 +1,8 @@
-"""The inputs of the circuit breakers, agreed at one tick. Money is in µUSD and time in seconds."""
+"""The inputs of the circuit breakers, agreed at one tick. Money is in µUSD and time in seconds.
+
+A tick is one fixed time step of consensus. A scope is what a breaker applies to, such as a chain or
+a market. A curse halts a chain whose finality failed. breaker.py has the rules.
+"""
 
 from dataclasses import dataclass
 
@@ -59,7 +63,7 @@ class ClockReading:
 
 @dataclass(frozen=True, slots=True)
 class CascadeReading:
-    """Cascade multiplier in ppm; bad debt at the probe drop and the insurance fund, µUSD."""
+    """Cascade multiplier in ppm; bad debt at a simulated fall, and the insurance fund, µUSD."""
 
     multiplier_ppm: int
     bad_debt: int
@@ -78,7 +82,7 @@ class OutflowReading:
 
 @dataclass(frozen=True, slots=True)
 class ExposureReading:
-    """Collateral by bridge class, µUSD."""
+    """Collateral by bridge class (the trust model of its chain's bridge), µUSD."""
 
     classes: tuple[int, ...]
 

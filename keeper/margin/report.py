@@ -4,6 +4,10 @@
                                          └─ export(report, metrics)
 
 The report is for monitoring only. It shares the `cascade` module with the circuit breakers.
+
+The book is all accounts' positions. The marks are the agreed prices, funding and state ages of one
+consensus time step (tick). LaR is the notional that a price fall liquidates (stress.py), and a
+probe is a fall that a breaker simulates. VaR is value at risk, and ES is expected shortfall.
 """
 
 from collections.abc import Sequence

@@ -6,6 +6,9 @@
     cascade:                                  x = 1 − (1 − s) · exp(−LaR(x) / depth)
     multiplier:                               LaR′(x) / depth, stable while below one
 
+E is an account's equity, R its margin requirement, and s the initial drop. Depth is the value of
+forced trades that moves the price by a factor e.
+
 One factor moves all prices except those of stablecoins. For rising prices, D changes sign and R
 grows, so the slope is −D + R. Thresholds, sums and the multiplier are integers because the breakers
 need consensus on them. Cascades, VaR and ES are floats, and are used for monitoring only.
@@ -139,7 +142,7 @@ def concentration(values: Ints | Floats) -> int:
 
 
 def shocked(marks: Marks, shocks: Mapping[int, int]) -> Marks:
-    """Return the tick with prices moved by ppm per risk group."""
+    """Return the market data with prices moved by ppm per risk group (majors, alts, stables)."""
     parameters = marks.parameters
     groups = {u.symbol: u.group for u in parameters.underlyings}
     known = {asset.symbol: groups[asset.underlying] for asset in parameters.assets}

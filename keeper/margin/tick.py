@@ -2,6 +2,11 @@
 
     Book + Marks ──▶ Tick(count, Σ equity, Σ IMR, Σ MMR, exposure per bridge class, watched…)
 
+A tick is one fixed time step of consensus. The book holds all accounts' balances, debts and
+positions (legs), and the marks are the agreed prices. The watch threshold is the health factor
+below which an account counts as near liquidation. IMR, MMR and R are margin requirements
+(engine.py).
+
 Every engine gives the same Tick. The Python engine first screens each account with an upper bound
 on its requirement, computed from sums that it needs anyway:
 

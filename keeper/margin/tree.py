@@ -2,6 +2,9 @@
 
     leaf = keccak(keccak(abi.encode(type hash, fields…)))       node = keccak(min(a, b) ‖ max(a, b))
 
+A snapshot's state tree has one leaf per account, with a hash of its balances and positions (legs).
+A watch leaf holds an account's equity, margin requirements and health factor.
+
 `Tree` is for state: capacity 2^d, missing leaves are 32 zero bytes, the capacity doubles on growth,
 a change hashes only its path again. Sorted pairs lose the position, so a state leaf carries its
 index. Decisions and watch lists are trees of any number of leaves (keeper/common/merkle.py); one

@@ -1,4 +1,8 @@
-"""The components that a network node and a standalone node build in the same way."""
+"""The components that a network node and a standalone node build in the same way.
+
+The recorder writes what the policies saw and decided to the `records` folder. `dashboard` is the
+node's source of dashboard data, and `overview` combines all such sources for display.
+"""
 
 from abc import ABC, abstractmethod
 from collections.abc import Iterable, Mapping

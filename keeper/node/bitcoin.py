@@ -19,7 +19,7 @@ def bitcoin_chains(
     """Return the UTXO chains of a network.
 
     Raises:
-        ConfigError: this release does not support one, or its description is invalid.
+        ConfigError: this release does not support one, or its entry in `network.json` is invalid.
     """
     hub_spec = network.chain(network.hub)
     return {

@@ -27,18 +27,18 @@ class NodeComponents:
 
     Args:
         home: the node's directory.
-        network: the descriptor.
+        network: the contents of `network.json`.
         parameters: the governance parameters.
         keys: this keeper's own keys.
         store: the database.
         archive: finalized snapshots.
         metrics: the metrics registry.
         p2p: the peer-to-peer network.
-        watchers: one per chain.
+        watchers: one per chain; each indexes its contract logs and reads its price feeds.
         executor: sends transactions.
         on_evidence: handles a proven equivocation.
-        recorder: writes the auction record.
-        record: opens an epoch's flight record for `keeper replay`; None disables recording.
+        recorder: writes the log of auctions and policy decisions.
+        record: opens an epoch's log of consensus inputs for `keeper replay`; None disables it.
         random_bytes: the source of nonces.
     """
 

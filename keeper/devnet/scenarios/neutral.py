@@ -3,6 +3,9 @@
 long here, short there ─▶ the long grows in steps ─┬▶ hedged: the short grows, or the long closes
 one venue's chain slows down, then halts           └▶ twin: no action
 prices fall by 30 % ─────────────────────────────────▶ the twin is liquidated, the keeper is not
+
+A basis position is a long at one venue and an equal short at another. The twin is a second account
+that makes the same trades without the policy. The band is the net exposure that the policy allows.
 """
 
 from collections.abc import Callable
@@ -38,6 +41,7 @@ SETTLED_S = 5
 FALL_PPM, FALLS = -12_000, 30
 """By 30 %, in steps of 1.2 %."""
 MIN_INSIDE_PPM = 990_000
+"""The share of samples in which the keeper's net exposure must be within the band."""
 
 Announce = Callable[[str], None]
 

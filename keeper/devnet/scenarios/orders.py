@@ -1,4 +1,4 @@
-"""Users state intents, keepers bid rebates for their orders, and a winner is killed.
+"""Scenario: keepers bid rebates to fill users' cross-chain orders, and a winner is killed.
 
 a keeper joins with a custom policy ─▶ a trader holds a position, protects it, and withdraws
 a user orders a delivery ─▶ the custom policy outbids the built-in one ─▶ the user gets the rebate
@@ -6,6 +6,10 @@ it wins again and is killed ─▶ it loses its lock ─▶ the second rank deli
 
 Users act through the client, and the new keeper through `keeper join`. Only the chains, the feeds
 and the faucet are driven directly.
+
+An intent is an outcome that a user asks the client to reach. A rebate is what the winner pays back
+to the user. Its lock is the part of its bond that it loses if it does not deliver, and the second
+rank is the next best bidder.
 """
 
 import secrets
@@ -199,7 +203,7 @@ class OrdersScenario:
 
 
 async def run(cluster: Cluster, announce: Announce) -> dict[str, Any]:
-    """Play the scenario on a cluster with a playground, and return its report.
+    """Play the scenario on a cluster with a faucet (playground.py), and return its report.
 
     Raises:
         ConfigError: the cluster has too few keepers.

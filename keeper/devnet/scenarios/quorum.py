@@ -1,6 +1,6 @@
 """Scenario: without a quorum nothing is sealed or executed, and work resumes when it returns.
 
-q − 1 keepers left ─▶ no new seal, not ready with a reason ─▶ the others return ─▶ work resumes
+quorum − 1 keepers left ─▶ no new seal, not ready with a reason ─▶ the rest return ─▶ work resumes
 """
 
 from collections.abc import Callable, Mapping
@@ -15,7 +15,7 @@ from keeper.devnet.scenarios.liquidation import MARKET, all_sealed
 from p2p.consensus.quorum import quorum
 
 SILENCE_S = 15.0
-"""How long the outage is observed: three readiness limits, or thirty ticks."""
+"""How long the outage is observed: three readiness timeouts, or thirty consensus time steps."""
 
 Announce = Callable[[str], None]
 

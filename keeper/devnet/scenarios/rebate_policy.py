@@ -1,4 +1,8 @@
-"""The custom filling policy of the `orders` scenario and of the routing tutorial."""
+"""The custom filling policy of the `orders` scenario and of the routing tutorial.
+
+It bids to fill cross-chain orders. The bid is a rebate to the user, out of the order's spread: the
+amount that the user gives less the amount that the user asks for.
+"""
 
 from collections.abc import Sequence
 from typing import Annotated, ClassVar
@@ -8,6 +12,7 @@ import msgspec
 from policies.api import Act, Decision, Kind, Manifest, MarketView, Order, PlanStep, Skip
 
 GAS_UNITS = 160_000
+"""The gas that the policy assumes for one fill."""
 
 
 class RebatesConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):

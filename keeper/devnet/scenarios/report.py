@@ -1,7 +1,11 @@
 """The report of a liquidation scenario: every figure is read from chains and stores.
 
 chains' logs, receipts, block times ─┐
-keepers' archives and newest book ───┴─▶ figures ─▶ assertions ─▶ ok
+keepers' archives and newest state ──┴─▶ figures ─▶ assertions ─▶ ok
+
+The shock is the scenario's price fall. A claim is the transfer that pays a liquidated account's
+loss out of its collateral. A tick is the fixed time step at which a view is due, and `book` is a
+keeper's latest snapshot state.
 """
 
 from collections.abc import Mapping, Sequence

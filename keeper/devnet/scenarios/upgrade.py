@@ -7,6 +7,9 @@ then prices fall: liquidations, claims and withdrawals work from the new vaults
 
 On the hub, the members and the deployer use the operator commands. On other chains they send the
 same transactions directly.
+
+A vault is the contract that holds the margin accounts' collateral on one chain. A claim pays a
+liquidated account's loss out of that collateral.
 """
 
 import json
@@ -141,7 +144,7 @@ async def _view(cluster: Cluster) -> int:
 
 
 async def _has_queued_decision(cluster: Cluster) -> bool:
-    """Return whether a big decision waits in the hub's vault."""
+    """Return whether a payment above the hourly limit is queued in the hub's vault."""
     facts = (await read_chains(cluster))[cluster.spec.hub]
     return bool(queued_leaves(facts.table, facts.spec.vault))
 

@@ -5,6 +5,9 @@ connection.py   web3 reads, transactions and waits
 account.py      balances, positions and estimated margin
 vault.py, perps.py, settler.py   the operations of each contract
 intent.py, planning.py, execution.py   intents: their records, plans and steps
+
+An intent is an outcome that the trader asks for, such as holding a position or delivering tokens on
+another chain. The client plans the steps and runs them.
 """
 
 from keeper.flows.client.account import MarginAccountState

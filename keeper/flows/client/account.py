@@ -2,6 +2,9 @@
 
 The estimate uses the keepers' margin engine with the parameters in `network.json`. It cannot see
 later governance changes, bitcoin collateral, or realised results that are not settled yet.
+
+A `Leg` here is one collateral balance or position. A vault is the contract that holds a chain's
+collateral; an upgrade replaces it with a successor.
 """
 
 from collections.abc import Mapping
@@ -136,7 +139,7 @@ def parameters(connection: Connection) -> Parameters:
     """Return the parameters with which the network was founded.
 
     Raises:
-        ConfigError: the descriptor has none.
+        ConfigError: `network.json` has none.
     """
     if not connection.spec.parameters:
         raise ConfigError("network.json has no parameters", remedy="get the file that was deployed")

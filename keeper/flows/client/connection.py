@@ -48,7 +48,7 @@ class ContractCall:
 
 @dataclass(frozen=True, slots=True)
 class Head:
-    """A block's number and timestamp, and whether Amsterdam's gas schedule applies to it."""
+    """A block's number and timestamp, and whether Ethereum's Amsterdam fork sets its gas costs."""
 
     number: int
     timestamp: int

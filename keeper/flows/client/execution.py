@@ -1,4 +1,8 @@
-"""Run an intent's steps, and record each change so that an interrupted intent can be resumed."""
+"""Run an intent's steps, and record each change so that an interrupted intent can be resumed.
+
+An intent is an outcome that a trader asked for, with its planned steps (intent.py). An "order" step
+is a cross-chain order, which a third party (the filler) delivers from its own funds.
+"""
 
 from dataclasses import asdict, dataclass
 
@@ -15,7 +19,10 @@ from keeper.flows.client.intent import FINAL_STATES, IntentStep, IntentStore, Tr
 
 @dataclass
 class IntentExecution:
-    """One intent on its way to a final state. The caller holds the intent's lock."""
+    """One intent on its way to a final state. The caller holds the intent's lock.
+
+    With `check`, a step that the margin estimate does not cover is refused before it is sent.
+    """
 
     connection: Connection
     store: IntentStore

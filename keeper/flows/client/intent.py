@@ -1,4 +1,8 @@
-"""Intents, and the files in which the client records their progress."""
+"""Intents, and the files in which the client records their progress.
+
+An intent is an outcome that a trader asks for, such as holding a position or delivering tokens on
+another chain, with the steps that reach it. A filler delivers a cross-chain order for a fee.
+"""
 
 import fcntl
 import secrets

@@ -1,4 +1,8 @@
-"""Turn an outcome into steps and a cost. Planning reads the chains and sends nothing."""
+"""Plan a trader's intent: turn the requested outcome into steps and a cost.
+
+Planning reads the chains and sends nothing. In a cross-chain order, the trader locks tokens in the
+`Intents` contract (the settler), and a third party (the filler) delivers on the other chain.
+"""
 
 from dataclasses import dataclass, field
 
@@ -65,7 +69,7 @@ def order_fee_note(
 
 @dataclass
 class Planner:
-    """Builds one intent."""
+    """Builds one intent. With `check`, it refuses what the estimated margin does not cover."""
 
     connection: Connection
     check: bool

@@ -1,4 +1,4 @@
-"""Deposits into and withdrawals from a chain's vault."""
+"""A trader's deposits into and withdrawals from a vault, the contract that holds collateral."""
 
 from collections.abc import Sequence
 from dataclasses import dataclass, replace

@@ -3,6 +3,8 @@
     seal ◀─ header ◀─ watch root ◀─ multiproof  ◀─ candidates' margins, each meeting the claim
                                                    └ keys ◀─ ring signature ─ statement
 
+It proves that the owner of one candidate account signed a claim about its equity and health factor,
+without revealing which one (`keeper standing`).
 Verification is offline and needs only the file and the committee's group key.
 
 The seal is the committee's threshold signature of a header. The watch root in that header is the
@@ -58,9 +60,9 @@ class AccountStatement:
     """Everything that a verifier needs apart from the group key.
 
     Args:
-        sealed: a fact under the same header, with its proofs up to the seal.
+        sealed: one leaf under the same header, with its Merkle proofs up to the seal.
         accounts: how many margins the view sealed.
-        candidates: by place.
+        candidates: sorted by their index in the watch tree.
         nodes: the multiproof of their margins.
     """
 
@@ -155,7 +157,7 @@ def sealed_at(file: AccountStatement, network: NetworkSpec) -> int:
     """Return the unix time of a verified file's view, by the network's clock.
 
     Raises:
-        ValueError: the descriptor is of another network.
+        ValueError: `network` is not the statement's network.
     """
     if network.id != file.statement.network:
         raise ValueError("the statement is about another network than the descriptor")

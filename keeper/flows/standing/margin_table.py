@@ -1,5 +1,6 @@
 """All sealed margins of one view, with the public keys of the accounts' owners.
 
+`keeper standing` picks from it the accounts (candidates) among which a proof hides its signer.
 A node serves the whole table at `/margins`, so that a request does not reveal an account. The table
 is untrusted: the margins must hash to the sealed root, and a candidate's key must hash to the owner
 from which the account id is derived.
@@ -35,7 +36,7 @@ MAX_INDEX = 256
 
 @dataclass(frozen=True, slots=True)
 class MarginRow:
-    """One account as its watch leaf has it; µUSD and ppm."""
+    """One account's leaf: equity, initial (`imr`) and maintenance (`mmr`) margin in µUSD."""
 
     account: bytes
     equity: int

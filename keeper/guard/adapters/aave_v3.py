@@ -1,6 +1,6 @@
-"""An Aave v3 pool as a `LendingMarket`.
+"""An Aave v3 pool as a `LendingMarket`, through which the guard reads and repays loans.
 
-A reading costs one view per account, `getUserAccountData`, and a few per reserve in use. The tokens
+A reading costs one call per account, `getUserAccountData`, and a few per reserve in use. The tokens
 that an account holds are cached. They are loaded again every hour, and as soon as they no longer
 add up to the totals that the pool reports.
 """
@@ -24,6 +24,7 @@ from keeper.venues.aave_v3.reserves import read_reserves
 from keeper.venues.uniswap_v3 import Dex
 
 CACHE_S, LOW_CACHE_S = 3_600, 60
+"""The lifetime of cached holdings, and the shorter one for an account close to liquidation."""
 TOLERANCE = 2_000
 """Cached holdings may differ from the pool's totals by one part in this many, for interest."""
 MAX_RELOADS = 3
@@ -196,7 +197,7 @@ class AaveMarket:
                 position.debt, output[32:]
             )
             self._record_match(owner, matches=matches)
-            # Donated dust does not change the totals, but it decides how an unwind must be done.
+            # Donated dust does not change the totals, but it decides how collateral can be sold.
             is_low = position.health_ppm < position.rule.unwind_below_ppm
             if is_low and block_time_s - self._checked_s.get(owner, 0) >= LOW_CACHE_S:
                 self._checked_s[owner] = block_time_s

@@ -3,6 +3,10 @@
 These exchanges do not reliably reject a repeated request, so an action is sent once and never
 again. After a lost answer, an order is looked up by its client order id. A transfer with an unknown
 outcome counts against the daily limit, and the next reading shows whether more is needed.
+
+A rescue is one action of the guard, such as a repayment, a transfer or a sale of collateral. A
+draft is a rescue that is decided but not signed yet. A reserve is a balance of the keeper that
+several accounts may draw on.
 """
 
 from collections.abc import Sequence
@@ -43,6 +47,7 @@ POLL_S, ACTION_S, WALLET_S, PERMISSIONS_S = 3.0, 3, 30, 600
 EXPIRY_S = 40
 """An exchange refuses a request that was signed longer ago: by default 5 to 30 s."""
 MIN_ORDER = Decimal(6)
+"""The smallest value of an order, in dollars."""
 NETWORK = "ARBITRUM"
 """ccxt's name of Arbitrum One, over which profit is withdrawn as USDC."""
 

@@ -1,4 +1,4 @@
-"""GMX v2 as a guarded venue that only raises alerts: GMX accepts no rescue from a third party."""
+"""GMX v2 as a guarded venue that only raises alerts: GMX lets no third party help a position."""
 
 from collections.abc import Sequence
 from dataclasses import replace

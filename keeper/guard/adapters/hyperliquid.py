@@ -10,7 +10,8 @@
 The venue accepts each nonce of a signer once, so an action can safely be sent again.
 
 A dex is one of Hyperliquid's perpetual exchanges. An agent wallet is an API key that may trade for
-an account but cannot withdraw.
+an account but cannot withdraw. A rescue is one of these actions, and a draft is a rescue that is
+not signed yet. A reserve is a balance of the keeper that several accounts may draw on.
 """
 
 from collections import defaultdict

@@ -1,4 +1,8 @@
-"""The guard's agent wallets on Hyperliquid, and the state of their approvals."""
+"""The guard's agent wallets on Hyperliquid, and the state of their approvals.
+
+An agent wallet is a Hyperliquid API key that may trade for an account but cannot withdraw. The
+account's owner must approve it, and the approval can expire.
+"""
 
 from datetime import UTC, datetime
 

@@ -3,7 +3,8 @@
 Money counts as arrived only when the recipient's ledger shows it. Money that left and does not show
 is marked as missing, so it still counts against the daily limit.
 
-A rescue is one action of the guard, such as a deposit or an order.
+A rescue is one action of the guard, such as a deposit or an order. A deposit over CCTP begins with
+a burn of USDC on its origin chain. Headroom is unused capacity in the venue's rate limit.
 """
 
 from collections import deque
@@ -31,6 +32,7 @@ MISSING_S = 12
 LEDGER_S, SLOW_LEDGER_S, SLOW_AFTER_S = 10, 60, 180
 """A ledger is read at least this often without headroom, and no more often for a late deposit."""
 ACTIVATION_FEE = USD
+"""A deposit may arrive short by this much, the venue's fee for a new account."""
 _LEDGER = "userNonFundingLedgerUpdates"
 
 

@@ -1,5 +1,6 @@
 """One market of Morpho Blue as a `LendingMarket`: each position has one debt and one collateral.
 
+The guard reads and repays loans through it.
 Morpho rejects a repayment above the debt, so a whole debt is repaid by its shares.
 Source: Morpho.sol 1.0.0, `repay` and `_isHealthy`.
 """

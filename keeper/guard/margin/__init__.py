@@ -1,1 +1,1 @@
-"""Margin accounts and hedged pairs, behind the same port and planner as loans."""
+"""The guard for margin accounts and hedged pairs, with the same interface and planner as loans."""

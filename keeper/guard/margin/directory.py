@@ -1,4 +1,4 @@
-"""All venues of a home: the lending markets, and the exchanges by kind.
+"""All venues that a keeper's guard can use: the lending markets, and the exchanges by kind.
 
 A package adds a kind with an entry point in the group `keeper.guarded_venues`. It names a callable
 that takes a `VenueContext` and returns a `GuardedVenue`, usually a subclass of `MarginVenue`.
@@ -58,7 +58,7 @@ def lending_of(venues: VenueDirectory) -> LendingVenues | None:
 
 
 class AllVenues:
-    """The `VenueDirectory` of a home. An exchange is opened when its first account needs it."""
+    """A keeper's `VenueDirectory`. An exchange is opened when its first account needs it."""
 
     def __init__(
         self,
@@ -107,7 +107,7 @@ class AllVenues:
         return self.exchange(account.venue) or self.lending.for_account(account)
 
     def for_rescue(self, rescue: Rescue) -> GuardedVenue | None:
-        """Return the venue that follows an open rescue; None while it cannot be opened."""
+        """Return the venue that follows a pending guard action; None while it cannot be opened."""
         try:
             return self.exchange(rescue.venue) if rescue.venue else self.lending.for_rescue(rescue)
         except ValueError:

@@ -1,4 +1,9 @@
-"""The pairs of a running guard: their records, and their effect on an account's protection."""
+"""The pairs of a running guard: their records, and their effect on an account's protection.
+
+A hedged pair is a long and a short (its legs) in one asset. A leg's scale is its size relative to
+the declared size, and an open delta is the value by which the legs differ. A weakness is a reason
+why one leg could not be reduced to follow the other. The rules are in `pairs.py`.
+"""
 
 from collections.abc import Mapping
 from dataclasses import replace

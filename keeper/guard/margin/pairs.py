@@ -1,13 +1,17 @@
 """Hedged pairs: what the owner declared, and what the guard adds to its plan for them. Pure.
 
-A leg's *scale* is its size relative to the declared size. A pair is matched while both scales are
-equal within its band.
+A pair is a long and a short (its legs) in one asset. A leg's *scale* is its size relative to the
+declared size. The *open delta* is the value by which the legs differ. A pair is matched while that
+is within its *band*, the tolerance.
 
 1. A margin account is reduced only if it is a leg of a pair, and only up to the pair's limit.
 2. If a leg has shrunk since the pair was last matched, the other leg is reduced to the same scale.
    The sizes come from readings, so partial fills, deleveraging and liquidations need no own rules.
 3. If a leg has only grown, the guard reports the open delta and sends no order.
 4. Where the owner allows it, the winning leg's profit is withdrawn for the losing one.
+
+A leg that is a loan is reduced by an unwind: a sale of its collateral under an order that the owner
+signed. A hedge order is such an order that may also sell beyond the debt.
 """
 
 from collections.abc import Collection, Mapping, Sequence
@@ -32,6 +36,7 @@ about to change the other leg."""
 RECENT_S = 120
 """A leg that shrinks within this time after a reduction is taken to shrink because of it."""
 SHRUNK_PPM = 10
+"""The smallest change of scale that counts as a change."""
 SELLABLE_PPM = 800_000
 """One sale of a hedge order should cover this part of a leg. A second sale takes what the slippage
 limit and the age of the quote have left."""

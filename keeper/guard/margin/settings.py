@@ -17,7 +17,7 @@ class StrictSection(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class MoveProfit(StrictSection, frozen=True):
-    """Withdrawals from a winning leg.
+    """Withdrawals from the winning side (leg) of a hedged pair, to fund the losing side.
 
     Args:
         daily_limit: dollars within 24 hours.

@@ -1,10 +1,12 @@
-"""A margin account as an `AccountState`. Pure.
+"""A margin account on an exchange as an `AccountState`, the input of the guard's planner. Pure.
 
 The guard gets the health factor 1 / (1 − distance to liquidation). At 10 times leverage that is
-1.09. Equity divided by maintenance margin would be 5, which suggests that it survives a fall of 80
-%.
+1.09. Equity divided by maintenance margin would be 5, which suggests that it survives a fall of
+80 %.
 
-The swing is a measure of recent volatility; see `trigger.py`.
+The swing is a measure of recent volatility; see `trigger.py`. A trigger is the health factor below
+which the guard acts. A source is one way to help the account: added margin, or a reduction of a
+position (`UNWIND`).
 """
 
 from dataclasses import dataclass, replace

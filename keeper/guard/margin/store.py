@@ -1,4 +1,9 @@
-"""The tables of `guard.db` for hedged pairs, agent wallets, and cached answers of venues."""
+"""The tables of `guard.db` for hedged pairs, agent wallets, and cached answers of venues.
+
+A hedged pair is a long and a short (its legs) in one asset. Its scale is its size relative to the
+declared size. An agent wallet is a Hyperliquid API key that may trade for an account but cannot
+withdraw. The master is the address that approves it.
+"""
 
 from collections.abc import Iterable
 from contextlib import suppress

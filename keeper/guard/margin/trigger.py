@@ -1,5 +1,8 @@
 """The distances to liquidation at which the guard acts on a margin account. Pure.
 
+A distance is the fraction by which prices must move to liquidate the account. The guard first adds
+margin (a top-up). Closer to liquidation, it reduces both sides of a hedged pair.
+
 Fixed distances either lose pairs in a crash or close them in calm markets. The levels therefore
 follow the *swing*: the widest range of the mark price within a minute, which then halves every ten
 minutes. docs/explanation/hedged-positions.md gives the data.

@@ -8,7 +8,8 @@ outcome is known or the action has expired. Outcomes are looked up before the ac
 a reading always includes the effect of the rescues that it reports as done.
 
 A rescue is one action of the guard, such as a deposit or an order. A draft is a rescue that is not
-signed yet.
+signed yet. A reserve is a balance of the keeper that several accounts may draw on. The swing is
+a market's recent volatility (`trigger.py`).
 """
 
 import json
@@ -54,7 +55,7 @@ class VenueContext:
         name, section: its name, and its table in `keeper.toml`.
         home: relative paths start here.
         live: whether it may send.
-        store: has the agent wallets.
+        store: has the agent wallets, which are Hyperliquid's delegated trading keys.
         evm: the keeper's chains and its funds on them.
         operator_key, password: open the keeper's secrets; they may block for a second.
         clock: returns unix seconds.

@@ -1,4 +1,7 @@
-"""Loans on Aave v3 and Morpho Blue as margin accounts, read without a cache."""
+"""Loans on Aave v3 and Morpho Blue as margin accounts for `keeper portfolio`, without a cache.
+
+An account's surplus is its equity less its maintenance margin.
+"""
 
 from collections.abc import Mapping, Sequence
 from dataclasses import replace

@@ -1,4 +1,4 @@
-"""A portfolio and its forms for machines and people. Pure."""
+"""A portfolio, the accounts of one address on all venues, as JSON and as text. Pure."""
 
 import math
 from collections.abc import Mapping, Sequence
@@ -11,6 +11,7 @@ from keeper.guard.formatting import dollars
 from keeper.venues.margin_account import MarginAccount, MarginHolding, net_delta, price_text
 
 MOVES = (Decimal("-0.2"), Decimal("0.2"))
+"""The price moves whose effect is shown by default."""
 
 
 def micro(amount: Decimal) -> int:

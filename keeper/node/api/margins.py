@@ -1,5 +1,6 @@
 """`/margins`: all margins of the latest sealed view, with the owners' public keys.
 
+`keeper standing` builds its anonymous proofs of solvency from them.
 A client that requests all accounts does not reveal which one is its own. The response is built on
 demand, once per view.
 """

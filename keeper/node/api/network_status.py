@@ -1,4 +1,8 @@
-"""The status of a network keeper: its epoch, chains, peers and health."""
+"""The status of a network keeper: its epoch, chains, peers and health.
+
+In /status, `lanes` are the keeper's sending accounts, `desks` its venue liquidators, and `evidence`
+the number of proven equivocations (conflicting votes of one member).
+"""
 
 import time
 from collections.abc import Callable, Mapping
@@ -31,7 +35,7 @@ class NetworkStatus:
         light_clients: the light client of each chain that has one.
         venue_statuses: returns the status of the venue liquidators.
         equivocations: returns the number of equivocations that this node has proven.
-        reachability: returns the result of the latest dial-back.
+        reachability: returns whether peers could connect back to this node at the latest check.
     """
 
     def __init__(
@@ -93,7 +97,7 @@ class NetworkStatus:
         return work.session.missing_votes() if isinstance(work, MemberWork) else {}
 
     def cooldown(self) -> Cooldown | None:
-        """Return this keeper's current auction cooldown, or None."""
+        """Return the current period in which this keeper ranks last in auctions, or None."""
         newest = None if self._epochs.snapshots is None else self._epochs.snapshots.newest
         if newest is None:
             return None

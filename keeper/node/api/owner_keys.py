@@ -33,7 +33,7 @@ class OwnerKeyStore:
     """Stores the public keys of account owners.
 
     Args:
-        network: the descriptor.
+        network: the contents of `network.json`.
         store: the node's database.
         chains, watchers: one of each per chain.
     """

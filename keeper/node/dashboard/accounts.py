@@ -4,6 +4,8 @@
     marks of the latest risk report ───────▶ health after a price fall, for the requested rows
 
 Each poll makes one pass over all margins. Everything else is computed only for the displayed rows.
+
+The marks are the agreed prices and funding. A leg is one balance, debt or position of an account.
 """
 
 from array import array

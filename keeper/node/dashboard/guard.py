@@ -1,4 +1,7 @@
-"""The guard on the dashboard: positions, funds, bridges, and one event and message per rescue."""
+"""The guard on the dashboard: positions, funds, bridges, and one event and message per rescue.
+
+A rescue is one action of the guard, such as a repayment, a transfer or a sale of collateral.
+"""
 
 import time
 from collections import defaultdict, deque

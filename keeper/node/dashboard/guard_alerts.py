@@ -1,4 +1,9 @@
-"""Turn the protection of guarded accounts into alerts. Pure: time is an argument."""
+"""Turn the protection of guarded accounts into alerts. Pure: time is an argument.
+
+A rescue is one action of the guard, such as a repayment, a transfer or a sale of collateral. A
+trigger is the health factor below which the guard acts. An open delta is the value by which the two
+sides of a hedge differ.
+"""
 
 from collections.abc import Iterator, Sequence
 from dataclasses import replace

@@ -45,7 +45,7 @@ class NetworkDashboard:
     """The dashboard's data source for a node in a network.
 
     Args:
-        sections: the node's components.
+        parts: the node's components.
         epochs: provides the active epoch.
         status: provides the chains' status.
         config: provides the mode, and the price market of each chain's native token.
@@ -134,7 +134,7 @@ class NetworkDashboard:
         return self._epochs.committee
 
     def member(self, address: bytes) -> str:
-        """Return the name of a keeper: its seat, or its address where it has none."""
+        """Return the name of a keeper: its index in the committee (seat), or else its address."""
         committee = self.committee
         seat = None if committee is None else committee.index_of(address)
         return f"Keeper {short(address)}" if seat is None else f"Keeper {seat}"
