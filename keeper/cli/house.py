@@ -1,7 +1,7 @@
 """`keeper house show | lend | leave`: deposit into or withdraw from a venue's liquidity pool.
 
 `lend` and `leave` submit a request on the venue's chain. Keepers process it once every chain has
-advanced past it. `show` reads each pool's value and your share from the latest certified view.
+advanced past it. `show` reads each pool's value and your share from the latest sealed view.
 """
 
 from decimal import Decimal, InvalidOperation

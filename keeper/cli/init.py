@@ -1,4 +1,8 @@
-"""`keeper init`: create a home with a commented configuration and encrypted keys."""
+"""`keeper init`: create a home with a commented configuration and encrypted keys.
+
+A home is the directory with a keeper's settings, keys and databases. In the JSON output, `lanes`
+are the keeper's sending accounts, one per role.
+"""
 
 import re
 from pathlib import Path

@@ -4,6 +4,8 @@ keeper join network.json --home HOME --bond 2 --admin 0x…     post the bond an
 keeper join network.json --home HOME                          enrol a standalone home; send nothing
 keeper join DEVNET                                            a new home, funded, bonded and running
 keeper join DEVNET --policy FILE:CLASS                        the same, with a custom policy
+
+A home is the directory with a keeper's settings, keys and databases.
 """
 
 from pathlib import Path
@@ -44,7 +46,7 @@ from policies.sandbox import discovery
 app = typer.Typer()
 
 FUNDER = 1
-"""Mnemonic account that pays for joiners: the deployer's nonces belong to the feeds."""
+"""Index of the devnet account that funds joining keepers. Account 0 is busy publishing prices."""
 
 
 @app.command()

@@ -1,4 +1,8 @@
-"""`keeper mode`: show or change whether the keeper sends transactions."""
+"""`keeper mode`: show or change whether the keeper sends transactions.
+
+In shadow mode the keeper decides on live data, in dry mode it also simulates its transactions, and
+only in live mode does it send them.
+"""
 
 import re
 import tomllib

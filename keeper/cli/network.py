@@ -7,7 +7,8 @@
     costs     a member's monthly cost and break-even volume
 
 Repeat an interrupted deployment to resume it. A plan's `ledgers` are its Bitcoin-family chains,
-which get no contracts. A seat is one member's place in the committee.
+which get no contracts. A seat is one member's place in the committee. The descriptor is the
+network's JSON file, and the ceremony is the distributed generation of the committee's key.
 """
 
 import json

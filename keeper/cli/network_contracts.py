@@ -1,4 +1,9 @@
-"""Check a deployed network's contracts for `keeper network verify`: code, wiring and seats."""
+"""Check a deployed network's contracts for `keeper network verify`: code, wiring and seats.
+
+The plan is the founder's TOML file, and the descriptor (`spec`) is the JSON file that the
+deployment wrote. A seat is one member's place in the committee; a third of the seats can halt
+consensus. A "ledger" is a Bitcoin-family chain, which has no contracts.
+"""
 
 from collections.abc import Sequence
 from functools import partial

@@ -42,7 +42,7 @@ def member_costs(
 
     Each day a member posts one header on each chain and pays for one payout. Each trade is settled
     by one transfer on the hub. Auction income and gas refunds are left out, as a quiet month has
-    none.
+    none. `amsterdam` selects the gas schedule of Ethereum's Amsterdam hard fork.
     """
     header, transfer, credit = (
         kind.measured(amsterdam)

@@ -1,4 +1,8 @@
-"""`keeper parameters`: show and propose the network's parameters and rule versions."""
+"""`keeper parameters`: show and propose the network's parameters and rule versions.
+
+The governor, an administrative account, posts proposals to the hub's circuit breaker contract.
+Keepers validate them after a delay.
+"""
 
 from datetime import UTC, datetime
 from pathlib import Path

@@ -1,4 +1,7 @@
-"""`keeper peers`: each peer's role, latency, score and dropped messages."""
+"""`keeper peers`: each peer's role, latency, score and dropped messages.
+
+A peer is a committee member, another bonded keeper, or a follower without a bond.
+"""
 
 from collections.abc import Mapping, Sequence
 from pathlib import Path

@@ -22,7 +22,7 @@ from keeper.venues.margin_account import decimal_of, net_delta
 app = typer.Typer()
 
 WATCH_S = 15.0
-"""One view of Hyperliquid weighs about 100 of the 1,200 that it allows per minute."""
+"""Refresh interval. One reading uses about 100 of Hyperliquid's 1,200 rate limit units a minute."""
 
 
 def percent_of(text: str, option: str, lowest: int, highest: int) -> Decimal:

@@ -1,5 +1,6 @@
 """`keeper replay RECORD`: feed recorded inputs to the consensus core and compare its effects.
 
+`keeper run --record` writes such a flight record. Effects are the outputs of the consensus core.
 The exit status is 0 if the effects are identical. Otherwise it is 1, and the difference is shown.
 """
 

@@ -1,4 +1,8 @@
-"""`keeper risk`: liquidation at risk, stress, concentration and exposure of one tick."""
+"""`keeper risk`: liquidation at risk, stress, concentration and exposure of one tick.
+
+A tick is the network's time step. A tick file holds all positions, prices and parameters at one
+tick, so the command works offline.
+"""
 
 import dataclasses
 from itertools import pairwise

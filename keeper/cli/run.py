@@ -1,4 +1,8 @@
-"""`keeper run`: run the node of a home until it is stopped."""
+"""`keeper run`: run the node of a home until it is stopped.
+
+A home is the directory with a keeper's settings, keys and databases. A flight record logs the
+consensus inputs, for `keeper replay`.
+"""
 
 import contextlib
 import ctypes

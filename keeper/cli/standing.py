@@ -1,7 +1,12 @@
 """`keeper standing`: prove solvency without revealing the account.
 
 ask ─▶ margins.json, sign.json ─ wallet ─▶ prove ─▶ a file ─┬▶ verify, by the reader
-└▶ open, by an auditor
+                                                            └▶ open, by an auditor
+
+The owner of a margin account signs a statement of its minimum equity and health factor. A ring
+signature hides the signer among the candidates: accounts of a sealed snapshot that meet the
+claim. The reader receives the statement, the holder presents it, and the challenge is a text that
+the reader chose, so that an old statement cannot be reused.
 """
 
 import itertools

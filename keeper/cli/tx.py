@@ -6,6 +6,9 @@
 
 The commands only read the node's ledger, so the node may be running. A task is selected by a prefix
 of its id or of one of its transaction hashes.
+
+A task here is one request to send a transaction (an intent), and the ledger is the database of
+these requests. `lane` in the output is the role of the sending account.
 """
 
 from datetime import UTC, datetime

@@ -7,6 +7,9 @@
     move        migrate the balances that keepers have not moved, after the delay
 
 Keepers follow the migration automatically, and network.json does not change.
+
+A vault is the contract that holds a network's collateral on one chain. The breaker is that chain's
+circuit breaker contract, which limits outflows.
 """
 
 from collections.abc import Mapping
@@ -49,7 +52,7 @@ Chain = Annotated[int, typer.Option("--chain", help="Which chain.")]
 Key = Annotated[Path, typer.Option("--key", help="File with the key that pays and signs.")]
 MIN_GAS = CallKind.DECIDING_VOTE.assumed(amsterdam=True)
 """A vote costs more than its estimate if other votes arrive first and make it the deciding one.
-Unused gas costs nothing, so the higher schedule's figure serves for both."""
+Unused gas costs nothing, so the figure for the Amsterdam hard fork also serves before that fork."""
 AT_ONCE = 20
 """Balances moved per batch: about 2 million gas."""
 
@@ -177,7 +180,7 @@ def new(chain: Chain, key: Key, home: Home = Path(), as_json: JsonFlag = False) 
     """Deploy a vault with the limits of the current one. Nothing changes until members vote."""
     place, secret = _ChainVaults(home, chain), read_secret(key)
     old, spec = place.present, place.spec
-    big, leave = place.ask(old.vault, "delays")
+    big, leave = place.ask(old.vault, "delays")  # of a large payment, and of an exit
     (breaker,) = place.ask(old.vault, "breaker")
     sums = {token.address: place.ask(old.vault, "big", token.address)[0] for token in spec.tokens}
     rules = VaultRules(big, leave, old.delay, sums, bytes.fromhex(breaker[2:]))

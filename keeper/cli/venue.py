@@ -6,6 +6,9 @@ report           compare real liquidations with this keeper's decisions
 import, export   the list of borrowers
 new              create a package that adds a kind of venue
 deploy-helper    create the contract that liquidates and sells in one transaction
+
+In KIND@PLACE, the kind is a protocol and the place is one of its deployments. A section is the
+venue's table in keeper.toml. The scan is the first search of the chain's logs for borrowers.
 """
 
 import re

@@ -1,4 +1,7 @@
-"""`keeper venue export` and `keeper venue import`: a venue's borrowers as a text file."""
+"""`keeper venue export` and `keeper venue import`: a venue's borrowers as a text file.
+
+A keeper finds borrowers by scanning the chain's logs. An imported list can replace that scan.
+"""
 
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import closing

@@ -1,4 +1,4 @@
-"""Check the contracts of a venue's section that opening the venue does not read.
+"""For `keeper venue add`: check the configured contracts that opening the venue does not read.
 
 A wrong router, quoter or flash loan source would otherwise show only at the first liquidation.
 """

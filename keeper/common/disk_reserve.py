@@ -1,6 +1,6 @@
 """A file of reserved disk space, which lets the databases beside it be written on a full disk.
 
-A transaction is broadcast only after it is in the ledger, so a full disk would prevent a rescue.
+A transaction is broadcast only after it is stored, so a full disk would keep the guard from acting.
 Before each write, `Store` calls `free_space`, which shortens the reserve if the disk is nearly
 full. It is released in small steps because whatever filled the disk competes for the freed space.
 """

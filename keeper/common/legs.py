@@ -3,6 +3,8 @@
 A leg's packed form is fixed width and big endian, so a contract can recompute the hash:
 
     chain u64 | venue 20 B | market 32 B | kind u8 | size i128 | quote i128 | funding i128   = 109 B
+
+A leg here is one collateral balance, debt or perpetual position, and not a flow's payment.
 """
 
 from collections.abc import Iterable

@@ -63,7 +63,7 @@ class Step:
 
 @dataclass(frozen=True, slots=True)
 class Plan:
-    """Steps towards one goal; valid only for the certified view it was made from.
+    """Steps towards one goal; valid only for the sealed view it was made from.
 
     Args:
         view: the sealed view the plan was derived from.

@@ -3,9 +3,9 @@
     with store.durable() as rows:  ...     synchronous=FULL: on disk before the block ends
     with store.cached() as rows:   ...     synchronous=NORMAL: power loss may undo the latest
 
-Votes, the sign lock and the execution ledger use `durable`; everything that can be fetched again
-uses `cached`. Each component creates its own tables through `Store.table`, with a schema version
-and the migrations from older versions:
+Votes, the sign lock (which prevents conflicting signatures) and the log of transactions use
+`durable`; everything that can be fetched again uses `cached`. Each component creates its own tables
+through `Store.table`, with a schema version and the migrations from older versions:
 
     table("agreement", 3, *statements, steps={(1, 2): change, (2, 3): other})
 

@@ -10,6 +10,10 @@
 
 A decision's fields are the call's arguments after the seal and the proof, in order. Anyone may
 submit a decision; only an award checks the sender. `Award` is laid out as in contracts/awarding.vy.
+
+An Attestation voids the award of an account that is healthy again. A Stop cancels a payment in the
+vault's queue. A Stay challenges an owner's exit, a withdrawal without keepers. Generation 1
+contracts count time in blocks, and generation 2 in seconds.
 """
 
 from collections.abc import Sequence
@@ -62,7 +66,7 @@ _BY_SEAL: dict[str, tuple[str, tuple[str, ...]]] = {
 }
 """Decision kind → the function name and its argument types after the seal and proof.
 
-For evidence, the call takes only the subject's ID, and the contract rebuilds the leaf from it.
+For an attested fact, the call takes only the subject's ID, and the contract rebuilds the leaf.
 """
 BY_VOTES: dict[str, tuple[str, tuple[str, ...]]] = {
     COMMITTEE_CHANGE.name: ("propose_change_by_votes", (_struct(COMMITTEE_CHANGE),)),
@@ -137,7 +141,7 @@ def execute(
     size: int,
     margin_account: bytes,
 ) -> Call:
-    """Return the winner's call: close `size`, credit bonus less price to `margin_account`."""
+    """Return the winner's call: close `size`; `margin_account` gets the bonus less the price."""
     first = len(decision.fields) == len(AWARD_V1_LEAF.types)
     types = (SEAL, PROOF, _struct(AWARD_V1_LEAF if first else AWARD_LEAF), "uint256", "bytes32")
     values = (seal, list(proof), _award(decision.fields), size, margin_account)

@@ -114,9 +114,9 @@ AWARD_V1_LEAF = LeafKind(
 """An award for contract version 1, whose venue pays a fixed bonus."""
 AWARD_LEAF = LeafKind("Award", "execute", AWARD_V1_LEAF.fields + ",uint256 bonusPpm")
 """The right to liquidate. Windows use the target chain's clock. The price is in µUSD, and the bonus
-in ppm of the closed notional."""
+in ppm of the closed notional. `ranks` lists the winning keepers in the order of their windows."""
 FLOW_OUTCOME = LeafKind("FlowOutcome", "settle", "bytes32 flow,uint8 outcome,uint16 late")
-"""The one outcome of a flow: 1 commit, 2 abort; a bit per leg that is late."""
+"""The one outcome of a flow: 1 commit, 2 abort. `late` has a bit per leg that failed to lock."""
 ATTESTATION_LEAF = LeafKind("Attestation", "void", "bytes32 eventHash")
 """Attests that a quorum saw a contract's event finalized."""
 BREAKER_CHANGE = LeafKind(
@@ -124,7 +124,7 @@ BREAKER_CHANGE = LeafKind(
     "change",
     "bytes32 scope,uint8 action,uint8 level,uint64 nonce,uint64 until",
 )
-"""A breaker trips or is released."""
+"""A circuit breaker trips or is released."""
 COMMITTEE_CHANGE = LeafKind(
     "CommitteeChange",
     "propose_change",

@@ -5,6 +5,8 @@ A contract is recognised by the hash of the first part and the length of the sec
 and constructor arguments do not matter. `releases.json` holds the fingerprints of past releases;
 those of the current release are computed from its artifacts. Before a released contract is
 changed, its `fingerprint` must be added to that file.
+
+In the list of defects, the group key is the committee's threshold signing key.
 """
 
 import json

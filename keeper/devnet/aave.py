@@ -1,6 +1,6 @@
 """Deploy unmodified Aave 3.6.0 on a local chain. Live pools follow the same rules.
 
-    made = await deploy_aave(shop, cache)
+    made = await deploy_aave(harness, cache)
     await made.list_reserve(token, feed, (loan_to_value, threshold, bonus))      basis points
     await made.lend(token, amount)
     await made.borrow(user, collateral, held, debt, owed)
@@ -71,7 +71,11 @@ def artefacts(cache: Path) -> dict[str, dict[str, Any]]:
 
 @dataclass
 class Aave:
-    """A deployment's contracts, with helpers that list reserves and open positions."""
+    """A deployment's contracts, with helpers that list reserves and open positions.
+
+    `book` is the PoolAddressesProvider, `parts` are the implementations of the aToken and the debt
+    token, and `made` has the compiled contracts by name.
+    """
 
     harness: ContractHarness
     book: Contract

@@ -4,6 +4,9 @@
                                      state ─▶ committees, finalized checkpoint
     the next block's committee signs it ─▶ bootstrap, update, finality update, optimistic update
 
+Devnets use it to test the keeper's Ethereum light client. Committees and epochs here are those of
+Ethereum's consensus layer, and Electra and Gloas are its forks.
+
 Only the fields that a light client can see are real. The rest of the state and body is zero, and
 the two list roots in the execution header are those of the execution layer. The simulator holds all
 keys of a committee, so it signs with their sum. Finality follows two epochs behind the head, as on

@@ -11,7 +11,8 @@
     /eth/v1/beacon/light_client/optimistic_update
     /devnet/faults?participation=60&stalled=1           sets `Faults`, and shows them
 
-Paths and bytes are those of the beacon APIs, so the client needs to know nothing of the devnet.
+Paths and bytes are those of the beacon APIs, so the keeper's Ethereum light client needs to know
+nothing of the devnet. Committees and epochs here are Ethereum's, and Gloas is one of its forks.
 """
 
 import argparse

@@ -2,6 +2,9 @@
 
 DevCctp's MessageSent ─▶ nonce, fee and finality filled in, signed ─▶ GET /v2/messages/DOMAIN
 
+CCTP bridges USDC by burning it on one chain and minting it on another, against this service's
+signature (the attestation).
+
 It also serves the fee and allowance endpoints. A burn that offers less than the fee, or exceeds the
 allowance, stays pending with a `delayReason`; the real service would attest it after finality.
 """

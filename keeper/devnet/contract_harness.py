@@ -1,6 +1,6 @@
 """Deploy and call any contract on a local chain with web3, from its unlocked accounts.
 
-Used by devnets, drills and tests. Every transaction waits for its receipt. On a chain with interval
+Used by devnets and tests, also on forks. Every transaction waits for its receipt. With interval
 mining, `mining_at_once` avoids waiting a block time for each.
 """
 

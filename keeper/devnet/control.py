@@ -2,7 +2,7 @@
 
 devnet.json   pid, chains, keepers        read by the other `devnet` commands and `keeper join`
               assets                      without a network: each chain's test tokens and feeds
-prices.json   {"ETH-USD": 264000000000}   written by `shock`, taken up by the feeds
+prices.json   {"ETH-USD": 264000000000}   written by `devnet shock`, read by the price feeds
 """
 
 import json
@@ -32,6 +32,7 @@ class Control:
     chains: dict[str, str]
     keepers: list[dict[str, Any]]
     coins: tuple[str, ...] = ()
+    """The URLs of the Litecoin daemons, if there are any."""
     assets: tuple[ChainSpec, ...] = ()
     """The test tokens and feeds of chains that run without a network."""
 

@@ -7,6 +7,11 @@ Addresses follow from the deployer and its nonces, so a chain's transactions are
 list, and an interrupted deployment can resume. The deployer keeps no right over contracts that hold
 value: `Committee.genesis` and each `bind` work once. It remains the breaker's governor, and sets
 each vault's outflow limits in the same list.
+
+Snapshots checks seals, Breaker is the circuit breaker, and Awards executes liquidations. Vault
+holds collateral, Escrow holds the legs of flows, and Intents settles cross-chain orders. Perps is
+the trading venue, and House takes requests for its liquidity pool. The governor sets a breaker's
+limits.
 """
 
 from collections.abc import Mapping, Sequence
@@ -23,14 +28,18 @@ HOURLY_LIMIT_UUSD = 10_000_000 * 10**6
 """A vault's hourly limit per token in µUSD, for releases and separately for transfers."""
 HOUR_S = 3_600
 ESCAPE_S = 7 * 86_400
+"""Time after an order's deadline from which it can be refunded without keepers."""
 MIN_BOND_WEI = 10**18
 UNBONDING_S, JAIL_S, LOCK_LIFE_S = 14 * 86_400, 600, 7 * 86_400
 REPORTER_PPM = 100_000
+"""The reporter's share of a slash for equivocation."""
 BREAKER_GRACE_S = 60
+"""Time after a pause ends until liquidations resume."""
 FEED_AGE_S = 3_600
 """A venue treats a price as stale this long after the heartbeat of its feed."""
 FEE_PPM, MAX_FUNDING_PPM = 500, 10_000
 SKEW_SCALE = 10**14
+"""The imbalance between longs and shorts at which funding reaches its maximum."""
 FILL_FEE = 100_000
 """µUSD paid to the filler of an order: a few times its gas cost on a rollup."""
 GAP_PPM = 500_000
@@ -326,7 +335,7 @@ def _limit(
     parameters: Parameters,
     tokens: Sequence[tuple[Token, int]],
 ) -> None:
-    """Make an empty vault a guard, and set a rate limit and an outflow limit for each token."""
+    """Put an empty vault under the breaker, with a rate limit and an outflow limit per token."""
     limits = parameters.breakers
     batch.call("Breaker", breaker, "set_guard", vault, True)
     for token, price_e8 in tokens:

@@ -3,6 +3,9 @@
     Party ── fund, approve ─▶ pledge ─▶ lock ─▶ (keepers decide) ─▶ anyone pays
 
 They talk to contracts only, never to a keeper. Each step is sent as one batch per chain.
+
+A payer first pledges a deposit, and then locks its amount in the escrow contract (`prepare`). A
+maker is a party that pays on one chain and is paid on another.
 """
 
 from collections.abc import Iterable, Mapping, Sequence

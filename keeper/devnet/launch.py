@@ -6,6 +6,9 @@
 
 Each keeper runs the same command that an operator runs, and all files are in one directory. Every
 process is stopped on exit or failure. If the devnet is killed, a reaper process stops them.
+
+A home is the directory with a keeper's settings, keys and databases. The descriptor is
+network.json, and a tick is the network's time step.
 """
 
 import json
@@ -62,6 +65,7 @@ BOND_WEI = 100 * 10**18
 PASSWORD = "devnet"
 KEEPER_FUNDS_WEI = 200 * 10**18
 LANE_FUNDS_WEI = 50 * 10**18
+"""Gas funds of each of a keeper's other sending accounts."""
 DEPTH_EACH = 125_000 * 10**6
 """µUSD that each funded account adds to the liquidation limit per window."""
 NEGATIVE_GATE_S = 30

@@ -1,4 +1,8 @@
-"""A Bitcoin chain in a network's plan, and what it adds to the descriptor and the parameters."""
+"""A Bitcoin chain in a network's plan, and what it adds to the descriptor and the parameters.
+
+Such a chain has no contracts, and is called a ledger. The plan is the founder's TOML file, and the
+descriptor is the network's JSON file. `pin` is the id of the block from which keepers start.
+"""
 
 from collections.abc import Mapping
 from dataclasses import dataclass, replace

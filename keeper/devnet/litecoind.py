@@ -5,6 +5,9 @@
 
 Blocks are mined on request only. Litecoin's extension block activates at height 432 and requires a
 first transfer into it, so the chain is mined past that height at the start.
+
+Devnets use it to test Bitcoin-family coins as collateral. The descriptor (network.json) calls such
+a chain a "ledger".
 """
 
 import secrets

@@ -3,9 +3,11 @@
     network.toml ─▶ read ─▶ NetworkPlan ─▶ measure endpoints ─▶ BlockTiming ─▶ faults? ─▶ deploy.py
 
 A plan that cannot work is rejected before any gas is spent. Examples are decisions that would
-expire
-before a block is final, prices that would always be stale, and contracts that cannot read their own
-chain's block hashes.
+expire before a block is final, prices that would always be stale, and contracts that cannot read
+their own chain's block hashes.
+
+`keeper network` uses this module. A plan's `set` names the parameters that all keepers share,
+`tick_ms` is the network's time step, and `ledgers` are its Bitcoin-family chains.
 """
 
 import dataclasses

@@ -4,6 +4,9 @@
     after the scenario         tokens for every keeper's filler and every venue's liquidity pool
 
 The funds come last so that they do not change the balances that a scenario checks.
+
+DevCctp stands in for Circle's USDC bridge, and the attester for its signing service. A keeper's
+filler is the account that delivers cross-chain orders from its own funds.
 """
 
 import secrets

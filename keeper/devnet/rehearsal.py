@@ -1,6 +1,8 @@
 """Local chains with test tokens and price feeds but no network, on which a founder rehearses.
 
 anvils ─▶ USDC and feeds on each ─▶ mine.toml, deployer.key, admin.key, env.sh
+
+A founder is the person who deploys a new network. mine.toml is the plan of that network.
 """
 
 import shlex

@@ -2,6 +2,9 @@
 
 Keepers' own reports are not trusted. Accounts are rebuilt from the chains' logs, gas comes from
 receipts, and times come from block headers and each store's archive.
+
+An account table holds a chain's latest contract event per key. A store is a keeper's database, its
+archive lists the final views, and a book is the state that one snapshot passes to the next.
 """
 
 from collections import Counter, defaultdict

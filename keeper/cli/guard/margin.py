@@ -1,4 +1,9 @@
-"""`keeper guard key`, `pair`, `pairs` and `unpair`, and what `add` needs for margin accounts."""
+"""`keeper guard key`, `pair`, `pairs` and `unpair`, and what `add` needs for margin accounts.
+
+These commands guard margin accounts on derivatives exchanges. A pair is a long and a short (its
+legs) that hedge each other, and its band is the net exposure in dollars that it tolerates. An agent
+wallet is a Hyperliquid key that can trade for the owner but cannot withdraw.
+"""
 
 import re
 import secrets
@@ -45,6 +50,7 @@ from keeper.venues.underlyings import underlying_of
 DEFAULTS = GuardSettings(PPM, AUTO, int(DEFAULT_DAILY_LIMIT) * PPM)
 """A loan's default target of 1.5 would mean a third of the position's value as margin."""
 BAND_DIVISOR = 200
+"""The default band is a leg's value divided by this: 0.5 %."""
 AGENT_NAME = "flowkeeper"
 _LEG = re.compile(r"(?P<venue>[^:]+):(?P<symbol>.+?)(:(?P<owner>0x[0-9a-fA-F]{40}))?")
 LegArgument = Annotated[

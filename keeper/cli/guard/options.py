@@ -1,4 +1,7 @@
-"""The options that `keeper guard add` and `backtest` share: floor, target and daily limit."""
+"""The options that `keeper guard add` and `backtest` share: floor, target and daily limit.
+
+The guard starts a rescue below the floor, and restores the target. Both are health factors.
+"""
 
 import re
 from decimal import Decimal, InvalidOperation
@@ -28,6 +31,7 @@ DEFAULT_FLOOR, DEFAULT_TARGET, DEFAULT_DAILY_LIMIT = "1", "1.5", "10000"
 _GROUPED = re.compile(r"[1-9]\d{0,2}(,\d{3})+(\.\d*)?")
 """A number with thousands separators. Any other comma may be a decimal comma, and is refused."""
 _AMBIGUOUS = re.compile(r"\$?[1-9]\d{0,2}\.\d{3}")
+"""A number such as 5.000, whose point may separate thousands."""
 
 
 def number_of(text: str, where: str, minimum: str, maximum: str) -> int:

@@ -1,4 +1,8 @@
-"""`keeper guard order` and `deploy-helper`: unwind orders and the guard's helper contracts."""
+"""`keeper guard order` and `deploy-helper`: unwind orders and the guard's helper contracts.
+
+To unwind is to repay a loan by selling its own collateral. An unwind order is the owner's signed
+permission for that, with limits that a helper contract enforces.
+"""
 
 import json
 import time

@@ -1,4 +1,7 @@
-"""The options and the report of `keeper guard backtest --pair`."""
+"""The options and the report of `keeper guard backtest --pair`.
+
+A pair is a long and a short that hedge each other. Its twin is the same pair without the guard.
+"""
 
 from collections.abc import Sequence
 

@@ -1,4 +1,8 @@
-"""The reports of `keeper guard add`, `explain` and `rehearse`, as (name, text) rows."""
+"""The reports of `keeper guard add`, `explain` and `rehearse`, as (name, text) rows.
+
+A rescue is one action of the guard. It draws on a funding source: local funds, a bridge transfer,
+or an unwind, which sells the loan's own collateral.
+"""
 
 import time
 from dataclasses import dataclass

@@ -1,4 +1,9 @@
-"""`keeper policy backtest | sweep | days | rivals`: simulate policies on historical data."""
+"""`keeper policy backtest | sweep | days | rivals`: simulate policies on historical data.
+
+A record is a file of market states, written by a node or converted from prices. A rival is a
+simulated competing keeper, a close is one liquidation, and a tick is one time step of the record.
+`desk` names a venue, and `closer` is a built-in liquidation policy.
+"""
 
 from pathlib import Path
 from typing import Annotated, Any

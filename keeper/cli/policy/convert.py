@@ -1,4 +1,7 @@
-"""`keeper policy convert`: convert price files into a record for backtests."""
+"""`keeper policy convert`: convert price files into a record for backtests.
+
+A record is a file of market states (views), one per time step (tick), with accounts to liquidate.
+"""
 
 from pathlib import Path
 from typing import Annotated

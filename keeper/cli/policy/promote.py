@@ -1,5 +1,8 @@
 """Change a policy's mode on a node, one step at a time: off → shadow → dry → live.
 
+In shadow mode a policy only decides, in dry mode its transactions are simulated, and in live mode
+they are sent.
+
 Each policy has its own mode. A new policy starts in shadow mode, and the rest of the node
 continues. The node's mode is the default and the upper bound for all policies. It is raised when a
 policy needs that, and the other policies keep their modes.

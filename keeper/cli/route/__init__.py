@@ -1,1 +1,1 @@
-"""`keeper route`: quote routes and inspect bridges, pools and shipments."""
+"""`keeper route`: quote routes and inspect bridges, swap pools and bridge transfers."""

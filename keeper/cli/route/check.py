@@ -1,4 +1,7 @@
-"""`keeper route check`: verify another party's plan, and its gap to the optimum."""
+"""`keeper route check`: verify another party's plan, and its gap to the optimum.
+
+A plan is a route over swap pools and lanes. A lane is one direction of a bridge between two chains.
+"""
 
 from pathlib import Path
 from typing import Annotated

@@ -1,4 +1,7 @@
-"""`keeper route lanes`: the current on-chain state of the configured bridges' lanes."""
+"""`keeper route lanes`: the current on-chain state of the configured bridges' lanes.
+
+A lane is one direction of a bridge between two chains. It is shown as "cursed" if it has a fault.
+"""
 
 from pathlib import Path
 

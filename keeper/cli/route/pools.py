@@ -1,4 +1,7 @@
-"""`keeper route pools`: read Uniswap v3 pools as rows of a graph file."""
+"""`keeper route pools`: read Uniswap v3 pools as rows of a graph file.
+
+A graph file lists the swap pools and bridges that `keeper route quote` may use.
+"""
 
 from collections.abc import Mapping, Sequence
 from pathlib import Path

@@ -1,4 +1,7 @@
-"""`keeper route shipments | forget`: the routing policy's bridge transfers and their states."""
+"""`keeper route shipments | forget`: the routing policy's bridge transfers and their states.
+
+A shipment is a transfer of the keeper's own inventory over a bridge.
+"""
 
 from contextlib import closing, suppress
 from dataclasses import replace

@@ -1,4 +1,8 @@
-"""`keeper snapshot`: inspect certified views, create and verify proofs, and relay decisions."""
+"""`keeper snapshot`: inspect certified views, create and verify proofs, and relay decisions.
+
+A view is certified when the committee has agreed on it. The archive is a keeper's store of such
+views.
+"""
 
 from pathlib import Path
 from typing import Annotated

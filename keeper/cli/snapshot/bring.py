@@ -1,7 +1,7 @@
-"""`keeper snapshot bring`: relay a certified decision, with its seal and proof, to its contract.
+"""`keeper snapshot bring`: relay a sealed decision, with its seal and proof, to its contract.
 
 Committee members relay decisions automatically. Any account can use this command if they do not, or
-are too slow.
+are too slow. For some decisions a contract requires the members' individual votes.
 """
 
 from contextlib import suppress

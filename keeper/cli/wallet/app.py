@@ -1,4 +1,8 @@
-"""`keeper wallet`: show balances, withdraw funds and export keys."""
+"""`keeper wallet`: show balances, withdraw funds and export keys.
+
+A keeper has three accounts (operator, guard and housekeeping), so that a stuck transaction delays
+only one of them.
+"""
 
 import json
 import os

@@ -1,4 +1,8 @@
-"""Read what the keeper's accounts hold on each chain, and how much gas each needs."""
+"""Read what the keeper's accounts hold on each chain, and how much gas each needs.
+
+This serves `keeper wallet`. A rescue is one action of the guard, and a crossing is one direction of
+a bridge.
+"""
 
 from collections import Counter
 from collections.abc import Mapping, Sequence

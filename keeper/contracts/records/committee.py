@@ -5,6 +5,9 @@ Committee records ──▶ EpochInstalled identical on all chains ──▶ a r
                   ──▶ ChangeProposed ──▶ a change behind its timelock
                   ──▶ EpochExpires ──▶ when an old key ends
                   ──▶ KeyRevoked ──▶ revoked keys
+
+A record is the newest contract event of one kind and key. A chain's table holds all of its records.
+An epoch's config is a hash of its members, the network's parameters and the rule set.
 """
 
 from collections.abc import Collection, Mapping

@@ -5,6 +5,10 @@ Settled(flow, outcome, late)                          the flow's outcome was app
 Paid(flow, index, to, token, amount)                  the leg was paid, by an outcome or an escape
 Refunded(flow, index, amount)                         the leg's deposit was refunded
 Compensated(flow, index, heir, to, token, amount)     a share of a late leg's deposit was paid
+
+A record is the newest contract event of one kind and key. A payer first pledges a deposit, and then
+locks the leg's amount. A leg is late if it was not locked in time although all deposits were placed
+and another payer had locked. An escape refunds a flow that got no outcome.
 """
 
 from collections.abc import Container, Iterator, Sequence
@@ -211,7 +215,7 @@ def prepared(
 
 @lru_cache(maxsize=KEPT)
 def decoded(chain: ChainId, escrow: bytes, flow: bytes, index: bytes, data: bytes) -> EscrowedLeg:
-    """Return the leg of one `EscrowedLeg` event."""
+    """Return the leg of one `Prepared` event."""
     return EscrowedLeg(
         flow=flow,
         leg=FlowLeg(

@@ -3,8 +3,8 @@
     "Balance(bytes32,address,uint256)" ── keccak ──▶ topic 0
     topics[1:] ── indexed arguments           data ── the rest, 32 bytes a word
 
-Events carry absolute values, so the last one per key is the state. A record whose data is shorter
-than its signature requires cannot come from our contracts and reads as absent.
+Events carry absolute values, so the last one per key, its record, is the state. A record whose data
+is shorter than its signature requires cannot come from our contracts and reads as absent.
 """
 
 from collections.abc import Iterable, Iterator, Sequence

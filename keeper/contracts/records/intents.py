@@ -1,8 +1,11 @@
-"""Intents: `Intents` records of one chain → orders opened there, and fills delivered there.
+"""Read the cross-chain orders opened on one chain, and the fills delivered there.
 
 Open(orderId, resolvedOrder)                 origin: the input is locked (ERC-7683)
 Closed(orderId, to, amount)                  origin: claimed, refunded or escaped
 Filled(orderId, dataHash, filler, payee)     destination: delivered as the origin data requires
+
+The `Intents` contract, the settler, logs these events. A record is the newest contract event of one
+kind and key.
 """
 
 from collections.abc import Iterator

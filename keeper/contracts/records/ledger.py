@@ -11,6 +11,9 @@
 A transfer becomes settled in the same table in which its vault shows the moved balances, so equity
 counts every unit once, whatever order transfers reach their chains. Each entry moves two accounts
 by opposite amounts, so the sum of `settled` over the accounts of a venue is always zero.
+
+A venue only records profit and loss. Sealed transfers between accounts of a vault, the contract
+that holds the collateral, settle it later. A vault delays large transfers in a queue.
 """
 
 from collections.abc import Mapping

@@ -9,6 +9,9 @@ Promised(account, amount)                          credit that a flow's leg hold
 AtRisk(amount)                                     the pool's loss in a price jump
 Realised(account, total)                           cumulative µUSD; Σ over accounts is 0
 Funding(market, index)                             10**-12
+
+`Perps` is the network's own perpetual futures contract. A record is the newest contract event of
+one kind and key. A piece is a cacheable part of one event's records. A perp leg is a position.
 """
 
 from collections.abc import Callable, Iterable, Iterator, Mapping
@@ -151,7 +154,7 @@ def promised(spec: ChainSpec, records: Records) -> dict[bytes, int]:
 
 
 def at_risk(spec: ChainSpec, records: Records) -> int:
-    """Return the loss of this chain's liquidity pool if all prices jump by their gap, in µUSD."""
+    """Return the loss of this chain's liquidity pool if all prices jump as assumed, in µUSD."""
     return unsigned(records.get(spec.contract("Perps") or b"", AT_RISK_TOPIC) or b"", 0)
 
 

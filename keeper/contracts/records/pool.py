@@ -1,9 +1,9 @@
 """The requests and shares of the liquidity providers of a venue's pool (the `House` contract).
 
     House.lend, House.leave ─▶ Wished(account, place, at, lend, part) ─▶ PoolRequest
-    joined(amount, worth) ─▶ shares ─▶ asked(part) ─▶ withdrawal queue ─▶ paid(worth, free)
+    with_deposit ─▶ shares ─▶ with_withdrawal ─▶ withdrawal queue ─▶ pay_queue
 
-Shares are part of the ledger (ledger.py), so shares and the money for them move in the same view.
+Shares are part of the settlement ledger (ledger.py), so they and their money move in the same view.
 The pool's value before its first deposit has no owner and stays in it. Rounding is against the
 provider who joins or leaves, in favour of those who stay.
 """
@@ -27,7 +27,10 @@ MIN_PAYOUT_DIVISOR = 4
 
 @dataclass(frozen=True, slots=True)
 class PoolRequest:
-    """A request at a unix time: to lend µUSD, or to redeem a part of one's shares in ppm."""
+    """A request at a unix time: to lend µUSD, or to redeem a part of one's shares in ppm.
+
+    `place` is its slot among the account's latest requests.
+    """
 
     at: int
     account: bytes
@@ -60,8 +63,7 @@ class PoolShares:
         own: shares without an owner.
         lenders: account → its shares, if it has any.
         bad_debt_since: the time since which much of the pool's value has depended on doubtful
-            debts, or 0
-            if it does not.
+            debts, or 0 if it does not.
         committed: loans whose money the pool has taken and whose shares are not priced yet, and
             later requests of the same lenders, in order. `at` is when each was accepted.
     """

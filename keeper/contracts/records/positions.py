@@ -4,6 +4,9 @@
     Perps records ──▶ perp legs ───────┼─▶ account → sorted legs
     Realised − settled ──▶ one leg ────┘   unsettled PnL counts immediately and is transferred later
 
+A leg is one balance, debt or position. A record is the newest contract event of one kind and key,
+and a chain's table holds all of its records.
+
 The unsettled leg is a perp leg of size 0 whose quote is the amount. It has no notional, so it needs
 no margin and does not depend on a price. A gain is weighted like unrealised profit. Its venue is
 the chain's vault, so it never shares a key with a position. It includes transfers to the account
@@ -29,7 +32,10 @@ LEDGER_STATE = "transfer"
 
 
 class SystemAccount(IntEnum):
-    """Accounts owned by the addresses 0 to 3, which have no private key."""
+    """Accounts owned by the addresses 0 to 3, which have no private key.
+
+    They share the auction prices. `CONSISTENCY` rewards keepers that execute the awards they win.
+    """
 
     INSURANCE = 0
     COMMITTEE = 1
@@ -55,7 +61,7 @@ def pool_account(network: NetworkSpec, chain: ChainId) -> bytes:
 
 
 def pot_account(network: NetworkSpec, venue: bytes) -> bytes:
-    """Return the account in which a venue collects prices until it splits them."""
+    """Return the account in which a venue collects auction prices until it splits them."""
     return network.account(venue, 1)
 
 
@@ -83,7 +89,7 @@ def accounts(
     Args:
         network: the descriptor.
         tables: the records of each chain at the cut.
-        rules: states of the decision rules in the parent's book; without them nothing has been
+        rules: states of the decision rules in the previous snapshot; without them nothing has been
             cleared yet.
         whole: all records, where `tables` has those of some accounts only.
     """

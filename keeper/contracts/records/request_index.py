@@ -1,7 +1,8 @@
 """Look up the requests of known accounts without reading those of all others.
 
-Anyone can leave any number of requests from empty accounts, and they stay in the table. The index
-of an event is therefore built once per version of its records, from pieces that are decoded once.
+The requests are contract events that ask for credit or a withdrawal. Anyone can leave any number of
+them from empty accounts, and keepers keep the newest per key (its record). The index of an event is
+therefore built once per version of its records, from immutable pieces that are decoded once.
 """
 
 from collections.abc import Callable, Collection, Iterable, Mapping

@@ -4,10 +4,10 @@
     Finished(leaf)  ─▶ Queued(leaf, …)     Closed(order) ─▶ Open(order)
     Settled(flow)   ─▶ Prepared(flow, …)   Paid(flow, i) ─▶ Prepared(flow, i)
 
-A terminal event ends the contract's records whose arguments begin with the event's own. An
-account table that folds prunes both once the agreed state includes them
-(keeper/chain/index/table.py). So a rule may read an event of `TERMINAL_EVENTS` in the view that
-includes it, but not in a later view.
+A chain's account table (keeper/chain/index/table.py) holds the newest event of each kind and key,
+called a record. A terminal event ends the contract's records whose arguments begin with the event's
+own. A table that folds prunes both once the agreed state includes them, and keeps only a running
+hash. So a rule may read an event of `TERMINAL_EVENTS` in the view that includes it, but not later.
 """
 
 from collections.abc import Mapping

@@ -1,8 +1,10 @@
 """Send transactions on a fork so that each block's contents do not depend on scheduling.
 
 Gas prices follow from the earlier blocks, and gas usage from the order within a block. Intents
-therefore get their nonces one after another, and a block is mined only when all of its transactions
-are pending.
+(requests to send one transaction) therefore get their nonces one after another, and a block is
+mined only when all of its transactions are pending.
+
+A drill (`keeper policy drill`) tests a policy by liquidating every account on a local fork.
 """
 
 from collections.abc import Sequence

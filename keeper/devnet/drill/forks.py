@@ -1,8 +1,9 @@
-"""Local forks of a network's chains, with controllable prices and certificates.
+"""Local forks of a network's chains, with controllable prices and no check of seals.
 
     chain ──fork──▶ anvil ─▶ feeds return the prices we set, the committee accepts every seal
                           ─▶ a keeper with gas and a bond
 
+A drill (`keeper policy drill`) tests a policy by liquidating every account on a local fork.
 The real committee cannot sign for a drill, so the fork replaces its contract with one that accepts
 everything. All other contracts are unchanged. Nothing is sent to the original chains.
 
@@ -57,8 +58,9 @@ def feed_code(price_e8: int) -> str:
 class ChainFork:
     """One forked chain.
 
-    The watcher has a client of its own. A client that follows a chain caches the head for as long
-    as recent blocks took, and a fork's next block can come at any moment.
+    The watcher indexes the contracts' events, with a client of its own (`followed`). A client that
+    follows a chain caches the head for as long as recent blocks took, and a fork's next block can
+    come at any moment.
     """
 
     spec: ChainSpec

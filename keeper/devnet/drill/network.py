@@ -10,6 +10,10 @@ succeeded and it is healthy again or has no position left.
 
 The report does not depend on the machine's speed: the drill sets the forks' clocks (forks.py) and
 decides what each block holds (blocks.py). Only the policy's time budget is wall time.
+
+A drill (`keeper policy drill`) tests a policy by liquidating every account on a local fork. A close
+is one liquidation. An account table holds a chain's latest contract events, and a book is the state
+that one snapshot passes to the next. `copies` are the forks.
 """
 
 from collections.abc import Mapping

@@ -1,4 +1,8 @@
-"""A drill's report: one line per account, and whether all were liquidated."""
+"""A drill's report: one line per account, and whether all were liquidated.
+
+A drill (`keeper policy drill`) tests a policy by liquidating every account on a local fork. A close
+is one liquidation.
+"""
 
 from collections.abc import Callable
 from dataclasses import asdict, dataclass

@@ -1,4 +1,8 @@
-"""The stand-in's API: info requests, signed actions, nonces, rounding and rate limits."""
+"""The simulated Hyperliquid API: info requests, signed actions, nonces, rounding and rate limits.
+
+A dex is one of Hyperliquid's separate perp exchanges; the first has an empty name. An agent is a
+key that an owner has approved for trading.
+"""
 
 import re
 import time

@@ -1,4 +1,7 @@
-"""A stand-in for Circle's forwarding of CCTP transfers to Hyperliquid. Pure."""
+"""A stand-in for Circle's forwarding of CCTP transfers to Hyperliquid. It does no I/O.
+
+CCTP burns USDC on the source chain. 19 is the CCTP domain of Hyperliquid's chain.
+"""
 
 from decimal import Decimal
 from typing import Any

@@ -4,9 +4,10 @@
                 ─▶ once it is spent, the short is reduced, and Aave collateral is sold to match
     ether crashes ─▶ the loan is unwound, and the short is reduced to match
 
-The twin has the same positions and the same capital, with the reserve split between its legs. The
-keeper is the process that an operator runs, and the operator's commands set it up. Every figure of
-the report is read from the chains and from the stand-in.
+The long and the short are the legs of a pair. To unwind is to repay a loan by selling its
+collateral. The unguarded twin has the same positions and the same capital, with the reserve split
+between its legs. The keeper is the process that an operator runs, and the operator's commands set
+it up. Every figure of the report is read from the chains and from the stand-in.
 """
 
 import json
@@ -49,6 +50,7 @@ from keeper.transactions.request import SenderRole
 from p2p.frost.keyfile import TEST_KDF_COST
 
 GUARDED, TWIN = 6, 7
+"""The two traders' indices among the chain's test accounts."""
 SIZE, DEBT, MARGIN, RESERVE = 10, 14_000, 3_000, 1_000
 """Ether in each leg; and dollars of the loan, of the short's margin, and of the reserve."""
 PRICES = (2_085, 2_150, 1_800, 1_570, 1_450, 1_350)

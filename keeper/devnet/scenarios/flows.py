@@ -9,6 +9,10 @@ price falls ─▶ an account nears liquidation ─▶ its owner withdraws a res
 an order requests more collateral by a deadline, and a keeper's filling policy delivers it
 one flow reduces a long at one venue and a short at another, both or neither
 price falls further ─▶ an identical position without flows is liquidated, and this one is not
+
+A maker pays on one chain and is paid on another. Its lane is one such direction, and is cursed when
+a circuit breaker stops it. A payer first pledges a deposit, and then locks its amount (`prepare`).
+The makers `near` and `far` offer the direct lane; `over` and `on` offer the two hops of the detour.
 """
 
 from collections.abc import Callable, Mapping
@@ -64,6 +68,7 @@ TARGETS_PPM = (2_000_000, 2_300_000, 2_600_000)
 STEP_PPM, MAX_STEPS = -10_000, 20
 DEPOSIT_PPM = 10_000
 ARM_S, LOCK_S = 60, 180
+"""Seconds within which payers must pledge, and lock."""
 GRIEF_ARM_S, GRIEF_LOCK_S = 10, 30
 """Short deadlines, for chains with one-second blocks that are final three blocks deep."""
 GAP_PPB = 1_000_000

@@ -4,6 +4,7 @@ plan ─▶ deploy ─▶ four operators bond ─▶ ceremony ─▶ the key is 
 a fifth bonds too little for a seat ─▶ prices fall ─▶ it wins awards ─▶ the members are paid
 the fifth raises its bond and a member leaves ─▶ ceremony ─▶ timelock ─▶ the next committee seals
 
+A seat is a place in the committee, and a ceremony is the distributed generation of its key.
 Only the chains, their tokens and feeds, and the traders are driven directly.
 """
 
@@ -100,7 +101,7 @@ class FoundingScenario:
             await anvil.rpc.call("anvil_setBalance", [one.address, hex(10 * 10**18)])
 
     async def check(self, one: Operator) -> None:
-        """Have a running keeper's operator ask `keeper doctor`."""
+        """Run `keeper doctor`, and record whether peers can connect to the keeper (dial back)."""
         found = json.loads(await one.run(DOCTOR, "--json"))
         self.dial_backs[one.index] = next(f["grade"] for f in found if f["check"] == "dial_back")
 
@@ -197,7 +198,7 @@ async def run(
 
 
 async def _earnings(members: list[Operator], fifth: Operator, announce: Announce) -> dict[str, Any]:
-    """Wait until awards are executed, the pot is split and every member has a payout."""
+    """Wait until awards are executed, their prices are split and every member has a payout."""
 
     async def income(one: Operator, row: str) -> int:
         flow = json.loads(await one.page("/overview"))["money"]["flow"]

@@ -7,6 +7,9 @@
 The built-in fall exceeds the funds, so the account is also unwound. With the prices of a real day,
 the guard runs with its default trigger and has enough funds, and the owner withdraws the rest. The
 keeper is the real process, set up by the real commands. The report is read from the chains.
+
+To unwind is to repay a loan by selling its own collateral, under an order that its owner signed.
+The trigger is the health factor at which the guard acts.
 """
 
 import json
@@ -52,7 +55,9 @@ FUNDS = 5_000
 """Dollars available to the guard, enough for two rescues."""
 COIN_WEI = 100 * ETHER
 DEBT = 12_000
+"""Dollars that the guarded account and its twin each owe."""
 GUARDED, TWIN = 1, 2
+"""Their indices among the chain's test accounts."""
 OTHERS = ((3, 13_500), (4, 12_900), (5, 11_000))
 """(person, dollars owed for ten ether) on each chain, all without a guard."""
 ATTESTER_INDEX = 7
@@ -95,7 +100,7 @@ def replay_of(prices: Path) -> ScenarioInputs:
 
 @dataclass
 class GuardStage:
-    """One chain: a lending market, a swap pool, and the issuer's contract."""
+    """One chain: a lending market, a swap pool, and the USDC bridge (CCTP) with its domain."""
 
     domain: int
     harness: ContractHarness

@@ -1,4 +1,4 @@
-"""Compress a day of candles into the price steps that the guard scenario plays. Pure.
+"""Compress a day of candles into the price steps that the devnet's guard scenario plays.
 
 Calm stretches are dropped. Every new low is approached in steps of 1 %, so a fall of 9 % within one
 minute takes nine steps. Rebounds of 3 % or more and the closing price take one step each.
@@ -14,7 +14,8 @@ STEP_PERCENT, REBOUND_PERCENT = 1, 3
 MAX_REBOUNDS = 8
 """Keeps a file of many days from lengthening the replay."""
 MIN_FALL_PERCENT, MAX_FALL_PERCENT = 17, 50
-"""A smaller fall cannot liquidate a loan that opens above the trigger; a larger one is a wick."""
+"""A smaller fall cannot liquidate a loan that opens above the health factor at which the guard
+acts. A larger one is a momentary price spike."""
 
 
 def compressed(bars: Iterable[Candle], start: int) -> list[int]:

@@ -2,6 +2,9 @@
 
 collateral on the hub ─▶ credit at both venues ─▶ long here, short there
 a healthier account is wanted ─▶ the same share of both ─▶ one flow ─▶ both are smaller
+
+This is one step of the devnet scenario `flows`. A `Leg` is a position, and a `FlowLeg` is the part
+of the flow that reduces it.
 """
 
 from collections.abc import Mapping
