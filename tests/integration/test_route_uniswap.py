@@ -171,7 +171,7 @@ async def test_a_small_window_promises_less_and_a_wrong_state_other_amounts(
         with pytest.raises(RemoteFault, match="no Uniswap v3 pool"):
             await read_ticks(dex.chain, dex.tokens[0].raw, (await dex.chain.head()).ref)
         with pytest.raises(RemoteFault, match="more than 1"):
-            await dex.read(pool, window=60_000, most=1)
+            await dex.read(pool, window=60_000, max_ticks=1)
 
 
 async def test_pools_are_read_into_a_graph_and_quoted_to_the_wei(

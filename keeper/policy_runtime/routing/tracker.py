@@ -191,10 +191,9 @@ class ShipmentTracker:
     def deliver(self, poll: PollResult, nursery: trio.Nursery) -> None:
         """Start the next step of each shipment that its sender has to deliver."""
         for shipment in self._shipments.values():
-            if shipment.state is ShipmentState.SENT and isinstance(
-                bridge := self._bridge(shipment), AttestedBridge
-            ):
-                stage = poll.facts.get(shipment.id, NO_OBSERVATION).newest
+            bridge: object = self._bridge(shipment)
+            if shipment.state is ShipmentState.SENT and isinstance(bridge, AttestedBridge):
+                stage = poll.observations.get(shipment.id, NO_OBSERVATION).head_stage
                 nursery.start_soon(self._attested.advance, shipment, bridge, stage)
 
     # polling
