@@ -163,10 +163,12 @@ class OpenTasks:
     def __init__(self, place: bytes) -> None:
         self._place = place
         self._ids: dict[bytes, bytes] = {}
+        self._salt = b""
+        """Changes with each act, so that a block that is examined again does not repeat an id."""
 
     def id_of(self, user: bytes, at: BlockRef) -> bytes:
         """Return the id of a user's open task, made of the block if there is none yet."""
-        return self._ids.setdefault(user, keccak(self._place + user + at.hash))
+        return self._ids.setdefault(user, keccak(self._place + user + at.hash + self._salt))
 
     def close(self, user: bytes) -> None:
         """Forget the user's task: it is healthy."""
@@ -175,6 +177,7 @@ class OpenTasks:
     def acted(self, task: bytes) -> None:
         """Forget a task: it was acted on."""
         self._ids = {user: one for user, one in self._ids.items() if one != task}
+        self._salt = keccak(self._salt + task)
 
 
 def account_of(user: bytes) -> bytes:

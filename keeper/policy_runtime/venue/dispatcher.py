@@ -84,6 +84,8 @@ class ActDispatcher:
         self._running: dict[bytes, _Running] = {}
         self._mined_at: dict[bytes, int] = {}
         """Account → the block in which its last act ended. Earlier views of it are outdated."""
+        self._just_ended: set[bytes] = set()
+        """Tasks that ended since the last dispatch. A view built before that has their used ids."""
         self._reported: set[bytes] = set()
         """Tasks that shadow or dry mode has already counted."""
         self._allowances: dict[tuple[bytes, bytes], int] = {}
@@ -118,6 +120,7 @@ class ActDispatcher:
     ) -> None:
         """Start the view's acts by falling profit, and continue unfinished ones."""
         tasks = {task.task: task for task in view.tasks}
+        outdated, self._just_ended = self._just_ended, set()
         self._mined_at = {a: block for a, block in self._mined_at.items() if block > view.view}
         if not tasks and not self._unfinished:
             self._report("act", "")
@@ -138,6 +141,8 @@ class ActDispatcher:
         for act, fault in sorted(check_acts(view, decisions), key=lambda each: -each[0].profit):
             if fault:
                 self._refuse(act, fault)
+                continue
+            if act.task in outdated:
                 continue
             task = tasks[act.task]
             uses_loan = task.loan >= act.size or not self._live
@@ -204,6 +209,7 @@ class ActDispatcher:
             del self._running[task]
             if self._live:
                 self._venue.acted(task)
+                self._just_ended.add(task)
 
     def _refuse(self, act: Act, fault: str) -> None:
         self.ended["refused"] += 1

@@ -22,7 +22,7 @@ import msgpack
 from keeper.chain.gas_estimates import CallKind
 from keeper.chain.port import Call as Read
 from keeper.chain.port import Fees, Receipt, Simulation
-from keeper.common.errors import RemoteFault
+from keeper.common.errors import LocalError, RemoteFault
 from keeper.common.hashing import keccak
 from keeper.common.plan import Plan, Step, StepKind, check_plan
 from keeper.common.reasons import Reason
@@ -194,7 +194,8 @@ async def execute(
     Raises:
         RemoteFault: the chain cannot be read; the act stays open.
         UnsoldCollateral: what it seized is not sold yet; the act stays open.
-        ValueError: the plan, or a step of it, is not one of this venue's; the act has ended.
+        ValueError: the plan, or a step of it, is not one of this venue's, or an earlier act used
+            the task's id; the act has ended.
     """
     execution = _ActExecution(executor, venue, started, keeper, acts)
     try:
@@ -355,7 +356,14 @@ class _ActExecution:
             code=code,
             kind=CallKind.LIQUIDATION,
         )
-        return await self.executor.submit(intent, settled=False, on_simulated=on_simulated)
+        try:
+            return await self.executor.submit(intent, settled=False, on_simulated=on_simulated)
+        except LocalError as error:
+            earlier = await self.executor.find_task(intent.key)
+            if earlier is None or earlier.intent.digest == intent.digest:
+                raise
+            # The ledger never accepts this call. If it stayed stored, every restart would fail.
+            raise ValueError(f"an earlier liquidation used the id of {_name(plan)}") from error
 
     def _schedule_retry(self, plan: Plan, step: Step, outcome: TaskOutcome) -> None:
         """Mark a failed sale to be built again in the next block.
