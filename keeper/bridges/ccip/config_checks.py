@@ -177,23 +177,23 @@ def _origin_checks(origin: CcipEnd, destination: CcipEnd) -> tuple[ConfigCheck, 
 
 
 def _destination_checks(
-    origin: CcipEnd, destination: CcipEnd, committee: VerifierCommittee
+    receiver: CcipEnd, sender: CcipEnd, committee: VerifierCommittee
 ) -> tuple[ConfigCheck, ...]:
-    """Return the checks on the receiving chain, here `origin`, of messages from `destination`."""
+    """Return the checks on the receiving chain."""
 
     def lane(result: tuple[Any, ...]) -> bool:
         router, enabled, on_ramps, default, mandated = result[0]
-        ends = address(router) == origin.router and tuple(on_ramps) == (word(destination.on_ramp),)
-        return enabled and ends and _is_only_verifier(origin.resolver, default, mandated)
+        ends = address(router) == receiver.router and tuple(on_ramps) == (word(sender.on_ramp),)
+        return enabled and ends and _is_only_verifier(receiver.resolver, default, mandated)
 
     def static_config_matches(result: tuple[Any, ...]) -> bool:
         selector, _, rmn, registry, _ = result[0]
         named = (selector, address(rmn), address(registry))
-        return named == (origin.selector, origin.rmn, origin.registry)
+        return named == (receiver.selector, receiver.rmn, receiver.registry)
 
     def versions(result: tuple[Any, ...]) -> bool:
         found = [(tag, address(verifier)) for tag, verifier in result[0]]
-        return found == [(committee.tag, origin.verifier)]
+        return found == [(committee.tag, receiver.verifier)]
 
     def signed(result: tuple[Any, ...]) -> bool:
         signers, threshold = result
@@ -202,16 +202,16 @@ def _destination_checks(
 
     checks = (
         ConfigCheck(
-            _read(origin, origin.router, "isOffRamp(uint64,address)", destination.selector,
-            origin.off_ramp),
+            _read(receiver, receiver.router, "isOffRamp(uint64,address)", sender.selector,
+            receiver.off_ramp),
             ("bool",), lambda result: result == (True,), "its router does not know the off-ramp",
         ),
         ConfigCheck(
-            _read(origin, origin.off_ramp, "getStaticConfig()"),
+            _read(receiver, receiver.off_ramp, "getStaticConfig()"),
             (_OFF_RAMP,), static_config_matches, "its off-ramp has another chain, registry or RMN",
         ),
         ConfigCheck(
-            _read(origin, origin.off_ramp, "getSourceChainConfig(uint64)", destination.selector),
+            _read(receiver, receiver.off_ramp, "getSourceChainConfig(uint64)", sender.selector),
             (_LANE_IN,), lane, "its off-ramp is closed, or has another on-ramp or verifier",
         ),
     )  # fmt: skip
@@ -220,11 +220,11 @@ def _destination_checks(
     return (
         *checks,
         ConfigCheck(
-            _read(origin, origin.resolver, "getAllInboundImplementations()"),
+            _read(receiver, receiver.resolver, "getAllInboundImplementations()"),
             ("(bytes4,address)[]",), versions, "another verifier checks its messages",
         ),
         ConfigCheck(
-            _read(origin, origin.verifier, "getSignatureConfig(uint64)", destination.selector),
+            _read(receiver, receiver.verifier, "getSignatureConfig(uint64)", sender.selector),
             ("address[]", "uint8"), signed, "its verifier has other signers or another threshold",
         ),
     )  # fmt: skip
