@@ -7,6 +7,7 @@ The owner of a margin account signs a statement of its minimum equity and health
 signature hides the signer among the candidates: accounts of a sealed snapshot that meet the
 claim. The reader receives the statement, the holder presents it, and the challenge is a text that
 the reader chose, so that an old statement cannot be reused.
+The descriptor is the file `network.json`, which lists the network's chains and contracts.
 """
 
 import itertools
@@ -94,6 +95,7 @@ def ask(
     body = fetch(settings.http.host, settings.http.port, "/margins")
     if "error" in body:
         raise ConfigError(body["error"], where="/margins", remedy="`keeper status` shows the cause")
+    # The statement shows only this secret's hash, so others cannot ask the wallet to sign it again.
     secret = secrets.token_bytes(32)
     try:
         sheet = parse_table(json.dumps(body))

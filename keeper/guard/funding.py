@@ -7,6 +7,9 @@ A source that cannot be used is listed with its reason.
 A rescue is one action of the guard. A reserve is a balance that several accounts may draw on. An
 unwind repays a loan by selling its own collateral, under an order that the owner signed. A funding
 source is one way to help a position: local funds, a bridge transfer, or an unwind.
+A crossing is an asset with its origin and destination chains, and a lane is one direction of one
+bridge for one asset. `below_ppm` and `above_ppm` are the health factors between which a source may
+be used, and `whole` marks an unwind that repays all of the debt or nothing.
 """
 
 from collections.abc import Mapping
@@ -224,7 +227,7 @@ def transfer(
         market: where the debt is.
         position: what the funds are for.
         free: by reserve id, the token units that no other rescue takes.
-        below_ppm: the bound of a repayment on arrival; None makes it unconditional.
+        below_ppm: repay on arrival only below this health factor; None repays unconditionally.
 
     Raises:
         ValueError: the route does not take this transfer.

@@ -5,6 +5,9 @@ maintenance margin requirements, h is a haircut, and λ the latency haircut (lat
 maintenance requirement after hedges are netted (portfolio.py). A perp's quote is the µUSD paid in
 so far, ΔF the change of its funding index, and conc a surcharge for large positions.
 The marks are the agreed prices, funding and state ages of one consensus time step (tick).
+A `Rate` holds one leg's price and risk parameters; it is not an interest rate. The leg cost is what
+a keeper spends to close a leg. A venue's local fraction is the share of its MMR that the account
+must hold at that venue. Scenarios shock prices by risk group: major, alt or stable.
 
     legs ──▶ value, notional per leg ──▶ per venue (local) ──▶ Σ equity ─┐
                                     └──▶ per underlying (portfolio) ─▶ R ─┴─▶ healthy?
@@ -232,7 +235,11 @@ class Engine:
     def _offset(
         self, hedges: Mapping[int, list[int]], deltas: Sequence[int], premium: int
     ) -> tuple[int, int]:
-        """Return the maintenance and initial requirements, without leg costs."""
+        """Return the maintenance and initial requirements, without leg costs.
+
+        `premium` is the haircut on debts. Equity already excludes it, so it is subtracted from the
+        worst scenario's loss.
+        """
         if not hedges and not any(deltas):
             return 0, 0  # fast path for collateral-only accounts, which can be spammed
         loss = self.scenarios.worst_loss(deltas)
@@ -292,7 +299,7 @@ def evaluate(
     """Return one account's margin; over many accounts keep one `Engine` per tick instead.
 
     Args:
-        legs: at most one per key.
+        legs: at most one per chain, venue, market and kind.
         prices: 10**-8 USD per market and per asset.
         funding: the index now per (chain, venue, market).
         parameters: the epoch's.

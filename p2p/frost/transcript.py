@@ -2,7 +2,7 @@
 
 `p2p.frost.ceremony` runs the steps: each member says Hello, each dealer commits to a polynomial and
 deals one encrypted share (a box) per member, and each member confirms what it saw. A host is a
-member's libp2p peer id, and the host key is the key behind it.
+member's libp2p peer id, and the host key is the key behind it. A seat is an index into the hosts.
 
     Hello = [digest of the terms, nonce], signed first by every operator
     session = hash of the terms and all nonces ──▶ inside every later signature, against replay
@@ -42,7 +42,11 @@ _DOMAIN: Final = b"flowkeeper/frost/ceremony/1"
 
 
 class MessageKind(IntEnum):
-    """Steps of the ceremony."""
+    """Steps of the ceremony.
+
+    A COMPLAINT names a dealer that sent a bad share, and the dealer must REVEAL that box. EXPOSE
+    republishes a signed message to prove equivocation. A CERTIFICATE holds all members' confirms.
+    """
 
     HELLO = 0
     COMMIT = 1

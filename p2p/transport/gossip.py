@@ -11,6 +11,8 @@ peer. That costs 3.7 ms per delivery, against 0.7 ms here.
 
 "Guard N" is a fix for a weakness of py-libp2p, as numbered in docs/reference/wire-protocol.md. A
 follower is a peer without a bond, and the gate (`p2p.gater`) applies admission and rate limits.
+The gate mutes a peer with a bad score: its messages are not relayed. The hello is the first
+gossipsub message on a stream.
 """
 
 import time
@@ -202,7 +204,7 @@ class GuardedPubsub(Pubsub):
     async def _handle(self, forwarder: ID, raw: bytes) -> None:
         peer = forwarder.to_bytes()
         rpc = rpc_pb2.RPC()
-        rpc.ParseFromString(raw)  # raises on malformed input, which `guarded` counts
+        rpc.ParseFromString(raw)  # if malformed, `hardening.guarded` penalises the peer
         rpc.ClearField("senderRecord")  # guard 13: addresses are not learned from gossip
         for index, message in enumerate(rpc.publish):
             if index == 0 or self._gate.admit_message(peer, 0, 0):

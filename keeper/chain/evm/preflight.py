@@ -1,8 +1,9 @@
 """Read a `Preflight` at each endpoint's latest block, in one round trip.
 
 A `Preflight` is the state needed to sign transactions: head, fees, nonce and simulations.
-Nothing is pinned to a block hash, so the endpoints cannot vote. A standalone keeper accepts that
-for its speed. A wrong simulation costs at most the fee cap of one transaction.
+Nothing is pinned to a block hash, so the endpoints' simulations cannot be cross-checked. A
+standalone keeper accepts that for its speed. A wrong simulation costs at most the fee cap of one
+transaction. `views` are calls of a contract's view functions, read in the same round trip.
 """
 
 from collections.abc import Sequence

@@ -7,7 +7,10 @@ Both current members and followers can be selected, and the consensus state deci
 ceremony ends. A release that lacks the next epoch's rules does not take part and gets no seat.
 
 The ceremony is the distributed key generation, and a peer's record of it restores this keeper's
-share. Observations are the signed reports that members send to consensus.
+share. Observations are the signed reports that members send to consensus. A follower is a
+keeper outside the committee. A snapshot's `book` is the agreed state, a tick is a fixed time step,
+and `config` is the digest that identifies a committee. An epoch is `closed` once every chain has
+installed the next one.
 """
 
 from collections.abc import Callable
@@ -64,7 +67,7 @@ class NextCommitteeKeygen:
         )
         self.selected: Committee | None = None
         self._is_running = False
-        """Whether the bonds have settled, so that the ceremony runs."""
+        """Whether the ceremony runs, which requires a selection that has been stable for a time."""
         self._ceremony: KeyCeremony | None = None
         self._culprits: frozenset[bytes] = frozenset()
         self._key = 0
