@@ -124,6 +124,9 @@ class BatchSender:
 
         A call has to wait if it reverts on the current state, or if its contract does not exist
         yet: a call to an empty address succeeds, and its estimate is far too low.
+
+        Estimates are for the pending block. web3's default is the latest, which rejects a call
+        that is valid only from the next block's time or number.
         """
         if all(send.gas for send in sends):
             return list(sends)
@@ -144,7 +147,7 @@ class BatchSender:
                 "value": send.value,
             }
             try:
-                estimate = await self._eth.estimate_gas(cast("TxParams", message | to))
+                estimate = await self._eth.estimate_gas(cast("TxParams", message | to), "pending")
             except (RpcError, ContractLogicError, Web3RPCError) as error:
                 if ready:
                     break

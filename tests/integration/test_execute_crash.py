@@ -67,7 +67,7 @@ async def test_sigkill_at_every_step(anvil_binary: Path, tmp_path: Path, reorg: 
             assert task.nonce == step
         else:
             pytest.fail("it never finished")
-        expected = ["planned", "signedtransaction", "broadcast", "sent", "mined", "final"]
+        expected = ["newtask", "signedtransaction", "broadcast", "sent", "mined", "final"]
         for when in ("before", "after"):
             assert [name for name in names if f"killed {when} " in name] == [
                 f"killed {when} {state}" for state in expected

@@ -171,6 +171,17 @@ async def test_a_call_waits_for_the_creation_of_its_contract(autojump_clock):
     assert sent == [[(17, 125_000), (18, 125_000)], [(19, 125_000)]]
 
 
+async def test_a_call_that_is_valid_only_from_the_next_block_is_sent():
+    class Early(Node):
+        async def call(self, method, params=()):
+            if method == "eth_estimateGas" and params[1] != "pending":
+                raise RpcError(self.name, 3, "execution reverted: too early")
+            return await super().call(method, params)
+
+    (sent,) = await BatchSender(Early(), 1, KEY).send(BatchCall(TO))
+    assert sent.succeeded
+
+
 async def test_nothing_is_sent_if_the_first_call_reverts():
     node = Node()
     with pytest.raises(LocalError, match="reverted in simulation"):
