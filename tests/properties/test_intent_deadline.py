@@ -59,5 +59,5 @@ def test_the_order_delivers_into_the_account_in_time() -> None:
 def test_an_order_with_zero_time_or_amount_is_refused(
     amount: int, given_: int, seconds: int
 ) -> None:
-    with pytest.raises(ValueError, match=r"time|something"):
+    with pytest.raises(ValueError, match=r"time|must be positive"):
         make_order(replace(NEED, amount=amount), b"\x05" * 20, given_, 1_000, seconds)

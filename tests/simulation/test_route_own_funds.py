@@ -300,9 +300,9 @@ async def test_a_kill_at_every_step_sends_nothing_twice(tmp_path: Path) -> None:
         assert (env.held(HOME, ME), env.held(AWAY, ME)) == (700 * USD, FLOOR)
     else:
         pytest.fail("it never finished")
-    for wanted in ("wanted", "sent", "arrived", "Planned", "SignedTransaction", "mined", "final"):
+    for wanted in ("wanted", "sent", "arrived", "NewTask", "SignedTransaction", "mined", "final"):
         assert {f"before {wanted}", f"after {wanted}"} <= set(names), names
-    assert names.index("after wanted") < names.index("before Planned"), "on disk before it is sent"
+    assert names.index("after wanted") < names.index("before NewTask"), "on disk before it is sent"
 
 
 class Forgetful(FusedBook):

@@ -98,7 +98,7 @@ rpc = ["http://127.0.0.1:1"]
 
 
 @pytest.mark.parametrize("module", [standalone, node])
-def test_a_node_that_fails_to_build_closes_its_database(
+async def test_a_node_that_fails_to_build_closes_its_database(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, module: Any
 ) -> None:
     """An upgrade adds a table while the disk is full: the next life must not find it locked."""
