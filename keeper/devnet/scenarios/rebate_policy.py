@@ -12,7 +12,6 @@ import msgspec
 from policies.api import Act, Decision, Kind, Manifest, MarketView, Order, PlanStep, Skip
 
 GAS_UNITS = 160_000
-"""The gas that the policy assumes for one fill."""
 
 
 class RebatesConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
