@@ -53,22 +53,26 @@ Ledger = Annotated[int, typer.Option(help="Id of the UTXO chain, if there are se
 
 @app.command()
 def key(
-    file: Annotated[Path, typer.Argument(help="The key file; a missing one is created.")],
+    file: Annotated[Path, typer.Argument(help="The key file, which is never overwritten.")],
+    show: Annotated[
+        bool, typer.Option("--show", help="Show the public key of an existing file.")
+    ] = False,
     as_json: JsonFlag = False,
 ) -> None:
     """Generate an exit key, which can withdraw without keepers, and show its public key."""
-    path, title = file.expanduser(), "The existing key"
-    if not path.exists():
-        title, flags = "Protect this file like a wallet key", os.O_WRONLY | os.O_CREAT | os.O_EXCL
+    path = file.expanduser()
+    if not show:
+        flags = os.O_WRONLY | os.O_CREAT | os.O_EXCL
         try:
             with os.fdopen(os.open(path, flags, 0o600), "w") as target:
                 target.write(secrets.token_hex(32) + "\n")
         except OSError as error:
             raise ConfigError(
-                f"cannot write the key: {error.strerror}", where=str(path), remedy="name a new file"
+                f"cannot write the key: {error.strerror}",
+                where=str(path),
+                remedy="name a new file, or add --show to see an existing key",
             ) from error
-    else:
-        typer.echo(f"{path} exists, so no new key was generated.", err=True)
+    title = "The existing key" if show else "Protect this file like a wallet key"
     public = PrivateKey(read_secret(path)).public_key.format()[1:]
     print_value(title, {"public": public}, as_json=as_json)
 

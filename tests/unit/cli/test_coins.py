@@ -103,10 +103,11 @@ def test_an_address_is_shown_once_the_ledger_knows_the_owner() -> None:
 
 
 def test_a_public_key_is_printed_in_hex_and_can_be_shown_again(tmp_path) -> None:
-    shown = [CliRunner().invoke(coins.app, ["key", str(tmp_path / "key")]) for _ in range(2)]
+    command = ["key", str(tmp_path / "key")]
+    shown = [CliRunner().invoke(coins.app, command + flags) for flags in ([], ["--show"])]
     first, again = (re.findall("0x[0-9a-f]{64}", each.stdout) for each in shown)
     assert first == again != []
-    assert "no new key" in shown[1].stderr
+    assert CliRunner().invoke(coins.app, command).exit_code != 0
 
 
 def test_a_second_exit_key_is_refused(sent, monkeypatch) -> None:
