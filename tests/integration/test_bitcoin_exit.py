@@ -59,7 +59,7 @@ async def test_the_owner_exits_without_keepers_after_90_days(tmp_path: Path) -> 
         await pass_days(daemon, now + 89 * DAY)
         early = await keeper(*leave)
         assert early.returncode != 0
-        assert b"non-BIP68-final" in early.stderr
+        assert b"moved within the last 90 days; repeat this after" in early.stderr
         await pass_days(daemon, now + 91 * DAY)
         late = await keeper(*leave)
         assert late.returncode == 0, late.stderr
