@@ -59,8 +59,8 @@ def number(text: str, decimals: int, where: str) -> int:
 def show(name: Name = "", home: Home = Path(), index: Index = 0, as_json: JsonFlag = False) -> None:
     """Show the value of each venue's liquidity pool, and a liquidity provider's share."""
     state = load_state(home)
-    ledger = decode(state.book.rules.get(LEDGER_STATE, b"")).advance(state.tables, {})
-    legs, engine = accounts(state.spec, state.tables, state.book.rules), state.engine()
+    ledger = decode(state.agreed.rules.get(LEDGER_STATE, b"")).advance(state.tables, {})
+    legs, engine = accounts(state.spec, state.tables, state.agreed.rules), state.engine()
     found = pool_holdings(state.spec, state.parameters, IncrementalMargins(engine, legs), engine)
     account = account_id(state.spec, name, index) if name else b""
     rows = []

@@ -30,7 +30,7 @@ app = typer.Typer(no_args_is_help=True, help="Show and propose governance parame
 def waiting(state: CertifiedState) -> dict[str, Any] | None:
     """Return the pending proposal, or None."""
     found = governance.proposal(state.spec, state.tables)
-    known = governance.decode(state.book.rules.get(governance.STATE, b""))
+    known = governance.decode(state.agreed.rules.get(governance.STATE, b""))
     if found is None or not found[1] or governance.digest_of_proposal(*found) == known.settled:
         return None
     at, raw = found
@@ -59,7 +59,7 @@ def show(
     With --json the whole parameter set is under "set": edit it and pass it to `propose`.
     """
     state = load_state(home)
-    known = governance.decode(state.book.rules.get(governance.STATE, b""))
+    known = governance.decode(state.agreed.rules.get(governance.STATE, b""))
     open_ = waiting(state)
     if as_json:
         print_json(

@@ -3,8 +3,8 @@
 Keepers' own reports are not trusted. Accounts are rebuilt from the chains' logs, gas comes from
 receipts, and times come from block headers and each store's archive.
 
-An account table holds a chain's latest contract event per key. A store is a keeper's database, its
-archive lists the final views, and a book is the state that one snapshot passes to the next.
+An account table holds a chain's latest contract event per key. A store is a keeper's database, and
+its archive lists the final views.
 """
 
 from collections import Counter, defaultdict
@@ -147,10 +147,10 @@ async def read_chains(cluster: Cluster) -> dict[ChainId, ChainFacts]:
 
 @dataclass(frozen=True, slots=True)
 class StoreFacts:
-    """What one keeper's store holds: its final views in order, and its newest book."""
+    """What one keeper's store holds: its final views in order, and its newest agreed state."""
 
     views: tuple[ArchivedView, ...]
-    book: SnapshotState | None
+    state: SnapshotState | None
 
 
 async def read_store(keeper: KeeperProcess) -> StoreFacts:

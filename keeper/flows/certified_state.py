@@ -54,24 +54,24 @@ its fixed time step.
 
 @dataclass(frozen=True, slots=True)
 class CertifiedState:
-    """The newest final view with its snapshot state (`book`) and the tables it was derived from."""
+    """The newest final view with its snapshot state and the tables it was derived from."""
 
     spec: NetworkSpec
     view: ArchivedView
-    book: SnapshotState
+    agreed: SnapshotState
     tables: dict[ChainId, Table]
     differing: tuple[ChainId, ...]
 
     @property
     def parameters(self) -> Parameters:
         """The parameters in force at the view."""
-        state = self.book.rules.get(governance.STATE, b"")
+        state = self.agreed.rules.get(governance.STATE, b"")
         return governance.in_force(Parameters.decode(self.spec.parameters), state)
 
     @property
     def prices(self) -> dict[bytes, int]:
         """The agreed price of every market, 10**-8 USD."""
-        return {market: price.price_e8 for market, price in self.book.prices.items()}
+        return {market: price.price_e8 for market, price in self.agreed.prices.items()}
 
     @property
     def age_s(self) -> int:

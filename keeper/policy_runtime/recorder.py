@@ -168,7 +168,7 @@ class CompetitionRecorder:
 
     def on_final(self, snapshot: Snapshot) -> None:
         """Write the awards of liquidations and orders that a final view made."""
-        state, view = decode_state(snapshot.book.rules["award"]), snapshot.header.view
+        state, view = decode_state(snapshot.state.rules["award"]), snapshot.header.view
         entries = {
             award.task.id: Awarded(view, award.task.target.subject, award.ranks, award.price)
             for award in state.awards

@@ -178,7 +178,7 @@ class SnapshotApplication:
         """Return the child of a snapshot, or None while it is being derived in the background."""
         arguments = self.setting, self.tables, before, block.view, block.tick
         work = partial(derive, *arguments, observed, bodies)
-        if self._worker is None or len(before.book.registry) < BACKGROUND_ACCOUNTS:
+        if self._worker is None or len(before.state.registry) < BACKGROUND_ACCOUNTS:
             result: DerivationResult | None = work()
         else:
             result = self._worker.ask(key, work)

@@ -9,7 +9,7 @@ The states after non-final blocks are kept until the block is final or can no lo
 vote is synced to the same file after its block's state was written. After any outage of a quorum,
 the voters therefore still have the state that the next block needs.
 
-A block here is a consensus block, and its state (`book`) is what the next snapshot builds on.
+A block here is a consensus block, and its state is what the next snapshot builds on.
 """
 
 import sqlite3
@@ -114,7 +114,7 @@ class Archive:
             if copied.rowcount < 1:
                 rows.execute(
                     "INSERT OR REPLACE INTO newest_book VALUES (1, ?, ?)",
-                    (header.view, snapshot.book.encode()),
+                    (header.view, snapshot.state.encode()),
                 )
             rows.execute("DELETE FROM kept_states WHERE view <= ?", (header.view,))
             _index_leaves(rows, header.view, [decision.leaf for decision in snapshot.decisions])
@@ -134,7 +134,7 @@ class Archive:
                     HEADER_CODEC.encode(snapshot.header),
                     DECISIONS_CODEC.encode(snapshot.decisions),
                     snapshot.root,
-                    snapshot.book.encode(),
+                    snapshot.state.encode(),
                 ),
             )
 

@@ -90,7 +90,7 @@ class EpochSetting:
     faults: int
     quorum: int
     rules: tuple[DecisionRule, ...]
-    is_last: Callable[[SnapshotState], bool] = lambda book: False
+    is_last: Callable[[SnapshotState], bool] = lambda state: False
     rule_set: int = 1
 
 
@@ -108,7 +108,7 @@ class Snapshot:
 
     Args:
         header: the agreed header.
-        book: the agreed state, which the next snapshot builds on.
+        state: the agreed state, which the next snapshot builds on.
         decisions: this view's decisions in order.
         legs, margins: every account that holds something.
         root: decision root, what the committee seals.
@@ -118,7 +118,7 @@ class Snapshot:
     """
 
     header: SnapshotHeader
-    book: SnapshotState
+    state: SnapshotState
     decisions: tuple[Decision, ...]
     legs: Mapping[bytes, tuple[Leg, ...]]
     margins: Mapping[bytes, AccountMargin]
@@ -129,7 +129,7 @@ class Snapshot:
 
     def parameters(self, setting: EpochSetting) -> Parameters:
         """Return the set that was in force."""
-        return governance.in_force(setting.parameters, self.book.rules.get(governance.STATE, b""))
+        return governance.in_force(setting.parameters, self.state.rules.get(governance.STATE, b""))
 
     @property
     def cut(self) -> dict[ChainId, CutBlock]:
@@ -199,13 +199,13 @@ def derive(
         observed: ≥ q observations of that tick, by member.
         bodies: candidates for attachment, by hash.
     """
-    if parent.header.epoch == setting.epoch and setting.is_last(parent.book):
+    if parent.header.epoch == setting.epoch and setting.is_last(parent.state):
         return _after_the_last(setting, parent, view, tick), {}
     prepared = _context(setting, tables, parent, view, tick, observed)
     if isinstance(prepared, MissingInputs):
         return prepared
     context, sources, states = prepared
-    parent_states = parent.book.rules
+    parent_states = parent.state.rules
     before = {rule.name: rule.initial() for rule in setting.rules if rule.name not in parent_states}
     before |= parent_states
     wanted: set[bytes] = set()
@@ -261,7 +261,7 @@ def _in_flight_after(
 
     Those of an earlier epoch expire with that epoch's key, at a different time on each chain.
     """
-    epoch, in_flight = parent.header.epoch, parent.book.outstanding
+    epoch, in_flight = parent.header.epoch, parent.state.outstanding
     if epoch == setting.epoch:
         return in_flight
     ends = {
@@ -306,7 +306,7 @@ def _context(
         return MissingInputs(blocks=tuple(missing_blocks))
     now_ms = network.genesis_time_ms + tick * network.tick_ms
     state = governance.advance(
-        parent.book.rules.get(governance.STATE, b""),
+        parent.state.rules.get(governance.STATE, b""),
         network,
         at_cut,
         now_ms // 1000,
@@ -316,12 +316,12 @@ def _context(
     parameters = governance.in_force(setting.parameters, state)
     prices = agree_prices(
         longest_ages_ms(network, parameters.breakers.oracle_age_s),
-        parent.book.prices,
+        parent.state.prices,
         observed,
         quorum=setting.quorum,
         now_ms=now_ms,
     )
-    before, in_flight = parent.book.rules, _in_flight_after(setting, parent, at_cut)
+    before, in_flight = parent.state.rules, _in_flight_after(setting, parent, at_cut)
     unspent = before.get(forgery.UNSPENT, b"")
     legitimate = concatenate(
         (decision.leaf for decision in in_flight), forgery.unspent_leaves(unspent)
@@ -342,7 +342,7 @@ def _context(
         network=network,
         parameters=parameters,
         governance_state=state,
-        block_rates=block_rate.advance(parent.book.rules.get(block_rate.STATE, b""), cut),
+        block_rates=block_rate.advance(parent.state.rules.get(block_rate.STATE, b""), cut),
         epoch=setting.epoch,
         rule_set=setting.rule_set,
         view=view,
@@ -394,7 +394,7 @@ def _assemble(
     outstanding = context.outstanding
     if len(decisions) > MAX_DECISIONS or len(outstanding) > MAX_OUTSTANDING:
         raise AssertionError("rules made more decisions than their bounds allow")
-    before = parent.book.registry
+    before = parent.state.registry
     registry = register(before, parent.legs, context.legs)
     if context.rule_set >= 2:
         registry = without_empty(registry, context.legs)

@@ -54,7 +54,7 @@ def summary(archived: ArchivedView) -> dict[str, Any]:
 
 def account_of(snapshot: Snapshot, account: bytes) -> dict[str, Any] | None:
     """Return an account's data in a snapshot, or None if the account is not in it."""
-    entry = snapshot.book.registry.get(account)
+    entry = snapshot.state.registry.get(account)
     if entry is None:
         return None
     margin = snapshot.margins.get(account)
@@ -113,10 +113,10 @@ def prove_account(
     Raises:
         ValueError: the view is not sealed here, or does not know the account.
     """
-    entry = snapshot.book.registry.get(account)
+    entry = snapshot.state.registry.get(account)
     if archived.seal is None or entry is None:
         raise ValueError("the view is not sealed here, or does not know the account")
-    registry = snapshot.book.registry
+    registry = snapshot.state.registry
     tree = snapshot.tree if len(snapshot.tree) == len(registry) else build_tree(registry)
     fact = Struct(STATE_TYPE, (entry.index, account, entry.sequence, entry.legs_hash, 0))
     facts = [_fact(setting, archived, group_key, "state", fact, tuple(tree.proof(entry.index)))]

@@ -199,7 +199,7 @@ async def member(
             return
         if index == 0:
             bench.note(snapshot)
-        view, state = snapshot.header.view, decode(snapshot.book.rules["award"])
+        view, state = snapshot.header.view, decode(snapshot.state.rules["award"])
         bid_pool.advance(view, state)
         for body in bidder.follow(view, state)[0]:
             deliver(REVEAL_TAG, body)

@@ -28,7 +28,7 @@ def main(views: int = VIEWS) -> None:
             broken += 1
             sys.stderr.write(f"seed {seed - 1}: {fault}\n")
         tables = {chain: model.table for chain, model in table.env.chains.items()}
-        rules = table.env.snapshot.book.rules
+        rules = table.env.snapshot.state.rules
         broken += bool(imbalances(NETWORK, tables, rules, table.env.moved))
         total += table.counts
     at_least("clearing.views", total["views"], "views", views)

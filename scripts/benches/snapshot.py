@@ -267,7 +267,7 @@ def dust(count: int = 20_000) -> None:
         figure(f"snapshot.dust.{name}.{count}", took[1], "ms")
         if name in ("stablecoin", "new_account"):
             at_most(f"snapshot.dust.{name}.ratio", took[1] / took[0], "x", 2.0)
-    sizes = [len(net.snapshot.book.encode()) for net in nets]
+    sizes = [len(net.snapshot.state.encode()) for net in nets]
     at_most("snapshot.dust.added_state", sizes[1] - sizes[0], "bytes", 0)
 
 

@@ -144,14 +144,14 @@ class Net:
         )
         assert not isinstance(result, MissingInputs)
         self.snapshot, _ = result
-        rules = self.snapshot.book.rules
+        rules = self.snapshot.state.rules
         assert imbalances(self.network, {self.chain: self.table}, rules) == ()
         return self.snapshot
 
     @property
     def thefts(self) -> tuple[int, ...]:
         """The epochs whose group key is known to be stolen."""
-        state = rotation_of(self.snapshot.book)
+        state = rotation_of(self.snapshot.state)
         return () if state is None else state.stolen
 
     def only(self, kind: str) -> Decision:
@@ -205,7 +205,7 @@ class Net:
 
     @property
     def competition(self) -> AwardState:
-        return decode(self.snapshot.book.rules["award"])
+        return decode(self.snapshot.state.rules["award"])
 
 
 def fund(net: Net, account: bytes, amount: int) -> None:
@@ -394,8 +394,8 @@ def test_an_unrevealed_commitment_is_penalised_on_the_hub(opened: Net) -> None:
         assert isinstance(amount, int)
         stakes = bonds(net.network.chain(net.chain), net.table)
         assert stakes[keepers[0]].amount == 100 * ETHER - amount
-        assert net.view().book.outstanding == tuple(
-            d for d in net.snapshot.book.outstanding if d.kind != "Penalty"
+        assert net.view().state.outstanding == tuple(
+            d for d in net.snapshot.state.outstanding if d.kind != "Penalty"
         )
 
 
@@ -438,7 +438,7 @@ def test_a_large_transfer_without_consensus_is_stopped(opened: Net) -> None:
         net.bring(stop)
         assert (net.balance(rich), net.balance(thief)) == (150_000 * USD, 0)
         net.view()
-        assert [d for d in net.snapshot.book.outstanding if d.kind == "Stop"] == []
+        assert [d for d in net.snapshot.state.outstanding if d.kind == "Stop"] == []
 
 
 def test_an_agreed_large_release_is_delayed_but_not_stopped(opened: Net) -> None:

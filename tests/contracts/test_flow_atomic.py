@@ -203,7 +203,7 @@ def test_a_flow_that_goes_well_pays_every_leg(net: Net) -> None:
     assert [net.in_contract(at, "Escrow") for at in range(3)] == [0, 0, 0]
     net.settle_down()
     assert net.outstanding() == ()
-    assert FlowState.decode(net.snapshot.book.rules["flow"]).rows == ()
+    assert FlowState.decode(net.snapshot.state.rules["flow"]).rows == ()
 
 
 @pytest.mark.parametrize("deposit", [0, 10], ids=["no deposits", "deposits"])
@@ -465,10 +465,10 @@ def test_spam_flows_cannot_block_the_outcome_of_a_complete_flow(net: Net) -> Non
     flow.prepare(1)
     flow.finish()
     assert flow.outcome(0) == flow.outcome(1) == COMMIT
-    assert FlowState.decode(net.snapshot.book.rules["flow"]).rows == ()
+    assert FlowState.decode(net.snapshot.state.rules["flow"]).rows == ()
     net.mine(LOCK_S)
     net.settle_down()
-    rows = FlowState.decode(net.snapshot.book.rules["flow"]).rows
+    rows = FlowState.decode(net.snapshot.state.rules["flow"]).rows
     assert sorted(row.flow for row in rows) == sorted(one.id for one in junk)
     assert {row.outcome for row in rows} == {ABORT}
 
@@ -480,7 +480,7 @@ def test_aborts_never_crowd_out_a_commit(net: Net, monkeypatch: pytest.MonkeyPat
         one.prepare(0)
     net.mine(LOCK_S + 5)
     net.settle_down()
-    rows = FlowState.decode(net.snapshot.book.rules["flow"]).rows
+    rows = FlowState.decode(net.snapshot.state.rules["flow"]).rows
     assert [row.outcome for row in rows] == [ABORT] * 2  # at most half of the capacity
     flow = Flow(net, TWO)
     flow.prepare(0)

@@ -109,8 +109,8 @@ def files(home: Home, monkeypatch: pytest.MonkeyPatch) -> PlanFiles:
             for chain in found.spec.chains
         )
         prices = {symbol("USDC"): AgreedPrice(symbol("USDC"), 10**8, False)}
-        spec, book = replace(found.spec, chains=chains), replace(found.book, prices=prices)
-        return replace(found, spec=spec, book=book)
+        spec, agreed = replace(found.spec, chains=chains), replace(found.agreed, prices=prices)
+        return replace(found, spec=spec, agreed=agreed)
 
     def ask(_: object, chain: int, to: bytes, name: str, function: str, *args: object) -> Any:
         if name == "Breaker":

@@ -330,7 +330,7 @@ def test_a_plan_uses_the_best_available_lane(home: Home, monkeypatch: pytest.Mon
             for chain, some in zip(made.spec.chains, contracts, strict=True)
         )
         return replace(
-            made, spec=replace(made.spec, chains=chains), book=replace(made.book, prices=prices)
+            made, spec=replace(made.spec, chains=chains), agreed=replace(made.agreed, prices=prices)
         )
 
     def ask(_: object, chain: int, to: bytes, name: str, function: str, *args: object) -> Any:
@@ -411,10 +411,10 @@ def test_a_liquidity_provider_lends_leaves_and_sees_its_shares(home: Home) -> No
         (FIRST + 1, 0, 0),
     ]
     lent = PoolShares(own=300, lenders={account_id(net.envs[0].actor("alice")): Lender(100, 40)})
-    rules = dict(net.snapshot.book.rules) | {
+    rules = dict(net.snapshot.state.rules) | {
         "transfer": LossLedger(pool_shares={ChainId(FIRST): lent}).encode()
     }
-    net.snapshot = replace(net.snapshot, book=replace(net.snapshot.book, rules=rules))
+    net.snapshot = replace(net.snapshot, state=replace(net.snapshot.state, rules=rules))
     home.archive.add(net.snapshot.header.hash(), net.snapshot, 0)
     account = home.run("account", "show", hexed(net.envs[0].actor("alice")))
     assert account["lent"] == [{"chain": FIRST, "part_ppm": 250_000, "leaving_ppm": 100_000}]

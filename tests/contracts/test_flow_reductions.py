@@ -335,7 +335,7 @@ def test_a_flow_waits_for_capacity_in_the_next_window(net: Net) -> None:
     deal = pair(net)
     deal.lock()
     assert deal.outcomes() == set()  # 2,000 dollars are left of this window
-    chain, _, _, used = FlowState.decode(net.snapshot.book.rules["flow"]).windows[0]
+    chain, _, _, used = FlowState.decode(net.snapshot.state.rules["flow"]).windows[0]
     assert (chain, used) == (FIRST, 8_000 * USD)
     for _ in range(40):
         net.mine(LAG + 1)
@@ -365,7 +365,7 @@ def test_an_already_closed_position_uses_no_capacity(net: Net) -> None:
     net.close(1, "alice", 4 * E8)
     net.settle_down()
     assert empty.outcomes() == {COMMIT}
-    windows = FlowState.decode(net.snapshot.book.rules["flow"]).windows
+    windows = FlowState.decode(net.snapshot.state.rules["flow"]).windows
     assert [used for *_, used in windows] == [0]
 
 

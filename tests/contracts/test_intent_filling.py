@@ -102,7 +102,7 @@ def test_the_orders_with_the_largest_inputs_are_kept(
         opened(net, wanted(net, input_amount=amount * 10), nonce=nonce)
     found = {one.open.id: one for one in seen(net)}
     prices = {USDC: AgreedPrice(USDC, 10**8, False)}
-    snapshot = replace(net.snapshot, book=replace(net.snapshot.book, prices=prices))
+    snapshot = replace(net.snapshot, state=replace(net.snapshot.state, prices=prices))
     parameters = Parameters.devnet([FIRST, FIRST + 1])
     shown = orders_of(net.spec, parameters, snapshot, found, {}, {})
     assert sorted(one.given_amount for one in shown) == [60, 70]

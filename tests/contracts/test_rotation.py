@@ -56,7 +56,7 @@ class RotationNet(Net):
 
     @property
     def rotation(self) -> Rotation:
-        state = rotation_of(self.snapshot.book)
+        state = rotation_of(self.snapshot.state)
         assert state is not None
         return state
 
@@ -110,7 +110,7 @@ class RotationNet(Net):
             self.activate(at)
         self.mine(LAG + 1)
         self.view()
-        assert is_closed(self.epoch, self.snapshot.book)
+        assert is_closed(self.epoch, self.snapshot.state)
 
     def accepts_seal(self, at: int) -> bool:
         """Return whether a chain accepts the seal of the newest view."""
@@ -134,7 +134,7 @@ def network_of(envs: list[ContractEnv]) -> RotationNet:
         chains[0], contracts=tuple(sorted((*chains[0].contracts, ("Bonds", BONDS))))
     )
     net.spec = replace(net.spec, chains=tuple(chains))
-    net.is_last = lambda book: is_closed(net.epoch, book)
+    net.is_last = lambda state: is_closed(net.epoch, state)
     net.bonds([log for keeper in net.members for log in bond(keeper)])
     net.settle_down()
     return net
@@ -232,7 +232,7 @@ def test_after_the_last_snapshot_nothing_is_decided(network: RotationNet) -> Non
     last = network.snapshot
     network.bonds(bond(NEWCOMER, 1_000))
     network.settle_down(1)
-    assert network.snapshot.book == last.book
+    assert network.snapshot.state == last.state
     assert network.snapshot.decisions == ()
     assert network.snapshot.header.cut == last.header.cut
     assert network.snapshot.header.previous == last.header.hash()
@@ -251,8 +251,8 @@ def test_the_next_epoch_continues_from_the_last_snapshot(network: RotationNet) -
     )
     late = replace(flying, leaf=b"\x08" * 32, expiry=2**40)
     soon = replace(flying, leaf=b"\x09" * 32, expiry=network.envs[1].now + 1)
-    book = replace(network.snapshot.book, outstanding=(flying, late, soon))
-    network.snapshot = replace(network.snapshot, book=book)
+    agreed = replace(network.snapshot.state, outstanding=(flying, late, soon))
+    network.snapshot = replace(network.snapshot, state=agreed)
     before = network.snapshot.header.view
     network.epoch, network.named = EPOCH + 1, None
     network.members = (*network.members, NEWCOMER)
@@ -319,7 +319,7 @@ def test_an_announced_rule_set_starts_with_a_committee_that_supports_it(
 ) -> None:
     network.announce(2, due=network.now)
     notice = governance.NOTICE * network.parameters.breakers.step_delay_s
-    news = governance.decode(network.snapshot.book.rules[governance.STATE])
+    news = governance.decode(network.snapshot.state.rules[governance.STATE])
     assert (news.rule_set, news.adopted, news.why) == (2, b"", "")
     assert notice - 10 < news.due - network.now <= notice, "no earlier than operators can follow"
     network.releases = dict.fromkeys(network.members, 2)

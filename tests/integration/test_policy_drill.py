@@ -134,7 +134,7 @@ async def kept(spec: NetworkSpec, urls: Mapping[ChainId, str], file: Path) -> Sn
     store.close()
     found = newest_of(file)
     assert found is not None
-    assert (found.header, found.book) == (made.header, made.book)
+    assert (found.header, found.state) == (made.header, made.state)
     assert found.header.view == 3
     return found
 

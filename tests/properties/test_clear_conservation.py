@@ -175,7 +175,7 @@ class Run:
             self.bring_fresh()
 
     def bring_fresh(self) -> None:
-        for decision in self.env.snapshot.book.outstanding:
+        for decision in self.env.snapshot.state.outstanding:
             self._bring(decision)
 
     def bring(self) -> None:
@@ -195,8 +195,8 @@ class Run:
     def check(self) -> None:
         env = self.env
         tables = {chain: model.table for chain, model in env.chains.items()}
-        assert imbalances(NETWORK, tables, env.snapshot.book.rules, env.moved) == ()
-        ledger = decode(env.snapshot.book.rules["transfer"]).advance(tables, {})
+        assert imbalances(NETWORK, tables, env.snapshot.state.rules, env.moved) == ()
+        ledger = decode(env.snapshot.state.rules["transfer"]).advance(tables, {})
         for (chain, _, account), settled in ledger.settled.items():
             if account in TRADERS and account != LENDER:
                 assert settled >= self.lowest.get((chain, account), 0), "charged more than was lost"

@@ -117,7 +117,7 @@ class Table:
     def judge(self) -> None:
         """Check every insurance payment that was decided in this view."""
         asked = {d.leaf for d in self.env.snapshot.decisions if d.fields[0] == INSURANCE}
-        ledger = decode(self.env.snapshot.book.rules["transfer"])
+        ledger = decode(self.env.snapshot.state.rules["transfer"])
         chains = self.env.chains.values()
         for payment in ledger.pending:
             if payment.leaf in asked:

@@ -71,7 +71,7 @@ class Run:
                 env.reveal(vector, members=random.choice([1, 4, 4]))
         for _ in range(random.choice([0, 0, 0, 8, 90])):
             env.chains[B].mine()
-        for decision in env.snapshot.book.outstanding:
+        for decision in env.snapshot.state.outstanding:
             if random.random() < 0.3:
                 self.bring(decision)
         self.same_twice()

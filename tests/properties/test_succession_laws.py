@@ -164,7 +164,7 @@ class Run(laws.Run):
     def check(self) -> None:
         super().check()
         tables = {chain: model.table for chain, model in self.env.chains.items()}
-        legs = accounts(NETWORK, tables, self.env.snapshot.book.rules)
+        legs = accounts(NETWORK, tables, self.env.snapshot.state.rules)
         for who in EVERYBODY:
             found = Counter[bytes]()
             for leg in legs.get(who, ()):

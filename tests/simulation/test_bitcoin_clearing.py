@@ -122,7 +122,7 @@ class CoinEnv(ClearingEnv):
         before = len(self.sealed)
         for _ in range(count):
             snapshot = self.view()
-            for payment in payments_of(snapshot.book.rules[NAME]).get(CHAIN, ()):
+            for payment in payments_of(snapshot.state.rules[NAME]).get(CHAIN, ()):
                 for spend in spends(self.coins.network, payment):
                     self.coins.waiting.append(spend.transaction)
                     self.coins.fees += spend.fee
@@ -175,11 +175,11 @@ def test_a_loss_on_another_chain_is_paid_in_coins_and_the_rest_is_withdrawn() ->
     paid = sum(fields(one)[3] for one in moved)
     assert paid == -(-6_000 * UNITS_PER_COIN * 10 // (80 * 9))
     assert env.held(HOUSE) == paid
-    ledger = decode_ledger(env.snapshot.book.rules[LEDGER_STATE])
+    ledger = decode_ledger(env.snapshot.state.rules[LEDGER_STATE])
     settled = {account: value for (_, _, account), value in ledger.settled.items()}
     assert settled[ALICE] == -lost == -settled[HOUSE]
     tables = {chain: model.table for chain, model in env.chains.items()}
-    sums = clearing_sums(WITH_COINS, tables, env.snapshot.book.rules)
+    sums = clearing_sums(WITH_COINS, tables, env.snapshot.state.rules)
     assert (sums.unsettled, *sums.realised.values(), *sums.settled.values()) == (0,) * 7
     assert sums.held[CHAIN, TOKEN] < env.coins.ledger.total  # the rest is the fee reserve
 
@@ -192,7 +192,7 @@ def test_a_loss_on_another_chain_is_paid_in_coins_and_the_rest_is_withdrawn() ->
     assert [fields(one)[2] for one in made if one.kind == "Release"] == [rest]
     env.views(20)
     assert env.coins.paid == rest  # paid once, however many views pass
-    assert not [one for one in env.snapshot.book.outstanding if one.chain == CHAIN]
+    assert not [one for one in env.snapshot.state.outstanding if one.chain == CHAIN]
     assert (
         env.held(ALICE) + env.held(HOUSE) + env.coins.paid + env.coins.fees == 200 * UNITS_PER_COIN
     )

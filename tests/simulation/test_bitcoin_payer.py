@@ -110,7 +110,7 @@ class Members:
         """Finalize the next view and notify every payer."""
         self.env.view()
         shown = SimpleNamespace(
-            book=SimpleNamespace(rules={NAME: self.env.state}),
+            state=SimpleNamespace(rules={NAME: self.env.state}),
             cache=SimpleNamespace(sources=SimpleNamespace(tables={CHAIN: self.env.table})),
         )
         for payer in self.payers:
@@ -159,7 +159,7 @@ async def test_a_view_without_payments_on_one_chain_releases_no_lock_on_another(
     for state in (members.env.state, b""):  # a view with a payment, then one without
         payer.on_final(
             SimpleNamespace(
-                book=SimpleNamespace(rules={NAME: state}),
+                state=SimpleNamespace(rules={NAME: state}),
                 cache=SimpleNamespace(sources=SimpleNamespace(tables=tables)),
             )
         )

@@ -83,9 +83,9 @@ def test_each_payment_in_flight_has_its_own_fee_reserve(rule_set, granted):
     for nonce in (1, 2):  # nothing is mined meanwhile
         env.coins.asked = [WithdrawalRequest(ALICE, half, PAYEE, nonce)]
         env.view()
-    assert len(env.snapshot.book.outstanding) == granted
+    assert len(env.snapshot.state.outstanding) == granted
     env.coins.asked = [WithdrawalRequest(ALICE, half - fee_reserve(clearing.SPEC), PAYEE, 3)]
-    assert len(env.view().book.outstanding) == 2
+    assert len(env.view().state.outstanding) == 2
 
 
 def test_four_payments_with_their_reserves_are_all_paid_at_the_highest_fee_rate():

@@ -129,8 +129,8 @@ def crowded(snapshot: Snapshot, accounts: int) -> Snapshot:
     """Return the snapshot with the given number of registered accounts."""
     names = sorted(keccak(number.to_bytes(4, "big")) for number in range(accounts))
     registry = {name: RegisteredAccount(place, 1, keccak(name)) for place, name in enumerate(names)}
-    book = replace(snapshot.book, registry=registry)
-    return replace(snapshot, book=book, header=replace(snapshot.header, book_hash=book.hash()))
+    agreed = replace(snapshot.state, registry=registry)
+    return replace(snapshot, state=agreed, header=replace(snapshot.header, book_hash=agreed.hash()))
 
 
 @pytest.mark.parametrize("accounts", [10, 15_000, 30_000])
@@ -155,7 +155,7 @@ def test_state_transfer_works_for_any_number_of_accounts(accounts: int) -> None:
             nursery.start_soon(taker.state.run)
             await trio.sleep(10)
             nursery.cancel_scope.cancel()
-        assert taker.application.states[digest(1)].book == wanted.book
+        assert taker.application.states[digest(1)].state == wanted.state
 
     trio.run(main, clock=MockClock(autojump_threshold=0))
 

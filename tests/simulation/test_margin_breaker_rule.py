@@ -72,7 +72,7 @@ class BreakerEnv(ClearingEnv):
         return tuple(seen)
 
     def rules_of(self) -> set[TripRule]:
-        board = decode(self.snapshot.book.rules["breakers"]).board
+        board = decode(self.snapshot.state.rules["breakers"]).board
         return {trip.rule for trip in board}
 
     def tell(self, decision: Decision) -> None:
@@ -182,7 +182,7 @@ def test_widely_spread_reports_make_a_price_uncertain(answers: list[int], trippe
     net.answers = {ETH: [net.prices[ETH] * part // 100 for part in answers]}
     net.view()
     assert net.rules_of() == ({TripRule.ORACLE} if tripped else set())
-    assert not tripped or "uncertain" in decode(net.snapshot.book.rules["breakers"]).board[0].why
+    assert not tripped or "uncertain" in decode(net.snapshot.state.rules["breakers"]).board[0].why
 
 
 def test_a_missing_price_trips_the_breaker_only_after_a_while() -> None:
@@ -313,7 +313,7 @@ def test_a_hub_pause_and_its_grace_period_are_relayed_to_every_other_chain() -> 
     assert told(made) == {
         (B, GLOBAL_SCOPE, a, 0) for a in PAUSE - {int(RestrictedAction.LIQUIDATE)}
     }
-    board = decode(net.snapshot.book.rules["breakers"]).board
+    board = decode(net.snapshot.state.rules["breakers"]).board
     level, whys = allowed(board, RestrictedAction.LIQUIDATE, [])
     assert level == BreakerLevel.STOP
     assert "repaired" in whys[0]
@@ -331,7 +331,7 @@ def test_a_pause_of_a_non_hub_chain_stays_local() -> None:
     paused(net.chains[B])
     paused(net.chains[B], ETH)
     assert net.view().decisions == ()  # B enforces it itself, and A is not affected
-    board = decode(net.snapshot.book.rules["breakers"]).board
+    board = decode(net.snapshot.state.rules["breakers"]).board
     assert [(trip.rule, trip.scope) for trip in board] == [(TripRule.PAUSE, chain_scope(B))]
     paused(net.chains[A], ETH)
     assert told(net.view().decisions) == {(B, ETH, action, 2) for action in PAUSE}
@@ -411,9 +411,9 @@ def test_a_liquidation_cascade_slows_new_positions_and_liquidations() -> None:
     for net in (deep, shallow):
         crowd(net)
         net.view()
-    board = decode(deep.snapshot.book.rules["breakers"]).board
+    board = decode(deep.snapshot.state.rules["breakers"]).board
     assert board == ()
-    board = decode(shallow.snapshot.book.rules["breakers"]).board
+    board = decode(shallow.snapshot.state.rules["breakers"]).board
     assert [trip.rule for trip in board] == [TripRule.CASCADE]
     assert "multiplier" in board[0].why
     changes = [d for d in shallow.snapshot.decisions if d.kind == "BreakerChange"]
@@ -421,7 +421,7 @@ def test_a_liquidation_cascade_slows_new_positions_and_liquidations() -> None:
     for i in range(20):
         shallow.chains[B].set_position(trader(100 + i), ETH, 0, 0)
     shallow.view(skip=2 * shallow.parameters.breakers.hold_s)
-    board = decode(shallow.snapshot.book.rules["breakers"]).board
+    board = decode(shallow.snapshot.state.rules["breakers"]).board
     assert board == ()
 
 
@@ -431,7 +431,7 @@ def test_bad_debt_under_a_stress_scenario_is_compared_with_the_insurance_fund() 
         net.chains[A].set_balance(INSURANCE, net.token(A), fund * USD)
         net.chains[B].set_position(ALICE, ETH, 100 * UNIT, -209_000 * USD)  # 1,000 left
         net.view()
-        board = decode(net.snapshot.book.rules["breakers"]).board
+        board = decode(net.snapshot.state.rules["breakers"]).board
         assert [trip.rule for trip in board] == [TripRule.CASCADE] * tripped
         assert not tripped or "bad debt" in board[0].why
 
@@ -582,7 +582,7 @@ def banked(left_ppm: int, **limits: Any) -> ClearingEnv:
 def test_excessive_outflow_stops_withdrawals_of_the_token_until_the_window_ends() -> None:
     net = banked(600_000)
     scope = net.token(A).rjust(32, b"\0")
-    board = decode(net.snapshot.book.rules["breakers"]).board
+    board = decode(net.snapshot.state.rules["breakers"]).board
     assert [(trip.rule, trip.scope) for trip in board] == [(TripRule.OUTFLOW, scope)]
     assert "are left" in board[0].why
     changes = tuple(d for d in net.snapshot.decisions if d.kind == "BreakerChange")
@@ -598,7 +598,7 @@ def test_excessive_outflow_stops_withdrawals_of_the_token_until_the_window_ends(
     net.view(skip=20)
     assert "Release" not in kinds(net)
     net.view(skip=2 * net.parameters.breakers.outflow_window_s)
-    assert decode(net.snapshot.book.rules["breakers"]).board == ()
+    assert decode(net.snapshot.state.rules["breakers"]).board == ()
     released = tuple(d for d in net.snapshot.decisions if d.kind == "BreakerChange")
     assert told(released) == {(A, scope, int(RestrictedAction.WITHDRAW), 0)}
 
@@ -608,7 +608,7 @@ def test_excessive_outflow_stops_withdrawals_of_the_token_until_the_window_ends(
 )
 def test_outflow_within_the_limit_trips_nothing(left_ppm: int, limits: dict[str, int]) -> None:
     net = banked(left_ppm, **limits)
-    assert decode(net.snapshot.book.rules["breakers"]).board == ()
+    assert decode(net.snapshot.state.rules["breakers"]).board == ()
 
 
 def test_withdrawing_and_redepositing_does_not_use_up_the_outflow_limit() -> None:
@@ -621,7 +621,7 @@ def test_withdrawing_and_redepositing_does_not_use_up_the_outflow_limit() -> Non
         for amount in (750_000, 1_000_000):
             net.chains[A].set_balance(trader(50), token, amount * USD)
             net.view()
-            assert decode(net.snapshot.book.rules["breakers"]).board == ()
+            assert decode(net.snapshot.state.rules["breakers"]).board == ()
 
 
 def test_breaker_state_of_the_first_release_round_trips() -> None:

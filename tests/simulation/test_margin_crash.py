@@ -60,7 +60,7 @@ def checked_view(net: ClearingEnv) -> int:
     tables = {chain: net.at(ref) for chain, ref in net.snapshot.cut.items()}
     seen = {chain: table for chain, table in tables.items() if table is not None}
     held = {(c, t): net.moved.get((c, t), 0) for c in (A, B) for t in tokens(net, c)}
-    assert imbalances(NETWORK, seen, net.snapshot.book.rules, held) == ()
+    assert imbalances(NETWORK, seen, net.snapshot.state.rules, held) == ()
     return len(made)
 
 

@@ -52,12 +52,12 @@ def wait(net: ClearingEnv, seconds: int) -> None:
 
 def in_force(net: ClearingEnv) -> Parameters:
     found = net.snapshot.parameters(net.setting)
-    assert decode_state(net.snapshot.book.encode()) == net.snapshot.book
+    assert decode_state(net.snapshot.state.encode()) == net.snapshot.state
     return found
 
 
 def state(net: ClearingEnv) -> governance.GovernanceState:
-    return governance.decode(net.snapshot.book.rules[governance.STATE])
+    return governance.decode(net.snapshot.state.rules[governance.STATE])
 
 
 def test_a_change_applies_to_every_computation_after_its_delay() -> None:
@@ -162,7 +162,7 @@ def test_parameter_changes_are_deterministic() -> None:
         net = env()
         propose(net, STEP.encode())
         wait(net, DELAY)
-        roots.add((net.snapshot.root, net.snapshot.book.hash()))
+        roots.add((net.snapshot.root, net.snapshot.state.hash()))
     assert len(roots) == 1
 
 

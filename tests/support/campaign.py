@@ -263,7 +263,7 @@ class Campaign:
         self.view_number += 1
         marks = sorted({ETH_USD: self.price * E8, USDC: E8, LTC: 80 * E8}.items())
         seen = tuple(SeenPrice(market, price, self.now) for market, price in marks)
-        named = self.council.named(self.network, rotation_of(self.snapshot.book), self.tick)
+        named = self.council.named(self.network, rotation_of(self.snapshot.state), self.tick)
         bids = (self.orders.commitments, tuple(sorted(self.orders.bodies)))
         body = ObservationBody(self.tick, heads, seen, *bids, next_key=named)
         observed = [AttachedObservation(i, who, body) for i, who in enumerate(self.setting.members)]
@@ -284,7 +284,7 @@ class Campaign:
                 self.sealed[decision.leaf] = (seal, merkle_proof(leaves, place))
         if any(chain.halted for chain in self.chains):
             self.disturbed = self.now
-        if decode(self.snapshot.book.rules["breakers"]).board or self.disturbed == self.now:
+        if decode(self.snapshot.state.rules["breakers"]).board or self.disturbed == self.now:
             self.calm_since = self.now
 
     def _setting(self) -> EpochSetting:
@@ -293,14 +293,14 @@ class Campaign:
         return EpochSetting(
             *(self.network, self.parameters, keccak(b"digest"), epoch, self.council.configs[epoch]),
             *(members, faults(len(members)), quorum(len(members)), rules(self.network)),
-            lambda book: is_closed(epoch, book),
+            lambda agreed: is_closed(epoch, agreed),
             self.network.rule_set,
         )
 
     def _keep(self) -> None:
         """Do the keepers' and the governor's duties; a fifth of the decisions comes a view late."""
         self._rotate()
-        for decision in self.snapshot.book.outstanding:
+        for decision in self.snapshot.state.outstanding:
             if decision.leaf not in self.delayed and self.random.random() < 0.2:
                 self.delayed.add(decision.leaf)
             elif decision.kind != "Award" and decision.chain <= len(self.chains):
@@ -316,7 +316,7 @@ class Campaign:
 
     def _rotate(self) -> None:
         """Activate the next committee where its timelock is over, and begin its epoch."""
-        rotation = rotation_of(self.snapshot.book)
+        rotation = rotation_of(self.snapshot.state)
         if rotation is None or not rotation.group_key:
             return
         seats = [member.address for member in rotation.selected]

@@ -98,7 +98,7 @@ class Coins:
         ]
 
     def _due_payments(self, now: int) -> list[Transaction]:
-        state = self.run.snapshot.book.rules.get(NAME, b"")
+        state = self.run.snapshot.state.rules.get(NAME, b"")
         waiting, mined = {}, []
         for payment in payments_of(state).get(self.spec.id, ()):
             delay = self.run.random.choice([0, HOUR, 3 * HOUR])

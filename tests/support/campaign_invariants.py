@@ -101,7 +101,7 @@ class Invariants:
             (chain.spec.id, chain.env.at["DevToken"]): run.held(at)
             for at, chain in enumerate(run.chains)
         }
-        wrong = imbalances(run.network, tables, run.snapshot.book.rules, held)
+        wrong = imbalances(run.network, tables, run.snapshot.state.rules, held)
         require(not wrong, "conservation", str(wrong))
         for chain in run.chains:
             chain.out = [one for one in chain.out if one[0] > run.now - 8 * HOUR]

@@ -42,7 +42,7 @@ class Lenders:
     def check(self) -> None:
         """Check that no withdrawal is overdue."""
         run = self.run
-        houses = decode(run.snapshot.book.rules[LEDGER_STATE]).pool_shares
+        houses = decode(run.snapshot.state.rules[LEDGER_STATE]).pool_shares
         for (at, who), since in list(self.leaving.items()):
             spec, table = run.chains[at].spec, run.chains[at].table
             shares = houses.get(spec.id, PoolShares())

@@ -50,7 +50,7 @@ class Orders:
 
     @property
     def _state(self) -> AwardState:
-        return decode(self.run.snapshot.book.rules["award"])
+        return decode(self.run.snapshot.state.rules["award"])
 
     def _award(self, order: bytes) -> OrderAward | None:
         return next((one for one in self._state.orders.awards if one.task.order == order), None)

@@ -292,7 +292,7 @@ class ClearingEnv:
 
     @property
     def competition(self) -> AwardState:
-        return decode(self.snapshot.book.rules["award"])
+        return decode(self.snapshot.state.rules["award"])
 
     @contextmanager
     def abandoned(self) -> Iterator[None]:

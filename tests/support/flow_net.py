@@ -104,7 +104,7 @@ class Net:
 
     envs: Sequence[ContractEnv]
     rules: tuple[DecisionRule, ...] = (FlowRule(), AttestationRule())
-    is_last: Callable[[SnapshotState], bool] = lambda _book: False
+    is_last: Callable[[SnapshotState], bool] = lambda _state: False
     epoch: int = EPOCH
     named: NextKey | None = None
     """The next committee's key, as every member's observation reports it."""
@@ -307,7 +307,7 @@ class Net:
 
     def outstanding(self) -> tuple[Decision, ...]:
         """Return the sealed decisions that were not yet observed on their chains."""
-        return self.snapshot.book.outstanding
+        return self.snapshot.state.outstanding
 
     # --- tokens
 

@@ -52,7 +52,7 @@ async def run(home: Path, me: int, ports: list[int]) -> None:
     setting = EpochSetting(spec, parameters, spec.digest(), 1, bytes(32), (), 0, 1, ())
     start = genesis(setting)
     prices = {market: AgreedPrice(market, price, False) for market, price in PRICES.items()}
-    snapshot = replace(start, book=replace(start.book, prices=prices))
+    snapshot = replace(start, state=replace(start.state, prices=prices))
     costs = ExecutionCosts(spec, chains, settings.coins, (), parts.executor.gas)
     bridge_relayers = BridgeRelayers(cast(Any, parts), settings)
     work = routing_of(cast(Any, parts), settings, setting, costs, dict, bridge_relayers.traffic)

@@ -332,7 +332,7 @@ class TwoChains:
             raw = await index.anvil.rpc.call("eth_call", [call, "latest"])
             held[chain, self.token(chain)] = int(raw, 16)
         tables = {chain: index.table for chain, index in self.indexes.items()}
-        assert imbalances(self.network, tables, self.snapshot.book.rules, held) == ()
+        assert imbalances(self.network, tables, self.snapshot.state.rules, held) == ()
 
     def only(self, kind: str) -> Decision:
         """Return the one decision of a kind in this view."""
@@ -342,7 +342,7 @@ class TwoChains:
     @property
     def competition(self) -> AwardState:
         """Return the competition's state."""
-        return decode(self.snapshot.book.rules["award"])
+        return decode(self.snapshot.state.rules["award"])
 
     # --- bids and decisions
 

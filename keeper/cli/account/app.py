@@ -99,7 +99,7 @@ def _orders(state: CertifiedState, account: bytes) -> list[dict[str, int]]:
 
 def _lent(state: CertifiedState, account: bytes) -> list[dict[str, int]]:
     """Return an account's share of each liquidity pool and the part being withdrawn, in ppm."""
-    pools = decode(state.book.rules.get(LEDGER_STATE, b"")).pool_shares
+    pools = decode(state.agreed.rules.get(LEDGER_STATE, b"")).pool_shares
     return [
         {
             "chain": chain,
@@ -193,7 +193,7 @@ def show(
 def _show_certified(name: str, home: Path, index: int, as_json: bool) -> None:
     state = load_state(home)
     account = account_id(state.spec, name, index)
-    legs = accounts(state.spec, state.tables, state.book.rules).get(account, ())
+    legs = accounts(state.spec, state.tables, state.agreed.rules).get(account, ())
     margin = state.margin(legs)
     value: dict[str, Any] = {
         "account": account,
@@ -205,7 +205,7 @@ def _show_certified(name: str, home: Path, index: int, as_json: bool) -> None:
         "legs": [_leg(leg) for leg in legs],
         "orders": _orders(state, account),
         "lent": _lent(state, account),
-        "outstanding": [_decision_row(d) for d in state.book.outstanding if about(d, account)],
+        "outstanding": [_decision_row(d) for d in state.agreed.outstanding if about(d, account)],
     }
     value |= margin_facts(margin)
     if as_json:

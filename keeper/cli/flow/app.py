@@ -200,7 +200,7 @@ def effect(leg: FlowLeg) -> str:
 
 def flows_of(state: CertifiedState) -> list[dict[str, Any]]:
     """Return every flow of the certified tables, sorted by id."""
-    rows = {row.flow: row for row in FlowState.decode(state.book.rules["flow"]).rows}
+    rows = {row.flow: row for row in FlowState.decode(state.agreed.rules["flow"]).rows}
     found: dict[bytes, dict[str, Any]] = {}
     for spec in state.spec.chains:
         records = state.tables.get(spec.id)

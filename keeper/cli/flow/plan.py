@@ -122,7 +122,7 @@ def _wanted(
         return amount, 0
     legs, margin = exposed
     asset = state.parameters.margin.asset_of.get(place.asset)
-    price = state.book.prices.get(place.asset)
+    price = state.agreed.prices.get(place.asset)
     if not amount:
         if asset is None or price is None:
             raise ConfigError(
@@ -149,7 +149,7 @@ def _exposed(state: CertifiedState, account: bytes) -> tuple[tuple[Leg, ...], Ac
     Raises:
         ConfigError: one of its markets has no agreed price.
     """
-    legs = accounts(state.spec, state.tables, state.book.rules).get(account, ())
+    legs = accounts(state.spec, state.tables, state.agreed.rules).get(account, ())
     if not legs:
         return None
     margin = state.margin(legs)
@@ -178,7 +178,7 @@ def conditions(
 ) -> Mapping[MakerOffer, LaneState]:
     """Read the state of each lane. Funds that makers committed to `flow` count as available."""
     parameters = state.parameters
-    price, asset = state.book.prices.get(place.asset), parameters.margin.asset_of.get(place.asset)
+    price, asset = state.agreed.prices.get(place.asset), parameters.margin.asset_of.get(place.asset)
     if price is None or asset is None:
         raise ConfigError(
             f"{symbol_text(place.asset)} has no agreed price, so a lane's limit is not known",

@@ -49,7 +49,7 @@ def reduce(
     except ValueError as error:
         raise ConfigError(f"cannot plan: {error}", where="--owner or --market") from error
     account = state.spec.account(address, index)
-    legs = accounts(state.spec, state.tables, state.book.rules).get(account, ())
+    legs = accounts(state.spec, state.tables, state.agreed.rules).get(account, ())
     positions = [
         leg for leg in reducible_positions(state.spec, legs) if not only or leg.market in only
     ]

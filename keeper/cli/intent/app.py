@@ -172,7 +172,7 @@ def orders_of(state: CertifiedState) -> list[dict[str, Any]]:
     }
     pending = {
         decision.fields[0]: decision.kind
-        for decision in state.book.outstanding
+        for decision in state.agreed.outstanding
         if decision.kind in ("Filled", "Unfilled")
     }
     return [

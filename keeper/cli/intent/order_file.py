@@ -191,7 +191,7 @@ def _seconds(home: Path, need: RequiredDeposit) -> int:
         ConfigError: no time is left, or the account or its health factor is unknown.
     """
     state = load_state(home)
-    legs = accounts(state.spec, state.tables, state.book.rules).get(need.account, ())
+    legs = accounts(state.spec, state.tables, state.agreed.rules).get(need.account, ())
     margin = state.margin(legs)
     seconds = 0
     if legs and margin is not None:

@@ -12,8 +12,7 @@ The report does not depend on the machine's speed: the drill sets the forks' clo
 decides what each block holds (blocks.py). Only the policy's time budget is wall time.
 
 A drill (`keeper policy drill`) tests a policy by liquidating every account on a local fork. A close
-is one liquidation. An account table holds a chain's latest contract events, and a book is the state
-that one snapshot passes to the next. `copies` are the forks.
+is one liquidation. An account table holds a chain's latest contract events. `copies` are the forks.
 """
 
 from collections.abc import Mapping
@@ -190,7 +189,7 @@ class DrillSession:
             committee.commits.append(commit)
 
     async def _gas(self) -> tuple[api.Gas, ...]:
-        price = self.committee.snapshot.book.prices.get(self._coin)
+        price = self.committee.snapshot.state.prices.get(self._coin)
         if price is None:
             return ()
         copies = self.committee.copies.by_chain.values()
@@ -243,7 +242,7 @@ class DrillSession:
             return
         tally.closes += 1
         tally.why = act.why
-        price = self.committee.snapshot.book.prices.get(self._coin)
+        price = self.committee.snapshot.state.prices.get(self._coin)
         tally.predicted += act.profit - award.price
         tally.realised += earned(award, 0, receipt, 0 if price is None else price.price_e8)
 
@@ -292,7 +291,7 @@ async def drill(
         endpoints: the endpoints of the chains to fork.
         spec: the policy.
         cache: where the local chains' binary is kept.
-        parent: a node's newest snapshot, whose book is the starting state; None for an empty book.
+        parent: a node's newest snapshot, the drill's starting state; None for an empty state.
         progress: called with a label and the number of accounts liquidated.
 
     Raises:
@@ -302,7 +301,7 @@ async def drill(
     signer = EcdsaSigner(secret)
     parameters = Parameters.decode(network.parameters)
     if parent is not None:
-        parameters = governance.in_force(parameters, parent.book.rules.get(governance.STATE, b""))
+        parameters = governance.in_force(parameters, parent.state.rules.get(governance.STATE, b""))
     setting = EpochSetting(
         network,
         parameters,
@@ -344,16 +343,16 @@ def newest_of(store_file: Path) -> Snapshot | None:
 
 
 def _begin(setting: EpochSetting, parent: Snapshot | None) -> Snapshot:
-    """Return the starting state: a node's book without its auctions, or an empty book.
+    """Return the starting state: a node's state without its auctions, or an empty one.
 
     The block cut is dropped, because a fork's blocks differ from the original's.
     """
     empty = genesis(setting)
     if parent is None:
         return empty
-    kept = {**empty.book.rules, "transfer": parent.book.rules["transfer"]}
+    kept = {**empty.state.rules, "transfer": parent.state.rules["transfer"]}
     return replace(
-        parent, header=replace(parent.header, cut=()), book=replace(parent.book, rules=kept)
+        parent, header=replace(parent.header, cut=()), state=replace(parent.state, rules=kept)
     )
 
 

@@ -55,7 +55,7 @@ class SoloCommittee:
     async def view(self) -> AwardState:
         """Derive the next view and return its auction state."""
         await self.derive()
-        state = decode(self.snapshot.book.rules["award"])
+        state = decode(self.snapshot.state.rules["award"])
         open_views = {state.collecting, *state.late, *(round_.view for round_ in state.revealing)}
         self.commits = [commit for commit in self.commits if commit.view in open_views]
         return state

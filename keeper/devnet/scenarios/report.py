@@ -4,8 +4,7 @@ chains' logs, receipts, block times ─┐
 keepers' archives and newest state ──┴─▶ figures ─▶ assertions ─▶ ok
 
 The shock is the scenario's price fall. A claim is the transfer that pays a liquidated account's
-loss out of its collateral. A tick is the fixed time step at which a view is due, and `book` is a
-keeper's latest snapshot state.
+loss out of its collateral. A tick is the fixed time step at which a view is due.
 """
 
 from collections.abc import Mapping, Sequence
@@ -155,9 +154,9 @@ def _claims_paid(
     accounts_: frozenset[bytes],
 ) -> int:
     """Return how many liquidated accounts have nothing unsettled left at the venue."""
-    if store.book is None:
+    if store.state is None:
         return 0
-    ledger = decode_ledger(store.book.rules["transfer"])
+    ledger = decode_ledger(store.state.rules["transfer"])
     tables = {chain: one.table for chain, one in facts.items()}
     ledger = ledger.advance(tables, {})
     minimum = cluster.parameters.clearing.transfer_minimum
@@ -173,7 +172,7 @@ def _claims_paid(
 def conserved(cluster: Cluster, facts: Mapping[ChainId, ChainFacts], store: StoreFacts) -> bool:
     """Return whether tokens per chain and the clearing sums over all chains are exact."""
     tables = {chain: one.table for chain, one in facts.items()}
-    rules = store.book.rules if store.book is not None else {}
+    rules = store.state.rules if store.state is not None else {}
     sums = clearing_sums(cluster.spec, tables, rules)
     tokens = all(
         sums.held.get((chain, token), 0) == amount

@@ -102,7 +102,7 @@ class NetworkStatus:
         if newest is None:
             return None
         return cooldown_of(
-            self._parts.network, newest.book, self._parts.keys.address, int(time.time())
+            self._parts.network, newest.state, self._parts.keys.address, int(time.time())
         )
 
     def last_error(self, chain: ChainId) -> str:

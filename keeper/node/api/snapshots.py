@@ -49,7 +49,7 @@ class SnapshotRoutes:
         """Return an owner's first accounts with prices and decimals; None without a snapshot."""
         if self.sealed is None:
             return None
-        margin, prices = self.sealed.parameters(self._setting).margin, self.sealed.book.prices
+        margin, prices = self.sealed.parameters(self._setting).margin, self.sealed.state.prices
         assets = {one.symbol: (one.underlying, one.decimals) for one in margin.assets}
         markets = {one.symbol: (one.underlying, one.decimals) for one in margin.markets}
         found = []
@@ -100,7 +100,7 @@ class SnapshotRoutes:
         """Return proof files of an account in the newest sealed snapshot; none if unknown."""
         sealed = self.sealed
         archived = None if sealed is None else self._archive.get(sealed.header.view)
-        if sealed is None or archived is None or account not in sealed.book.registry:
+        if sealed is None or archived is None or account not in sealed.state.registry:
             return []
         facts = prove_account(self._setting, sealed, archived, self._group_key, account)
         return [dumps(fact) for fact in facts]

@@ -95,7 +95,7 @@ class NetworkAccounts:
         if newest is None or newest is self._snapshot:
             return
         self._snapshot = newest
-        registry = newest.book.registry
+        registry = newest.state.registry
         healths = array("i", [ABSENT]) * len(registry)
         found = []
         for account, margin in newest.margins.items():
@@ -134,7 +134,7 @@ class NetworkAccounts:
         return min(healths) if healths else None
 
     def _health_history(self, account: bytes) -> list[int]:
-        entry = None if self._snapshot is None else self._snapshot.book.registry.get(account)
+        entry = None if self._snapshot is None else self._snapshot.state.registry.get(account)
         if entry is None:
             return []
         at = entry.index
@@ -176,7 +176,7 @@ class NetworkAccounts:
             if margin.healthy
             else "Keepers bid to close its positions",
             "legs": [self._leg(at, leg) for at, leg in enumerate(legs)],
-            "proven": sealed is not None and raw in sealed.book.registry,
+            "proven": sealed is not None and raw in sealed.state.registry,
         }
 
     def _after_price_falls(self, legs: Sequence[Leg]) -> list[dict[str, Any]]:

@@ -122,7 +122,9 @@ class NetworkDashboard:
         snapshots = self._epochs.snapshots
         newest = None if snapshots is None else snapshots.newest
         price = (
-            None if newest is None else newest.book.prices.get(self._native_markets.get(chain, b""))
+            None
+            if newest is None
+            else newest.state.prices.get(self._native_markets.get(chain, b""))
         )
         return 0 if price is None else price.price_e8
 

@@ -59,7 +59,7 @@ class NetworkIncome:
         snapshots, network = self._snapshots(), self._parts.network
         if not self._pending or snapshots is None or snapshots.newest is None:
             return
-        waiting = {decision.leaf for decision in snapshots.newest.book.outstanding}
+        waiting = {decision.leaf for decision in snapshots.newest.state.outstanding}
         cut = snapshots.newest.header.cut
         clocks = {at.chain: network.clock(at.number, at.timestamp) for at in cut}
         for leaf in self._pending.keys() - waiting:

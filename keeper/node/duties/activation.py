@@ -79,7 +79,7 @@ class Activator:
 
     def on_final(self, snapshot: Snapshot) -> None:
         """Read the next committee from a finalized snapshot."""
-        self._rotation = rotation_of(snapshot.book)
+        self._rotation = rotation_of(snapshot.state)
 
     async def run(self) -> None:
         """Activate ready changes until cancelled."""

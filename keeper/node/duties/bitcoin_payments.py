@@ -121,7 +121,7 @@ class Payer:
 
     def on_final(self, snapshot: Snapshot) -> None:
         """Take the payments of a final snapshot; those that may be signed are locked first."""
-        known = payments_of(snapshot.book.rules.get(NAME, b""))
+        known = payments_of(snapshot.state.rules.get(NAME, b""))
         tables = {} if snapshot.cache is None else snapshot.cache.sources.tables
         found = dict[bytes, _UnconfirmedPayment]()
         for chain, payments in known.items():

@@ -145,7 +145,7 @@ class DecisionRelayer:
         """Update the outstanding decisions from a finalized view."""
         current = {
             d.leaf: d
-            for d in snapshot.book.outstanding
+            for d in snapshot.state.outstanding
             if d.kind in RELAYED_KINDS and not self._network.chain(d.chain).ledger
         }
         now = self._clock()

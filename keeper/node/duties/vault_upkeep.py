@@ -112,7 +112,7 @@ class VaultUpkeep:
 
     def _needed_calls(self, snapshot: Snapshot) -> Iterator[tuple[UpkeepCall, bool]]:
         """Yield the needed calls, each with whether it should be delayed."""
-        legitimate = legitimate_leaves(snapshot.book.rules)
+        legitimate = legitimate_leaves(snapshot.state.rules)
         for spec in self._network.chains:
             newest = self._watchers[spec.id].index.newest
             if newest is None or spec.ledger:
@@ -131,7 +131,7 @@ class VaultUpkeep:
         """Yield the balances to move out of a replaced vault."""
         paying = {
             decision.fields[0]
-            for decision in snapshot.book.outstanding
+            for decision in snapshot.state.outstanding
             if decision.contract == spec.vault and decision.kind in ("Release", "Transfer")
         }
         requested = {
@@ -147,7 +147,7 @@ class VaultUpkeep:
     ) -> bool:
         """Return whether a balance is worth a transfer."""
         asset = next((one for one in spec.tokens if one.address == token), None)
-        price = None if asset is None else snapshot.book.prices.get(asset.asset)
+        price = None if asset is None else snapshot.state.prices.get(asset.asset)
         if asset is None or price is None:
             return False
         value: int = amount * price.price_e8 // 10 ** (asset.decimals + 2)

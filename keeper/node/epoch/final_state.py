@@ -7,7 +7,7 @@
 A finalized block's header commits to the hash of the state, so any peer may supply the
 state. Members and followers both use this module.
 
-A block here is a consensus block, and its state (`book`) is what the next snapshot builds on. To
+A block here is a consensus block, and its state is what the next snapshot builds on. To
 adopt a block is to derive its snapshot locally. A follower is a keeper outside the committee.
 """
 
@@ -71,7 +71,7 @@ class ViewGauges:
 def epoch_start(archive: Archive, epoch: int) -> Start:
     """Return an epoch's start in the archive: after the previous epoch's last view."""
     stored = archive.state()
-    if stored is None or not is_closed(epoch - 1, stored[1].book):
+    if stored is None or not is_closed(epoch - 1, stored[1].state):
         return Start()
     return Start(stored[1].header.view, stored[1].header.tick)
 
@@ -140,7 +140,7 @@ class FinalState:
         if snapshot.header.epoch == epoch:
             self.application.restore(digest, snapshot)
             self._advance_to(snapshot)
-        elif is_closed(epoch - 1, snapshot.book):
+        elif is_closed(epoch - 1, snapshot.state):
             self.application.restore(self.application.setting.config, snapshot)
             self.view = snapshot.header.view
 
@@ -203,7 +203,7 @@ class FinalState:
 
     def _advance_to(self, snapshot: Snapshot) -> None:
         self.view = snapshot.header.view
-        if self.application.setting.is_last(snapshot.book):
+        if self.application.setting.is_last(snapshot.state):
             self.last = snapshot
             self.closed.set()
 
@@ -294,7 +294,7 @@ class FinalState:
         view = int.from_bytes(frame, "big")
         for snapshot in self.application.states.values():
             if snapshot.header.view == view:
-                return snapshot.book.encode()
+                return snapshot.state.encode()
         return b""
 
     def _serve_state_part(self, peer: bytes, frame: bytes) -> bytes:
@@ -303,7 +303,7 @@ class FinalState:
             raise RemoteFault(peer.hex(), Reason.MALFORMED, "not a part")
         snapshot = self.application.states.get(frame[:DIGEST_BYTES])
         first = PART * int.from_bytes(frame[DIGEST_BYTES:], "big")
-        return b"" if snapshot is None else snapshot.book.encode()[first : first + PART]
+        return b"" if snapshot is None else snapshot.state.encode()[first : first + PART]
 
 
 def _missing_text(view: int, without: Sequence[str], silent: Sequence[str]) -> str:

@@ -151,7 +151,7 @@ class EpochManager:
         newest, stored = self.registry.newest(), self.parts.archive.state()
         if newest is None or stored is None:
             return newest
-        header, agreed = stored[1].header, stored[1].book
+        header, agreed = stored[1].header, stored[1].state
         number = header.epoch + is_closed(header.epoch, agreed)
         return self.registry.epoch(number) if number > self._abandoned else newest
 

@@ -294,7 +294,7 @@ class MemberWork:
 
     def _describe(self, snapshot: Snapshot) -> dict[str, Any]:
         """Return the figures of a final view. This visits every account."""
-        state = decode_state(snapshot.book.rules["award"])
+        state = decode_state(snapshot.state.rules["award"])
         return {
             "accounts": snapshot.header.totals.accounts,
             "equity_uusd": snapshot.header.totals.equity,
@@ -303,7 +303,7 @@ class MemberWork:
                 for account, margin in snapshot.margins.items()
                 if account not in self._system_accounts
             ),
-            "outstanding": len(snapshot.book.outstanding),
+            "outstanding": len(snapshot.state.outstanding),
             "rule_failures": list(snapshot.failures),
             "unsettled": self._unsettled(snapshot),
             "tasks": len(state.tasks),
@@ -311,7 +311,7 @@ class MemberWork:
             "cut": {str(ref.chain): ref.number for ref in snapshot.header.cut},
             "prices": {
                 market.rstrip(b"\0").decode(): price.price_e8
-                for market, price in snapshot.book.prices.items()
+                for market, price in snapshot.state.prices.items()
             },
         }
 

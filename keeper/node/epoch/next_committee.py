@@ -8,7 +8,7 @@ ceremony ends. A release that lacks the next epoch's rules does not take part an
 
 The ceremony is the distributed key generation, and a peer's record of it restores this keeper's
 share. Observations are the signed reports that members send to consensus. A follower is a
-keeper outside the committee. A snapshot's `book` is the agreed state, a tick is a fixed time step,
+keeper outside the committee. A tick is a fixed time step,
 and `config` is the digest that identifies a committee. An epoch is `closed` once every chain has
 installed the next one.
 """
@@ -78,7 +78,7 @@ class NextCommitteeKeygen:
 
     def on_final(self, snapshot: Snapshot) -> None:
         """Read the next committee from a finalized snapshot."""
-        state, selected, is_running = rotation_of(snapshot.book), None, False
+        state, selected, is_running = rotation_of(snapshot.state), None, False
         if state is not None and state.selected:
             selected = state.next_committee(self._parts.network)
             is_running = state.in_ceremony(snapshot.header.tick) or state.closed

@@ -23,7 +23,7 @@ def upcoming(network: NetworkSpec, epochs: EpochManager) -> str:
     newest = None if epochs.snapshots is None else epochs.snapshots.newest
     if newest is None or epochs.committee is None:
         return ""
-    announced = governance.decode(newest.book.rules.get(governance.STATE, b""))
+    announced = governance.decode(newest.state.rules.get(governance.STATE, b""))
     if announced.rule_set in (0, *RULE_SETS) or not announced.announces_next(
         rule_set_of(network, epochs.committee)
     ):

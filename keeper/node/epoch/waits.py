@@ -99,7 +99,7 @@ class SeatWaits:
         self._setting, self._tables, self._me = setting, tables, me
         self._network, self._tick = setting.network, snapshot.header.tick
         self._rules = snapshot.parameters(setting).rotation
-        self._rotation = rotation_of(snapshot.book)
+        self._rotation = rotation_of(snapshot.state)
 
     def all(self, missing: Sequence[bytes], links: Links) -> list[Wait]:
         """Return the waits; `missing` are the peers that a running ceremony waits for."""

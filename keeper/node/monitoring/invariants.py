@@ -64,7 +64,7 @@ class Conservation:
             snapshot: a finalized snapshot.
             tables: the records of each chain at its cut.
         """
-        rules = snapshot.book.rules
+        rules = snapshot.state.rules
         sums = await trio.to_thread.run_sync(clearing_sums, self._network, tables, rules)
         held = {
             place: min(amount, sums.held.get(place, 0))

@@ -198,7 +198,7 @@ class NetworkFaults:
 
     def _agreed_state(self) -> SnapshotState | None:
         snapshots = self._epochs.snapshots
-        return None if snapshots is None or snapshots.newest is None else snapshots.newest.book
+        return None if snapshots is None or snapshots.newest is None else snapshots.newest.state
 
     def board(self) -> Board:
         """Return the tripped breakers in the consensus state."""

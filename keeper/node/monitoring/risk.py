@@ -69,7 +69,7 @@ class RiskReporter:
 
     def _log_parameters(self, snapshot: Snapshot) -> None:
         """Log the outcome of a governance proposal once."""
-        state = snapshot.book.rules.get(governance.STATE, b"")
+        state = snapshot.state.rules.get(governance.STATE, b"")
         if state != self._governance_state:
             self._governance_state, now = state, governance.decode(state)
             digest = governance.in_force(self._parts.parameters, state).digest.hex()
@@ -107,7 +107,7 @@ class RiskReporter:
 def tick_of(parts: NodeComponents, snapshot: Snapshot, tables: Mapping[ChainId, Table]) -> TickFile:
     """Return a snapshot as a tick file."""
     network = parts.network
-    state = snapshot.book.rules.get(governance.STATE, b"")
+    state = snapshot.state.rules.get(governance.STATE, b"")
     parameters = governance.in_force(parts.parameters, state)
     now_ms = network.genesis_time_ms + snapshot.header.tick * network.tick_ms
     ages = {
@@ -115,16 +115,18 @@ def tick_of(parts: NodeComponents, snapshot: Snapshot, tables: Mapping[ChainId, 
         for chain, ref in snapshot.cut.items()
     }
     marks = Marks(
-        {market: price.price_e8 for market, price in snapshot.book.prices.items()},
+        {market: price.price_e8 for market, price in snapshot.state.prices.items()},
         funding(network, tables),
         parameters.margin,
         ages,
     )
     rows = [
         (account, entry.sequence, 0, snapshot.legs.get(account, ()))
-        for account, entry in sorted(snapshot.book.registry.items(), key=lambda item: item[1].index)
+        for account, entry in sorted(
+            snapshot.state.registry.items(), key=lambda item: item[1].index
+        )
     ]
-    board = breakers.decode(snapshot.book.rules["breakers"]).board
+    board = breakers.decode(snapshot.state.rules["breakers"]).board
     return TickFile(parameters, marks, positions.build(rows), board)
 
 

@@ -142,7 +142,7 @@ class ExecutionCosts:
 
     def native_price(self, chain: ChainId, snapshot: Snapshot) -> int:
         """Return the agreed price of a chain's native token in 10**-8 USD, or 0 if unknown."""
-        price = snapshot.book.prices.get(self._native_markets.get(chain, b""))
+        price = snapshot.state.prices.get(self._native_markets.get(chain, b""))
         return 0 if price is None or price.stale else price.price_e8
 
     def gas(self, snapshot: Snapshot) -> tuple[api.Gas, ...]:
@@ -200,7 +200,7 @@ def market_view(
         ),
         prices=tuple(
             api.Price(market, price.price_e8, decimals[market], 0, coin=coins[market])
-            for market, price in sorted(snapshot.book.prices.items())
+            for market, price in sorted(snapshot.state.prices.items())
             if not price.stale and market in decimals
         ),
         gas=gas,
@@ -239,7 +239,7 @@ def desired_bids_of(
 
 
 def _breakers(snapshot: Snapshot) -> tuple[api.Breaker, ...]:
-    raw = snapshot.book.rules.get("breakers")
+    raw = snapshot.state.rules.get("breakers")
     if raw is None:
         return ()
     board = breakers.decode(raw).board

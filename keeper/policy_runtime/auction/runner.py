@@ -161,7 +161,7 @@ class AuctionRunner:
             self._bonds = bonds.bonds(network.chain(network.hub), index.newest.table)
         if self._node.keys.address in self._bonds:
             self.bonded.set()
-        state = decode_state(snapshot.book.rules["award"])
+        state = decode_state(snapshot.state.rules["award"])
         if not self._followed:
             # An earlier run may have committed in the open round and then lost its disk.
             newest = max(self.bidder.last_view, state.collecting)
@@ -210,7 +210,7 @@ class AuctionRunner:
         near = standing_tasks(
             self._node.network,
             self._parameters,
-            snapshot.book.prices,
+            snapshot.state.prices,
             snapshot.legs,
             snapshot.margins,
         )

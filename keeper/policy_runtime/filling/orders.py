@@ -44,7 +44,7 @@ def orders_of(
         rebates: the highest rebate that this keeper can offer, for the orders that it bids for.
     """
     now_ms = network.genesis_time_ms + snapshot.header.tick * network.tick_ms
-    prices = {market: price.price_e8 for market, price in snapshot.book.prices.items()}
+    prices = {market: price.price_e8 for market, price in snapshot.state.prices.items()}
     decimals = {token.asset: token.decimals for spec in network.chains for token in spec.tokens}
 
     def worth(one: Deliverable) -> int:

@@ -126,7 +126,7 @@ class Filler(PolicyLoop):
 
     def on_final(self, snapshot: Snapshot) -> None:
         """Look at the orders of the newest final view."""
-        state = snapshot.book.rules.get("award")
+        state = snapshot.state.rules.get("award")
         self._auctions = decode(state).orders if state else NO_ORDERS
         super().on_final(snapshot)
 
@@ -262,7 +262,9 @@ class Filler(PolicyLoop):
         return self._size if self._me is None else turn_of(self._me, self._size, first)
 
     def _parameters_at(self, snapshot: Snapshot) -> Parameters:
-        return governance.in_force(self._parameters, snapshot.book.rules.get(governance.STATE, b""))
+        return governance.in_force(
+            self._parameters, snapshot.state.rules.get(governance.STATE, b"")
+        )
 
     async def _check(self, bid: DesiredBid, accepted: list[DesiredBid]) -> None:
         """Add a bid to `accepted` unless the token would reject the delivery."""

@@ -139,11 +139,13 @@ async def test_a_won_order_is_listed_with_its_rebate_once(tmp_path: Path) -> Non
     order, winner, second = b"o" * 32, b"\x01" * 20, b"\x02" * 20
     ranks = (Rank(winner, winner, 700), Rank(second, second, 300))
     award = OrderAward(b"a" * 32, OrderTask(order, 3, 10**6, 900), 5, 1, ranks, 0, 99, 1, 90)
-    book = SimpleNamespace(rules={"award": AwardState(orders=OrderAuctions((), (award,))).encode()})
+    agreed = SimpleNamespace(
+        rules={"award": AwardState(orders=OrderAuctions((), (award,))).encode()}
+    )
     one = recorder(tmp_path)
     one.put(Decided(3, "filling", "filling", (Act(order, 800, Wide(1), 1, ""),), b"", desk=ORDERS))
     for view in (5, 6):
-        one.on_final(SimpleNamespace(book=book, header=SimpleNamespace(view=view)))
+        one.on_final(SimpleNamespace(state=agreed, header=SimpleNamespace(view=view)))
     await ran(one)
     assert written(tmp_path)[1:] == [Awarded(5, order, (winner, second), 700, ORDERS)]
     (row,) = tasks_of(tmp_path)

@@ -83,7 +83,7 @@ def net(monkeypatch: pytest.MonkeyPatch) -> ClearingEnv:
         tables = {chain: model.table for chain, model in env.chains.items()}
         spec = replace(NETWORK, parameters=BASE.encode())
         view = SimpleNamespace(header=env.snapshot.header)
-        return cli.CertifiedState(spec, view, env.snapshot.book, tables, ())  # type: ignore[arg-type]  # only the header of a view is asked
+        return cli.CertifiedState(spec, view, env.snapshot.state, tables, ())  # type: ignore[arg-type]  # only the header of a view is asked
 
     monkeypatch.setattr(cli, "load_state", state)
     return env

@@ -94,7 +94,7 @@ def test_three_keepers_agree_on_ten_views() -> None:
     keepers = {member: application(tables, (EchoRule(),)) for member in range(3)}
     payloads = run_views(keepers, [tables.head(3)], 10)
     assert len(set(payloads)) == 10
-    newest = {keccak(list(k.states.values())[-1].book.encode()) for k in keepers.values()}
+    newest = {keccak(list(k.states.values())[-1].state.encode()) for k in keepers.values()}
     assert len(newest) == 1
 
 
@@ -241,11 +241,11 @@ def test_state_round_trip_and_bad_bytes() -> None:
     tables = env()
     keeper = application(tables, (EchoRule(),))
     run_views({0: keeper}, [tables.head(3)], 3)
-    book = newest(keeper).book
-    assert decode_state(book.encode()) == book
-    assert newest(keeper).header.book_hash == book.hash()
+    agreed = newest(keeper).state
+    assert decode_state(agreed.encode()) == agreed
+    assert newest(keeper).header.book_hash == agreed.hash()
     with pytest.raises(ValueError, match="SnapshotState"):
-        decode_state(book.encode() + b"\0")
+        decode_state(agreed.encode() + b"\0")
 
 
 def test_each_keeper_derives_a_view_only_once(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -70,7 +70,7 @@ def test_a_view_comes_back_as_it_was_and_its_seal_is_kept_once() -> None:
 
 def test_only_the_newest_state_is_kept() -> None:
     archive, made = filled(3)
-    assert archive.newest_state() == (3, made[-1][1].book)
+    assert archive.newest_state() == (3, made[-1][1].state)
     assert Archive(Store(":memory:")).newest_state() is None
 
 

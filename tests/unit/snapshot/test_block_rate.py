@@ -66,7 +66,7 @@ def test_a_decision_that_keepers_dropped_is_rejected_on_chain(
     env.deposit(ALICE, A, 100 * USD)
     env.request_withdraw(ALICE, A, 10 * USD)
     (release,) = env.view().decisions
-    while release in env.snapshot.book.outstanding:
+    while release in env.snapshot.state.outstanding:
         for chain in env.chains.values():
             chain.elapse(7)
         env.view()

@@ -116,10 +116,10 @@ def test_an_honest_leaf_that_is_delivered_late_is_no_forgery(honest):
     graded(env.chains[B], GLOBAL_SCOPE, RestrictedAction.WITHDRAW, BreakerLevel.STOP, 1, 0)
     (change,) = env.view().decisions
     env.chains[B].elapse(change.expiry - env.chains[B].now + 1)
-    assert change not in env.view().book.outstanding
-    assert forgery.unspent_leaves(env.snapshot.book.rules[forgery.UNSPENT]) == (change.leaf,)
+    assert change not in env.view().state.outstanding
+    assert forgery.unspent_leaves(env.snapshot.state.rules[forgery.UNSPENT]) == (change.leaf,)
     given(env, "Breaker", change.leaf if honest else b"\1" * 32)
-    assert rotation.rotation_of(env.view().book).stolen == (() if honest else (1,))
+    assert rotation.rotation_of(env.view().state).stolen == (() if honest else (1,))
 
 
 @pytest.mark.parametrize(("rule_set", "renewals"), [(1, 0), (2, 1)])

@@ -65,7 +65,7 @@ def test_keepers_that_prune_make_the_same_decisions(
         folding.step()
         folding.check()
         assert folding.env.snapshot.decisions == plain.env.snapshot.decisions
-        assert folding.env.snapshot.book == plain.env.snapshot.book
+        assert folding.env.snapshot.state == plain.env.snapshot.state
     assert plain.counts["Transfer"] + plain.counts["Credit"] > 2
 
 

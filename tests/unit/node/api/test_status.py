@@ -56,15 +56,15 @@ def test_a_missing_rule_set_is_reported_before_and_after_its_date():
     members = (Member(b"a" * 20, b"peer"),)
     last, next_ = RULE_SETS[-1], RULE_SETS[-1] + 1
     news = governance.GovernanceState(settled=b"s", rule_set=next_, due=1_800_000_000)
-    book = replace(EMPTY_STATE, rules={governance.STATE: news.encode()})
-    snapshot = type("Snapshot", (), {"book": book})()
+    agreed = replace(EMPTY_STATE, rules={governance.STATE: news.encode()})
+    snapshot = type("Snapshot", (), {"state": agreed})()
     at_work: Any = Epochs("member", committee_of(SPEC, 1, members, last), snapshot)
     assert "from 2027-01-15 08:00 UTC on" in upcoming(SPEC, at_work)
     assert f"rules {next_}" in upcoming(SPEC, at_work)
     assert outdated(SPEC, at_work) == ""
 
     known = replace(news, rule_set=last)
-    snapshot.book = replace(book, rules={governance.STATE: known.encode()})
+    snapshot.state = replace(agreed, rules={governance.STATE: known.encode()})
     assert upcoming(SPEC, at_work) == "", "this release has them"
 
     left: Any = Epochs("outdated", committee_of(SPEC, 2, members, next_))

@@ -67,8 +67,8 @@ async def test_readyz_reports_the_end_of_a_cooldown(tmp_path: Path) -> None:
     shop.work.session = SimpleNamespace(committee=shop.committee, last_error="", missing_votes=dict)
     assert "behind" not in dict(shop.status.health().notes)
     state = AwardState(missed=(MissedTurns(ME, 2, int(time.time()), 100),))
-    book = replace(EMPTY_STATE, rules={"award": state.encode()})
-    shop.epochs.snapshots = SimpleNamespace(newest=SimpleNamespace(book=book))
+    agreed = replace(EMPTY_STATE, rules={"award": state.encode()})
+    shop.epochs.snapshots = SimpleNamespace(newest=SimpleNamespace(state=agreed))
     network = replace(shop.parts.network, parameters=Parameters.devnet((A, B)).encode())
     shop.parts.network = network  # type: ignore[misc]
     told = json.loads(shop.status.health().response().body)

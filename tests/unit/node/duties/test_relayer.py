@@ -74,9 +74,9 @@ def env(views: int, each: int) -> tuple[CountingArchive, list[Snapshot]]:
     before = genesis(setting())
     for view in range(1, views + 1):
         decisions = tuple(made(view, each))
-        book = replace(before.book, outstanding=(*before.book.outstanding, *decisions))
-        header = replace(before.header, view=view, book_hash=book.hash())
-        before = replace(before, header=header, book=book, decisions=decisions)
+        agreed = replace(before.state, outstanding=(*before.state.outstanding, *decisions))
+        header = replace(before.header, view=view, book_hash=agreed.hash())
+        before = replace(before, header=header, state=agreed, decisions=decisions)
         archive.add(keccak(bytes([view])), before, view)
         snapshots.append(before)
     return archive, snapshots
@@ -126,7 +126,7 @@ async def test_decisions_go_on_by_votes_when_a_stolen_key_is_revoked(
     one, two, three = made(1, 3)
     waiting = [one, two, replace(three, expiry=901)]
     snapshot = replace(snapshot, decisions=tuple(waiting))
-    snapshot = replace(snapshot, book=replace(snapshot.book, outstanding=tuple(waiting)))
+    snapshot = replace(snapshot, state=replace(snapshot.state, outstanding=tuple(waiting)))
     archive = CountingArchive()
     archive.add(b"digest", snapshot, 1)
     archive.add_seal(1, (1, 2, 3), 0)
@@ -165,10 +165,10 @@ async def test_a_restarted_relayer_resumes_without_a_search(autojump_clock: obje
     for view in range(1, 41):
         archive.add_seal(view, (1, 2, 3), 0)
     waiting = made(7, 3)
-    book = replace(snapshots[-1].book, outstanding=tuple(waiting))
+    agreed = replace(snapshots[-1].state, outstanding=tuple(waiting))
     chain = Chain()
     again = carrier(archive, chain)
-    again.on_final(replace(snapshots[-1], book=book, decisions=()))
+    again.on_final(replace(snapshots[-1], state=agreed, decisions=()))
     with trio.move_on_after(5):
         await again.run()
     assert archive.reads == {7: 1}
@@ -220,7 +220,7 @@ async def test_members_do_not_repeat_each_others_work_in_a_backlog(autojump_cloc
     for view in range(1, 6):
         archive.add_seal(view, (1, 2, 3), 0)
     last, submitted = snapshots[-1], Counter()
-    left = {keccak(one.leaf + last.root): one for one in last.book.outstanding}
+    left = {keccak(one.leaf + last.root): one for one in last.state.outstanding}
 
     def sender():
         slots = trio.Semaphore(16)
@@ -240,9 +240,9 @@ async def test_members_do_not_repeat_each_others_work_in_a_backlog(autojump_cloc
             for member in members:
                 nursery.start_soon(member.run)
             while left:
-                book = replace(last.book, outstanding=tuple(left.values()))
+                agreed = replace(last.state, outstanding=tuple(left.values()))
                 for member in members:
-                    member.on_final(replace(last, book=book))
+                    member.on_final(replace(last, state=agreed))
                 await trio.sleep(1)
             nursery.cancel_scope.cancel()
     assert submitted.total() == 500

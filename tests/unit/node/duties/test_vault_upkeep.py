@@ -68,8 +68,8 @@ class UpkeepFixture:
         self.tender = VaultUpkeep(NETWORK, parameters, seen, executor, me, 4, lambda: self.now)
         prices = {USDC: AgreedPrice(USDC, 10**8, False)}
         made_here = VetoRule().initial() if made is None else _CODEC.encode((made,))
-        book = SimpleNamespace(prices=prices, outstanding=(), rules={"stop": made_here})
-        final: Any = SimpleNamespace(book=book)
+        agreed = SimpleNamespace(prices=prices, outstanding=(), rules={"stop": made_here})
+        final: Any = SimpleNamespace(state=agreed)
         self.tender.on_final(final)
 
     async def begun(self, at: float) -> int:

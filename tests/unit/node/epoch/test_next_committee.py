@@ -43,8 +43,8 @@ def test_nominees_survive_a_restart_even_if_their_bonds_name_new_peers(
         keys=MINE, p2p=SimpleNamespace(serve=lambda road, answer: None), store=store, network=SPEC
     )
     state = Rotation(1, 0, selected=tuple(members), begins=9)
-    book = replace(EMPTY_STATE, rules={NAME: state.encode()})
+    agreed = replace(EMPTY_STATE, rules={NAME: state.encode()})
     calling = NextCommitteeKeygen(cast(Any, parts), tmp_path, lambda: "", PRODUCTION_KDF_COST)
-    calling.on_final(cast(Any, SimpleNamespace(book=book, header=SimpleNamespace(tick=1))))
+    calling.on_final(cast(Any, SimpleNamespace(state=agreed, header=SimpleNamespace(tick=1))))
     called = state.next_committee(SPEC)
     assert Journal(store).committee(called.config) == called

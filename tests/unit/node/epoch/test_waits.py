@@ -29,7 +29,7 @@ def seen(size, *, left=0, bond=100, peers=None, status=ACTIVE, me=ME, **rotation
     snapshot = SimpleNamespace(
         header=SimpleNamespace(tick=TICK),
         parameters=lambda _: rules.parameters,
-        book=SimpleNamespace(rules={NAME: state.encode()}),
+        state=SimpleNamespace(rules={NAME: state.encode()}),
     )
     chosen = next_members(rules, frozenset(address for address, _ in state.excluded))
     waits = SeatWaits(rules, snapshot, rules.tables, me).all((), {})

@@ -35,8 +35,8 @@ def test_a_stolen_group_key_is_reported_until_it_is_replaced(tmp_path: Path) -> 
     newest = shop.snapshots.newest
     assert newest is not None
     for stolen in ((1,), ()):
-        rules = {**newest.book.rules, "committee": Rotation(1, 0, stolen=stolen).encode()}
-        shop.snapshots.newest = replace(newest, book=replace(newest.book, rules=rules))
+        rules = {**newest.state.rules, "committee": Rotation(1, 0, stolen=stolen).encode()}
+        shop.snapshots.newest = replace(newest, state=replace(newest.state, rules=rules))
         assert ("stolen" in kinds(shop, 0)) is bool(stolen)
 
 

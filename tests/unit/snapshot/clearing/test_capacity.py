@@ -43,7 +43,7 @@ def test_thousands_of_unservable_requests_starve_no_other(named: bool) -> None:
         ask(env, b"\0" + trader(10_000 + number)[1:], env.token(A) if named else STRANGE)
     for _ in range(12):  # as many of them as may be are in flight
         env.view()
-    assert len(env.snapshot.book.outstanding) == (IN_FLIGHT["Release"] if named else 0)
+    assert len(env.snapshot.state.outstanding) == (IN_FLIGHT["Release"] if named else 0)
     honest = [trader(number) for number in range(1, 9)]
     for account in honest:
         env.deposit(account, A, 100 * USD)
@@ -122,7 +122,7 @@ def test_an_undeliverable_release_backs_off_exponentially() -> None:
     (release,) = env.view().decisions
     env.bring(release)
     env.view()
-    assert env.snapshot.book.rules["release"] == b""
+    assert env.snapshot.state.rules["release"] == b""
 
 
 def test_the_backoff_state_is_bounded() -> None:

@@ -47,7 +47,7 @@ def test_dust_and_emptied_accounts_leave_the_agreed_state(rule_set: int, registe
     env.view()
     for number in range(3):
         env.deposit(trader(number), A, -USD)
-    registry = env.view().book.registry
+    registry = env.view().state.registry
     assert sorted(entry.index for entry in registry.values()) == list(range(registered))
     assert env.snapshot.header.state_root == build_tree(registry).root
 
@@ -56,10 +56,10 @@ def test_the_switch_to_rule_set_2_removes_dust_and_a_deposit_brings_an_account_b
     env = ClearingEnv(rule_set=1)
     env.deposit(trader(1), A, 1)
     env.deposit(trader(2), A, 5 * USD)
-    assert len(env.view().book.registry) == 2
+    assert len(env.view().state.registry) == 2
     env.hand_over({})
     env.setting = replace(env.setting, rule_set=2)
-    assert list(env.view().book.registry) == [trader(2)]
+    assert list(env.view().state.registry) == [trader(2)]
     env.deposit(trader(1), A, USD)
     assert env.view().legs[trader(1)][0].size == USD + 1
 

@@ -60,7 +60,7 @@ def test_a_loss_is_paid_with_what_other_venues_owe_the_loser() -> None:
     hedged(env)
     bring_all(env, 24)  # A's pool is still empty, so Alice's gain is not paid
     assert env.balance(INSURANCE, A) == FUND
-    ledger = decode(env.snapshot.book.rules[LEDGER_STATE])
+    ledger = decode(env.snapshot.state.rules[LEDGER_STATE])
     assert [key for key in ledger.settled if key[2] == HOUSE_B and key[0] == A]
     env.deposit(HOUSE_A, A, 10_000 * USD)  # others lose at A later
     bring_all(env, 24)

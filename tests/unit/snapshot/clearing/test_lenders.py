@@ -43,7 +43,7 @@ def with_position(env: ClearingEnv, size: int) -> None:
 
 
 def lenders(env: ClearingEnv) -> set[bytes]:
-    return set(decode(env.snapshot.book.rules["transfer"]).pool_shares[B].lenders)
+    return set(decode(env.snapshot.state.rules["transfer"]).pool_shares[B].lenders)
 
 
 def own(env: ClearingEnv, account: bytes) -> int:
@@ -119,7 +119,7 @@ def test_the_same_funds_cannot_be_lent_to_two_pools() -> None:
     for chain in (A, B):
         env.request_pool(LENA, lend=1_000 * USD, chain=chain)
     live(env)
-    assert len(decode(env.snapshot.book.rules["transfer"]).pool_shares[A].lenders) == 1
+    assert len(decode(env.snapshot.state.rules["transfer"]).pool_shares[A].lenders) == 1
     assert lenders(env) == set()
     assert own(env, INSURANCE) == 5_000 * USD
 

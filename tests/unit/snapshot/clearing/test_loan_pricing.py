@@ -10,7 +10,7 @@ ALICE, LENA = trader(1), trader(3)
 
 
 def shares_of(env):
-    return decode(env.snapshot.book.rules["transfer"]).pool_shares[B]
+    return decode(env.snapshot.state.rules["transfer"]).pool_shares[B]
 
 
 @pytest.mark.parametrize(("rule_set", "dollars"), [(1, 105_263), (2, 100_000)])

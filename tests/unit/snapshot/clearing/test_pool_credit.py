@@ -101,7 +101,7 @@ def test_a_credit_that_a_newer_one_overtook_is_not_waited_for() -> None:
     assert lend(env) == 1
     env.view()
     assert len(late) == 1
-    assert env.snapshot.book.outstanding == ()
+    assert env.snapshot.state.outstanding == ()
 
 
 def test_a_pool_credit_is_renewed_at_half_time() -> None:

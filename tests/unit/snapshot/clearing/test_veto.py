@@ -53,5 +53,5 @@ def test_a_release_of_the_network_waits_in_the_queue_for_as_long_as_it_takes():
         chain.elapse(release.expiry - chain.now + 10)
     stopped = {one.fields[0] for _ in range(4) for one in stops(env)}
     assert stopped == {FORGED}
-    assert release.leaf in legitimate_leaves(env.snapshot.book.rules)
+    assert release.leaf in legitimate_leaves(env.snapshot.state.rules)
     assert legitimate_leaves({}) == frozenset()

@@ -247,7 +247,7 @@ def test_a_penalty_is_repeated_until_it_is_relayed() -> None:
         return found
 
     assert later_penalties() == [penalty]
-    assert env.snapshot.book.outstanding.count(penalty) == 1
+    assert env.snapshot.state.outstanding.count(penalty) == 1
     env.bring(penalty)
     assert later_penalties() == []
 

@@ -139,14 +139,14 @@ def test_incidents_double_the_cooldown_and_expire() -> None:
 def test_the_cooldown_report_gives_its_end_and_cause() -> None:
     network = replace(NETWORK, parameters=Parameters.devnet((A, B)).encode())
     state = AwardState(missed=(MissedTurns(K[0], 2, NOW, BOND),))
-    book = replace(EMPTY_STATE, rules={"award": state.encode()})
-    cooldown = cooldown_of(network, book, K[0], NOW)
+    agreed = replace(EMPTY_STATE, rules={"award": state.encode()})
+    cooldown = cooldown_of(network, agreed, K[0], NOW)
     assert cooldown is not None
     assert cooldown.until == NOW + 2 * COOLDOWN_S
     assert "2 times" in cooldown.why
     assert " UTC: it missed its turn 2 times" in cooldown.text
-    assert cooldown_of(network, book, K[1], NOW) is None
-    assert cooldown_of(network, book, K[0], cooldown.until) is None
+    assert cooldown_of(network, agreed, K[1], NOW) is None
+    assert cooldown_of(network, agreed, K[0], cooldown.until) is None
     assert cooldown_of(network, EMPTY_STATE, K[0], NOW) is None
 
 

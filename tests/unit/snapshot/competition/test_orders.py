@@ -266,6 +266,6 @@ def test_a_bond_that_does_not_cover_the_lock_wins_nothing(env):
 @pytest.mark.parametrize("older", [{"rule_set": 1}, {"network": FIRST_NETWORK}])
 def test_older_rules_and_contracts_auction_no_order_and_keep_their_bytes(older):
     env = OrderEnv(**older)
-    before = env.snapshot.book.rules["award"]
+    before = env.snapshot.state.rules["award"]
     env.open()
-    assert env.view().book.rules["award"] == before == AwardState(epoch=1).encode()
+    assert env.view().state.rules["award"] == before == AwardState(epoch=1).encode()

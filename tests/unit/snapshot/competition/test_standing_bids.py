@@ -38,7 +38,7 @@ def near_env(traders: int = 1) -> ClearingEnv:
 def standing(env: ClearingEnv) -> list[LiquidationTask]:
     one = env.snapshot
     return standing_tasks(
-        env.setting.network, env.parameters, one.book.prices, one.legs, one.margins
+        env.setting.network, env.parameters, one.state.prices, one.legs, one.margins
     )
 
 
