@@ -28,12 +28,12 @@ app = typer.Typer(no_args_is_help=True, help="Inspect auction tasks, rounds and 
 
 
 def _state(archive: Archive, home: Path) -> tuple[int, AwardState]:
-    held = archive.newest_state()
-    if held is None or "award" not in held[1].rules:
+    newest = archive.newest_state()
+    if newest is None or "award" not in newest[1].rules:
         raise ConfigError(
             "this node has no finalized view yet", where=str(home), remedy="keeper status"
         )
-    return held[0], decode(held[1].rules["award"])
+    return newest[0], decode(newest[1].rules["award"])
 
 
 def _task(task: LiquidationTask) -> dict[str, Any]:
@@ -50,12 +50,12 @@ def _task(task: LiquidationTask) -> dict[str, Any]:
     }
 
 
-def _penalty(one: SealedCharge) -> dict[str, Any]:
+def _penalty(penalty: SealedCharge) -> dict[str, Any]:
     return {
-        "task": one.charge.task,
-        "keeper": one.charge.keeper,
-        "wei": one.charge.amount,
-        "until": one.until,
+        "task": penalty.charge.task,
+        "keeper": penalty.charge.keeper,
+        "wei": penalty.charge.amount,
+        "until": penalty.until,
     }
 
 
@@ -147,12 +147,12 @@ def show(
     """Show one task and this node's archived decisions about it."""
     _, _, archive = open_archive(home)
     _, state = _state(archive, home)
-    wanted = name.removeprefix("0x").lower()
-    found: dict[str, dict[str, Any]] = {}
+    prefix = name.removeprefix("0x").lower()
+    rows_by_task: dict[str, dict[str, Any]] = {}
     for task in state.tasks:
-        found[task.id.hex()] = _task(task) | {"state": "open"}
+        rows_by_task[task.id.hex()] = _task(task) | {"state": "open"}
     for award in state.awards:
-        found[award.task.id.hex()] = _award(award) | {"state": "awarded"}
+        rows_by_task[award.task.id.hex()] = _award(award) | {"state": "awarded"}
     history = [
         (view.header.view, decision)
         for view in archive.since(0)
@@ -166,13 +166,13 @@ def show(
                 "account": decision.fields[1],
                 "state": "ended",
             }
-            found.setdefault(decision.key.hex(), row)
+            rows_by_task.setdefault(decision.key.hex(), row)
     matching = {
         task: row
-        for task, row in found.items()
-        if task.startswith(wanted) or row["account"].hex().startswith(wanted)
+        for task, row in rows_by_task.items()
+        if task.startswith(prefix) or row["account"].hex().startswith(prefix)
     }
-    if not wanted or not matching:
+    if not prefix or not matching:
         raise ConfigError(f"no task {name!r} is known here", remedy="keeper auction list")
     value = [
         row
@@ -195,9 +195,9 @@ def show(
         print_table(("view", "decision", "chain"), cells)
 
 
-def _text(item: object) -> object:
-    if isinstance(item, bytes):
-        return "0x" + item.hex()
-    if isinstance(item, list):
-        return ", ".join(str(_text(one)) for one in item)
-    return item
+def _text(value: object) -> object:
+    if isinstance(value, bytes):
+        return "0x" + value.hex()
+    if isinstance(value, list):
+        return ", ".join(str(_text(element)) for element in value)
+    return value

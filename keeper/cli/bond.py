@@ -88,8 +88,8 @@ class _Bonds:
 
     def send(self, secret: bytes, function: str, *args: object, value: int = 0) -> str:
         """Send one transaction and return its hash."""
-        one = BatchCall(self.contract, encode_call("Bonds", function, *args), value)
-        return send(self.settings, self.spec.hub, secret, [one])[0]
+        call = BatchCall(self.contract, encode_call("Bonds", function, *args), value)
+        return send(self.settings, self.spec.hub, secret, [call])[0]
 
     def ask(self, function: str, *args: object) -> Any:
         """Call a view function of the contract."""
@@ -132,16 +132,18 @@ class _Bonds:
 
     def has_seat(self) -> bool:
         """Return whether the keeper is in the hub's current committee."""
-        at = self.spec.chain(self.spec.hub).contract("Committee") or b""
-        read = partial(ask, self.settings, self.spec.hub, at, "Committee")
+        committee = self.spec.chain(self.spec.hub).contract("Committee") or b""
+        read = partial(ask, self.settings, self.spec.hub, committee, "Committee")
         return bool(read("is_member", *read("current"), self.keys.address)[0])
 
     def _cooldown(self, keeper: bytes) -> Cooldown | None:
         """Return the period in which a keeper's bids rank last, as of the latest finalized view."""
         if not self.settings.store_file.exists():
             return None
-        held = Archive(Store(self.settings.store_file, read_only=True)).newest_state()
-        return None if held is None else cooldown_of(self.spec, held[1], keeper, int(time.time()))
+        newest = Archive(Store(self.settings.store_file, read_only=True)).newest_state()
+        return (
+            None if newest is None else cooldown_of(self.spec, newest[1], keeper, int(time.time()))
+        )
 
 
 @app.command()
@@ -180,22 +182,24 @@ def fund_senders(home: Path, amount: str) -> None:
     These accounts send the keeper's transactions that are not urgent.
     An account that holds at least half of the amount is skipped, so a repeat sends nothing.
     """
-    wanted, bonds = wei_of(amount, "--gas"), _Bonds(home)
+    target_wei, bonds = wei_of(amount, "--gas"), _Bonds(home)
     operator = bonds.keys.operator
     accounts = [
         role_address(operator, role) for role in SenderRole if role is not SenderRole.URGENT
     ]
 
     async def balances(client: EvmChain) -> list[int]:
-        asked = [[to_checksum_address(account), "latest"] for account in accounts]
-        return [int(await client.endpoints.call("eth_getBalance", one), 16) for one in asked]
+        requests = [[to_checksum_address(account), "latest"] for account in accounts]
+        return [
+            int(await client.endpoints.call("eth_getBalance", params), 16) for params in requests
+        ]
 
     for chain in [chain.id for chain in bonds.spec.chains if not chain.ledger]:
-        held = trio.run(over, bonds.settings.endpoints[chain], chain, balances)
+        balances_wei = trio.run(over, bonds.settings.endpoints[chain], chain, balances)
         sends = [
-            BatchCall(account, value=wanted - balance)
-            for account, balance in zip(accounts, held, strict=True)
-            if 2 * balance < wanted
+            BatchCall(account, value=target_wei - balance)
+            for account, balance in zip(accounts, balances_wei, strict=True)
+            if 2 * balance < target_wei
         ]
         if sends:
             send(bonds.settings, chain, operator, sends)
@@ -217,14 +221,16 @@ def check_posted(home: Path, admin: str, amount: str) -> None:
         )
     posted = bonds.ask("stake", bonds.keys.address)[0]
     if posted != wei_of(amount, "--bond"):
-        held = f"This keeper already has a bond of {_tokens(posted)}"
-        typer.echo(f"{held}, so --bond is ignored. `keeper bond post` adds to it.", err=True)
+        notice = f"This keeper already has a bond of {_tokens(posted)}"
+        typer.echo(f"{notice}, so --bond is ignored. `keeper bond post` adds to it.", err=True)
 
 
 def check_endpoints(home: Path) -> None:
     """Raise a `ConfigError` if the best endpoint of a chain serves another chain."""
     settings = config.load(home)
-    for chain in [one.id for one in network.load(settings.network_file).chains if not one.ledger]:
+    for chain in [
+        spec.id for spec in network.load(settings.network_file).chains if not spec.ledger
+    ]:
         answer = trio.run(
             over,
             settings.endpoints[chain],

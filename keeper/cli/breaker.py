@@ -23,11 +23,11 @@ app = typer.Typer(no_args_is_help=True, help="Show the open circuit breakers and
 def judged(tick: dump.TickFile, depth: int | None, insurance: int | None) -> Board:
     """Return a tick file's recorded breaker trips, plus those that its figures would cause."""
     limits = tick.parameters.breakers
-    found = reported(tick, depth)
-    readings: list[Reading] = [AgeReading(chain, age) for chain, age in found.ages]
-    readings.append(ExposureReading(found.exposure))
+    report = reported(tick, depth)
+    readings: list[Reading] = [AgeReading(chain, age) for chain, age in report.ages]
+    readings.append(ExposureReading(report.exposure))
     if insurance is not None:
-        readings.append(cascade_reading(found, insurance))
+        readings.append(cascade_reading(report, insurance))
     return next_board(tick.board, readings, max((t.since for t in tick.board), default=0), limits)
 
 

@@ -31,9 +31,9 @@ app = typer.Typer()
 
 async def _block_hash(settings: config.Config, ref: CutBlock) -> bytes:
     """Return the endpoint's hash of a block, or empty bytes if it does not have the block."""
-    asked = "eth_getBlockByNumber", [hex(ref.number), False]
+    request = "eth_getBlockByNumber", [hex(ref.number), False]
     block = await over(
-        settings.endpoints[ref.chain], ref.chain, lambda client: client.endpoints.call(*asked)
+        settings.endpoints[ref.chain], ref.chain, lambda client: client.endpoints.call(*request)
     )
     return bytes.fromhex(block["hash"][2:]) if block else b""
 
@@ -67,15 +67,15 @@ def challenge(
     refs = [ref for ref in archived.header.cut if ref.chain == decision.chain]
     if decision.kind not in ("Release", "Transfer") or not refs:
         raise ConfigError(f"a {decision.kind} cannot be challenged", where=leaf)
-    found = trio.run(_block_hash, settings, refs[0])
+    actual_hash = trio.run(_block_hash, settings, refs[0])
     value: dict[str, Any] = {
         "kind": decision.kind,
         "chain": decision.chain,
         "view": archived.header.view,
         "block": refs[0].number,
         "snapshot_says": refs[0].hash,
-        "chain_says": found,
-        "contradicted": found != refs[0].hash,
+        "chain_says": actual_hash,
+        "contradicted": actual_hash != refs[0].hash,
     }
     if key is not None:
         call = challenge_call(
@@ -86,8 +86,8 @@ def challenge(
             seal_tuple(archived),
             raw,
         )
-        one = BatchCall(call.to, call.data)
-        value["transaction"] = send(settings, call.chain, read_secret(key), [one])[0]
+        batch_call = BatchCall(call.to, call.data)
+        value["transaction"] = send(settings, call.chain, read_secret(key), [batch_call])[0]
     if as_json:
         print_json(value)
     else:

@@ -95,8 +95,8 @@ def register(
         raise ConfigError(
             f"{public!r} is not a public key", where="PUBLIC", remedy="`keeper coins key` shows one"
         )
-    if known := _account_state(home, wallet, index, "whether the account has an exit key"):
-        registered = _exit_key(*known)
+    if loaded := _account_state(home, wallet, index, "whether the account has an exit key"):
+        registered = _exit_key(*loaded)
         if registered is not None and registered != raw:
             raise ConfigError(
                 f"this account already has the permanent exit key 0x{registered.hex()}",
@@ -121,18 +121,18 @@ def address(
     """
     state = load_state(home)
     spec = _ledger(state.spec, chain)
-    found = deposit_address(state, spec, account_id(state.spec, name, index))
+    deposit = deposit_address(state, spec, account_id(state.spec, name, index))
     value = {
-        "address": found.address,
-        "line": found.recovery_descriptor,
-        "least": coins_text(found.min_deposit),
+        "address": deposit.address,
+        "line": deposit.recovery_descriptor,
+        "least": coins_text(deposit.min_deposit),
     }
     if as_json:
         print_json(value)
         return
-    rows = [("address", found.address), ("smallest deposit", f"{value['least']} coins")]
+    rows = [("address", deposit.address), ("smallest deposit", f"{value['least']} coins")]
     print_rows("Deposit address", rows)
-    typer.echo(f"Keep this descriptor for `keeper coins exit`:\n{found.recovery_descriptor}")
+    typer.echo(f"Keep this descriptor for `keeper coins exit`:\n{deposit.recovery_descriptor}")
 
 
 @app.command()
@@ -161,12 +161,12 @@ def ask(
         remedy = f"ask for {coins_text(rules.min_deposit)} at least"
         raise ConfigError(f"{amount} is not worth its fee", where="AMOUNT", remedy=remedy)
     token = spec.tokens[0].address
-    if known := _account_state(home, wallet, index, "the account's balance"):
-        state, account = known
-        held = balance(spec, state.tables[spec.id], account, token)
-        if units > held:
+    if loaded := _account_state(home, wallet, index, "the account's balance"):
+        state, account = loaded
+        available = balance(spec, state.tables[spec.id], account, token)
+        if units > available:
             raise ConfigError(
-                f"the account has {coins_text(held)} coins, not {coins_text(units)}",
+                f"the account has {coins_text(available)} coins, not {coins_text(units)}",
                 where="AMOUNT",
                 remedy="give coins, not satoshis, and wait until your deposits count",
             )
@@ -192,7 +192,7 @@ def exit_(
 ) -> None:
     """Withdraw deposits that have not moved for 90 days, without the keepers."""
     try:
-        way = parse_descriptor(line)
+        exit_path = parse_descriptor(line)
         secret = read_secret(key_file)
         rules = next(
             network for network in NETWORKS.values() if to.lower().startswith(network.prefix + "1")
@@ -201,7 +201,7 @@ def exit_(
         raise ConfigError(f"{to!r} is not an address of a known chain", where="TO") from None
     except ValueError as error:
         raise ConfigError(str(error), where="LINE") from error
-    value = trio.run(_exit, way, secret, parse_address(rules, to), daemon, rate, dry)
+    value = trio.run(_exit, exit_path, secret, parse_address(rules, to), daemon, rate, dry)
     if as_json:
         print_json(value)
         return
@@ -212,15 +212,15 @@ def exit_(
 
 
 async def _exit(
-    way: ExitPath, secret: bytes, to: bytes, daemon: str, rate: int, dry: bool
+    exit_path: ExitPath, secret: bytes, to: bytes, daemon: str, rate: int, dry: bool
 ) -> dict[str, Any]:
     rpc = HttpRpc(daemon)
     try:
-        wanted = [{"desc": f"raw({way.locking.hex()})"}]
-        found = await rpc.call("scantxoutset", ["start", wanted])
+        descriptors = [{"desc": f"raw({exit_path.locking.hex()})"}]
+        scan = await rpc.call("scantxoutset", ["start", descriptors])
         coins = [
             (Outpoint(bytes.fromhex(row["txid"])[::-1], row["vout"]), amount_of(row["amount"]))
-            for row in found["unspents"]
+            for row in scan["unspents"]
         ]
         if not coins:
             raise ConfigError(
@@ -229,16 +229,18 @@ async def _exit(
                 remedy="the committee may have moved the coins: try the next one that you saved",
             )
         try:
-            made = exit_transaction(way, coins, secret, to, rate)
+            transaction = exit_transaction(exit_path, coins, secret, to, rate)
         except ValueError as error:
             raise ConfigError(str(error), where="the exit transaction") from error
         if not dry:
-            await _broadcast(rpc, made.encode(), max(row["height"] for row in found["unspents"]))
+            await _broadcast(
+                rpc, transaction.encode(), max(row["height"] for row in scan["unspents"])
+            )
         return {
-            "transaction": made.txid[::-1].hex(),
+            "transaction": transaction.txid[::-1].hex(),
             "coins": len(coins),
-            "units": made.outputs[0].value,
-            "raw": made.encode().hex(),
+            "units": transaction.outputs[0].value,
+            "raw": transaction.encode().hex(),
         }
     finally:
         await rpc.aclose()
@@ -280,9 +282,9 @@ def _wallet_key(wallet: Path) -> bytes:
 def _exit_key(state: CertifiedState, account: bytes) -> bytes | None:
     """Return the exit key that a Bitcoin chain has, or else one that the hub has recorded."""
     for chain in state.spec.chains:
-        found = state.tables[chain.id].get(chain.vault, EXIT_KEY_TOPIC, account)
-        if chain.ledger and found is not None:
-            return found
+        exit_key = state.tables[chain.id].get(chain.vault, EXIT_KEY_TOPIC, account)
+        if chain.ledger and exit_key is not None:
+            return exit_key
     hub = state.spec.chain(state.spec.hub)
     for request in withdraw_requests(hub, state.tables[hub.id], {account}):
         if request.token == EXIT_KEY_TOKEN and is_key(key := request.amount.to_bytes(32, "big")):
@@ -291,15 +293,17 @@ def _exit_key(state: CertifiedState, account: bytes) -> bytes | None:
 
 
 def _ledger(spec: NetworkSpec, chain: int) -> ChainSpec:
-    found = [one for one in spec.chains if one.ledger and chain in (0, one.id)]
-    if len(found) != 1:
+    matching = [
+        candidate for candidate in spec.chains if candidate.ledger and chain in (0, candidate.id)
+    ]
+    if len(matching) != 1:
         known = ", ".join(f"{chain.id} ({chain.ledger})" for chain in spec.chains if chain.ledger)
         raise ConfigError(
-            "name the ledger" if found else "this network has no such Bitcoin chain",
+            "name the ledger" if matching else "this network has no such Bitcoin chain",
             where="--chain",
             remedy=f"one of {known}" if known else "",
         )
-    return found[0]
+    return matching[0]
 
 
 def parse_address(rules: BitcoinNetwork, text: str) -> bytes:

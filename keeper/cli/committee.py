@@ -81,10 +81,10 @@ def join(
     out: Out = Path("card.json"),
 ) -> None:
     """Write this operator's card, from which `create` builds the committee file."""
-    place = address.strip().partition("/p2p/")[0]
-    endpoint(place)
-    settings, opened = _opened(home)
-    card = Card.make(network.load(settings.network_file).id, opened, place)
+    multiaddr = address.strip().partition("/p2p/")[0]
+    endpoint(multiaddr)
+    settings, own_keys = _opened(home)
+    card = Card.make(network.load(settings.network_file).id, own_keys, multiaddr)
     _write(out, card.to_json())
     typer.echo(f"{out}: {to_checksum_address(card.address)} {peer_id_text(card.peer_id)}")
 
@@ -106,8 +106,8 @@ def create(
         raise ConfigError(f"this release has rules {known}, not {rules}", where="--rules")
     settings = config.load(home.resolve())
     spec = network.load(settings.network_file)
-    held = tuple(Card.load(path) for path in cards)
-    plan = CeremonyPlan(spec.id, epoch, spec.under(rules or spec.rule_set).digest(), held)
+    member_cards = tuple(Card.load(path) for path in cards)
+    plan = CeremonyPlan(spec.id, epoch, spec.under(rules or spec.rule_set).digest(), member_cards)
     _write(out, plan.to_json())
     _show(plan, as_json)
 
@@ -123,13 +123,13 @@ def accept(
     as_json: JsonFlag = False,
 ) -> None:
     """Sign the config hash, take part in the key generation, and store the encrypted share."""
-    settings, opened, plan = _agreed(home, plan_file, config_hash)
+    settings, own_keys, plan = _agreed(home, plan_file, config_hash)
     files = committee_files.KeyFiles(settings.keys, plan.epoch)
     files.check_free()
-    outcome = _run(plan, opened, settings, CeremonyTiming(join_s=wait, linger_s=linger))
-    work = keyfile.TEST_KDF_COST if quick_keys else keyfile.PRODUCTION_KDF_COST
-    files.save(outcome.share, outcome.recovery, settings.password().encode(), work)
-    others = [card.dial_address for card in plan.cards if card.peer_id != opened.peer_id]
+    outcome = _run(plan, own_keys, settings, CeremonyTiming(join_s=wait, linger_s=linger))
+    kdf_cost = keyfile.TEST_KDF_COST if quick_keys else keyfile.PRODUCTION_KDF_COST
+    files.save(outcome.share, outcome.recovery, settings.password().encode(), kdf_cost)
+    others = [card.dial_address for card in plan.cards if card.peer_id != own_keys.peer_id]
     files.addresses.touch(mode=0o600)
     files.addresses.write_text("\n".join(others) + "\n")
     _print_made("The committee has a key", plan, files, outcome.share, as_json)
@@ -157,18 +157,18 @@ def reshare(
     The group key stays the same on every chain. The old share files are renamed: delete them once
     all members have finished, or the old shares remain usable.
     """
-    settings, opened, plan = _agreed(home, plan_file, config_hash)
+    settings, own_keys, plan = _agreed(home, plan_file, config_hash)
     files = committee_files.KeyFiles(settings.keys, plan.epoch)
     password = settings.password().encode()
     share = keyfile.load_key_share(files.share, password) if files.share.exists() else None
     old = share.group if share is not None else _group_of(group_file)
     terms = plan.terms(old, _members(dealers))
-    if share is None and plan.seat_of(opened) in terms.dealers:
+    if share is None and plan.seat_of(own_keys) in terms.dealers:
         raise ConfigError("this home has no share to deal", where="--dealers")
     timing = CeremonyTiming(join_s=wait, linger_s=linger)
-    outcome = _run(plan, opened, settings, timing, terms, share)
-    work = keyfile.TEST_KDF_COST if quick_keys else keyfile.PRODUCTION_KDF_COST
-    for path in files.replace(outcome.share, outcome.recovery, password, work):
+    outcome = _run(plan, own_keys, settings, timing, terms, share)
+    kdf_cost = keyfile.TEST_KDF_COST if quick_keys else keyfile.PRODUCTION_KDF_COST
+    for path in files.replace(outcome.share, outcome.recovery, password, kdf_cost):
         console(err=True).print(f"retired: {path}")
     _print_made("The key was reshared", plan, files, outcome.share, as_json)
 
@@ -193,7 +193,7 @@ def _agreed(
     home: Path, plan_file: Path, config_hash: str
 ) -> tuple[config.Config, keys.Keys, CeremonyPlan]:
     """Open the home and the committee file, and have the operator confirm its hash."""
-    settings, opened = _opened(home)
+    settings, own_keys = _opened(home)
     plan = CeremonyPlan.load(plan_file)
     spec = network.load(settings.network_file)
     known = {spec.under(rule_set).digest() for rule_set in RULE_SETS}
@@ -204,32 +204,34 @@ def _agreed(
             remedy=f"compare it with {settings.network_file}",
         )
     _agree(plan, config_hash, plan_file)
-    return settings, opened, plan
+    return settings, own_keys, plan
 
 
 def _run(
     plan: CeremonyPlan,
-    opened: keys.Keys,
+    own_keys: keys.Keys,
     settings: config.Config,
     timing: CeremonyTiming,
     terms: CeremonyTerms | None = None,
     share: KeyShare | None = None,
 ) -> Completed:
     """Run a ceremony to completion. Raises LocalError with the members at fault."""
-    listen, announced = settings.p2p.listen, plan.cards[plan.seat_of(opened)].listen
+    listen, announced = settings.p2p.listen, plan.cards[plan.seat_of(own_keys)].listen
     if is_loopback(listen) and not is_loopback(announced):
         listen = wildcard_for(
             announced, endpoint(listen)[1]
         )  # the card has the address that peers dial
     ceremony = Ceremony(
         terms or plan.terms(),
-        Secret(opened.identity),
+        Secret(own_keys.identity),
         random_bytes=os.urandom,
         timing=timing,
         share=share,
         hello_number=hello_number(network.load(settings.network_file), plan.committee),
     )
-    outcome = trio.run(_take_part, ceremony, plan, plan.seat_of(opened), opened.identity, listen)
+    outcome = trio.run(
+        _take_part, ceremony, plan, plan.seat_of(own_keys), own_keys.identity, listen
+    )
     if isinstance(outcome, Failed):
         raise LocalError(
             "; ".join(f"{plan.name_of(member)} {fault}" for member, fault in outcome.faults),
@@ -290,11 +292,11 @@ async def _take_part(
 @app.command()
 def status(home: Home, as_json: JsonFlag = False) -> None:
     """Show the shares this home holds, and check each against its public record."""
-    settings, opened = _opened(home)
+    settings, own_keys = _opened(home)
     rows = []
     for files in committee_files.KeyFiles.all(settings.keys):
         share = keyfile.load_key_share(files.share, settings.password().encode())
-        rows.append(_row(files, share, opened))
+        rows.append(_row(files, share, own_keys))
     if as_json:
         print_json(rows)
         return
@@ -304,24 +306,28 @@ def status(home: Home, as_json: JsonFlag = False) -> None:
         print_rows(f"Epoch {row['epoch']}", row.items())
 
 
-def _row(files: committee_files.KeyFiles, share: KeyShare, opened: keys.Keys) -> dict[str, object]:
+def _row(
+    files: committee_files.KeyFiles, share: KeyShare, own_keys: keys.Keys
+) -> dict[str, object]:
     group: GroupKey = share.group
-    sound = "absent: keeper committee recover, with recovery-E.bin of another member"
+    record_status = "absent: keeper committee recover, with recovery-E.bin of another member"
     if files.record.exists():
         try:
             recovered = Recovery.decode(read_file(files.record, MAX_RECOVERY)).open(
-                Secret(opened.identity)
+                Secret(own_keys.identity)
             )
-            sound = "sound" if recovered.signing_share == share.signing_share else "of another key"
+            record_status = (
+                "sound" if recovered.signing_share == share.signing_share else "of another key"
+            )
         except ValueError as error:
-            sound = f"damaged: {error}"
+            record_status = f"damaged: {error}"
     return {
         "epoch": files.epoch,
         "identifier": share.identifier,
         "signers": f"{group.min_signers} of {group.max_signers}",
         "group_key": "0x" + group.x_only.hex(),
         "share": str(files.share),
-        "record": sound,
+        "record": record_status,
     }
 
 
@@ -331,18 +337,18 @@ def recover(
     home: Home,
 ) -> None:
     """Recover this member's lost share from the ceremony's public record."""
-    settings, opened = _opened(home)
+    settings, own_keys = _opened(home)
     try:
-        held = Recovery.decode(read_file(record, MAX_RECOVERY))
-        share = held.open(Secret(opened.identity))
+        recovery = Recovery.decode(read_file(record, MAX_RECOVERY))
+        share = recovery.open(Secret(own_keys.identity))
     except ValueError as error:
         raise ConfigError(
             f"cannot recover a share from it: {error}",
             where=str(record),
             remedy="give recovery-E.bin of a ceremony that this home took part in",
         ) from error
-    files = committee_files.KeyFiles(settings.keys, held.terms.epoch)
-    files.restore(share, held, settings.password().encode())
+    files = committee_files.KeyFiles(settings.keys, recovery.terms.epoch)
+    files.restore(share, recovery, settings.password().encode())
     typer.echo(f"{files.share}: share {share.identifier} of 0x{share.group.x_only.hex()}")
 
 

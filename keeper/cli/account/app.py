@@ -82,18 +82,24 @@ def _quote(leg: Leg) -> str:
 
 def _size(state: CertifiedState, leg: Leg) -> str:
     table = state.parameters.margin
-    known = (table.market_of if leg.kind == LegKind.PERP else table.asset_of).get(leg.market)
-    return f"{leg.size:,} base units" if known is None else format_units(leg.size, known.decimals)
+    instrument = (table.market_of if leg.kind == LegKind.PERP else table.asset_of).get(leg.market)
+    return (
+        f"{leg.size:,} base units"
+        if instrument is None
+        else format_units(leg.size, instrument.decimals)
+    )
 
 
 def _orders(state: CertifiedState, account: bytes) -> list[dict[str, int]]:
     """Return how many orders wait to be filled, by chain."""
-    found = [(spec.id, order_queues(spec, state.tables[spec.id])) for spec in state.spec.chains]
-    waiting = {chain: each.get(account, (0, 0)) for chain, each in found}
+    queues_by_chain = [
+        (spec.id, order_queues(spec, state.tables[spec.id])) for spec in state.spec.chains
+    ]
+    counts = {chain: queues.get(account, (0, 0)) for chain, queues in queues_by_chain}
     return [
-        {"chain": chain, "waiting": placed - over}
-        for chain, (over, placed) in waiting.items()
-        if over < placed
+        {"chain": chain, "waiting": placed - processed}
+        for chain, (processed, placed) in counts.items()
+        if processed < placed
     ]
 
 
@@ -103,12 +109,12 @@ def _lent(state: CertifiedState, account: bytes) -> list[dict[str, int]]:
     return [
         {
             "chain": chain,
-            "part_ppm": held.shares * PPM // shares.total,
-            "leaving_ppm": held.leaving * PPM // shares.total,
+            "part_ppm": lender.shares * PPM // shares.total,
+            "leaving_ppm": lender.leaving * PPM // shares.total,
         }
         for chain, shares in sorted(pools.items())
-        for held in [shares.lenders.get(account)]
-        if held is not None
+        for lender in [shares.lenders.get(account)]
+        if lender is not None
     ]
 
 
@@ -127,35 +133,35 @@ def _print_state(state: MarginAccountState) -> None:
     print_rows("Account, estimated at the latest blocks", rows)
     balances = [
         (
-            one.chain,
-            one.token,
-            format_units(one.deposited, one.decimals),
-            format_units(one.wallet, one.decimals),
+            balance.chain,
+            balance.token,
+            format_units(balance.deposited, balance.decimals),
+            format_units(balance.wallet, balance.decimals),
         )
-        for one in state.balances
+        for balance in state.balances
     ]
     print_table(("chain", "token", "deposited", "in the wallet"), balances, "Balances")
     positions = [
         (
-            one.chain,
-            one.market,
-            format_units(one.size, one.decimals),
-            dollars(one.price_e8 // 100),
-            dollars(one.profit_uusd),
+            position.chain,
+            position.market,
+            format_units(position.size, position.decimals),
+            dollars(position.price_e8 // 100),
+            dollars(position.profit_uusd),
         )
-        for one in state.positions
+        for position in state.positions
     ]
     if positions:
         print_table(("chain", "market", "size", "price", "profit"), positions, "Positions")
     venues = [
         (
-            one.chain,
-            dollars(one.credit_uusd),
-            moment(one.credit_expiry) if one.credit_uusd else "-",
-            one.pending_orders,
+            venue.chain,
+            dollars(venue.credit_uusd),
+            moment(venue.credit_expiry) if venue.credit_uusd else "-",
+            venue.pending_orders,
         )
-        for one in state.venues
-        if one.credit_uusd or one.pending_orders
+        for venue in state.venues
+        if venue.credit_uusd or venue.pending_orders
     ]
     if venues:
         print_table(("chain", "credit", "valid until", "pending orders"), venues, "Venues")
@@ -249,9 +255,9 @@ def trace(name: Name, home: Home = Path(), index: Index = 0, as_json: JsonFlag =
     """List this node's archived decisions about an account, oldest first."""
     _, spec, archive = open_archive(home)
     account = account_id(spec, name, index)
-    held = archive.newest_state()
-    pending = {decision.leaf for decision in held[1].outstanding} if held is not None else set()
-    found = [
+    newest = archive.newest_state()
+    pending = {decision.leaf for decision in newest[1].outstanding} if newest is not None else set()
+    rows = [
         {
             "view": view.header.view,
             "sealed": view.seal is not None,
@@ -264,7 +270,7 @@ def trace(name: Name, home: Home = Path(), index: Index = 0, as_json: JsonFlag =
         if about(decision, account)
     ]
     if as_json:
-        print_json(found)
+        print_json(rows)
         return
     columns = ("view", "decision", "chain", "until", "sealed", "pending")
     cells = [
@@ -276,6 +282,6 @@ def trace(name: Name, home: Home = Path(), index: Index = 0, as_json: JsonFlag =
             r["sealed"],
             r["on_its_way"],
         )
-        for r in found
+        for r in rows
     ]
     print_table(columns, cells, "Decisions")

@@ -173,9 +173,13 @@ def withdraw(
         value = {"transaction": client.cancel_withdrawal(cancel, chain=chain), "state": "cancelled"}
         print_value("Withdrawal", value, as_json=as_json)
         return
-    done = client.withdraw(amount, token, chain=chain, to=to, wait=wait)
+    withdrawal = client.withdraw(amount, token, chain=chain, to=to, wait=wait)
     if as_json:
-        print_json(asdict(done))
+        print_json(asdict(withdrawal))
         return
-    rows = [("amount", f"{amount} {done.token}"), ("to", done.to), ("state", done.state)]
+    rows = [
+        ("amount", f"{amount} {withdrawal.token}"),
+        ("to", withdrawal.to),
+        ("state", withdrawal.state),
+    ]
     print_rows("Withdrawal", rows)

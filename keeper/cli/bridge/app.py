@@ -63,10 +63,10 @@ def add(
     name = known.section_name(kind, asset)
     row = known.section(kind, asset, _joined(kind, asset, chosen, list(settings.endpoints)))
     existing = settings.bridges.get(name, {})
-    given = {"fee_ppm": fee_ppm, "service": service, "api_key": api_key}
+    overrides = {"fee_ppm": fee_ppm, "service": service, "api_key": api_key}
     row |= (
         existing
-        | {key: value for key, value in given.items() if value not in (None, "")}
+        | {key: value for key, value in overrides.items() if value not in (None, "")}
         | {"chains": row["chains"] | existing.get("chains", {})}
     )
     bridges_of(settings.bridges | {name: row}, bytes(32), str(path))
@@ -130,19 +130,19 @@ def _check_contracts(settings: config.Config, bridge: Bridge) -> None:
 
 def _with_section(text: str, name: str, row: dict[str, Any]) -> str:
     """Return the file with the section at its end, in place of an earlier one. Comments stay."""
-    ours, inside, kept = re.compile(rf"\s*\[bridges\.{name}[.\]]"), False, []
+    header, inside, lines = re.compile(rf"\s*\[bridges\.{name}[.\]]"), False, []
     for line in text.splitlines(keepends=True):
         if line.lstrip().startswith("["):
-            inside = bool(ours.match(line))
+            inside = bool(header.match(line))
         if not inside or line.lstrip().startswith("#"):
-            kept.append(line)
-    edited, wanted = (
-        "".join(kept).rstrip() + "\n" + known.section_text(name, row),
+            lines.append(line)
+    edited, expected = (
+        "".join(lines).rstrip() + "\n" + known.section_text(name, row),
         tomllib.loads(text),
     )
-    wanted.setdefault("bridges", {})[name] = row
+    expected.setdefault("bridges", {})[name] = row
     with suppress(tomllib.TOMLDecodeError):
-        if tomllib.loads(edited) == wanted:
+        if tomllib.loads(edited) == expected:
             return edited
     raise ConfigError(
         "the file's layout does not allow an automatic change",
@@ -158,12 +158,12 @@ def list_(home: Home = Path(), as_json: JsonFlag = False) -> None:
     routes, rows = configured_routes(settings), []
     if routes:
         account = account_of(keys.of(settings), SenderRole.SETTLEMENT)
-        asked = [(bridge, crossing, 0) for _, bridge, crossing in routes]
+        requests = [(bridge, crossing, 0) for _, bridge, crossing in routes]
         gas = stored_gas_estimates(settings.store_file)
         quotes = trio.run(
             with_chains,
             settings.endpoints,
-            lambda clients: check_routes(clients, asked, account, estimates=gas),
+            lambda clients: check_routes(clients, requests, account, estimates=gas),
         )
         rows = [_plain(route[0], quote) for route, quote in zip(routes, quotes, strict=True)]
     if as_json:

@@ -1,9 +1,8 @@
 """`keeper bridge test`: send a small real transfer from the guard account to itself, and time it.
 
 The guard account holds the funds that protect positions. The sent transaction is recorded in the
-keeper's directory until the funds arrive. Repeating an interrupted test
-finishes that transfer, because burned USDC stays unminted until its attestation (Circle's
-signature) is delivered.
+keeper's directory until the funds arrive. Repeating an interrupted test finishes that transfer,
+because burned USDC stays unminted until its attestation (Circle's signature) is delivered.
 """
 
 import json
@@ -126,16 +125,16 @@ def _route(settings: config.Config, name: str, ends: tuple[ChainId, ...]) -> Rou
         for route in configured_routes(settings)
         if (route[2].origin, route[2].destination) == ends
     ]
-    found = [route for route in joining if name in ("", route[0])]
-    if len(found) != 1:
+    matching = [route for route in joining if name in ("", route[0])]
+    if len(matching) != 1:
         names = ", ".join(route[0] for route in joining)
         raise ConfigError(
-            f"{len(found)} bridges match from {known.chain_name(ends[0])} to"
+            f"{len(matching)} bridges match from {known.chain_name(ends[0])} to"
             f" {known.chain_name(ends[1])}",
             where="keeper bridge test",
             remedy=f"name one of: {names}" if names else "`keeper bridge add` adds one",
         )
-    return found[0]
+    return matching[0]
 
 
 def _units(quote: RouteQuote, amount: str) -> int:
@@ -164,8 +163,8 @@ def _send(
     fee = amount_text(units - amount_after_fees(quote.terms, units), quote.decimals)
     try:
         if units > quote.balance:
-            held = amount_text(quote.balance, quote.decimals)
-            raise ValueError(f"the guard account has {held} {asset} there, not {amount}")
+            balance = amount_text(quote.balance, quote.decimals)
+            raise ValueError(f"the guard account has {balance} {asset} there, not {amount}")
         calls = [_batched(call) for call in quote.sends(units)]
     except ValueError as error:
         raise ConfigError(
@@ -200,7 +199,7 @@ async def _follow(
     timeout_s: int,
 ) -> Stage:
     """Deliver the transfer if the bridge needs that, and return ARRIVED or RETURNED."""
-    waiting, began = "", trio.current_time()
+    waiting, started = "", trio.current_time()
     while True:
         receipt = await clients[crossing.origin].receipt(transaction)
         transfers = bridge.sent(crossing, receipt.logs) if receipt else ()
@@ -212,7 +211,7 @@ async def _follow(
         if reason != waiting:
             waiting = reason
             console(err=True).print(f"waiting: {reason}", markup=False)
-        waited = trio.current_time() - began
+        waited = trio.current_time() - started
         if waited >= timeout_s:
             raise LocalError(
                 f"the transfer has not arrived after {timeout_s} s: {reason}",
