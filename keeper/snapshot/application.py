@@ -123,11 +123,11 @@ class SnapshotApplication:
 
     def propose(self, candidate: Candidate) -> Proposed | NotYet | None:
         """Return the next payload, or None if this keeper lacks an input."""
-        before = self._state(candidate.parent)
+        parent = self._state(candidate.parent)
         observed = self._observed(candidate.observations)
-        if before is None or observed is None:
+        if parent is None or observed is None:
             return None
-        result = self._derive(_cache_key(candidate), before, candidate, observed, dict(self.bodies))
+        result = self._derive(_cache_key(candidate), parent, candidate, observed, dict(self.bodies))
         if result is None:
             return NotYet("")
         if isinstance(result, MissingInputs):
@@ -142,8 +142,8 @@ class SnapshotApplication:
         key = _cache_key(candidate)
         if key in self._derived:
             return Valid(self._derived[key].root)
-        before = self._state(candidate.parent)
-        if before is None:
+        parent = self._state(candidate.parent)
+        if parent is None:
             return NotYet(Reason.MISSING_PARENT.value)
         observed = self._observed(candidate.observations)
         if observed is None:
@@ -152,7 +152,7 @@ class SnapshotApplication:
         if parts is None:
             return Wrong(Reason.MALFORMED, "payload")
         bodies = {keccak(body): body for body in parts[2]}
-        result = self._derive(key, before, candidate, observed, bodies)
+        result = self._derive(key, parent, candidate, observed, bodies)
         if result is None:
             return NotYet("")
         if isinstance(result, MissingInputs):
@@ -170,15 +170,15 @@ class SnapshotApplication:
     def _derive(
         self,
         key: bytes,
-        before: Snapshot,
+        parent: Snapshot,
         block: Candidate,
         observed: Sequence[AttachedObservation],
         bodies: Mapping[bytes, bytes],
     ) -> DerivationResult | None:
         """Return the child of a snapshot, or None while it is being derived in the background."""
-        arguments = self.setting, self.tables, before, block.view, block.tick
+        arguments = self.setting, self.tables, parent, block.view, block.tick
         work = partial(derive, *arguments, observed, bodies)
-        if self._worker is None or len(before.state.registry) < BACKGROUND_ACCOUNTS:
+        if self._worker is None or len(parent.state.registry) < BACKGROUND_ACCOUNTS:
             result: DerivationResult | None = work()
         else:
             result = self._worker.ask(key, work)
@@ -244,11 +244,11 @@ class SnapshotApplication:
 
     def _state(self, digest: bytes) -> Snapshot | None:
         """Return the state after a block, and mark it as most recently used."""
-        found = self.states.pop(digest, None)
-        if found is not None:
-            self.states[digest] = found
-        self.retry_needed |= found is None
-        return found
+        snapshot = self.states.pop(digest, None)
+        if snapshot is not None:
+            self.states[digest] = snapshot
+        self.retry_needed |= snapshot is None
+        return snapshot
 
     def _cache(self, key: bytes, snapshot: Snapshot) -> None:
         self._derived[key] = snapshot
@@ -265,7 +265,7 @@ class SnapshotApplication:
                 return None
             member = self.setting.members[signed.signer]
             observed.append(AttachedObservation(signed.signer, member, decoded[0]))
-        return sorted(observed, key=lambda one: one.member)
+        return sorted(observed, key=lambda attached: attached.member)
 
 
 @lru_cache(maxsize=256)

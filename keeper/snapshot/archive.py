@@ -145,7 +145,7 @@ class Archive:
 
     def pending_states(self) -> list[tuple[bytes, Snapshot]]:
         """Return the states after blocks that are not final here, oldest first."""
-        found = self._store.read(
+        rows = self._store.read(
             "SELECT digest, header, decisions, root, book FROM kept_states ORDER BY view, digest"
         )
         return [
@@ -160,7 +160,7 @@ class Archive:
                     root,
                 ),
             )
-            for digest, header, decisions, root, state in found
+            for digest, header, decisions, root, state in rows
         ]
 
     def add_seal(self, view: int, seal: tuple[int, int, int], now_ms: int) -> None:

@@ -45,16 +45,16 @@ def advance(state: bytes, cut: Mapping[ChainId, CutBlock]) -> bytes:
 def blocks_in(context: Context, chain: ChainId, seconds: int) -> int:
     """Return the blocks that a chain produces in a time, rounded up; 0 if the rate is unknown."""
     block, pair = context.cut[chain], _samples(context.block_rates).get(chain)
-    number, at = pair[0] if pair else (block.number, block.timestamp)
-    elapsed = block.timestamp - at
+    number, timestamp = pair[0] if pair else (block.number, block.timestamp)
+    elapsed = block.timestamp - timestamp
     return 0 if elapsed < MIN_SPAN_S else ceil_div(seconds * (block.number - number), elapsed)
 
 
 def seconds_for(context: Context, chain: ChainId, blocks: int) -> int:
     """Return the seconds that some blocks take, rounded up; 0 if the rate is unknown."""
     block, pair = context.cut[chain], _samples(context.block_rates).get(chain)
-    number, at = pair[0] if pair else (block.number, block.timestamp)
-    elapsed, produced = block.timestamp - at, block.number - number
+    number, timestamp = pair[0] if pair else (block.number, block.timestamp)
+    elapsed, produced = block.timestamp - timestamp, block.number - number
     return 0 if elapsed < MIN_SPAN_S or not produced else ceil_div(blocks * elapsed, produced)
 
 

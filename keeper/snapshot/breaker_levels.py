@@ -80,15 +80,15 @@ def reliable_legs(context: Context, engine: Engine, legs: Iterable[Leg]) -> tupl
         for chain in context.cut
         if age_s(context, chain) > hard_age_s or stopped(context, RestrictedAction.SIGN, chain)
     }
-    kept = []
+    reliable = []
     for leg in legs:
         if leg.chain not in unreliable:
-            kept.append(capped_by_bonds(context, leg))
+            reliable.append(capped_by_bonds(context, leg))
         elif leg.kind is LegKind.PERP:
-            kept.append(without_gain(engine, leg))
+            reliable.append(without_gain(engine, leg))
         elif leg.kind is LegKind.DEBT:
-            kept.append(leg)
-    return tuple(kept)
+            reliable.append(leg)
+    return tuple(reliable)
 
 
 def without_gain(engine: Engine, leg: Leg) -> Leg:
@@ -105,20 +105,20 @@ def _in_force(
     context: Context, action: RestrictedAction, chain: ChainId, scopes: set[bytes]
 ) -> Iterator[BreakerLevel]:
     """Yield the levels that the chain's own breaker contract shows at the cut."""
-    records, at = context.tables.get(chain), context.network.chain(chain).contract("Breaker")
+    records, breaker = context.tables.get(chain), context.network.chain(chain).contract("Breaker")
     block = context.cut.get(chain)
-    if records is None or at is None or block is None:
+    if records is None or breaker is None or block is None:
         return
-    if not (records.pieces(at, GRADED_TOPIC) or records.pieces(at, PAUSE_CHANGED_TOPIC)):
+    if not (records.pieces(breaker, GRADED_TOPIC) or records.pieces(breaker, PAUSE_CHANGED_TOPIC)):
         return  # this breaker has never restricted anything
     now = context.network.clock(block.number, block.timestamp)
     for scope in scopes:
-        data = records.get(at, GRADED_TOPIC, scope, int(action).to_bytes(32, "big"))
+        data = records.get(breaker, GRADED_TOPIC, scope, int(action).to_bytes(32, "big"))
         if data is not None and unsigned(data, 0) in _LEVELS:
             until = unsigned(data, 2)
             if until == 0 or now <= until:
                 yield BreakerLevel(unsigned(data, 0))
-        data = records.get(at, PAUSE_CHANGED_TOPIC, scope)
+        data = records.get(breaker, PAUSE_CHANGED_TOPIC, scope)
         if data is not None and unsigned(data, 0):
             yield _PAUSED.get(action, BreakerLevel.CLOSED)
         elif data is not None and block.timestamp < unsigned(data, 1):

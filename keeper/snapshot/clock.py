@@ -3,9 +3,9 @@
 A chain's cut is its newest final block that the keepers agreed on. A view is one round of
 consensus.
 
-    time of the view ── + lifetime ─▶ until()       the expiry of a leaf
-    the chain's cut ────────────────▶ at_cut()      the time that has passed on that chain
-    seconds ────────────────────────▶ duration()    the same duration on this clock
+    time of the view ── + lifetime ─▶ expiry_after() the expiry of a leaf
+    the chain's cut ────────────────▶ at_cut()       the time that has passed on that chain
+    seconds ────────────────────────▶ duration()     the same duration on this clock
 
 A decision can be dropped once `at_cut` is past its expiry, because the contract rejects it from
 then on, however far the chain lags. In blocks, the current time is an estimate (block_rate.py).

@@ -39,7 +39,9 @@ def after_answer(entry: tuple[int, int] | None, expiry: int, lifetime: int) -> t
 def encode(backoffs: Backoffs, open_ids: Iterable[bytes]) -> bytes:
     """Return the canonical bytes of the entries whose requests are still open."""
     still_open = set(open_ids)
-    rows = [(name, entry) for name, entry in backoffs.items() if name in still_open]
+    rows = [
+        (request_key, entry) for request_key, entry in backoffs.items() if request_key in still_open
+    ]
     return _CODEC.encode(dict(sorted(rows, key=lambda row: (-row[1][0], row[0]))[:MAX_TRACKED]))
 
 

@@ -113,7 +113,7 @@ def min_transfer(context: Context, chain: ChainId) -> int:
     )
 
 
-def available(context: Context, taken: Mapping[Holding, int]) -> VaultBalances:
+def available(context: Context, reserved: Mapping[Holding, int]) -> VaultBalances:
     """Return every account's balances; assets without a fresh price cannot pay."""
     clearing, assets = context.parameters.clearing, context.parameters.margin.asset_of
     order = {asset: rank for rank, asset in enumerate(clearing.settlement_assets)}
@@ -122,7 +122,9 @@ def available(context: Context, taken: Mapping[Holding, int]) -> VaultBalances:
         for spec, records in context.vaults_at_cut():
             for token in spec.tokens:
                 holding = (spec.id, spec.vault, account, token.address)
-                remaining = balance(spec, records, account, token.address) - taken.get(holding, 0)
+                remaining = balance(spec, records, account, token.address) - reserved.get(
+                    holding, 0
+                )
                 if remaining <= 0:
                     continue
                 divisor = 10 ** (token.decimals + PRICE_DECIMALS - QUOTE_DECIMALS)

@@ -94,8 +94,8 @@ class BreakerRule(DecisionRule):
         for spec in context.network.chains:
             decisions += _changes(context, spec, board, chain_levels[spec.id], sealed)
         for chain, block in context.cut.items():
-            kept = [pair for pair in cuts.get(chain, ()) if pair[0] != block.number]
-            cuts[chain] = (*kept, (block.number, block.hash))[-KEPT_CUTS:]
+            earlier_cuts = [pair for pair in cuts.get(chain, ()) if pair[0] != block.number]
+            cuts[chain] = (*earlier_cuts, (block.number, block.hash))[-KEPT_CUTS:]
         decisions.sort(key=lambda decision: decision.order)
         decisions = decisions[: free_slots(context, "BreakerChange", MAX_PER_VIEW)]
         for decision in decisions:
@@ -169,9 +169,11 @@ def _changes(
     parameters = context.parameters.margin.chain_of.get(spec.id)
     if contract is None or now is None or parameters is None:
         return []
-    others = _tokens_elsewhere(context, spec)
-    trips = [t for t in _without_own_pauses(context, board, spec.id) if t.scope not in others]
-    wanted = grades_on(tuple(trips), spec.id, parameters.bridge_class)
+    foreign_tokens = _tokens_elsewhere(context, spec)
+    trips = [
+        t for t in _without_own_pauses(context, board, spec.id) if t.scope not in foreign_tokens
+    ]
+    target_levels = grades_on(tuple(trips), spec.id, parameters.bridge_class)
     in_flight = _in_flight(context, spec.id)
     decisions = []
     day = (
@@ -179,14 +181,14 @@ def _changes(
     )  # unknown block rate: assume one a second
     sealed_keys = {key for chain, key in sealed if chain == spec.id}
     keys = (
-        {(scope, int(action)) for scope, action in wanted}
+        {(scope, int(action)) for scope, action in target_levels}
         | set(chain_levels)
         | set(in_flight)
         | sealed_keys
     )
     for key in sorted(keys):
         scope, action = key
-        level = int(wanted.get((scope, RestrictedAction(action)), BreakerLevel.CLOSED))
+        level = int(target_levels.get((scope, RestrictedAction(action)), BreakerLevel.CLOSED))
         on_chain, newest = chain_levels.get(key, UNSET), sealed.get((spec.id, key), 0)
         if on_chain.level == BreakerLevel.CURSED:
             continue
@@ -210,13 +212,13 @@ def _changes(
 
 def _in_flight(context: Context, chain: ChainId) -> dict[Key, tuple[int, int]]:
     """Return (level, nonce) of the newest change in flight to a chain, per scope and action."""
-    found: dict[Key, tuple[int, int]] = {}
+    newest: dict[Key, tuple[int, int]] = {}
     for decision in context.outstanding:
         if decision.kind == "BreakerChange" and decision.chain == chain:
             scope, action, level, nonce, _ = _fields(decision)
-            if nonce > found.get((scope, action), (0, 0))[1]:
-                found[scope, action] = level, nonce
-    return found
+            if nonce > newest.get((scope, action), (0, 0))[1]:
+                newest[scope, action] = level, nonce
+    return newest
 
 
 def _fields(decision: Decision) -> tuple[bytes, int, int, int, int]:

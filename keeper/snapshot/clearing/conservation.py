@@ -55,27 +55,29 @@ def clearing_sums(network: NetworkSpec, tables: Tables, rules: Mapping[str, byte
         rules: states of the decision rules in the parent's state, as for `accounts`.
     """
     ledger = decode(rules.get(LEDGER_STATE, b"")).advance(tables, {})
-    held: dict[tuple[ChainId, bytes], int] = {}
+    vault_totals: dict[tuple[ChainId, bytes], int] = {}
     queued: dict[bytes, int] = {}
     realised: dict[ChainId, int] = {}
     settled: dict[ChainId, int] = {}
     vaults: dict[ChainId, bytes] = {}
     for spec in network.chains:
-        records, at = tables.get(spec.id), spec.contract("Vault")
+        records, vault_address = tables.get(spec.id), spec.contract("Vault")
         if records is None:
             continue
         for token, amount in vault.totals(spec, records).items():
-            held[spec.id, token] = amount
+            vault_totals[spec.id, token] = amount
         realised[spec.id] = sum(perps.realised(spec, records).values())
         settled[spec.id] = 0
-        if at is not None:
-            vaults[spec.id] = at
-            names = {token.address: token.asset for token in spec.tokens}
-            for one in vault.vaults(spec, records):
-                waiting = vault.queued_leaves(records, one.vault)
+        if vault_address is not None:
+            vaults[spec.id] = vault_address
+            asset_by_token = {token.address: token.asset for token in spec.tokens}
+            for vault_spec in vault.vaults(spec, records):
+                waiting = vault.queued_leaves(records, vault_spec.vault)
                 for _, token, amount in waiting.values():
-                    if token in names:
-                        queued[names[token]] = queued.get(names[token], 0) + amount
+                    if token in asset_by_token:
+                        queued[asset_by_token[token]] = (
+                            queued.get(asset_by_token[token], 0) + amount
+                        )
     for (chain, _, _), amount in ledger.settled.items():
         settled[chain] = settled.get(chain, 0) + amount
     assets: dict[bytes, int] = {}
@@ -90,14 +92,14 @@ def clearing_sums(network: NetworkSpec, tables: Tables, rules: Mapping[str, byte
                 assets[leg.market] = assets.get(leg.market, 0) + leg.size
             elif vaults.get(leg.chain) == leg.venue:
                 unsettled += leg.quote
-    return ClearingSums(held, assets, queued, realised, settled, unsettled)
+    return ClearingSums(vault_totals, assets, queued, realised, settled, unsettled)
 
 
 def imbalances(
     network: NetworkSpec,
     tables: Tables,
     rules: Mapping[str, bytes],
-    held: Mapping[tuple[ChainId, bytes], int] | None = None,
+    token_balances: Mapping[tuple[ChainId, bytes], int] | None = None,
 ) -> tuple[str, ...]:
     """Return one sentence per violated invariant; empty if all hold.
 
@@ -105,15 +107,16 @@ def imbalances(
         network: the descriptor.
         tables: the records of each chain at the cut.
         rules: states of the decision rules in the parent's state.
-        held: each vault's balances at the cut according to the token contracts, if queried.
+        token_balances: each vault's balances at the cut according to the token contracts, if
+            queried.
     """
-    return violations(network, clearing_sums(network, tables, rules), held)
+    return violations(network, clearing_sums(network, tables, rules), token_balances)
 
 
 def violations(
     network: NetworkSpec,
     sums: ClearingSums,
-    held: Mapping[tuple[ChainId, bytes], int] | None = None,
+    token_balances: Mapping[tuple[ChainId, bytes], int] | None = None,
 ) -> tuple[str, ...]:
     """Return the violated invariants of sums that are already computed; see `imbalances`."""
     messages = [
@@ -139,7 +142,7 @@ def violations(
         )
         if legs != vaults:
             messages.append(f"{symbol_text(asset)}: accounts hold {legs}, vaults {vaults}")
-    for (chain, token), amount in sorted((held or {}).items()):
+    for (chain, token), amount in sorted((token_balances or {}).items()):
         counted = sums.held.get((chain, token), 0)
         if counted != amount:
             messages.append(

@@ -46,7 +46,8 @@ from keeper.snapshot.clearing.write_off import has_positions
 from keeper.snapshot.decisions import MAX_NONCE, Context, Decision, DecisionRule
 
 MAX_PER_VIEW = 48
-"""Credits of one view: with releases and transfers they stay far below the largest proposal."""
+"""Maximum credits per view. With releases and transfers they stay far below the largest proposal.
+"""
 
 Forged = Mapping[Inline[tuple[ChainId, bytes]], int]
 """(chain, account) → nonce of its forged credit."""
@@ -82,7 +83,7 @@ class CreditRule(DecisionRule):
                 if (request.account in context.legs or not request.limit)
                 and (request.chain, request.account) not in revoked
             ]
-        for request in shuffled(context, requests, lambda one: one.account)[:MAX_EVALUATED]:
+        for request in shuffled(context, requests, lambda request: request.account)[:MAX_EVALUATED]:
             if len(decisions) >= capacity:
                 break
             place = (request.chain, request.venue)
@@ -126,19 +127,19 @@ def _forged(context: Context, state: bytes) -> Forged:
     """Return the forged credits that are in force at the cut."""
     if context.rule_set < 2:
         return {}
-    known, found = _FORGED.decode(state), {}
+    previous, forged = _FORGED.decode(state), {}
     new = {
         (effect.chain, effect.account)
         for effect in context.forgery.found
         if effect.contract == context.network.chain(effect.chain).contract("Perps")
     }
-    for chain, account in sorted(new | known.keys()):
+    for chain, account in sorted(new | previous.keys()):
         credit = perps.credit_limit(context.network.chain(chain), context.tables[chain], account)
-        is_forged = (chain, account) in new or credit.nonce == known[chain, account]
+        is_forged = (chain, account) in new or credit.nonce == previous[chain, account]
         is_active = credit.limit and credit.expiry >= clock.at_cut(context, chain)
         if is_forged and is_active and account not in system_accounts(context.network):
-            found[chain, account] = credit.nonce
-    return found
+            forged[chain, account] = credit.nonce
+    return forged
 
 
 def _revocations(context: Context, forged: Forged) -> list[Decision]:
@@ -207,19 +208,19 @@ def _open_requests(context: Context, spec: ChainSpec, records: Records) -> list[
         if decision.kind == "Credit" and decision.chain == spec.id
     }
     in_flight_count = Counter(account for account, _ in in_flight)
-    found, index = [], perps.credit_request_index(spec, records)
+    requests, index = [], perps.credit_request_index(spec, records)
     accounts: Iterable[bytes] = index
     if context.rule_set >= 2:  # an account without legs can only give a credit back
-        with_credit = {account for account, known in granted.items() if known.limit}
+        with_credit = {account for account, credit in granted.items() if credit.limit}
         groups = (context.legs, with_credit, in_flight_count)
         accounts = sorted({account for group in groups for account in among(index, group)})
     for request in map(index.__getitem__, accounts):
-        known = granted.get(request.account)
-        new = known is None or request.nonce > known.nonce
+        credit = granted.get(request.account)
+        new = credit is None or request.nonce > credit.nonce
         has_effect = (
             request.limit
             or request.account in in_flight_count
-            or (known is not None and known.limit)
+            or (credit is not None and credit.limit)
         )
         is_in_flight = (request.account, request.nonce) in in_flight
         if (
@@ -228,8 +229,8 @@ def _open_requests(context: Context, spec: ChainSpec, records: Records) -> list[
             and not is_in_flight
             and in_flight_count[request.account] < MAX_PER_ACCOUNT
         ):
-            found.append(request)
-    return found
+            requests.append(request)
+    return requests
 
 
 def is_exiting(context: Context, account: bytes) -> bool:

@@ -53,8 +53,8 @@ class ExitChallengeRule(DecisionRule):
             for spec, account, ready in open_exits
             if _has_obligations(context, account, limits.get(account, {}))
         ]
-        challenges = [one for one in challenges if one[1].key not in in_flight]
-        challenges.sort(key=lambda one: (one[0], one[1].key))
+        challenges = [entry for entry in challenges if entry[1].key not in in_flight]
+        challenges.sort(key=lambda entry: (entry[0], entry[1].key))
         decisions = [
             decision for _, decision in challenges[: free_slots(context, KIND, MAX_PER_VIEW)]
         ]

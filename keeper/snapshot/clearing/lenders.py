@@ -102,7 +102,7 @@ class Lenders:
                 debts[request.account] += request.lend
                 self._lent[request.account] += request.lend
             if two_steps and (
-                request.lend or any(one.account == request.account for one in committed)
+                request.lend or any(earlier.account == request.account for earlier in committed)
             ):
                 committed.append(replace(request, at=clock.now_on(self.context, spec.id)))
             else:
@@ -116,16 +116,16 @@ class Lenders:
 
     def _due(self, spec: ChainSpec, records: Records, answered: int) -> Sequence[PoolRequest]:
         """Return the requests that every cut has passed, oldest first and in whole seconds."""
-        found = sorted(
+        requests = sorted(
             (
                 request
                 for request in pool_requests(spec, records)
                 if answered <= request.at < self._final_time
             ),
-            key=lambda one: (one.at, one.account, one.place),
+            key=lambda request: (request.at, request.account, request.place),
         )
-        last = found[min(len(found), MAX_EVALUATED) - 1].at if found else 0
-        return [request for request in found if request.at <= last]
+        last = requests[min(len(requests), MAX_EVALUATED) - 1].at if requests else 0
+        return [request for request in requests if request.at <= last]
 
     @cached_property
     def _final_time(self) -> int:
@@ -137,22 +137,22 @@ class Lenders:
         """Return whether an account has the amount and needs it for nothing else."""
         clearing, account = self.context.parameters.clearing, request.account
         legs = self.context.legs.get(account, ())
-        results = [leg for leg in legs if leg.kind is LegKind.PERP]
+        perp_legs = [leg for leg in legs if leg.kind is LegKind.PERP]
         amount = request.lend + self._lent[account]
-        owed = -min(0, sum(leg.quote for leg in results if not leg.size))
-        held = sum(
+        owed = -min(0, sum(leg.quote for leg in perp_legs if not leg.size))
+        balance = sum(
             paying_value(source)
             for source in self.balances.of(account, self.context.network.hub)
             if source.rank < len(clearing.settlement_assets)
         )
         if self.context.rule_set >= 2 and (request.lend < DUST_UUSD or not legs):
             return False  # the debt of a dust account would count as unsecured, and be written off
-        if request.lend < clearing.transfer_minimum or amount > held - owed:
+        if request.lend < clearing.transfer_minimum or amount > balance - owed:
             return False
         if account in self._with_open_requests or is_exiting(self.context, account):
             return False
         limits = self._limits.get(account, {})
-        if not any(limits.values()) and not any(leg.size for leg in results):
+        if not any(limits.values()) and not any(leg.size for leg in perp_legs):
             return True
         free = free_collateral(
             self.context.engine, reliable_legs(self.context, self.context.engine, legs), limits
@@ -169,16 +169,16 @@ class Lenders:
 
         Such a request may be granted in this view, based on legs that do not include the loan yet.
         """
-        found = set[bytes]()
+        accounts = set[bytes]()
         for spec, records in self.context.chains_at_cut():
             granted = perps.credit_limits(spec, records)
             for request in perps.credit_requests(spec, records):
-                known = granted.get(request.account)
-                if request.limit and (known is None or request.nonce > known.nonce):
-                    found.add(request.account)
+                credit = granted.get(request.account)
+                if request.limit and (credit is None or request.nonce > credit.nonce):
+                    accounts.add(request.account)
         for spec, records in self.context.vaults_at_cut():
-            found |= {request.account for request in withdraw_requests(spec, records)}
-        return frozenset(found)
+            accounts |= {request.account for request in withdraw_requests(spec, records)}
+        return frozenset(accounts)
 
     def _book_debts(self, spec: ChainSpec, ledger: LossLedger, debts: Counter[bytes]) -> LossLedger:
         """Book what each account now owes the pool; a negative amount is owed to the account."""

@@ -34,11 +34,11 @@ def advance(context: Context, windows: Windows, now: int) -> dict[Place, Window]
     """Return the windows after a view. A new token's window starts at its current balance."""
     after = dict(windows)
     for spec, records in context.chains_at_cut():
-        held = vault.totals(spec, records)
+        totals = vault.totals(spec, records)
         for token in spec.tokens:
-            total, place = held.get(token.address, 0), (spec.id, token.address)
-            known = NetOutflow(token.address, *windows.get(place, (now, total, total)))
-            updated = known.flow(total - known.left, now, context.parameters.breakers)
+            total, place = totals.get(token.address, 0), (spec.id, token.address)
+            previous = NetOutflow(token.address, *windows.get(place, (now, total, total)))
+            updated = previous.flow(total - previous.left, now, context.parameters.breakers)
             after[place] = updated.began, updated.before, updated.left
     return after
 

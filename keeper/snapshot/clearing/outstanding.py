@@ -55,11 +55,11 @@ def field_int(decision: Decision, index: int) -> int:
 
 def payments_of(decisions: Iterable[Decision]) -> dict[bytes, list[Decision]]:
     """Return account → the releases and transfers that take from it."""
-    found: dict[bytes, list[Decision]] = {}
+    payments: dict[bytes, list[Decision]] = {}
     for decision in decisions:
         if decision.kind in ("Release", "Transfer"):
-            found.setdefault(field_bytes(decision, 0), []).append(decision)
-    return found
+            payments.setdefault(field_bytes(decision, 0), []).append(decision)
+    return payments
 
 
 def reserved_fee(context: Context, chain: ChainId) -> int:
@@ -72,7 +72,7 @@ def reserved_fee(context: Context, chain: ChainId) -> int:
 
 def taken_tokens(context: Context, decisions: Iterable[Decision]) -> dict[Holding, int]:
     """Return what releases and transfers in flight take from each holding."""
-    found: dict[Holding, int] = {}
+    reserved: dict[Holding, int] = {}
     for decision in decisions:
         if decision.kind == "Release":
             token, amount = field_bytes(decision, 1), field_int(decision, 2)
@@ -81,8 +81,8 @@ def taken_tokens(context: Context, decisions: Iterable[Decision]) -> dict[Holdin
         else:
             continue
         key = (decision.chain, decision.contract, field_bytes(decision, 0), token)
-        found[key] = found.get(key, 0) + amount + reserved_fee(context, decision.chain)
-    return found
+        reserved[key] = reserved.get(key, 0) + amount + reserved_fee(context, decision.chain)
+    return reserved
 
 
 def legs_after_releases(
@@ -120,21 +120,26 @@ Limits = Mapping[Place, int]
 def active_limits(context: Context, decisions: Iterable[Decision]) -> dict[bytes, Limits]:
     """Return account → (chain, venue) → the largest limit that is, or may still come, in force."""
     cache_key = context.tables, context.cut
-    found = dict(context.incremental.cached("limits", cache_key, lambda: _limits_in_force(context)))
+    limits = dict(
+        context.incremental.cached("limits", cache_key, lambda: _limits_in_force(context))
+    )
     for decision in decisions:
         if decision.kind == "Credit":
             account, place = field_bytes(decision, 0), (decision.chain, decision.contract)
-            held = found.get(account, {})
-            found[account] = {**held, place: max(field_int(decision, 1), held.get(place, 0))}
-    return found
+            account_limits = limits.get(account, {})
+            limits[account] = {
+                **account_limits,
+                place: max(field_int(decision, 1), account_limits.get(place, 0)),
+            }
+    return limits
 
 
 def _limits_in_force(context: Context) -> Mapping[bytes, Limits]:
     """Return the limits that are in force on the chains."""
-    found: dict[bytes, dict[Place, int]] = {}
+    by_account: dict[bytes, dict[Place, int]] = {}
 
     def count(account: bytes, place: Place, limit: int) -> None:
-        limits = found.setdefault(account, {})
+        limits = by_account.setdefault(account, {})
         limits[place] = max(limit, limits.get(place, 0))
 
     clocks = context.clocks
@@ -147,7 +152,7 @@ def _limits_in_force(context: Context) -> Mapping[bytes, Limits]:
                 count(account, (spec.id, credit.venue), credit.limit)
         for account, amount in perps.promised(spec, records).items():
             count(account, (spec.id, spec.contract("Perps") or b""), amount)
-    return found
+    return by_account
 
 
 def _largest_positions(engine: Engine, place: Place, limit: int) -> list[Leg]:
@@ -190,9 +195,9 @@ def worst_requirement(engine: Engine, legs: Sequence[Leg], limits: Mapping[Place
         largest = _largest_positions(engine, place, limit)
         if not largest:
             raise Unpriced("no market has a price")
-        held = [leg for leg in legs if (leg.chain, leg.venue) == place]
+        venue_legs = [leg for leg in legs if (leg.chain, leg.venue) == place]
         worst = max(_opening_requirement(engine, (leg,)) for leg in largest)
-        sum_of_venues += max(worst, _opening_requirement(engine, held)) + leg_costs
+        sum_of_venues += max(worst, _opening_requirement(engine, venue_legs)) + leg_costs
         largest_by_venue.append(largest)
     joint = [
         engine.margin(engine.rows([*other_legs, *same_side])).initial_requirement

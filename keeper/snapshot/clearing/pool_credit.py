@@ -54,9 +54,9 @@ def serve_pools(
         free_slots(context, CREDIT_LEAF.name, MAX_PER_VIEW),
         Lenders(context, balances),
     )
-    network, found = context.network, _holdings(context)
+    network, holdings_by_chain = context.network, _holdings(context)
     for spec, records in context.chains_at_cut():
-        holdings = found.get(spec.id)
+        holdings = holdings_by_chain.get(spec.id)
         if holdings is None:
             continue
         if holdings.has_unpriced:
@@ -129,7 +129,7 @@ def _renewal(
     context: Context, spec: ChainSpec, granted: Sequence[CreditLimit], free: int
 ) -> list[Decision]:
     """Return a new credit if the newest one expires soon, is too large, or is much too small."""
-    newest = max(granted, key=lambda one: one.nonce)
+    newest = max(granted, key=lambda credit: credit.nonce)
     limit = free * (PPM - RESERVE_PPM) // PPM
     has_time_left = newest.expiry - clock.now_on(context, spec.id) > LIFETIME_S // 2
     fits = newest.limit <= free and 4 * limit <= 5 * newest.limit

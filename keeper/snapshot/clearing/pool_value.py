@@ -72,26 +72,26 @@ def pool_holdings(
     network: NetworkSpec, parameters: Parameters, live: IncrementalMargins, engine: Engine
 ) -> Mapping[ChainId, PoolHoldings]:
     """Return the holdings of each venue's pool by chain, computed from all accounts' legs."""
-    found = {
+    by_chain = {
         spec.id: PoolHoldings(spec.id)
         for spec in network.chains
         if spec.contract("Perps") is not None
     }
-    for chain, holdings in found.items():
+    for chain, holdings in by_chain.items():
         for leg in live.legs.get(pool_account(network, chain), ()):
             _add_own_leg(holdings, parameters, engine, leg)
     system = system_accounts(network)
     for account in live.exposed_accounts:
-        perp_legs = [leg for leg in live.legs[account] if leg.chain in found and _is_perp(leg)]
+        perp_legs = [leg for leg in live.legs[account] if leg.chain in by_chain and _is_perp(leg)]
         if account in system:
             continue
         for leg in perp_legs:
-            _add_position(found[leg.chain], engine, leg)
+            _add_position(by_chain[leg.chain], engine, leg)
         margin = live.margins.get(account)
         if margin is not None and margin.equity < 0:
             for chain in {leg.chain for leg in perp_legs}:
-                found[chain].bad_debt -= margin.equity
-    return found
+                by_chain[chain].bad_debt -= margin.equity
+    return by_chain
 
 
 def _is_perp(leg: Leg) -> bool:

@@ -81,19 +81,21 @@ def finality_breaks(context: Context, cuts: Cuts) -> Iterable[Reading]:
         for observation in context.observed
         for head in observation.body.heads
     }
-    for chain, kept in sorted(cuts.items()):
-        for number, digest in kept:
+    for chain, blocks in sorted(cuts.items()):
+        for number, digest in blocks:
             if (chain, number) not in reported:
                 continue
-            others = sum(
+            conflicting = sum(
                 any(
                     head.chain == chain and head.number == number and head.hash != digest
                     for head in observation.body.heads
                 )
                 for observation in context.observed
             )
-            if others > context.faults:
-                yield FinalityBroken(chain, f"{others} keepers see another final block {number}")
+            if conflicting > context.faults:
+                yield FinalityBroken(
+                    chain, f"{conflicting} keepers see another final block {number}"
+                )
                 break
 
 
@@ -113,7 +115,7 @@ def pauses(context: Context) -> Iterable[Reading]:
 
 
 def lifted_curses(
-    context: Context, board: Board, known: Mapping[ChainId, Mapping[Key, ChainLevel]]
+    context: Context, board: Board, chain_levels: Mapping[ChainId, Mapping[Key, ChainLevel]]
 ) -> Iterable[Reading]:
     """Yield the curses that reached their chain and that governance has lifted there."""
     cursed = {trip.scope for trip in board if trip.rule is TripRule.CURSE}
@@ -122,9 +124,9 @@ def lifted_curses(
         for decision in context.outstanding
         if decision.kind == "BreakerChange" and decision.fields[2] == BreakerLevel.CURSED
     }
-    for chain, grades in sorted(known.items()):
+    for chain, levels in sorted(chain_levels.items()):
         scope = chain_scope(chain)
-        signing = grades.get((bytes(32), int(RestrictedAction.SIGN)))
+        signing = levels.get((bytes(32), int(RestrictedAction.SIGN)))
         if scope in cursed and signing is not None and signing.level == BreakerLevel.CLOSED:
             yield CurseLifted(scope)
 
@@ -171,16 +173,16 @@ def _oracle(
 
 def readings_of(context: Context, samples: Samples) -> list[Reading]:
     """Return the view's breaker readings in a deterministic order."""
-    found: list[Reading] = []
+    readings: list[Reading] = []
     for chain in sorted(context.cut):
         age, chain_time = age_s(context, chain), clock.at_cut(context, chain)
-        found += [AgeReading(chain, age), ClockReading(chain, chain_time)]
+        readings += [AgeReading(chain, age), ClockReading(chain, chain_time)]
     now = context.now_ms // 1000
     ages_ms = longest_ages_ms(context.network, context.parameters.breakers.oracle_age_s)
     answers = fresh_answers(ages_ms, context.observed, now_ms=context.now_ms)
     for market, price in sorted(context.prices.items()):
-        seen = answers.get(market, [])
-        found.append(_oracle(price, samples[market], seen, context.faults, now))
+        market_answers = answers.get(market, [])
+        readings.append(_oracle(price, samples[market], market_answers, context.faults, now))
     system, fund = system_accounts(context.network), _insurance(context)
     minimum = MIN_DEFICIT if context.rule_set >= 2 else 0
     deficits = (
@@ -189,16 +191,16 @@ def readings_of(context: Context, samples: Samples) -> list[Reading]:
         if account not in system
     )
     owed = sum(deficit for deficit in deficits if deficit >= minimum)
-    found += [
+    readings += [
         Shortfall(chain, chain_time, owed, fund)
         for chain, chain_time in sorted(context.clocks.items())
     ]
     live, cache_key = context.incremental, (context.parameters,)
-    found += [
+    readings += [
         ExposureReading(_exposure(context)),
         live.cached("cascade", cache_key, lambda: cascade_of(context)),
     ]
-    return found
+    return readings
 
 
 def cascade_of(context: Context) -> CascadeReading:
@@ -222,11 +224,11 @@ def _exposures(context: Context) -> Mapping[bytes, tuple[int, int]]:
     """Return the accounts' price exposures. Only accounts that changed are evaluated again."""
 
     def renew(
-        known: Mapping[bytes, tuple[int, int]], changed: frozenset[bytes]
+        previous: Mapping[bytes, tuple[int, int]], changed: frozenset[bytes]
     ) -> Mapping[bytes, tuple[int, int]]:
         return {
-            account: known[account]
-            if account in known and account not in changed
+            account: previous[account]
+            if account in previous and account not in changed
             else exposures(context.engine.rows(context.legs[account]))
             for account in context.exposed_margins
         }
@@ -245,7 +247,7 @@ def _exposure(context: Context) -> tuple[int, ...]:
     marks, table = context.engine.marks, context.parameters.margin
     width = len(context.parameters.breakers.class_cap_ppm)
 
-    def held(account: bytes) -> tuple[int, ...]:
+    def collateral_by_class(account: bytes) -> tuple[int, ...]:
         classes = [0] * width
         for leg in context.legs[account]:
             if leg.kind is LegKind.COLLATERAL:
@@ -254,4 +256,4 @@ def _exposure(context: Context) -> tuple[int, ...]:
                 classes[table.chain_of[leg.chain].bridge_class] += value
         return tuple(classes)
 
-    return context.incremental.total("exposure", (context.parameters,), width, held)
+    return context.incremental.total("exposure", (context.parameters,), width, collateral_by_class)

@@ -28,14 +28,14 @@ from keeper.snapshot.forgery import Forgery
 
 
 def recovery_entries(context: Context) -> tuple[tuple[Key, int], ...]:
-    """Return entries of the ledger for what this view sees first; they sum to zero."""
+    """Return the ledger entries for the forgeries that this view sees first; they sum to zero."""
     moved = [
         effect for effect in context.forgery.found if effect.amount and effect.source.strip(b"\0")
     ]
     venue = next((s for s in context.network.chains if s.contract("Perps") is not None), None)
     if not moved or venue is None:
         return ()
-    at, entries = venue.contract("Perps") or b"", list[tuple[Key, int]]()
+    venue_address, entries = venue.contract("Perps") or b"", list[tuple[Key, int]]()
     for effect in moved if context.rule_set >= 2 else ():
         spec = context.network.chain(effect.chain)
         if effect.contract == spec.contract("Awards") and (perps := spec.contract("Perps")):
@@ -53,7 +53,7 @@ def recovery_entries(context: Context) -> tuple[tuple[Key, int], ...]:
                     sums[effect.account] += effect.amount
                     sums[effect.source] -= effect.amount
             for account, value in _debts(context, token, sums):
-                entries.append(((venue.id, at, account), value))
+                entries.append(((venue.id, venue_address, account), value))
     return tuple(entries)
 
 
@@ -92,11 +92,11 @@ def collateral_corrections(
             for account, token, amount in moves:
                 if asset := asset_of(spec, token):
                     sums[account, chain, spec.vault, asset] += amount
-    found: dict[bytes, tuple[Leg, ...]] = {}
+    corrections: dict[bytes, tuple[Leg, ...]] = {}
     for (account, chain, vault, asset), amount in sums.items():
         leg = Leg(chain, vault, asset, LegKind.COLLATERAL, amount)
-        found[account] = (*found.get(account, ()), leg)
-    return found
+        corrections[account] = (*corrections.get(account, ()), leg)
+    return corrections
 
 
 def _debts(

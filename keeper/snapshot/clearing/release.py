@@ -50,7 +50,7 @@ from keeper.snapshot.clearing.outstanding import (
 from keeper.snapshot.decisions import Context, Decision, DecisionRule
 
 MAX_PER_VIEW = 48
-"""Releases of one view; the rest waits for the next."""
+"""Maximum releases per view. The rest follow in the next view."""
 STALE_HOLDBACK_MULTIPLE = 3
 """A position with a doubtful price holds back this multiple of its current or entry value, because
 a short can lose more than its value.
@@ -125,7 +125,7 @@ def _due(
         for spec, _ in context.chains_at_cut()
         if stopped(context, RestrictedAction.WITHDRAW, spec.id)
     }
-    found = [
+    due = [
         (name, request)
         for name, request in requests.items()
         if request.chain not in stopped_chains
@@ -134,10 +134,10 @@ def _due(
         and request.account not in context.forgery.recipients
         and clock.at_cut(context, request.chain) >= backoffs.get(name, (0, 0))[1]
     ]
-    found = shuffled(context, found, lambda one: one[0])
+    due = shuffled(context, due, lambda entry: entry[0])
     if context.rule_set >= 2:  # else requests that always fail would starve all retries
-        found = found[:MAX_EVALUATED]
-    return sorted(found, key=lambda one: backoffs.get(one[0], (0, 0))[0])[:MAX_EVALUATED]
+        due = due[:MAX_EVALUATED]
+    return sorted(due, key=lambda entry: backoffs.get(entry[0], (0, 0))[0])[:MAX_EVALUATED]
 
 
 def _allowed(
@@ -150,9 +150,9 @@ def _allowed(
 ) -> bool:
     spec, records = context.network.chain(request.chain), context.tables[request.chain]
     place = (request.chain, request.vault, request.account, request.token)
-    held = balance(spec.with_vault(request.vault), records, request.account, request.token)
-    taken = taken_tokens(context, in_flight).get(place, 0)
-    if held - taken < request.amount:
+    vault_balance = balance(spec.with_vault(request.vault), records, request.account, request.token)
+    reserved = taken_tokens(context, in_flight).get(place, 0)
+    if vault_balance - reserved < request.amount:
         return False
     legs = context.legs.get(request.account, ())
     remaining = legs_after_releases(context.network, request.account, legs, (*in_flight, decision))
@@ -201,12 +201,12 @@ def _discount_stale_legs(
 
 def _decision(context: Context, request: WithdrawRequest) -> Decision:
     expiry = clock.expiry_after(context, request.chain, context.parameters.clearing.release_blocks)
-    asked = (request.account, request.token, request.amount, request.to, request.nonce)
+    request_fields = (request.account, request.token, request.amount, request.to, request.nonce)
     return context.decide(
         RELEASE_LEAF,
         request.chain,
         request.vault,
         key=request.chain.to_bytes(8, "big") + request.account + request.token + request.vault,
-        fields=(*asked, expiry),
+        fields=(*request_fields, expiry),
         expiry=expiry,
     )

@@ -52,7 +52,7 @@ from keeper.snapshot.clearing.recovery import recovery_entries
 from keeper.snapshot.decisions import Context, Decision, DecisionRule
 
 MAX_PER_VIEW = 96
-"""Transfers of one view: a fifth of what a proposal may carry, so no other rule is starved."""
+"""Maximum transfers per view: a fifth of what a proposal may carry, so no other rule is starved."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -94,14 +94,16 @@ class TransferRule(DecisionRule):
             return ledger, pool_credit.zero_credits(context)  # balances there are unreliable
         capacity = free_slots(context, "Transfer", MAX_PER_VIEW)
         balances = available(context, taken_tokens(context, context.outstanding))
-        made, ledger, pool_values = pool_credit.serve_pools(context, ledger, balances)
+        issued, ledger, pool_values = pool_credit.serve_pools(context, ledger, balances)
         venues = [spec for spec, _ in context.chains_at_cut() if spec.contract("Perps") is not None]
-        for spec in shuffled(context, venues, lambda one: one.id.to_bytes(8, "big")):
+        for spec in shuffled(context, venues, lambda spec: spec.id.to_bytes(8, "big")):
             pool_value = pool_values.get(spec.id)
-            venue = VenueClearing(context, spec, ledger, balances, capacity - len(made), pool_value)
+            venue = VenueClearing(
+                context, spec, ledger, balances, capacity - len(issued), pool_value
+            )
             decisions, ledger = venue.clear()
-            made += decisions
-        return replace(ledger, window=window), made
+            issued += decisions
+        return replace(ledger, window=window), issued
 
 
 def _advanced(context: Context, state: bytes) -> LossLedger:
@@ -191,13 +193,20 @@ class VenueClearing:
         """Assign a loser's claims at other venues to the pool, and return the µUSD settled."""
         remaining = owed
         for spec in self.context.network.chains:
-            at = spec.contract("Perps")
-            if at is None or at == venue or spec.id not in self.context.tables:
+            perps_address = spec.contract("Perps")
+            if (
+                perps_address is None
+                or perps_address == venue
+                or spec.id not in self.context.tables
+            ):
                 continue
             claim = min(remaining, due_at(self.context, spec, self.ledger).get(account, 0))
             if claim > 0:
                 remaining -= claim
-                other_venue = (((spec.id, at, account), claim), ((spec.id, at, self.pool), -claim))
+                other_venue = (
+                    ((spec.id, perps_address, account), claim),
+                    ((spec.id, perps_address, self.pool), -claim),
+                )
                 self.ledger = self.ledger.book(
                     (*other_venue, *self._entries(venue, account, -claim))
                 )
@@ -249,39 +258,41 @@ class VenueClearing:
     def _profits(self) -> dict[bytes, int]:
         """Return account → profit at this venue, unrealised and unsettled together; no losses."""
         due = unsettled(self.spec, self.context.tables[self.spec.id], self.ledger)
-        system, found = system_accounts(self.context.network), {}
+        system, profits = system_accounts(self.context.network), {}
         for account in sorted(self._unrealised.keys() | due.keys()):
             gain = self._unrealised.get(account, 0)
             if account in system or gain is None:
                 continue
             if (profit := gain + due.get(account, 0)) > 0:
-                found[account] = profit
-        return found
+                profits[account] = profit
+        return profits
 
     @cached_property
     def _unrealised(self) -> Mapping[bytes, int | None]:
         """Account → µUSD that its positions at this venue have won; None without a price."""
         engine: Engine = self.context.engine
         place = self.spec.id, self.spec.contract("Perps")
-        found: dict[bytes, int | None] = {}
+        gains: dict[bytes, int | None] = {}
         for account, legs in self.context.legs.items():
-            held = [
+            positions = [
                 leg for leg in legs if leg.kind is LegKind.PERP and (leg.chain, leg.venue) == place
             ]
-            if held:
+            if positions:
                 try:
-                    found[account] = engine.margin(engine.rows(held)).equity
+                    gains[account] = engine.margin(engine.rows(positions)).equity
                 except Unpriced:
-                    found[account] = None
-        return found
+                    gains[account] = None
+        return gains
 
     def _payouts(self, due: Mapping[bytes, int]) -> dict[bytes, int]:
         """Return the winners' payouts, pro rata if the pool holds too little for all."""
-        held = sum(paying_value(source) for source in self.balances.of(self.pool, self.spec.id))
+        pool_balance = sum(
+            paying_value(source) for source in self.balances.of(self.pool, self.spec.id)
+        )
         profits = {account: amount for account, amount in due.items() if amount > 0}
-        if self.context.rule_set >= 2:  # anyone can name it for a fee, and the vault rejects it
+        if self.context.rule_set >= 2:  # anyone can name address 0 for a fee; the vault rejects it
             profits.pop(bytes(32), None)
-        return pro_rata(min(held, sum(profits.values())), profits)
+        return pro_rata(min(pool_balance, sum(profits.values())), profits)
 
     def _pay(self, venue: bytes, account: bytes, remaining: int) -> Iterator[Movement]:
         """Yield payments of a profit."""

@@ -25,7 +25,7 @@ from keeper.snapshot.decisions import AttachedObservation
 MAX_BIDDERS = 32
 """Maximum bidders per round. The largest free bonds are kept, so small bonds cannot flood it."""
 MAX_OPENED = 32
-"""Bodies attached in one view: 70 kB at most, a quarter of a proposal; the rest in the next."""
+"""Maximum reveals attached per view: 70 kB, a quarter of a proposal. The rest follow later."""
 
 
 @dataclass(frozen=True, slots=True)
