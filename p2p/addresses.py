@@ -100,8 +100,8 @@ class AddressBook:
         Raises:
             ValueError: the signature is not the peer's.
         """
-        held = self._records.get(record.peer)
-        if held is not None and held.counter >= record.counter:
+        stored = self._records.get(record.peer)
+        if stored is not None and stored.counter >= record.counter:
             return False
         message = _message(record.peer, record.counter, record.addresses)
         if not is_signed_by(record.peer, message, record.signature):
@@ -111,8 +111,8 @@ class AddressBook:
 
     def counter(self, peer: bytes) -> int:
         """Return the counter of a peer's record, or 0 if none is held."""
-        held = self._records.get(peer)
-        return 0 if held is None else held.counter
+        stored = self._records.get(peer)
+        return 0 if stored is None else stored.counter
 
     def keep_only(self, peers: frozenset[bytes]) -> None:
         """Drop the records of all other peers."""
@@ -126,8 +126,15 @@ class AddressBook:
 
     def is_known_host(self, host: str) -> bool:
         """Return whether a known peer has an address on this host."""
-        places = [*self._known.values(), *(record.addresses for record in self._records.values())]
-        return any(address.split("/")[2:3] == [host] for place in places for address in place)
+        address_lists = [
+            *self._known.values(),
+            *(record.addresses for record in self._records.values()),
+        ]
+        return any(
+            address.split("/")[2:3] == [host]
+            for addresses in address_lists
+            for address in addresses
+        )
 
     def bootstrap(self) -> tuple[bytes, ...]:
         """Return the configured peers, sorted."""

@@ -23,10 +23,10 @@ class Candidate:
     """A block as its application sees it.
 
     Args:
-        parent: digest of the block it follows.
-        view: in which it is proposed.
-        tick: of its observations.
-        observations: by ascending signer.
+        parent: the digest of the parent block.
+        view: the view in which the block is proposed.
+        tick: the tick of its observations.
+        observations: the signed observations, in ascending order of signer.
         payload: the derived result; empty when it is still to be proposed.
     """
 

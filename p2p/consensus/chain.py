@@ -27,7 +27,7 @@ class BlockId:
 
 @dataclass(frozen=True, slots=True)
 class Start:
-    """Where an epoch begins: view and tick of the block that closed the epoch before.
+    """The start of an epoch: the view and tick of the block that closed the previous epoch.
 
     The first block of the epoch follows that view, and names the committee's config as its parent.
     """
@@ -61,16 +61,16 @@ class AgreedChain:
                 return False
             self.nullified[view] = certificate
             return True
-        held = self.notarized.get(view)
+        notarization = self.notarized.get(view)
         if certificate.kind is Kind.NOTARIZE:
-            if held is not None or view <= self.final.view:
+            if notarization is not None or view <= self.final.view:
                 return False
             self.notarized[view] = certificate
             return True
         if view <= max(self.final.view, self.finalizing.view if self.finalizing else 0):
             return False
         self.finalizing = certificate
-        if held is None or held.digest != certificate.digest:
+        if notarization is None or notarization.digest != certificate.digest:
             self.notarized[view] = certificate
         return True
 
@@ -92,8 +92,8 @@ class AgreedChain:
         """Return the notarized or final block of a view."""
         if view == self.final.view:
             return self.final
-        held = self.notarized.get(view)
-        return BlockId(view, held.digest) if held else None
+        notarization = self.notarized.get(view)
+        return BlockId(view, notarization.digest) if notarization else None
 
     def parent_for(self, view: int) -> BlockId | None:
         """Return the highest notarized block that a block of `view` may follow."""
@@ -112,9 +112,9 @@ class AgreedChain:
 
     def proofs(self, parent: BlockId, view: int, limit: int) -> tuple[Certificate, ...]:
         """Return the certificates that prove that a block of `view` may follow `parent`."""
-        held = [self.nullified[between] for between in range(parent.view + 1, view)]
-        head = self.notarized.get(parent.view)
-        return ((head,) if head else ()) + tuple(held[-(limit - 1) :])
+        nullifications = [self.nullified[between] for between in range(parent.view + 1, view)]
+        notarization = self.notarized.get(parent.view)
+        return ((notarization,) if notarization else ()) + tuple(nullifications[-(limit - 1) :])
 
     def first_gap(self, view: int) -> int | None:
         """Return the highest view below `view` that is not justified, if any matters.
@@ -186,13 +186,13 @@ class AgreedChain:
                 del self.bodies[ref]
 
     def finish(self, ref: BlockId, tick: int) -> None:
-        """Move the final block up and forget what is below."""
+        """Mark a block as final and drop the certificates and bodies below it."""
         self.final, self.final_tick = ref, tick
         if self.finalizing and self.finalizing.view <= ref.view:
             self.finalizing = None
         for table in (self.notarized, self.nullified):
             for view in [view for view in table if view < ref.view]:
                 del table[view]
-        for held in [held for held in self.bodies if held.view < ref.view]:
-            del self.bodies[held]
-        self.adopted = {held for held in self.adopted if held.view > ref.view}
+        for block_id in [block_id for block_id in self.bodies if block_id.view < ref.view]:
+            del self.bodies[block_id]
+        self.adopted = {block_id for block_id in self.adopted if block_id.view > ref.view}

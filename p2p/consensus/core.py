@@ -220,8 +220,8 @@ class Consensus:
     @property
     def may_vote(self) -> bool:
         """Return whether this keeper signs at present."""
-        waits = self._doppelganger or self._own_vote_check
-        return self.closed_at is None and waits is None
+        blocker = self._doppelganger or self._own_vote_check
+        return self.closed_at is None and blocker is None
 
     @property
     def forgotten(self) -> int:
@@ -282,10 +282,10 @@ class Consensus:
         """Set what heartbeats carry from now on: (chain, height) pairs."""
         return self.step(Shown(heads), now)
 
-    def step(self, happened: Input, now: float) -> tuple[Effect, ...]:
+    def step(self, core_input: Input, now: float) -> tuple[Effect, ...]:
         """Record an input, apply the rules, and return the effects."""
         self._read_clock(now)
-        match happened:
+        match core_input:
             case Received(sender, message):
                 self._on_message(sender, message, now)
             case Observed(observation):
@@ -307,7 +307,7 @@ class Consensus:
             case Shown(heads):
                 self.heads = heads
         self._progress(now)
-        if isinstance(happened, Ticked) and self._timers.take(Due.HEARTBEAT, now):
+        if isinstance(core_input, Ticked) and self._timers.take(Due.HEARTBEAT, now):
             self._timers.set(Due.HEARTBEAT, self.timing.beat_after(now))
             self._out.append(Broadcast(self.heartbeat(now)))
         writes, out = tuple(self._writes), tuple(self._out)
@@ -328,11 +328,11 @@ class Consensus:
 
     def _read_clock(self, now: float) -> None:
         """If the clock moved backwards, shift the timers to keep their remaining durations."""
-        back, self._now = self._now - now, now
-        if back > 0:
-            self._timers.shift(-back)
-            self._turns.shift(-back)
-            self._began -= back
+        rewind_s, self._now = self._now - now, now
+        if rewind_s > 0:
+            self._timers.shift(-rewind_s)
+            self._turns.shift(-rewind_s)
+            self._began -= rewind_s
 
     @property
     def _bound_s(self) -> float:
@@ -535,9 +535,11 @@ class Consensus:
             return
         for certificate in body.certificates:
             self._on_certificate(sender, certificate)
-        rivals = [held for held in self.chain.bodies if held.view == ref.view]
+        same_view = [block_id for block_id in self.chain.bodies if block_id.view == ref.view]
         if ref not in self.chain.bodies and (
-            not rivals or self.chain.certified(ref.view) == ref or self.chain.missing_body() == ref
+            not same_view
+            or self.chain.certified(ref.view) == ref
+            or self.chain.missing_body() == ref
         ):
             self._note(body.view, "proposal", (body.signer,))
             self.chain.bodies[ref] = body
@@ -567,24 +569,24 @@ class Consensus:
             self._observations.add(observation, now, self.committee.quorum)
             self._changed |= self.leader(self.view) == self.me
 
-    def _on_heartbeat(self, sender: int, beat: Heartbeat, now: float) -> None:
-        if beat.epoch != self.committee.epoch:
-            self._refuse(sender, Reason.OTHER_EPOCH, f"epoch {beat.epoch}")
+    def _on_heartbeat(self, sender: int, received: Heartbeat, now: float) -> None:
+        if received.epoch != self.committee.epoch:
+            self._refuse(sender, Reason.OTHER_EPOCH, f"epoch {received.epoch}")
             return
-        if beat.config != self.committee.config:
-            self._refuse(sender, Reason.WRONG_CONFIG, f"epoch {beat.epoch}")
+        if received.config != self.committee.config:
+            self._refuse(sender, Reason.WRONG_CONFIG, f"epoch {received.epoch}")
             return
         if self._doppelganger is not None:
-            self._doppelganger.claim(sender, beat.view)
+            self._doppelganger.claim(sender, received.view)
             self._changed = True
         if (
             self._own_vote_check is not None
-            and beat.final_digest == self.committee.config
+            and received.final_digest == self.committee.config
             and self._own_vote_check.is_over(sender, self.committee.quorum)
         ):
             self._timers.clear(Due.RECALL)
             self._own_vote_check, self._changed = None, True
-        lag = beat.final_view - self.chain.final.view
+        lag = received.final_view - self.chain.final.view
         is_behind = lag > SYNC_LAG or (lag > 0 and self._failures > 0)
         if is_behind and self._turns.take(sender, now, RESEND_BOUNDS * self._bound_s):
             self._out.append(Send(sender, Sync(self.committee.epoch, self.chain.final.view)))
@@ -695,10 +697,10 @@ class Consensus:
             return
         parent = self.chain.parent_for(view)
         tick = self.chain.tick_of(parent) if parent else None
-        begins = now if tick is None else max(now, self.timing.start_of(tick + 1))
-        self._began = begins
+        starts_at = now if tick is None else max(now, self.timing.start_of(tick + 1))
+        self._began = starts_at
         timeout = self.timing.grace_s + VIEW_BOUNDS * self._bound_s
-        self._timers.set(Due.DEADLINE, begins + timeout)
+        self._timers.set(Due.DEADLINE, starts_at + timeout)
 
     def _prune(self, view: int) -> None:
         low = view - VIEWS_KEPT
@@ -741,16 +743,16 @@ class Consensus:
 
     def _validate(self, body: Proposal, parent: BlockId) -> Valid | Wrong | NotYet:
         """Validate a block before voting for it."""
-        seen = body.observations
-        signers = {observation.signer for observation in seen}
-        if len(signers) != len(seen) or len(seen) < self.committee.quorum:
+        observations = body.observations
+        signers = {observation.signer for observation in observations}
+        if len(signers) != len(observations) or len(observations) < self.committee.quorum:
             return Wrong(Reason.WRONG_OBSERVATIONS, "too few or repeated")
-        if any(observation.tick != body.tick for observation in seen):
+        if any(observation.tick != body.tick for observation in observations):
             return Wrong(Reason.WRONG_OBSERVATIONS, "of another tick")
-        before = self.chain.tick_of(parent)
-        if before is None or body.tick <= before:
-            return Wrong(Reason.WRONG_OBSERVATIONS, f"tick {body.tick} after {before}")
-        for observation in seen:
+        parent_tick = self.chain.tick_of(parent)
+        if parent_tick is None or body.tick <= parent_tick:
+            return Wrong(Reason.WRONG_OBSERVATIONS, f"tick {body.tick} after {parent_tick}")
+        for observation in observations:
             if not self._observations.known(observation) and not verify_observation(
                 self.committee, self._signer, observation
             ):
@@ -767,8 +769,8 @@ class Consensus:
         parent = self.chain.parent_for(self.view)
         if parent is None or not self.chain.is_adopted(parent):
             return
-        after = self.chain.tick_of(parent)
-        tick = None if after is None else self._tick_to_propose(after, now)
+        parent_tick = self.chain.tick_of(parent)
+        tick = None if parent_tick is None else self._tick_to_propose(parent_tick, now)
         draft = None if tick is None else self._draft(parent, tick)
         if draft is not None:
             digest = digest_of(draft)
@@ -780,13 +782,13 @@ class Consensus:
         """Return an unsigned child block of `parent`, or None if it cannot be built now."""
         proofs = self.chain.proofs(parent, self.view, MAX_CERTIFICATES)
         for block in self._candidates(parent, tick):
-            made = self._application.propose(block)
-            self._drafted = block if isinstance(made, NotYet) else None
-            if not isinstance(made, Proposed):
+            proposed = self._application.propose(block)
+            self._drafted = block if isinstance(proposed, NotYet) else None
+            if not isinstance(proposed, Proposed):
                 return None
             draft = Proposal(
                 self.committee.epoch, self.view, parent.view, parent.digest, block.tick,
-                made.payload, made.root, block.observations, proofs, self.me, bytes(64),
+                proposed.payload, proposed.root, block.observations, proofs, self.me, bytes(64),
             )  # fmt: skip
             if fits(draft):
                 return draft
@@ -856,15 +858,19 @@ class Consensus:
         """Resend the messages that others may need in order to leave this view."""
         for view in (self.view - 1, self.view):
             for kind, vote in sorted(self._own_votes.get(view, {}).items()):
-                own = self.chain.bodies.get(BlockId(view, vote.digest))
-                leads = kind is Kind.NOTARIZE and own is not None and own.signer == self.me
-                self._out.append(Broadcast(own if leads and own else vote))
+                body = self.chain.bodies.get(BlockId(view, vote.digest))
+                is_leader = kind is Kind.NOTARIZE and body is not None and body.signer == self.me
+                self._out.append(Broadcast(body if is_leader and body else vote))
         before = self.view - 1
-        tops = [self.chain.notarized.get(before), self.chain.nullified.get(before)]
+        certificates = [self.chain.notarized.get(before), self.chain.nullified.get(before)]
         proof = self.chain.finalizing or self._log.certificate(
             self.committee.epoch, Kind.FINALIZE, self.chain.final.view
         )
-        self._out.extend(Broadcast(held) for held in (*tops, proof) if held is not None)
+        self._out.extend(
+            Broadcast(certificate)
+            for certificate in (*certificates, proof)
+            if certificate is not None
+        )
         self._timers.set(Due.RESEND, now + RESEND_BOUNDS * self._bound_s)
 
     def _missing_view(self) -> tuple[int, tuple[int, ...]] | None:
@@ -884,14 +890,16 @@ class Consensus:
 
     def _send_need(self, now: float) -> None:
         """Send a `Need` to the next member in rotation, preferring the view's signers."""
-        lacking = self._missing_view()
-        if lacking is None or self.committee.size == 1:
+        missing = self._missing_view()
+        if missing is None or self.committee.size == 1:
             return
-        view, signers = lacking
+        view, signers = missing
         others = [i for i in range(self.committee.size) if i != self.me]
-        asked = [i for i in signers if i != self.me] or others
+        candidates = [i for i in signers if i != self.me] or others
         self._needs_sent += 1
-        self._out.append(Send(asked[(self._needs_sent + self.me) % len(asked)], Need(view)))
+        self._out.append(
+            Send(candidates[(self._needs_sent + self.me) % len(candidates)], Need(view))
+        )
         self._request_missing(now)
 
     def _on_need(self, sender: int, need: Need, now: float) -> None:

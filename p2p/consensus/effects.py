@@ -22,7 +22,7 @@ _ROUNDING = 1e-6
 
 @dataclass(frozen=True, slots=True)
 class Timing:
-    """Every duration in seconds; `genesis` is unix time at which tick 0 starts."""
+    """Consensus timing, in seconds. `genesis` is the unix time at which tick 0 starts."""
 
     genesis: float
     tick_s: float = 1.0
@@ -95,7 +95,7 @@ class Finalized:
 
 @dataclass(frozen=True, slots=True)
 class Jumped:
-    """The final block moved over blocks this keeper never saw, up to `digest`."""
+    """The final block skipped ahead to `digest`, past blocks that this keeper never received."""
 
     from_view: int
     view: int

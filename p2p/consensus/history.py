@@ -24,7 +24,9 @@ def answer_need(log: VoteLog, epoch: int, view: int) -> tuple[Message, ...]:
     """Return the proposal, certificates and own votes of a view: at most 7 messages."""
     answers: list[Message] = []
     certificates = [
-        held for kind in Kind if (held := log.certificate(epoch, kind, view)) is not None
+        certificate
+        for kind in Kind
+        if (certificate := log.certificate(epoch, kind, view)) is not None
     ]
     digests = [c.digest for c in certificates if c.kind is not Kind.NULLIFY]
     votes = log.votes(epoch, view)

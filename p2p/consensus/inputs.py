@@ -16,7 +16,7 @@ class Started:
 
 @dataclass(frozen=True, slots=True)
 class Received:
-    """A member's message came over its authenticated link."""
+    """A member's message arrived over its authenticated link."""
 
     member: int
     message: Message
@@ -24,7 +24,7 @@ class Received:
 
 @dataclass(frozen=True, slots=True)
 class Observed:
-    """A member's signed report for one time step came: this keeper's own, or from gossip."""
+    """A signed observation of one tick arrived, from this keeper or from gossip."""
 
     observation: SignedObservation
 

@@ -49,21 +49,21 @@ class Journal:
         raw = msgpack.packb(
             [committee.network, committee.epoch, members, committee.parameters_digest]
         )
-        with self._store.cached() as rows:
-            rows.execute(
+        with self._store.cached() as connection:
+            connection.execute(
                 "INSERT OR IGNORE INTO agreement_committees VALUES (?, ?, ?)",
                 (committee.config, committee.epoch, raw),
             )
 
     def committees(self) -> tuple[Committee, ...]:
         """Return every committee remembered, oldest epoch first."""
-        found = self._store.read("SELECT raw FROM agreement_committees ORDER BY epoch")
-        return tuple(_committee(row[0]) for row in found)
+        rows = self._store.read("SELECT raw FROM agreement_committees ORDER BY epoch")
+        return tuple(_committee(row[0]) for row in rows)
 
     def committee(self, config: bytes) -> Committee | None:
         """Return the committee of a config, if it is remembered."""
-        found = self._store.read("SELECT raw FROM agreement_committees WHERE config = ?", (config,))
-        return _committee(found[0][0]) if found else None
+        rows = self._store.read("SELECT raw FROM agreement_committees WHERE config = ?", (config,))
+        return _committee(rows[0][0]) if rows else None
 
     def note(self, epoch: int, note: Noted, now: float) -> None:
         """Buffer one note; `now` is unix time in seconds."""
@@ -79,17 +79,17 @@ class Journal:
 
     def flush(self) -> None:
         """Write the buffered notes and prune old views. Notes can be added concurrently."""
-        held, self._held = self._held, []
-        if not held:
+        pending, self._held = self._held, []
+        if not pending:
             return
-        epoch, newest = max((row[0], row[1]) for row in held)
-        with self._store.cached() as rows:
-            rows.executemany(
+        epoch, newest = max((row[0], row[1]) for row in pending)
+        with self._store.cached() as connection:
+            connection.executemany(
                 "INSERT INTO agreement_journal (epoch, view, at_ms, event, members, detail)"
                 " VALUES (?, ?, ?, ?, ?, ?)",
-                held,
+                pending,
             )
-            rows.execute(
+            connection.execute(
                 "DELETE FROM agreement_journal WHERE epoch < ? OR (epoch = ? AND view < ?)",
                 (epoch - 1, epoch, newest - VIEWS_KEPT),
             )

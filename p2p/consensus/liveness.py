@@ -21,7 +21,7 @@ HISTORY_COST = 8
 
 
 class Presence:
-    """When each member was last heard."""
+    """Tracks the time of each member's last message, to detect silent leaders."""
 
     def __init__(self, committee: Committee, me: int, skip_s: float) -> None:
         self._committee, self._me, self._skip_s = committee, me, skip_s
@@ -60,12 +60,12 @@ class ReplyRateLimit:
 
     def grants(self, member: int, cost: int, now: float) -> bool:
         """Return whether a request may be answered, and take its cost if so."""
-        held, at = self._buckets.get(member, (float(MAX_REQUESTS), now))
-        held = min(MAX_REQUESTS, held + max(0.0, now - at) * MAX_REQUESTS / self._window_s)
-        if held < cost:
-            self._buckets[member] = (held, now)
+        tokens, at = self._buckets.get(member, (float(MAX_REQUESTS), now))
+        tokens = min(MAX_REQUESTS, tokens + max(0.0, now - at) * MAX_REQUESTS / self._window_s)
+        if tokens < cost:
+            self._buckets[member] = (tokens, now)
             return False
-        self._buckets[member] = (held - cost, now)
+        self._buckets[member] = (tokens - cost, now)
         return True
 
 
@@ -107,8 +107,8 @@ class HistoryTurns:
 
     def take(self, member: int, now: float, turn_s: float) -> bool:
         """Return whether a member may be asked now, and note that it was."""
-        asked = self._asked_at.get(member)
-        if now < self.next_at or (asked is not None and now - asked < self._members * turn_s):
+        asked_at = self._asked_at.get(member)
+        if now < self.next_at or (asked_at is not None and now - asked_at < self._members * turn_s):
             return False
         self._asked_at[member], self.next_at = now, now + turn_s
         return True
@@ -169,11 +169,11 @@ class Doppelganger:
         """Record the view that a member claims to be in. Only its first claim counts."""
         self._claims.setdefault(member, view)
 
-    def is_over(self, top: int, final_view: int) -> bool:
+    def is_over(self, highest_certified: int, final_view: int) -> bool:
         """Return whether this keeper may sign again, given the highest certified view."""
         if self.bound is None:
-            proven = [view for view in self._claims.values() if view <= top + 1]
+            proven = [view for view in self._claims.values() if view <= highest_certified + 1]
             if not proven or len(proven) + 1 < self._committee.quorum:
                 return False
-            self.bound = max(top, *proven) + self._committee.size
+            self.bound = max(highest_certified, *proven) + self._committee.size
         return final_view > self.bound

@@ -33,14 +33,14 @@ class Observations:
         return observation.signer in self._ticks.get(observation.tick, {})
 
     def known(self, observation: SignedObservation) -> bool:
-        """Return whether exactly this one was checked already."""
+        """Return whether this exact observation was already verified."""
         return self._ticks.get(observation.tick, {}).get(observation.signer) == observation
 
     def add(self, observation: SignedObservation, now: float, quorum: int) -> None:
         """Keep a checked observation."""
-        held = self._ticks.setdefault(observation.tick, {})
-        held[observation.signer] = observation
-        if len(held) == quorum:
+        by_signer = self._ticks.setdefault(observation.tick, {})
+        by_signer[observation.signer] = observation
+        if len(by_signer) == quorum:
             self._quorum_at[observation.tick] = now
 
     def ready_at(self, tick: int, members: int, grace_s: float) -> float | None:
@@ -56,8 +56,8 @@ class Observations:
 
     def of(self, tick: int) -> tuple[SignedObservation, ...]:
         """Return a tick's observations by ascending signer."""
-        held = self._ticks.get(tick, {})
-        return tuple(held[signer] for signer in sorted(held))
+        by_signer = self._ticks.get(tick, {})
+        return tuple(by_signer[signer] for signer in sorted(by_signer))
 
     def choices(self, tick: int, quorum: int) -> Iterator[tuple[SignedObservation, ...]]:
         """Yield the sets that a leader may attach, best first: all, then the smallest quorum.
@@ -66,9 +66,11 @@ class Observations:
         """
         everything = self.of(tick)
         yield everything
-        smallest = sorted(everything, key=lambda one: (len(one.body), one.signer))[:quorum]
+        smallest = sorted(
+            everything, key=lambda observation: (len(observation.body), observation.signer)
+        )[:quorum]
         if len(smallest) < len(everything):
-            yield tuple(sorted(smallest, key=lambda one: one.signer))
+            yield tuple(sorted(smallest, key=lambda observation: observation.signer))
 
     def prune(self, current_tick: int) -> None:
         """Forget old ticks."""

@@ -103,10 +103,10 @@ def _entry(raw: bytes, where: str) -> list[Any]:
 def pack_header(committee: Committee, me: int, timing: Timing, begins: Start) -> bytes:
     """Return the first entry."""
     members = [[member.address, member.peer_id] for member in committee.members]
-    named = [committee.network, committee.epoch, members, committee.parameters_digest]
+    packed_committee = [committee.network, committee.epoch, members, committee.parameters_digest]
     durations = pack_timing(timing)
     start = [begins.view, begins.tick]
-    return pack_entry(_MAGIC, _VERSION, named, me, durations, start)
+    return pack_entry(_MAGIC, _VERSION, packed_committee, me, durations, start)
 
 
 def pack_timing(timing: Timing) -> list[float]:
@@ -151,9 +151,9 @@ def read_header(entry: list[Any]) -> tuple[Committee, int, Timing, Start]:
 # inputs
 
 
-def pack_input(happened: Input) -> tuple[Any, ...]:
+def pack_input(core_input: Input) -> tuple[Any, ...]:
     """Return an input as msgpack-compatible values."""
-    match happened:
+    match core_input:
         case Received(member, message):
             return ("received", member, encode(message))
         case Observed(observation):
@@ -165,7 +165,7 @@ def pack_input(happened: Input) -> tuple[Any, ...]:
         case Shown(heads):
             return ("shown", [list(head) for head in heads])
         case Started() | Ticked() | Retry():
-            return (type(happened).__name__.lower(),)
+            return (type(core_input).__name__.lower(),)
 
 
 def read_input(value: list[Any], committee: Committee) -> Input:
@@ -255,32 +255,32 @@ class LogAnswers:
 
     def proposal(self, epoch: int, view: int, digest: bytes) -> Proposal | None:
         """Return a block's body."""
-        found = self._answer(
+        encoded = self._answer(
             "proposal", lambda: _pack_all([self._inner().proposal(epoch, view, digest)])
         )
-        return next(iter(_messages(found, Proposal)), None)
+        return next(iter(_messages(encoded, Proposal)), None)
 
     def certificate(self, epoch: int, kind: Kind, view: int) -> Certificate | None:
         """Return the certificate of a kind for a view."""
-        found = self._answer(
+        encoded = self._answer(
             "certificate", lambda: _pack_all([self._inner().certificate(epoch, kind, view)])
         )
-        return next(iter(_messages(found, Certificate)), None)
+        return next(iter(_messages(encoded, Certificate)), None)
 
     def votes(self, epoch: int, view: int) -> tuple[Vote, ...]:
         """Return this keeper's own votes in a view."""
-        found = self._answer("votes", lambda: _pack_all(self._inner().votes(epoch, view)))
-        return _messages(found, Vote)
+        encoded = self._answer("votes", lambda: _pack_all(self._inner().votes(epoch, view)))
+        return _messages(encoded, Vote)
 
     def finals(self, epoch: int, from_view: int, limit: int) -> tuple[Final, ...]:
         """Return final blocks after a view, oldest first."""
-        found = self._answer(
+        rows = self._answer(
             "finals",
             lambda: [[f.view, f.digest] for f in self._inner().finals(epoch, from_view, limit)],
         )
-        if not isinstance(found, list):
+        if not isinstance(rows, list):
             raise StoreError("the record is damaged: expected a list of final blocks")
-        return tuple(_final([epoch, *v] if isinstance(v, list) else v) for v in found)
+        return tuple(_final([epoch, *v] if isinstance(v, list) else v) for v in rows)
 
     def evidence(self) -> tuple[Any, ...]:
         """Return the inner log's evidence. The core never calls this."""
@@ -301,14 +301,14 @@ def _message(raw: Any, kind: type[_MessageT]) -> _MessageT:
     return message
 
 
-def _pack_all(found: Sequence[Message | None]) -> list[bytes]:
-    return [encode(message) for message in found if message is not None]
+def _pack_all(messages: Sequence[Message | None]) -> list[bytes]:
+    return [encode(message) for message in messages if message is not None]
 
 
-def _messages(found: Any, kind: type[_MessageT]) -> tuple[_MessageT, ...]:
-    if not isinstance(found, list):
+def _messages(encoded: Any, kind: type[_MessageT]) -> tuple[_MessageT, ...]:
+    if not isinstance(encoded, list):
         raise StoreError(f"the record is damaged: expected a list of {kind.__name__}")
-    return tuple(_message(raw, kind) for raw in found)
+    return tuple(_message(raw, kind) for raw in encoded)
 
 
 def _final(value: Any) -> Final:
@@ -319,10 +319,18 @@ def _final(value: Any) -> Final:
             raise StoreError("the record is damaged: expected a final block")
 
 
-def _pack_restored(r: Restored) -> list[Any]:
-    final = [r.final.epoch, r.final.view, r.final.digest] if r.final else None
-    held = [_pack_all(r.votes), _pack_all(r.proposals), _pack_all(r.certificates)]
-    return [r.opened, *held, final, r.final_tick]
+def _pack_restored(restored: Restored) -> list[Any]:
+    final = (
+        [restored.final.epoch, restored.final.view, restored.final.digest]
+        if restored.final
+        else None
+    )
+    messages = [
+        _pack_all(restored.votes),
+        _pack_all(restored.proposals),
+        _pack_all(restored.certificates),
+    ]
+    return [restored.opened, *messages, final, restored.final_tick]
 
 
 def _restored(value: Any) -> Restored:

@@ -56,9 +56,9 @@ class FlightRecorder:
         self._file.write(raw)
         self._file.flush()
 
-    def input(self, happened: Input, now: float) -> None:
+    def input(self, core_input: Input, now: float) -> None:
         """Record an input before the core handles it."""
-        self._write(pack_entry("in", now, *pack_input(happened)))
+        self._write(pack_entry("in", now, *pack_input(core_input)))
 
     def answer(self, question: str, value: Any) -> None:
         """Record the result of a query that the core made while it handled the input."""
@@ -77,13 +77,13 @@ class RecordingApplication:
 
     def propose(self, candidate: Candidate) -> Proposed | NotYet | None:
         """Return the inner answer."""
-        made = self._inner.propose(candidate)
-        if isinstance(made, Proposed):
-            self._recorder.answer("propose", made.payload)
-            self._recorder.answer("root", made.root)
+        proposed = self._inner.propose(candidate)
+        if isinstance(proposed, Proposed):
+            self._recorder.answer("propose", proposed.payload)
+            self._recorder.answer("root", proposed.root)
         else:
-            self._recorder.answer("propose", None if made is None else made.missing)
-        return made
+            self._recorder.answer("propose", None if proposed is None else proposed.missing)
+        return proposed
 
     def validate(self, candidate: Candidate) -> Verdict:
         """Return the inner answer."""
@@ -158,9 +158,9 @@ class RecordedConsensus(Consensus):
             begins,
         )
 
-    def step(self, happened: Input, now: float) -> tuple[Effect, ...]:
+    def step(self, core_input: Input, now: float) -> tuple[Effect, ...]:
         """Record the input, the results of the core's queries, and the effects."""
-        self._recorder.input(happened, now)
-        effects = super().step(happened, now)
+        self._recorder.input(core_input, now)
+        effects = super().step(core_input, now)
         self._recorder.output(effects)
         return effects

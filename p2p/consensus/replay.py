@@ -85,26 +85,26 @@ def replay(
         ReplayMismatch: the core behaves differently from the record.
         StoreError: the file is damaged or is not a flight record.
     """
-    read = entries(file, where)
-    committee, me, timing, begins = read_header(next(read, []))
+    reader = entries(file, where)
+    committee, me, timing, begins = read_header(next(reader, []))
     playback = _Playback(committee.members[me].address, scheme or Ecdsa())
     core = Consensus(committee, me, playback, playback, playback, timing, begins)
     pending: tuple[float, Input] | None = None
-    for entry in read:
+    for entry in reader:
         match entry:
             case ["in", int() | float() as now, *rest] if math.isfinite(now):
                 pending, playback.answers = (now, read_input(rest, committee)), []
             case ["ans", str() as question, value]:
                 playback.answers.append((question, value))
             case ["effects" | "out" as kind, bytes() as digest] if pending is not None:
-                now, happened = pending
-                effects = core.step(happened, now)
+                now, core_input = pending
+                effects = core.step(core_input, now)
                 digest_of = repr_digest if kind == "out" else effects_digest
                 if playback.answers or digest_of(effects) != digest:
                     raise ReplayMismatch(
-                        f"at {now:.6f}: {type(happened).__name__} has other effects"
+                        f"at {now:.6f}: {type(core_input).__name__} has other effects"
                     )
                 pending = None
-                yield now, happened, effects
+                yield now, core_input, effects
             case _:
                 raise StoreError(f"the record holds an unknown entry {entry[:1]}", where=where)

@@ -39,7 +39,7 @@ _OBSERVATION = type_hash(
 
 
 class Scheme(Protocol):
-    """Checks signatures."""
+    """Verifies signatures."""
 
     def verify(self, digest: bytes, signature: bytes, address: bytes) -> bool:
         """Return whether `address` signed the 32-byte digest."""
@@ -47,7 +47,7 @@ class Scheme(Protocol):
 
 
 class VoteSigner(Scheme, Protocol):
-    """Checks signatures and makes those of one keeper."""
+    """Verifies signatures, and signs with one keeper's key."""
 
     @property
     def address(self) -> bytes:
@@ -60,7 +60,7 @@ class VoteSigner(Scheme, Protocol):
 
 
 class Ecdsa:
-    """The real scheme, without a key: enough for a node that only follows consensus."""
+    """ECDSA verification without a key, which is enough for a node that only follows consensus."""
 
     def verify(self, digest: bytes, signature: bytes, address: bytes) -> bool:
         """Return whether the signature recovers to `address`; never raises."""
@@ -68,7 +68,7 @@ class Ecdsa:
 
 
 class EcdsaSigner(Ecdsa):
-    """The real scheme with one keeper's secret key."""
+    """ECDSA signing and verification with one keeper's secret key."""
 
     def __init__(self, secret: bytes) -> None:
         self._key = PrivateKey(secret)

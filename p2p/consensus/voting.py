@@ -4,8 +4,8 @@ Consensus follows the Simplex protocol, which has three votes: notarize (N) acce
 nullify (Z) ends the view without a block, and finalize (F) commits a notarized block. f is the
 number of Byzantine members tolerated, and `config` is the hash of the committee and its parameters.
 
-    Vote ─▶ Tally ─┬─ a quorum of equal ones ─▶ Certificate   checked by anyone, shown to any chain
-                   └─ two that exclude each other ─▶ Evidence   takes the culprit's bond
+    Vote ─▶ Tally ─┬─ a quorum of equal votes ─▶ Certificate   verifiable on any chain
+                   └─ two conflicting votes ─▶ Evidence   slashes the signer's bond
 
 In each view a keeper signs at most one digest over {N, F}, and never both Z and F. `AFTER` encodes
 that rule, and docs/explanation/consensus.md contains the output of `voting_table`. The contract
@@ -29,7 +29,7 @@ from p2p.wire import body_hash, digest_of
 # leader election
 
 _SPANS_HELD = 64
-"""Permutations remembered; a keeper asks for two or three neighbours at a time."""
+"""Leader permutations cached. A keeper needs two or three adjacent ones at a time."""
 
 
 @lru_cache(maxsize=_SPANS_HELD)
@@ -78,8 +78,8 @@ def may_sign(own_votes: Mapping[Kind, bytes], kind: Kind, digest: bytes) -> bool
     """Return whether a keeper that signed `own_votes` in a view may sign this as well."""
     return all(
         AFTER[signed, kind] is MayFollow.ANY
-        or (AFTER[signed, kind] is MayFollow.SAME and held == digest)
-        for signed, held in own_votes.items()
+        or (AFTER[signed, kind] is MayFollow.SAME and signed_digest == digest)
+        for signed, signed_digest in own_votes.items()
     )
 
 
@@ -88,10 +88,10 @@ def in_conflict(kind_a: Kind, digest_a: bytes, kind_b: Kind, digest_b: bytes) ->
 
     A repeated vote is not a conflict, because messages are resent.
     """
-    then = AFTER[kind_a, kind_b]
-    if kind_a is kind_b or then is MayFollow.SAME:
+    rule = AFTER[kind_a, kind_b]
+    if kind_a is kind_b or rule is MayFollow.SAME:
         return digest_a != digest_b
-    return then is MayFollow.NEVER
+    return rule is MayFollow.NEVER
 
 
 def voting_table() -> str:
@@ -130,26 +130,26 @@ class VoteTally:
 
     def add(self, vote: Vote) -> Counted:
         """Count a vote whose signature was checked."""
-        held = self._views.setdefault(vote.view, {})
-        contradicts = self._contradicted(held, vote)
+        view_votes = self._views.setdefault(vote.view, {})
+        contradicts = self._contradicted(view_votes, vote)
         if contradicts is not None:
             self._exposed.add((vote.view, vote.signer))
         key = (vote.signer, vote.kind)
-        fresh = key not in held
+        fresh = key not in view_votes
         if fresh:
-            held[key] = vote
+            view_votes[key] = vote
             counts = self._counts.setdefault(vote.view, {})
             counts[vote.kind, vote.digest] = counts.get((vote.kind, vote.digest), 0) + 1
         return Counted(fresh, self.count(vote.kind, vote.view, vote.digest), contradicts)
 
-    def _contradicted(self, held: Mapping[tuple[int, Kind], Vote], vote: Vote) -> Vote | None:
+    def _contradicted(self, view_votes: Mapping[tuple[int, Kind], Vote], vote: Vote) -> Vote | None:
         if (vote.view, vote.signer) in self._exposed:
             return None
         return next(
             (
                 other
                 for kind in Kind
-                if (other := held.get((vote.signer, kind))) is not None
+                if (other := view_votes.get((vote.signer, kind))) is not None
                 and in_conflict(vote.kind, vote.digest, other.kind, other.digest)
             ),
             None,
@@ -157,10 +157,10 @@ class VoteTally:
 
     def is_relevant(self, vote: Vote) -> bool:
         """Return whether a vote can still matter. Called before its signature is verified."""
-        held = self._views.get(vote.view)
-        if held is None:
+        view_votes = self._views.get(vote.view)
+        if view_votes is None:
             return True
-        same = held.get((vote.signer, vote.kind))
+        same = view_votes.get((vote.signer, vote.kind))
         if same is None:
             return True
         return same.digest != vote.digest and (vote.view, vote.signer) not in self._exposed
@@ -179,14 +179,14 @@ class VoteTally:
 
     def votes(self, kind: Kind, view: int, digest: bytes = NO_DIGEST) -> tuple[Vote, ...]:
         """Return equal votes, by ascending signer."""
-        held = self._views.get(view, {})
-        found = (held.get((i, kind)) for i in range(self._committee.size))
-        return tuple(vote for vote in found if vote is not None and vote.digest == digest)
+        view_votes = self._views.get(view, {})
+        candidates = (view_votes.get((i, kind)) for i in range(self._committee.size))
+        return tuple(vote for vote in candidates if vote is not None and vote.digest == digest)
 
     def of(self, signer: int, view: int) -> tuple[Vote, ...]:
         """Return one member's votes in a view."""
-        held = self._views.get(view, {})
-        return tuple(held[signer, kind] for kind in Kind if (signer, kind) in held)
+        view_votes = self._views.get(view, {})
+        return tuple(view_votes[signer, kind] for kind in Kind if (signer, kind) in view_votes)
 
     def newest_of(self, signer: int) -> Vote | None:
         """Return a member's last vote in the highest view in which it voted."""
@@ -222,13 +222,13 @@ def certificate_of(votes: Sequence[Vote]) -> Certificate:
 def verify_certificate(
     committee: Committee, scheme: Scheme, certificate: Certificate, known: Sequence[Vote] = ()
 ) -> bool:
-    """Return whether a quorum of the committee signed it.
+    """Return whether a quorum of the committee signed the certificate.
 
     Args:
-        committee: of the certificate's epoch.
-        scheme: checks signatures.
-        certificate: anything well formed.
-        known: votes already checked; their signatures are not checked again.
+        committee: the committee of the certificate's epoch.
+        scheme: verifies signatures.
+        certificate: any well-formed certificate.
+        known: votes already verified; their signatures are not verified again.
     """
     signers = certificate.signers
     if (

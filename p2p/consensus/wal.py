@@ -117,14 +117,14 @@ class MemoryLog:
                 case OpenedLog():
                     self._opened.add(record.config)
                 case Vote():
-                    held = self._votes.setdefault((record.epoch, record.view), {})
-                    held.setdefault(record.kind, record)
+                    by_kind = self._votes.setdefault((record.epoch, record.view), {})
+                    by_kind.setdefault(record.kind, record)
                 case Proposal():
                     key = (record.epoch, record.view, digest_of(record))
                     self._proposals.setdefault(key, record)
                 case Certificate():
-                    place = (record.epoch, record.view, record.kind)
-                    self._certificates.setdefault(place, record)
+                    certificate_key = (record.epoch, record.view, record.kind)
+                    self._certificates.setdefault(certificate_key, record)
                 case Final():
                     self._finals[record.epoch, record.view] = record
                     if record.view % _PRUNE_EVERY == 0:
@@ -152,9 +152,9 @@ class MemoryLog:
             config in self._opened,
             tuple(
                 vote
-                for (e, view), held in sorted(self._votes.items())
+                for (e, view), by_kind in sorted(self._votes.items())
                 if e == epoch and view >= after
-                for vote in held.values()
+                for vote in by_kind.values()
             ),
             tuple(
                 self._proposals[key]
@@ -180,8 +180,8 @@ class MemoryLog:
 
     def votes(self, epoch: int, view: int) -> tuple[Vote, ...]:
         """Return this keeper's own votes in a view."""
-        held = self._votes.get((epoch, view), {})
-        return tuple(held[kind] for kind in Kind if kind in held)
+        by_kind = self._votes.get((epoch, view), {})
+        return tuple(by_kind[kind] for kind in Kind if kind in by_kind)
 
     def finals(self, epoch: int, from_view: int, limit: int) -> tuple[Final, ...]:
         """Return final blocks after a view, oldest first."""
@@ -232,15 +232,15 @@ class StoreLog:
     def write(self, records: Sequence[Record]) -> None:
         """Append records, all or none."""
         store = self._store
-        with store.durable() if needs_fsync(records) else store.cached() as rows:
+        with store.durable() if needs_fsync(records) else store.cached() as connection:
             for record in records:
                 if isinstance(record, Evidence) and not _has_space_for(record, self.evidence()):
                     continue
-                rows.execute(*_insert(record))
+                connection.execute(*_insert(record))
                 if isinstance(record, Final) and record.view % _PRUNE_EVERY == 0:
                     below = record.view - self._history_views
                     for statement in _PRUNE:
-                        rows.execute(statement, (below,))
+                        connection.execute(statement, (below,))
 
     def restore(self, epoch: int, config: bytes) -> Restored:
         """Return the stored state of an epoch."""
@@ -268,47 +268,47 @@ class StoreLog:
 
     def proposal(self, epoch: int, view: int, digest: bytes) -> Proposal | None:
         """Return a block's body."""
-        found = self._store.read(
+        rows = self._store.read(
             "SELECT raw FROM agreement_proposals WHERE epoch = ? AND view = ? AND digest = ?",
             (epoch, view, digest),
         )
-        return _proposal(found[0][0]) if found else None
+        return _proposal(rows[0][0]) if rows else None
 
     def certificate(self, epoch: int, kind: Kind, view: int) -> Certificate | None:
         """Return the certificate of a kind for a view."""
-        found = self._store.read(
+        rows = self._store.read(
             "SELECT raw FROM agreement_certificates WHERE epoch = ? AND view = ? AND kind = ?",
             (epoch, view, int(kind)),
         )
-        return _certificate(found[0][0]) if found else None
+        return _certificate(rows[0][0]) if rows else None
 
     def votes(self, epoch: int, view: int) -> tuple[Vote, ...]:
         """Return this keeper's own votes in a view."""
-        found = self._store.read(
+        rows = self._store.read(
             "SELECT raw FROM agreement_votes WHERE epoch = ? AND view = ? ORDER BY kind",
             (epoch, view),
         )
-        return tuple(_vote(row[0]) for row in found)
+        return tuple(_vote(row[0]) for row in rows)
 
     def finals(self, epoch: int, from_view: int, limit: int) -> tuple[Final, ...]:
         """Return final blocks after a view, oldest first."""
-        found = self._store.read(
+        rows = self._store.read(
             "SELECT view, digest FROM agreement_finals WHERE epoch = ? AND view > ?"
             " ORDER BY view LIMIT ?",
             (epoch, from_view, limit),
         )
-        return tuple(Final(epoch, _int(view), _raw(digest)) for view, digest in found)
+        return tuple(Final(epoch, _int(view), _raw(digest)) for view, digest in rows)
 
     def evidence(self) -> tuple[Evidence, ...]:
         """Return every pair kept, oldest first."""
-        found = self._store.read("SELECT config, first, second FROM agreement_evidence ORDER BY id")
-        return tuple(Evidence(_raw(c), _vote(a), _vote(b)) for c, a, b in found)
+        rows = self._store.read("SELECT config, first, second FROM agreement_evidence ORDER BY id")
+        return tuple(Evidence(_raw(c), _vote(a), _vote(b)) for c, a, b in rows)
 
 
-def _has_space_for(one: Evidence, held: Sequence[Evidence]) -> bool:
+def _has_space_for(evidence: Evidence, stored: Sequence[Evidence]) -> bool:
     """Return whether fewer than `PAIRS_KEPT` pairs are stored against this culprit."""
-    culprit = one.config, one.culprit
-    return sum((pair.config, pair.culprit) == culprit for pair in held) < PAIRS_KEPT
+    culprit = evidence.config, evidence.culprit
+    return sum((pair.config, pair.culprit) == culprit for pair in stored) < PAIRS_KEPT
 
 
 def _insert(record: Record) -> tuple[str, tuple[object, ...]]:

@@ -35,7 +35,7 @@ from p2p.frost.tweak import tweaked_group, tweaked_share
 from p2p.scoring import PeerRateLimiter
 
 MAX_DIGESTS: Final = 32
-"""Digests of one job: the coins that one payment spends."""
+"""Maximum digests in one job, one for each UTXO that a payment spends."""
 TIMEOUT_S, MAX_TIMEOUT_S = 1.0, 32.0
 ASKS_PER_S, ASK_BURST = 4.0, 32.0
 """Rate limit of a coordinator's attempts. An offer of 32 nonces costs a few milliseconds."""
@@ -139,20 +139,20 @@ class BatchSigner:
     # ---- inputs
 
     def allow(self, job: SigningJob) -> None:
-        """Allow a job to be signed. The coins that it spends must already be locked."""
+        """Allow a job to be signed. The UTXOs that it spends must already be locked."""
         self._jobs[job.name] = job
 
     def retain(self, names: Sequence[bytes]) -> None:
         """Forget every job but these."""
-        kept = set(names)
-        self._jobs = {name: job for name, job in self._jobs.items() if name in kept}
+        retained = set(names)
+        self._jobs = {name: job for name, job in self._jobs.items() if name in retained}
         self._coordinated = {
-            name: job_state for name, job_state in self._coordinated.items() if name in kept
+            name: job_state for name, job_state in self._coordinated.items() if name in retained
         }
         self._early_offers = {
-            name: result for name, result in self._early_offers.items() if name in kept
+            name: offers for name, offers in self._early_offers.items() if name in retained
         }
-        for key in [key for key in self._offered if key[1] not in kept]:
+        for key in [key for key in self._offered if key[1] not in retained]:
             self._wipe_nonces(key)
         used = {item.tweaks for job in self._jobs.values() for item in job.items}
         self._keys = {tweaks: key for tweaks, key in self._keys.items() if tweaks in used}
@@ -269,9 +269,9 @@ class BatchSigner:
         if len(entries) != self._group.min_signers:
             raise ValueError(f"{len(entries)} signers")
         sessions = []
-        for at, item in enumerate(items):
+        for index, item in enumerate(items):
             commitments = [
-                SigningCommitments(i, *points[at]) for i, points in sorted(entries.items())
+                SigningCommitments(i, *points[index]) for i, points in sorted(entries.items())
             ]
             package = SigningPackage(item.digest, tuple(commitments))
             sessions.append(SigningSession(self._derived_key(item.tweaks), package))
@@ -355,9 +355,9 @@ class BatchSigner:
         if len(job_state.shares) < self._group.min_signers:
             return []
         signatures, excluded = [], set[Identifier]()
-        for at, session in enumerate(job_state.sessions):
+        for index, session in enumerate(job_state.sessions):
             result = aggregate(
-                session, {i: SignatureShare(i, z[at]) for i, z in job_state.shares.items()}
+                session, {i: SignatureShare(i, z[index]) for i, z in job_state.shares.items()}
             )
             if isinstance(result, Signature):
                 signatures.append(result.bip340())

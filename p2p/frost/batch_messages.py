@@ -129,11 +129,11 @@ def _message(tag: Any, header: tuple[int, bytes, int], rest: list[Any]) -> Batch
         case 2, [bytes() as points]:
             return Offer(*header, _points(points))
         case 3, [list() as entries]:
-            found = tuple([(Identifier(i), _points(points)) for i, points in entries])
-            order = [i for i, _ in found]
+            signer_points = tuple([(Identifier(i), _points(points)) for i, points in entries])
+            order = [i for i, _ in signer_points]
             if any(type(i) is not int for i in order) or order != sorted(set(order)):
                 raise ValueError("entries out of order")
-            return ShareRequest(*header, found)
+            return ShareRequest(*header, signer_points)
         case 4, [bytes() as scalars]:
             parts = [scalars[at : at + _SCALAR] for at in range(0, len(scalars), _SCALAR)]
             return Shares(*header, tuple([GROUP.decode_scalar(part) for part in parts]))

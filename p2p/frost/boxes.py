@@ -33,12 +33,12 @@ def _x25519_key(host: bytes) -> bytes:
     return bytes(sodium.crypto_sign_ed25519_pk_to_curve25519(host))
 
 
-def encrypt(plain: Secret, host: bytes, random_bytes: RandomBytes) -> tuple[bytes, Secret]:
+def encrypt(plaintext: Secret, host: bytes, random_bytes: RandomBytes) -> tuple[bytes, Secret]:
     """Return a box for an Ed25519 host key, and the ephemeral secret that also decrypts it."""
     receiver, ephemeral = _x25519_key(host), Secret(random_bytes(32))
     public = sodium.crypto_scalarmult_base(ephemeral.reveal())
     nonce = _nonce(public, receiver)
-    box = sodium.crypto_box(plain.reveal(), nonce, receiver, ephemeral.reveal())
+    box = sodium.crypto_box(plaintext.reveal(), nonce, receiver, ephemeral.reveal())
     return public + box, ephemeral
 
 
