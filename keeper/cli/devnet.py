@@ -131,8 +131,8 @@ def up(
             remedy="; ".join(f"{name}: {text}" for name, text in SCENARIOS.items()),
         )
     if report is not None and not report.parent.is_dir():
-        made = (directory or Path()).resolve()  # created before the report is written
-        if not made.is_relative_to(report.parent.resolve()):
+        devnet_dir = (directory or Path()).resolve()  # created before the report is written
+        if not devnet_dir.is_relative_to(report.parent.resolve()):
             raise ConfigError("there is no such folder", where=str(report.parent), remedy="make it")
     if coins and scenario in STANDALONE:
         raise ConfigError(f"the scenario {scenario} has no Litecoin chain", where="--coins")
@@ -149,16 +149,18 @@ def up(
     with _folder(directory) as folder, Progress(as_json=as_json) as progress:
         if scenario == "guard":
             script = guard.replay_of(prices) if prices else None
-            kept = partial(_keep_running, progress, value, report) if keep else None
-            play = partial(guard.run, folder, CACHE, progress.announce, profiles, script, kept)
-            outcome = trio.run(_run_standalone, play, progress, value, report)
+            keep_running = partial(_keep_running, progress, value, report) if keep else None
+            play = partial(
+                guard.run, folder, CACHE, progress.announce, profiles, script, keep_running
+            )
+            exit_status = trio.run(_run_standalone, play, progress, value, report)
         elif scenario in STANDALONE:
             play = partial(
                 (basis if scenario == "basis" else founding).run, folder, CACHE, progress.announce
             )
-            outcome = trio.run(_run_standalone, play, progress, value, report)
+            exit_status = trio.run(_run_standalone, play, progress, value, report)
         else:
-            outcome = trio.run(
+            exit_status = trio.run(
                 _up, folder, keepers, chains, scenario, options, keep, progress, value, report,
                 light_client, coins, profiles, as_json,
             )  # fmt: skip
@@ -166,7 +168,7 @@ def up(
         print_json({"report": value})
     elif value and (not keep or scenario in STANDALONE):
         _show(value)
-    raise typer.Exit(outcome)
+    raise typer.Exit(exit_status)
 
 
 @app.command("chains")
@@ -208,7 +210,7 @@ def _thinned(series: list[int]) -> list[int]:
         return series
     step = len(series) // (MAX_SERIES - 2)
     chosen = {*range(0, len(series), step), series.index(min(series)), len(series) - 1}
-    return [series[at] for at in sorted(chosen)]
+    return [series[index] for index in sorted(chosen)]
 
 
 @contextlib.contextmanager
@@ -304,7 +306,7 @@ async def _run_standalone(
 async def _keep_running(
     progress: Progress, value: dict[str, Any], report: Path | None, result: dict[str, Any]
 ) -> None:
-    """Take the result of a standalone scenario, and leave its devnet running until Ctrl-C."""
+    """Record the result of a standalone scenario, and leave its devnet running until Ctrl-C."""
     value |= result
     if report is not None:
         await trio.Path(report).write_text(json.dumps(value, indent=2) + "\n")

@@ -66,7 +66,7 @@ def status(folder: Folder, as_json: JsonFlag = False) -> None:
         columns,
         [
             (
-                at,
+                index,
                 row["phase"],
                 row.get("final_view", ""),
                 row.get("sealed_view", ""),
@@ -77,7 +77,7 @@ def status(folder: Folder, as_json: JsonFlag = False) -> None:
                 if row["health"]["ready"]
                 else "; ".join(t for _, t in row["health"]["reasons"]),
             )
-            for at, row in enumerate(rows)
+            for index, row in enumerate(rows)
         ],
     )
 
@@ -191,7 +191,10 @@ def advance(
     if not 0 < seconds <= MAX_ADVANCE_S:
         raise ConfigError(f"{by!r} is not between 1s and 365d", where="--by")
     times = trio.run(_advance, control.read(folder), seconds)
-    value = {f"chain {chain}": datetime.fromtimestamp(at, UTC).isoformat() for chain, at in times}
+    value = {
+        f"chain {chain}": datetime.fromtimestamp(timestamp, UTC).isoformat()
+        for chain, timestamp in times
+    }
     print_value("The chains' clocks", value, as_json=as_json)
     typer.echo("Keepers on these chains can no longer settle anything. Stop them.", err=True)
 

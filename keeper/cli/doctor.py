@@ -51,25 +51,25 @@ def doctor(
 
     Nothing is changed or sent. The exit status is 1 if a problem prevents the node from working.
     """
-    found = []
+    findings = []
     for finding in examine(at.resolve(), offline=offline):
-        found.append(finding)
+        findings.append(finding)
         if not as_json:
             _print(finding)
     if as_json:
         print_json(
             [
                 {"check": f.check, "grade": f.grade.value, "says": f.message, "remedy": f.remedy}
-                for f in found
+                for f in findings
             ]
         )
     else:
-        count = Counter(finding.grade for finding in found)
+        count = Counter(finding.grade for finding in findings)
         typer.echo(
             f"{count[Grade.OK]} fine, {count[Grade.WARNING]} odd, {count[Grade.FAILURE]} bad"
         )
-    wrong = not can_start(found) or (strict and any(f.grade is not Grade.OK for f in found))
-    raise typer.Exit(int(wrong))
+    failed = not can_start(findings) or (strict and any(f.grade is not Grade.OK for f in findings))
+    raise typer.Exit(int(failed))
 
 
 def _print(finding: Finding) -> None:
@@ -107,12 +107,12 @@ def examine(folder: Path, *, offline: bool) -> Iterator[Finding]:
         yield home.bootstrap(settings, linked=_has_peer(status))
         yield from peers.dial_back(settings, status)
     if spec is not None:
-        seen = trio.run(_chains, settings, spec, keys, status is not None)
-        yield from seen.found
+        chain_findings = trio.run(_chains, settings, spec, keys, status is not None)
+        yield from chain_findings.found
         for chain, client in sorted(settings.light_client.items()):
             yield trio.run(light_clients.check_trust, ChainId(chain), client, settings.store_file)
             yield trio.run(light_clients.check_gloas, ChainId(chain), client)
-        yield machine.clock(time.time(), seen.heads)
+        yield machine.clock(time.time(), chain_findings.heads)
         yield from trio.run(guard.examine, settings, keys, is_running(settings.home))
 
 
@@ -133,11 +133,11 @@ def _has_peer(status: Any) -> bool:
 
 def waiting(status: Any, settings: Config) -> Iterator[Finding]:
     """Check that the running node uses the policies in keeper.toml, which it reads at startup."""
-    runs = status.get("policies") if isinstance(status, dict) else None
-    if runs and runs != settings.policy_modes:
+    running_modes = status.get("policies") if isinstance(status, dict) else None
+    if running_modes and running_modes != settings.policy_modes:
         yield warning(
             "policies_running",
-            f"the node still runs {policy_modes_text(runs)}; "
+            f"the node still runs {policy_modes_text(running_modes)}; "
             f"keeper.toml has {policy_modes_text(settings.policy_modes)}",
             "restart the node",
         )
@@ -198,25 +198,25 @@ def calls(status: Any) -> Iterator[Finding]:
 
 
 async def _chains(
-    settings: Config, spec: NetworkSpec, keys: Keys | None, up: bool
+    settings: Config, spec: NetworkSpec, keys: Keys | None, node_running: bool
 ) -> ChainFindings:
     """Check the chains, with one connection per endpoint."""
-    urls = [url for some in settings.endpoints.values() for url in some]
-    open_ = {url: AdaptiveBatcher(connect(url)) for url in urls}
-    for rpc in open_.values():
+    urls = [url for chain_urls in settings.endpoints.values() for url in chain_urls]
+    batchers = {url: AdaptiveBatcher(connect(url)) for url in urls}
+    for rpc in batchers.values():
         rpc.is_last_resort = lambda: True  # each endpoint is checked by itself
     request_timeout_s.set(TIMEOUT_S)
 
     async def ask(url: str, method: str, params: Sequence[Any]) -> Any:
-        return await open_[url].call(method, params)
+        return await batchers[url].call(method, params)
 
     try:
         async with trio.open_nursery() as nursery:
-            for rpc in open_.values():
+            for rpc in batchers.values():
                 nursery.start_soon(rpc.run)
-            seen = await chains.examine(settings, spec, keys, up, ask)
+            findings = await chains.examine(settings, spec, keys, node_running, ask)
             nursery.cancel_scope.cancel()
     finally:
-        for rpc in open_.values():
+        for rpc in batchers.values():
             await rpc.aclose()
-    return seen
+    return findings

@@ -39,18 +39,18 @@ def _open(home: Path) -> tuple[tuple[Evidence, ...], dict[bytes, Committee]]:
         raise ConfigError("this home has no database yet", where=str(path), remedy="keeper run")
     store = Store(path, read_only=True)
     try:
-        known = Journal(store).committees()
-        return StoreLog(store).evidence(), {committee.config: committee for committee in known}
+        committees = Journal(store).committees()
+        return StoreLog(store).evidence(), {committee.config: committee for committee in committees}
     finally:
         store.close()
 
 
-def _pick(kept: tuple[Evidence, ...], number: int) -> Evidence:
-    if not 1 <= number <= len(kept):
+def _pick(pairs: tuple[Evidence, ...], number: int) -> Evidence:
+    if not 1 <= number <= len(pairs):
         raise ConfigError(
-            f"there is no pair {number}, {len(kept)} are kept", remedy="keeper evidence list"
+            f"there is no pair {number}, {len(pairs)} are kept", remedy="keeper evidence list"
         )
-    return kept[number - 1]
+    return pairs[number - 1]
 
 
 def to_json(pair: Evidence) -> dict[str, Any]:
@@ -106,9 +106,9 @@ def _verified_committee(pair: Evidence, committees: dict[bytes, Committee]) -> C
 @app.command("list")
 def list_pairs(home: Home = Path(), as_json: JsonFlag = False) -> None:
     """List the stored pairs of conflicting votes, oldest first."""
-    kept, _ = _open(home)
+    pairs, _ = _open(home)
     if as_json:
-        print_json([to_json(pair) for pair in kept])
+        print_json([to_json(pair) for pair in pairs])
         return
     print_table(
         ("pair", "epoch", "view", "member", "first vote", "second vote"),
@@ -121,9 +121,9 @@ def list_pairs(home: Home = Path(), as_json: JsonFlag = False) -> None:
                 f"{pair.first.kind.name.lower()} {pair.first.digest.hex()[:8]}",
                 f"{pair.second.kind.name.lower()} {pair.second.digest.hex()[:8]}",
             )
-            for number, pair in enumerate(kept, 1)
+            for number, pair in enumerate(pairs, 1)
         ),
-        title="Evidence" if kept else "No equivocation was recorded.",
+        title="Evidence" if pairs else "No equivocation was recorded.",
     )
 
 
@@ -135,14 +135,14 @@ def verify(
     as_json: JsonFlag = False,
 ) -> None:
     """Verify that the member signed both votes and that they conflict; exit with 1 if not."""
-    kept, committees = _open(home)
+    pairs, committees = _open(home)
     if file is not None:
         try:
             pair = from_json(json_of(read_text(file)), str(file))
         except (OSError, ValueError) as error:
             raise ConfigError(f"cannot read evidence: {error}", where=str(file)) from error
     else:
-        pair = _pick(kept, number)
+        pair = _pick(pairs, number)
     committee = _verified_committee(pair, committees)
     rows = {
         "holds": committee is not None,
@@ -166,8 +166,8 @@ def slash_call(pair: Evidence) -> bytes:
 @app.command()
 def submit(number: Number, home: Home = Path(), as_json: JsonFlag = False) -> None:
     """Submit a pair to the hub chain. It is verified locally first, so that no gas is wasted."""
-    kept, committees = _open(home)
-    pair = _pick(kept, number)
+    pairs, committees = _open(home)
+    pair = _pick(pairs, number)
     committee = _verified_committee(pair, committees)
     if committee is None:
         raise ConfigError(
@@ -181,9 +181,9 @@ def submit(number: Number, home: Home = Path(), as_json: JsonFlag = False) -> No
     contract = spec.chain(spec.hub).contract("Bonds")
     if contract is None:
         raise ConfigError("the hub has no Bonds contract", where=str(settings.network_file))
-    opened = keys.load(settings.keys, settings.password())
+    own_keys = keys.load(settings.keys, settings.password())
 
     call = BatchCall(contract, slash_call(pair), 0)
-    (sent,) = send(settings, spec.hub, opened.operator, [call])
+    (sent,) = send(settings, spec.hub, own_keys.operator, [call])
     rows = {"slashed": "0x" + (culprit or b"").hex(), "transaction": sent}
     print_value("Evidence", rows, as_json=as_json)

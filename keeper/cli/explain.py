@@ -46,7 +46,7 @@ _SENTENCES = {
 
 @dataclass(frozen=True, slots=True)
 class Explanation:
-    """A node's account of one view."""
+    """The outcome and the timeline of one view, as this node observed them."""
 
     verdict: str
     leader: int | None
@@ -110,9 +110,9 @@ def _clock(at_ms: int) -> str:
 
 def _sentence(entry: JournalEntry) -> str:
     members = ", ".join(str(member) for member in entry.members)
-    known = _SENTENCES.get(entry.event)
-    if known is not None:
-        return known.format(members=members, detail=entry.detail)
+    template = _SENTENCES.get(entry.event)
+    if template is not None:
+        return template.format(members=members, detail=entry.detail)
     return f"{entry.event} (member {members}) {entry.detail}".rstrip()
 
 

@@ -49,13 +49,13 @@ class FirstCommittee:
     bonds: Bonds
 
     def rows(self) -> Iterator[tuple[str, str]]:
-        """Yield what the founder compares with the operators before registering."""
+        """Yield the values that the founder compares with the operators before registering."""
         yield "group key", f"0x{self.group_key:064x}"
         yield "config", "0x" + self.committee.config.hex()
         for seat, member in enumerate(self.committee.members):
             bond = Decimal(self.bonds[member.address][0]) / 10**18
-            who = f"{to_checksum_address(member.address)} {peer_id_text(member.peer_id)}"
-            yield f"member {seat}", f"{who}, bond {bond:f}"
+            identity = f"{to_checksum_address(member.address)} {peer_id_text(member.peer_id)}"
+            yield f"member {seat}", f"{identity}, bond {bond:f}"
 
 
 def active_bonds(plan: NetworkPlan, spec: NetworkSpec) -> Bonds:
@@ -67,14 +67,16 @@ def active_bonds(plan: NetworkPlan, spec: NetworkSpec) -> Bonds:
         head = (await client.head()).ref
         logs = await client.history([contract], BlockNumber(hub.start_block), head, [PEER_TOPIC])
         keepers = sorted({log.topics[1][12:] for log in logs})
-        asked = [(name, keeper) for keeper in keepers for name in ("stake", "peer")]
-        calls = [Call(contract, encode_call("Bonds", name, keeper)) for name, keeper in asked]
-        answers = zip(asked, await client.calls(calls, head), strict=True)
-        got = {one: decode_result("Bonds", one[0], answer.output)[0] for one, answer in answers}
+        queries = [(name, keeper) for keeper in keepers for name in ("stake", "peer")]
+        calls = [Call(contract, encode_call("Bonds", name, keeper)) for name, keeper in queries]
+        answers = zip(queries, await client.calls(calls, head), strict=True)
+        results = {
+            query: decode_result("Bonds", query[0], answer.output)[0] for query, answer in answers
+        }
         return {
-            keeper: (got["stake", keeper][0], got["peer", keeper])
+            keeper: (results["stake", keeper][0], results["peer", keeper])
             for keeper in keepers
-            if BondStatus(got["stake", keeper][-1]).stays
+            if BondStatus(results["stake", keeper][-1]).stays
         }
 
     urls = next(chain.rpc for chain in plan.chains if chain.id == spec.hub)
@@ -129,26 +131,26 @@ def of_record(plan: NetworkPlan, spec: NetworkSpec, path: Path) -> FirstCommitte
     )
 
 
-def of_status(plan: NetworkPlan, spec: NetworkSpec, made: Mapping[str, Any]) -> FirstCommittee:
+def of_status(plan: NetworkPlan, spec: NetworkSpec, status: Mapping[str, Any]) -> FirstCommittee:
     """Return the committee that one keeper's status names; its key cannot be checked.
 
     Raises:
         ConfigError: the members are not bonded, or the config hash is not theirs.
     """
     bonds = active_bonds(plan, spec)
-    addresses = [bytes.fromhex(member[2:]) for member in made["members"]]
-    if unbonded := [to_checksum_address(one) for one in addresses if one not in bonds]:
+    addresses = [bytes.fromhex(member[2:]) for member in status["members"]]
+    if unbonded := [to_checksum_address(address) for address in addresses if address not in bonds]:
         raise ConfigError(f"members without an active bond: {', '.join(unbonded)}", where="--http")
     members = tuple(Member(address, bonds[address][1]) for address in addresses)
     committee = committee_of(spec, FIRST_EPOCH, members, spec.rule_set)
-    if "0x" + committee.config.hex() != made["config"]:
+    if "0x" + committee.config.hex() != status["config"]:
         raise ConfigError(
-            f"that keeper has config {made['config']}, and the bonds give"
+            f"that keeper has config {status['config']}, and the bonds give"
             f" 0x{committee.config.hex()}",
             where="--http",
             remedy="check that it is a keeper of this network",
         )
-    return FirstCommittee(committee, int(made["group_key"], 16), bonds)
+    return FirstCommittee(committee, int(status["group_key"], 16), bonds)
 
 
 async def register(
@@ -160,14 +162,14 @@ async def register(
         LocalError: the chain has another first key.
     """
     chain, committee = spec.chain(client.id), first.committee
-    asked = encode_call("Committee", "group_key", FIRST_EPOCH)
-    raw = await client.call(chain.contract("Committee") or b"", asked, (await client.head()).ref)
-    held = int.from_bytes(raw, "big")
-    if held == first.group_key:
+    data = encode_call("Committee", "group_key", FIRST_EPOCH)
+    raw = await client.call(chain.contract("Committee") or b"", data, (await client.head()).ref)
+    registered_key = int.from_bytes(raw, "big")
+    if registered_key == first.group_key:
         return
-    if held:
+    if registered_key:
         raise LocalError(
-            f"chain {client.id} already has the first key 0x{held:064x}",
+            f"chain {client.id} already has the first key 0x{registered_key:064x}",
             remedy="give the record of that key, or deploy a new network",
         )
     await install_committee(

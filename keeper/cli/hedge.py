@@ -48,17 +48,17 @@ def show(home: HomeOption = Path(), as_json: JsonFlag = False) -> None:
     print_table(("coin", "exposure"), [(x["coin"], x["says"]) for x in value["coins"]], "Coins")
     rows = [
         (
-            one["chain"],
-            one["market"],
-            f"{one['room_uusd'] / 1e6:,.2f}",
-            one["fee_ppm"],
-            one["funding_ppm"],
-            one["latency_ms"] // 1000,
-            one["waiting"],
+            market["chain"],
+            market["market"],
+            f"{market['room_uusd'] / 1e6:,.2f}",
+            market["fee_ppm"],
+            market["funding_ppm"],
+            market["latency_ms"] // 1000,
+            market["waiting"],
         )
-        for one in value["places"]
+        for market in value["places"]
     ]
-    heads = (
+    columns = (
         "chain",
         "market",
         "capacity, USD",
@@ -67,7 +67,7 @@ def show(home: HomeOption = Path(), as_json: JsonFlag = False) -> None:
         "wait, s",
         "ordered",
     )
-    print_table(heads, rows, "Venues")
+    print_table(columns, rows, "Venues")
 
 
 @app.command()

@@ -61,27 +61,29 @@ def show(name: Name = "", home: Home = Path(), index: Index = 0, as_json: JsonFl
     state = load_state(home)
     ledger = decode(state.agreed.rules.get(LEDGER_STATE, b"")).advance(state.tables, {})
     legs, engine = accounts(state.spec, state.tables, state.agreed.rules), state.engine()
-    found = pool_holdings(state.spec, state.parameters, IncrementalMargins(engine, legs), engine)
+    holdings_by_chain = pool_holdings(
+        state.spec, state.parameters, IncrementalMargins(engine, legs), engine
+    )
     account = account_id(state.spec, name, index) if name else b""
     rows = []
     for spec in state.spec.chains:
-        book = found.get(spec.id)
-        if book is None:
+        holdings = holdings_by_chain.get(spec.id)
+        if holdings is None:
             continue
         value = (
             None
-            if book.has_unpriced
-            else pool_value(book, ledger, pool_account(state.spec, spec.id))
+            if holdings.has_unpriced
+            else pool_value(holdings, ledger, pool_account(state.spec, spec.id))
         )
         shares, records = ledger.pool_shares.get(spec.id, PoolShares()), state.tables[spec.id]
-        lent = perps.credit_limit(spec, records, pool_account(state.spec, spec.id))
+        credit = perps.credit_limit(spec, records, pool_account(state.spec, spec.id))
         rows.append(
             {
                 "chain": spec.id,
                 "worth_uusd": None if value is None else value.low,
                 "at_risk_uusd": perps.at_risk(spec, records),
-                "credit_uusd": lent.limit,
-                "until": moment(lent.expiry),
+                "credit_uusd": credit.limit,
+                "until": moment(credit.expiry),
                 "lenders": len(shares.lenders),
                 **_part(shares, account, value),
             }
@@ -101,7 +103,7 @@ def show(name: Name = "", home: Home = Path(), index: Index = 0, as_json: JsonFl
         "leaving",
         "joining",
     )
-    cells = [[_dollars(key, one) for key, one in row.items()] for row in rows]
+    cells = [[_dollars(key, cell) for key, cell in row.items()] for row in rows]
     print_table(columns, cells, f"Liquidity pools at view {state.view.header.view}, dollars")
     if state.staleness:
         typer.echo(f"warning: {state.staleness}")
@@ -109,11 +111,11 @@ def show(name: Name = "", home: Home = Path(), index: Index = 0, as_json: JsonFl
 
 def _part(shares: PoolShares, account: bytes, value: PoolValue | None) -> dict[str, int]:
     """Return the value of a liquidity provider's shares, pending withdrawal and pending deposit."""
-    held = shares.lenders.get(account, Lender(0))
+    lender = shares.lenders.get(account, Lender(0))
     low, total = max(0, value.low) if value else 0, max(1, shares.total)
     return {
-        "yours_uusd": low * held.shares // total,
-        "leaving_uusd": low * held.leaving // total,
+        "yours_uusd": low * lender.shares // total,
+        "leaving_uusd": low * lender.leaving // total,
         "joining_uusd": shares.joining(account),
     }
 
@@ -127,17 +129,17 @@ def _dollars(key: str, value: int | str | None) -> str:
 def _request(home: Path, chain: int, key: Path, function: str, *args: int) -> dict[str, Any]:
     settings = config.load(home.resolve())
     spec = network.load(settings.network_file)
-    found = {chain.id: chain for chain in spec.chains}.get(ChainId(chain))
-    if found is None or found.contract("Perps") is None:
+    chain_spec = {chain.id: chain for chain in spec.chains}.get(ChainId(chain))
+    if chain_spec is None or chain_spec.contract("Perps") is None:
         raise ConfigError(f"there is no venue on chain {chain}", where="--chain")
-    pool = found.contract("House")
+    pool = chain_spec.contract("House")
     if pool is None:
         raise ConfigError(
             f"the venue on chain {chain} is of release 0.1.0: its pool accepts no deposits",
             where="--chain",
         )
     call = BatchCall(pool, encode_call("House", function, *args))
-    (sent,) = send(settings, found.id, read_secret(key), [call])
+    (sent,) = send(settings, chain_spec.id, read_secret(key), [call])
     return {"transaction": sent, "state": "asked: keepers answer once every chain has shown it"}
 
 

@@ -83,8 +83,10 @@ def resumes(
     Raises:
         RemoteFault: no endpoint answers.
     """
-    found: bool = trio.run(_with_sender, settings, chain, key, lambda owner: owner.resumes(sends))
-    return found
+    is_resumed: bool = trio.run(
+        _with_sender, settings, chain, key, lambda owner: owner.resumes(sends)
+    )
+    return is_resumed
 
 
 async def _call(settings: config.Config, chain: ChainId, method: str, *params: Any) -> Any:

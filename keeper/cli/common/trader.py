@@ -1,4 +1,4 @@
-"""The options that a trader's commands share, and the client that they describe."""
+"""The options that a trader's commands share, and the client that is built from them."""
 
 from collections.abc import Awaitable
 from functools import partial

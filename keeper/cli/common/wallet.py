@@ -62,7 +62,7 @@ def _exact(value: Any) -> Any:
 async def _collect(
     page: str, data: Mapping[str, Any], port: int, plausible: Callable[[bytes], bool]
 ) -> tuple[bytes, bytes]:
-    found: list[tuple[bytes, bytes]] = []
+    signatures: list[tuple[bytes, bytes]] = []
     signed = trio.Event()
 
     def take(query: str) -> Response:
@@ -74,7 +74,7 @@ async def _collect(
             return Response(b'{"error": "no signature"}', 400)
         if not plausible(signature):
             return Response(b'{"error": "no signature"}', 400)
-        found.append((signature, permit))
+        signatures.append((signature, permit))
         signed.set()
         return Response(b"{}")
 
@@ -95,10 +95,10 @@ async def _collect(
             await signed.wait()
             await trio.sleep(0.5)  # lets the page receive its confirmation
         nursery.cancel_scope.cancel()
-    if not found:
+    if not signatures:
         raise ConfigError(
             f"no signature arrived in {TIMEOUT_S:g} s",
             where=url,
             remedy="repeat the command, or sign the data with another wallet",
         )
-    return found[0]
+    return signatures[0]

@@ -96,11 +96,11 @@ def draft(
     """Add deadlines to legs, and write the flow file that every payer opens."""
     settings = config.load(home.resolve())
     spec = network.load(settings.network_file)
-    wanted = [leg for path in legs for leg in read_legs(spec, read_json(path), str(path))]
-    now = max((head_time(settings, chain) for chain in {leg.chain for leg in wanted}), default=0)
-    arm_by = now + deposits_s if any(leg.deposit for leg in wanted) else 0
+    flow_legs = [leg for path in legs for leg in read_legs(spec, read_json(path), str(path))]
+    now = max((head_time(settings, chain) for chain in {leg.chain for leg in flow_legs}), default=0)
+    arm_by = now + deposits_s if any(leg.deposit for leg in flow_legs) else 0
     terms = FlowTerms(_epoch(settings, spec), number, arm_by, now + within_s)
-    flow = make_flow(spec.id, terms, wanted)
+    flow = make_flow(spec.id, terms, flow_legs)
     out.write_text(json.dumps(flow_to_json(flow), indent=2) + "\n")
     _print_flow(flow, [], as_json)
 
@@ -130,10 +130,10 @@ def lock(
     """Lock a payer's legs. This is refused, and not required, while any deposit is missing."""
     settings = config.load(home.resolve())
     flow = read_flow(network.load(settings.network_file), read_json(file), str(file))
-    for at, leg in enumerate(flow.legs):
-        if flow.terms.arm_by and _stage(settings, flow, at) < STAGE_PLEDGED:
+    for index, leg in enumerate(flow.legs):
+        if flow.terms.arm_by and _stage(settings, flow, index) < STAGE_PLEDGED:
             raise ConfigError(
-                f"the deposit of leg {at} is not placed",
+                f"the deposit of leg {index} is not placed",
                 where=f"chain {leg.chain}",
                 remedy="wait for its payer; after arm_by the flow ends and deposits come back",
             )
@@ -148,23 +148,23 @@ def _stage(settings: config.Config, flow: Flow, index: int) -> int:
 
 def _enter(settings: config.Config, flow: Flow, secret: bytes, function: str) -> list[str]:
     """Approve, then pledge or lock a payer's remaining legs. Return the transaction hashes."""
-    payer, sent, own_address = address_of(secret), list[str](), False
-    wanted = STAGE_LOCKED if function == "prepare" else STAGE_PLEDGED
+    payer, sent, is_payer = address_of(secret), list[str](), False
+    target_stage = STAGE_LOCKED if function == "prepare" else STAGE_PLEDGED
     for index, leg in enumerate(flow.legs):
         if leg.payer != payer:
             continue
-        own_address = True
+        is_payer = True
         stage = _stage(settings, flow, index)
-        if stage >= wanted:
+        if stage >= target_stage:
             continue
-        due = (leg.due if wanted == STAGE_LOCKED else 0) + (0 if stage else leg.deposit)
+        due = (leg.due if target_stage == STAGE_LOCKED else 0) + (0 if stage else leg.deposit)
         enter = encode_call("Escrow", function, *flow.entry(index))
         calls = [BatchCall(leg.escrow, enter)]
         if due:
             approve = encode_call("DevToken", "approve", leg.escrow, due)
             calls.insert(0, BatchCall(leg.token, approve))
         sent += send(settings, leg.chain, secret, calls)
-    if not own_address:
+    if not is_payer:
         raise ConfigError(
             f"no leg is paid by 0x{payer.hex()}", where="--key", remedy="give a payer's key"
         )
@@ -191,8 +191,8 @@ def _print_flow(flow: Flow, sent: list[str], as_json: bool) -> None:
 def effect(leg: FlowLeg) -> str:
     """Describe the effect of a leg on commit."""
     if leg.trades:
-        does = {1: "opens a long", -1: "opens a short", 0: "reduces"}[leg.opens]
-        return f"{does} {symbol_text(leg.market)} of account {leg.account}"
+        action = {1: "opens a long", -1: "opens a short", 0: "reduces"}[leg.opens]
+        return f"{action} {symbol_text(leg.market)} of account {leg.account}"
     if leg.vault == ZERO_ADDRESS:
         return f"pays 0x{leg.receiver[12:].hex()}"
     return f"pays into account 0x{leg.receiver.hex()}"
@@ -201,7 +201,7 @@ def effect(leg: FlowLeg) -> str:
 def flows_of(state: CertifiedState) -> list[dict[str, Any]]:
     """Return every flow of the certified tables, sorted by id."""
     rows = {row.flow: row for row in FlowState.decode(state.agreed.rules["flow"]).rows}
-    found: dict[bytes, dict[str, Any]] = {}
+    flows: dict[bytes, dict[str, Any]] = {}
     for spec in state.spec.chains:
         records = state.tables.get(spec.id)
         if records is None:
@@ -210,45 +210,47 @@ def flows_of(state: CertifiedState) -> list[dict[str, Any]]:
             outcome, late = escrow.outcome(spec, records, lock.flow)
             start = {"flow": lock.flow, "outcome": 0, "late": 0}
             start |= {"arm_by": lock.terms.arm_by, "lock_by": lock.terms.lock_by, "legs": []}
-            flow = found.setdefault(lock.flow, start)
+            flow = flows.setdefault(lock.flow, start)
             row = rows.get(lock.flow)
             flow["outcome"] = max(flow["outcome"], outcome, 0 if row is None else row.outcome)
             flow["late"] |= late | (0 if row is None else row.late)
             flow["legs"].append(_leg(lock, outcome, late))
-    for flow in found.values():
+    for flow in flows.values():
         flow["outcome"] = OUTCOMES[flow["outcome"]]
-        flow["late"] = [at for at in range(16) if flow["late"] >> at & 1]
+        flow["late"] = [index for index in range(16) if flow["late"] >> index & 1]
         flow["legs"].sort(key=lambda leg: leg["index"])
-    return [flow for _, flow in sorted(found.items())]
+    return [flow for _, flow in sorted(flows.items())]
 
 
-def _leg(one: escrow.EscrowedLeg, outcome: int, late: int) -> dict[str, Any]:
-    done = "opened" if one.leg.opens else "reduced" if one.leg.trades else "paid"
-    left = {0: "escaped", 1: done, 2: "returned"}[outcome]
-    held = "locked" if one.stage == STAGE_LOCKED else "deposit placed"
-    if one.stage == STAGE_PLEDGED and late >> one.index & 1:
-        held = "deposit lost"
+def _leg(escrowed: escrow.EscrowedLeg, outcome: int, late: int) -> dict[str, Any]:
+    committed_state = (
+        "opened" if escrowed.leg.opens else "reduced" if escrowed.leg.trades else "paid"
+    )
+    released_state = {0: "escaped", 1: committed_state, 2: "returned"}[outcome]
+    held_state = "locked" if escrowed.stage == STAGE_LOCKED else "deposit placed"
+    if escrowed.stage == STAGE_PLEDGED and late >> escrowed.index & 1:
+        held_state = "deposit lost"
     return {
-        "index": one.index,
-        "chain": one.leg.chain,
-        "payer": one.leg.payer,
-        "token": one.leg.token,
-        "amount": one.leg.amount,
-        "deposit": one.leg.deposit,
-        "does": effect(one.leg),
+        "index": escrowed.index,
+        "chain": escrowed.leg.chain,
+        "payer": escrowed.leg.payer,
+        "token": escrowed.leg.token,
+        "amount": escrowed.leg.amount,
+        "deposit": escrowed.leg.deposit,
+        "does": effect(escrowed.leg),
         "settled": OUTCOMES[outcome],
-        "state": left if one.left else held,
+        "state": released_state if escrowed.left else held_state,
     }
 
 
 def _find(state: CertifiedState, name: str) -> dict[str, Any]:
     prefix = name.removeprefix("0x").lower()
-    found = [flow for flow in flows_of(state) if flow["flow"].hex().startswith(prefix)]
-    if len(found) != 1:
+    matching = [flow for flow in flows_of(state) if flow["flow"].hex().startswith(prefix)]
+    if len(matching) != 1:
         raise ConfigError(
-            f"{len(found)} flows begin with {name!r}", where="FLOW", remedy="keeper flow status"
+            f"{len(matching)} flows begin with {name!r}", where="FLOW", remedy="keeper flow status"
         )
-    return found[0]
+    return matching[0]
 
 
 Name = Annotated[str, typer.Argument(help="A flow id, or a prefix of it.")]
@@ -262,14 +264,14 @@ def status(
 ) -> None:
     """Show the flows in the latest certified cut."""
     state = load_state(home)
-    found = [_find(state, name)] if name else flows_of(state)
+    flows = [_find(state, name)] if name else flows_of(state)
     if as_json:
-        print_json(found)
+        print_json(flows)
         return
     names = ("index", "chain", "amount", "does", "settled", "state")
     cells = [
         (flow["flow"].hex()[:16], flow["outcome"], *(leg[name] for name in names))
-        for flow in found
+        for flow in flows
         for leg in flow["legs"]
     ]
     columns = ("flow", "outcome", "leg", "chain", "amount", "does", "on its chain", "leg state")
@@ -281,7 +283,7 @@ def trace(name: Name, home: Home = Path(), as_json: JsonFlag = False) -> None:
     """Show one flow and this node's archived outcomes for it, oldest first."""
     flow = _find(load_state(home), name)
     _, _, archive = open_archive(home)
-    found: list[dict[str, Any]] = [
+    decisions: list[dict[str, Any]] = [
         {
             "view": view.header.view,
             "sealed": view.seal is not None,
@@ -294,7 +296,7 @@ def trace(name: Name, home: Home = Path(), as_json: JsonFlag = False) -> None:
         if decision.kind == "FlowOutcome" and decision.fields[0] == flow["flow"]
     ]
     if as_json:
-        print_json(flow | {"decisions": found})
+        print_json(flow | {"decisions": decisions})
         return
     rows = [("id", "0x" + flow["flow"].hex()), ("outcome", flow["outcome"])]
     rows += [("late", ", ".join(f"leg {at}" for at in flow["late"]) or "none")]
@@ -306,7 +308,7 @@ def trace(name: Name, home: Home = Path(), as_json: JsonFlag = False) -> None:
         for leg in flow["legs"]
     ]
     print_rows("Flow", rows)
-    cells = [(*rest, moment(at)) for *rest, at in (row.values() for row in found)]
+    cells = [(*rest, moment(at)) for *rest, at in (row.values() for row in decisions)]
     print_table(("view", "sealed", "chain", "outcome", "until"), cells, "Outcomes")
 
 

@@ -52,11 +52,11 @@ def check(
     settings = config.load(home.resolve())
     flow = read_flow(state.spec, read_json(file), str(file))
     planned = read_planned(read_json(plan), str(plan))
-    known = read_offers(read_json(offers), str(offers))
+    maker_offers = read_offers(read_json(offers), str(offers))
     place = planned.plan.request.destination
-    lanes = flow_plan.conditions(state, settings, known, place, deposit_ppm, flow)
+    lanes = flow_plan.conditions(state, settings, maker_offers, place, deposit_ppm, flow)
     seconds = flow_plan.seconds_held(state, planned.account)
-    found = check_plan(
+    result = check_plan(
         state.spec,
         build_graph(state.spec, lanes),
         planned,
@@ -64,13 +64,13 @@ def check(
         deadline_ms=(seconds or 0) * 1000,
         allowed_ppb=gap_ppm * 1000,
     )
-    faults = list(found.faults)
+    faults = list(result.faults)
     if planned.deposit_ppm != deposit_ppm:
         expected = f"not {deposit_ppm} ppm: see --deposit"
         faults.append(f"the plan assumes deposits of {planned.deposit_ppm} ppm, {expected}")
     if seconds == 0:
         faults.append("the account may be liquidated before anything arrives")
-    beyond = [{"index": leg.index, **leg_to_json(leg)} for leg in found.beyond]
+    extra_legs = [{"index": leg.index, **leg_to_json(leg)} for leg in result.beyond]
     value = {
         "flow": flow.id,
         "sound": not faults,
@@ -81,22 +81,23 @@ def check(
         "delivered": planned.plan.delivered,
         "bound": planned.plan.bound,
         "within_s": seconds or 0,
-        "beyond": beyond,
+        "beyond": extra_legs,
     }
-    print_json(value) if as_json else _show(value, beyond)
+    print_json(value) if as_json else _show(value, extra_legs)
     if faults:
         raise typer.Exit(1)
 
 
-def _show(value: dict[str, Any], beyond: list[dict[str, Any]]) -> None:
+def _show(value: dict[str, Any], extra_legs: list[dict[str, Any]]) -> None:
     names = ("flow", "payer", "account")
     rows = [(name, "0x" + value[name].hex()) for name in names]
     rows += [(name, str(value[name])) for name in ("sent", "delivered", "bound")]
     rows += [("account holds for", f"{value['within_s']} s" if value["within_s"] else "long")]
     print_rows("Plan", rows)
-    if beyond:
+    if extra_legs:
         cells = [
-            (leg["index"], leg["chain"], leg["payer"], leg["amount"], _does(leg)) for leg in beyond
+            (leg["index"], leg["chain"], leg["payer"], leg["amount"], _does(leg))
+            for leg in extra_legs
         ]
         columns = ("leg", "chain", "payer", "amount", "does")
         print_table(columns, cells, "Legs outside the plan")

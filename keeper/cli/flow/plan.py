@@ -78,33 +78,35 @@ def plan(
     settings = config.load(home.resolve())
     try:
         owner = read_address(payer)
-        into = read_bytes(account, 32)
+        receiver = read_bytes(account, 32)
     except ValueError as error:
         raise ConfigError(f"cannot plan: {error}", where="--payer, --account") from error
     places = (parse_place(origin), parse_place(target))
-    wanted, seconds = _wanted(state, into, places[1], amount, health_ppm)
-    known = read_offers(read_json(offers), str(offers))
-    graph = build_graph(state.spec, conditions(state, settings, known, places[1], deposit_ppm))
-    found = quote_exact_output(graph, RouteRequest(*places, wanted, seconds * 1000))
-    if found is None:
+    required, seconds = _wanted(state, receiver, places[1], amount, health_ppm)
+    maker_offers = read_offers(read_json(offers), str(offers))
+    graph = build_graph(
+        state.spec, conditions(state, settings, maker_offers, places[1], deposit_ppm)
+    )
+    quote = quote_exact_output(graph, RouteRequest(*places, required, seconds * 1000))
+    if quote is None:
         raise ConfigError(
-            f"no lanes bring {wanted} to {target}" + (f" in {seconds} s" if seconds else ""),
+            f"no lanes bring {required} to {target}" + (f" in {seconds} s" if seconds else ""),
             where=str(offers),
             remedy="ask for less, or find more makers: keeper route explain shows what is left out",
         )
     try:
-        legs = route_legs(state.spec, found, owner=owner, account=into, deposit_ppm=deposit_ppm)
+        legs = route_legs(state.spec, quote, owner=owner, account=receiver, deposit_ppm=deposit_ppm)
     except KeyError as error:
         raise ConfigError(f"the route cannot be paid: {error}", where=str(offers)) from error
-    made = plan_of(graph, found)
-    if faults := overdraft_faults(graph, made):
+    route_plan = plan_of(graph, quote)
+    if faults := overdraft_faults(graph, route_plan):
         remedy = "keep only one of this maker's offers to that destination, or request less"
         raise ConfigError(faults[0], where=str(offers), remedy=remedy)
     out.write_text(json.dumps([leg_to_json(leg) for leg in legs], indent=2) + "\n")
     if plan_out is not None:
-        planned = planned_to_json(PlannedFlow(made, owner, into, deposit_ppm))
+        planned = planned_to_json(PlannedFlow(route_plan, owner, receiver, deposit_ppm))
         plan_out.write_text(json.dumps(planned, indent=2) + "\n")
-    _show(found, seconds, [leg_to_json(leg) for leg in legs], as_json)
+    _show(quote, seconds, [leg_to_json(leg) for leg in legs], as_json)
 
 
 def _wanted(
@@ -129,8 +131,8 @@ def _wanted(
                 f"{symbol_text(place.asset)} is not accepted as collateral, or has no price",
                 where="--to",
             )
-        short = collateral_shortfall(margin.equity, margin.requirement, health_ppm)
-        amount = token_amount_for(short, price.price_e8, asset.decimals, asset.haircut_ppm)
+        shortfall = collateral_shortfall(margin.equity, margin.requirement, health_ppm)
+        amount = token_amount_for(shortfall, price.price_e8, asset.decimals, asset.haircut_ppm)
     if not amount:
         raise ConfigError("the account already has that health factor", where="--health")
     seconds = _seconds(state, legs, margin)
@@ -197,36 +199,36 @@ def conditions(
             f"offers for chain {min(unknown)}, which the network does not have", where="OFFERS"
         )
     limit = token_amount_for(parameters.breakers.lane_capacity, price.price_e8, asset.decimals, 0)
-    promised = open_obligations(state.spec, state.tables, () if flow is None else (flow.id,))
-    seen = recent_deliveries(settings, state, offers)
-    found = {}
+    obligations = open_obligations(state.spec, state.tables, () if flow is None else (flow.id,))
+    deliveries_by_offer = recent_deliveries(settings, state, offers)
+    lanes = {}
     for offer in offers:
         destination = state.spec.chain(offer.destination)
         token = next(
             (token.address for token in destination.tokens if token.asset == offer.asset), None
         )
         if token is not None:
-            (held,) = ask(settings, destination.id, token, "DevToken", "balanceOf", offer.maker)
-            held += (
+            (balance,) = ask(settings, destination.id, token, "DevToken", "balanceOf", offer.maker)
+            balance += (
                 0 if flow is None else _given(settings, flow, destination.id, token, offer.maker)
             )
-            due = promised.get((Place(destination.id, offer.asset), offer.maker), 0)
+            due = obligations.get((Place(destination.id, offer.asset), offer.maker), 0)
             stopped = _stopped(state, settings, offer)
-            deliveries = seen.get(offer, ())
-            found[offer] = LaneState(held, due, limit, deposit_ppm, stopped, deliveries)
-    return found
+            deliveries = deliveries_by_offer.get(offer, ())
+            lanes[offer] = LaneState(balance, due, limit, deposit_ppm, stopped, deliveries)
+    return lanes
 
 
 def _given(settings: config.Config, flow: Flow, chain: ChainId, token: bytes, payer: bytes) -> int:
     """Return the amount of a token that a payer has deposited or locked for an unsettled flow."""
-    given = 0
+    committed = 0
     for leg in flow.legs:
         if (leg.chain, leg.token, leg.payer) == (chain, token, payer):
             call = ("Escrow", "stage", flow.id, leg.hash)
             (stage,) = ask(settings, chain, leg.escrow, *call)
-            given += leg.deposit if stage in (STAGE_PLEDGED, STAGE_LOCKED) else 0
-            given += leg.due if stage == STAGE_LOCKED else 0
-    return given
+            committed += leg.deposit if stage in (STAGE_PLEDGED, STAGE_LOCKED) else 0
+            committed += leg.due if stage == STAGE_LOCKED else 0
+    return committed
 
 
 def _stopped(state: CertifiedState, settings: config.Config, offer: MakerOffer) -> bool:
@@ -240,14 +242,14 @@ def _stopped(state: CertifiedState, settings: config.Config, offer: MakerOffer) 
     return False
 
 
-def _show(found: Quote, seconds: int, legs: list[dict[str, Any]], as_json: bool) -> None:
+def _show(quote: Quote, seconds: int, legs: list[dict[str, Any]], as_json: bool) -> None:
     value = {
-        "sent": found.sent,
-        "delivered": found.delivered,
-        "bound": found.certificate.bound,
-        "latency_ms": found.latency_ms,
+        "sent": quote.sent,
+        "delivered": quote.delivered,
+        "bound": quote.certificate.bound,
+        "latency_ms": quote.latency_ms,
         "within_s": seconds,
-        "left_out": [list(pair) for pair in found.left_out],
+        "left_out": [list(pair) for pair in quote.left_out],
         "legs": legs,
     }
     if as_json:
@@ -257,8 +259,8 @@ def _show(found: Quote, seconds: int, legs: list[dict[str, Any]], as_json: bool)
     print_rows("Route", [*rows, ("account holds for", f"{seconds} s" if seconds else "long")])
     hops = [
         (name_of(hop.edge.way), hop.edge.origin.chain, hop.amount, hop.min_out)
-        for hop in found.hops
+        for hop in quote.hops
     ]
     print_table(("through", "from chain", "amount", "arrives"), hops, "Hops")
-    if found.left_out:
-        print_table(("left out", "why"), found.left_out)
+    if quote.left_out:
+        print_table(("left out", "why"), quote.left_out)

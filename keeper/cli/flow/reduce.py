@@ -65,21 +65,21 @@ def reduce(
         fees[leg.chain, leg.market] = int(row[6])  # the market's fee_ppm
     engine = state.engine()
     try:
-        found = plan(engine, legs, positions, fees, health_ppm)
+        reduction = plan(engine, legs, positions, fees, health_ppm)
     except Unpriced as error:
         raise ConfigError(
             f"cannot compute the margin without a price: {error}", where="--owner"
         ) from error
-    if found is None:
+    if reduction is None:
         raise ConfigError(
             f"closing all of it does not bring the health to {health_ppm} ppm",
             where="--health",
             remedy="bring collateral: keeper flow plan",
         )
-    if not found.closes:
+    if not reduction.closes:
         raise ConfigError("the account already has that health factor", where="--health")
     limit = state.parameters.liquidation.window_value
-    for (chain, name), value in found.values(engine).items():
+    for (chain, name), value in reduction.values(engine).items():
         if value > limit:
             raise ConfigError(
                 f"{value} µUSD of {symbol_text(name)} on chain {chain} is more than the {limit} "
@@ -87,19 +87,19 @@ def reduce(
                 where="--health",
                 remedy="choose a lower --health, and repeat after the flow has settled",
             )
-    rows = [leg_to_json(leg) for leg in reduction_legs(state.spec, found, address, index)]
+    rows = [leg_to_json(leg) for leg in reduction_legs(state.spec, reduction, address, index)]
     out.write_text(json.dumps(rows, indent=2) + "\n")
-    _show(found, rows, as_json)
+    _show(reduction, rows, as_json)
 
 
-def _show(found: Reduction, rows: list[dict[str, object]], as_json: bool) -> None:
+def _show(reduction: Reduction, rows: list[dict[str, object]], as_json: bool) -> None:
     health = {
-        "health_ppm_before": found.before.health_ppm,
-        "health_ppm_after": found.after.health_ppm,
+        "health_ppm_before": reduction.before.health_ppm,
+        "health_ppm_after": reduction.after.health_ppm,
     }
     if as_json:
         print_json(health | {"legs": rows})
         return
     print_rows("Account", list(health.items()))
-    cells = [(leg.chain, symbol_text(leg.market), leg.size, size) for leg, size in found.closes]
+    cells = [(leg.chain, symbol_text(leg.market), leg.size, size) for leg, size in reduction.closes]
     print_table(("chain", "market", "position", "closes"), cells, "Reductions")

@@ -100,7 +100,11 @@ def add(
     name = margin.account_venue(guard, owner, venue) if exchange else guard.propose_venue(venue)
     with guard.book() as store:
         stored = next(
-            (one for one in store.guarded_accounts() if (one.owner, one.venue) == (owner, name)),
+            (
+                guarded
+                for guarded in store.guarded_accounts()
+                if (guarded.owner, guarded.venue) == (owner, name)
+            ),
             None,
         )
     settings = settings_of(
@@ -178,7 +182,7 @@ def list_(home: Home = Path(), as_json: JsonFlag = False) -> None:
             if account.settings.target_ppm == AUTO
             else ratio(account.settings.target_ppm),
             "max": dollars(account.settings.daily_limit),
-            "from": ", ".join(f"{at}:{symbol_text(asset)}" for at, asset in account.sources)
+            "from": ", ".join(f"{chain}:{symbol_text(asset)}" for chain, asset in account.sources)
             or "all",
             "unwinds": "yes" if account.key in orders else "no order",
         }

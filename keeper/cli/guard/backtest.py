@@ -57,7 +57,7 @@ from policies.lib import sizing
 DEFAULT_LEVERAGE, DEFAULT_RESERVE = 10, "10%"
 DEFAULT_SEED = 1
 SPREAD = 0.25
-"""Between the lowest and the highest opening health factor."""
+"""The difference between the lowest and the highest opening health factor."""
 MARGIN_PPM = 10_000
 """How far above the trigger the weakest loan opens."""
 
@@ -116,21 +116,24 @@ def backtest(
         "--leverage": leverage != DEFAULT_LEVERAGE,
         "--reserve": reserve != DEFAULT_RESERVE,
     }
-    if unused := [name for name, given in (for_loans if pair else for_pairs).items() if given]:
+    if unused := [name for name, is_set in (for_loans if pair else for_pairs).items() if is_set]:
         raise ConfigError(
             f"a backtest of {'pairs' if pair else 'loans'} does not use {', '.join(unused)}",
             remedy="a pair is described by --leverage and --reserve" if pair else "add --pair",
         )
     if pair:
-        how, terms = (
+        read_options, terms = (
             reading(market, decimal, dates, skip_bad),
             pair_backtest.terms_of(leverage, reserve),
         )
         opening = Opening(1, step_s=TICK_S)
-        with plain_errors(), as_record(scenario or record, how, opening, data, 0) as found:
+        with (
+            plain_errors(),
+            as_record(scenario or record, read_options, opening, data, 0) as record_file,
+        ):
             outcomes, notes = (
-                replay_pairs(prices_in(found, market), terms, positions),
-                notes_in(found),
+                replay_pairs(prices_in(record_file, market), terms, positions),
+                notes_in(record_file),
             )
         if seed != DEFAULT_SEED:
             notes = (*notes, "--seed has no effect: a backtest of pairs draws nothing at random.")
@@ -145,17 +148,20 @@ def backtest(
             where="--health",
             remedy="choose a lower floor, or a health factor above it",
         )
-    how, rng = reading(market, decimal, dates, skip_bad), random.Random(seed)
+    read_options, rng = reading(market, decimal, dates, skip_bad), random.Random(seed)
     cases = [random_loan(rng, lowest / PPM, lowest / PPM + SPREAD) for _ in range(positions)]
     opening = Opening(1, step_s=block_time)
-    with plain_errors(), as_record(scenario or record, how, opening, data, accounts or 0) as found:
+    with (
+        plain_errors(),
+        as_record(scenario or record, read_options, opening, data, accounts or 0) as record_file,
+    ):
         if accounts:
-            cases = loans_of(load(found)[0], market, rng)
+            cases = loans_of(load(record_file)[0], market, rng)
             lowest = min(case.health_ppm for case in cases)
-        guarded = replay(cases, settings, prices_in(found, market), block_time)
+        guarded = replay(cases, settings, prices_in(record_file, market), block_time)
         baseline = GuardSettings(PPM, AUTO, settings.daily_limit)
-        fixed = replay(cases, baseline, prices_in(found, market), block_time, FIXED_RULE)
-        notes = notes_in(found)
+        fixed = replay(cases, baseline, prices_in(record_file, market), block_time, FIXED_RULE)
+        notes = notes_in(record_file)
     if as_json:
         print_json(_plain(guarded) | {"fixed_threshold": _plain(fixed), "notes": notes})
         return
@@ -181,8 +187,11 @@ def _rows(outcomes: BacktestOutcomes) -> list[tuple[str, object]]:
         ("of these, savable with their funds", outcomes.lost_though_savable),
         ("of the savable, after a late transfer", outcomes.lost_after_late_transfer),
         *(
-            (method.value, f"{one.count} times, {dollars(one.amount)}, cost {dollars(one.cost)}")
-            for method, one in outcomes.moved.items()
+            (
+                method.value,
+                f"{total.count} times, {dollars(total.amount)}, cost {dollars(total.cost)}",
+            )
+            for method, total in outcomes.moved.items()
         ),
         ("lowest health factor of a survivor", ratio(outcomes.worst_ppm) if survived else "none"),
     ]
@@ -195,40 +204,46 @@ def loans_of(start: MarketView, market: str, rng: random.Random) -> list[ModelLo
         ValueError: no account has such a loan.
     """
     prices = {price.market: price for price in start.prices}
-    coin = market_of(market) if market else None
-    found = []
+    asset = market_of(market) if market else None
+    loans = []
     for account in start.accounts:
-        worth = debt = 0
+        collateral_value = debt = 0
         for leg in legs_of(account):
             if leg.kind == DEBT and leg.market == USDC:
                 debt += leg.size
-            elif leg.kind == COLLATERAL and leg.market != USDC and coin in (None, leg.market):
+            elif leg.kind == COLLATERAL and leg.market != USDC and asset in (None, leg.market):
                 price = prices[leg.market]
-                worth += sizing.value_floor(leg.size, price.price, price.decimals)
-        if debt and worth:
+                collateral_value += sizing.value_floor(leg.size, price.price, price.decimals)
+        if debt and collateral_value:
             case = random_loan(rng, 1, 2)
-            here, elsewhere = (
+            local_funds, remote_funds = (
                 part * debt // case.debt for part in (case.local_funds, case.remote_funds)
             )
-            health = worth * THRESHOLD_PPM // debt
-            found.append(
-                ModelLoan(health, here, elsewhere, case.latency, case.has_unwind_order, debt)
+            health = collateral_value * THRESHOLD_PPM // debt
+            loans.append(
+                ModelLoan(
+                    health, local_funds, remote_funds, case.latency, case.has_unwind_order, debt
+                )
             )
-    if not found:
+    if not loans:
         raise ValueError("no account owes dollars against that asset, so there is nothing to guard")
-    return found
+    return loans
 
 
-def _plain(ended: BacktestOutcomes) -> dict[str, Any]:
+def _plain(outcomes: BacktestOutcomes) -> dict[str, Any]:
     return {
-        "positions": ended.positions,
-        "liquidated_without_guard": ended.unguarded_lost,
-        "liquidated": ended.lost,
-        "liquidated_though_savable": ended.lost_though_savable,
-        "liquidated_after_late_transfer": ended.lost_after_late_transfer,
+        "positions": outcomes.positions,
+        "liquidated_without_guard": outcomes.unguarded_lost,
+        "liquidated": outcomes.lost,
+        "liquidated_though_savable": outcomes.lost_though_savable,
+        "liquidated_after_late_transfer": outcomes.lost_after_late_transfer,
         "rescues": {
-            way.value: {"count": one.count, "moved_uusd": one.amount, "cost_uusd": one.cost}
-            for way, one in ended.moved.items()
+            method.value: {
+                "count": total.count,
+                "moved_uusd": total.amount,
+                "cost_uusd": total.cost,
+            }
+            for method, total in outcomes.moved.items()
         },
-        "worst_health_ppm": ended.worst_ppm if ended.lost < ended.positions else None,
+        "worst_health_ppm": outcomes.worst_ppm if outcomes.lost < outcomes.positions else None,
     }

@@ -60,7 +60,9 @@ class GuardContext:
         """Return an exchange's name, in lower case unless a section spells it so; else nothing."""
         place = venue.partition("/")[0]
         forms = (place,) if place in self.settings.venues else (place, place.lower())
-        return next((one for one in forms if exchange_section(self.settings, one) is not None), "")
+        return next(
+            (form for form in forms if exchange_section(self.settings, form) is not None), ""
+        )
 
     def section(self, name: str) -> str:
         """Return the name of a venue's section, followed by its market if one is given."""
@@ -85,13 +87,13 @@ class GuardContext:
         row = self.settings.venues.get(section)
         if row is None:
             known = ", ".join(sorted(self.settings.venues)) or "none yet"
-            way = (
+            command = (
                 f"`keeper venue add {section}`" if "@" in name else f"a section [venues.{section}]"
             )
             raise ConfigError(
                 f"there is no venue {section!r}; there are: {known}",
                 where=self.where,
-                remedy=f"{way} adds it",
+                remedy=f"{command} adds it",
             )
         kind = row.get("kind")
         if kind not in GUARDED:
@@ -176,12 +178,17 @@ class GuardContext:
             ConfigError: their chain has no endpoint, or no bridge takes that asset there.
         """
         bridges = bridges_of_home(self.settings) if sources else ()
-        origins = {(one.origin, one.asset) for bridge in bridges for one in bridge.crossings()}
+        origins = {
+            (crossing.origin, crossing.asset)
+            for bridge in bridges
+            for crossing in bridge.crossings()
+        }
         spelled = {(chain, asset.lower()): (chain, asset) for chain, asset in sorted(origins)}
-        found = tuple(
-            one if one in origins else spelled.get((one[0], one[1].lower()), one) for one in sources
+        normalized = tuple(
+            source if source in origins else spelled.get((source[0], source[1].lower()), source)
+            for source in sources
         )
-        for chain, asset in found:
+        for chain, asset in normalized:
             name = symbol_text(asset)
             if chain not in self.settings.endpoints:
                 raise ConfigError(
@@ -190,13 +197,16 @@ class GuardContext:
                     remedy=f"add [chains.{chain}] with rpc, and then run `keeper bridge add`",
                 )
             if (chain, asset) not in origins:
-                known = ", ".join(f"{at}:{symbol_text(what)}" for at, what in sorted(origins))
+                known = ", ".join(
+                    f"{origin}:{symbol_text(origin_asset)}"
+                    for origin, origin_asset in sorted(origins)
+                )
                 raise ConfigError(
                     f"no bridge takes {name} from chain {chain}",
                     where="--from",
                     remedy=f"one of {known}" if known else "`keeper bridge add` adds one",
                 )
-        return found
+        return normalized
 
     @contextmanager
     def book(self) -> Iterator[GuardStore]:
@@ -212,19 +222,19 @@ class GuardContext:
         """
         owner, venue = address_of(address, "ADDRESS"), self.section(venue)
         with self.book() as store:
-            found = [
-                one
-                for one in store.guarded_accounts()
-                if one.owner == owner and venue in ("", one.venue)
+            matching = [
+                guarded
+                for guarded in store.guarded_accounts()
+                if guarded.owner == owner and venue in ("", guarded.venue)
             ]
-        if len(found) != 1:
-            state = "is under guard at several venues" if found else "is not under guard"
+        if len(matching) != 1:
+            state = "is under guard at several venues" if matching else "is not under guard"
             raise ConfigError(
                 f"{to_checksum_address(owner)} {state}",
                 where=str(self.settings.home / "guard.db"),
                 remedy="`keeper guard list` shows the accounts; --venue selects one",
             )
-        return found[0]
+        return matching[0]
 
     def check_endpoints(self) -> None:
         """Raise a `ConfigError` if an endpoint serves another chain than its section names."""
@@ -233,11 +243,11 @@ class GuardContext:
     def inspect(
         self, work: Callable[[Guard], Awaitable[T]], *changed: GuardedAccount, read: bool = True
     ) -> T:
-        """Read all accounts, with some added or replaced, and return what `work` makes of them."""
+        """Read all accounts, with some added or replaced, and return the result of `work`."""
         funds = account_of(keys.of(self.settings), SenderRole.SETTLEMENT)
         with self._plain_errors():
-            found: T = trio.run(inspect, self.settings, funds, work, changed if read else None)
-        return found
+            result: T = trio.run(inspect, self.settings, funds, work, changed if read else None)
+        return result
 
     def position(self, account: GuardedAccount) -> Position:
         """Read one position."""
@@ -247,8 +257,8 @@ class GuardContext:
             return await read_position(market, account.owner)
 
         with self._plain_errors():
-            found: Position = trio.run(with_chains, self.settings.endpoints, read)
-        return found
+            position: Position = trio.run(with_chains, self.settings.endpoints, read)
+        return position
 
     @contextmanager
     def _plain_errors(self) -> Iterator[None]:

@@ -74,8 +74,8 @@ def account_venue(guard: GuardContext, owner: bytes, venue: str) -> str:
     section = guard.section(section)
     with guard.book() as store:
         if any(
-            (one.owner, one.venue) == (owner, guard.section(venue))
-            for one in store.guarded_accounts()
+            (guarded.owner, guarded.venue) == (owner, guard.section(venue))
+            for guarded in store.guarded_accounts()
         ):
             return guard.section(venue)
 
@@ -83,19 +83,19 @@ def account_venue(guard: GuardContext, owner: bytes, venue: str) -> str:
         exchange = _exchange(running, section)
         return await exchange.account_names(owner) if isinstance(exchange, MarginVenue) else None
 
-    held = guard.inspect(names, read=False)
-    if held is None:
+    account_names = guard.inspect(names, read=False)
+    if account_names is None:
         return venue
-    found = [one for one in held if name.lower() in ("", one.lower())]
-    if len(found) == 1:
-        return guard.section(f"{section}/{found[0]}")
-    problem = "several accounts" if found else f"no account {name!r}" if name else "no position"
-    choices = ", ".join(f"{section}/{one}" for one in held)
+    matching = [candidate for candidate in account_names if name.lower() in ("", candidate.lower())]
+    if len(matching) == 1:
+        return guard.section(f"{section}/{matching[0]}")
+    problem = "several accounts" if matching else f"no account {name!r}" if name else "no position"
+    choices = ", ".join(f"{section}/{candidate}" for candidate in account_names)
     raise ConfigError(
         f"0x{owner.hex()} has {problem} at {section}",
         where="--venue",
         remedy=f"choose one of {choices}"
-        if held
+        if account_names
         else "check the address; a sub-account has its own",
     )
 
@@ -139,7 +139,9 @@ def key(
     venue = guard.section(venue)
     with guard.book() as store:
         owners = {
-            one.owner for one in store.guarded_accounts() if one.venue.partition("/")[0] == venue
+            guarded.owner
+            for guarded in store.guarded_accounts()
+            if guarded.venue.partition("/")[0] == venue
         }
     owners = {address_of(account, "--account")} if account else owners
     if len(owners) != 1:
@@ -165,9 +167,9 @@ def key(
             "approveAgent", mainnet=exchange.mainnet, agentAddress=agent,
             agentName=f"{AGENT_NAME} valid_until {nonce + days * 86_400_000}", nonce=nonce,
         )  # fmt: skip
-        found = {"agent": agent, "signer": master}
+        result = {"agent": agent, "signer": master}
         if not signature:
-            return found | {"nonce": nonce, "approval": signing.typed_data(action)}
+            return result | {"nonce": nonce, "approval": signing.typed_data(action)}
         signed = read_bytes(signature if signature.startswith("0x") else "0x" + signature, 65)
         if ecdsa.signer_of(signing.user_digest(action), signed) != bytes.fromhex(master[2:]):
             remedy = f"sign with {master}, and repeat the same --nonce and --days"
@@ -175,22 +177,22 @@ def key(
         request = {"action": action, "nonce": nonce, "signature": signing.signature_json(signed)}
         if refusal := await exchange.client.exchange(request):
             raise ConfigError(f"{venue} refused the approval: {refusal}", where="--signature")
-        return found | {"approved": True}
+        return result | {"approved": True}
 
-    found = guard.inspect(approve, read=False)
+    result = guard.inspect(approve, read=False)
     if as_json:
-        print_json(found)
+        print_json(result)
     elif signature:
-        console().print(f"the agent wallet {found['agent']} is approved for {days} days")
+        console().print(f"the agent wallet {result['agent']} is approved for {days} days")
     else:
         command = f"keeper guard key {venue} --account {user} --days {days} --nonce {nonce}"
         rows = [
-            ("address", found["agent"]),
-            ("either", f"approve it as {found['signer']} on Hyperliquid's API page"),
+            ("address", result["agent"]),
+            ("either", f"approve it as {result['signer']} on Hyperliquid's API page"),
             ("or", f"sign the data below, and run: {command} --signature 0x…"),
         ]
         print_rows("Agent wallet", rows)
-        print_json(found["approval"])
+        print_json(result["approval"])
 
 
 def _leg(guard: GuardContext, running: Guard, text: str) -> tuple[str, PairLeg, Decimal]:
@@ -199,9 +201,9 @@ def _leg(guard: GuardContext, running: Guard, text: str) -> tuple[str, PairLeg, 
     if parts is None:
         raise ConfigError(f"{text!r} is not a leg", remedy="write it like hyperliquid:ETH")
     venue, symbol = guard.section(parts["venue"]), parts["symbol"]
-    wanted = {underlying_of(form)[0].lower() for form in (symbol, symbol.upper())}
+    underlyings = {underlying_of(form)[0].lower() for form in (symbol, symbol.upper())}
     owner = address_of(parts["owner"], text) if parts["owner"] else None
-    found, held = {}, set()
+    matching, held_assets = {}, set()
     for account in running.accounts:
         if venue not in (account.venue, account.venue.partition("/")[0]) or owner not in (
             None,
@@ -210,25 +212,27 @@ def _leg(guard: GuardContext, running: Guard, text: str) -> tuple[str, PairLeg, 
             continue
         planned = read_status(running, account).planned
         margin = margin_account_of(planned.state) if planned else None
-        for one in margin.holdings if margin else ():
-            if margin and one.underlying and (size := margin.size_of(one.underlying)):
-                held.add(one.underlying)
-                if one.underlying.lower() in wanted:
-                    found[account.key] = (
-                        one.underlying,
+        for holding in margin.holdings if margin else ():
+            if margin and holding.underlying and (size := margin.size_of(holding.underlying)):
+                held_assets.add(holding.underlying)
+                if holding.underlying.lower() in underlyings:
+                    matching[account.key] = (
+                        holding.underlying,
                         PairLeg(account.key, account.venue, size),
-                        one.price,
+                        holding.price,
                     )
-    if len(found) > 1:
+    if len(matching) > 1:
         raise ConfigError(f"several guarded accounts match {text}", remedy=f"write {text}:ADDRESS")
-    if not found:
+    if not matching:
         remedy = (
-            f"they hold {', '.join(sorted(held))}" if held else "add one with `keeper guard add`"
+            f"they hold {', '.join(sorted(held_assets))}"
+            if held_assets
+            else "add one with `keeper guard add`"
         )
         raise ConfigError(
             f"no guarded account at {venue} holds {symbol}", where=text, remedy=remedy
         )
-    return next(iter(found.values()))
+    return next(iter(matching.values()))
 
 
 def drop_pairs(store: GuardStore, matches: Callable[[Pair], bool], *added: Pair) -> int:
@@ -279,8 +283,9 @@ def pair(
     with guard.book() as store:
         drop_pairs(
             store,
-            lambda one: (
-                one.underlying == underlying and any(leg.account in keys for leg in one.legs)
+            lambda existing: (
+                existing.underlying == underlying
+                and any(leg.account in keys for leg in existing.legs)
             ),
             declared,
         )
@@ -337,13 +342,13 @@ def unpair(
 ) -> None:
     """Delete a pair. Its accounts stay guarded, and no order is sent for them."""
     with GuardContext(home).book() as store:
-        named = [
+        matching = [
             pair
             for pair in MarginStore(store.database).pairs()
             if name.lower() in (pair.id.hex(), *pair.name.lower().split(" / "))
         ]
-        if len(named) != 1:
-            problem = "several pairs match" if named else "no pair matches"
+        if len(matching) != 1:
+            problem = "several pairs match" if matching else "no pair matches"
             raise ConfigError(f"{problem} {name!r}", remedy="`keeper guard pairs` shows the ids")
-        drop_pairs(store, named.__contains__)
-    console().print(f"{named[0].name} is no longer a pair", markup=False)
+        drop_pairs(store, matching.__contains__)
+    console().print(f"{matching[0].name} is no longer a pair", markup=False)

@@ -40,9 +40,9 @@ def number_of(text: str, where: str, minimum: str, maximum: str) -> int:
     Raises:
         ConfigError: it is not a number, or out of range.
     """
-    plain = text.strip().replace("_", "").removeprefix("$")
+    digits = text.strip().replace("_", "").removeprefix("$")
     try:
-        value = Decimal(plain.replace(",", "") if _GROUPED.fullmatch(plain) else plain)
+        value = Decimal(digits.replace(",", "") if _GROUPED.fullmatch(digits) else digits)
     except InvalidOperation:
         value = Decimal("NaN")
     if not value.is_finite() or not Decimal(minimum) <= value <= Decimal(maximum):

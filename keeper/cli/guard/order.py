@@ -105,11 +105,11 @@ def order(
     simulated before it is accepted.
     """
     sources = {name: context.get_parameter_source(name) for name in ("below", "above")}
-    given = [name for name, source in sources.items() if source and source.name != "DEFAULT"]
-    if hedge and given:
+    explicit = [name for name, source in sources.items() if source and source.name != "DEFAULT"]
+    if hedge and explicit:
         raise ConfigError(
             "a hedge order applies at any health factor",
-            where=f"--{given[0]}",
+            where=f"--{explicit[0]}",
             remedy="leave out --below and --above, or --hedge",
         )
     guard = GuardContext(home)
@@ -117,37 +117,43 @@ def order(
     pool, position = guard.pool(account.venue), guard.position(account)
     chain = ChainId(int(guard.venue(account.venue)["chain"]))
     sender = account_of(keys.of(guard.settings), SenderRole.SETTLEMENT)
-    facts: SigningInputs = _on_chain(
+    inputs: SigningInputs = _on_chain(
         guard, chain, lambda client: signing_of(client, pool, position, collateral, debt)
     )
-    automatic = below.strip() == "auto" or (browser and "below" not in given)
-    made = UnwindOrder(
-        account.owner, facts.collateral.token, facts.debt.token,
+    automatic = below.strip() == "auto" or (browser and "below" not in explicit)
+    unwind_order = UnwindOrder(
+        account.owner, inputs.collateral.token, inputs.debt.token,
         RECOMMENDED_BELOW_PPM if automatic else number_of(below, "--below", "1.001", "2"),
         number_of(above, "--above", "1.01", "20"), number_of(slip, "--slip", "0", "10") // 10_000,
         until or int(time.time()) + days * 86_400,
     )  # fmt: skip
     draft = guard.settings.home / DRAFT.format(owner=account.owner.hex())
-    if facts.version == CURRENT_VERSION:
-        drafted = _drafted(draft, made.until)
-        made = _with_limits(made, facts, previous, drafted, max_amount)
-        made = replace(made, allow_full=allow_full or hedge, executor=sender)
+    if inputs.version == CURRENT_VERSION:
+        drafted = _drafted(draft, unwind_order.until)
+        unwind_order = _with_limits(unwind_order, inputs, previous, drafted, max_amount)
+        unwind_order = replace(unwind_order, allow_full=allow_full or hedge, executor=sender)
         if hedge:
-            max_sold = drafted.get("max_sold") or _with_interest(facts.collateral.amount)
-            made = replace(made, below_ppm=NO_DEBT, above_ppm=NO_DEBT, max_sold=max_sold)
+            max_sold = drafted.get("max_sold") or _with_interest(inputs.collateral.amount)
+            unwind_order = replace(
+                unwind_order, below_ppm=NO_DEBT, above_ppm=NO_DEBT, max_sold=max_sold
+            )
     else:
         _older_helper("--hedge" if hedge else "--max-amount" if max_amount else "")
     if signature:
         signatures = _hex(signature, "--signature"), _hex(permit, "--permit")
     elif browser:
-        signatures = sign_order_in_browser(_page(made, facts), port)
+        signatures = sign_order_in_browser(_page(unwind_order, inputs), port)
     else:
-        row = {"until": made.until, "max_amount": made.max_amount, "nonce": made.nonce}
-        draft.write_text(json.dumps(row | {"max_sold": made.max_sold}))
-        _print_unsigned(made, facts)
+        row = {
+            "until": unwind_order.until,
+            "max_amount": unwind_order.max_amount,
+            "nonce": unwind_order.nonce,
+        }
+        draft.write_text(json.dumps(row | {"max_sold": unwind_order.max_sold}))
+        _print_unsigned(unwind_order, inputs)
         return
     try:
-        signed = facts.signed(made, *signatures)
+        signed = inputs.signed(unwind_order, *signatures)
     except ValueError as error:
         raise ConfigError(
             str(error), where="--signature, --permit", remedy="sign the printed data again"
@@ -158,7 +164,7 @@ def order(
     quote = _on_chain(
         guard, chain, lambda client: quote_unwind(client, signed, position, dex, sender, routes)
     )
-    _accept(guard, account, facts, quote)
+    _accept(guard, account, inputs, quote)
     draft.unlink(missing_ok=True)
 
 
@@ -189,21 +195,21 @@ def _drafted(path: Path, until: int) -> dict[str, int]:
 
 
 def _with_limits(
-    made: UnwindOrder,
-    facts: SigningInputs,
+    unwind_order: UnwindOrder,
+    inputs: SigningInputs,
     previous: SignedOrder | None,
     drafted: dict[str, int],
     max_amount: str,
 ) -> UnwindOrder:
     """Return the order with a maximum amount, and a nonce above that of every earlier order."""
     if max_amount:
-        limit = parse_units(max_amount, facts.debt.decimals, "--max-amount")
+        limit = parse_units(max_amount, inputs.debt.decimals, "--max-amount")
     else:
-        limit = drafted.get("max_amount") or _with_interest(facts.debt.amount)
+        limit = drafted.get("max_amount") or _with_interest(inputs.debt.amount)
     nonce = drafted.get("nonce") or 1 + max(
-        facts.order_nonce, previous.order.nonce if previous else 0
+        inputs.order_nonce, previous.order.nonce if previous else 0
     )
-    return replace(made, version=CURRENT_VERSION, max_amount=limit, nonce=nonce)
+    return replace(unwind_order, version=CURRENT_VERSION, max_amount=limit, nonce=nonce)
 
 
 def _with_interest(units: int) -> int:
@@ -221,19 +227,19 @@ def _older_helper(needed_by: str) -> None:
     console(err=True).print(f"note: {text}; {remedy}")
 
 
-def _approval(facts: SigningInputs) -> dict[str, str]:
-    data = calldata("approve(address,uint256)", facts.helper, UNLIMITED)
-    return {"to": to_checksum_address(facts.a_token), "data": "0x" + data.hex()}
+def _approval(inputs: SigningInputs) -> dict[str, str]:
+    data = calldata("approve(address,uint256)", inputs.helper, UNLIMITED)
+    return {"to": to_checksum_address(inputs.a_token), "data": "0x" + data.hex()}
 
 
-def _print_unsigned(made: UnwindOrder, facts: SigningInputs) -> None:
+def _print_unsigned(unwind_order: UnwindOrder, inputs: SigningInputs) -> None:
     value = {
-        "until": made.until,
-        "order": facts.order_data(made),
-        "permit": facts.permit_data(made),
+        "until": unwind_order.until,
+        "order": inputs.order_data(unwind_order),
+        "permit": inputs.permit_data(unwind_order),
     }
-    if facts.is_contract:
-        value["approve"] = _approval(facts)
+    if inputs.is_contract:
+        value["approve"] = _approval(inputs)
         console(err=True).print(
             "note: the owner is a contract wallet. It signs `order` and sends the transaction"
             " `approve` instead of signing `permit`."
@@ -241,67 +247,73 @@ def _print_unsigned(made: UnwindOrder, facts: SigningInputs) -> None:
     print_json(value)
 
 
-def _page(made: UnwindOrder, facts: SigningInputs) -> dict[str, Any]:
+def _page(unwind_order: UnwindOrder, inputs: SigningInputs) -> dict[str, Any]:
     """Return the summary and the wallet requests for the signing page."""
-    limit = f"{amount_text(made.max_amount, facts.debt.decimals)} {facts.debt.symbol}"
+    limit = f"{amount_text(unwind_order.max_amount, inputs.debt.decimals)} {inputs.debt.symbol}"
     bounds = [
-        ("Only below a health factor of", f"{made.below_ppm / PPM:g}"),
-        ("Up to a health factor of", f"{made.above_ppm / PPM:g}"),
+        ("Only below a health factor of", f"{unwind_order.below_ppm / PPM:g}"),
+        ("Up to a health factor of", f"{unwind_order.above_ppm / PPM:g}"),
     ]
-    if made.max_sold:
-        sold = amount_text(made.max_sold, facts.collateral.decimals)
+    if unwind_order.max_sold:
+        sold = amount_text(unwind_order.max_sold, inputs.collateral.decimals)
         bounds = [
-            ("Maximum sold, at any health factor", f"{sold} {facts.collateral.symbol}"),
+            ("Maximum sold, at any health factor", f"{sold} {inputs.collateral.symbol}"),
             ("Proceeds beyond the debt", "go to this account"),
         ]
     rows = [
-        ("Account", to_checksum_address(made.owner)),
-        ("Sells", f"{facts.collateral.symbol} to repay {facts.debt.symbol}"),
+        ("Account", to_checksum_address(unwind_order.owner)),
+        ("Sells", f"{inputs.collateral.symbol} to repay {inputs.debt.symbol}"),
         *bounds,
-        ("May close the loan", "yes" if made.allow_full or made.version == 1 else "no"),
-        ("Maximum slippage", f"{made.slip_bps / 100:g} %"),
-        ("Maximum repaid in total", limit if made.version == CURRENT_VERSION else "no limit"),
-        ("Expires", _date(made.until)),
+        (
+            "May close the loan",
+            "yes" if unwind_order.allow_full or unwind_order.version == 1 else "no",
+        ),
+        ("Maximum slippage", f"{unwind_order.slip_bps / 100:g} %"),
+        (
+            "Maximum repaid in total",
+            limit if unwind_order.version == CURRENT_VERSION else "no limit",
+        ),
+        ("Expires", _date(unwind_order.until)),
     ]
-    approved = facts.allowance >= facts.collateral.amount
+    approved = inputs.allowance >= inputs.collateral.amount
     return {
-        "owner": to_checksum_address(made.owner),
-        "chain": hex(facts.chain),
+        "owner": to_checksum_address(unwind_order.owner),
+        "chain": hex(inputs.chain),
         "rows": rows,
-        "order": facts.order_data(made),
-        "permit": None if facts.is_contract else facts.permit_data(made),
-        "approve": _approval(facts) if facts.is_contract and not approved else None,
+        "order": inputs.order_data(unwind_order),
+        "permit": None if inputs.is_contract else inputs.permit_data(unwind_order),
+        "approve": _approval(inputs) if inputs.is_contract and not approved else None,
     }
 
 
 def _accept(
-    guard: GuardContext, account: GuardedAccount, facts: SigningInputs, quote: UnwindQuote
+    guard: GuardContext, account: GuardedAccount, inputs: SigningInputs, quote: UnwindQuote
 ) -> None:
     if quote.reason:
-        approval = _approval(facts)
+        approval = _approval(inputs)
         raise ConfigError(
             f"the order was not accepted: {quote.reason}",
             where=account.venue,
             remedy=f"send {approval['data']} to {approval['to']} from the wallet, and repeat this"
-            if facts.is_contract and not facts.allowance
+            if inputs.is_contract and not inputs.allowance
             else "see docs/how-to/unwind-orders.md",
         )
     with guard.book() as store:
         store.take_order(account, quote.signed)
-    out, made = console(), quote.signed.order
-    out.print(f"the order stands until {_date(made.until)}")
+    out, unwind_order = console(), quote.signed.order
+    out.print(f"the order stands until {_date(unwind_order.until)}")
     out.print(
-        f"it can {'sell collateral for' if made.max_sold else 'repay'}"
-        f" {amount_text(quote.capacity, facts.debt.decimals)} {facts.debt.symbol} now,"
+        f"it can {'sell collateral for' if unwind_order.max_sold else 'repay'}"
+        f" {amount_text(quote.capacity, inputs.debt.decimals)} {inputs.debt.symbol} now,"
         f" at a cost of {quote.cost_ppm / 10_000:.2f} %",
         markup=False,
     )
     if quote.warning:
         out.print(f"warning: {quote.warning}", markup=False)
-    if made.version == CURRENT_VERSION:
+    if unwind_order.version == CURRENT_VERSION:
         out.print(
             f"to cancel it, the owner sends 0x{encode_call('UnwindV2', 'cancel').hex()}"
-            f" to {to_checksum_address(facts.helper)}"
+            f" to {to_checksum_address(inputs.helper)}"
         )
 
 
@@ -340,22 +352,22 @@ def deploy_helper(
         helpers = {
             "address": (Call(helper_of(pool), calldata("pool()")), helper_data(pool))
         } | helpers
-    opened = keys.of(guard.settings)
+    own_keys = keys.of(guard.settings)
     roles = (SenderRole.URGENT, SenderRole.SETTLEMENT)
 
     async def look(client: EvmChain) -> tuple[Any, Any]:
-        found = await outputs(
+        probe_outputs = await outputs(
             client, [read for read, _ in helpers.values()], (await client.head()).ref
         )
-        return found, await client.balances([account_of(opened, role) for role in roles])
+        return probe_outputs, await client.balances([account_of(own_keys, role) for role in roles])
 
-    found, balances = _on_chain(guard, chain, look)
+    probe_outputs, balances = _on_chain(guard, chain, look)
     calls = [
         BatchCall(CREATE2_DEPLOYER, data)
-        for (_, data), output in zip(helpers.values(), found, strict=True)
+        for (_, data), output in zip(helpers.values(), probe_outputs, strict=True)
         if not output
     ]
-    payer = sender_for(opened, roles[balances[1] > balances[0]])
+    payer = sender_for(own_keys, roles[balances[1] > balances[0]])
     sent = send(guard.settings, chain, payer, calls) if calls else []
     print_rows(
         "Unwind is deployed" if "pool" in row else "The repayment helper is deployed",

@@ -19,26 +19,26 @@ def show(
     outcomes: Sequence[PairOutcome], title: str, notes: Sequence[str], *, as_json: bool
 ) -> None:
     """Print the guarded pairs beside their unguarded twins."""
-    found = summary(outcomes)
+    totals = summary(outcomes)
     if as_json:
-        print_json(found | {"notes": list(notes)})
+        print_json(totals | {"notes": list(notes)})
         return
-    kept, cost = found["size_kept"], found["cost"]
-    twins = found["unguarded_liquidated"] < found["pairs"]
+    size_kept, cost = totals["size_kept"], totals["cost"]
+    twin_survived = totals["unguarded_liquidated"] < totals["pairs"]
     rows = [
         (
-            f"liquidated, of {found['pairs']}",
-            found["guarded_liquidated"],
-            found["unguarded_liquidated"],
+            f"liquidated, of {totals['pairs']}",
+            totals["guarded_liquidated"],
+            totals["unguarded_liquidated"],
         ),
         (
             "size kept by survivors",
-            "none" if kept is None else f"{kept:.0%}",
-            "100%" if twins else "none",
+            "none" if size_kept is None else f"{size_kept:.0%}",
+            "100%" if twin_survived else "none",
         ),
         ("cost, of one leg's value", "none" if cost is None else f"{cost:.2%}", "0"),
-        ("reduced", found["reduced"], 0),
-        ("reduced although the twin survived", found["reduced_needlessly"], 0),
+        ("reduced", totals["reduced"], 0),
+        ("reduced although the twin survived", totals["reduced_needlessly"], 0),
     ]
     print_table(("", "guarded", "unguarded, same capital"), rows, title)
     console().print("Pairs open during the first fifth of the prices. Funding is not included.")

@@ -61,11 +61,14 @@ def explanation(guard: Guard, status: AccountStatus, *, running: bool) -> Rows:
         rows[3:5] = [("positions", holdings("perp")), ("distance", f"{now} to liquidation; {plan}")]
         swing = f"for a recent price swing of {state.swing:.1%}; a wider swing raises them"
         rows.append(("levels", swing))
-    rows += [("pair", one.text or one.pair.name) for one in guard.hedging.pairs_of(account.key)]
+    rows += [
+        ("pair", pair_status.text or pair_status.pair.name)
+        for pair_status in guard.hedging.pairs_of(account.key)
+    ]
     move = "move" if isinstance(state, MarginState) else "fall"
     for fall in FALLS_PPM:
-        then, choice = guard.after_fall(account.key, fall)
-        sudden = f"liquidated if the {move} is sudden; " if then.state.health_ppm < PPM else ""
+        after, choice = guard.after_fall(account.key, fall)
+        sudden = f"liquidated if the {move} is sudden; " if after.state.health_ppm < PPM else ""
         name = (
             f"{percent(fall)} against it" if isinstance(state, MarginState) else f"−{percent(fall)}"
         )
@@ -100,7 +103,9 @@ def _steps(guard: Guard, status: AccountStatus, *, running: bool) -> list[str]:
     remedies = remedies if status.protection.shortage else []
     if not guard.live:
         remedies.append(remedy_of(status, guard.venues.funding_address, live=False))
-    steps += [f"{one.text} {one.command}" for one in remedies if "explain" not in one.command]
+    steps += [
+        f"{remedy.text} {remedy.command}" for remedy in remedies if "explain" not in remedy.command
+    ]
     if not running:
         steps.append("Start the keeper: keeper run")
     if isinstance(venue, LendingChain) and not venue.conditional:
@@ -126,7 +131,7 @@ async def rehearse(guard: Guard, account: GuardedAccount) -> list[SourceSimulati
     assert status is not None
     assert status.planned is not None
     assert status.decision is not None
-    venue, found = guard.venues.for_account(account), []
+    venue, simulations = guard.venues.for_account(account), []
     left = max(account.settings.daily_limit - status.planned.usage.spent, 0)
     for source in status.planned.sources:
         reserve = guard.reserves().get(source.reserve)
@@ -138,5 +143,5 @@ async def rehearse(guard: Guard, account: GuardedAccount) -> list[SourceSimulati
             error = error or ("" if left >= USD else "the daily limit is used up")
         if not error:
             error = await venue.rehearse(draft_of(status, Action(source, amount), int(time.time())))
-        found.append(SourceSimulation(source, amount, error))
-    return found
+        simulations.append(SourceSimulation(source, amount, error))
+    return simulations
