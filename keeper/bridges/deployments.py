@@ -51,10 +51,10 @@ class DeployedBridge(Generic[End]):
         return tuple(self._ends.values())
 
     def end(self, chain: ChainId) -> End:
-        """Return the end on a chain.
+        """Return the deployment on a chain.
 
         Raises:
-            KeyError: the asset does not go there.
+            KeyError: the bridge has no deployment for this asset on the chain.
         """
         return self._ends[chain]
 

@@ -28,8 +28,8 @@ def table() -> dict[str, Any]:
 
 
 def _chain(chain: ChainId) -> Mapping[str, Any]:
-    found: Mapping[str, Any] = table()["chains"].get(str(chain), {})
-    return found
+    entry: Mapping[str, Any] = table()["chains"].get(str(chain), {})
+    return entry
 
 
 def chain_name(chain: ChainId) -> str:
@@ -49,12 +49,15 @@ def native_symbol(chain: ChainId) -> str:
 
 def tokens(chain: ChainId) -> dict[str, bytes]:
     """Return the built-in tokens of a chain by symbol."""
-    return {name: bytes.fromhex(at[2:]) for name, at in _chain(chain).get("tokens", {}).items()}
+    return {
+        name: bytes.fromhex(address[2:])
+        for name, address in _chain(chain).get("tokens", {}).items()
+    }
 
 
 def token_symbol(chain: ChainId, token: bytes) -> str:
     """Return the symbol of a built-in token, or an empty string."""
-    return next((name for name, at in tokens(chain).items() if at == token), "")
+    return next((name for name, address in tokens(chain).items() if address == token), "")
 
 
 def describe_token(chain: ChainId, token: bytes) -> str:
@@ -69,8 +72,8 @@ def describe_token(chain: ChainId, token: bytes) -> str:
 
 def cctp_domain(chain: ChainId) -> int | None:
     """Return the CCTP domain of a built-in chain."""
-    found: int | None = _chain(chain).get("cctp", {}).get("domain")
-    return found
+    domain: int | None = _chain(chain).get("cctp", {}).get("domain")
+    return domain
 
 
 def cctp_standard_s(chain: ChainId) -> int:

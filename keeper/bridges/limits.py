@@ -67,7 +67,7 @@ class QuotedLane:
 
 @dataclass(frozen=True, slots=True)
 class AssetPrice:
-    """10**-8 USD for a whole unit of an asset of so many decimals."""
+    """An asset's price in 10**-8 USD per whole token, and the token's decimals."""
 
     price: int
     decimals: int
@@ -115,7 +115,7 @@ class ApprovedShipment:
 
 
 def permit(
-    state: RoutingState, task: bytes, steps: Sequence[Step], ttl_ms: int, why: str
+    state: RoutingState, task: bytes, steps: Sequence[Step], ttl_ms: int, reason: str
 ) -> ApprovedShipment | str:
     """Return the approved shipment for an action, or the reason why it is rejected.
 
@@ -124,7 +124,7 @@ def permit(
         task: the policy's ID for the action.
         steps: of the action.
         ttl_ms: the time that the policy allows for arrival.
-        why: the policy's reason.
+        reason: the policy's reason.
     """
     try:
         step, crossing, quoted, amount = _parse_step(state, task, steps)
@@ -133,7 +133,7 @@ def permit(
         value = _checked_value(state, quoted, price, amount)
     except ValueError as refusal:
         return str(refusal)
-    name = b"".join(
+    id_preimage = b"".join(
         [
             *(task, step.venue, crossing.asset),
             *(number.to_bytes(32, "big") for number in (step.chain, crossing.destination, amount)),
@@ -141,7 +141,7 @@ def permit(
         ]
     )
     shipment = Shipment(
-        id=keccak(name),
+        id=keccak(id_preimage),
         task=task,
         crossing=crossing,
         bridge=step.venue,
@@ -152,7 +152,7 @@ def permit(
         decided_ms=state.now_ms,
         p95_ms=quoted.lane.p95_ms,
         first_block=state.final_blocks[crossing.destination],
-        why=why[:200],
+        why=reason[:200],
     )
     return ApprovedShipment(shipment, sends)
 
@@ -237,8 +237,8 @@ def max_sendable(state: RoutingState, quoted: QuotedLane) -> int:
         price = _check_lane(state, quoted)
     except ValueError:
         return 0
-    left, _ = _remaining_limit(state, quoted.lane.verifier)
-    units: int = max(left, 0) * 100 * 10**price.decimals // price.price
+    remaining, _ = _remaining_limit(state, quoted.lane.verifier)
+    units: int = max(remaining, 0) * 100 * 10**price.decimals // price.price
     return min(quoted.lane.available, units)
 
 
@@ -265,7 +265,7 @@ def _checked_calls(
 def _checked_value(state: RoutingState, quoted: QuotedLane, price: AssetPrice, amount: int) -> int:
     """Return the µUSD an amount is worth, within the operator's limits."""
     value = price.value(amount)
-    left, limit = _remaining_limit(state, quoted.lane.verifier)
-    if value > left:
-        raise ValueError(f"{value} µUSD, and {max(left, 0)} are left of {limit}")
+    remaining, limit = _remaining_limit(state, quoted.lane.verifier)
+    if value > remaining:
+        raise ValueError(f"{value} µUSD, and {max(remaining, 0)} are left of {limit}")
     return value

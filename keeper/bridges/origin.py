@@ -24,10 +24,10 @@ class OriginWatch:
     """The logs that the relayer reads for an origin, and the format of its frames.
 
     Args:
-        chain: the origin; `start` is the block from which it is read.
-        addresses, topics: whose logs, and their first topics.
+        chain, start: the origin, and the block from which it is read.
+        addresses, topics: the log filter: contract addresses and first topics.
         keepers: the number of signers, which take turns to deliver.
-        frame_size: bytes of a frame; `frame_prefix` is what each begins with.
+        frame_size, frame_prefix: the size in bytes and the first bytes of every frame.
         checks: calls made at the last block whose logs were read.
     """
 
@@ -41,7 +41,7 @@ class OriginWatch:
     checks: tuple[Call, ...] = ()
 
     def matches(self, frame: bytes) -> bool:
-        """Return whether a frame is about this origin, going by its size and how it begins."""
+        """Return whether a frame's size and prefix are those of this origin."""
         return len(frame) == self.frame_size and frame.startswith(self.frame_prefix)
 
 
@@ -80,7 +80,7 @@ class Origin(Protocol):
         ...
 
     def receive(self, frame: bytes) -> Reason | None:
-        """Take a peer's frame; return why it is not accepted, if it is not."""
+        """Process a peer's frame; return the reason if it is rejected."""
         ...
 
     def ready(self) -> tuple[ReadyDelivery, ...]:

@@ -38,16 +38,16 @@ def origins_of(bridges: Sequence[Bridge], key: bytes) -> tuple[Origin, ...]:
         bridges: `settings.py` has checked that their warp routes are compatible.
         key: this keeper's.
     """
-    mine = [bridge for bridge in bridges if address_of(key) in signers_of(bridge)]
-    routes = [bridge for bridge in mine if isinstance(bridge, Hyperlane)]
-    found: list[Origin] = []
+    signed_bridges = [bridge for bridge in bridges if address_of(key) in signers_of(bridge)]
+    routes = [bridge for bridge in signed_bridges if isinstance(bridge, Hyperlane)]
+    origins: list[Origin] = []
     if routes:
-        found += [WarpOrigin(routes, end.chain, key) for end in routes[0].ends]
+        origins += [WarpOrigin(routes, end.chain, key) for end in routes[0].ends]
     groups: dict[tuple[ChainId, VerifierCommittee, bytes], list[Ccip]] = {}
-    for token in mine:
+    for token in signed_bridges:
         if isinstance(token, Ccip):
             for end in token.ends:
-                name = (end.chain, token.committee, end.on_ramp)
-                groups.setdefault(name, []).append(token)
-    found += [MessageSigner(tokens, chain, key) for (chain, _, _), tokens in groups.items()]
-    return tuple(found)
+                group_key = (end.chain, token.committee, end.on_ramp)
+                groups.setdefault(group_key, []).append(token)
+    origins += [MessageSigner(tokens, chain, key) for (chain, _, _), tokens in groups.items()]
+    return tuple(origins)

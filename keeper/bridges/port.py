@@ -96,11 +96,11 @@ class Transfer:
     """A transfer in flight.
 
     Args:
-        id: of the bridge, 32 bytes.
-        crossing: from where to where.
+        id: the bridge's ID for it, 32 bytes.
+        crossing: its asset, origin and destination.
         recipient: 20 bytes on the destination.
-        amount: what arrives.
-        payload: what the bridge needs to deliver it.
+        amount: the amount that arrives.
+        payload: the data that the bridge needs to deliver it.
     """
 
     id: bytes
@@ -121,7 +121,7 @@ class Delivery:
 
 @dataclass(frozen=True, slots=True)
 class LaneTiming:
-    """Advertised time from send to final delivery, until a lane has been seen often enough."""
+    """The advertised time from sending to final delivery, used until enough is measured."""
 
     p50_ms: int
     p95_ms: int
@@ -137,7 +137,7 @@ class Bridge(Protocol):
 
     @property
     def security(self) -> BridgeClass:
-        """How it is verified."""
+        """The bridge's trust model."""
         ...
 
     @property
@@ -195,7 +195,7 @@ class Bridge(Protocol):
     def delivery(self, transfer: Transfer, logs: Sequence[Log]) -> Delivery | None:
         """Return the proof of delivery in the logs of a block on the destination, if it is there.
 
-        A proof is as final as the block: ask with the logs of final ones.
+        A proof is only as final as its block, so pass the logs of final blocks.
         """
         ...
 
@@ -283,18 +283,18 @@ def build_lane(bridge: Bridge, crossing: Crossing, terms: LaneTerms, native_cost
 def step_calls(
     bridges: Sequence[Bridge], step: Step, sender: bytes, terms: LaneTerms, max_native_fee: int
 ) -> tuple[BridgeCall, ...]:
-    """Return the transactions of a BRIDGE step: its venue names the bridge.
+    """Return the transactions of a BRIDGE step, whose venue identifies the bridge.
 
     Args:
-        bridges: those this keeper uses.
+        bridges: the bridges that this keeper uses.
         step: with `amount`, `asset`, `destination` and `least_out`; `recipient` if not the sender.
-        sender: whose funds move.
-        terms: the bridge's terms now.
+        sender: the account whose funds move.
+        terms: the bridge's current terms.
         max_native_fee: the most that the bridge may charge in native tokens.
 
     Raises:
-        ValueError: it is no such step, no bridge carries it, it costs too much, or the terms bring
-            less than it asks.
+        ValueError: the step is malformed, no bridge matches it, the fee is too high, or less than
+            `least_out` would arrive.
     """
     args = dict(step.args)
     amount, asset, destination = (args.get(name) for name in ("amount", "asset", "destination"))

@@ -153,15 +153,15 @@ async def read_gas(
     chains: Mapping[ChainId, Chain], account: bytes, estimates: GasEstimates
 ) -> dict[ChainId, GasFunds]:
     """Return the account's gas funds on each chain that answers, and note its gas schedule."""
-    found = {}
+    funds = {}
     for chain, client in chains.items():
         try:
             (balance,), fees = await client.balances([account]), await client.fees()
         except RemoteFault:
             continue  # the callers report a chain that is missing here
         estimates.observe(chain, fees.amsterdam)  # whether the Amsterdam fork's gas costs apply
-        found[chain] = GasFunds(balance, fees.base + fees.tip)
-    return found
+        funds[chain] = GasFunds(balance, fees.base + fees.tip)
+    return funds
 
 
 async def check_routes(
@@ -231,15 +231,19 @@ def _on_chain(
         if output is None:
             return quote.unusable(f"no RPC endpoint of {known.chain_name(read.chain)} answers")
         outputs.append(output)
-    balance, allowance, decimals, arriving = (int.from_bytes(x[:32], "big") for x in outputs[:4])
+    balance, allowance, decimals, destination_decimals = (
+        int.from_bytes(x[:32], "big") for x in outputs[:4]
+    )
     quote = replace(quote, terms=bridge.quoted(crossing, outputs[4:]))
     for read, output in replies[2:4]:
         if not output or int.from_bytes(output[:32], "big") > 255:
-            where = known.chain_name(read.chain)
-            return quote.unusable(f"0x{read.call.to.hex()} is not a token on {where}")
+            chain_name = known.chain_name(read.chain)
+            return quote.unusable(f"0x{read.call.to.hex()} is not a token on {chain_name}")
     quote = replace(quote, balance=balance, allowance=allowance, decimals=decimals)
-    if decimals != arriving:
-        return quote.unusable(f"the token has {decimals} decimals here and {arriving} on arrival")
+    if decimals != destination_decimals:
+        return quote.unusable(
+            f"the token has {decimals} decimals here and {destination_decimals} on arrival"
+        )
     return quote
 
 

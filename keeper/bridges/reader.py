@@ -57,24 +57,26 @@ async def read_ticks(
             raise ValueError(f"a spacing of {spacing}")
         first = max(tick - window, MIN_TICK) // spacing // _TICKS_PER_WORD
         last = min(tick + window, MAX_TICK) // spacing // _TICKS_PER_WORD
-        words = range(first, last + 1)
-        reads = [Call(pool, calldata("tickBitmap(int16)", word)) for word in words]
-        maps = [decode_output(("uint256",), data)[0] for data in await _calls(chain, reads, at)]
+        word_indices = range(first, last + 1)
+        reads = [
+            Call(pool, calldata("tickBitmap(int16)", word_index)) for word_index in word_indices
+        ]
+        bitmaps = [decode_output(("uint256",), data)[0] for data in await _calls(chain, reads, at)]
         ticks = [
-            (word * _TICKS_PER_WORD + bit) * spacing
-            for word, bits in zip(words, maps, strict=True)
+            (word_index * _TICKS_PER_WORD + bit) * spacing
+            for word_index, bits in zip(word_indices, bitmaps, strict=True)
             for bit in range(_TICKS_PER_WORD)
             if bits >> bit & 1
         ]
         if len(ticks) > max_ticks:
             raise ValueError(f"{len(ticks)} ticks are more than {max_ticks}")
         reads = [Call(pool, calldata("ticks(int24)", tick)) for tick in ticks]
-        nets = [decode_output(_TICK, data)[1] for data in await _calls(chain, reads, at)]
-        crossings = tuple(zip(ticks, nets, strict=True))
+        net_liquidity = [decode_output(_TICK, data)[1] for data in await _calls(chain, reads, at)]
+        crossings = tuple(zip(ticks, net_liquidity, strict=True))
         return TickBook(spacing, fee, price, tick, liquidity, crossings, first, last)
     except ValueError as error:
-        where = f"0x{pool.hex()} on chain {chain.id}"
-        raise RemoteFault(where, Reason.REVERTED, f"no Uniswap v3 pool: {error}") from error
+        source = f"0x{pool.hex()} on chain {chain.id}"
+        raise RemoteFault(source, Reason.REVERTED, f"no Uniswap v3 pool: {error}") from error
 
 
 async def read_all(
@@ -85,7 +87,7 @@ async def read_all(
     A result is empty if the call reverted, and None if its chain has no head here or does not
     answer. One chain that is down does not hide the others.
     """
-    found: list[bytes | None] = [None] * len(reads)
+    results: list[bytes | None] = [None] * len(reads)
     for chain in sorted({read.chain for read in reads} & heads.keys()):
         indices = [index for index, read in enumerate(reads) if read.chain == chain]
         try:
@@ -96,37 +98,39 @@ async def read_all(
             log.debug("chain_not_read", chain=chain, error=str(fault))
             continue
         for index, reply in zip(indices, replies, strict=True):
-            found[index] = reply
-    return found
+            results[index] = reply
+    return results
 
 
 async def read_heads(
     chains: Mapping[ChainId, Chain], level: Level = Level.UNSAFE
 ) -> dict[ChainId, BlockRef]:
     """Return the newest block of each chain that answers."""
-    found = {}
+    heads = {}
     for chain, client in sorted(chains.items()):
         try:
-            found[chain] = (await client.head(level)).ref
+            heads[chain] = (await client.head(level)).ref
         except RemoteFault as fault:
             log.debug("chain_not_read", chain=chain, error=str(fault))
-    return found
+    return heads
 
 
 async def read_terms(
     chains: Mapping[ChainId, Chain],
-    wanted: Sequence[tuple[Bridge, Crossing]],
+    routes: Sequence[tuple[Bridge, Crossing]],
     heads: Mapping[ChainId, BlockRef],
 ) -> list[LaneTerms | None]:
     """Return the terms of crossings at these heads, or None where a chain cannot be asked."""
-    reads = [bridge.quote_reads(crossing) for bridge, crossing in wanted]
+    reads = [bridge.quote_reads(crossing) for bridge, crossing in routes]
     replies = await read_all(chains, [read for lane_reads in reads for read in lane_reads], heads)
-    found: list[LaneTerms | None] = []
-    for (bridge, crossing), lane_reads in zip(wanted, reads, strict=True):
+    terms: list[LaneTerms | None] = []
+    for (bridge, crossing), lane_reads in zip(routes, reads, strict=True):
         lane_replies, replies = replies[: len(lane_reads)], replies[len(lane_reads) :]
-        known = [reply for reply in lane_replies if reply is not None]
-        found.append(bridge.quoted(crossing, known) if len(known) == len(lane_reads) else None)
-    return found
+        answered = [reply for reply in lane_replies if reply is not None]
+        terms.append(
+            bridge.quoted(crossing, answered) if len(answered) == len(lane_reads) else None
+        )
+    return terms
 
 
 async def read_lanes(
@@ -144,25 +148,25 @@ async def read_lanes(
     Raises:
         RemoteFault: a chain cannot be read.
     """
-    wanted = [(bridge, crossing) for bridge in bridges for crossing in bridge.crossings()]
+    routes = [(bridge, crossing) for bridge in bridges for crossing in bridge.crossings()]
     heads = {chain: (await client.head(Level.FINAL)).ref for chain, client in chains.items()}
-    found = []
+    lanes = []
     for (bridge, crossing), terms in zip(
-        wanted, await read_terms(chains, wanted, heads), strict=True
+        routes, await read_terms(chains, routes, heads), strict=True
     ):
         if terms is None:
-            where = f"chains {crossing.origin} and {crossing.destination}"
-            raise RemoteFault(where, Reason.ENDPOINT_DOWN, f"{bridge.name} cannot be asked")
+            source = f"chains {crossing.origin} and {crossing.destination}"
+            raise RemoteFault(source, Reason.ENDPOINT_DOWN, f"{bridge.name} cannot be asked")
         lane = build_lane(bridge, crossing, terms)
-        known = (history or {}).get((lane.bridge, crossing), LaneHistory())
-        found.append((with_observations(lane, known), terms))
-    return tuple(found)
+        lane_history = (history or {}).get((lane.bridge, crossing), LaneHistory())
+        lanes.append((with_observations(lane, lane_history), terms))
+    return tuple(lanes)
 
 
 async def _calls(chain: Chain, calls: Sequence[Call], at: BlockRef) -> list[bytes]:
     """Return the answers; an empty one where a call reverted."""
-    found: list[bytes] = []
+    outputs: list[bytes] = []
     for start in range(0, len(calls), _BATCH):
-        done = await chain.calls(calls[start : start + _BATCH], at)
-        found += [simulation.output if simulation.ok else b"" for simulation in done]
-    return found
+        simulations = await chain.calls(calls[start : start + _BATCH], at)
+        outputs += [simulation.output if simulation.ok else b"" for simulation in simulations]
+    return outputs

@@ -92,7 +92,7 @@ class BridgeRelayer:
         ]
 
     def take(self, frame: bytes) -> Reason | None:
-        """Take a peer's frame; return why it is not accepted, if it is not.
+        """Process a peer's frame; return the reason if it is rejected.
 
         A frame for an origin that this keeper does not serve is ignored.
         """
@@ -130,10 +130,10 @@ class BridgeRelayer:
         head = await chain.head(Level.FINAL)
         if head.ref.number < state.next_block:
             return
-        found = await chain.history(watch.addresses, state.next_block, head.ref, watch.topics)
+        logs = await chain.history(watch.addresses, state.next_block, head.ref, watch.topics)
         answers = [await chain.call(check.to, check.data, head.ref) for check in watch.checks]
         try:
-            signed = state.origin.read(found, answers)
+            signed = state.origin.read(logs, answers)
         except ValueError as error:
             state.next_block = watch.start
             raise RemoteFault(f"chain {state.chain}", Reason.ENDPOINT_LIED, str(error)) from error
@@ -151,8 +151,8 @@ class BridgeRelayer:
         for at in dict.fromkeys(message.block for message in pending):
             block = await self._chains[state.chain].block(at.hash)
             if block is not None:
-                names = [message.id for message in pending if message.block == at]
-                state.sent_at |= dict.fromkeys(names, block.timestamp)
+                message_ids = [message.id for message in pending if message.block == at]
+                state.sent_at |= dict.fromkeys(message_ids, block.timestamp)
 
     async def _deliver(self, state: _OriginState) -> None:
         """Deliver the ready messages whose turn has come and that have not arrived."""
@@ -162,21 +162,25 @@ class BridgeRelayer:
             for frame in state.origin.frames():
                 self._broadcast(frame)
         ready = state.origin.ready()
-        state.turns.keep((each.id for each in ready), now)
-        due = {each.id for each in ready if now >= state.turns.at(each.id, each.turn)}
+        state.turns.keep((delivery.id for delivery in ready), now)
+        due = {
+            delivery.id for delivery in ready if now >= state.turns.at(delivery.id, delivery.turn)
+        }
         to_send = due & await self._undelivered(state) if due else due
         async with trio.open_nursery() as nursery:
-            for chain in dict.fromkeys(each.send.chain for each in ready):
-                destination = [
-                    each for each in ready if each.id in to_send and each.send.chain == chain
+            for chain in dict.fromkeys(delivery.send.chain for delivery in ready):
+                deliveries = [
+                    delivery
+                    for delivery in ready
+                    if delivery.id in to_send and delivery.send.chain == chain
                 ]
-                nursery.start_soon(self._deliver_all, state, destination)
+                nursery.start_soon(self._deliver_all, state, deliveries)
 
     async def _deliver_all(self, state: _OriginState, ready: Sequence[ReadyDelivery]) -> None:
         """Deliver the messages for one chain, concurrently with the other chains."""
         with trio.move_on_after(DELIVERY_TIMEOUT_S):
-            for each in ready:
-                await self._send(state, each)
+            for delivery in ready:
+                await self._send(state, delivery)
 
     async def _send(self, state: _OriginState, ready: ReadyDelivery) -> None:
         send = ready.send
@@ -185,7 +189,7 @@ class BridgeRelayer:
             log.info("bridge", message=ready.id.hex(), chain=send.chain, delivered=done)
         except RemoteFault as fault:  # one chain that is down must not stop the others
             log.warning("bridge", message=ready.id.hex(), chain=send.chain, fault=str(fault))
-        finally:  # in time or not
+        finally:  # also after a timeout
             state.turns.tried(ready.id, trio.current_time())
 
     async def _undelivered(self, state: _OriginState) -> set[bytes]:
@@ -194,8 +198,10 @@ class BridgeRelayer:
         Returns the IDs of those that have not. Transfers that cannot be checked are left out.
         """
         undelivered, waiting = set[bytes](), state.origin.waiting()
-        names = {transfer.id for _, transfer in waiting}
-        state.sent_at = {name: at for name, at in state.sent_at.items() if name in names}
+        message_ids = {transfer.id for _, transfer in waiting}
+        state.sent_at = {
+            message_id: at for message_id, at in state.sent_at.items() if message_id in message_ids
+        }
         heads = await self._heads(transfer.crossing.destination for _, transfer in waiting)
         for bridge, transfer in waiting:
             (read,) = bridge.arrival_reads(transfer)
@@ -220,10 +226,10 @@ class BridgeRelayer:
 
     async def _heads(self, chains: Iterable[ChainId]) -> dict[ChainId, Header]:
         """Return the newest block of each chain that answers, with one request per chain."""
-        found: dict[ChainId, Header] = {}
+        heads: dict[ChainId, Header] = {}
         for chain in dict.fromkeys(chains):
             try:
-                found[chain] = await self._chains[chain].head()
+                heads[chain] = await self._chains[chain].head()
             except RemoteFault as fault:
                 log.warning("bridge", chain=chain, fault=str(fault))
-        return found
+        return heads

@@ -59,12 +59,12 @@ async def fetch_json(
     method: str, url: str, headers: Mapping[str, str] | None = None
 ) -> ServiceAnswer:
     """Send a request without a body and return the answer. Failures are returned, not raised."""
-    sent = {"user-agent": f"flowkeeper/{__version__}", "accept": "application/json"}
+    default_headers = {"user-agent": f"flowkeeper/{__version__}", "accept": "application/json"}
     try:
         response = await request(
             method,
             url,
-            headers=sent | dict(headers or {}),
+            headers=default_headers | dict(headers or {}),
             timeout_s=TIMEOUT_S,
             max_bytes=MAX_BYTES,
         )

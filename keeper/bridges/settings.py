@@ -40,31 +40,31 @@ T = TypeVar("T")
 
 
 def bridges_of(
-    sections: Mapping[str, Mapping[str, Any]], verifier: bytes, where: str
+    sections: Mapping[str, Mapping[str, Any]], verifier: bytes, config_path: str
 ) -> tuple[Bridge, ...]:
     """Return every configured bridge, in the order of the sections' names.
 
     Args:
         sections: by name.
         verifier: identifies the keepers' committee as a verifier, 32 bytes.
-        where: the file, for an error.
+        config_path: the file, for an error.
 
     Raises:
         ConfigError: a key is unknown or missing, a value is impossible, or sections do not fit.
     """
-    found: list[Bridge] = []
+    bridges: list[Bridge] = []
     for name, row in sorted(sections.items()):
         try:
             bridge = _bridge(row, verifier)
-            _check_conflicts(found, bridge)
+            _check_conflicts(bridges, bridge)
         except ValueError as error:
             raise ConfigError(
                 f"[bridges.{name}]: {error}",
-                where=where,
+                where=config_path,
                 remedy="docs/how-to/configure-bridges.md shows a section",
             ) from error
-        found.append(bridge)
-    return tuple(found)
+        bridges.append(bridge)
+    return tuple(bridges)
 
 
 def bridges_of_home(config: Config) -> tuple[Bridge, ...]:
@@ -241,17 +241,21 @@ def _check_conflicts(earlier: Sequence[Bridge], bridge: Bridge) -> None:
             and not _share_relayer(other, bridge)
         ):
             raise ValueError("it has other validators or contracts than the routes before")
-        taken = {(other.address(crossing), crossing) for crossing in other.crossings()}
-        if taken & {(bridge.address(crossing), crossing) for crossing in bridge.crossings()}:
+        existing_lanes = {(other.address(crossing), crossing) for crossing in other.crossings()}
+        if existing_lanes & {
+            (bridge.address(crossing), crossing) for crossing in bridge.crossings()
+        }:
             raise ValueError("a section before has the same lane")
 
 
-def _share_relayer(one: Hyperlane, other: Hyperlane) -> bool:
+def _share_relayer(route: Hyperlane, other: Hyperlane) -> bool:
     """Return whether one relayer can serve both routes; a public route needs none."""
-    if not one.validators or not other.validators:
+    if not route.validators or not other.validators:
         return True
-    if (one.validators, one.threshold) != (other.validators, other.threshold):
+    if (route.validators, route.threshold) != (other.validators, other.threshold):
         return False
-    mine = {end.chain: (end.domain, end.mailbox, end.hook, end.ism) for end in one.ends}
-    theirs = {end.chain: (end.domain, end.mailbox, end.hook, end.ism) for end in other.ends}
-    return mine == theirs
+    contracts = {end.chain: (end.domain, end.mailbox, end.hook, end.ism) for end in route.ends}
+    other_contracts = {
+        end.chain: (end.domain, end.mailbox, end.hook, end.ism) for end in other.ends
+    }
+    return contracts == other_contracts

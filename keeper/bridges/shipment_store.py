@@ -54,12 +54,12 @@ class ShipmentStore:
     def forget(self, since_ms: int) -> int:
         """Delete ended shipments that were decided before a time, except the newest `KEPT`."""
         with self._store.cached() as rows:
-            done: sqlite3.Cursor = rows.execute(
+            cursor: sqlite3.Cursor = rows.execute(
                 "DELETE FROM shipment WHERE open = 0 AND decided_ms < ? AND number NOT IN"
                 " (SELECT number FROM shipment WHERE open = 0 ORDER BY number DESC LIMIT ?)",
                 (since_ms, KEPT),
             )
-            return done.rowcount
+            return cursor.rowcount
 
 
 def _body(shipment: Shipment) -> bytes:
@@ -85,17 +85,38 @@ def _body(shipment: Shipment) -> bytes:
 
 def _read(body: bytes) -> Shipment:
     row: list[Any] = msgpack.unpackb(body)
-    name, task, origin, destination, asset, bridge, verifier, *rest = row
-    amount, quoted_out, value, decided, p95, first, why, state, left, ended, timed, warned, sent = (
-        rest
-    )
+    shipment_id, task, origin, destination, asset, bridge, verifier, *rest = row
+    (
+        amount,
+        quoted_out,
+        value,
+        decided,
+        p95,
+        first,
+        reason,
+        state,
+        left,
+        ended,
+        latency_measured,
+        warned,
+        sent,
+    ) = rest
     crossing, transfer = Crossing(ChainId(origin), ChainId(destination), asset), None
     if sent is not None:
-        known, recipient, arrives, payload = sent
-        transfer = Transfer(known, crossing, recipient, int(arrives), payload)
-    sizes = int(amount), int(quoted_out), int(value)
-    places = name, task, crossing, bridge, verifier
-    ends = ended, timed, warned
+        transfer_id, recipient, amount_out, payload = sent
+        transfer = Transfer(transfer_id, crossing, recipient, int(amount_out), payload)
+    amounts = int(amount), int(quoted_out), int(value)
+    identity = shipment_id, task, crossing, bridge, verifier
+    outcome = ended, latency_measured, warned
     return Shipment(
-        *places, *sizes, decided, p95, first, why, ShipmentState(state), left, transfer, *ends
+        *identity,
+        *amounts,
+        decided,
+        p95,
+        first,
+        reason,
+        ShipmentState(state),
+        left,
+        transfer,
+        *outcome,
     )

@@ -24,7 +24,7 @@ from keeper.common.hashing import keccak
 from keeper.common.units import ChainId
 
 MAX_PAYLOAD = 16 * 1024
-"""Bytes kept of a transfer: a warp route's message has 141, and a bridge chooses how many."""
+"""The largest payload that is stored. The bridge determines the size; a warp message has 141."""
 BACKOFF_MS = 15_000
 """Backoff after a failed shipment; it doubles each time."""
 MAX_DOUBLINGS = 7
@@ -106,9 +106,9 @@ class Shipment:
         """Return the amount expected at the destination."""
         return self.quoted_out if self.transfer is None else self.transfer.amount
 
-    def key(self, place: int, last: bool) -> bytes:
-        """Return the executor's key of the transaction at index `place`; the last moves funds."""
-        return keccak(b"shipment" + self.id + (b"" if last else place.to_bytes(4, "big")))
+    def key(self, index: int, last: bool) -> bytes:
+        """Return the executor's key of the transaction at index `index`; the last moves funds."""
+        return keccak(b"shipment" + self.id + (b"" if last else index.to_bytes(4, "big")))
 
     @property
     def main_key(self) -> bytes:
@@ -166,35 +166,35 @@ def transfer_of(
 
 
 def advance(
-    one: Shipment, observed: ShipmentObservation, transfer: Transfer | None, now_ms: int
+    shipment: Shipment, observed: ShipmentObservation, transfer: Transfer | None, now_ms: int
 ) -> Shipment:
     """Return an open shipment updated by an observation.
 
     Args:
-        one: its previous state.
+        shipment: its previous state.
         observed: the observation.
         transfer: the result of `transfer_of`.
         now_ms: the node's clock.
     """
-    if one.left_ms == 0 and has_left(one, observed):
-        one = replace(one, left_ms=now_ms)
-    if one.state is ShipmentState.WANTED:
+    if shipment.left_ms == 0 and has_left(shipment, observed):
+        shipment = replace(shipment, left_ms=now_ms)
+    if shipment.state is ShipmentState.WANTED:
         if not observed.planned:
-            return _ended(one, ShipmentState.DROPPED, now_ms, "it was never sent")
+            return _ended(shipment, ShipmentState.DROPPED, now_ms, "it was never sent")
         if observed.failed:
-            return _ended(one, ShipmentState.DROPPED, now_ms, "its transaction moved nothing")
+            return _ended(shipment, ShipmentState.DROPPED, now_ms, "its transaction moved nothing")
         if not observed.succeeded or transfer is None:
-            return one  # funds that left and that no log shows stay in flight, and become late
-        one = replace(one, state=ShipmentState.SENT, transfer=transfer)
+            return shipment  # funds that left and that no log shows stay in flight, and become late
+        shipment = replace(shipment, state=ShipmentState.SENT, transfer=transfer)
     if observed.final_stage is Stage.ARRIVED and observed.paid:
-        return _ended(one, ShipmentState.ARRIVED, now_ms, "")
+        return _ended(shipment, ShipmentState.ARRIVED, now_ms, "")
     if observed.final_stage is Stage.RETURNED:
-        return _ended(one, ShipmentState.RETURNED, now_ms, "the bridge gave it back")
-    return one
+        return _ended(shipment, ShipmentState.RETURNED, now_ms, "the bridge gave it back")
+    return shipment
 
 
-def _ended(shipment: Shipment, state: ShipmentState, now_ms: int, why: str) -> Shipment:
-    text = f"{shipment.why}; {why}" if why else shipment.why
+def _ended(shipment: Shipment, state: ShipmentState, now_ms: int, reason: str) -> Shipment:
+    text = f"{shipment.why}; {reason}" if reason else shipment.why
     return replace(shipment, state=state, ended_ms=now_ms, why=text)
 
 
@@ -249,18 +249,18 @@ def inventories(
         observed: by ID, at those heads.
         promised: amounts that other components are about to spend.
     """
-    held, incoming = dict(balances), dict.fromkeys(balances, 0)
+    available, incoming = dict(balances), dict.fromkeys(balances, 0)
     for shipment in shipments:
         if not shipment.open:
             continue
         observation = observed.get(shipment.id, NO_OBSERVATION)
         left, stage = has_left(shipment, observation), observation.head_stage
-        if shipment.origin in held and (not left or stage is Stage.RETURNED):
-            held[shipment.origin] -= shipment.amount
+        if shipment.origin in available and (not left or stage is Stage.RETURNED):
+            available[shipment.origin] -= shipment.amount
         if shipment.destination in incoming and not (left and stage is Stage.ARRIVED):
             incoming[shipment.destination] += shipment.expected_out
     return {
-        place: PlaceInventory(max(held[place], 0), incoming[place], promised.get(place, 0))
+        place: PlaceInventory(max(available[place], 0), incoming[place], promised.get(place, 0))
         for place in sorted(balances)
     }
 
@@ -269,12 +269,12 @@ def balance_changes(shipment: Shipment, observed: ShipmentObservation) -> tuple[
     """Return the amounts that a shipment removed at its origin and added at its destination."""
     never_left = shipment.state is ShipmentState.FORGOTTEN and shipment.left_ms == 0
     refunded = shipment.state in (ShipmentState.DROPPED, ShipmentState.RETURNED) or never_left
-    destination = (
+    arrived_at_head = (
         shipment.open and has_left(shipment, observed) and observed.head_stage is Stage.ARRIVED
     )
     return (
         0 if refunded else shipment.amount,
-        shipment.expected_out if destination or shipment.state is ShipmentState.ARRIVED else 0,
+        shipment.expected_out if arrived_at_head or shipment.state is ShipmentState.ARRIVED else 0,
     )
 
 

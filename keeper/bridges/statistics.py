@@ -59,17 +59,19 @@ def lane_history(
         now_ms: the node's clock.
     """
     deliveries = [ObservedDelivery(terms.fee_ppm, latency) for latency in other_latencies]
-    waiting = 0
+    in_flight = 0
     for shipment in shipments:
         if shipment.open:
-            waiting += shipment.amount
-        took = (shipment.ended_ms or now_ms) - shipment.left_ms
+            in_flight += shipment.amount
+        elapsed_ms = (shipment.ended_ms or now_ms) - shipment.left_ms
         arrived = shipment.state is ShipmentState.ARRIVED and shipment.latency_measured
-        overdue = shipment.open and shipment.left_ms > 0 and took > shipment.p95_ms
+        overdue = shipment.open and shipment.left_ms > 0 and elapsed_ms > shipment.p95_ms
         if arrived or overdue:
             fee = max(shipment.amount - shipment.expected_out - terms.fee_fixed, 0)
-            deliveries.append(ObservedDelivery(ceil_div(fee * PPM, shipment.amount), max(took, 0)))
-    return LaneHistory(tuple(deliveries[-RETAINED_DELIVERIES:]), waiting)
+            deliveries.append(
+                ObservedDelivery(ceil_div(fee * PPM, shipment.amount), max(elapsed_ms, 0))
+            )
+    return LaneHistory(tuple(deliveries[-RETAINED_DELIVERIES:]), in_flight)
 
 
 def current_lane(

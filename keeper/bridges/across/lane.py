@@ -133,17 +133,17 @@ class Across(DeployedBridge[AcrossEnd]):
         destination = self._ends[crossing.destination]
         fixed, ppm = self._fee
         try:
-            (no_deposits,), (longest,), (no_fills,), (wrapped,) = (
+            (deposits_paused,), (max_deadline_s,), (fills_paused,), (wrapped,) = (
                 decode_output((kind,), reply)
                 for kind, reply in zip(("bool", "uint32", "bool", "bytes32"), replies, strict=True)
             )
         except ValueError:
             return LaneTerms(fault="the configured addresses are not Across SpokePools")
         unwraps, fault = wrapped == word(destination.token), ""
-        if no_deposits or no_fills:
-            fault = "deposits are paused" if no_deposits else "fills are paused"
-        elif self._fill_window_s > longest:
-            fault = f"the pool takes deadlines of at most {longest} s"
+        if deposits_paused or fills_paused:
+            fault = "deposits are paused" if deposits_paused else "fills are paused"
+        elif self._fill_window_s > max_deadline_s:
+            fault = f"the pool takes deadlines of at most {max_deadline_s} s"
         elif unwraps and not destination.handler:
             fault = (
                 f"the token would arrive on {known.chain_name(destination.chain)} as the native"
@@ -194,8 +194,8 @@ class Across(DeployedBridge[AcrossEnd]):
 
         The remainder goes to the sender's address on the destination.
         """
-        row = [(to, data, 0) for to, data in calls]
-        message = encode([_MESSAGE], [(row, sender)])
+        call_tuples = [(to, data, 0) for to, data in calls]
+        message = encode([_MESSAGE], [(call_tuples, sender)])
         return self._deposit(crossing, amount, sender, self.handler(crossing), terms, message)
 
     def _deposit(
@@ -221,11 +221,13 @@ class Across(DeployedBridge[AcrossEnd]):
     def sent(self, crossing: Crossing, logs: Sequence[Log]) -> tuple[Transfer, ...]:
         """Return the deposits of this token that go over a crossing."""
         origin, destination = self._pair(crossing)
-        found = []
+        transfers = []
         for log in logs:
             if log.address != origin.pool or log.topics[:1] != (DEPOSITED,) or len(log.topics) != 4:
                 continue
-            target, number, depositor = (int.from_bytes(topic, "big") for topic in log.topics[1:])
+            destination_chain, deposit_id, depositor = (
+                int.from_bytes(topic, "big") for topic in log.topics[1:]
+            )
             (
                 input_token,
                 output_token,
@@ -238,7 +240,7 @@ class Across(DeployedBridge[AcrossEnd]):
                 exclusive_relayer,
                 message,
             ) = decode_output(_DEPOSITED, log.data)
-            if (target, input_token, output_token) != (
+            if (destination_chain, input_token, output_token) != (
                 destination.chain,
                 word(origin.token),
                 word(destination.token),
@@ -246,7 +248,7 @@ class Across(DeployedBridge[AcrossEnd]):
                 continue
             relay = (
                 depositor.to_bytes(32, "big"), to, exclusive_relayer, input_token, output_token,
-                input_amount, output_amount, origin.chain, number,
+                input_amount, output_amount, origin.chain, deposit_id,
                 fill_deadline, exclusivity_deadline, message,
             )  # fmt: skip
             payload = encode([_RELAY, "uint256"], [relay, destination.chain])
@@ -255,11 +257,11 @@ class Across(DeployedBridge[AcrossEnd]):
                 to[12:] == destination.handler and fallback and message == _forward_to(fallback)
             )
             recipient = fallback if forwards else to[12:]
-            found.append(Transfer(keccak(payload), crossing, recipient, output_amount, payload))
-        return tuple(found)
+            transfers.append(Transfer(keccak(payload), crossing, recipient, output_amount, payload))
+        return tuple(transfers)
 
     def arrival_reads(self, transfer: Transfer) -> tuple[BridgeRead, ...]:
-        """Return whether the deposit is filled, and the pool's clock."""
+        """Return reads of the deposit's fill status and of the pool's clock."""
         destination = self._ends[transfer.crossing.destination]
         return (
             BridgeRead(
@@ -289,7 +291,7 @@ class Across(DeployedBridge[AcrossEnd]):
         destination = self._ends[transfer.crossing.destination]
         relay, _ = decode_output((_RELAY, "uint256"), transfer.payload)
         # The relay's fields 7 and 8 are the origin chain and the deposit ID.
-        expected_topics = tuple(relay[place].to_bytes(32, "big") for place in (7, 8))
+        expected_topics = tuple(relay[index].to_bytes(32, "big") for index in (7, 8))
         for log in logs:
             if log.address == destination.pool and log.topics[:3] == (FILLED, *expected_topics):
                 return Delivery(transfer, log.block, log.transaction)

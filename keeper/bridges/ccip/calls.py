@@ -104,7 +104,7 @@ def state_read(chain: ChainId, off_ramp: bytes, message: bytes) -> BridgeRead:
 
 
 def stage_of(answer: bytes) -> Stage:
-    """Return ARRIVED once the message was executed; what failed may be executed again."""
+    """Return ARRIVED once the message was executed; a failed message may be executed again."""
     try:
         done = decode_output(("uint8",), answer)[0] == STATE_SUCCESS
     except ValueError:

@@ -68,7 +68,7 @@ class MessageSigner:
             frame_prefix=end.selector.to_bytes(8, "big"),
         )
         self._waiting: dict[bytes, _PendingAttestation] = {}
-        self._early: dict[bytes, list[tuple[bytes, bytes]]] = {one: [] for one in self._order}
+        self._early: dict[bytes, list[tuple[bytes, bytes]]] = {signer: [] for signer in self._order}
         self._arrived: dict[bytes, None] = {}
 
     def read(self, logs: Sequence[Log], answers: Sequence[bytes]) -> tuple[SignedMessage, ...]:
@@ -100,7 +100,7 @@ class MessageSigner:
         return self._frame(waiting)
 
     def receive(self, frame: bytes) -> Reason | None:
-        """Take a peer's frame; return why it is not accepted, if it is not."""
+        """Process a peer's frame; return the reason if it is rejected."""
         if len(frame) != CCIP_FRAME:
             return Reason.MALFORMED
         message_id, signature = frame[8:40], frame[40:]
@@ -118,7 +118,7 @@ class MessageSigner:
             waiting.signatures[signer] = signature
             return None
         early = self._early[signer]
-        if any(held == message_id for held, _ in early):
+        if any(early_id == message_id for early_id, _ in early):
             return Reason.DUPLICATE
         self._early[signer] = [*early, (message_id, signature)][-MAX_EARLY:]
         return None

@@ -35,13 +35,14 @@ MINTING_POOLS = frozenset(
 """Pools that pay out by their right to mint. Apart from these, only `LOCKING_POOL` is accepted."""
 _ON_RAMP = "(uint64,address,uint32,address)"
 _LANE_OUT = "(address,uint64,uint8,bool,uint16,uint16,uint32,address,address[],address[],bytes)"
-"""Router, …, verifiers every message needs, verifiers by default, off-ramp."""
+"""Router, …, verifiers that every message needs, default verifiers, off-ramp."""
 _OFF_RAMP = "(uint64,uint16,address,address,uint32)"
 _LANE_IN = "(address,bool,bytes[],address[],address[])"
 """Router, enabled, on-ramps, verifiers by default, verifiers every message needs."""
 MAX_RESPONSE_BYTES = 8192
-"""Bytes of a sound answer, 200 signers included. Lists of bytes may point to the same bytes again
-and again: a megabyte can be made to unpack to gigabytes."""
+"""The largest valid response, with 200 signers. Entries of a list of byte strings may all point
+to the same bytes, so a crafted megabyte could decode to gigabytes.
+"""
 _UNEXPECTED_RESPONSE = "its contracts do not answer as CCIP 2.0's do"
 
 
@@ -50,12 +51,13 @@ class CcipEnd:
     """A token's CCIP contracts on one chain.
 
     Args:
-        chain: where; `selector` is its number in CCIP.
-        router, on_ramp, off_ramp, registry, rmn: CCIP's contracts; of the RMN, the proxy.
-        resolver: the verifier as ramps name it; `verifier` is the contract behind it.
+        chain, selector: the chain ID, and the chain's number in CCIP.
+        router, on_ramp, off_ramp, registry, rmn: CCIP's contracts; `rmn` is the RMN's proxy.
+        resolver: the verifier's address as the ramps know it.
+        verifier: the contract behind the resolver.
         token, pool: the token, and the pool that locks, burns, releases or mints it.
         lock_box: holds the locked tokens; empty if the pool mints and burns.
-        first_block: from which the relayer reads messages.
+        first_block: the block from which the relayer reads messages.
     """
 
     chain: ChainId
@@ -95,7 +97,7 @@ class ConfigCheck:
     fault: str
 
     def evaluate(self, answer: bytes) -> str:
-        """Return the fault, or nothing."""
+        """Return the fault, or an empty string if the result is the expected one."""
         if len(answer) > MAX_RESPONSE_BYTES:
             return _UNEXPECTED_RESPONSE
         try:
@@ -130,14 +132,16 @@ def _read(end: CcipEnd, to: bytes, signature: str, *values: Any) -> BridgeRead:
     return BridgeRead(end.chain, Call(to, calldata(signature, *values)))
 
 
-def _is_address(wanted: bytes) -> Callable[[tuple[Any, ...]], bool]:
-    return lambda result: address(result[0]) == wanted
+def _is_address(expected: bytes) -> Callable[[tuple[Any, ...]], bool]:
+    return lambda result: address(result[0]) == expected
 
 
 def _is_only_verifier(resolver: bytes, default: Any, mandated: Any) -> bool:
     """Return whether a resolver is the one verifier of a token's message."""
-    needed, always = ([address(entry) for entry in named] for named in (default, mandated))
-    return needed == [resolver] and always in ([], [resolver])
+    default_verifiers, mandated_verifiers = (
+        [address(entry) for entry in verifiers] for verifiers in (default, mandated)
+    )
+    return default_verifiers == [resolver] and mandated_verifiers in ([], [resolver])
 
 
 def _origin_checks(origin: CcipEnd, destination: CcipEnd) -> tuple[ConfigCheck, ...]:
@@ -145,13 +149,13 @@ def _origin_checks(origin: CcipEnd, destination: CcipEnd) -> tuple[ConfigCheck, 
 
     def lane(result: tuple[Any, ...]) -> bool:
         router, *_, mandated, default, off_ramp = result[0]
-        ends = address(router) == origin.router and off_ramp == destination.off_ramp
-        return ends and _is_only_verifier(origin.resolver, default, mandated)
+        addresses_match = address(router) == origin.router and off_ramp == destination.off_ramp
+        return addresses_match and _is_only_verifier(origin.resolver, default, mandated)
 
     def static_config_matches(result: tuple[Any, ...]) -> bool:
         selector, rmn, _, registry = result[0]
-        named = (selector, address(rmn), address(registry))
-        return named == (origin.selector, origin.rmn, origin.registry)
+        actual = (selector, address(rmn), address(registry))
+        return actual == (origin.selector, origin.rmn, origin.registry)
 
     return (
         ConfigCheck(
@@ -183,22 +187,26 @@ def _destination_checks(
 
     def lane(result: tuple[Any, ...]) -> bool:
         router, enabled, on_ramps, default, mandated = result[0]
-        ends = address(router) == receiver.router and tuple(on_ramps) == (word(sender.on_ramp),)
-        return enabled and ends and _is_only_verifier(receiver.resolver, default, mandated)
+        addresses_match = address(router) == receiver.router and tuple(on_ramps) == (
+            word(sender.on_ramp),
+        )
+        return (
+            enabled and addresses_match and _is_only_verifier(receiver.resolver, default, mandated)
+        )
 
     def static_config_matches(result: tuple[Any, ...]) -> bool:
         selector, _, rmn, registry, _ = result[0]
-        named = (selector, address(rmn), address(registry))
-        return named == (receiver.selector, receiver.rmn, receiver.registry)
+        actual = (selector, address(rmn), address(registry))
+        return actual == (receiver.selector, receiver.rmn, receiver.registry)
 
     def versions(result: tuple[Any, ...]) -> bool:
-        found = [(tag, address(verifier)) for tag, verifier in result[0]]
-        return found == [(committee.tag, receiver.verifier)]
+        implementations = [(tag, address(verifier)) for tag, verifier in result[0]]
+        return implementations == [(committee.tag, receiver.verifier)]
 
     def signed(result: tuple[Any, ...]) -> bool:
         signers, threshold = result
-        known = tuple(sorted(map(address, signers))) == committee.signers
-        return known and threshold == committee.threshold
+        signers_match = tuple(sorted(map(address, signers))) == committee.signers
+        return signers_match and threshold == committee.threshold
 
     checks = (
         ConfigCheck(
@@ -234,7 +242,7 @@ def _pool_checks(end: CcipEnd, remote: CcipEnd, decimals: int) -> tuple[ConfigCh
     """Return the checks of a token's pool and its link to the other end."""
     pool = end.pool
     kinds = {LOCKING_POOL} if end.lock_box else MINTING_POOLS
-    found = [
+    checks = [
         ConfigCheck(
             _read(end, end.registry, "getPool(address)", end.token),
             ("address",), _is_address(pool), "another pool serves its token",
@@ -268,10 +276,10 @@ def _pool_checks(end: CcipEnd, remote: CcipEnd, decimals: int) -> tuple[ConfigCh
         ),
     ]  # fmt: skip
     if end.lock_box:
-        found.append(
+        checks.append(
             ConfigCheck(
                 _read(end, pool, "getLockBox()"),
                 ("address",), _is_address(end.lock_box), "its pool locks elsewhere",
             )
         )  # fmt: skip
-    return tuple(found)
+    return tuple(checks)

@@ -78,7 +78,7 @@ class Ccip(DeployedBridge[CcipEnd]):
         self._selectors = {end.selector: end for end in ends}
 
     def address(self, crossing: Crossing) -> bytes:
-        """Return the pool on the origin: routers serve all tokens, a pool one."""
+        """Return the pool on the origin; unlike the router, it is specific to the token."""
         return self._ends[crossing.origin].pool
 
     def tokens(self, crossing: Crossing) -> tuple[bytes, bytes]:
@@ -127,26 +127,26 @@ class Ccip(DeployedBridge[CcipEnd]):
         """Return the terms, with a fault if the contracts differ from the configuration."""
         origin, destination = self._pair(crossing)
         checks = lane_checks(origin, destination, self.committee, self.decimals)
-        figures = replies[len(checks) :]
-        if len(figures) != 5 + bool(destination.lock_box):
+        term_replies = replies[len(checks) :]
+        if len(term_replies) != 5 + bool(destination.lock_box):
             return LaneTerms(capacity=0, fault="its contracts were not all asked")
         faults = (check.evaluate(reply) for check, reply in zip(checks, replies, strict=False))
         fault = next(filter(None, faults), "")
         try:
             (value,), (*_, bps, _) = (
-                decode_output(("uint256",), figures[0]),
-                decode_output(_POOL_FEE, figures[1]),
+                decode_output(("uint256",), term_replies[0]),
+                decode_output(_POOL_FEE, term_replies[1]),
             )
-            headroom = min(_rate_limit(figures[2], 0), _rate_limit(figures[3], 1))
+            headroom = min(_rate_limit(term_replies[2], 0), _rate_limit(term_replies[3], 1))
             if destination.lock_box:
-                headroom = min(headroom, decode_output(("uint256",), figures[5])[0])
+                headroom = min(headroom, decode_output(("uint256",), term_replies[5])[0])
             if bps >= BPS:
                 raise ValueError(f"a fee of {bps} basis points")
         except ValueError:
             return LaneTerms(
                 capacity=0, fault=fault or "its contracts do not say what they ask or take"
             )
-        if headroom > 0 and figures[4] != (1).to_bytes(32, "big"):
+        if headroom > 0 and term_replies[4] != (1).to_bytes(32, "big"):
             fault = fault or "its pool would not pay out"
         # the pool counts what is left after its fee, rounded up
         capacity = min(headroom * BPS // (BPS - bps), UNBOUNDED)
@@ -169,9 +169,11 @@ class Ccip(DeployedBridge[CcipEnd]):
         """Return the transfers of this token that the on-ramp sent over a crossing."""
         origin, destination = self._pair(crossing)
         raws = (message_of(origin.on_ramp, destination.selector, log) for log in logs)
-        found = (self.read(raw) for raw in raws if raw)
+        transfers = (self.read(raw) for raw in raws if raw)
         return tuple(
-            transfer for transfer in found if transfer is not None and transfer.crossing == crossing
+            transfer
+            for transfer in transfers
+            if transfer is not None and transfer.crossing == crossing
         )
 
     def read(self, raw: bytes) -> Transfer | None:
@@ -193,14 +195,18 @@ class Ccip(DeployedBridge[CcipEnd]):
             return None
         if message.data or message.receive_gas or message.finality != FINAL:
             return None
-        paid = self._tokens(origin, destination, tokens.amount, tokens.receiver)
-        if tokens != paid or message.receiver != tokens.receiver or len(tokens.receiver) != 20:
+        expected_tokens = self._tokens(origin, destination, tokens.amount, tokens.receiver)
+        if (
+            tokens != expected_tokens
+            or message.receiver != tokens.receiver
+            or len(tokens.receiver) != 20
+        ):
             return None
         crossing = Crossing(origin.chain, destination.chain, self.asset)
         return Transfer(message.id, crossing, tokens.receiver, tokens.amount, raw)
 
     def arrival_reads(self, transfer: Transfer) -> tuple[BridgeRead, ...]:
-        """Return whether the destination's off-ramp has executed the message."""
+        """Return the read of the message's execution state on the destination's off-ramp."""
         destination = self._ends[transfer.crossing.destination]
         return (state_read(destination.chain, destination.off_ramp, transfer.id),)
 
@@ -219,7 +225,7 @@ class Ccip(DeployedBridge[CcipEnd]):
         return signed_digest(self.committee.tag, transfer.id)
 
     def deliver(self, transfer: Transfer, signatures: Mapping[bytes, bytes]) -> BridgeCall:
-        """Return the transaction that delivers a transfer: signer → its signature of the digest."""
+        """Return the transaction that delivers a transfer; `signatures` is keyed by signer."""
         destination = self._ends[transfer.crossing.destination]
         proof = committee_proof(self.committee.tag, signatures)
         return execute(
@@ -232,19 +238,19 @@ class Ccip(DeployedBridge[CcipEnd]):
 
     def delivery(self, transfer: Transfer, logs: Sequence[Log]) -> Delivery | None:
         """Return the transaction that executed the message and paid the recipient the amount."""
-        here, destination = self._pair(transfer.crossing)
-        origin = here.selector.to_bytes(32, "big")
+        origin, destination = self._pair(transfer.crossing)
+        origin_topic = origin.selector.to_bytes(32, "big")
         payout = (destination.token, destination.off_ramp, transfer.recipient)
-        paid = b"".join(map(word, payout)) + transfer.amount.to_bytes(32, "big")
+        payout_data = b"".join(map(word, payout)) + transfer.amount.to_bytes(32, "big")
         for log in logs:
-            if log.address != destination.off_ramp or not _executed(log, origin, transfer.id):
+            if log.address != destination.off_ramp or not _executed(log, origin_topic, transfer.id):
                 continue
             for other in logs:
                 if (
                     other.transaction == log.transaction
                     and other.address == destination.pool
-                    and other.topics == (RELEASED_OR_MINTED_TOPIC, origin)
-                    and other.data == paid
+                    and other.topics == (RELEASED_OR_MINTED_TOPIC, origin_topic)
+                    and other.data == payout_data
                 ):
                     return Delivery(transfer, log.block, log.transaction)
         return None
@@ -275,13 +281,13 @@ def _transfer_message(origin: CcipEnd, amount: int, recipient: bytes) -> CcipMes
     return word(recipient), b"", [(origin.token, amount)], bytes(20), extra
 
 
-def _rate_limit(reply: bytes, place: int) -> int:
+def _rate_limit(reply: bytes, direction: int) -> int:
     """Return the amount that a pool's outbound (0) or inbound (1) rate limit allows.
 
     Raises:
-        ValueError: it is no pair of buckets.
+        ValueError: the reply is not a pair of token buckets.
     """
-    tokens, _, is_enabled, size, _ = decode_output((_BUCKET, _BUCKET), reply)[place]
+    tokens, _, is_enabled, size, _ = decode_output((_BUCKET, _BUCKET), reply)[direction]
     return min(tokens, size) if is_enabled else UNBOUNDED
 
 

@@ -1,1 +1,1 @@
-"""CCTP v2: USDC is burnt on one chain and minted on another, as its issuer attests."""
+"""CCTP v2: USDC is burned on one chain and minted on another after Circle attests the burn."""

@@ -49,7 +49,7 @@ _SIGNATURE_BYTES = 65
 
 @dataclass(frozen=True, slots=True)
 class CctpEnd:
-    """CCTP on one chain: its number there, TokenMessengerV2, MessageTransmitterV2, and USDC."""
+    """CCTP on one chain: its domain, TokenMessengerV2, MessageTransmitterV2, and USDC."""
 
     chain: ChainId
     domain: int
@@ -122,15 +122,15 @@ class Cctp(DeployedBridge[CctpEnd]):
                 return LaneTerms(fault=fault)
         kinds = ("bytes32", "bytes32", "address", "bool", "bool")
         try:
-            out, back, transmitter, *paused = (
+            origin_peer, destination_peer, transmitter, *paused = (
                 decode_output((kind,), reply)[0]
                 for kind, reply in zip(kinds, replies[:5], strict=True)
             )
         except ValueError:
             return LaneTerms(fault="the configured addresses are not CCTP v2 contracts")
         fault = ""
-        if out != word(destination.messenger) or back != word(origin.messenger):
-            wrong = destination if out != word(destination.messenger) else origin
+        if origin_peer != word(destination.messenger) or destination_peer != word(origin.messenger):
+            wrong = destination if origin_peer != word(destination.messenger) else origin
             fault = (
                 f"domain {wrong.domain} does not lead to the messenger configured for"
                 f" {known.chain_name(wrong.chain)}; check its domain and messenger"
@@ -160,7 +160,7 @@ class Cctp(DeployedBridge[CctpEnd]):
         """Return the approval and the burn. Any account may deliver it."""
         del sender
         origin, destination = self._pair(crossing)
-        allow = calldata("approve(address,uint256)", origin.messenger, amount)
+        approval = calldata("approve(address,uint256)", origin.messenger, amount)
         fee = amount - amount_after_fees(terms, amount)
         burn = calldata(
             _DEPOSIT,
@@ -172,17 +172,17 @@ class Cctp(DeployedBridge[CctpEnd]):
             fee,
             FAST_THRESHOLD,
         )
-        return BridgeCall(origin.chain, origin.token, allow), BridgeCall(
+        return BridgeCall(origin.chain, origin.token, approval), BridgeCall(
             origin.chain, origin.messenger, burn
         )
 
     def sent(self, crossing: Crossing, logs: Sequence[Log]) -> tuple[Transfer, ...]:
         """Return the burns of this token that go over a crossing.
 
-        Two equal burns have equal messages: an id is that of the log.
+        Two equal burns have equal messages, so the ID is derived from the log's position.
         """
         origin, destination = self._pair(crossing)
-        found = []
+        transfers = []
         for log in logs:
             if log.address != origin.transmitter or log.topics[:1] != (MESSAGE_SENT_TOPIC,):
                 continue
@@ -197,10 +197,10 @@ class Cctp(DeployedBridge[CctpEnd]):
                 word(destination.messenger), word(origin.token),
             ):  # fmt: skip
                 continue
-            name = keccak(log.transaction + log.position.to_bytes(4, "big"))
+            transfer_id = keccak(log.transaction + log.position.to_bytes(4, "big"))
             min_out, payload = burn.amount - burn.max_fee, log.transaction + raw
-            found.append(Transfer(name, crossing, burn.recipient[12:], min_out, payload))
-        return tuple(found)
+            transfers.append(Transfer(transfer_id, crossing, burn.recipient[12:], min_out, payload))
+        return tuple(transfers)
 
     def proof_url(self, transfer: Transfer) -> str:
         """Return the URL of a transfer's attestation."""
@@ -222,7 +222,7 @@ class Cctp(DeployedBridge[CctpEnd]):
             if not isinstance(row, dict) or row.get("status") != "complete":
                 continue
             try:
-                message, signed = (
+                message, attestation = (
                     bytes.fromhex(str(row.get(key, "")).removeprefix("0x"))
                     for key in ("message", "attestation")
                 )
@@ -231,17 +231,17 @@ class Cctp(DeployedBridge[CctpEnd]):
             if (
                 len(message) == HEADER_BYTES + BODY_BYTES
                 and attests(message, logged)
-                and signed
-                and len(signed) % _SIGNATURE_BYTES == 0
+                and attestation
+                and len(attestation) % _SIGNATURE_BYTES == 0
             ):
-                return replace(transfer, payload=transfer.payload[:32] + message + signed)
+                return replace(transfer, payload=transfer.payload[:32] + message + attestation)
         return None
 
     def delivery_call(self, transfer: Transfer) -> BridgeCall:
         """Return the transaction that delivers a proven transfer."""
         destination = self._ends[transfer.crossing.destination]
-        message, signed = _parts(transfer)
-        data = calldata("receiveMessage(bytes,bytes)", message, signed)
+        message, attestation = _parts(transfer)
+        data = calldata("receiveMessage(bytes,bytes)", message, attestation)
         return BridgeCall(destination.chain, destination.transmitter, data)
 
     def renewal_url(self, transfer: Transfer, refusal: str) -> str:
@@ -250,7 +250,7 @@ class Cctp(DeployedBridge[CctpEnd]):
         return f"{self._service}/v2/reattest/0x{nonce.hex()}" if _EXPIRED in refusal else ""
 
     def arrival_reads(self, transfer: Transfer) -> tuple[BridgeRead, ...]:
-        """Return whether a proven transfer's nonce was used; before, it has none."""
+        """Return the read of whether the nonce was used. Only an attested transfer has a nonce."""
         destination = self._ends[transfer.crossing.destination]
         nonce = decode(transfer.payload[32:]).nonce
         if not any(nonce):
@@ -278,8 +278,10 @@ class Cctp(DeployedBridge[CctpEnd]):
         destination = self._ends[transfer.crossing.destination]
         nonce = decode(transfer.payload[32:]).nonce
         for log in logs:
-            named = log.topics[:1] == (MESSAGE_RECEIVED_TOPIC,) and log.topics[2:3] == (nonce,)
-            if log.address == destination.transmitter and named and any(nonce):
+            matches_nonce = log.topics[:1] == (MESSAGE_RECEIVED_TOPIC,) and log.topics[2:3] == (
+                nonce,
+            )
+            if log.address == destination.transmitter and matches_nonce and any(nonce):
                 return Delivery(transfer, log.block, log.transaction)
         return None
 

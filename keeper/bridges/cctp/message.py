@@ -13,7 +13,7 @@ from dataclasses import dataclass
 
 HEADER_BYTES, BODY_BYTES = 148, 228
 FAST_THRESHOLD, FINALIZED_THRESHOLD = 1000, 2000
-"""Finality thresholds: as soon as the issuer takes the risk, or once the burn is final."""
+"""Finality thresholds: Circle attests before finality at its own risk, or after finality."""
 _OPEN = (
     *(slice(12, 44), slice(144, 148)),
     *(slice(HEADER_BYTES + 164, HEADER_BYTES + 196), slice(HEADER_BYTES + 196, HEADER_BYTES + 228)),
@@ -64,10 +64,10 @@ def decode(raw: bytes) -> Burn:
 
 
 def attests(attested: bytes, logged: bytes) -> bool:
-    """Return whether an attested message is the logged one with its open fields filled in."""
+    """Return whether an attested message equals the logged one, except for Circle's fields."""
     if len(attested) != len(logged):
         return False
-    plain = bytearray(attested)
+    restored = bytearray(attested)
     for field in _OPEN:
-        plain[field] = logged[field]
-    return bytes(plain) == logged
+        restored[field] = logged[field]
+    return bytes(restored) == logged

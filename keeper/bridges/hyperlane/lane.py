@@ -44,19 +44,19 @@ RECEIVED_TOPIC = type_hash("ReceivedTransferRemote(uint32,bytes32,uint256)")
 INSERTED_TOPIC = type_hash("InsertedIntoTree(bytes32,uint32)")
 _QUOTE = "quoteTransferRemote(uint32,bytes32,uint256)"
 _PROBE = 10**9
-"""An amount large enough that a fee of it is not rounded away."""
+"""The amount for which the fee is quoted; large enough that the fee is not rounded to zero."""
 
 
 @dataclass(frozen=True, slots=True)
 class HyperlaneEnd:
-    """A warp route's end on one chain.
+    """A warp route's contracts on one chain.
 
     Args:
-        chain: where; `domain` is its number in Hyperlane.
+        chain, domain: the chain ID, and the chain's number in Hyperlane.
         router: the token router, 20 bytes.
-        mailbox, hook, ism: Mailbox, MerkleTreeHook and the multisig that checks what comes in.
-        token: what the router holds as collateral, or empty where it mints and burns.
-        first_block: from which the relayer reads the hook's leaves.
+        mailbox, hook, ism: Mailbox, MerkleTreeHook and the multisig that checks incoming messages.
+        token: the router's collateral token; empty if the router mints and burns.
+        first_block: the block from which the relayer reads the hook's leaves.
     """
 
     chain: ChainId
@@ -130,9 +130,9 @@ class Hyperlane(DeployedBridge[HyperlaneEnd]):
         if destination.token:
             data = balance_of(destination.router)
             reads.append(BridgeRead(destination.chain, Call(destination.token, data)))
-        holds = calldata("wrappedToken()")
+        wrapped_token_call = calldata("wrappedToken()")
         reads += [
-            BridgeRead(end.chain, Call(end.router, holds))
+            BridgeRead(end.chain, Call(end.router, wrapped_token_call))
             for end in (origin, destination)
             if end.token
         ]
@@ -143,29 +143,29 @@ class Hyperlane(DeployedBridge[HyperlaneEnd]):
         origin, destination = self._pair(crossing)
         kinds = (("uint256",), ("bytes32",), ("bytes32",), ("address",))
         try:
-            (fee,), (out,), (back,), (ism,) = (
+            (fee,), (origin_peer,), (destination_peer,), (ism,) = (
                 decode_output(types, data) for types, data in zip(kinds, replies, strict=False)
             )
             ppm = 0 if self.validators else _public_fee_ppm(replies[4])
-            known = not self.validators or self._is_ours(replies[4])
+            validators_match = not self.validators or self._is_ours(replies[4])
             headroom = (
                 decode_output(("uint256",), replies[5])[0] if destination.token else UNBOUNDED
             )
             collateral = [end.token for end in (origin, destination) if end.token]
-            held = [
+            wrapped_tokens = [
                 decode_output(("address",), reply)[0]
                 for reply in replies[6 if destination.token else 5 :]
             ]
         except (ValueError, IndexError):
             return LaneTerms(fault="its contracts do not answer as a warp route does")
         fault = ""
-        if out != word(destination.router) or back != word(origin.router):
+        if origin_peer != word(destination.router) or destination_peer != word(origin.router):
             fault = "its routers do not name each other"
-        elif [address(token) for token in held] != collateral:
+        elif [address(token) for token in wrapped_tokens] != collateral:
             fault = "a router of it holds another token"
         elif destination.ism and address(ism) != destination.ism:
             fault = "another module checks its messages"
-        elif not known:
+        elif not validators_match:
             fault = "its multisig has other validators or another threshold"
         return LaneTerms(fee_ppm=ppm, value=fee, capacity=headroom, fault=fault)
 
@@ -188,13 +188,13 @@ class Hyperlane(DeployedBridge[HyperlaneEnd]):
         transfer = BridgeCall(origin.chain, origin.router, data, terms.value)
         if not origin.token:
             return (transfer,)
-        allow = calldata("approve(address,uint256)", origin.router, amount)
-        return (BridgeCall(origin.chain, origin.token, allow), transfer)
+        approval = calldata("approve(address,uint256)", origin.router, amount)
+        return (BridgeCall(origin.chain, origin.token, approval), transfer)
 
     def sent(self, crossing: Crossing, logs: Sequence[Log]) -> tuple[Transfer, ...]:
         """Return the transfers that this route's router dispatched over a crossing."""
         origin, _ = self._pair(crossing)
-        found = []
+        transfers = []
         for log in logs:
             if log.address != origin.mailbox or log.topics[:2] != (
                 DISPATCH_TOPIC,
@@ -203,8 +203,8 @@ class Hyperlane(DeployedBridge[HyperlaneEnd]):
                 continue
             transfer = self.read(decode_output(("bytes",), log.data)[0])
             if transfer is not None and transfer.crossing == crossing:
-                found.append(transfer)
-        return tuple(found)
+                transfers.append(transfer)
+        return tuple(transfers)
 
     def read(self, raw: bytes) -> Transfer | None:
         """Return the transfer of a message, or None if it is not one of this route."""
@@ -226,7 +226,7 @@ class Hyperlane(DeployedBridge[HyperlaneEnd]):
         return Transfer(message.id, crossing, message.body[12:32], amount, raw)
 
     def arrival_reads(self, transfer: Transfer) -> tuple[BridgeRead, ...]:
-        """Return whether the destination's mailbox has the message."""
+        """Return the read of whether the destination's mailbox has delivered the message."""
         destination = self._ends[transfer.crossing.destination]
         call = Call(destination.mailbox, calldata("delivered(bytes32)", transfer.id))
         return (BridgeRead(destination.chain, call),)
@@ -247,9 +247,9 @@ class Hyperlane(DeployedBridge[HyperlaneEnd]):
 
     def delivery(self, transfer: Transfer, logs: Sequence[Log]) -> Delivery | None:
         """Return the transaction that processed the message and paid the recipient the amount."""
-        here, destination = self._pair(transfer.crossing)
-        origin = here.domain.to_bytes(32, "big")
-        paid = (RECEIVED_TOPIC, origin, word(transfer.recipient))
+        origin, destination = self._pair(transfer.crossing)
+        origin_topic = origin.domain.to_bytes(32, "big")
+        payout_topics = (RECEIVED_TOPIC, origin_topic, word(transfer.recipient))
         for log in logs:
             if log.address != destination.mailbox or log.topics != (PROCESS_ID_TOPIC, transfer.id):
                 continue
@@ -257,7 +257,7 @@ class Hyperlane(DeployedBridge[HyperlaneEnd]):
                 if (
                     other.transaction == log.transaction
                     and other.address == destination.router
-                    and other.topics == paid
+                    and other.topics == payout_topics
                     and int.from_bytes(other.data, "big") == transfer.amount
                 ):
                     return Delivery(transfer, log.block, log.transaction)
@@ -268,7 +268,7 @@ def _public_fee_ppm(reply: bytes) -> int:
     """Return a public route's fee in ppm of the input; older routers charge none.
 
     Raises:
-        ValueError: the router answers something else.
+        ValueError: the reply is not a list of quotes.
     """
     if not reply:
         return 0

@@ -25,7 +25,7 @@ TREE_DEPTH = 32
 MAX_WAITING = 256
 """The most undelivered messages kept per origin; a delivery normally takes seconds."""
 MAX_EARLY = 64
-"""Frames of one validator about messages not final here yet; the oldest go first."""
+"""Frames kept per validator for messages that are not final here yet; the oldest are dropped."""
 HYPERLANE_FRAME = 4 + 4 + 32 + 32 + 65
 _ZEROS = [bytes(32)]
 for _ in range(TREE_DEPTH):
@@ -100,12 +100,12 @@ class Validator:
         validators: tuple[bytes, ...],
         threshold: int,
         key: bytes,
-        wanted: Callable[[bytes], bool],
+        is_served: Callable[[bytes], bool],
     ) -> None:
         self.tree = MessageTree()
         self._domain, self._hook = domain, hook.rjust(32, b"\0")
         self._validators, self._threshold = validators, threshold
-        self._key, self._wanted = key, wanted
+        self._key, self._wanted = key, is_served
         self._me = address_of(key)
         if self._me not in validators or not 0 < threshold <= len(validators):
             raise ValueError("this keeper is no validator, or the threshold is none")
@@ -115,7 +115,7 @@ class Validator:
         }
 
     def dispatched(self, raw: bytes) -> None:
-        """Take a message from a final block, before its leaf."""
+        """Record a message from a final block. Its leaf is inserted afterwards."""
         try:
             message = decode_hyperlane(raw)
         except ValueError:
@@ -128,7 +128,7 @@ class Validator:
         self._waiting.setdefault(message.id, _PendingCheckpoint(raw))
 
     def inserted(self, message: bytes, index: int) -> bytes | None:
-        """Take a leaf from a final block; return the frame to send to all other keepers.
+        """Insert a leaf from a final block; return the frame to send to all other keepers.
 
         Raises:
             ValueError: a leaf is missing before this one.
@@ -143,14 +143,16 @@ class Validator:
         digest = self._digest(message, waiting)
         waiting.signatures[self._me] = sign(self._key, digest)
         for validator, frames in self._early.items():
-            for signature in [held for message_id, held in frames if message_id == message]:
+            for signature in [
+                early_signature for message_id, early_signature in frames if message_id == message
+            ]:
                 if signer_of(digest, signature) == validator:  # else it is over another root
                     waiting.signatures[validator] = signature
             self._early[validator] = [frame for frame in frames if frame[0] != message]
         return self._frame(message, waiting)
 
     def receive(self, frame: bytes) -> Reason | None:
-        """Take a peer's frame; return why it is not accepted, if it is not."""
+        """Process a peer's frame; return the reason if it is rejected."""
         if len(frame) != HYPERLANE_FRAME:
             return Reason.MALFORMED
         domain, index = int.from_bytes(frame[:4], "big"), int.from_bytes(frame[4:8], "big")
@@ -210,7 +212,7 @@ class Validator:
 
     def _with_proof(self, message_id: bytes, waiting: _PendingCheckpoint) -> ProvenMessage:
         ordered = [validator for validator in self._validators if validator in waiting.signatures]
-        chosen = [waiting.signatures[one] for one in ordered[: self._threshold]]
+        chosen = [waiting.signatures[validator] for validator in ordered[: self._threshold]]
         metadata = metadata_of(self._hook, waiting.root, waiting.index, chosen)
         turn = (self._validators.index(self._me) - waiting.index) % len(self._validators)
         return ProvenMessage(message_id, turn, waiting.message, metadata)

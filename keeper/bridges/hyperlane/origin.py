@@ -98,9 +98,9 @@ class WarpOrigin:
         """Forget a transfer that has arrived."""
         self._validator.delivered(message_id)
 
-    def _delivery(self, one: ProvenMessage) -> BridgeCall:
-        route, transfer = self._transfer(one.message)
-        return process(route.end(transfer.crossing.destination), one.metadata, one.message)
+    def _delivery(self, proven: ProvenMessage) -> BridgeCall:
+        route, transfer = self._transfer(proven.message)
+        return process(route.end(transfer.crossing.destination), proven.metadata, proven.message)
 
     def _transfer(self, message: bytes) -> tuple[Hyperlane, Transfer]:
         for route in self._routes:
