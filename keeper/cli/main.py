@@ -49,8 +49,8 @@ class LazyGroup(TyperGroup):
 
     def invoke(self, ctx: Any) -> Any:
         """Run a command. A usage error quotes arguments, so remove the API keys of URLs from it."""
-        found = (re.search(r"[A-Za-z]{0,8}://.*", word) for word in ctx.args)
-        urls = sorted((url[0] for url in found if url), key=len, reverse=True)
+        matches = (re.search(r"[A-Za-z]{0,8}://.*", argument) for argument in ctx.args)
+        urls = sorted((url[0] for url in matches if url), key=len, reverse=True)
         try:
             return super().invoke(ctx)
         except Exception as error:

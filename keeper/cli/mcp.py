@@ -45,8 +45,8 @@ def moment(text: str, now: datetime) -> datetime:
     try:
         clock = datetime.strptime(text, "%H:%M")  # noqa: DTZ007 joined with today below
     except ValueError:
-        found = datetime.fromisoformat(text)
-        return found if found.tzinfo else found.astimezone()  # with that day's UTC offset
+        parsed = datetime.fromisoformat(text)
+        return parsed if parsed.tzinfo else parsed.astimezone()  # with that day's UTC offset
     today = now.replace(hour=clock.hour, minute=clock.minute, second=59, microsecond=0)
     return today if today <= now + timedelta(minutes=1) else today - timedelta(days=1)
 
@@ -67,8 +67,8 @@ def server_of(settings: Config) -> "MCPServer[Any]":
     reads = server.tool(annotations=ToolAnnotations(read_only_hint=True, open_world_hint=False))
 
     def ask(path: str, **query: object) -> Any:
-        asked = f"{path}?{urlencode(query)}" if query else path
-        return fetch(settings.http.host, settings.http.port, asked)
+        target = f"{path}?{urlencode(query)}" if query else path
+        return fetch(settings.http.host, settings.http.port, target)
 
     @reads
     def how_things_stand() -> dict[str, Any]:
@@ -100,11 +100,11 @@ def server_of(settings: Config) -> "MCPServer[Any]":
         """Return the consensus state at a time: blocks, totals, decisions and their seal."""
         when = moment(at, datetime.now().astimezone())
         with closing(Store(settings.store_file, read_only=True)) as store:
-            found = Archive(store).at(int(when.timestamp() * 1000))
-        if found is None:
+            result = Archive(store).at(int(when.timestamp() * 1000))
+        if result is None:
             return {"error": "this keeper holds no state of that time"}
-        final = datetime.fromtimestamp(found.final_ms / 1000).astimezone().isoformat()
-        return dict(_plain(summary(found) | {"final_at": final, "seal": found.seal}))
+        final = datetime.fromtimestamp(result.final_ms / 1000).astimezone().isoformat()
+        return dict(_plain(summary(result) | {"final_at": final, "seal": result.seal}))
 
     @reads
     def liquidations_at(at: str) -> dict[str, Any]:
@@ -114,9 +114,9 @@ def server_of(settings: Config) -> "MCPServer[Any]":
         at that time. If its list `proof` is empty, that view decided nothing.
         """
         end_ms = int(moment(at, datetime.now().astimezone()).timestamp() * 1000)
-        found = liquidation_history.liquidations_at(settings.home / "records", end_ms)
+        result = liquidation_history.liquidations_at(settings.home / "records", end_ms)
         happened = ask("/history", until=end_ms)["rows"]
-        return found | {"happened_until_then": happened, "proof": ask("/proof", at=end_ms)}
+        return result | {"happened_until_then": happened, "proof": ask("/proof", at=end_ms)}
 
     @server.tool(annotations=ToolAnnotations(read_only_hint=True, open_world_hint=True))
     def portfolio(address: str, venues: list[str] | None = None) -> dict[str, Any]:

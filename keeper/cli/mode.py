@@ -53,15 +53,15 @@ def _write(settings: config.Config, to: str) -> config.Config:
         raise ConfigError(f"{to!r} is not a mode", where="MODE", remedy=f"use {', '.join(MODES)}")
     path = settings.home / "keeper.toml"
     text = read_text(path)
-    wanted = tomllib.loads(text)
-    wanted["node"]["mode"] = to
+    expected = tomllib.loads(text)
+    expected["node"]["mode"] = to
     edits = [
         text[: line.start(2)] + f'"{to}"' + text[line.end(2) :] for line in _MODE.finditer(text)
     ]
     if "mode" not in tomllib.loads(text)["node"]:
         edits = [_NODE.sub(rf'\g<0>mode = "{to}"\n', text, count=1)]
     for edited in edits:
-        if tomllib.loads(edited) == wanted:
+        if tomllib.loads(edited) == expected:
             write_settings(path, edited)
             return config.load(settings.home)
     raise ConfigError(

@@ -13,7 +13,7 @@ from keeper.devnet.deploy import FEE_PPM
 
 DAYS_PER_MONTH = 30
 CREDITS_A_DAY = 48
-"""Renewals of the liquidity pool's credit, which the members share."""
+"""Daily renewals of the liquidity pool's credit. The members share their cost."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -77,15 +77,17 @@ def costs(
     The default prices are assumptions. Replace them with your own.
     """
     rpc, gwei = DAYS_PER_MONTH * calls * rpc_price / 1e6, token_price / 1e9
-    found = member_costs(members, server, rpc, hub_gwei * gwei, venue_gwei * gwei, trade, amsterdam)
+    monthly = member_costs(
+        members, server, rpc, hub_gwei * gwei, venue_gwei * gwei, trade, amsterdam
+    )
     if as_json:
-        print_json(asdict(found))
+        print_json(asdict(monthly))
         return
-    sign = "-" if found.income_per_million < 0 else ""
-    volume = found.break_even_volume
+    sign = "-" if monthly.income_per_million < 0 else ""
+    volume = monthly.break_even_volume
     never = "never: settling a trade costs more gas than its fee pays the members"
-    rows = [(name, f"${getattr(found, name):,.2f}") for name in ("server", "rpc", "gas", "total")]
-    rows.append(("income per $1 million traded", f"{sign}${abs(found.income_per_million):,.2f}"))
+    rows = [(name, f"${getattr(monthly, name):,.2f}") for name in ("server", "rpc", "gas", "total")]
+    rows.append(("income per $1 million traded", f"{sign}${abs(monthly.income_per_million):,.2f}"))
     rows.append(("break-even volume", never if volume is None else f"${volume:,.0f}"))
     schedule = "Amsterdam" if amsterdam else "Osaka (see --amsterdam)"
     print_rows("One member, one month", rows)

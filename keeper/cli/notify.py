@@ -28,14 +28,14 @@ def try_out(
             remedy='add [notify] with urls = ["tgram://TOKEN/CHAT"] or another Apprise URL',
         )
     title, body = "Flowkeeper: a test", "Your keeper reaches you. There is nothing to do."
-    taken = [notifier.send([url], title, body) for url in settings.notify.urls]
+    accepted = [notifier.send([url], title, body) for url in settings.notify.urls]
     names = [url.partition("://")[0] for url in settings.notify.urls]
     if as_json:
-        print_json([{"receiver": n, "taken": t} for n, t in zip(names, taken, strict=True)])
+        print_json([{"receiver": n, "taken": t} for n, t in zip(names, accepted, strict=True)])
     else:
-        rows = [(n, "took it" if t else "did not") for n, t in zip(names, taken, strict=True)]
+        rows = [(n, "took it" if t else "did not") for n, t in zip(names, accepted, strict=True)]
         print_table(("receiver", "the message"), rows)
-    if not all(taken):
+    if not all(accepted):
         raise UnreachableError("a receiver did not take the message", remedy="check its address")
 
 

@@ -29,11 +29,15 @@ app = typer.Typer(no_args_is_help=True, help="Show and propose governance parame
 
 def waiting(state: CertifiedState) -> dict[str, Any] | None:
     """Return the pending proposal, or None."""
-    found = governance.proposal(state.spec, state.tables)
-    known = governance.decode(state.agreed.rules.get(governance.STATE, b""))
-    if found is None or not found[1] or governance.digest_of_proposal(*found) == known.settled:
+    proposal = governance.proposal(state.spec, state.tables)
+    governance_state = governance.decode(state.agreed.rules.get(governance.STATE, b""))
+    if (
+        proposal is None
+        or not proposal[1]
+        or governance.digest_of_proposal(*proposal) == governance_state.settled
+    ):
         return None
-    at, raw = found
+    at, raw = proposal
     now = (state.spec.genesis_time_ms + state.view.header.tick * state.spec.tick_ms) // 1000
     left = wait_s(at, now, state.parameters.breakers)
     try:
@@ -59,35 +63,42 @@ def show(
     With --json the whole parameter set is under "set": edit it and pass it to `propose`.
     """
     state = load_state(home)
-    known = governance.decode(state.agreed.rules.get(governance.STATE, b""))
-    open_ = waiting(state)
+    governance_state = governance.decode(state.agreed.rules.get(governance.STATE, b""))
+    pending = waiting(state)
     if as_json:
         print_json(
             {
                 "digest": state.parameters.digest,
-                "refused": known.why or None,
-                "proposed": open_,
-                "rules": {"number": known.rule_set, "from": known.due} if known.rule_set else None,
+                "refused": governance_state.why or None,
+                "proposed": pending,
+                "rules": {"number": governance_state.rule_set, "from": governance_state.due}
+                if governance_state.rule_set
+                else None,
                 "set": to_json(state.parameters),
             }
         )
         return
     rows: list[tuple[str, object]] = [
         ("digest", "0x" + state.parameters.digest.hex()),
-        ("since", "a proposal" if known.adopted else "the beginning"),
+        ("since", "a proposal" if governance_state.adopted else "the beginning"),
     ]
-    if known.why:
-        rows.append(("last refusal", known.why))
-    if known.rule_set:
-        rows.append((f"rules {known.rule_set}", f"with the first epoch after {_date(known.due)}"))
-    if open_ is not None:
-        left = open_["wait_s"]
+    if governance_state.why:
+        rows.append(("last refusal", governance_state.why))
+    if governance_state.rule_set:
+        rows.append(
+            (
+                f"rules {governance_state.rule_set}",
+                f"with the first epoch after {_date(governance_state.due)}",
+            )
+        )
+    if pending is not None:
+        left = pending["wait_s"]
         rows.append(("proposed", "expired" if left is None else f"judged in {left} s"))
-        if open_["refused"]:
-            rows.append(("will be refused", open_["refused"]))
+        if pending["refused"]:
+            rows.append(("will be refused", pending["refused"]))
     print_rows("Parameters in force", rows)
-    if open_ is not None:
-        print_table(("field", "now", "proposed"), open_["changes"], "Proposed changes")
+    if pending is not None:
+        print_table(("field", "now", "proposed"), pending["changes"], "Proposed changes")
 
 
 @app.command()

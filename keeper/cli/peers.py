@@ -61,11 +61,11 @@ def peers(
 ) -> None:
     """Show every peer: role, link, round trip, lateness of votes, score, drops by reason."""
     settings = config.load(home.resolve())
-    found = fetch(settings.http.host, settings.http.port)["peers"]
+    peer_statuses = fetch(settings.http.host, settings.http.port)["peers"]
     if as_json:
-        print_json(found)
+        print_json(peer_statuses)
         return
-    rows = peer_rows(found)
+    rows = peer_rows(peer_statuses)
     if console().width < WIDE:
         rows = [(f"…{row[0][-8:]}", *row[1:]) for row in rows]
     print_table(COLUMNS, rows)

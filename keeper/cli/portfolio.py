@@ -121,15 +121,15 @@ def portfolio(
 
     async def show() -> Portfolio:
         while True:
-            found = await fetch_portfolio(address, options)
+            result = await fetch_portfolio(address, options)
             if as_json:
-                print_json(found.to_json(moves))
+                print_json(result.to_json(moves))
             else:
                 if watch:
                     console().clear()
-                _print(found, moves)
+                _print(result, moves)
             if not watch:
-                return found
+                return result
             console().file.flush()
             await trio.sleep(WATCH_S)
 
@@ -137,13 +137,13 @@ def portfolio(
         raise typer.Exit(1)
 
 
-def _print(found: Portfolio, moves: Sequence[Decimal]) -> None:
+def _print(result: Portfolio, moves: Sequence[Decimal]) -> None:
     rows, lines = [], []
-    for account in found.accounts:
+    for account in result.accounts:
         name = f"{account.venue} {account.name}"
         positions = [
-            (view.holding_text(one), view.liquidation_text(account, one))
-            for one in account.holdings
+            (view.holding_text(holding), view.liquidation_text(account, holding))
+            for holding in account.holdings
         ]
         (position, price), *others = positions or [("", "")]
         distance = "" if account.distance is None else f"{account.distance:.1%}"
@@ -159,16 +159,18 @@ def _print(found: Portfolio, moves: Sequence[Decimal]) -> None:
     if rows:
         columns = "account", "position", "equity", "liquidated at", "distance"
         print_table(
-            [*columns, *(f"at {view.move_text(move)}" for move in moves)], rows, found.address
+            [*columns, *(f"at {view.move_text(move)}" for move in moves)], rows, result.address
         )
         deltas = ", ".join(
             f"{view.size_text(size, name)} ({dollars(abs(view.micro(value)))})"
-            for name, (size, value) in net_delta(found.accounts).items()
+            for name, (size, value) in net_delta(result.accounts).items()
         )
-        partial = ", without the unknown venues" if found.unknown else ""
+        partial = ", without the unknown venues" if result.unknown else ""
         lines.insert(0, f"net delta{partial}: {deltas or 'none'}")
-    if empty := [name for name in found.read if all(one.venue != name for one in found.accounts)]:
+    if empty := [
+        name for name in result.read if all(other.venue != name for other in result.accounts)
+    ]:
         lines.append(f"no positions on {', '.join(empty)}")
-    lines += [f"unknown: {name}: {error}" for name, error in found.unknown.items()]
+    lines += [f"unknown: {name}: {error}" for name, error in result.unknown.items()]
     for line in lines:
         console().print(printable(line), markup=False)

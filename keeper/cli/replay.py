@@ -31,8 +31,8 @@ def run(
     finals, last, difference = 0, 0, ""
     try:
         with record.open("rb") as file:
-            for now, happened, effects in replay(file, str(record)):
-                inputs[type(happened).__name__.lower()] += 1
+            for now, consensus_input, effects in replay(file, str(record)):
+                inputs[type(consensus_input).__name__.lower()] += 1
                 for effect in effects:
                     effects_seen[type(effect).__name__.lower()] += 1
                     if isinstance(effect, Finalized):

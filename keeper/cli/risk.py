@@ -39,13 +39,13 @@ def risk(
     """Show the liquidations and the bad debt that falling or rising prices would cause."""
     if engine and engine not in available():
         raise typer.BadParameter(f"{engine} is not one of {', '.join(available())}")
-    found = reported(dump.read(tick), depth, engine)
+    risk_report = reported(dump.read(tick), depth, engine)
     if plot is not None:
-        plot.write_text(svg(found))
+        plot.write_text(svg(risk_report))
     if as_json:
-        print_json(dataclasses.asdict(found))
+        print_json(dataclasses.asdict(risk_report))
     else:
-        _print(found)
+        _print(risk_report)
 
 
 def reported(tick: dump.TickFile, depth: int | None, engine: str = "") -> Report:
@@ -55,33 +55,33 @@ def reported(tick: dump.TickFile, depth: int | None, engine: str = "") -> Report
         LocalError: a position has no price or no parameters.
     """
     try:
-        asked = (depth or 0) * PPM
-        return report(tick.book, tick.marks, tick.parameters.breakers, asked, engine=engine)
+        depth_uusd = (depth or 0) * PPM
+        return report(tick.book, tick.marks, tick.parameters.breakers, depth_uusd, engine=engine)
     except ValueError as error:
         remedy = "dump the tick again once every market has a price"
         raise LocalError(f"the tick cannot be valued: {error}", remedy=remedy) from error
 
 
-def _print(found: Report) -> None:
+def _print(risk_report: Report) -> None:
     print_rows(
         "Accounts",
         [
-            ("count", found.count),
-            ("unhealthy / watched", f"{found.unhealthy} / {found.watched}"),
-            ("equity", dollars(found.equity)),
-            ("IMR / MMR", f"{dollars(found.imr)} / {dollars(found.mmr)}"),
-            ("notional", dollars(found.gross)),
-            ("concentration (HHI)", found.hhi),
-            ("market depth", dollars(found.depth)),
-            ("cascade multiplier", f"{found.multiplier_ppm / PPM:.2f} (alarm above 1)"),
+            ("count", risk_report.count),
+            ("unhealthy / watched", f"{risk_report.unhealthy} / {risk_report.watched}"),
+            ("equity", dollars(risk_report.equity)),
+            ("IMR / MMR", f"{dollars(risk_report.imr)} / {dollars(risk_report.mmr)}"),
+            ("notional", dollars(risk_report.gross)),
+            ("concentration (HHI)", risk_report.hhi),
+            ("market depth", dollars(risk_report.depth)),
+            ("cascade multiplier", f"{risk_report.multiplier_ppm / PPM:.2f} (alarm above 1)"),
         ],
     )
     edges = [f"{edge / PPM:g}" for edge in HEALTH_EDGES]
     names = [f"below {edges[0]}", *(f"{a} … {b}" for a, b in pairwise(edges))]
-    bins = zip([*names, f"from {edges[-1]}"], found.histogram, strict=True)
+    bins = zip([*names, f"from {edges[-1]}"], risk_report.histogram, strict=True)
     print_table(("health", "accounts"), bins, "Health")
     columns = ("move", "liquidated", "bad debt", "after the cascade")
-    for title, points in (("Prices fall", found.points), ("Prices rise", found.rising)):
+    for title, points in (("Prices fall", risk_report.points), ("Prices rise", risk_report.rising)):
         rows = [
             (
                 percent(p.fall_ppm),
@@ -92,8 +92,10 @@ def _print(found: Report) -> None:
             for p in points
         ]
         print_table(columns, rows, title)
-    stresses = [(s.name, s.unhealthy, dollars(s.bad_debt)) for s in found.stresses]
+    stresses = [(s.name, s.unhealthy, dollars(s.bad_debt)) for s in risk_report.stresses]
     print_table(("scenario", "unhealthy", "bad debt"), stresses, "Stress")
-    exposed = zip((c.name.lower() for c in BridgeClass), map(dollars, found.exposure), strict=True)
+    exposed = zip(
+        (c.name.lower() for c in BridgeClass), map(dollars, risk_report.exposure), strict=True
+    )
     print_table(("bridge class", "collateral"), exposed, "Exposure")
-    print_table(("chain", "state age"), [(c, f"{age} s") for c, age in found.ages], "Age")
+    print_table(("chain", "state age"), [(c, f"{age} s") for c, age in risk_report.ages], "Age")

@@ -79,11 +79,15 @@ def open_order(
     recipient, and optionally fill_within_s or health_ppm. Amounts are in a token's smallest unit.
     """
     has_home = (home / "keeper.toml").exists()
-    if network_file is None and not has_home and (named := os.environ.get("KEEPER_NETWORK")):
-        network_file = Path(named)
+    if (
+        network_file is None
+        and not has_home
+        and (network_variable := os.environ.get("KEEPER_NETWORK"))
+    ):
+        network_file = Path(network_variable)
     if network_file is not None:
         client, row = open_client(network_file, home, rpc, key), read_object(order)
-        origin, wanted = read_order(client.connection.spec, row, str(order))
+        origin, parsed_order = read_order(client.connection.spec, row, str(order))
         if "health_ppm" in row:
             raise ConfigError(
                 "health_ppm needs the certified state of a keeper's home",
@@ -91,8 +95,8 @@ def open_order(
                 remedy="use fill_within_s, or `keeper intent protect`",
             )
         planner = client.planner()
-        plan = planner.order(origin, wanted, within_s(row))
-        _warn_of_low_fee(client.connection.spec, origin, wanted, planner)
+        plan = planner.order(origin, parsed_order, within_s(row))
+        _warn_of_low_fee(client.connection.spec, origin, parsed_order, planner)
         outcomes.confirm_and_run(client, plan, dry=dry, yes=True, as_json=as_json, wait=False)
         return
     try:
@@ -104,25 +108,31 @@ def open_order(
             "no network is given", remedy="add --network network.json, or set KEEPER_NETWORK"
         ) from None
     spec, row = network.load(settings.network_file), read_object(order)
-    origin, wanted = read_order(spec, row, str(order))
+    origin, parsed_order = read_order(spec, row, str(order))
     secret, settler = read_secret(key), settler_of(origin)
     user = address_of(secret)
     (nonce,) = ask(settings, origin.id, settler, "Intents", "nonces", user)
     now = head_time(settings, origin.id)
-    unconfirmed = _unconfirmed_order(settings, settler, wanted, now)
+    unconfirmed = _unconfirmed_order(settings, settler, parsed_order, now)
     if unconfirmed and not resumes(
-        settings, origin.id, secret, _calls(settler, wanted, unconfirmed)
+        settings, origin.id, secret, _calls(settler, parsed_order, unconfirmed)
     ):
         unconfirmed = None
-    asked_for = unconfirmed or asked(home, row, wanted, now)
-    made = resolve(spec.id, origin.id, settler, user=user, nonce=nonce, order=asked_for)
+    onchain_order = unconfirmed or asked(home, row, parsed_order, now)
+    resolved = resolve(spec.id, origin.id, settler, user=user, nonce=nonce, order=onchain_order)
     if unconfirmed and nonce:  # an order that is already open used the previous nonce
-        before = resolve(spec.id, origin.id, settler, user=user, nonce=nonce - 1, order=unconfirmed)
-        (locked,) = ask(settings, origin.id, settler, "Intents", "orders", before.order_id)
-        made = before if int(locked[0], 16) else made
-    _warn_of_low_fee(spec, origin, wanted)
-    sent = [] if dry else send(settings, origin.id, secret, _calls(settler, wanted, asked_for))
-    print_order(made, sent, as_json)
+        previous = resolve(
+            spec.id, origin.id, settler, user=user, nonce=nonce - 1, order=unconfirmed
+        )
+        (locked,) = ask(settings, origin.id, settler, "Intents", "orders", previous.order_id)
+        resolved = previous if int(locked[0], 16) else resolved
+    _warn_of_low_fee(spec, origin, parsed_order)
+    sent = (
+        []
+        if dry
+        else send(settings, origin.id, secret, _calls(settler, parsed_order, onchain_order))
+    )
+    print_order(resolved, sent, as_json)
 
 
 def _warn_of_low_fee(
@@ -142,24 +152,24 @@ def _unconfirmed_order(
     """Return this order with its deadline if an earlier attempt left it unconfirmed."""
     for to, data in notes_of(settings).calls():
         deadline = int.from_bytes(data[36:68], "big")
-        found = OnchainOrder(deadline, order.encode())
-        if to == settler and now < deadline < 1 << 32 and data == _opening(found):
-            return found
+        onchain_order = OnchainOrder(deadline, order.encode())
+        if to == settler and now < deadline < 1 << 32 and data == _opening(onchain_order):
+            return onchain_order
     return None
 
 
-def _opening(asked: OnchainOrder) -> bytes:
-    struct = (asked.fill_deadline, asked.order_data_type, asked.order_data)
+def _opening(onchain_order: OnchainOrder) -> bytes:
+    struct = (onchain_order.fill_deadline, onchain_order.order_data_type, onchain_order.order_data)
     return encode_call("Intents", "open", struct)
 
 
-def _calls(settler: bytes, order: Order, asked: OnchainOrder) -> list[BatchCall]:
+def _calls(settler: bytes, order: Order, onchain_order: OnchainOrder) -> list[BatchCall]:
     return [
         BatchCall(
             order.input_token,
             encode_call("DevToken", "approve", settler, order.input_amount),
         ),
-        BatchCall(settler, _opening(asked)),
+        BatchCall(settler, _opening(onchain_order)),
     ]
 
 
@@ -212,13 +222,15 @@ def escape(
 ) -> None:
     """Refund an order's input without keepers. The settler allows it days after the deadline."""
     state = load_state(home)
-    found = [row for row in orders_of(state) if row["order"].hex().startswith(_prefix(name))]
-    if not name or len(found) != 1:
+    matching = [row for row in orders_of(state) if row["order"].hex().startswith(_prefix(name))]
+    if not name or len(matching) != 1:
         raise ConfigError(
-            f"{len(found)} orders begin with {name!r}", where="ORDER", remedy="keeper intent status"
+            f"{len(matching)} orders begin with {name!r}",
+            where="ORDER",
+            remedy="keeper intent status",
         )
-    origin = state.spec.chain(found[0]["origin"])
-    call = BatchCall(settler_of(origin), encode_call("Intents", "escape", found[0]["order"]))
+    origin = state.spec.chain(matching[0]["origin"])
+    call = BatchCall(settler_of(origin), encode_call("Intents", "escape", matching[0]["order"]))
     _sent(send(config.load(home.resolve()), origin.id, read_secret(key), [call]), as_json)
 
 
@@ -283,17 +295,19 @@ def status(
         elif as_json:
             print_json(msgspec.to_builtins(client.intents()))
         else:
-            lines = [(one.id, one.goal, one.state, one.detail) for one in client.intents()]
+            lines = [
+                (intent.id, intent.goal, intent.state, intent.detail) for intent in client.intents()
+            ]
             print_table(("intent", "goal", "state", "detail"), lines, "Intents")
         return
     rows = orders_of(load_state(home))
-    found = [row for row in rows if row["order"].hex().startswith(_prefix(name))]
-    if name and not found:
+    matching = [row for row in rows if row["order"].hex().startswith(_prefix(name))]
+    if name and not matching:
         raise ConfigError(f"no order begins with {name!r}", where="ORDER")
     if as_json:
-        print_json(found)
+        print_json(matching)
         return
     columns = ("order", "from", "to", "gives", "for", "fill until", "state")
     names = ("origin", "destination", "input_amount", "output_amount", "fill_deadline", "state")
-    cells = [(row["order"].hex()[:16], *(row[name] for name in names)) for row in found]
+    cells = [(row["order"].hex()[:16], *(row[name] for name in names)) for row in matching]
     print_table(columns, cells, "Orders")

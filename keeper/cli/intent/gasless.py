@@ -47,10 +47,10 @@ def sign(
     """
     settings = config.load(home.resolve())
     spec, row = network.load(settings.network_file), read_object(order)
-    origin, wanted = read_order(spec, row, str(order))
+    origin, parsed_order = read_order(spec, row, str(order))
     secret = read_secret(key)
     now = head_time(settings, origin.id)
-    inner = asked(home, row, wanted, now)
+    inner = asked(home, row, parsed_order, now)
     signed = GaslessOrder(
         origin_settler=settler_of(origin),
         user=address_of(secret),

@@ -44,10 +44,10 @@ def read_object(path: Path) -> dict[str, Any]:
     Raises:
         ConfigError: the content is not a JSON object.
     """
-    found = read_json(path)
-    if not isinstance(found, dict):
+    content = read_json(path)
+    if not isinstance(content, dict):
         raise ConfigError("an order is a JSON object", where=str(path))
-    return found
+    return content
 
 
 def settler_of(chain: ChainSpec) -> bytes:
@@ -71,9 +71,11 @@ def _integer(value: object, bits: int) -> int:
 
 
 def _settler_chain(spec: NetworkSpec, value: object) -> ChainSpec:
-    chain = next((one for one in spec.chains if one.id == chain_id(str(value)[:40])), None)
+    chain = next(
+        (candidate for candidate in spec.chains if candidate.id == chain_id(str(value)[:40])), None
+    )
     if chain is None:
-        choices = ", ".join(str(one.id) for one in spec.chains)
+        choices = ", ".join(str(candidate.id) for candidate in spec.chains)
         raise ValueError(f"{value!r:.80} is not a chain of this network, which has {choices}")
     settler_of(chain)
     return chain
@@ -164,11 +166,7 @@ def asked(home: Path, row: Mapping[str, Any], order: Order, now: int) -> Onchain
 
 
 def _need(order: Order, health_ppm: int) -> RequiredDeposit:
-    """Return an order's output as the margin need of the receiving account.
-
-    Raises:
-        ConfigError: the recipient is an address, not a margin account.
-    """
+    """Return an order's output as the deposit that the receiving margin account requires."""
     if not any(order.vault):
         raise ConfigError(
             "an address has no health", where="health_ppm", remedy="name a margin account"
@@ -207,13 +205,13 @@ def _seconds(home: Path, need: RequiredDeposit) -> int:
     return seconds
 
 
-def print_order(made: ResolvedOrder, sent: list[str], as_json: bool) -> None:
+def print_order(resolved: ResolvedOrder, sent: list[str], as_json: bool) -> None:
     """Print an order, its id and the data that a filler needs."""
-    (fill,) = made.fill_instructions
+    (fill,) = resolved.fill_instructions
     value = {
-        "order": made.order_id,
-        "origin": made.origin_chain,
-        "fill_deadline": made.fill_deadline,
+        "order": resolved.order_id,
+        "origin": resolved.origin_chain,
+        "fill_deadline": resolved.fill_deadline,
         "destination": fill.destination_chain,
         "settler": fill.destination_settler,
         "origin_data": fill.origin_data,

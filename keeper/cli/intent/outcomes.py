@@ -65,12 +65,12 @@ def confirm_and_run(
 
 
 def _run(client: Client, intent: TraderIntent | str, wait: bool, as_json: bool) -> None:
-    done = client.execute(intent, wait=wait)
+    result = client.execute(intent, wait=wait)
     if as_json:
-        print_intent(done, as_json)
+        print_intent(result, as_json)
     else:
-        typer.echo(printable_lines(f"Intent {done.id} {done.state}: {done.detail}"))
-    if done.state in ("failed", "refunded"):
+        typer.echo(printable_lines(f"Intent {result.id} {result.state}: {result.detail}"))
+    if result.state in ("failed", "refunded"):
         raise typer.Exit(1)
 
 

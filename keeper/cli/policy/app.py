@@ -60,9 +60,9 @@ def views_for(
     if record is None:
         return sample_views.crash()
     with as_record(str(record), how, data=data) as path:
-        node = is_recorded(path)
-        every = 1 if node else max(1, backtests.count_ticks(path) // 100)
-        views = list(islice(views_in(path), 0, 200 if node else None, every))
+        from_node = is_recorded(path)
+        stride = 1 if from_node else max(1, backtests.count_ticks(path) // 100)
+        views = list(islice(views_in(path), 0, 200 if from_node else None, stride))
     if len(views) < 2:
         raise ValueError(f"{record}: has {len(views)} views; a check needs two")
     return views
@@ -90,13 +90,13 @@ def new(
 @app.command(name="list")
 def list_policies(as_json: JsonFlag = False) -> None:
     """List installed policies; none of their code is run here."""
-    found = discovery.installed()
+    installed = discovery.installed()
     if as_json:
-        print_json([asdict(finding) for finding in found])
+        print_json([asdict(plugin) for plugin in installed])
         return
     rows = [
-        (finding.name, finding.target, f"{finding.distribution} {finding.version}")
-        for finding in found
+        (plugin.name, plugin.target, f"{plugin.distribution} {plugin.version}")
+        for plugin in installed
     ]
     print_table(("name", "target", "from"), rows)
 
@@ -106,12 +106,12 @@ def schema(policy: PolicyName, as_json: JsonFlag = False) -> None:
     """Show a policy's manifest and settings."""
     with plain_errors():
         _, target = discovery.resolve(policy)
-        about = discovery.describe(target)
+        manifest = discovery.describe(target)
     if as_json:
-        print_json(about)
+        print_json(manifest)
         return
     print_rows(
-        policy, [(key, about[key]) for key in ("summary", "kind", "api", "budget_ms", "mem_mb")]
+        policy, [(key, manifest[key]) for key in ("summary", "kind", "api", "budget_ms", "mem_mb")]
     )
     rows = [
         (
@@ -121,7 +121,7 @@ def schema(policy: PolicyName, as_json: JsonFlag = False) -> None:
             "live" if entry.get("updatable") else "restart",
             entry.get("description", ""),
         )
-        for field, entry in discovery.fields_of(about["schema"]).items()
+        for field, entry in discovery.fields_of(manifest["schema"]).items()
     ]
     print_table(("field", "default", "range", "changes", "meaning"), rows)
 
@@ -148,36 +148,36 @@ def check(
     with plain_errors():
         spec = discovery.spec_of(policy, read_config(config), budget_ms)
         views = views_for(record, data, reading(market, decimal, dates, skip_bad))
-        about = discovery.describe(spec.target)
+        manifest = discovery.describe(spec.target)
         isolation = discovery.isolation()
-        found = with_progress(
+        report = with_progress(
             len(views),
             as_json,
             lambda step: trio.run(
                 checks.check_policy,
                 spec,
                 views,
-                about["schema"],
+                manifest["schema"],
                 step,
             ),
         )
-    if found.prints:
-        typer.echo(f"printed by {policy}:\n{found.prints.rstrip()}", err=True)
+    if report.prints:
+        typer.echo(f"printed by {policy}:\n{report.prints.rstrip()}", err=True)
     if as_json:
         sandbox = {**msgspec.structs.asdict(isolation), "complete": isolation.complete}
-        print_json({**asdict(found), "ok": found.ok, "isolation": sandbox})
+        print_json({**asdict(report), "ok": report.ok, "isolation": sandbox})
     else:
         marks = {True: Text("ok", "green"), False: Text("FAILED", "red"), None: "-"}
         print_table(
             ("check", "", "finding"),
-            [(finding.name, marks[finding.ok], finding.detail) for finding in found.findings],
+            [(finding.name, marks[finding.ok], finding.detail) for finding in report.findings],
         )
         console().print(
-            f"{found.views} views, boot {found.boot_ms:.0f} ms,"
-            f" p50 {found.p50_us} µs, p99 {found.p99_us} µs"
+            f"{report.views} views, boot {report.boot_ms:.0f} ms,"
+            f" p50 {report.p50_us} µs, p99 {report.p99_us} µs"
         )
         console().print(f"isolation: {isolation}", style=None if isolation.complete else "yellow")
-    if not found.ok:
+    if not report.ok:
         raise typer.Exit(1)
 
 
@@ -211,13 +211,13 @@ def promote(
         if ".py:" in policy:
             policy = target  # the node runs in another directory
         kind = discovery.describe(target)["kind"]
-        found = promote_home(home, kind, policy, to, partial(failed_check, policy, home, kind))
-    print_json(found) if as_json else print_rows(f"{policy} at {home}", list(found.items()))
+        change = promote_home(home, kind, policy, to, partial(failed_check, policy, home, kind))
+    print_json(change) if as_json else print_rows(f"{policy} at {home}", list(change.items()))
 
 
 def failed_check(policy: str, home: Path, kind: str) -> str:
     """Return the first check that a policy fails as the node would run it, or an empty text."""
     spec: PolicySpec = discovery.spec_of(policy, load(home).settings_of(kind))
-    schema_of = discovery.describe(spec.target)["schema"]
-    found = trio.run(checks.check_policy, spec, views_for(None), schema_of).findings
-    return next((f"{one.name}: {one.detail}" for one in found if not one.ok), "")
+    settings_schema = discovery.describe(spec.target)["schema"]
+    findings = trio.run(checks.check_policy, spec, views_for(None), settings_schema).findings
+    return next((f"{finding.name}: {finding.detail}" for finding in findings if not finding.ok), "")

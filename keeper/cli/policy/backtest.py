@@ -151,7 +151,7 @@ def backtest(
         if html is not None and html.is_dir():
             raise IsADirectoryError(21, "the report needs the name of a file", str(html))
         specs = [spec_of(policy, read_config(config)), *(spec_of(name) for name in versus or ())]
-        found = with_progress(
+        result = with_progress(
             None,
             as_json,
             lambda step: run(
@@ -170,25 +170,27 @@ def backtest(
             ),
         )
         if html is not None:
-            html.write_text(found.page(), encoding="utf-8")
+            html.write_text(result.page(), encoding="utf-8")
         if export is not None:
-            found.save(export)
-            tabular.save(found.decisions, _decisions_path(export))
-    print_prints(found.scores)
+            result.save(export)
+            tabular.save(result.decisions, _decisions_path(export))
+    print_prints(result.scores)
     if as_json:
-        print_json(found.as_json())
+        print_json(result.as_json())
         return
-    firsts = [score[0] for score in found.scores]
-    title = f"{found.source}: {report.benchmark_text(firsts[0], found.settings)}; money in USD"
+    firsts = [score[0] for score in result.scores]
+    title = f"{result.source}: {report.benchmark_text(firsts[0], result.settings)}; money in USD"
     print_table(
-        ("", *(first.policy for first in firsts)), report.rows(found.scores, found.settings), title
+        ("", *(first.policy for first in firsts)),
+        report.rows(result.scores, result.settings),
+        title,
     )
     for first in firsts:
         console().print(
             f"{first.policy} decided in {first.decide_p50_us} µs (p50),"
             f" {first.decide_p99_us} µs (p99)"
         )
-    for hint in (*found.assumptions, *found.notes, *report.hints(found.scores, found.settings)):
+    for hint in (*result.assumptions, *result.notes, *report.hints(result.scores, result.settings)):
         console().print(hint, markup=False)
     if html is not None:
         console().print(f"report: {html}")
@@ -246,7 +248,7 @@ def sweep(
     """Backtest many settings of a policy on all cores or a cluster, and show the best."""
     with plain_errors():
         protect_inputs((out,), (record, accounts, others))
-        found = with_progress(
+        result = with_progress(
             None,
             as_json,
             lambda step: search.sweep(
@@ -265,19 +267,19 @@ def sweep(
                 out=out,
                 on=on,
                 at_once=at_once,
-                progress=lambda done, every: step("runs", done, every),
+                progress=lambda done, total: step("runs", done, total),
             ),
         )
-    best, forward = found.best()[:top], found.forward()
+    best, forward = result.best()[:top], result.forward()
     if as_json:
-        remarks = {"assumptions": found.assumptions, "notes": found.notes}
-        print_json({"runs": len(found.rows), "best": best, "forward": forward, **remarks})
+        remarks = {"assumptions": result.assumptions, "notes": result.notes}
+        print_json({"runs": len(result.rows), "best": best, "forward": forward, **remarks})
         return
     print_table(
-        (*found.names, "runs", "net profit", "max drawdown", "awards won", "bad debt"),
+        (*result.names, "runs", "net profit", "max drawdown", "awards won", "bad debt"),
         [
             (
-                *(row[name] for name in found.names),
+                *(row[name] for name in result.names),
                 row["runs"],
                 report.money(row["net"]),
                 report.money(row["drawdown"]),
@@ -286,15 +288,15 @@ def sweep(
             )
             for row in best
         ],
-        f"{len(found.rows)} runs of {policy}; means in USD",
+        f"{len(result.rows)} runs of {policy}; means in USD",
     )
     if forward:
         print_table(
-            ("part", *found.names, "earned there", "best possible there"),
+            ("part", *result.names, "earned there", "best possible there"),
             [
                 (
                     row["stretch"] + 1,
-                    *(row[name] for name in found.names),
+                    *(row[name] for name in result.names),
                     report.money(row["net"]),
                     report.money(row["best"]),
                 )
@@ -302,7 +304,7 @@ def sweep(
             ],
             "the best settings of each part, on the next",
         )
-    for remark in (*found.assumptions, *found.notes):
+    for remark in (*result.assumptions, *result.notes):
         console().print(remark, markup=False)
     if out is not None:
         console().print(f"all runs: {out}")
@@ -336,12 +338,12 @@ def rivals_of(
     """Fit rivals to the bids that a node received: their share, delay and frequency."""
     with plain_errors():
         protect_inputs((out,), (record,))
-        found = rivals.fit(record, recorded.max_profit_of)
-        text = rivals.to_text(found)
+        fitted = rivals.fit(record, recorded.max_profit_of)
+        text = rivals.to_text(fitted)
         if out is not None:
             out.write_text(text, encoding="utf-8")
     if as_json:
-        print_json(rivals.to_json(found))
+        print_json(rivals.to_json(fitted))
         return
     print_table(
         ("rival", "bids", "spread", "max delay", "misses"),
@@ -353,6 +355,6 @@ def rivals_of(
                 f"{rival.delay} views",
                 report.share(rival.missed_ppm),
             )
-            for rival in found
+            for rival in fitted
         ],
     )

@@ -53,20 +53,24 @@ def convert(
 
     Rows may be unordered or duplicated, and gaps are removed. Every correction is reported.
     """
-    how = reading(market, decimal, dates, skip_bad)
+    read_options = reading(market, decimal, dates, skip_bad)
     with plain_errors():
         files = (series, *(also or ()))
         protect_inputs((out,), (*files, own))
-        found = converter.merge_by_market([series for file in files for series in read(file, how)])
-        opened = own_or_count(own or accounts, how.decimal)
-        if not opened:
+        merged = converter.merge_by_market(
+            [series for file in files for series in read(file, read_options)]
+        )
+        opening_accounts = own_or_count(own or accounts, read_options.decimal)
+        if not opening_accounts:
             raise ValueError("a backtest needs an account at least")
         path_seed = seed if path is CandlePath.RANDOM else None
-        ticks = converter.write(found, out, opened, seed, step_s * 1000, series.name, path_seed)
+        ticks = converter.write(
+            merged, out, opening_accounts, seed, step_s * 1000, series.name, path_seed
+        )
     notes = notes_in(out)
     facts = {
         "record": str(out),
-        "markets": [series.market for series in found],
+        "markets": [series.market for series in merged],
         "ticks": ticks,
         "accounts": head_of(out)["accounts"],
         "bytes": out.stat().st_size,
@@ -74,7 +78,7 @@ def convert(
     if as_json:
         print_json({**facts, "notes": notes})
         return
-    shown = {**facts, "markets": ", ".join(series.market for series in found)}
+    shown = {**facts, "markets": ", ".join(series.market for series in merged)}
     print_rows("record", list(shown.items()))
     for note in notes:
         console().print(note)

@@ -23,7 +23,7 @@ T = TypeVar("T")
 class ProgressCallback(Protocol):
     """Receives the progress of a job, and its total if that is known."""
 
-    def __call__(self, label: str, done: int, all_of: int | None = None, /) -> None:
+    def __call__(self, label: str, done: int, total: int | None = None, /) -> None:
         """Show the progress."""
         ...
 
@@ -74,7 +74,7 @@ PathOption = Annotated[
 
 
 def reading(market: str, decimal: str | None, dates: str | None, skip_bad: bool) -> ReadOptions:
-    """Return how a price file is to be read."""
+    """Return the options for reading a price file."""
     return ReadOptions(market, decimal or "", dates or "", skip_bad)
 
 
@@ -125,18 +125,18 @@ def with_progress(total: int | None, as_json: bool, work: Callable[[ProgressCall
     bars: dict[str, Any] = {}
     with Progress(
         *Progress.get_default_columns(), console=console(err=True), transient=True
-    ) as shown:
+    ) as display:
 
-        def step(label: str, done: int, all_of: int | None = None) -> None:
+        def step(label: str, done: int, step_total: int | None = None) -> None:
             if label not in bars:
-                bars[label] = shown.add_task(label, total=all_of or total)
-            shown.update(bars[label], completed=done)
+                bars[label] = display.add_task(label, total=step_total or total)
+            display.update(bars[label], completed=done)
 
         return work(step)
 
 
 def print_prints(scores: Sequence[Sequence[Score]]) -> None:
-    """Show on stderr what policies printed, so that it never mixes with the result."""
+    """Write the policies' own output to stderr, so that it never mixes with the result."""
     for first, *_ in scores:
         if first.prints:
             typer.echo(f"printed by {first.policy}:\n{first.prints.rstrip()}", err=True)

@@ -51,10 +51,10 @@ def promote_home(
     if to not in MODES:
         raise ConfigError(f"unknown mode {to!r}", where="--to", remedy=f"one of {', '.join(MODES)}")
     before = load(home)
-    known = before.policy_modes.get(kind, {}).get("policy") == policy
-    was = before.mode_of(kind) if kind in before.policy_modes else "off"
-    old_rank, new_rank = MODES.index(was), MODES.index(to)
-    if not known and new_rank > MODES.index("shadow"):
+    is_current = before.policy_modes.get(kind, {}).get("policy") == policy
+    old_mode = before.mode_of(kind) if kind in before.policy_modes else "off"
+    old_rank, new_rank = MODES.index(old_mode), MODES.index(to)
+    if not is_current and new_rank > MODES.index("shadow"):
         raise ConfigError(
             f"{policy} never ran here as its {kind} policy",
             where=str(home),
@@ -62,13 +62,13 @@ def promote_home(
         )
     if new_rank > old_rank + 1:
         raise ConfigError(
-            f"{was} to {to} skips {MODES[old_rank + 1]}",
+            f"{old_mode} to {to} skips {MODES[old_rank + 1]}",
             where=str(home),
             remedy=f"promote it to {MODES[old_rank + 1]} first and look at what it does",
         )
-    if new_rank > MODES.index("shadow") and (why := fault()):
+    if new_rank > MODES.index("shadow") and (failure := fault()):
         raise ConfigError(
-            f"{policy} does not pass its checks with this node's settings: {why}",
+            f"{policy} does not pass its checks with this node's settings: {failure}",
             where="keeper policy check",
             remedy="fix the reported problem; shadow mode needs no check",
         )
@@ -96,7 +96,7 @@ def promote_home(
         "kind": kind,
         "policy": policy,
         **({"replaces": previous} if previous != policy else {}),
-        "was": was,
+        "was": old_mode,
         "mode": to,
         "node": node,
         "next": "restart the node to apply the change",
@@ -106,7 +106,9 @@ def promote_home(
 def _modes(before: Config, kind: str, to: str) -> dict[str, str]:
     """Return the modes to write so that only this policy's mode changes."""
     if MODES.index(to) > MODES.index(before.node.mode):
-        others = {name: one["mode"] for name, one in before.policy_modes.items() if name != kind}
+        others = {
+            name: entry["mode"] for name, entry in before.policy_modes.items() if name != kind
+        }
         return others | ({kind: to} if kind in before.modes else {})
     return {kind: to} if to != before.node.mode or kind in before.modes else {}
 
@@ -122,11 +124,15 @@ def _read_as(home: Path, text: str) -> Config | None:
 def _with_line(text: str, name: str, key: str, value: str) -> str:
     """Return a file's text with one key of a section set."""
     line = f'{key} = "{value}"'
-    found = re.search(rf"^\s*\[\s*{name}\s*\][^\n]*(\n|\Z)", text, re.MULTILINE)
-    if found is None:
+    header = re.search(rf"^\s*\[\s*{name}\s*\][^\n]*(\n|\Z)", text, re.MULTILINE)
+    if header is None:
         return f"{text.rstrip()}\n\n[{name}]\n{line}\n"
-    head, section, tail = text[: found.start()], found[0], text[found.end() :]
+    head, section, tail = text[: header.start()], header[0], text[header.end() :]
     body, bracket, rest = tail.partition("\n[")
-    known = re.compile(rf"^{key}\s*=.*$", re.MULTILINE)
-    body = known.sub(lambda _: line, body, count=1) if known.search(body) else f"{line}\n{body}"
+    key_pattern = re.compile(rf"^{key}\s*=.*$", re.MULTILINE)
+    body = (
+        key_pattern.sub(lambda _: line, body, count=1)
+        if key_pattern.search(body)
+        else f"{line}\n{body}"
+    )
     return head + section + body + bracket + rest

@@ -78,10 +78,10 @@ def drill_pool(
     if not rpc:
         raise ValueError("name a node with --home, or an Aave v3 pool with --rpc and --pool")
     tokens = {}
-    for one in token:
-        name, _, address = one.partition("=")
+    for reserve in token:
+        name, _, address = reserve.partition("=")
         if not name or not address:
-            raise ValueError(f"{one!r} is not a reserve; write --token SYMBOL=ADDRESS")
+            raise ValueError(f"{reserve!r} is not a reserve; write --token SYMBOL=ADDRESS")
         tokens[name] = address
     target = drills.target_of(rpc, chain, contracts, tokens, falls, from_block)
     return lambda step: trio.run(partial(drills.drill, target, spec, cache, step))
@@ -141,9 +141,9 @@ def drill(
             work = drill_pool(
                 rpc, chain, (pool, data, oracle), token or [], falls, from_block, spec, cache
             )
-        found = with_progress(None, as_json, work)
+        result = with_progress(None, as_json, work)
     if as_json:
-        print_json(found.as_json())
+        print_json(result.as_json())
     else:
         rows = [
             (
@@ -153,11 +153,11 @@ def drill(
                 report.money(line.realised),
                 line.why,
             )
-            for line in found.lines
+            for line in result.lines
         ]
         print_table(("account", "liquidated", "closes", "realised USD", "why"), rows)
-        console().print(f"{found.liquidated} of {found.accounts} accounts liquidated")
-    if not found.complete:
+        console().print(f"{result.liquidated} of {result.accounts} accounts liquidated")
+    if not result.complete:
         raise typer.Exit(1)
 
 
@@ -172,18 +172,18 @@ def shadow(
     with plain_errors():
         spec = discovery.spec_of(policy, read_config(config))
         require_decisions(record, awaited=seconds > 0)
-        found = trio.run(replay.compare, spec, follow(record, seconds))
+        comparison = trio.run(replay.compare, spec, follow(record, seconds))
     if as_json:
-        print_json(asdict(found))
+        print_json(asdict(comparison))
         return
     rows = [
-        ("views seen", found.views),
-        ("tasks it would bid on", found.bids),
-        ("awards given", found.awarded),
-        ("it would have won", found.would_win),
-        ("it would have lost", found.would_lose),
-        ("it did not bid on", found.unseen),
-        ("profit of those it would have won", f"{report.money(found.profit)} USD"),
+        ("views seen", comparison.views),
+        ("tasks it would bid on", comparison.bids),
+        ("awards given", comparison.awarded),
+        ("it would have won", comparison.would_win),
+        ("it would have lost", comparison.would_lose),
+        ("it did not bid on", comparison.unseen),
+        ("profit of those it would have won", f"{report.money(comparison.profit)} USD"),
     ]
     print_rows(f"{policy} in shadow mode", rows)
 
@@ -203,29 +203,29 @@ def replay_(
     Exits with status 1 if a decision differs. The wording of a reason is not compared.
     """
     with plain_errors():
-        named = context.get_parameter_source("policy")
-        if named is None or named.name == "DEFAULT":
+        source = context.get_parameter_source("policy")
+        if source is None or source.name == "DEFAULT":
             policy = _installed(replay.decider_of(record, desk), record)
         spec = discovery.spec_of(policy, read_config(config))
-        found = trio.run(replay.replay, spec, record, desk)
-    facts = {**asdict(found), "same": not found.different}
+        result = trio.run(replay.replay, spec, record, desk)
+    facts = {**asdict(result), "same": not result.different}
     if as_json:
         print_json(facts)
     else:
-        differ = len(found.different)
+        differ = len(result.different)
         summary = (
-            f"{differ} of {found.views} views differ" if differ else "every decision is the same"
+            f"{differ} of {result.views} views differ" if differ else "every decision is the same"
         )
-        console().print(f"{policy} over {found.views} views of {record}: {summary}")
-        if found.reworded:
-            console().print(f"{found.reworded} views differ only in the wording of a reason")
+        console().print(f"{policy} over {result.views} views of {record}: {summary}")
+        if result.reworded:
+            console().print(f"{result.reworded} views differ only in the wording of a reason")
         rows = [
             (change.view, change.task.hex()[:12], change.then, change.now)
-            for change in found.changes
+            for change in result.changes
         ]
         if rows:
             print_table(("view", "task", "then", "now"), rows[:20])
-    if found.different:
+    if result.different:
         raise typer.Exit(1)
 
 
@@ -252,39 +252,41 @@ def explain(
     """Show the decisions on a task, their views, and the result."""
     with plain_errors():
         require_decisions(record)
-        found = replay.tasks_like(record, task)
-        if len(found) != 1:
+        matching = replay.tasks_like(record, task)
+        if len(matching) != 1:
             raise ConfigError(
-                f"{len(found)} tasks start with {task!r}",
+                f"{len(matching)} tasks start with {task!r}",
                 where=str(record),
                 remedy="give more of its digits; `keeper policy tasks` lists all"
-                if found
+                if matching
                 else "`keeper policy tasks` lists all",
             )
-        history = replay.history_of(record, found[0])
-        again = None
+        history = replay.history_of(record, matching[0])
+        replayed = None
         if policy is not None:
             spec = discovery.spec_of(policy, read_config(config))
             desk = history.decisions[0][0].desk
-            again = trio.run(replay.replay, spec, record, desk, history.task)
+            replayed = trio.run(replay.replay, spec, record, desk, history.task)
     if as_json:
-        print_json(_plain(history, again))
+        print_json(_plain(history, replayed))
         return
     for line in _history_lines(history):
         console().print(line, highlight=False)
-    if again is not None:
-        console().print(_replay_text(policy, history, again))
+    if replayed is not None:
+        console().print(_replay_text(policy, history, replayed))
 
 
-def _replay_text(policy: str | None, history: replay.TaskHistory, again: replay.Replay) -> str:
+def _replay_text(policy: str | None, history: replay.TaskHistory, replayed: replay.Replay) -> str:
     if all(entry.source == "fallback" for entry, _ in history.decisions):
         return f"{policy} was not asked again: only the safe built-in had decided on it."
-    if not again.changes:
+    if not replayed.changes:
         return f"Asked again, {policy} says the same."
-    return f"Asked again, {policy} says at view {again.changes[0].view}: {again.changes[0].now}"
+    return (
+        f"Asked again, {policy} says at view {replayed.changes[0].view}: {replayed.changes[0].now}"
+    )
 
 
-def _plain(history: replay.TaskHistory, again: replay.Replay | None) -> dict[str, Any]:
+def _plain(history: replay.TaskHistory, replayed: replay.Replay | None) -> dict[str, Any]:
     return {
         "task": history.task,
         "decisions": [_line(entry, decision) for entry, decision in history.decisions],
@@ -305,7 +307,7 @@ def _plain(history: replay.TaskHistory, again: replay.Replay | None) -> dict[str
             }
             for receipt in history.received
         ],
-        "replay": None if again is None else asdict(again),
+        "replay": None if replayed is None else asdict(replayed),
     }
 
 
@@ -322,7 +324,7 @@ def _line(entry: Decided, decision: Decision) -> dict[str, Any]:
 def _history_lines(history: replay.TaskHistory) -> Iterator[str]:
     """Yield the history of a task in sentences. Consecutive equal decisions appear once."""
     yield f"Task {history.task.hex()}"
-    for summary, group in groupby(history.decisions, key=lambda one: (one[0].source, one[1])):
+    for summary, group in groupby(history.decisions, key=lambda pair: (pair[0].source, pair[1])):
         entries = [entry for entry, _ in group]
         first, last = entries[0].view, entries[-1].view
         when = f"View {first}" if first == last else f"Views {first} to {last}"
@@ -338,15 +340,15 @@ def _history_lines(history: replay.TaskHistory) -> Iterator[str]:
             f" certified: {lost.cause}"
         )
     for award in history.awards:
-        won = award.ranks[0].hex() if award.ranks else "nobody"
-        yield f"View {award.view}: awarded to {won} for {report.money(award.price)} USD"
+        winner = award.ranks[0].hex() if award.ranks else "nobody"
+        yield f"View {award.view}: awarded to {winner} for {report.money(award.price)} USD"
     for sent in history.sent:
         yield f"Sent {sent.step} on chain {sent.chain}: 0x{sent.hash.hex()}"
-    for one in history.received:
-        ended = "went through" if one.status else "failed"
+    for receipt in history.received:
+        outcome = "went through" if receipt.status else "failed"
         yield (
-            f"{one.step} {ended} with {one.gas_used:,} gas; predicted"
-            f" {report.money(one.predicted)} USD, realised {report.money(one.realised)}"
+            f"{receipt.step} {outcome} with {receipt.gas_used:,} gas; predicted"
+            f" {report.money(receipt.predicted)} USD, realised {report.money(receipt.realised)}"
         )
 
 
@@ -356,9 +358,9 @@ def tasks(
 ) -> None:
     """List every task a node decided on, for `explain`."""
     with plain_errors():
-        found = replay.tasks_of(record)
+        listings = replay.tasks_of(record)
     if as_json:
-        rows = [asdict(listing) for listing in found]
+        rows = [asdict(listing) for listing in listings]
         print_json([{key: row[key] for key in row if key != "highest_bid"} for row in rows])
         return
     print_table(
@@ -381,7 +383,7 @@ def tasks(
                 "-" if listing.price is None else report.money(listing.price),
                 "-" if listing.realised is None else report.money(listing.realised),
             )
-            for listing in found
+            for listing in listings
         ],
     )
 
@@ -397,17 +399,17 @@ def view(
     as_json: JsonFlag = False,
 ) -> None:
     """Print one view as a policy receives it."""
-    how = reading(market, decimal, dates, skip_bad)
-    with plain_errors(), as_record(str(record), how, data=data) as path:
-        found = next(
+    read_options = reading(market, decimal, dates, skip_bad)
+    with plain_errors(), as_record(str(record), read_options, data=data) as path:
+        selected = next(
             (view for view in views_in(path) if (view.view == number if number else view.tasks)),
             None,
         )
-        if found is None:
-            what = f"view {number}" if number else "view with a task"
-            raise ConfigError(f"no {what}", where=str(record))
-    plain = readable(found)
+        if selected is None:
+            description = f"view {number}" if number else "view with a task"
+            raise ConfigError(f"no {description}", where=str(record))
+    content = readable(selected)
     if as_json:
-        print_json(plain)
+        print_json(content)
     else:
-        console().print(pretty_repr(plain, max_length=12, max_width=100), highlight=False)
+        console().print(pretty_repr(content, max_length=12, max_width=100), highlight=False)

@@ -38,14 +38,14 @@ Limits = Annotated[
 
 
 def _limits(texts: list[str] | None) -> tuple[tuple[bytes, int], ...]:
-    found = []
+    limits = []
     for text in texts or ():
         verifier, _, amount = text.partition("=")
         try:
-            found.append((read_bytes(verifier, 32), int(amount)))
+            limits.append((read_bytes(verifier, 32), int(amount)))
         except ValueError as error:
             raise ConfigError(f"{text!r} is not a limit; write 0x…=amount") from error
-    return tuple(found)
+    return tuple(limits)
 
 
 def _ask(
@@ -69,9 +69,9 @@ def quote_(
     as_json: JsonFlag = False,
 ) -> None:
     """Show the best plan, hop by hop; with --json a plan that others can check."""
-    read, found = _ask(graph, origin, target, amount, deadline, limit)
+    route_graph, best = _ask(graph, origin, target, amount, deadline, limit)
     if as_json:
-        print_json(_plain(read, found))
+        print_json(_plain(route_graph, best))
         return
     rows = [
         (
@@ -82,10 +82,10 @@ def quote_(
             hop.min_out,
             f"{hop.done_ms / 1000:g} s",
         )
-        for hop in found.hops
+        for hop in best.hops
     ]
     print_table(("through", "from", "amount", "to", "at least", "by"), rows, "Route")
-    _print_sum(found)
+    _print_sum(best)
 
 
 @app.command()
@@ -99,62 +99,64 @@ def explain(
     as_json: JsonFlag = False,
 ) -> None:
     """Draw the plan, list the excluded edges with reasons, and verify its bound as a peer would."""
-    read, found = _ask(graph, origin, target, amount, deadline, limit)
-    fault = check_quote(read, found.request, found, 10**9)
+    route_graph, best = _ask(graph, origin, target, amount, deadline, limit)
+    fault = check_quote(route_graph, best.request, best, 10**9)
     if as_json:
-        print_json({**_plain(read, found), "check": fault or "ok"})
+        print_json({**_plain(route_graph, best), "check": fault or "ok"})
         return
-    for line in drawn(found):
+    for line in drawn(best):
         console().print(line, markup=False)
-    if found.left_out:
-        print_table(("left out", "why"), found.left_out)
-    _print_sum(found)
+    if best.left_out:
+        print_table(("left out", "why"), best.left_out)
+    _print_sum(best)
     console().print(f"peer's check: {fault or 'ok'}", markup=False)
 
 
-def _plain(graph: Graph, found: Quote) -> dict[str, Any]:
+def _plain(graph: Graph, best: Quote) -> dict[str, Any]:
     """Return the plan for `keeper route check`, with additional details for the reader."""
     return {
-        "plan": plan_to_json(plan_of(graph, found)),
-        "gap_ppb": found.certificate.gap_ppb,
-        "latency_ms": found.latency_ms,
-        "router": found.solver,
-        "through": [{"way": name_of(h.edge.way), "done_ms": h.done_ms} for h in found.hops],
-        "left_out": [{"way": way, "why": why} for way, why in found.left_out],
+        "plan": plan_to_json(plan_of(graph, best)),
+        "gap_ppb": best.certificate.gap_ppb,
+        "latency_ms": best.latency_ms,
+        "router": best.solver,
+        "through": [{"way": name_of(h.edge.way), "done_ms": h.done_ms} for h in best.hops],
+        "left_out": [{"way": way, "why": why} for way, why in best.left_out],
     }
 
 
-def drawn(found: Quote) -> list[str]:
+def drawn(best: Quote) -> list[str]:
     """Return the plan as a tree of lines from the origin to the destination."""
-    lines = [f"{place_text(found.request.origin)}  {found.sent}"]
+    lines = [f"{place_text(best.request.origin)}  {best.sent}"]
 
     def grow(place: Place, indent: str) -> None:
-        hops = [hop for hop in found.hops if hop.edge.origin == place]
-        for at, hop in enumerate(hops):
-            last = at == len(hops) - 1
+        hops = [hop for hop in best.hops if hop.edge.origin == place]
+        for index, hop in enumerate(hops):
+            last = index == len(hops) - 1
             lines.append(
                 f"{indent}{'└' if last else '├'}─ {hop.amount} ─▶ {name_of(hop.edge.way)}"
                 f" ─▶ {place_text(hop.edge.destination)}  {hop.min_out}"
                 f"  by {hop.done_ms / 1000:g} s"
             )
-            first = next(one for one in found.hops if one.edge.destination == hop.edge.destination)
+            first = next(
+                other for other in best.hops if other.edge.destination == hop.edge.destination
+            )
             if first is hop:  # a place that several hops reach is drawn once
                 grow(hop.edge.destination, indent + ("   " if last else "│  "))
 
-    grow(found.request.origin, "")
+    grow(best.request.origin, "")
     return lines
 
 
-def _print_sum(found: Quote) -> None:
-    certificate = found.certificate
+def _print_sum(best: Quote) -> None:
+    certificate = best.certificate
     print_rows(
         "",
         [
-            ("sent", found.sent),
-            ("delivered, at least", found.delivered),
+            ("sent", best.sent),
+            ("delivered, at least", best.delivered),
             ("no plan delivers over", certificate.bound),
             ("gap", f"{certificate.gap_ppb} ppb"),
-            ("latency (p95)", f"{found.latency_ms / 1000:g} s"),
-            ("router", found.solver),
+            ("latency (p95)", f"{best.latency_ms / 1000:g} s"),
+            ("router", best.solver),
         ],
     )

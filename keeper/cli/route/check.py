@@ -32,24 +32,29 @@ def check(
     own_graph = read_graph(graph)
     value = read_json(plan)
     claimed = read_plan(value.get("plan") if isinstance(value, dict) else None, str(plan))
-    found = quote_of(own_graph, claimed)
-    if isinstance(found, str):
+    recomputed = quote_of(own_graph, claimed)
+    if isinstance(recomputed, str):
         raise ConfigError(
-            found, where=str(plan), remedy="check that the graph has the plan's lanes and pools"
+            recomputed,
+            where=str(plan),
+            remedy="check that the graph has the plan's lanes and pools",
         )
-    certificate, asked = found.certificate, plan_to_json(claimed)["request"]
-    fault = check_quote(own_graph, found.request, found, most_gap)
+    certificate, request = recomputed.certificate, plan_to_json(claimed)["request"]
+    fault = check_quote(own_graph, recomputed.request, recomputed, most_gap)
     if as_json:
-        print_json({"check": fault or "ok", "gap_ppb": certificate.gap_ppb, "request": asked})
+        print_json({"check": fault or "ok", "gap_ppb": certificate.gap_ppb, "request": request})
     else:
-        ends = f"{asked['from']} to {asked['to']}"
-        rows: list[tuple[str, object]] = [("asked", f"{asked['amount']} from {ends}")]
-        rows += [("within", f"{asked['deadline_ms']} ms")] if asked["deadline_ms"] else []
-        rows += [("at most", f"{maximum} behind {one}") for one, maximum in asked["limits"].items()]
-        rows += [("not over", bridge) for bridge in asked["exclude"]]
-        rows += [("sent", found.sent)]
+        ends = f"{request['from']} to {request['to']}"
+        rows: list[tuple[str, object]] = [("asked", f"{request['amount']} from {ends}")]
+        rows += [("within", f"{request['deadline_ms']} ms")] if request["deadline_ms"] else []
         rows += [
-            ("delivered, at least", found.delivered),
+            ("at most", f"{maximum} behind {verifier}")
+            for verifier, maximum in request["limits"].items()
+        ]
+        rows += [("not over", bridge) for bridge in request["exclude"]]
+        rows += [("sent", recomputed.sent)]
+        rows += [
+            ("delivered, at least", recomputed.delivered),
             ("no plan delivers over", certificate.bound),
         ]
         rows += [("gap", f"{certificate.gap_ppb} ppb"), ("check", fault or "ok")]

@@ -37,18 +37,20 @@ def lanes(
             where=where,
             remedy="docs/how-to/configure-bridges.md shows a section",
         )
-    joined = sorted({crossing.origin for bridge in bridges for crossing in bridge.crossings()})
-    missing = [chain for chain in joined if chain not in settings.endpoints]
+    origins = sorted({crossing.origin for bridge in bridges for crossing in bridge.crossings()})
+    missing = [chain for chain in origins if chain not in settings.endpoints]
     if missing:
         raise ConfigError(
             f"no endpoint for chain {missing[0]}", where=where, remedy=f"add [chains.{missing[0]}]"
         )
-    found = trio.run(_read, settings, bridges, joined)
+    lane_terms = trio.run(_read, settings, bridges, origins)
     if as_json:
-        print_json({"lanes": [lane_to_json(lane) for lane, _ in found]})
+        print_json({"lanes": [lane_to_json(lane) for lane, _ in lane_terms]})
         return
     names = [bridge.name for bridge in bridges for _ in bridge.crossings()]
-    rows = [(name, *_row(lane, terms)) for name, (lane, terms) in zip(names, found, strict=True)]
+    rows = [
+        (name, *_row(lane, terms)) for name, (lane, terms) in zip(names, lane_terms, strict=True)
+    ]
     columns = (
         "bridge",
         "asset",
@@ -64,9 +66,9 @@ def lanes(
 
 
 async def _read(
-    settings: config.Config, bridges: tuple[Bridge, ...], joined: list[ChainId]
+    settings: config.Config, bridges: tuple[Bridge, ...], origins: list[ChainId]
 ) -> tuple[tuple[Lane, LaneTerms], ...]:
-    endpoints = {chain: settings.endpoints[chain] for chain in joined}
+    endpoints = {chain: settings.endpoints[chain] for chain in origins}
     return await with_chains(endpoints, lambda chains: read_lanes(chains, bridges))
 
 

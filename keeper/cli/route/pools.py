@@ -42,14 +42,14 @@ def pools(
     """
     settings = config.load(home.resolve())
     spec = network.load(settings.network_file)
-    wanted = [_place(text, spec, settings) for text in pool]
-    known = Graph() if graph is None else read_graph(graph)
-    found = trio.run(_read, settings, wanted, latency_s * 1000)
+    pool_addresses = [_place(text, spec, settings) for text in pool]
+    old_graph = Graph() if graph is None else read_graph(graph)
+    new_swaps = trio.run(_read, settings, pool_addresses, latency_s * 1000)
     if as_json:
-        here = {(swap.chain, swap.venue) for swap in found}
-        kept = [swap for swap in known.swaps if (swap.chain, swap.venue) not in here]
-        swaps = [swap_to_json(swap) for swap in (*kept, *found)]
-        print_json({"swaps": swaps, "lanes": [lane_to_json(lane) for lane in known.lanes]})
+        new_keys = {(swap.chain, swap.venue) for swap in new_swaps}
+        old_swaps = [swap for swap in old_graph.swaps if (swap.chain, swap.venue) not in new_keys]
+        swaps = [swap_to_json(swap) for swap in (*old_swaps, *new_swaps)]
+        print_json({"swaps": swaps, "lanes": [lane_to_json(lane) for lane in old_graph.lanes]})
         return
     rows = [
         (
@@ -60,7 +60,7 @@ def pools(
             len(swap.book.crossings),
             swap.book.tick,
         )
-        for swap in found
+        for swap in new_swaps
     ]
     print_table(("pool", "chain", "assets", "fee", "ticks with liquidity", "tick now"), rows)
 
@@ -68,31 +68,33 @@ def pools(
 def _place(text: str, spec: NetworkSpec, settings: config.Config) -> tuple[ChainSpec, bytes]:
     chain, _, venue = text.partition(":")
     try:
-        found = spec.chain(ChainId(int(chain))), read_address(venue)
+        location = spec.chain(ChainId(int(chain))), read_address(venue)
     except (KeyError, ValueError) as error:
         raise ConfigError(
             f"{text!r} is not a pool on a chain of this network",
             where="--pool",
             remedy="write chain:0x…, as 1:0x88e6…5640",
         ) from error
-    if found[0].id not in settings.endpoints:
+    if location[0].id not in settings.endpoints:
         raise ConfigError(
             f"no endpoint for chain {chain}", where="keeper.toml", remedy=f"add [chains.{chain}]"
         )
-    return found
+    return location
 
 
 async def _read(
-    settings: config.Config, wanted: Sequence[tuple[ChainSpec, bytes]], latency_ms: int
+    settings: config.Config, pool_addresses: Sequence[tuple[ChainSpec, bytes]], latency_ms: int
 ) -> tuple[TickSwap, ...]:
-    names = {spec.id for spec, _ in wanted}
+    names = {spec.id for spec, _ in pool_addresses}
     endpoints = {name: settings.endpoints[name] for name in sorted(names)}
-    return await with_chains(endpoints, lambda chains: read_pools(chains, wanted, latency_ms))
+    return await with_chains(
+        endpoints, lambda chains: read_pools(chains, pool_addresses, latency_ms)
+    )
 
 
 async def read_pools(
     chains: Mapping[ChainId, Chain],
-    wanted: Sequence[tuple[ChainSpec, bytes]],
+    pool_addresses: Sequence[tuple[ChainSpec, bytes]],
     latency_ms: int,
 ) -> tuple[TickSwap, ...]:
     """Read pools at the latest finalized block of each chain.
@@ -101,18 +103,18 @@ async def read_pools(
         ConfigError: a pool trades a token that is not in the network descriptor.
         RemoteFault: a chain cannot be read, or the address is not a Uniswap v3 pool.
     """
-    at: dict[ChainId, BlockRef] = {}
+    final_blocks: dict[ChainId, BlockRef] = {}
     for name, chain in chains.items():
-        at[name] = (await chain.head(Level.FINAL)).ref
-    found = []
-    for spec, venue in wanted:
-        chain, block = chains[spec.id], at[spec.id]
-        book = await read_ticks(chain, venue, block)
+        final_blocks[name] = (await chain.head(Level.FINAL)).ref
+    swaps = []
+    for spec, venue in pool_addresses:
+        chain, block = chains[spec.id], final_blocks[spec.id]
+        ticks = await read_ticks(chain, venue, block)
         first, second = [
             await _asset(chain, spec, venue, name, block) for name in ("token0", "token1")
         ]
-        found.append(TickSwap(spec.id, venue, (first, second), book, latency_ms))
-    return tuple(found)
+        swaps.append(TickSwap(spec.id, venue, (first, second), ticks, latency_ms))
+    return tuple(swaps)
 
 
 async def _asset(chain: Chain, spec: ChainSpec, venue: bytes, name: str, at: BlockRef) -> bytes:
@@ -123,9 +125,9 @@ async def _asset(chain: Chain, spec: ChainSpec, venue: bytes, name: str, at: Blo
         where = f"0x{venue.hex()} on chain {chain.id}"
         raise RemoteFault(where, Reason.REVERTED, f"it names no {name}") from error
     token = bytes.fromhex(text.removeprefix("0x"))
-    for one in spec.tokens:
-        if one.address == token:
-            return one.asset
+    for network_token in spec.tokens:
+        if network_token.address == token:
+            return network_token.asset
     raise ConfigError(
         f"pool 0x{venue.hex()} trades {text}, no token of chain {spec.id}",
         where="network.json",

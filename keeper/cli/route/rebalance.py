@@ -57,21 +57,21 @@ def plan(
     Amounts are in the asset's smallest unit. Opposite intents are netted, and only the remainder is
     moved. The tail loss (CVaR) treats all lanes of one verifier as one risk.
     """
-    read = read_graph(graph)
+    route_graph = read_graph(graph)
     try:
-        wanted = symbol(asset)
+        asset_symbol = symbol(asset)
         exposure = tuple(_limit(text) for text in limit or ())
     except ValueError as error:
         raise ConfigError(str(error)) from error
-    lanes = [lane for lane in read.lanes if lane.asset == wanted]
+    lanes = [lane for lane in route_graph.lanes if lane.asset == asset_symbol]
     intents = [_intent(text) for text in intent or ()]
     netted = net(intents)
-    left = [
-        replace(one, amount=one.amount - part) for one, part in zip(intents, netted, strict=True)
+    remainders = [
+        replace(move, amount=move.amount - part) for move, part in zip(intents, netted, strict=True)
     ]
-    task = RebalancingProblem(
-        _with(_amounts(surplus or ()), [(move.origin, move.amount) for move in left]),
-        _with(_amounts(need or ()), [(move.destination, move.amount) for move in left]),
+    problem = RebalancingProblem(
+        _with(_amounts(surplus or ()), [(move.origin, move.amount) for move in remainders]),
+        _with(_amounts(need or ()), [(move.destination, move.amount) for move in remainders]),
         deadline * 1000,
         _amounts(gas or ()),
         exposure,
@@ -79,58 +79,58 @@ def plan(
         alpha_ppm,
         cvar_limit,
     )
-    found = rebalance(lanes, task)
-    tail = cvar(exposure_of(found.moves), task.cases, task.alpha_ppm)
+    solution = rebalance(lanes, problem)
+    tail = cvar(exposure_of(solution.moves), problem.cases, problem.alpha_ppm)
     if as_json:
-        print_json({**_plain(found, tail), "netted": sum(netted)})
+        print_json({**_plain(solution, tail), "netted": sum(netted)})
         return
-    rows = [(_way(move), move.amount, move.arrives, _by(move)) for move in found.moves]
+    rows = [(_way(move), move.amount, move.arrives, _by(move)) for move in solution.moves]
     print_table(("over", "amount", "arrives", "by"), rows, "Moves")
-    facts: list[tuple[str, object]] = [("netted", sum(netted)), ("result", found.status)]
-    if found.moves:
+    facts: list[tuple[str, object]] = [("netted", sum(netted)), ("result", solution.status)]
+    if solution.moves:
         facts += [
-            ("cost", found.cost),
-            ("no plan costs less than", found.bound),
+            ("cost", solution.cost),
+            ("no plan costs less than", solution.bound),
             (f"tail's mean loss, {alpha_ppm / 10_000:g} %", tail),
         ]
     print_rows("", facts)
 
 
 def _amounts(texts: Sequence[str]) -> Amounts:
-    found = {}
+    by_chain = {}
     for text in texts:
         chain, _, amount = text.partition("=")
         try:
-            found[ChainId(int(chain))] = int(amount)
+            by_chain[ChainId(int(chain))] = int(amount)
         except ValueError as error:
             raise ConfigError(
                 f"{text!r} is not an amount; write CHAIN=AMOUNT, as 10=500"
             ) from error
-    if any(amount < 0 for amount in found.values()) or len(found) != len(texts):
+    if any(amount < 0 for amount in by_chain.values()) or len(by_chain) != len(texts):
         raise ConfigError("amounts must not be negative, and each chain may appear only once")
-    return tuple(sorted(found.items()))
+    return tuple(sorted(by_chain.items()))
 
 
 def _intent(text: str) -> WantedMove:
     way, _, amount = text.partition("=")
     origin, _, destination = way.partition(":")
     try:
-        found = WantedMove(ChainId(int(origin)), ChainId(int(destination)), int(amount))
+        move = WantedMove(ChainId(int(origin)), ChainId(int(destination)), int(amount))
     except ValueError as error:
         raise ConfigError(
             f"{text!r} is not an intent; write FROM:TO=AMOUNT, as 1:10=500"
         ) from error
-    if found.amount <= 0 or found.origin == found.destination:
+    if move.amount <= 0 or move.origin == move.destination:
         raise ConfigError(f"{text!r} moves nothing")
-    return found
+    return move
 
 
 def _with(amounts: Amounts, more: Sequence[tuple[ChainId, int]]) -> Amounts:
     """Add two lists of amounts, per chain."""
-    found = dict(amounts)
+    totals = dict(amounts)
     for chain, amount in more:
-        found[chain] = found.get(chain, 0) + amount
-    return tuple(sorted(found.items()))
+        totals[chain] = totals.get(chain, 0) + amount
+    return tuple(sorted(totals.items()))
 
 
 def _limit(text: str) -> tuple[bytes, int]:
@@ -149,11 +149,11 @@ def _by(move: Move) -> str:
     return f"{move.latency_ms / 1000:g} s"
 
 
-def _plain(found: Rebalance, tail: int) -> dict[str, Any]:
+def _plain(solution: Rebalance, tail: int) -> dict[str, Any]:
     return {
-        "status": found.status,
-        "cost": found.cost,
-        "bound": found.bound,
+        "status": solution.status,
+        "cost": solution.cost,
+        "bound": solution.bound,
         "cvar": tail,
         "moves": [
             {
@@ -163,6 +163,6 @@ def _plain(found: Rebalance, tail: int) -> dict[str, Any]:
                 "arrives": move.arrives,
                 "latency_ms": move.latency_ms,
             }
-            for move in found.moves
+            for move in solution.moves
         ],
     }
