@@ -82,12 +82,12 @@ def _function(name: str, function: str) -> tuple[bytes, list[str], list[str]]:
 
 def deploy_data(name: str, *args: object) -> bytes:
     """Return the data of a transaction that deploys a contract."""
-    made = artifact(name)
+    compiled = artifact(name)
     try:
-        types = _types(made.entry("constructor")["inputs"])
+        types = _types(compiled.entry("constructor")["inputs"])
     except KeyError:
         types = []
-    return made.bytecode + encode(types, args)
+    return compiled.bytecode + encode(types, args)
 
 
 def encode_call(name: str, function: str, *args: object) -> bytes:

@@ -106,8 +106,8 @@ def decision_call(decision: SealedDecision, seal: SealTuple, proof: Sequence[byt
         KeyError: the kind has no call in the reference contracts.
     """
     name, types = _BY_SEAL[decision.kind]
-    one = decision.kind == COMMITTEE_CHANGE.name  # it takes its fields as a struct
-    fields = (decision.fields,) if one else decision.fields
+    takes_struct = decision.kind == COMMITTEE_CHANGE.name  # it takes its fields as a struct
+    fields = (decision.fields,) if takes_struct else decision.fields
     data = _data(name, (SEAL, PROOF, *types), (seal, list(proof), *fields))
     return Call(decision.chain, decision.contract, data)
 
@@ -142,8 +142,8 @@ def execute(
     margin_account: bytes,
 ) -> Call:
     """Return the winner's call: close `size`; `margin_account` gets the bonus less the price."""
-    first = len(decision.fields) == len(AWARD_V1_LEAF.types)
-    types = (SEAL, PROOF, _struct(AWARD_V1_LEAF if first else AWARD_LEAF), "uint256", "bytes32")
+    is_v1 = len(decision.fields) == len(AWARD_V1_LEAF.types)
+    types = (SEAL, PROOF, _struct(AWARD_V1_LEAF if is_v1 else AWARD_LEAF), "uint256", "bytes32")
     values = (seal, list(proof), _award(decision.fields), size, margin_account)
     return Call(decision.chain, decision.contract, _data(AWARD_LEAF.call, types, values))
 
@@ -191,7 +191,7 @@ def step_call(step: Step, *, at_once: bool = False) -> Call:
         KeyError: the kind is not one of the reference contracts', or bytes are missing.
     """
     name, arguments = (_STEPS | _AT_ONCE if at_once else _STEPS)[step.kind]
-    given = dict(step.args) | {"closes": step.kind is StepKind.REDUCE}
+    step_args = dict(step.args) | {"closes": step.kind is StepKind.REDUCE}
     types = [kind for _, kind in arguments]
-    values = [given.get(key, 0) if "int" in kind else given[key] for key, kind in arguments]
+    values = [step_args.get(key, 0) if "int" in kind else step_args[key] for key, kind in arguments]
     return Call(step.chain, step.venue, _data(name, types, values))

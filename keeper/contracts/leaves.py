@@ -56,8 +56,8 @@ class LeafKind:
     @cached_property
     def names(self) -> tuple[str, ...]:
         """The field names in snake case. `from`, a Python keyword, becomes `source`."""
-        given = (field.split()[1] for field in self.fields.split(","))
-        snake = (re.sub("([A-Z])", r"_\1", name).lower() for name in given)
+        declared = (field.split()[1] for field in self.fields.split(","))
+        snake = (re.sub("([A-Z])", r"_\1", name).lower() for name in declared)
         return tuple("source" if name == "from" else name for name in snake)
 
     def leaf(
@@ -85,7 +85,7 @@ def _hashed(kind: str, value: object) -> object:
     if not kind.endswith("[]"):
         return value
     assert isinstance(value, Iterable)
-    return keccak(b"".join(one.rjust(32, b"\0") for one in value))
+    return keccak(b"".join(element.rjust(32, b"\0") for element in value))
 
 
 CREDIT_LEAF = LeafKind(

@@ -54,7 +54,7 @@ from keeper.snapshot.registry import register, state_tree, without_empty
 from keeper.snapshot.state import EMPTY_STATE, MAX_OUTSTANDING, SnapshotState
 
 MAX_DECISIONS = 512
-"""Decisions of one view: a proposal with them stays far below the largest frame."""
+"""Maximum decisions per view, so that a proposal stays far below the largest network frame."""
 
 
 class Tables(Protocol):
@@ -128,7 +128,7 @@ class Snapshot:
     failures: tuple[str, ...] = field(default=(), compare=False, repr=False)
 
     def parameters(self, setting: EpochSetting) -> Parameters:
-        """Return the set that was in force."""
+        """Return the governed parameters that were in force in this view."""
         return governance.in_force(setting.parameters, self.state.rules.get(governance.STATE, b""))
 
     @property
@@ -208,13 +208,13 @@ def derive(
     parent_states = parent.state.rules
     before = {rule.name: rule.initial() for rule in setting.rules if rule.name not in parent_states}
     before |= parent_states
-    wanted: set[bytes] = set()
+    required: set[bytes] = set()
     for rule in setting.rules:
-        wanted |= rule.required_bodies(context, before[rule.name])
-    missing_bodies = frozenset(wanted - bodies.keys())
+        required |= rule.required_bodies(context, before[rule.name])
+    missing_bodies = frozenset(required - bodies.keys())
     if missing_bodies:
         return MissingInputs(bodies=missing_bodies)
-    attachments = {digest: bodies[digest] for digest in sorted(wanted)}
+    attachments = {digest: bodies[digest] for digest in sorted(required)}
     context = replace(context, attachments=attachments)
     new_decisions, failures, repeats = list[Decision](), list[str](), decisions_to_repeat(context)
     for rule in setting.rules:
@@ -364,7 +364,9 @@ def _context(
     )
     clocks = context.clocks
     if setting.rule_set >= 2:
-        without_expiry = (one for one in in_flight if one.kind in forgery.WITHOUT_EXPIRY)
+        without_expiry = (
+            decision for decision in in_flight if decision.kind in forgery.WITHOUT_EXPIRY
+        )
         unspent = forgery.with_unspent(
             unspent, [d.leaf for d in without_expiry if is_expired(d, clocks)]
         )
@@ -378,7 +380,9 @@ def _context(
     outstanding = still_outstanding(in_flight, at_cut, clocks)
     still_open = {decision.leaf for decision in outstanding}
     executed = tuple(
-        one for one in in_flight if one.leaf not in still_open and is_used(one, at_cut)
+        decision
+        for decision in in_flight
+        if decision.leaf not in still_open and is_used(decision, at_cut)
     )
     return replace(context, outstanding=outstanding, executed=executed), sources, states
 
@@ -451,7 +455,9 @@ def watch_leaves(
     parameters: Parameters, epoch: int, margins: Mapping[bytes, AccountMargin]
 ) -> list[bytes]:
     """Return the leaves under the watch root."""
-    return [_watch_leaf(epoch, one, margins[one]) for one in watched(parameters, margins)]
+    return [
+        _watch_leaf(epoch, account, margins[account]) for account in watched(parameters, margins)
+    ]
 
 
 def _watch_leaf(epoch: int, account: bytes, margin: AccountMargin) -> bytes:
@@ -479,7 +485,7 @@ def watch_root(context: Context) -> bytes:
         ):
             return make()
         return indices, tree.changed(
-            {indices[one]: _watch_leaf(epoch, one, margins[one]) for one in changed}
+            {indices[account]: _watch_leaf(epoch, account, margins[account]) for account in changed}
         )
 
     if parameters.margin.watch_health_ppm < SEAL_ALL:

@@ -103,20 +103,20 @@ def advance(
         now_s: the view's time.
     """
     effects = [
-        effects
+        effect
         for chain, table in sorted(tables.items())
-        for effects in _logged_effects(chain, table)
+        for effect in _logged_effects(chain, table)
     ]
     known = frozenset(legitimate if effects else ())
-    found = tuple(one for one in effects if one.leaf not in known)
+    forged = tuple(effect for effect in effects if effect.leaf not in known)
     recipients = {
         account: until for account, until in _CODEC.decode(state).items() if until > now_s
     }
-    for one in found:
-        until = now_s + (RECOVERY_S if one.token.strip(b"\0") else BLOCK_RELEASES_S)
-        recipients[one.account] = max(until, recipients.get(one.account, 0))
+    for effect in forged:
+        until = now_s + (RECOVERY_S if effect.token.strip(b"\0") else BLOCK_RELEASES_S)
+        recipients[effect.account] = max(until, recipients.get(effect.account, 0))
     latest = sorted(recipients.items(), key=lambda row: (-row[1], row[0]))[:MAX_RECIPIENTS]
-    return Forgery(found, dict(sorted(latest)))
+    return Forgery(forged, dict(sorted(latest)))
 
 
 def with_unspent(state: bytes, given_up: Sequence[bytes]) -> bytes:

@@ -78,38 +78,38 @@ def advance(
     """Return the state after a view.
 
     Args:
-        state: of the view before.
+        state: the governance state after the previous view.
         network: the descriptor, which names the hub's Breaker.
         tables: the records of each chain at the cut.
         now: agreed time, seconds.
-        initial: the descriptor's set.
+        initial: the parameters in network.json.
         rule_set: the rule set in force.
     """
-    found = proposal(network, tables)
-    if found is None:
+    newest = proposal(network, tables)
+    if newest is None:
         return state
-    at, raw = found
+    proposed_at, raw = newest
     before = decode(state)
-    settled = digest_of_proposal(at, raw)
+    settled = digest_of_proposal(proposed_at, raw)
     if not raw or settled == before.settled:
         return state
     current = in_force(initial, state)
     rules = announced(raw)
     if rules is not None:
         number, requested_due = rules
-        due = max(requested_due, at + NOTICE * current.breakers.step_delay_s)
+        due = max(requested_due, proposed_at + NOTICE * current.breakers.step_delay_s)
         return replace(before, settled=settled, why="", rule_set=number, due=due).encode()
-    wait = wait_s(at, now, current.breakers)
+    wait = wait_s(proposed_at, now, current.breakers)
     if wait is None:
         return replace(before, settled=settled, why="it expired before it was agreed on").encode()
     if wait:
         return state
     try:
-        why = refused_change(current, _proposed(raw, rule_set))
+        refusal = refused_change(current, _proposed(raw, rule_set))
     except ValueError as error:
-        why = str(error)
-    if why is not None:
-        return replace(before, settled=settled, why=why).encode()
+        refusal = str(error)
+    if refusal is not None:
+        return replace(before, settled=settled, why=refusal).encode()
     return replace(before, adopted=raw, settled=settled, why="").encode()
 
 
@@ -157,10 +157,10 @@ def proposal(network: NetworkSpec, tables: Mapping[ChainId, Table]) -> tuple[int
 
 
 def in_force(initial: Parameters, state: bytes) -> Parameters:
-    """Return the set in force.
+    """Return the parameters in force.
 
     Args:
-        initial: the descriptor's.
+        initial: the parameters in network.json.
         state: the snapshot's own governance state.
     """
     adopted = decode(state).adopted

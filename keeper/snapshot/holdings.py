@@ -110,9 +110,9 @@ def _adjusted(sources: LegSources, account: bytes, legs: tuple[Leg, ...]) -> tup
     if corrections := sources.corrections.get(account):
         by_key = {leg.key: leg for leg in legs}
         for change in corrections:
-            held = by_key.pop(change.key, replace(change, size=0))
-            if held.size + change.size > 0:
-                by_key[change.key] = replace(held, size=held.size + change.size)
+            existing = by_key.pop(change.key, replace(change, size=0))
+            if existing.size + change.size > 0:
+                by_key[change.key] = replace(existing, size=existing.size + change.size)
         legs = tuple(leg for _, leg in sorted(by_key.items()))
     if sources.dust is not None:
         legs = sources.dust.apply(legs)

@@ -23,12 +23,12 @@ CLOCK_SLACK_MS = 15_000
 
 def longest_ages_ms(network: NetworkSpec, oracle_age_s: int) -> dict[bytes, int]:
     """Return each market's maximum price age: the governed age plus its longest heartbeat."""
-    found: dict[bytes, int] = {}
+    max_ages_ms: dict[bytes, int] = {}
     for chain in network.chains:
         for feed in chain.feeds:
             age_ms = (oracle_age_s + feed.heartbeat_s) * 1000
-            found[feed.market] = max(age_ms, found.get(feed.market, 0))
-    return found
+            max_ages_ms[feed.market] = max(age_ms, max_ages_ms.get(feed.market, 0))
+    return max_ages_ms
 
 
 def agree_prices(

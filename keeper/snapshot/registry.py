@@ -24,9 +24,9 @@ def register(before: Registry, known_legs: Legs, legs: Legs) -> Registry:
     """Return the registry after a view.
 
     Args:
-        before: the parent's.
+        before: the parent's registry.
         known_legs: the parent's legs; empty if its state was fetched from a peer.
-        legs: of this view.
+        legs: this view's legs.
     """
     if legs is known_legs and before:
         return before
@@ -73,9 +73,9 @@ def state_tree(tree: Tree, before: Registry, after: Registry) -> Tree:
     """Return the state tree after a view.
 
     Args:
-        tree: the parent's, left as it is; empty if its state was fetched from a peer.
+        tree: the parent's tree, which is not modified; empty if its state was fetched from a peer.
         before: the parent's registry.
-        after: this view's, made of it by `register` and `without_empty`.
+        after: this view's registry, as returned by `register` and `without_empty`.
     """
     if len(tree) != len(before) or len(after) < len(before):
         return build_tree(after)

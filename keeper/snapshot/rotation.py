@@ -162,7 +162,7 @@ def _advance_selection(context: Context, current: Rotation) -> Rotation:
         return current
     until = context.tick + rules.barred_ticks
     excluded = dict(current.excluded) | dict.fromkeys(_to_blame(context, committee), until)
-    longest = sorted(excluded.items(), key=lambda one: (-one[1], one[0]))[:MAX_EXCLUDED]
+    longest = sorted(excluded.items(), key=lambda entry: (-entry[1], entry[0]))[:MAX_EXCLUDED]
     return replace(current, selected=(), begins=0, rule_set=1, excluded=tuple(sorted(longest)))
 
 
@@ -327,13 +327,15 @@ def _to_blame(context: Context, committee: Committee) -> tuple[bytes, ...]:
         for address in observation.body.next_key.absent
         if address in selected
     )
-    reported = tuple(sorted(one for one, count in missed.items() if count > context.faults))
+    reported = tuple(sorted(keeper for keeper, count in missed.items() if count > context.faults))
     if context.rule_set >= 2 and set(reported) - set(context.members):
         voting = {observation.address for observation in context.observed}
-        return tuple(one for one in reported if one not in voting)
+        return tuple(keeper for keeper in reported if keeper not in voting)
     if reported:
         return reported
-    newcomers = sorted(selected - set(context.members), key=lambda one: (-missed[one], one))
+    newcomers = sorted(
+        selected - set(context.members), key=lambda keeper: (-missed[keeper], keeper)
+    )
     return tuple(newcomers[:1])
 
 

@@ -103,16 +103,16 @@ class SealedViews:
 
     def view(self, number: int) -> SealedView | None:
         """Return a view, or None while it is not sealed here."""
-        found = self._cache.get(number)
-        if found is None:
+        sealed = self._cache.get(number)
+        if sealed is None:
             archived = self._archive.get(number)
             if archived is None or archived.seal is None:
                 return None
-            found = self._cache[number] = SealedView(self._network, archived)
+            sealed = self._cache[number] = SealedView(self._network, archived)
             if len(self._cache) > CACHED_VIEWS:
                 self._cache.popitem(last=False)
         self._cache.move_to_end(number)
-        return found
+        return sealed
 
     def containing(self, leaf: bytes, from_view: int = 0) -> SealedView | None:
         """Return the view, not before `from_view`, that decided a leaf and is sealed here."""

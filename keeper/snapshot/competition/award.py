@@ -69,7 +69,7 @@ MAX_REVEALING = REVEAL_VIEWS + 1
 MAX_AWARDS_PER_VIEW = 48
 MAX_PENALTIES_PER_VIEW = 24
 MAX_VOIDS_PER_VIEW = 24
-"""Together 96 decisions of one view: all rules together stay below the bound of a proposal."""
+"""These three limits total 96 decisions a view, so all rules together fit in one proposal."""
 PAYABLE_PPM = 800_000
 """Cap on the price as a share of the largest bonus, for generation 1 contracts, which revert if the
 bonus cannot pay it. An award then survives a price fall of a fifth.
@@ -136,7 +136,7 @@ class CompetitionStep:
         self.missed = unexpired(before.missed, self.now_s)
         self.recent = list(before.recent)
         self.window_usage = {
-            (chain, market): (at, amount) for chain, market, at, amount in before.windows
+            (chain, market): (window, amount) for chain, market, window, amount in before.windows
         }
 
     def run(self) -> tuple[AwardState, list[Decision]]:
@@ -167,7 +167,7 @@ class CompetitionStep:
             tasks=tuple(tasks),
             awards=tuple(awards),
             recent=tuple(self.recent[-self.rules.recent_awards :]),
-            missed=tuple(one for _, one in sorted(self.missed.items())),
+            missed=tuple(record for _, record in sorted(self.missed.items())),
             windows=tuple((*key, *value) for key, value in sorted(self.window_usage.items())),
             charges=tuple(self.penalties[issued:][:MAX_CHARGES]),
             in_flight=tuple(self.in_flight),
@@ -186,15 +186,15 @@ class CompetitionStep:
         for award in self.before.awards:
             chain = award.task.target.chain
             records, now = self.context.tables.get(chain), self.context.clocks.get(chain)
-            at = self.context.network.chain(chain).contract("Awards")
-            if records is None or now is None or at is None:
+            contract = self.context.network.chain(chain).contract("Awards")
+            if records is None or now is None or contract is None:
                 remaining.append(award)
                 continue
             if self._stalled(award):
                 award = replace(award, liable=False)
-            if leaf_used(records, at, award.leaf):
-                self._on_executed(award, at)
-            elif records.get(at, VOIDED_TOPIC, award.task.id) is None:
+            if leaf_used(records, contract, award.leaf):
+                self._on_executed(award, contract)
+            elif records.get(contract, VOIDED_TOPIC, award.task.id) is None:
                 if now > award.last:
                     self._on_expired(award)
                 else:
@@ -208,15 +208,15 @@ class CompetitionStep:
         chain = award.task.target.chain
         return clock.stalled(self.context, chain, award.start, award.last, award.exclusive)
 
-    def _on_executed(self, award: OpenAward, at: bytes) -> None:
+    def _on_executed(self, award: OpenAward, contract: bytes) -> None:
         """Handle an executed award, and charge the winner if another rank had to execute it."""
         target, winner = award.task.target, award.ranks[0]
         records = self.context.tables[target.chain]
-        if records.get(at, NO_SHOW_TOPIC, award.task.id, word(winner)) is None:
+        if records.get(contract, NO_SHOW_TOPIC, award.task.id, word(winner)) is None:
             if winner in self.missed:
                 self.missed[winner] = self.missed[winner].after_success()
             return
-        substitute, bonus = self._substitute(award, at)
+        substitute, bonus = self._substitute(award, contract)
         if not award.liable or bonus < award.price:
             return  # a void was in flight, a breaker blocked it, or the venue refused it
         hub = self.context.network.chain(self.context.network.hub)
@@ -229,12 +229,14 @@ class CompetitionStep:
             return
         self._charge_no_show(award, substitute)
 
-    def _substitute(self, award: OpenAward, at: bytes) -> tuple[bytes, int]:
+    def _substitute(self, award: OpenAward, contract: bytes) -> tuple[bytes, int]:
         """Return the keeper that executed instead of the winner, and the bonus paid, µUSD."""
         target = award.task.target
         records = self.context.tables[target.chain]
         for keeper in award.ranks[1:]:
-            data = records.get(at, EXECUTED_TOPIC, award.task.id, target.account, word(keeper))
+            data = records.get(
+                contract, EXECUTED_TOPIC, award.task.id, target.account, word(keeper)
+            )
             if data is not None:
                 return keeper, unsigned(data, 3)
         return bytes(20), award.price
@@ -245,16 +247,16 @@ class CompetitionStep:
             self._charge_no_show(award, bytes(20))
 
     def _bonus_now(self, award: OpenAward) -> int:
-        """Return the largest bonus that closing what is left of an awarded position pays, µUSD."""
+        """Return the largest bonus for closing the rest of an awarded position, µUSD."""
         target, rules = award.task.target, self.context.parameters
         price, market = self.context.prices[target.market], rules.margin.market_of[target.market]
-        held = sum(
+        position_size = sum(
             abs(leg.size)
             for leg in self.context.legs.get(target.account, ())
             if (leg.chain, leg.venue, leg.market) == (target.chain, target.venue, target.market)
         )
         unit: int = 10 ** (market.decimals + 2)
-        value = min(held, award.task.size) * price.price_e8 // unit
+        value = min(position_size, award.task.size) * price.price_e8 // unit
         return value * self._max_bonus_ppm(award.task) // PPM
 
     def _max_bonus_ppm(self, task: LiquidationTask) -> int:
@@ -278,9 +280,9 @@ class CompetitionStep:
         self.penalties.append(charge)
 
     def _count_missed_turn(self, keeper: bytes, cost: int) -> int:
-        """Count a missed turn and return what of its cost is still to be charged."""
-        known = self.missed.get(keeper, MissedTurns(keeper, 0))
-        self.missed[keeper], remaining = known.after_miss(cost, self.now_s)
+        """Count a missed turn, and return the part of its cost that is still to be charged."""
+        record = self.missed.get(keeper, MissedTurns(keeper, 0))
+        self.missed[keeper], remaining = record.after_miss(cost, self.now_s)
         return remaining
 
     def _healthy(self, award: OpenAward) -> bool:
@@ -320,8 +322,10 @@ class CompetitionStep:
                 if commitment in to_open and commitment in self.context.attachments
             ]
             opened = tuple(sorted([*round_.opened, *fresh]))
-            full = len(fresh) < len(to_open)  # reveals that did not fit in this view are not late
-            round_ = replace(round_, opened=opened, age=round_.age + (not full))
+            overflowed = len(fresh) < len(
+                to_open
+            )  # reveals that did not fit in this view are not late
+            round_ = replace(round_, opened=opened, age=round_.age + (not overflowed))
             if len(opened) < len(round_.frozen) and round_.age < REVEAL_VIEWS:
                 waiting.append(round_)
             else:
@@ -369,7 +373,7 @@ class CompetitionStep:
         An old one keeps its id, and its reserve never rises: a bid that reached it stays valid.
         """
         awarded = {award.task.target: award.task.size for award in awards}
-        known = {task.target: task for task in self.before.tasks}
+        previous = {task.target: task for task in self.before.tasks}
         tasks = []
         for part in open_targets(
             self.context,
@@ -378,7 +382,7 @@ class CompetitionStep:
             awarded,
             self._max_bonded_value(free_bonds),
         ):
-            old = known.get(part.target)
+            old = previous.get(part.target)
             view = self.context.view if old is None else old.view
             task = make_task(self.context, view, part)
             if old is not None:
@@ -400,15 +404,15 @@ class CompetitionStep:
     def _window_capacity(self) -> dict[tuple[ChainId, bytes], int]:
         """Return the value that may still be closed per chain and market in the current window."""
         limit = self.context.parameters.liquidation.window_value
-        found = {}
+        capacity = {}
         for chain in self.context.cut:
             for market in self.context.parameters.margin.markets:
-                at, amount = self.window_usage.get((chain, market.symbol), (0, 0))
-                used = amount if at == self._window(chain) else 0
+                window, amount = self.window_usage.get((chain, market.symbol), (0, 0))
+                used = amount if window == self._window(chain) else 0
                 slow = slowed(self.context, RestrictedAction.LIQUIDATE, chain, market.symbol)
                 slowed_limit = limit * self.context.parameters.breakers.slow_window_ppm // PPM
-                found[chain, market.symbol] = max(0, (slowed_limit if slow else limit) - used)
-        return found
+                capacity[chain, market.symbol] = max(0, (slowed_limit if slow else limit) - used)
+        return capacity
 
     def _award(
         self, tasks: list[LiquidationTask], vectors: Sequence[BidVector], free_bonds: FreeBonds
@@ -481,8 +485,8 @@ class CompetitionStep:
         """Add an awarded task to its market's window."""
         chain = task.target.chain
         key, now = (chain, task.target.market), self._window(chain)
-        at, amount = self.window_usage.get(key, (now, 0))
-        self.window_usage[key] = (now, task.value + (amount if at == now else 0))
+        window, amount = self.window_usage.get(key, (now, 0))
+        self.window_usage[key] = (now, task.value + (amount if window == now else 0))
 
     def _any_near_liquidation(self) -> bool:
         """Return whether some account is close enough for standing bids."""
@@ -504,13 +508,13 @@ class CompetitionStep:
             return list(self.before.in_flight), []
         spec, remaining, expired = self.context.network.chain(hub), [], []
         outstanding = {decision.leaf for decision in self.context.outstanding}
-        for one in self.before.in_flight:
-            if is_punished(spec, records, one.charge.keeper, one.charge.task):
+        for penalty in self.before.in_flight:
+            if is_punished(spec, records, penalty.charge.keeper, penalty.charge.task):
                 continue
-            if one.leaf in outstanding:
-                remaining.append(one)
+            if penalty.leaf in outstanding:
+                remaining.append(penalty)
             else:
-                expired.append(one.charge)
+                expired.append(penalty.charge)
         return remaining, expired
 
     def _issue_penalties(self) -> int:

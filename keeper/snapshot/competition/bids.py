@@ -25,9 +25,9 @@ from keeper.common.hashing import keccak, type_hash
 from p2p.consensus.signing import domain_separator, recover
 
 MAX_BIDS = 32
-"""Bids in one vector: 2.2 kB, so that 32 reveals take a quarter of one proposal."""
+"""Maximum bids in one vector: 2.2 kB, so that 32 reveals take a quarter of one proposal."""
 MAX_PRICE = 2**63
-"""Bound of a price in µUSD: beyond it no bonus exists."""
+"""Upper bound of a price in µUSD. No bonus is that large."""
 MAX_REVEAL_BYTES = 32 * (6 + 2 * MAX_BIDS)
 MAX_COMMIT_BYTES = 256
 PAYEE_PREFIX = b"order payee:"

@@ -56,9 +56,9 @@ def free_bonds_of(
     """Return every bonded keeper's free bond. `charges` are penalties not yet sealed."""
     hub = context.network.hub
     records = context.tables.get(hub)
-    known: dict[bytes, BondRecord] = {}
+    bond_records: dict[bytes, BondRecord] = {}
     if records is not None:
-        known = bonds(context.network.chain(hub), records)
+        bond_records = bonds(context.network.chain(hub), records)
     locked = dict(order_locks)
     award_counts: dict[bytes, int] = {}
     for award in awards:
@@ -68,7 +68,7 @@ def free_bonds_of(
     charged = penalties_in_flight(context.outstanding)
     for charge in charges:
         charged[charge.keeper] = charged.get(charge.keeper, 0) + charge.amount
-    active = {keeper: bond.amount for keeper, bond in known.items() if bond.status.stays}
+    active = {keeper: bond.amount for keeper, bond in bond_records.items() if bond.status.stays}
     free = {
         keeper: max(0, amount - locked.get(keeper, 0) - charged.get(keeper, 0))
         for keeper, amount in active.items()
@@ -78,11 +78,11 @@ def free_bonds_of(
 
 def penalties_in_flight(decisions: Iterable[Decision]) -> dict[bytes, int]:
     """Return keeper → Σ penalties that the hub has not taken yet."""
-    found: dict[bytes, int] = {}
+    amounts: dict[bytes, int] = {}
     for decision in decisions:
         if decision.kind == "Penalty":
             keeper, amount = decision.fields[1], decision.fields[2]
             assert isinstance(keeper, bytes)
             assert isinstance(amount, int)
-            found[keeper] = found.get(keeper, 0) + amount
-    return found
+            amounts[keeper] = amounts.get(keeper, 0) + amount
+    return amounts

@@ -60,21 +60,21 @@ class FalseHead:
 
 
 def find_false_heads(
-    observations: Iterable[SignedObservation], known: HashLookup
+    observations: Iterable[SignedObservation], final_hash: HashLookup
 ) -> Iterator[FalseHead]:
     """Yield, for every observation with one, its first head that is not our chain's block.
 
     Args:
-        observations: of a final view: their signatures are checked.
-        known: our own final blocks.
+        observations: those of a final view, whose signatures are already verified.
+        final_hash: returns the hash of a final block in this keeper's index.
     """
     for signed in observations:
         body = decode(signed.body)
         if body is None:
             continue
         for index, head in enumerate(body.heads):
-            ours = known(head.chain, head.number)
-            if ours is not None and ours != head.hash:
+            own_hash = final_hash(head.chain, head.number)
+            if own_hash is not None and own_hash != head.hash:
                 yield FalseHead(signed, head, merkle_proof(_leaves(body.heads), index))
                 break
 
@@ -85,27 +85,27 @@ def _leaves(heads: Iterable[SeenHead]) -> list[bytes]:
 
 
 def accusations(
-    context: Context, charges: Iterable[Charge], known: Excused
+    context: Context, charges: Iterable[Charge], already_excused: Excused
 ) -> tuple[list[Charge], Excused]:
     """Return one charge per member with a proven false head, and the heads excused from now on.
 
     Args:
         context: the view's inputs.
         charges: those that are due or on their way.
-        known: the heads excused so far.
+        already_excused: the heads excused so far.
     """
-    found = sorted(set(_proven(context)))
-    excused = _excused(context, known, found)
+    proven = sorted(set(_proven(context)))
+    excused = _excused(context, already_excused, proven)
     hub = context.network.hub
     records = context.tables.get(hub)
-    if records is None or not found:
+    if records is None or not proven:
         return [], excused
     spec = context.network.chain(hub)
     at_stake = {keeper: bond.amount for keeper, bond in bonds(spec, records).items()}
     pending = {(charge.keeper, charge.task) for charge in charges}
-    charged = {keeper for keeper, head, _, _ in found if (keeper, head) in pending}
+    charged = {keeper for keeper, head, _, _ in proven if (keeper, head) in pending}
     new_charges = []
-    for keeper, head, chain, number in found:
+    for keeper, head, chain, number in proven:
         if number <= max(excused.get((chain, member), -1) for member in (_ALL, keeper)):
             continue
         amount = at_stake.get(keeper, 0)
@@ -118,12 +118,12 @@ def accusations(
 
 
 def _excused(
-    context: Context, known: Excused, found: Sequence[_Proven]
+    context: Context, already_excused: Excused, proven: Sequence[_Proven]
 ) -> dict[tuple[ChainId, bytes], int]:
     """Return the excused heads, extended for each chain that has broken its finality."""
-    excused = dict(known)
+    excused = dict(already_excused)
     for chain, block in context.cut.items() if context.rule_set >= 2 else ():
-        signers = Counter(head for _, head, signed_chain, _ in found if signed_chain == chain)
+        signers = Counter(head for _, head, signed_chain, _ in proven if signed_chain == chain)
         is_fork = max(signers.values(), default=0) > context.faults
         if is_fork or stopped(context, RestrictedAction.SIGN, chain):
             excused[chain, _ALL] = block.number + FORK_BLOCKS

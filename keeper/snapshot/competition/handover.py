@@ -42,5 +42,5 @@ def carried_over(context: Context, before: AwardState) -> AwardState:
 def _is_used(context: Context, award: OpenAward) -> bool:
     """Return whether the chain of an award shows that it was executed."""
     chain = award.task.target.chain
-    records, at = context.tables.get(chain), context.network.chain(chain).contract("Awards")
-    return records is not None and at is not None and leaf_used(records, at, award.leaf)
+    records, contract = context.tables.get(chain), context.network.chain(chain).contract("Awards")
+    return records is not None and contract is not None and leaf_used(records, contract, award.leaf)

@@ -134,14 +134,14 @@ class OrderAuctions:
 
     def locks(self) -> dict[bytes, int]:
         """Return the bond that each keeper has locked for orders."""
-        found: dict[bytes, int] = {}
-        held = [(award.keeper, award.lock) for award in self.awards]
+        locked: dict[bytes, int] = {}
+        award_locks = [(award.keeper, award.lock) for award in self.awards]
         for keeper, lock in (
-            *held,
+            *award_locks,
             *((rebate.result.keeper, rebate.lock) for rebate in self.rebates),
         ):
-            found[keeper] = found.get(keeper, 0) + lock
-        return found
+            locked[keeper] = locked.get(keeper, 0) + lock
+        return locked
 
     def rebates_promised(self, keeper: bytes) -> int:
         """Return the rebates that a keeper may come to owe, or owes and has not sent."""
@@ -163,30 +163,30 @@ def describe(state: OrderAuctions) -> list[dict[str, Any]]:
         values = {"order": order, "state": stage, "since_view": since_view, **empty, **known}
         return {k: "0x" + v.hex() if isinstance(v, bytes) else v for k, v in values.items()}
 
-    def ended(one: OrderResult, stage: str) -> dict[str, Any]:
-        known: dict[str, object] = {"award_view": one.award_view, "winner": one.winner}
-        if one.keeper:
-            known |= {"keeper": one.keeper, "rank": one.rank, "rebate_uusd": one.rebate}
-        return row(one.order, stage, one.since_view, **known)
+    def ended(result: OrderResult, stage: str) -> dict[str, Any]:
+        known: dict[str, object] = {"award_view": result.award_view, "winner": result.winner}
+        if result.keeper:
+            known |= {"keeper": result.keeper, "rank": result.rank, "rebate_uusd": result.rebate}
+        return row(result.order, stage, result.since_view, **known)
 
-    def awarded(one: OrderAward) -> dict[str, Any]:
+    def awarded(award: OrderAward) -> dict[str, Any]:
         return row(
-            one.task.order,
+            award.task.order,
             "awarded",
-            one.task.view,
-            award_view=one.view,
-            winner=one.ranks[0].keeper,
-            keeper=one.keeper,
-            rank=one.turn,
-            rebate_uusd=one.ranks[one.turn].rebate,
-            ranks=["0x" + rank.keeper.hex() for rank in one.ranks],
-            lock=one.lock,
-            until=one.until,
+            award.task.view,
+            award_view=award.view,
+            winner=award.ranks[0].keeper,
+            keeper=award.keeper,
+            rank=award.turn,
+            rebate_uusd=award.ranks[award.turn].rebate,
+            ranks=["0x" + rank.keeper.hex() for rank in award.ranks],
+            lock=award.lock,
+            until=award.until,
         )
 
     return [
-        *(ended(one, one.outcome.value) for one in state.results),
-        *(ended(one.result, "paying the rebate") for one in state.rebates),
+        *(ended(result, result.outcome.value) for result in state.results),
+        *(ended(rebate.result, "paying the rebate") for rebate in state.rebates),
         *map(awarded, state.awards),
-        *(row(one.order, "open", one.view, spread_uusd=one.spread) for one in state.tasks),
+        *(row(task.order, "open", task.view, spread_uusd=task.spread) for task in state.tasks),
     ]

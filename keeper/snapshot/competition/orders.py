@@ -47,9 +47,9 @@ from keeper.snapshot.decisions import Context
 from keeper.snapshot.settlement.deliverable import Deliverable, deliverable_orders
 
 MAX_TASKS = 64
-"""Orders that are open for bids, those with the largest spread. Fillers take turns at the rest."""
+"""Maximum orders open for bids, largest spread first. Fillers take turns at the rest."""
 MAX_OPEN = 256
-"""Awards and owed rebates together, which keeps the agreed state below 100 kB."""
+"""Maximum awards and owed rebates together, which keeps the agreed state below 100 kB."""
 MAX_RESULTS = 16
 """Ended awards that the state keeps for display."""
 CALLS = 2
@@ -62,7 +62,7 @@ def order_lock(value: int, rebate: int, parameters: Parameters) -> int:
 
 
 def after_failure(context: Context, before: OrderAuctions) -> OrderAuctions:
-    """Return the state after a view whose rule raised: none is liable, and none pays twice."""
+    """Return the state after a view whose rule raised: no keeper is liable, and none pays twice."""
     paid = {decision.leaf for decision in context.executed}
     return replace(
         before,
@@ -110,8 +110,10 @@ class OrderStep:
         """End the awards that the cut decides, pass on missed turns, and pay rebates."""
         for award in self.state.awards:
             after = self._follow(award)
-            kept = (after if one is award else one for one in self.state.awards)
-            self.state = replace(self.state, awards=tuple(one for one in kept if one is not None))
+            updated = (after if other is award else other for other in self.state.awards)
+            self.state = replace(
+                self.state, awards=tuple(other for other in updated if other is not None)
+            )
         if self.state.rebates:
             self._pay()
 
@@ -166,14 +168,14 @@ class OrderStep:
     ) -> None:
         """Record a fill. The rank whose payee receives the order's input owes its rebate."""
         waiting = range(award.turn, len(award.ranks))
-        at = next((at for at in waiting if word(award.ranks[at].payee) == payee), None)
-        if at is None:
+        rank = next((rank for rank in waiting if word(award.ranks[rank].payee) == payee), None)
+        if rank is None:
             self._record(replace(result, outcome=AwardOutcome.OUTSIDER))
             return
-        keeper = award.ranks[at].keeper
-        value = 0 if keeper == order.user else award.ranks[at].rebate  # it would pay itself
+        keeper = award.ranks[rank].keeper
+        value = 0 if keeper == order.user else award.ranks[rank].rebate  # it would pay itself
         result = replace(
-            result, outcome=AwardOutcome.DELIVERED, keeper=keeper, rank=at, rebate=value
+            result, outcome=AwardOutcome.DELIVERED, keeper=keeper, rank=rank, rebate=value
         )
         if not value:
             self._record(result)
@@ -224,7 +226,7 @@ class OrderStep:
         """Update the tasks, and award those that the revealed vectors bid for.
 
         Args:
-            vectors: of the rounds that conclude in this view, oldest first.
+            vectors: the bids of the rounds that conclude in this view, oldest first.
             free_bonds: the free bonds after this view's liquidation awards.
             cooling_down: keepers that rank last because they missed a turn.
         """
@@ -244,13 +246,13 @@ class OrderStep:
             return []
         since = {task.order: task.view for task in self.state.tasks}
         awarded = {award.task.order for award in self.state.awards}
-        found, earliest = [], dict[tuple[ChainId, ChainId], int | None]()
-        for one in deliverable_orders(context.network, context.tables):
-            order = one.open
+        tasks, earliest = [], dict[tuple[ChainId, ChainId], int | None]()
+        for deliverable in deliverable_orders(context.network, context.tables):
+            order = deliverable.open
             if (lane := (order.origin, order.destination)) not in earliest:
                 usable = order.destination in context.cut and not self._broke_finality(order)
                 earliest[lane] = self._window_end(b"", order.destination) if usable else None
-            until, values = earliest[lane], self._values(one)
+            until, values = earliest[lane], self._values(deliverable)
             if order.id in awarded or until is None or until > order.fill_deadline or not values:
                 continue
             input_side, output_side = values
@@ -259,20 +261,23 @@ class OrderStep:
                     since.get(order.id, context.view),
                     min(input_side - output_side, MAX_PRICE - 1),
                 )
-                found.append((OrderTask(order.id, view, output_side, spread), order))
-        return sorted(found, key=lambda row: (-row[0].spread, row[0].order))[:MAX_TASKS]
+                tasks.append((OrderTask(order.id, view, output_side, spread), order))
+        return sorted(tasks, key=lambda row: (-row[0].spread, row[0].order))[:MAX_TASKS]
 
-    def _values(self, one: Deliverable) -> tuple[int, int] | None:
+    def _values(self, deliverable: Deliverable) -> tuple[int, int] | None:
         """Return the value of an order's input and output, or None without fresh prices."""
         input_side, output_side = (
-            self.context.prices.get(asset) for asset in (one.input_asset, one.output_asset)
+            self.context.prices.get(asset)
+            for asset in (deliverable.input_asset, deliverable.output_asset)
         )
         if input_side is None or output_side is None or input_side.stale or output_side.stale:
             return None
-        unit_in, unit_out = (10 ** (d + PRICE_DECIMALS - QUOTE_DECIMALS) for d in one.decimals)
+        unit_in, unit_out = (
+            10 ** (d + PRICE_DECIMALS - QUOTE_DECIMALS) for d in deliverable.decimals
+        )
         return (
-            one.order.input_amount * input_side.price_e8 // unit_in,
-            ceil_div(one.order.output_amount * output_side.price_e8, unit_out),
+            deliverable.order.input_amount * input_side.price_e8 // unit_in,
+            ceil_div(deliverable.order.output_amount * output_side.price_e8, unit_out),
         )
 
     def _award(
@@ -334,7 +339,9 @@ class OrderStep:
 
         Anyone can open orders, and they must not use up the bond that liquidations need.
         """
-        held = sum(award.keeper == keeper for award in self.state.awards)
-        held += sum(rebate.result.keeper == keeper for rebate in self.state.rebates)
+        open_count = sum(award.keeper == keeper for award in self.state.awards)
+        open_count += sum(rebate.result.keeper == keeper for rebate in self.state.rebates)
         locked = self.state.locks().get(keeper, 0) + lock
-        return held < self._rules.open_awards and locked <= free_bonds.free.get(keeper, 0) - lock
+        return (
+            open_count < self._rules.open_awards and locked <= free_bonds.free.get(keeper, 0) - lock
+        )

@@ -54,7 +54,7 @@ class PayoutState:
         epoch: the epoch to whose members `counts` refers.
         counts: views per member since the last payment.
         window: the last period that was paid for.
-        nonce: numbers payments.
+        nonce: the number of the next payment.
         refunded: keeper → µUSD of gas refunded over all time, sorted.
         track_records: keepers' records from chains whose tables drop old events; other chains keep
             them.
@@ -99,8 +99,8 @@ class PayoutRule(DecisionRule):
         before = _CODEC.decode(state)
         size = len(context.members)
         bitmap = sum(1 << observation.member for observation in context.observed)
-        known = before.epoch == context.epoch and len(before.counts) == size
-        counts = before.counts if known else (0,) * size
+        same_committee = before.epoch == context.epoch and len(before.counts) == size
+        counts = before.counts if same_committee else (0,) * size
         participated = participation((bitmap,), size)
         total_counts = tuple(a + b for a, b in zip(counts, participated, strict=True))
         track_records = _add_executions(context, before.track_records, folds=True)
@@ -114,8 +114,10 @@ class PayoutRule(DecisionRule):
             return after.encode(), ()
         refunded = dict(before.refunded)
         records = sorted(_add_executions(context, track_records, folds=False).items())
-        owed = {keeper: max(0, one.gas - refunded.get(keeper, 0)) for keeper, one in records}
-        reliability = {keeper: consistency(one.executed, one.missed) for keeper, one in records}
+        owed = {keeper: max(0, record.gas - refunded.get(keeper, 0)) for keeper, record in records}
+        reliability = {
+            keeper: consistency(record.executed, record.missed) for keeper, record in records
+        }
         pools = (
             (SystemAccount.COMMITTEE, dict(zip(context.members, total_counts, strict=True)), False),
             (SystemAccount.PROTOCOL, owed, True),
@@ -142,10 +144,10 @@ class PayoutRule(DecisionRule):
 
 
 def _add_executions(
-    context: Context, known: Mapping[bytes, TrackRecord], *, folds: bool
+    context: Context, track_records: Mapping[bytes, TrackRecord], *, folds: bool
 ) -> dict[bytes, TrackRecord]:
     """Add executions and no-shows: of chains that drop old events if `folds`, else of the rest."""
-    rules, after = context.parameters.competition, dict(known)
+    rules, after = context.parameters.competition, dict(track_records)
     for spec, records in context.chains_at_cut():
         if spec.folds != folds:
             continue
@@ -169,7 +171,7 @@ def _add_relaying(context: Context, track_records: dict[bytes, TrackRecord]) -> 
     The contracts do not record the sender. The refund goes to the member that had the first turn
     to relay the decision, among the members that take part in this view.
     """
-    size, present = len(context.members), [one.member for one in context.observed]
+    size, present = len(context.members), [observation.member for observation in context.observed]
     for decision in context.executed if present else ():
         cost = context.parameters.margin.chain_of[decision.chain].transaction_cost
         if cost and decision.kind != "Award":
@@ -192,7 +194,7 @@ def _pay(
         context: the view's inputs.
         pool: the paying account.
         weights: keeper → share; if `capped`, the µUSD it is owed and never paid more than.
-        nonce: of the first payment.
+        nonce: the number of the first payment.
         capped: whether the weights are debts.
     """
     account, left = system_account(context.network, pool), dict(weights)
@@ -202,10 +204,10 @@ def _pay(
         vault = spec.vault
         minimum = max(context.parameters.clearing.transfer_minimum, min_transfer(context, spec.id))
         units = {t.address: 10**t.decimals for t in spec.tokens if t.asset in assets}
-        for owner, token, held in balances(spec, records):
+        for owner, token, balance in balances(spec, records):
             if owner != account or token not in units:
                 continue
-            free = max(0, held - _in_flight(context, (spec.id, vault, token), account))
+            free = max(0, balance - _in_flight(context, (spec.id, vault, token), account))
             free_value = free * PPM // units[token]
             shares = pool_shares(
                 min(free_value, sum(left.values())) if capped else free_value, left
@@ -213,20 +215,20 @@ def _pay(
             for keeper, value in shares.items():
                 if value >= minimum:
                     to = context.network.account(keeper)
-                    at, amount = (spec.id, vault, token), value * units[token] // PPM
-                    decision = _transfer(context, at, account, to, amount, nonce + len(payments))
+                    place, amount = (spec.id, vault, token), value * units[token] // PPM
+                    decision = _transfer(context, place, account, to, amount, nonce + len(payments))
                     payments.append(Payment(keeper, value, decision))
                     left[keeper] -= value if capped else 0
     return payments
 
 
-def _in_flight(context: Context, at: tuple[ChainId, bytes, bytes], account: bytes) -> int:
+def _in_flight(context: Context, place: tuple[ChainId, bytes, bytes], account: bytes) -> int:
     """Return the amount of one vault token that transfers in flight take from a pool."""
     return sum(
         decision.fields[3]
         for decision in context.outstanding
         if decision.kind == "Transfer"
-        and (decision.chain, decision.contract, decision.fields[2]) == at
+        and (decision.chain, decision.contract, decision.fields[2]) == place
         and decision.fields[0] == account
         and isinstance(decision.fields[3], int)
     )
@@ -234,13 +236,13 @@ def _in_flight(context: Context, at: tuple[ChainId, bytes, bytes], account: byte
 
 def _transfer(
     context: Context,
-    at: tuple[ChainId, bytes, bytes],
+    place: tuple[ChainId, bytes, bytes],
     source: bytes,
     to: bytes,
     amount: int,
     nonce: int,
 ) -> Decision:
-    chain, vault, token = at
+    chain, vault, token = place
     expiry = clock.expiry_after(context, chain, context.parameters.clearing.transfer_blocks)
     return context.decide(
         TRANSFER_LEAF,

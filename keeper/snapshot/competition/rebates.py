@@ -34,7 +34,7 @@ from keeper.snapshot.decisions import Context, Decision
 GRACE_S = 3_600
 """Time that a keeper has to refill its account before it loses the lock."""
 MAX_PER_VIEW = 16
-"""Transfers of one view; the rest follows in the next."""
+"""Maximum rebate transfers per view. The rest follow in the next view."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -64,9 +64,10 @@ class RebatePayer:
         """Return an account's balances in settlement assets, on chains with intact finality."""
         settlement = len(self.context.parameters.clearing.settlement_assets)
         return [
-            one
-            for one in self._balances.of(account, self.context.network.hub)
-            if one.rank < settlement and not stopped(self.context, RestrictedAction.SIGN, one.chain)
+            balance
+            for balance in self._balances.of(account, self.context.network.hub)
+            if balance.rank < settlement
+            and not stopped(self.context, RestrictedAction.SIGN, balance.chain)
         ]
 
     def _free(self, account: bytes) -> int | None:
@@ -102,11 +103,15 @@ class RebatePayer:
             stopped(context, RestrictedAction.SIGN, chain) for chain in context.cut
         ):
             return replace(rebate, due=now + GRACE_S)  # this is not the keeper's fault
-        sources = [one for one in self._sources(account) if paying_value(one) >= value]
+        sources = [balance for balance in self._sources(account) if paying_value(balance) >= value]
         if free < value or not sources:
             return rebate if now <= rebate.due else None
         source = min(
-            sources, key=lambda one: (_tokens(one, value) < one.minimum, one.chain != rebate.origin)
+            sources,
+            key=lambda balance: (
+                _tokens(balance, value) < balance.minimum,
+                balance.chain != rebate.origin,
+            ),
         )
         amount = _tokens(source, value)
         self._balances.take(source, amount)

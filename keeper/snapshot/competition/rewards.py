@@ -18,7 +18,7 @@ from keeper.common.units import PPM
 
 
 def participation(bitmaps: Iterable[int], size: int) -> tuple[int, ...]:
-    """Return per member in how many bit sets it is; bits beyond the committee are ignored."""
+    """Return how many bit sets contain each member. Bits beyond the committee are ignored."""
     counts = [0] * size
     for bitmap in bitmaps:
         for member in range(size):

@@ -23,7 +23,7 @@ from keeper.snapshot.competition.task import LiquidationTask, Target, bond_lock
 from keeper.snapshot.decisions import AgreedPrice
 
 MAX_STANDING = 16
-"""The positions nearest to liquidation: a vector of them is 1.3 kB, and one is made every view."""
+"""Maximum hypothetical tasks. A vector of bids for them is 1.3 kB, and one is sent every view."""
 
 
 def standing_tasks(
@@ -37,10 +37,10 @@ def standing_tasks(
 
     Args:
         network: the descriptor.
-        parameters: what governance set.
+        parameters: the governed parameters in force.
         prices: the agreed prices.
-        legs: every account's.
-        margins: every account's.
+        legs: the balances, positions and debts by account.
+        margins: the margins by account.
     """
     system, limit = system_accounts(network), parameters.competition.standing_health_ppm
     near = sorted(
@@ -48,14 +48,14 @@ def standing_tasks(
         for account, margin in margins.items()
         if margin.healthy and margin.requirement > 0 and margin.health_ppm < limit
     )
-    found: list[LiquidationTask] = []
+    tasks: list[LiquidationTask] = []
     for _, account in near:
         if account not in system:
             for leg in legs.get(account, ()):
-                found += _task(network, parameters, prices, account, leg, margins[account])
-        if len(found) >= MAX_STANDING:
+                tasks += _task(network, parameters, prices, account, leg, margins[account])
+        if len(tasks) >= MAX_STANDING:
             break
-    return found[:MAX_STANDING]
+    return tasks[:MAX_STANDING]
 
 
 def _task(

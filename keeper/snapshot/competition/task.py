@@ -33,9 +33,9 @@ from keeper.snapshot.decisions import Context
 LIQUIDATE = 1
 """The one kind of task so far: reduce a perp position."""
 MAX_LEGS = 4
-"""Positions of one account that are tasks at once; the rest follows when these are closed."""
+"""Maximum positions of one account that are tasks at once. The rest follow when these close."""
 MAX_TASKS = 256
-"""Open tasks at once, those awarded not counted: what eight keepers cover with 32 bids each."""
+"""Maximum tasks that are not yet awarded: as many as eight keepers cover with 32 bids each."""
 Market = tuple[ChainId, bytes, bytes]
 """(chain, venue, market)."""
 
@@ -160,19 +160,19 @@ def open_targets(
     largest = [account for _, account in sorted(closable)[:MAX_TASKS]]
     largest.sort(key=lambda account: (context.exposed_margins[account].health_ppm, account))
     capacity_left = dict(windows)
-    found: list[RequiredClose] = []
+    closes: list[RequiredClose] = []
     for account in largest:
-        found += _account_targets(
+        closes += _account_targets(
             context, engine, account, markets, capacity_left, awarded, max_value
         )
-        if len(found) >= MAX_TASKS:
+        if len(closes) >= MAX_TASKS:
             break
-    return found[:MAX_TASKS]
+    return closes[:MAX_TASKS]
 
 
 def _markets(context: Context) -> frozenset[Market]:
     """Return the markets with a fresh price, an Awards contract and no breaker stop."""
-    found = set[Market]()
+    markets = set[Market]()
     for spec in context.network.chains:
         venue = spec.contract("Perps")
         if venue is None or spec.contract("Awards") is None:
@@ -182,8 +182,8 @@ def _markets(context: Context) -> frozenset[Market]:
             if price is None or price.stale:
                 continue
             if not stopped(context, RestrictedAction.LIQUIDATE, spec.id, market):
-                found.add((spec.id, venue, market))
-    return frozenset(found)
+                markets.add((spec.id, venue, market))
+    return frozenset(markets)
 
 
 def _is_closable(leg: Leg, markets: AbstractSet[Market]) -> bool:
@@ -206,20 +206,20 @@ def _account_targets(
 ) -> Iterator[RequiredClose]:
     """Yield the closes that make one account healthy, and deduct them from `capacity_left`."""
     legs = list(context.legs[account])
-    closable_legs = [at for at, leg in enumerate(legs) if _is_closable(leg, markets)]
+    closable_legs = [index for index, leg in enumerate(legs) if _is_closable(leg, markets)]
     for _ in range(MAX_LEGS):
         margin = engine.margin(engine.rows(legs))
         best = None if margin.healthy else _best_leg(engine, legs, closable_legs, margin)
         if best is None:
             return
-        at, freed = best
-        leg, target = legs[at], _target(account, legs[at])
+        index, freed = best
+        leg, target = legs[index], _target(account, legs[index])
         if target in awarded:
             size = min(abs(leg.size), awarded[target])
         else:
             place = (leg.chain, leg.market)
             capacity = min(
-                (one for one in (capacity_left.get(place), max_value) if one is not None),
+                (limit for limit in (capacity_left.get(place), max_value) if limit is not None),
                 default=None,
             )
             value, size, bonus = _size(context, engine, leg, freed, margin, capacity)
@@ -228,12 +228,12 @@ def _account_targets(
             if place in capacity_left:
                 capacity_left[place] -= value
             yield RequiredClose(target, size, value, bonus)
-        closable_legs.remove(at)
-        legs[at] = _after_close(engine, leg, size)
+        closable_legs.remove(index)
+        legs[index] = _after_close(engine, leg, size)
 
 
 def _after_close(engine: Engine, leg: Leg, size: int) -> Leg:
-    """Return the leg after closing `size` at the mark: what it was worth stays in its quote."""
+    """Return the leg after closing `size` at the mark price. The closed value moves to `quote`."""
     rate = engine.marks.rate(leg)
     part = size if leg.size > 0 else -size
     return replace(leg, size=leg.size - part, quote=leg.quote + part * rate.price // rate.divisor)
@@ -244,13 +244,13 @@ def _best_leg(
 ) -> tuple[int, int] | None:
     """Return which leg frees most requirement when it is closed, and how much, or None."""
     best: tuple[int, Leg, int] | None = None
-    for at in closable_legs:
-        leg = legs[at]
-        without = [*legs[:at], _after_close(engine, leg, abs(leg.size)), *legs[at + 1 :]]
+    for index in closable_legs:
+        leg = legs[index]
+        without = [*legs[:index], _after_close(engine, leg, abs(leg.size)), *legs[index + 1 :]]
         after = engine.margin(engine.rows(without))
         freed = max(0, _shortfall_basis(margin, leg)[1] - _shortfall_basis(after, leg)[1])
         if best is None or (freed, leg.key) > (best[0], best[1].key):
-            best = (freed, leg, at)
+            best = (freed, leg, index)
     return None if best is None else (best[2], best[0])
 
 

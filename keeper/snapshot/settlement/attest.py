@@ -34,7 +34,7 @@ from keeper.snapshot.breaker_levels import stopped
 from keeper.snapshot.decisions import Context, Decision, DecisionRule
 
 MAX_PER_VIEW = 32
-"""Attestations of one view: a small part of what a proposal carries."""
+"""Maximum attestations per view: a small part of a proposal's capacity."""
 DELIVERY_BLOCKS = 600
 """Blocks an attestation is given to reach its origin before it is sealed again."""
 
@@ -76,7 +76,7 @@ def _due(context: Context) -> Iterator[Decision]:
         if order.destination in delivered
         and any(token.address == order.input_token for token in spec.tokens)
     ]
-    for order in shuffled(context, waiting, lambda one: one.id):
+    for order in shuffled(context, waiting, lambda order: order.id):
         decision = _attestation(context, order, delivered[order.destination])
         if decision is not None:
             yield decision

@@ -47,7 +47,7 @@ NAME = "coins"
 MOVE_AFTER_S = 60 * 86_400
 """Coins are moved at this age, 15 days before they stop counting as collateral."""
 MAX_PAYMENTS = 512
-"""Payments in flight on one ledger: a block or two of them."""
+"""Maximum payments in flight on one ledger: enough to fill a block or two."""
 _SPARE_BLOCKS = 2
 """Extra blocks, in addition to twice the finality depth, before a payment counts as stuck."""
 
@@ -66,12 +66,12 @@ class BitcoinRule(DecisionRule):
 
     def derive(self, context: Context, state: bytes) -> tuple[bytes, tuple[Decision, ...]]:
         """Return the payments in flight, and no decisions."""
-        known = dict(payments_of(state))
+        by_chain = dict(payments_of(state))
         for spec, table in context.chains_at_cut():
             if spec.ledger:
                 ledger = _Ledger(context, spec, table, NETWORKS[spec.ledger])
-                known[spec.id] = ledger.advance(known.get(spec.id, ()))
-        return _CODEC.encode({chain: found for chain, found in known.items() if found}), ()
+                by_chain[spec.id] = ledger.advance(by_chain.get(spec.id, ()))
+        return _CODEC.encode({chain: rows for chain, rows in by_chain.items() if rows}), ()
 
 
 class _Ledger:
@@ -92,21 +92,23 @@ class _Ledger:
         self.key = (table.get(vault, VAULT_KEY_TOPIC) or b"")[:32]
         self.rate = int.from_bytes(table.get(vault, FEE_RATE_TOPIC) or b"", "big")
 
-    def advance(self, known: tuple[BitcoinPayment, ...]) -> tuple[BitcoinPayment, ...]:
+    def advance(self, previous: tuple[BitcoinPayment, ...]) -> tuple[BitcoinPayment, ...]:
         """Return the payments after this view."""
         if not self.key:
-            return known
+            return previous
         unspent = {coin.outpoint for coins in self.coins.values() for coin in coins}
-        kept = [self._with_fee_bump(payment) for payment in known if _is_minable(payment, unspent)]
-        busy = {payment.account for payment in kept}
-        served = {payment.leaf for payment in kept}
+        payments = [
+            self._with_fee_bump(payment) for payment in previous if _is_minable(payment, unspent)
+        ]
+        busy = {payment.account for payment in payments}
+        served = {payment.leaf for payment in payments}
         for payment in self._new_payments(served):
-            if len(kept) >= MAX_PAYMENTS:
+            if len(payments) >= MAX_PAYMENTS:
                 break
             if payment.account not in busy and spends(self.network, payment):
                 busy.add(payment.account)
-                kept.append(payment)
-        return tuple(sorted(kept, key=lambda one: one.leaf))
+                payments.append(payment)
+        return tuple(sorted(payments, key=lambda payment: payment.leaf))
 
     def _with_fee_bump(self, payment: BitcoinPayment) -> BitcoinPayment:
         """Return the payment, with a higher fee if it should have been mined by now."""
@@ -117,7 +119,7 @@ class _Ledger:
 
     def _new_payments(self, served: set[bytes]) -> Iterator[BitcoinPayment]:
         """Yield payments that have no coins yet, decisions first."""
-        for decision in sorted(self.context.outstanding, key=lambda one: one.order):
+        for decision in sorted(self.context.outstanding, key=lambda decision: decision.order):
             if decision.chain == self.spec.id and decision.leaf not in served:
                 yield from self._payments_for(decision)
         now = self.context.cut[self.spec.id].timestamp

@@ -46,7 +46,7 @@ def deliverable_orders(network: NetworkSpec, tables: Tables) -> Iterator[Deliver
     """Yield the open orders that are not filled yet and that a keeper can fill."""
     specs = {spec.id: spec for spec in network.chains}
     delivered: dict[ChainId, Collection[tuple[bytes, bytes]]] = {}
-    known: dict[ChainId, set[bytes]] = {}
+    known_vaults: dict[ChainId, set[bytes]] = {}
     for origin in network.chains:
         for order in orders(origin, tables[origin.id]) if origin.id in tables else ():
             destination = specs.get(order.destination)
@@ -56,50 +56,56 @@ def deliverable_orders(network: NetworkSpec, tables: Tables) -> Iterator[Deliver
                 table = tables.get(destination.id)
                 delivered[destination.id] = () if table is None else fills(destination, table)
                 vault_specs = (destination,) if table is None else vaults(destination, table)
-                known[destination.id] = {
-                    word(at) for one in vault_specs if (at := one.contract("Vault"))
+                known_vaults[destination.id] = {
+                    word(at) for vault_spec in vault_specs if (at := vault_spec.contract("Vault"))
                 }
             if (order.id, order.data_hash) not in delivered[destination.id] and (
-                found := _decoded(origin, destination, order, known[destination.id])
+                deliverable := _decoded(origin, destination, order, known_vaults[destination.id])
             ):
-                yield found
+                yield deliverable
 
 
 def _decoded(
-    origin: ChainSpec, destination: ChainSpec, one: OpenOrder, known_vaults: Collection[bytes]
+    origin: ChainSpec,
+    destination: ChainSpec,
+    open_order: OpenOrder,
+    known_vaults: Collection[bytes],
 ) -> Deliverable | None:
     settler = destination.contract("Intents")
     try:
-        token, amount, recipient, vault, deadline = _delivery(one.data)
+        token, amount, recipient, vault, deadline = _delivery(open_order.data)
     except ValueError:
         return None
-    input_token, output_token = _token(origin, word(one.input_token)), _token(destination, token)
+    input_token, output_token = (
+        _token(origin, word(open_order.input_token)),
+        _token(destination, token),
+    )
     if (
         settler is None
         or input_token is None
         or output_token is None
-        or one.settler != word(settler)
+        or open_order.settler != word(settler)
     ):
         return None
-    if (token, amount, deadline) != (one.token, one.amount, one.fill_deadline):
+    if (token, amount, deadline) != (open_order.token, open_order.amount, open_order.fill_deadline):
         return None
-    if not (0 < amount <= MAX_AMOUNT and one.input_amount <= MAX_AMOUNT and any(recipient)):
+    if not (0 < amount <= MAX_AMOUNT and open_order.input_amount <= MAX_AMOUNT and any(recipient)):
         return None
     if not (vault in known_vaults if any(vault) else recipient == word(address(recipient))):
         return None
     order = Order(
-        input_token=one.input_token,
-        input_amount=one.input_amount,
+        input_token=open_order.input_token,
+        input_amount=open_order.input_amount,
         output_token=token,
         output_amount=amount,
         recipient=recipient,
         vault=vault,
         destination_chain=destination.id,
-        destination_settler=one.settler,
+        destination_settler=open_order.settler,
     )
     decimals = (input_token.decimals, output_token.decimals)
-    return Deliverable(one, order, input_token.asset, output_token.asset, settler, decimals)
+    return Deliverable(open_order, order, input_token.asset, output_token.asset, settler, decimals)
 
 
 def _token(spec: ChainSpec, token: bytes) -> Token | None:
-    return next((one for one in spec.tokens if word(one.address) == token), None)
+    return next((listed for listed in spec.tokens if word(listed.address) == token), None)

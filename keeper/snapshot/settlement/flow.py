@@ -60,11 +60,11 @@ STALL_S = 3_600
 unknown which payer was late, so none is penalized.
 """
 MAX_FLOWS = 512
-"""Outcomes remembered at once. Half of it is kept for commits, so aborts cannot crowd them."""
+"""Maximum outcomes stored. Half the slots are reserved for commits, so aborts cannot fill all."""
 MAX_NEW = 128
 """Undecided flows evaluated per view, in shuffled order, so spam can delay but not block others."""
 MAX_PER_VIEW = 32
-"""Outcomes of one view: a small part of what a proposal carries."""
+"""Maximum outcome decisions per view: a small part of a proposal's capacity."""
 DELIVERY_BLOCKS = 600
 """Blocks an outcome is given to reach its chain before it is sealed again."""
 
@@ -107,14 +107,14 @@ class FlowRecords:
 
     @property
     def terms(self) -> FlowTerms:
-        """The same in every leg: the id binds them."""
+        """The flow's terms. They are the same in every leg, because the flow id commits to them."""
         return next(iter(self.legs.values())).terms
 
     @property
     def waiting_chains(self) -> tuple[ChainId, ...]:
         """The chains that hold a part of the flow and have no outcome yet, sorted."""
-        found = {leg.leg.chain for leg in self.legs.values() if not leg.left}
-        return tuple(sorted(found - self.settled.keys()))
+        chains = {leg.leg.chain for leg in self.legs.values() if not leg.left}
+        return tuple(sorted(chains - self.settled.keys()))
 
     @property
     def known_legs(self) -> tuple[FlowLeg, ...]:
@@ -140,16 +140,16 @@ class FlowRecords:
 
 
 def pending_flows(context: Context) -> dict[bytes, FlowRecords]:
-    """Return the flows that some chain of the cut waits for; what is settled there is skipped."""
+    """Return the flows whose outcome some chain of the cut has not recorded yet."""
     settled = {spec.id: outcomes(spec, table) for spec, table in context.chains_at_cut()}
-    found: dict[bytes, FlowRecords] = {}
+    flows: dict[bytes, FlowRecords] = {}
     for spec, table in context.chains_at_cut():
         for lock in prepared(spec, table, settled[spec.id]):
-            found.setdefault(lock.flow, FlowRecords()).legs[lock.index] = lock
+            flows.setdefault(lock.flow, FlowRecords()).legs[lock.index] = lock
     for chain, recorded in settled.items():
-        for flow in recorded.keys() & found.keys():
-            found[flow].settled[chain] = recorded[flow]
-    return {flow: records for flow, records in found.items() if records.waiting_chains}
+        for flow in recorded.keys() & flows.keys():
+            flows[flow].settled[chain] = recorded[flow]
+    return {flow: records for flow, records in flows.items() if records.waiting_chains}
 
 
 def decide_outcome(context: Context, flow: bytes, records: FlowRecords) -> FlowRow | None:
@@ -157,18 +157,18 @@ def decide_outcome(context: Context, flow: bytes, records: FlowRecords) -> FlowR
     if records.settled:  # decided and forgotten before this leg came
         return FlowRow(flow, *min(records.settled.values()))
     terms, missing = records.terms, records.unlocked
-    known = records.has_all_legs(context.network.id, flow)
-    if known and not missing:
+    has_all_legs = records.has_all_legs(context.network.id, flow)
+    if has_all_legs and not missing:
         fresh = terms.epoch in (context.epoch, context.epoch - 1)
         intact = fresh and not any(leg.left for leg in records.legs.values())
         can_commit = intact and is_tradable(context, records.known_legs)
         return FlowRow(flow, COMMIT if can_commit else ABORT)
     chains = {leg.leg.chain for leg in missing}
-    if not known:  # what is not announced may be on any chain
+    if not has_all_legs:  # a leg that has not appeared may be on any chain
         chains = {spec.id for spec in context.network.chains if spec.contract("Escrow")}
-    until = terms.lock_by if known or not terms.arm_by else terms.arm_by
+    until = terms.lock_by if has_all_legs or not terms.arm_by else terms.arm_by
     if _deadline_passed(context, chains, until):
-        return FlowRow(flow, ABORT, records.late() if known and terms.arm_by else 0)
+        return FlowRow(flow, ABORT, records.late() if has_all_legs and terms.arm_by else 0)
     if context.now_ms > (until + STALL_S) * 1000:
         return FlowRow(flow, ABORT)
     return None
@@ -216,9 +216,11 @@ class FlowRule(DecisionRule):
         """Return the outcomes that are still waited for, and the decisions of this view."""
         waiting, before = pending_flows(context), FlowState.decode(state)
         rows = [row for row in before.rows if row.flow in waiting]
-        windows = current_windows(context, {(at, name): one for at, name, *one in before.windows})
-        known = {row.flow for row in rows}
-        fresh = shuffled(context, waiting.keys() - known, bytes)
+        windows = current_windows(
+            context, {(chain_id, name): usage for chain_id, name, *usage in before.windows}
+        )
+        decided = {row.flow for row in rows}
+        fresh = shuffled(context, waiting.keys() - decided, bytes)
         outcomes_now = (decide_outcome(context, flow, waiting[flow]) for flow in fresh[:MAX_NEW])
         for row in sorted(filter(None, outcomes_now), key=lambda row: row.outcome):
             if len(rows) < (MAX_FLOWS if row.outcome == COMMIT else MAX_FLOWS // 2):
@@ -234,8 +236,8 @@ class FlowRule(DecisionRule):
                 if decision.leaf not in in_flight and len(decisions) < capacity:
                     decisions.append(decision)
         rows.sort(key=lambda row: row.flow)
-        kept = tuple((*key, *one) for key, one in sorted(windows.items()))
-        after = FlowState(tuple(rows), kept)
+        window_rows = tuple((*key, *usage) for key, usage in sorted(windows.items()))
+        after = FlowState(tuple(rows), window_rows)
         return after.encode(), tuple(sorted(decisions, key=lambda decision: decision.order))
 
 

@@ -28,18 +28,18 @@ def is_tradable(context: Context, legs: Iterable[FlowLeg]) -> bool:
 
     A leg at an unknown venue would count as executed without ever trading.
     """
-    known = context.parameters.margin.market_of
+    markets = context.parameters.margin.market_of
     for leg in legs:
         venue = context.network.chain(leg.chain).contract("Perps")
-        if leg.trades and (leg.vault != venue or leg.market not in known):
+        if leg.trades and (leg.vault != venue or leg.market not in markets):
             return False
         if _opens(context, leg):
             margin = context.margins.get(_account(context, leg))
             if margin is not None and not margin.healthy:
                 return False
-    found = traded_values(context, legs)
+    values = traded_values(context, legs)
     limit = context.parameters.liquidation.window_value
-    return found is None or all(value <= limit for value in found.values())
+    return values is None or all(value <= limit for value in values.values())
 
 
 def traded_values(context: Context, legs: Iterable[FlowLeg]) -> dict[Market, int] | None:
@@ -47,7 +47,7 @@ def traded_values(context: Context, legs: Iterable[FlowLeg]) -> dict[Market, int
 
     A close counts only up to the open position, so a leg without a position uses no capacity.
     """
-    found: dict[Market, int] = {}
+    values: dict[Market, int] = {}
     for leg in legs:
         if not leg.trades:
             continue
@@ -57,8 +57,8 @@ def traded_values(context: Context, legs: Iterable[FlowLeg]) -> dict[Market, int
         unit = 10 ** (context.parameters.margin.market_of[leg.market].decimals + 2)
         key = (leg.chain, leg.market)
         size = leg.amount if _opens(context, leg) else min(leg.amount, _position_size(context, leg))
-        found[key] = found.get(key, 0) + ceil_div(size * price.price_e8, unit)
-    return found
+        values[key] = values.get(key, 0) + ceil_div(size * price.price_e8, unit)
+    return values
 
 
 def _opens(context: Context, leg: FlowLeg) -> bool:
@@ -74,9 +74,9 @@ def _account(context: Context, leg: FlowLeg) -> bytes:
 def _position_size(context: Context, leg: FlowLeg) -> int:
     account = _account(context, leg)
     place = (leg.chain, leg.vault, leg.market, LegKind.PERP)
-    for one in context.legs.get(account, ()):
-        if (one.chain, one.venue, one.market, one.kind) == place:
-            return abs(one.size)
+    for position in context.legs.get(account, ()):
+        if (position.chain, position.venue, position.market, position.kind) == place:
+            return abs(position.size)
     return 0
 
 
@@ -91,11 +91,11 @@ def current_windows(context: Context, windows: Mapping[Market, Sequence[int]]) -
 
 def reserve_capacity(context: Context, windows: Windows, legs: Iterable[FlowLeg]) -> bool:
     """Return whether the legs' trades fit in the windows, and reserve the capacity if so."""
-    found = traded_values(context, legs)
-    if found is None:
+    values = traded_values(context, legs)
+    if values is None:
         return False
     limit = context.parameters.liquidation.window_value
-    after = {key: value + windows.get(key, (0, 0))[1] for key, value in found.items()}
+    after = {key: value + windows.get(key, (0, 0))[1] for key, value in values.items()}
     if any(value > limit for value in after.values()):
         return False
     windows |= {key: (_window_number(context, key[0]), value) for key, value in after.items()}
