@@ -58,10 +58,10 @@ class ModelLoan:
 def random_loan(rng: random.Random, lowest: float, highest: float) -> ModelLoan:
     """Return a loan with a health factor in a range. Two in a hundred transfers take 15 minutes."""
     times = [LATE_S if rng.random() < 0.02 else rng.randint(5, BRIDGE_S) for _ in range(64)]
-    here = rng.choice((0, 0, 2_000, 20_000)) * USD
-    elsewhere = rng.choice((5_000, 20_000, 60_000)) * USD
+    local_funds = rng.choice((0, 0, 2_000, 20_000)) * USD
+    remote_funds = rng.choice((5_000, 20_000, 60_000)) * USD
     health = int(rng.uniform(lowest, highest) * PPM)
-    return ModelLoan(health, here, elsewhere, tuple(times), rng.random() < 0.7)
+    return ModelLoan(health, local_funds, remote_funds, tuple(times), rng.random() < 0.7)
 
 
 @dataclass(slots=True)
@@ -210,7 +210,7 @@ class _Loan:
             due += self._case.latency[totals.count % len(self._case.latency)]
         totals.count, totals.amount = totals.count + 1, totals.amount + amount
         totals.cost += source.cost(amount)
-        key = sum(one.count for one in self.moved.values()).to_bytes(32, "big")
+        key = sum(method_totals.count for method_totals in self.moved.values()).to_bytes(32, "big")
         self._due_s[key] = due
         self._rescues.append(
             Rescue(
@@ -220,7 +220,7 @@ class _Loan:
 
     def _settle(self, now: int, price: int) -> None:
         """Apply the due rescues to debt, collateral and funds, and drop those a day old."""
-        kept = []
+        remaining = []
         for rescue in self._rescues:
             if self._due_s.get(rescue.id, NEVER) <= now:
                 del self._due_s[rescue.id]
@@ -234,8 +234,8 @@ class _Loan:
                     self._collateral -= min(self._collateral, ceil_div(sold * 10**20, price))
                 rescue = rescue.ended(RescueState.DONE, now, "")
             if rescue.id in self._due_s or now - rescue.began_s < DAY_S:
-                kept.append(rescue)
-        self._rescues = kept
+                remaining.append(rescue)
+        self._rescues = remaining
 
 
 def replay(

@@ -112,13 +112,14 @@ class Balances:
             self._failed(chain, str(fault))
             raise
         outputs = [result.output if result.ok else b"" for result in reading.results]
-        held = {
+        token_balances = {
             token: int.from_bytes(output[:32], "big")
             for token, output in zip(tokens, outputs, strict=False)
         }
         complete = len(tokens) == len(self._tracked.get(chain, ()))
         funds = self.funds[chain] = ChainFunds(
-            reading.number, reading.timestamp, reading.base_fee, reading.balances[0], held,
+            reading.number, reading.timestamp, reading.base_fee, reading.balances[0],
+            token_balances,
             self._clock() if complete else NEVER, "",
         )  # fmt: skip
         return funds, outputs[len(tokens) :]
@@ -145,8 +146,8 @@ class Balances:
 
     def gas_price(self, chain: ChainId) -> int:
         """Return the current price of gas in wei."""
-        known, base = self._fees.get(chain), self.funds[chain].base_fee
-        return base if known is None else (base or known[0].base) + known[0].tip
+        cached_fees, base = self._fees.get(chain), self.funds[chain].base_fee
+        return base if cached_fees is None else (base or cached_fees[0].base) + cached_fees[0].tip
 
     def gas_cost(self, chain: ChainId, gas: int, wei: int = 0) -> int:
         """Return the µUSD that some gas and some wei are worth, rounded up."""

@@ -106,17 +106,17 @@ class RescueTracker:
             RemoteFault: nothing was sent, because the chain cannot be reached.
         """
         is_new = not rescue.departure and await self.task(rescue) is None
-        flight = self._flight(rescue) if rescue.crossing is not None else None
+        state = self._flight(rescue) if rescue.crossing is not None else None
         if is_new and self._executor.mode is Mode.LIVE:
-            if flight is not None:
-                flight.sent_here = self._clock() - rescue.began_s < SLOW_POLL_S
+            if state is not None:
+                state.sent_here = self._clock() - rescue.began_s < SLOW_POLL_S
             await self._send(rescue)
-        while flight is not None:
+        while state is not None:
             try:
-                await self._advance(rescue, flight)
+                await self._advance(rescue, state)
             except RemoteFault as fault:
-                flight.delay = str(fault)
-            waiting = flight.stage in (None, Stage.SENT, Stage.READY)
+                state.delay = str(fault)
+            waiting = state.stage in (None, Stage.SENT, Stage.READY)
             await trio.sleep(POLL_S if waiting and self._clock() <= due_s(rescue) else SLOW_POLL_S)
 
     async def _send(self, rescue: Rescue) -> None:
@@ -140,66 +140,64 @@ class RescueTracker:
         route = self._routes.by_id.get(route_id(rescue.bridge, rescue.crossing))
         return None if route is None else route.bridge
 
-    async def _advance(self, rescue: Rescue, flight: _TransferState) -> None:
+    async def _advance(self, rescue: Rescue, state: _TransferState) -> None:
         """Take the next step of a transfer: find it, fetch its attestation, or deliver it."""
         assert rescue.crossing is not None
         bridge = self._bridge(rescue)
         if bridge is None:
-            flight.delay = "its bridge or one of its chains is no longer in keeper.toml"
+            state.delay = "its bridge or one of its chains is no longer in keeper.toml"
             return
-        if flight.stage in (Stage.ARRIVED, Stage.RETURNED):
+        if state.stage in (Stage.ARRIVED, Stage.RETURNED):
             await self._read_finality(rescue.crossing.destination)
             return
-        await self._find_transfer(rescue, bridge, flight)
-        if flight.transfer is None or not isinstance(bridge, AttestedBridge):
+        await self._find_transfer(rescue, bridge, state)
+        if state.transfer is None or not isinstance(bridge, AttestedBridge):
             return
-        if not bridge.arrival_reads(flight.transfer):
-            proven, flight.delay = await fetch_proof(bridge, flight.transfer, self._fetch)
+        if not bridge.arrival_reads(state.transfer):
+            proven, state.delay = await fetch_proof(bridge, state.transfer, self._fetch)
             if proven is None:
                 return
-            flight.transfer = proven
-            if not flight.sent_here:
+            state.transfer = proven
+            if not state.sent_here:
                 return  # after a restart, a reading first shows whether it was delivered already
         if self._executor.mode is Mode.LIVE:
-            await self._deliver(rescue, bridge, flight)
+            await self._deliver(rescue, bridge, state)
 
-    async def _find_transfer(self, rescue: Rescue, bridge: Bridge, flight: _TransferState) -> None:
+    async def _find_transfer(self, rescue: Rescue, bridge: Bridge, state: _TransferState) -> None:
         """Read the transfer from its receipt, and again if a reorg moved the transaction."""
         assert rescue.crossing is not None
         task = await self.task(rescue)
         if task is not None and not (task.state in MINED and task.outcome.succeeded):
             return
-        if flight.transfer and (task is None or task.outcome.block_hash == flight.block_hash):
+        if state.transfer and (task is None or task.outcome.block_hash == state.block_hash):
             return
         transaction = rescue.departure if task is None else task.outcome.transaction
         origin = self._balances.chains[rescue.crossing.origin]
         receipt = await origin.receipt(transaction) if transaction else None
         progress = bridge.sent(rescue.crossing, receipt.logs) if receipt else ()
         if receipt is not None and progress:
-            flight.transfer, flight.block_hash, flight.delay = progress[0], receipt.block.hash, ""
+            state.transfer, state.block_hash, state.delay = progress[0], receipt.block.hash, ""
 
-    async def _deliver(
-        self, rescue: Rescue, bridge: AttestedBridge, flight: _TransferState
-    ) -> None:
+    async def _deliver(self, rescue: Rescue, bridge: AttestedBridge, state: _TransferState) -> None:
         """Submit the attested transfer on its destination, unless that was done already."""
-        assert flight.transfer is not None
-        while (known := await self._executor.find_task(rescue.key(flight.attempt))) is not None:
-            if not had_no_effect(known):
+        assert state.transfer is not None
+        while (task := await self._executor.find_task(rescue.key(state.attempt))) is not None:
+            if not had_no_effect(task):
                 return
-            flight.attempt += 1
-        call = bridge.delivery_call(flight.transfer)
+            state.attempt += 1
+        call = bridge.delivery_call(state.transfer)
         terms = rescue.changed(
             deadline=self.deadline(call.chain),
             fee_cap=self._balances.to_wei(call.chain, rescue.amount),
         )
-        intent = _intent(terms, flight.attempt, call, CallKind.BRIDGE_DELIVERY)
+        intent = _intent(terms, state.attempt, call, CallKind.BRIDGE_DELIVERY)
         outcome = await self._executor.submit(intent, settled=False)
         log.info("guard_delivery", rescue=rescue.id.hex(), status=outcome.status.value)
-        flight.delay = "" if outcome.succeeded else f"the delivery failed: {outcome.detail}"
-        if url := bridge.renewal_url(flight.transfer, outcome.detail):
-            flight.transfer = None
-            if self._clock() - flight.renewed_at >= RENEW_S:
-                flight.renewed_at = self._clock()
+        state.delay = "" if outcome.succeeded else f"the delivery failed: {outcome.detail}"
+        if url := bridge.renewal_url(state.transfer, outcome.detail):
+            state.transfer = None
+            if self._clock() - state.renewed_at >= RENEW_S:
+                state.renewed_at = self._clock()
                 log.warning("guard_proof_ran_out", rescue=rescue.id.hex())
                 await self._fetch("POST", url)
 
@@ -218,12 +216,12 @@ class RescueTracker:
 
     def arrival_reads(self, rescue: Rescue) -> list[Call]:
         """Return the views on the destination that show a transfer's stage."""
-        flight = self._flights.get(rescue.id)
-        bridge = self._bridge(rescue) if flight is not None else None
-        if flight is None or flight.transfer is None or bridge is None:
+        state = self._flights.get(rescue.id)
+        bridge = self._bridge(rescue) if state is not None else None
+        if state is None or state.transfer is None or bridge is None:
             return []
-        flight.queried = flight.transfer
-        return [read.call for read in bridge.arrival_reads(flight.transfer)]
+        state.queried = state.transfer
+        return [read.call for read in bridge.arrival_reads(state.transfer)]
 
     def progress(
         self, rescue: Rescue, task: LedgerTask | None, funds: ChainFunds, arrival: Sequence[bytes]
@@ -278,30 +276,30 @@ class RescueTracker:
         self, rescue: Rescue, funds: ChainFunds, arrival: Sequence[bytes], *, debited: bool
     ) -> RescueProgress:
         assert rescue.crossing is not None
-        flight, bridge, crossing = self._flight(rescue), self._bridge(rescue), rescue.crossing
+        state, bridge, crossing = self._flight(rescue), self._bridge(rescue), rescue.crossing
         if (
             bridge is None
-            or flight.transfer is None
-            or flight.transfer != flight.queried
+            or state.transfer is None
+            or state.transfer != state.queried
             or not arrival
         ):
-            flight.checked = False
+            state.checked = False
             phase = Phase.APPLIED if rescue.delivered else Phase.IN_TRANSIT
-            return RescueProgress(rescue, phase, debited, flight.delay)
-        stage = bridge.stage(flight.transfer, arrival)
-        if stage is not flight.stage:
-            flight.stage, flight.since = stage, funds.number
+            return RescueProgress(rescue, phase, debited, state.delay)
+        stage = bridge.stage(state.transfer, arrival)
+        if stage is not state.stage:
+            state.stage, state.since = stage, funds.number
         if stage is Stage.ARRIVED and not rescue.delivered:
-            held = funds.tokens.get(bridge.tokens(crossing)[1], flight.transfer.amount)
-            expected = flight.checked and not rescue.repays_on_arrival
+            balance = funds.tokens.get(bridge.tokens(crossing)[1], state.transfer.amount)
+            expected = state.checked and not rescue.repays_on_arrival
             rescue = rescue.changed(
                 delivered=True,
-                arrived_s=int(self._clock()) if flight.sent_here else 0,
-                missing=expected and held < flight.transfer.amount,
+                arrived_s=int(self._clock()) if state.sent_here else 0,
+                missing=expected and balance < state.transfer.amount,
             )
-        flight.checked = True
+        state.checked = True
         # The stage has held since a block that is final now, so no archive state is needed.
-        final = self._final.get(crossing.destination, (0, NEVER))[0] >= flight.since
+        final = self._final.get(crossing.destination, (0, NEVER))[0] >= state.since
         if stage is Stage.ARRIVED:
             phase = Phase.DONE if final and rescue.departure else Phase.APPLIED
             return RescueProgress(rescue, phase, debited, "0x" + rescue.departure.hex())
@@ -309,7 +307,7 @@ class RescueTracker:
             cause = "no relayer filled it, and the bridge refunds it on its origin within hours"
             phase = Phase.FAILED if final else Phase.REVERTED
             return RescueProgress(rescue.changed(returned=True), phase, debited, cause)
-        return RescueProgress(rescue, Phase.IN_TRANSIT, debited, flight.delay)
+        return RescueProgress(rescue, Phase.IN_TRANSIT, debited, state.delay)
 
 
 def had_no_effect(task: LedgerTask) -> bool:

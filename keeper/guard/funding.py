@@ -77,7 +77,7 @@ class SourceFinder:
 
     def sources_for(self, account: GuardedAccount, position: Position) -> list[FundingSource]:
         """Return the keeper's funds that could repay a position's debts."""
-        found, origins = [], set()
+        sources, origins = [], set()
         for debt in position.debts:
             key = debt.token, debt.blocked_reason
             if key not in self._offers:
@@ -86,15 +86,15 @@ class SourceFinder:
                 if offer.origin is None or not account.sources or offer.origin in account.sources:
                     origins.add(offer.origin)
                     capacity = min(offer.source.capacity, debt.value)
-                    found.append(replace(offer.source, capacity=capacity))
+                    sources.append(replace(offer.source, capacity=capacity))
         for chain, asset in account.sources if position.debts else ():
             if (chain, asset) not in origins and chain != self._chain:
                 name = f"{symbol_text(asset)} from {chain_name(chain)}"
                 reason = "no configured bridge delivers it as a token that the account owes"
-                found.append(
+                sources.append(
                     FundingSource(RescueMethod.TRANSFER, name, name, 0, 0, unusable=reason)
                 )
-        return found
+        return sources
 
     def _reserve(self, chain: ChainId, token: bytes, units: int, debt: TokenPosition) -> str:
         key = reserve_id(chain, token)
@@ -205,9 +205,11 @@ def units_to_repay(debt: TokenPosition, amount: int) -> int:
     return debt.units(amount) if amount < debt.value else debt.amount + debt.amount // 1_000 + 1
 
 
-def approvals(call: BridgeCall, token: bytes, allowance: int, wanted: int) -> list[BridgeCall]:
+def approvals(
+    call: BridgeCall, token: bytes, allowance: int, new_allowance: int
+) -> list[BridgeCall]:
     """Return the transactions that set an allowance. USDT accepts a new one only after a reset."""
-    steps = (0, wanted) if allowance else (wanted,)
+    steps = (0, new_allowance) if allowance else (new_allowance,)
     return [BridgeCall(call.chain, token, calldata(_APPROVE, call.to, step)) for step in steps]
 
 
@@ -237,8 +239,8 @@ def transfer(
     debt = find_token(position.debts, quote.token_out)
     if quote.reason or debt is None:
         raise ValueError(quote.reason or "the account no longer owes the token")
-    terms, wanted = quote.terms, debt.units(draft.amount)
-    units = ceil_div((wanted + terms.fee_fixed) * PPM, PPM - terms.fee_ppm)
+    terms, debt_units = quote.terms, debt.units(draft.amount)
+    units = ceil_div((debt_units + terms.fee_fixed) * PPM, PPM - terms.fee_ppm)
     units = min(units, free[reserve_id(crossing.origin, quote.token_in)], quote.capacity)
     arriving = amount_after_fees(terms, units)
     if debt.value_of(units) > draft.amount + draft.cost:

@@ -59,8 +59,8 @@ def phase_of(rescue: Rescue, progress: Mapping[bytes, RescueProgress]) -> Phase:
     """Return the phase of any rescue, open or closed."""
     if rescue.state is not RescueState.OPEN:
         return Phase.DONE if rescue.state is RescueState.DONE else Phase.FAILED
-    known = progress.get(rescue.id)
-    return Phase.SENDING if known is None else known.phase
+    rescue_progress = progress.get(rescue.id)
+    return Phase.SENDING if rescue_progress is None else rescue_progress.phase
 
 
 def usage_of(
@@ -149,8 +149,10 @@ def route_record(
         elif phase_of(rescue, progress) in (Phase.SENDING, Phase.IN_TRANSIT) and (
             now_s > due_s(rescue)
         ):
-            known = progress.get(rescue.id)
-            cause = f" ({known.detail})" if known and known.detail else ""
+            rescue_progress = progress.get(rescue.id)
+            cause = (
+                f" ({rescue_progress.detail})" if rescue_progress and rescue_progress.detail else ""
+            )
             blocked[rescue.source] = f"a transfer has not arrived after {duration(age)}{cause}"
     seconds = {source: quantile(seen[-RETAINED_DELIVERIES:], P95) for source, seen in times.items()}
     return RouteRecord(blocked, seconds)

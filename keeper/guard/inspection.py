@@ -92,12 +92,14 @@ async def inspect(
             venues = AllVenues(config, lending, MarginStore(store.database), live=False)
             guard = Guard(store, venues, Mode(config.node.mode), Metrics())
             if changed is not None:
-                guard.watch(list({one.key: one for one in (*guard.accounts, *changed)}.values()))
+                guard.watch(
+                    list({account.key: account for account in (*guard.accounts, *changed)}.values())
+                )
                 await guard.inspect()
             return await work(guard)
 
-    found: T = await with_chains(config.endpoints, read)
-    return found
+    result: T = await with_chains(config.endpoints, read)
+    return result
 
 
 def _ledger(config: Config, stack: ExitStack) -> TransactionLedger:

@@ -128,15 +128,15 @@ class LendingChain:
         for account in accounts:
             groups[services.market_of(account.venue)].append(account)
         previous, previous_number = self._positions, self._funds.number
-        found: dict[bytes, AccountReading | str] = {}
-        await self._load(groups, found)
-        arrivals = await self._read_once(groups, rescues, found)
-        if await self._load(groups, found):
-            arrivals = await self._read_once(groups, rescues, found)
+        readings: dict[bytes, AccountReading | str] = {}
+        await self._load(groups, readings)
+        arrivals = await self._read_once(groups, rescues, readings)
+        if await self._load(groups, readings):
+            arrivals = await self._read_once(groups, rescues, readings)
         if self._track_new():
             with trio.move_on_after(FIRST_CHECK_S):
                 await services.refresh()
-            arrivals = await self._read_once(groups, rescues, found)
+            arrivals = await self._read_once(groups, rescues, readings)
         self._note_suspects(previous, previous_number)
         progress = await self._progress(rescues, arrivals)
         seconds = max(MIN_EFFECT_S, BLOCKS_TO_EFFECT * self._block_s)
@@ -152,13 +152,13 @@ class LendingChain:
                 if signed is not None and (position.debts or signed.order.max_sold):
                     quote = services.order_quotes.get(account.key, signed, market, position)
                     sources.append(finder.unwind(position, quote))
-                found[account.key] = AccountReading(position, tuple(sources))
+                readings[account.key] = AccountReading(position, tuple(sources))
         liquidations, self._liquidations = self._liquidations, []
         silence = services.clock() - self._advanced_at
         age = max(silence - BLOCKS_TO_EFFECT * self._block_s, 0)
         stalled = f"{chain_name(self.chain)} has shown no new block for {duration(int(silence))}"
         return VenueReading(
-            found, finder.reserves, progress, min(self._block_s, 2), age, stalled if age else "",
+            readings, finder.reserves, progress, min(self._block_s, 2), age, stalled if age else "",
             liquidations,
         )  # fmt: skip
 
@@ -253,18 +253,18 @@ class LendingChain:
     ) -> dict[bytes, RescueProgress]:
         tracker = self._services.tracker
         tasks = [await tracker.task(rescue) for rescue in rescues]
-        found = {}
+        by_id = {}
         for rescue, task, arrival in zip(rescues, tasks, arrivals, strict=True):
-            progress = found[rescue.id] = tracker.progress(rescue, task, self._funds, arrival)
+            progress = by_id[rescue.id] = tracker.progress(rescue, task, self._funds, arrival)
             if progress.phase is Phase.DONE and rescue.crossing is None and task is not None:
                 self._final_floor = max(self._final_floor, task.outcome.block)
         self._undebited = [
-            one.rescue
-            for one in found.values()
-            if not one.debited and one.phase is not Phase.FAILED
+            entry.rescue
+            for entry in by_id.values()
+            if not entry.debited and entry.phase is not Phase.FAILED
         ]
-        self._reverted = {key for key, one in found.items() if one.phase is Phase.REVERTED}
-        return found
+        self._reverted = {key for key, entry in by_id.items() if entry.phase is Phase.REVERTED}
+        return by_id
 
     def _note_suspects(
         self, previous: Mapping[bytes, tuple[LendingMarket, Position]], number: int
@@ -306,17 +306,20 @@ class LendingChain:
         tasks = [(rescue.id, await tracker.task(rescue)) for rescue in rescues]
         # The ledger may have recorded another outcome since the reading.
         outcomes = {
-            name: task.outcome
-            for name, task in tasks
-            if task and (had_no_effect(task) if name in self._reverted else task.outcome.succeeded)
+            rescue_id: task.outcome
+            for rescue_id, task in tasks
+            if task
+            and (had_no_effect(task) if rescue_id in self._reverted else task.outcome.succeeded)
         }
-        mined = {name: outcome for name, outcome in outcomes.items() if outcome.block_hash}
+        mined = {
+            rescue_id: outcome for rescue_id, outcome in outcomes.items() if outcome.block_hash
+        }
         replaced = outcomes.keys() - mined.keys()  # they gave up their nonce and have no receipt
         chain = self._services.balances.chains[self.chain]
         receipts = await chain.receipts([outcome.transaction for outcome in mined.values()])
         return replaced | {
-            name
-            for (name, outcome), receipt in zip(mined.items(), receipts, strict=True)
+            rescue_id
+            for (rescue_id, outcome), receipt in zip(mined.items(), receipts, strict=True)
             if receipt is not None
             and receipt.block.hash == outcome.block_hash
             and receipt.block.number <= number
@@ -388,12 +391,18 @@ class LendingChain:
         if units <= 0:
             raise ValueError(f"no {debt.symbol} is left")
         others = [other for other in self._undebited if other.reserve == reserve]
-        left = self._allowances[debt.token, market.contract]
-        if not self.conditional and self._is_retry(draft, others) and debt.value_of(left) >= USD:
+        remaining_allowance = self._allowances[debt.token, market.contract]
+        if (
+            not self.conditional
+            and self._is_retry(draft, others)
+            and debt.value_of(remaining_allowance) >= USD
+        ):
             # The retry takes only the allowance that the reverted repayment left. If a reorg lets
             # that one succeed, the allowance is gone and the retry reverts.
-            amount = draft.amount if units <= left else debt.value_of(left)
-            units = min(units, left)
+            amount = (
+                draft.amount if units <= remaining_allowance else debt.value_of(remaining_allowance)
+            )
+            units = min(units, remaining_allowance)
             free[reserve] -= units
             retry = market.repay(position.owner, debt, units, None)
             return draft.changed(sends=(retry,), token=debt.token, amount=amount)
@@ -404,10 +413,10 @@ class LendingChain:
         allowance = self._allowances[debt.token, call.to]
         # The helper pulls only from its caller, so one approval serves all repayments. The
         # venue's own contract is approved for the exact amount.
-        wanted = funding.UNLIMITED if self.conditional else units
+        new_allowance = funding.UNLIMITED if self.conditional else units
         covered = allowance > funding.UNLIMITED // 2 or (allowance >= units and not others)
-        first = [] if covered else funding.approvals(call, debt.token, allowance, wanted)
-        return draft.changed(sends=(*first, call), token=debt.token)
+        approvals = [] if covered else funding.approvals(call, debt.token, allowance, new_allowance)
+        return draft.changed(sends=(*approvals, call), token=debt.token)
 
     def _is_retry(self, draft: Rescue, others: Sequence[Rescue]) -> bool:
         """Return whether the account has a reverted repayment, and no other one is pending."""
@@ -431,8 +440,8 @@ class LendingChain:
         debt = quote.debt_of(position) if quote else None
         if quote is None or debt is None or quote.reason:
             raise ValueError(quote.reason if quote else "the order was withdrawn")
-        whole = debt.amount if draft.amount >= debt.value else 0
-        units = max(whole, min(debt.units(draft.amount), quote.max_repay(position)))
+        full_debt = debt.amount if draft.amount >= debt.value else 0
+        units = max(full_debt, min(debt.units(draft.amount), quote.max_repay(position)))
         sends = await quote.calls(position, units)
         if not sends:
             raise ValueError("the order allows no sale at this health factor")

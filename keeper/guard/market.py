@@ -19,7 +19,7 @@ class LendingMarket(Protocol):
 
     @property
     def chain(self) -> Chain:
-        """Where it is."""
+        """The chain of the market."""
         ...
 
     @property

@@ -186,12 +186,14 @@ def _full_rescue(draft: _Draft) -> int:
 def _allocate(drafts: Sequence[_Draft], reserves: dict[str, int]) -> None:
     """Serve every account's first source, then every account's second source, and so on."""
     for method in (RescueMethod.REPAY, RescueMethod.TRANSFER):
-        queues = [[one for one in draft.ranked if one.method is method] for draft in drafts]
+        queues = [
+            [option for option in draft.ranked if option.method is method] for draft in drafts
+        ]
         for rank in range(max(map(len, queues), default=0)):
             claims: dict[str, list[tuple[_Draft, FundingSource, int]]] = defaultdict(list)
             for draft, queue in zip(drafts, queues, strict=True):
-                if rank < len(queue) and (wanted := _claim(draft, queue[rank])) > 0:
-                    claims[queue[rank].reserve].append((draft, queue[rank], wanted))
+                if rank < len(queue) and (claim := _claim(draft, queue[rank])) > 0:
+                    claims[queue[rank].reserve].append((draft, queue[rank], claim))
             for reserve, group in claims.items():
                 amounts = _level(group, reserves[reserve])
                 for (draft, source, _), amount in zip(group, amounts, strict=True):
@@ -222,11 +224,11 @@ def _claim(draft: _Draft, source: FundingSource) -> int:
         )
         allowed -= max(usage.unused - repaying, 0)
         allowed -= source.cost(max(allowed, 0))
-    wanted = _missing(draft, source, draft.target)
-    if allowed < min(wanted, max(USD, MIN_COST_MULTIPLE * source.fixed_cost)):
+    shortfall = _missing(draft, source, draft.target)
+    if allowed < min(shortfall, max(USD, MIN_COST_MULTIPLE * source.fixed_cost)):
         draft.obstacles.append((Shortage.LIMIT, _limit_text(draft)))
         return 0
-    return min(wanted, source.capacity, allowed)
+    return min(shortfall, source.capacity, allowed)
 
 
 def _level(claims: Sequence[tuple[_Draft, FundingSource, int]], available: int) -> list[int]:
@@ -235,9 +237,9 @@ def _level(claims: Sequence[tuple[_Draft, FundingSource, int]], available: int) 
     def amounts(level_ppm: int) -> list[int]:
         return [min(limit, _missing(draft, source, level_ppm)) for draft, source, limit in claims]
 
-    wanted = [limit for _, _, limit in claims]
-    if sum(wanted) <= available:
-        return wanted
+    limits = [limit for _, _, limit in claims]
+    if sum(limits) <= available:
+        return limits
     if len(claims) == 1:
         return [available]
     low, high = 1, max(draft.target for draft, _, _ in claims)
@@ -281,8 +283,8 @@ def _add_unwind(draft: _Draft) -> None:
         if source.unusable or source.capacity <= 0 or not draft.endangered:
             continue
         if state.health_ppm >= below:
-            what = "the position is reduced" if source.wording else "collateral is sold"
-            draft.obstacles.append((Shortage.FUNDS, f"{what} only below {ratio(below)}"))
+            effect = "the position is reduced" if source.wording else "collateral is sold"
+            draft.obstacles.append((Shortage.FUNDS, f"{effect} only below {ratio(below)}"))
             continue
         target = min(state.rule.unwind_to_ppm, source.above_ppm - CEILING_MARGIN_PPM)
         amount = min(state.needs(source, target), source.capacity)
@@ -322,11 +324,13 @@ def _decision(draft: _Draft, reserves: Mapping[str, int]) -> AccountPlan:
             shortage = Shortage.LIMIT
         else:
             shortage = Shortage.SOURCE if Shortage.SOURCE in kinds else Shortage.FUNDS
-    why = f"the health factor is {ratio(state.health_ppm)}"
+    explanation = f"the health factor is {ratio(state.health_ppm)}"
     if state.health_ppm >= NO_DEBT:
-        why = "no price move can liquidate the account" if state.debt else "the account has no debt"
+        explanation = (
+            "no price move can liquidate the account" if state.debt else "the account has no debt"
+        )
     elif not draft.endangered:
-        why += f", and the guard starts below {ratio(draft.trigger)}"
+        explanation += f", and the guard starts below {ratio(draft.trigger)}"
     else:
         if draft.actions:
             reasons = [describe(state, action) for action in draft.actions]
@@ -335,10 +339,12 @@ def _decision(draft: _Draft, reserves: Mapping[str, int]) -> AccountPlan:
         else:
             reasons = [f"{dollars(usage.incoming)} is on its way"] if usage.incoming else []
             reasons += dict.fromkeys(text for _, text in obstacles)
-        why += f", below {ratio(draft.trigger)}: " + ("; ".join(reasons) or "there are no funds")
+        explanation += f", below {ratio(draft.trigger)}: " + (
+            "; ".join(reasons) or "there are no funds"
+        )
     return AccountPlan(
-        draft.trigger, draft.target, tuple(draft.actions), why, available, draft.full_rescue,
-        shortage, unusable,
+        draft.trigger, draft.target, tuple(draft.actions), explanation, available,
+        draft.full_rescue, shortage, unusable,
     )  # fmt: skip
 
 
@@ -355,5 +361,7 @@ def describe(state: AccountState, action: Action) -> str:
     if source.method is RescueMethod.TRANSFER:
         return f"transfer {amount} of {source.name} ({cost})"
     after = ratio(state.after(source, action.amount))
-    what = (source.wording or "repay {amount} with {name}").format(amount=amount, name=source.name)
-    return f"{what} (health factor then {after}, {cost})"
+    clause = (source.wording or "repay {amount} with {name}").format(
+        amount=amount, name=source.name
+    )
+    return f"{clause} (health factor then {after}, {cost})"

@@ -92,7 +92,7 @@ class AccountState(Protocol):
 
     @property
     def at_stake(self) -> int:
-        """What a liquidation would cost the owner."""
+        """The cost of a liquidation to the owner."""
         ...
 
     @property
@@ -102,12 +102,12 @@ class AccountState(Protocol):
 
     @property
     def advice(self) -> str:
-        """What the owner should change at the venue, or an empty string."""
+        """A change that the owner should make at the venue, or an empty string."""
         ...
 
     @property
     def place(self) -> str:
-        """Where it is, for people."""
+        """The account's venue and chain or name, for display."""
         ...
 
     @property

@@ -110,7 +110,7 @@ class Position:
 
     @property
     def advice(self) -> str:
-        """What the owner should change at the venue, or an empty string."""
+        """A change that the owner should make at the venue, or an empty string."""
         if not self.withdraw_first or len(self.withdraw_first) == len(self.collaterals):
             return ""
         return (

@@ -102,11 +102,13 @@ def assess(
     endangered, deadline = health < decision.trigger_ppm, due_s(pending) if pending else 0
     shortage = decision.shortage
     if pending is not None:
-        what = {RescueMethod.TRANSFER: "a transfer", RescueMethod.UNWIND: "an unwind"}
+        method_names = {RescueMethod.TRANSFER: "a transfer", RescueMethod.UNWIND: "an unwind"}
         payment = "a top-up" if pending.venue else "a repayment"
-        subject = f"{what.get(pending.method, payment)} of {dollars(pending.amount)}"
-        known = progress.get(pending.id)
-        cause = f" ({known.detail})" if known and known.detail else ""
+        subject = f"{method_names.get(pending.method, payment)} of {dollars(pending.amount)}"
+        pending_progress = progress.get(pending.id)
+        cause = (
+            f" ({pending_progress.detail})" if pending_progress and pending_progress.detail else ""
+        )
         late = now_s > deadline or health < PPM
         state = ProtectionState.OVERDUE if late else ProtectionState.RESCUING
         reason = (

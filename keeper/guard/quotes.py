@@ -79,9 +79,9 @@ class RouteQuotes:
 
     async def refresh(self) -> None:
         """Check all wanted routes if one is due; one batch costs no more than one route."""
-        wanted = [route for route in self.routes if route.wanted]
+        needed_routes = [route for route in self.routes if route.wanted]
         funds = self._balances.funds
-        ready = [route for route in wanted if funds[route.crossing.origin].read_at > NEVER]
+        ready = [route for route in needed_routes if funds[route.crossing.origin].read_at > NEVER]
         if any(map(self._is_due, ready)):
             await self.check([(route, 0) for route in ready])
 
@@ -113,10 +113,10 @@ class RouteQuotes:
             for chain, funds in balances.funds.items()
             if funds.number
         }
-        asked = [(route.bridge, route.crossing, amount) for route, amount in amounts]
+        requests = [(route.bridge, route.crossing, amount) for route, amount in amounts]
         quotes = await check_routes(
             balances.chains,
-            asked,
+            requests,
             balances.account,
             gas=gas,
             fetch=self._fetch,
@@ -184,7 +184,7 @@ class OrderQuotes:
     async def refresh(self) -> None:
         """Quote the orders that are due, the lowest health factor first."""
         due = [order for order in self._orders.values() if self._is_due(order)]
-        for order in sorted(due, key=lambda one: one.position.health_ppm):
+        for order in sorted(due, key=lambda entry: entry.position.health_ppm):
             market, position = order.market, order.position
             order.used = False
             quote = await self._quote(

@@ -133,10 +133,10 @@ class Guard:
     @property
     def accounts(self) -> list[GuardedAccount]:
         """The guarded accounts."""
-        return [known.account for known in self._known.values()]
+        return [record.account for record in self._known.values()]
 
     def reload(self) -> None:
-        """Take up changes that commands made to the accounts."""
+        """Load the changes that commands made to the accounts."""
         version = self._store.version()
         if version != self._version:
             self._version = version
@@ -147,15 +147,15 @@ class Guard:
         """Replace the set of guarded accounts."""
         previous, self._known = self._known, {}
         self.owners = frozenset(account.owner for account in accounts)
-        for watch in self._watches.values():
-            watch.accounts = []
+        for loop in self._watches.values():
+            loop.accounts = []
         for account in accounts:
-            known = self._known[account.key] = previous.pop(account.key, _AccountRecord(account))
-            known.account = account
+            record = self._known[account.key] = previous.pop(account.key, _AccountRecord(account))
+            record.account = account
             try:
                 self._watch_of(self.venues.for_account(account)).accounts.append(account)
             except ValueError as error:
-                known.error = str(error)
+                record.error = str(error)
         for removed in previous.values():
             self._metrics.remove(removed.account)
         for rescue in self.journal.open():
@@ -172,55 +172,55 @@ class Guard:
                 nursery.start_soon(self.venues.run)
                 while True:
                     self.reload()
-                    for watch in self._watches.values():
-                        if not watch.running:
-                            watch.running = True
-                            nursery.start_soon(self._keep_watching, watch, nursery)
+                    for loop in self._watches.values():
+                        if not loop.running:
+                            loop.running = True
+                            nursery.start_soon(self._keep_watching, loop, nursery)
                     await trio.sleep(RELOAD_S)
 
-    async def _keep_watching(self, watch: _VenueLoop, nursery: trio.Nursery) -> None:
+    async def _keep_watching(self, loop: _VenueLoop, nursery: trio.Nursery) -> None:
         while True:
             started = trio.current_time()
             try:
-                async with watch.lock:
-                    pause = await self._round(watch, nursery)
+                async with loop.lock:
+                    pause = await self._round(loop, nursery)
             except Exception as error:  # noqa: BLE001 one venue's failure must not end the guard
-                self._fail(watch, error)
+                self._fail(loop, error)
                 pause = RETRY_S
             await trio.sleep_until(started + pause)
 
-    def _fail(self, watch: _VenueLoop, error: Exception) -> None:
+    def _fail(self, loop: _VenueLoop, error: Exception) -> None:
         expected = isinstance(error, RemoteFault | ValueError)
         text = str(error) if expected else f"internal error: {error!r}"
         if isinstance(error, trio.TooSlowError):
             expected, text = True, f"the venue did not answer within {READ_TIMEOUT_S:.0f} s"
-        affected = [self._known[account.key] for account in watch.accounts]
+        affected = [self._known[account.key] for account in loop.accounts]
         if not affected or affected[0].error != text:
             log.warning("guard_waits", accounts=len(affected), error=text, exc_info=not expected)
-        for known in affected:
-            known.error, known.fault = text, error if isinstance(error, RemoteFault) else None
-        self._metrics.update([self._status(known) for known in affected])
+        for record in affected:
+            record.error, record.fault = text, error if isinstance(error, RemoteFault) else None
+        self._metrics.update([self._status(record) for record in affected])
 
-    async def _round(self, watch: _VenueLoop, nursery: trio.Nursery) -> float:
+    async def _round(self, loop: _VenueLoop, nursery: trio.Nursery) -> float:
         """Read one venue and act on it; return the time until its next reading."""
-        rescues = self._open_at(watch)
-        if not watch.accounts and not rescues:
+        rescues = self._open_at(loop)
+        if not loop.accounts and not rescues:
             return RELOAD_S
         for rescue in rescues:
-            self._execute(watch, rescue, nursery)
-        reading = await self._read(watch, rescues)
+            self._execute(loop, rescue, nursery)
+        reading = await self._read(loop, rescues)
         await self._record(reading)
-        self._plan(watch)
+        self._plan(loop)
         # Another venue's task may plan again at any await, but only these accounts are verified.
-        acting = self._acting(watch)
-        if await self._finds_reorg(watch, acting):
-            self._plan(watch)
+        acting = self._acting(loop)
+        if await self._finds_reorg(loop, acting):
+            self._plan(loop)
         for transfers in (False, True):  # a transfer waits for its quote, and a repayment must not
-            await self._start(watch, acting, nursery, transfers=transfers)
+            await self._start(loop, acting, nursery, transfers=transfers)
         await self.hedging.save()
-        statuses = [self._status(self._known[account.key]) for account in watch.accounts]
+        statuses = [self._status(self._known[account.key]) for account in loop.accounts]
         self._metrics.update(statuses)
-        watch.urgent = any(
+        loop.urgent = any(
             status.planned.state.health_ppm * PPM < status.decision.trigger_ppm * NEAR_PPM
             for status in statuses
             if status.planned and status.decision
@@ -228,24 +228,26 @@ class Guard:
         busy = self.live and any(map(_needs_every_block, statuses))
         return reading.pause_s or (min(reading.interval_s, IDLE_S) if busy else IDLE_S)
 
-    def _open_at(self, watch: _VenueLoop) -> list[Rescue]:
-        return [one for one in self.journal.open() if self.venues.for_rescue(one) is watch.venue]
+    def _open_at(self, loop: _VenueLoop) -> list[Rescue]:
+        return [
+            rescue for rescue in self.journal.open() if self.venues.for_rescue(rescue) is loop.venue
+        ]
 
-    async def _read(self, watch: _VenueLoop, rescues: Sequence[Rescue]) -> VenueReading:
+    async def _read(self, loop: _VenueLoop, rescues: Sequence[Rescue]) -> VenueReading:
         with trio.fail_after(READ_TIMEOUT_S):
-            reading = await watch.venue.read(watch.accounts, rescues, urgent=watch.urgent)
-        watch.reading = reading
+            reading = await loop.venue.read(loop.accounts, rescues, urgent=loop.urgent)
+        loop.reading = reading
         now = self._clock()
-        for key, found in reading.accounts.items():
-            known = self._known.get(key)
-            if known is None:
+        for key, account_reading in reading.accounts.items():
+            record = self._known.get(key)
+            if record is None:
                 continue
-            if isinstance(found, str):
-                known.error = found
+            if isinstance(account_reading, str):
+                record.error = account_reading
                 continue
-            known.reading, known.error = found, reading.stalled
+            record.reading, record.error = account_reading, reading.stalled
             # A stalled venue's data is still acted on, but the account is reported as unknown.
-            known.read_at = now - reading.age_s
+            record.read_at = now - reading.age_s
         self.progress.update(reading.progress)
         self.liquidations.extend(reading.liquidations)
         return reading
@@ -276,20 +278,20 @@ class Guard:
 
     def reserves(self, preferred: VenueReading | None = None) -> dict[str, Reserve]:
         """Return the keeper's funds, without the amounts that pending rescues will take."""
-        found: dict[str, Reserve] = {}
-        for reading in (*(watch.reading for watch in self._watches.values()), preferred):
-            found.update(reading.reserves if reading else {})
+        reserves: dict[str, Reserve] = {}
+        for reading in (*(loop.reading for loop in self._watches.values()), preferred):
+            reserves.update(reading.reserves if reading else {})
         promised: dict[str, int] = defaultdict(int)
         for rescue in self.journal.open():
-            known = self.progress.get(rescue.id)
-            if known is None or not (known.debited or known.phase is Phase.REVERTED):
+            progress = self.progress.get(rescue.id)
+            if progress is None or not (progress.debited or progress.phase is Phase.REVERTED):
                 promised[rescue.reserve] += rescue.amount + rescue.fee
         return {
             key: Reserve(reserve.name, max(reserve.value - promised[key], 0))
-            for key, reserve in found.items()
+            for key, reserve in reserves.items()
         }
 
-    def _plan(self, watch: _VenueLoop | None) -> None:
+    def _plan(self, loop: _VenueLoop | None) -> None:
         """Plan for every account that was read, since the venues share reserves."""
         now_s = int(self._clock())
         by_account: dict[bytes, list[Rescue]] = defaultdict(list)
@@ -297,12 +299,12 @@ class Guard:
             by_account[rescue.account].append(rescue)
         routes = route_record(self.journal.rescues.values(), self.progress, now_s)
         readings, inputs = {}, {}
-        for key, known in self._known.items():
-            if known.reading is None:
+        for key, record in self._known.items():
+            if record.reading is None:
                 continue
-            own, sources = by_account.get(key, ()), []
-            paused = backoff(own, self.progress, now_s)
-            for source in (*known.reading.sources, *known.reading.reductions):
+            account_rescues, sources = by_account.get(key, ()), []
+            paused = backoff(account_rescues, self.progress, now_s)
+            for source in (*record.reading.sources, *record.reading.reductions):
                 reason = (
                     routes.blocked.get(source.id) or source.unusable or paused.get(source.id, "")
                 )
@@ -311,38 +313,38 @@ class Guard:
                 sources.append(
                     source if same else replace(source, unusable=reason, seconds=seconds)
                 )
-            usage, readings[key] = usage_of(own, self.progress, now_s), known.reading
+            usage, readings[key] = usage_of(account_rescues, self.progress, now_s), record.reading
             inputs[key] = PlannedAccount(
-                known.account.settings, known.reading.state, sources, usage
+                record.account.settings, record.reading.state, sources, usage
             )
-        reserves = self.reserves(watch.reading if watch else None)
+        reserves = self.reserves(loop.reading if loop else None)
         values = {key: reserve.value for key, reserve in reserves.items()}
         fresh = {key for key in inputs if now_s - self._known[key].read_at <= STALE_S}
-        facts = HedgeInputs(now_s, readings, fresh, self.journal.rescues.values())
-        inputs, decisions = self.hedging.plan(inputs, values, facts)
+        hedge_inputs = HedgeInputs(now_s, readings, fresh, self.journal.rescues.values())
+        inputs, decisions = self.hedging.plan(inputs, values, hedge_inputs)
         for key, decision in decisions.items():
             self._known[key].planned, self._known[key].decision = inputs[key], decision
 
-    def _acting(self, watch: _VenueLoop) -> list[_AccountRecord]:
+    def _acting(self, loop: _VenueLoop) -> list[_AccountRecord]:
         """Return the accounts of the venue's last reading for which the plan has actions."""
-        assert watch.reading is not None
-        found = []
-        for key, reading in watch.reading.accounts.items():
-            known = self._known.get(key)
-            if known is None or known.decision is None or isinstance(reading, str):
+        assert loop.reading is not None
+        records = []
+        for key, reading in loop.reading.accounts.items():
+            record = self._known.get(key)
+            if record is None or record.decision is None or isinstance(reading, str):
                 continue
-            if known.decision.actions:
-                found.append(known)
-            elif reading.state.health_ppm >= known.decision.trigger_ppm:
-                known.recorded.clear()
-        return found
+            if record.decision.actions:
+                records.append(record)
+            elif reading.state.health_ppm >= record.decision.trigger_ppm:
+                record.recorded.clear()
+        return records
 
-    async def _finds_reorg(self, watch: _VenueLoop, acting: Sequence[_AccountRecord]) -> bool:
+    async def _finds_reorg(self, loop: _VenueLoop, acting: Sequence[_AccountRecord]) -> bool:
         """Before an account is rescued again, verify the outcomes of its earlier rescues.
 
         After a reorg, a transaction is mined again and can succeed, even if it reverted before.
         """
-        keys = {known.account.key for known in acting}
+        keys = {record.account.key for record in acting}
         earlier = [
             rescue
             for rescue in (self.journal.open() if keys else ())
@@ -350,7 +352,7 @@ class Guard:
             and rescue.method is not RescueMethod.TRANSFER
             and phase_of(rescue, self.progress) in (Phase.APPLIED, Phase.REVERTED)
         ]
-        confirmed = await watch.venue.confirm(earlier) if earlier else set()
+        confirmed = await loop.venue.confirm(earlier) if earlier else set()
         undone = [rescue for rescue in earlier if rescue.id not in confirmed]
         for rescue in undone:
             self.progress[rescue.id] = RescueProgress(
@@ -360,7 +362,7 @@ class Guard:
 
     async def _start(
         self,
-        watch: _VenueLoop,
+        loop: _VenueLoop,
         acting: Sequence[_AccountRecord],
         nursery: trio.Nursery,
         *,
@@ -368,13 +370,13 @@ class Guard:
     ) -> None:
         """Prepare rescues, store them, and then send them; the lowest health factor goes first."""
         now_s, drafts = int(self._clock()), []
-        for known in acting:
-            assert known.decision is not None
-            for action in known.decision.actions:
+        for record in acting:
+            assert record.decision is not None
+            for action in record.decision.actions:
                 method = action.source.method
-                if (method is RescueMethod.TRANSFER) is transfers and method not in known.recorded:
-                    drafts.append(draft_of(self._status(known), action, now_s))
-                    known.recorded |= set() if self.live else {method}
+                if (method is RescueMethod.TRANSFER) is transfers and method not in record.recorded:
+                    drafts.append(draft_of(self._status(record), action, now_s))
+                    record.recorded |= set() if self.live else {method}
         if not drafts:
             return
         drafts.sort(key=lambda draft: draft.health_ppm)
@@ -383,22 +385,22 @@ class Guard:
                 draft.ended(RescueState.FAILED, now_s, result)
                 if isinstance(result, str)
                 else result
-                for draft, result in zip(drafts, await watch.venue.prepare(drafts), strict=True)
+                for draft, result in zip(drafts, await loop.venue.prepare(drafts), strict=True)
             ]
         else:
             result = f"mode {self.mode.value}: nothing was sent"
             rescues = [draft.ended(RescueState.RECORDED, now_s, result) for draft in drafts]
         await self.journal.save(rescues, now_s)
         for rescue in rescues:
-            known_now = self._known.get(rescue.account)
-            owner = "0x" + known_now.account.owner.hex() if known_now else ""
+            current_record = self._known.get(rescue.account)
+            owner = "0x" + current_record.account.owner.hex() if current_record else ""
             log.info("guard", account=owner, mode=self.mode.value, why=rescue.why)
             if rescue.state is RescueState.OPEN:
-                self._execute(watch, rescue, nursery)
+                self._execute(loop, rescue, nursery)
             elif rescue.state is RescueState.FAILED:
                 self._closed(rescue)
 
-    def _execute(self, watch: _VenueLoop, rescue: Rescue, nursery: trio.Nursery) -> None:
+    def _execute(self, loop: _VenueLoop, rescue: Rescue, nursery: trio.Nursery) -> None:
         """Start the task that drives an open rescue, unless it has one."""
         if rescue.id in self._executing:
             return
@@ -407,7 +409,7 @@ class Guard:
         async def drive() -> None:
             with scope:
                 try:
-                    await watch.venue.execute(rescue)
+                    await loop.venue.execute(rescue)
                 except Exception as error:  # noqa: BLE001 the next round starts it again
                     log.warning("guard_waits", rescue=rescue.id.hex(), error=str(error))
                     self._executing.pop(rescue.id, None)
@@ -418,14 +420,14 @@ class Guard:
         """Read and plan once without sending anything. Only a running guard stores progress."""
 
         async def read_all() -> None:
-            for watch in list(self._watches.values()):
+            for loop in list(self._watches.values()):
                 try:
-                    async with watch.lock:
-                        reading = await self._read(watch, self._open_at(watch))
-                        if watch.running:  # a venue reports the end of a rescue only once
+                    async with loop.lock:
+                        reading = await self._read(loop, self._open_at(loop))
+                        if loop.running:  # a venue reports the end of a rescue only once
                             await self._record(reading)
                 except (RemoteFault, ValueError, trio.TooSlowError) as error:
-                    self._fail(watch, error)
+                    self._fail(loop, error)
 
         await read_all()  # shows which routes and orders need a quote
         await self.venues.refresh()
@@ -434,36 +436,43 @@ class Guard:
 
     def after_fall(self, key: bytes, fall_ppm: int) -> tuple[PlannedAccount, AccountPlan]:
         """Return the plan for one account if prices moved against all accounts at once."""
-        read = {each: known.planned for each, known in self._known.items() if known.planned}
-        inputs = [replace(one, state=one.state.shocked(fall_ppm)) for one in read.values()]
+        planned_by_key = {
+            account_key: record.planned
+            for account_key, record in self._known.items()
+            if record.planned
+        }
+        inputs = [
+            replace(planned, state=planned.state.shocked(fall_ppm))
+            for planned in planned_by_key.values()
+        ]
         values = {name: reserve.value for name, reserve in self.reserves().items()}
-        index = list(read).index(key)
+        index = list(planned_by_key).index(key)
         return inputs[index], plan(inputs, values)[index]
 
     def status_of(self, key: bytes) -> AccountStatus | None:
         """Return the current status of one account, or None if it is not guarded."""
-        known = self._known.get(key)
-        return None if known is None else self._status(known)
+        record = self._known.get(key)
+        return None if record is None else self._status(record)
 
     def statuses(self) -> list[AccountStatus]:
         """Return the current status of every account."""
-        return [self._status(known) for known in self._known.values()]
+        return [self._status(record) for record in self._known.values()]
 
-    def _status(self, known: _AccountRecord) -> AccountStatus:
-        if known.planned is None or known.decision is None:
-            reason = known.error or "the account has not been read yet"
+    def _status(self, record: _AccountRecord) -> AccountStatus:
+        if record.planned is None or record.decision is None:
+            reason = record.error or "the account has not been read yet"
             return AccountStatus(
-                known.account, unknown(reason), None, None, known.error, known.fault
+                record.account, unknown(reason), None, None, record.error, record.fault
             )
         now = self._clock()
-        age = now - known.read_at
+        age = now - record.read_at
         protection = assess(
-            known.planned, known.decision, self.progress,
-            age_s=age, now_s=int(now), live=self.live, error=known.error,
+            record.planned, record.decision, self.progress,
+            age_s=age, now_s=int(now), live=self.live, error=record.error,
         )  # fmt: skip
         error = protection.reason if age > STALE_S else ""
-        protection = self.hedging.amend(known.account.key, protection, int(now), live=self.live)
-        return AccountStatus(known.account, protection, known.planned, known.decision, error)
+        protection = self.hedging.amend(record.account.key, protection, int(now), live=self.live)
+        return AccountStatus(record.account, protection, record.planned, record.decision, error)
 
     def status(self) -> list[dict[str, Any]]:
         """Return the `guards` of /status."""

@@ -42,13 +42,13 @@ def draft_of(status: AccountStatus, action: Action, now_s: int) -> Rescue:
     assert status.planned is not None
     assert status.decision is not None
     state, source = status.planned.state, action.source
-    why = action.why or (
+    reason = action.why or (
         f"the health factor is {ratio(state.health_ppm)}, below"
         f" {ratio(status.decision.trigger_ppm)}: {describe(state, action)}"
     )
     return Rescue(
         secrets.token_bytes(32), status.account.key, source.method, action.amount,
-        state.health_ppm, why, now_s, source.seconds, source=source.id,
+        state.health_ppm, reason, now_s, source.seconds, source=source.id,
         cost=source.cost(action.amount), below_ppm=status.decision.trigger_ppm,
     )  # fmt: skip
 

@@ -69,8 +69,8 @@ class GuardStore:
 
     def order(self, account: GuardedAccount) -> SignedOrder | None:
         """Return an account's unwind order, if it has one."""
-        found = self._read(SignedOrder, "SELECT body FROM guard_order WHERE ward = ?", account.key)
-        return found[0] if found else None
+        orders = self._read(SignedOrder, "SELECT body FROM guard_order WHERE ward = ?", account.key)
+        return orders[0] if orders else None
 
     def orders(self) -> dict[bytes, SignedOrder]:
         """Return all unwind orders by account key."""
@@ -96,7 +96,9 @@ class GuardStore:
                     for rescue in rescues
                 ],
             )
-            rows.executemany("DELETE FROM guard_rescue WHERE id = ?", [(one,) for one in delete])
+            rows.executemany(
+                "DELETE FROM guard_rescue WHERE id = ?", [(rescue_id,) for rescue_id in delete]
+            )
 
     def rescues(self) -> list[Rescue]:
         """Return all stored rescues, oldest first."""

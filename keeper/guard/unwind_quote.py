@@ -328,10 +328,10 @@ async def _with_routes(
     sale, order, best = quote.sale, quote.signed.order, {offer.amount: offer for offer in offers}
 
     async def add(sources: Mapping[str, RouteSource]) -> None:
-        for route, found in await sale.offers(sources, sizes, premium_bps, reader):
+        for route, route_offers in await sale.offers(sources, sizes, premium_bps, reader):
             cheaper = [
                 offer
-                for offer in found
+                for offer in route_offers
                 if offer.amount not in best or offer.cost_ppm < best[offer.amount].cost_ppm
             ]
             if fitting := _fitting(order, cheaper):
@@ -411,18 +411,20 @@ async def _uniswap_offers(
         for fee in [int.from_bytes(hop[20:_HOP], "big")]
     ]
     reads.append(Call(signed.helper, calldata("pool()")))
-    *found, lender = await outputs(chain, reads, at)
-    pools = {hop: output[12:32] for hop, output in zip(hops, found, strict=True) if any(output)}
+    *pool_outputs, lender = await outputs(chain, reads, at)
+    pools = {
+        hop: output[12:32] for hop, output in zip(hops, pool_outputs, strict=True) if any(output)
+    }
     paths = [path for path in paths if len(path) <= _MAX_PATH and set(_hops(path)) <= set(pools)]
-    asked = [(size, path) for size in sizes for path in paths]
+    requests = [(size, path) for size in sizes for path in paths]
     reads = [
         Call(dex.quoter, calldata("quoteExactOutput(bytes,uint256)", path, size))
-        for size, path in asked
+        for size, path in requests
     ]
     reads.append(Call(lender[12:32].rjust(20, b"\0"), calldata("FLASHLOAN_PREMIUM_TOTAL()")))
     *prices, premium_bps = map(quoted_amount, await outputs(chain, reads, at))
     best: dict[int, SaleOffer] = {}
-    for (size, path), price in zip(asked, prices, strict=True):
+    for (size, path), price in zip(requests, prices, strict=True):
         if not price or not debt.price:
             continue
         paid = price * sold.price * 10**debt.decimals

@@ -95,8 +95,8 @@ class SandboxSale:
 
         return [
             (route, [offer(route, *row) for row in zip(amounts, proceeds, strict=True) if row[1]])
-            for found in await gather(searches)
-            for route, proceeds in found
+            for search_results in await gather(searches)
+            for route, proceeds in search_results
         ]
 
     async def call_data(self, route: Route, amount: int, action: bytes, sender: bytes) -> bytes:

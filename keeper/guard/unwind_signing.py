@@ -123,7 +123,9 @@ async def signing_of(
     ]
     reserve, *pools = await outputs(chain, reads, at)
     deployed = [
-        version for version, at_ in zip(CONTRACT_BY_VERSION, pools, strict=True) if at_[12:] == pool
+        version
+        for version, pool_output in zip(CONTRACT_BY_VERSION, pools, strict=True)
+        if pool_output[12:] == pool
     ]
     if not deployed:
         raise ValueError(
@@ -148,9 +150,9 @@ async def signing_of(
     )  # fmt: skip
 
 
-def _named(parts: tuple[TokenPosition, ...], symbol: str, what: str) -> TokenPosition:
+def _named(parts: tuple[TokenPosition, ...], symbol: str, side: str) -> TokenPosition:
     for part in parts:
         if part.symbol.lower() == symbol.strip().lower():
             return part
-    has = ", ".join(part.symbol for part in parts) or "none"
-    raise ValueError(f"the position has no {what} {symbol!r}; it has {has}")
+    symbols = ", ".join(part.symbol for part in parts) or "none"
+    raise ValueError(f"the position has no {side} {symbol!r}; it has {symbols}")

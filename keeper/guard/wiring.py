@@ -55,22 +55,24 @@ class Markets:
 
     def _section(self, name: str) -> Mapping[str, Any]:
         """Return a section. `keeper guard add` may have written it after the keeper started."""
-        found = self._config.venues.get(name) or settings.load(self._config.home).venues.get(name)
-        if found is None:
+        section = self._config.venues.get(name) or settings.load(self._config.home).venues.get(name)
+        if section is None:
             raise ValueError(f"keeper.toml has no [venues.{name}]")
-        return found
+        return section
 
     def _open(self, name: str) -> LendingMarket:
         section, _, market_id = name.partition("/")
-        where = str(self._config.home / "keeper.toml")
-        (spec,) = venues_of({section: self._section(section)}, where)
+        config_path = str(self._config.home / "keeper.toml")
+        (spec,) = venues_of({section: self._section(section)}, config_path)
         if spec.chain not in self._chains:
             raise ValueError(f"the running keeper has no endpoint of chain {spec.chain}")
-        chain, what = self._chains[spec.chain], spec.parsed
-        if isinstance(what, AaveSpec):
-            return AaveMarket(chain, what.market, what.tokens, what.coin, what.dex, what.routes)
-        if isinstance(what, MorphoSpec):
-            return MorphoMarket(chain, what, bytes.fromhex(market_id.removeprefix("0x")))
+        chain, parsed = self._chains[spec.chain], spec.parsed
+        if isinstance(parsed, AaveSpec):
+            return AaveMarket(
+                chain, parsed.market, parsed.tokens, parsed.coin, parsed.dex, parsed.routes
+            )
+        if isinstance(parsed, MorphoSpec):
+            return MorphoMarket(chain, parsed, bytes.fromhex(market_id.removeprefix("0x")))
         raise ValueError(f"[venues.{section}] is of a kind that cannot be guarded")
 
 

@@ -47,7 +47,7 @@ class AaveMarket:
     """One Aave v3 pool.
 
     Args:
-        chain: where it is.
+        chain: the chain of the pool.
         deployment: its contracts.
         tokens: (32-byte symbol, address) of the reserves that the operator named.
         native_asset: the symbol of the reserve that prices the chain's native token.
@@ -177,19 +177,20 @@ class AaveMarket:
                 blocked_reason,
             )
 
-        found: list[Position | str] = []
+        positions: list[Position | str] = []
         for owner, output in zip(owners, outputs[shared:], strict=True):
             holdings = self._holdings[owner]
             if len(output) < 6 * 32 or holdings.error:
                 self._record_match(owner, matches=not holdings.error)
-                found.append(holdings.error or "the pool's getUserAccountData failed for it")
+                positions.append(holdings.error or "the pool's getUserAccountData failed for it")
                 continue
-            debts = sorted((part(*row) for row in holdings.debts), key=lambda one: -one.value)
-            held = [(part(*row[:3]), row[3]) for row in holdings.collaterals]
-            held.sort(key=lambda row: -row[0].value)
+            debts = sorted((part(*row) for row in holdings.debts), key=lambda debt: -debt.value)
+            collaterals = [(part(*row[:3]), row[3]) for row in holdings.collaterals]
+            collaterals.sort(key=lambda row: -row[0].value)
             position = Position(
                 owner, self.chain.id, min(aave_v3.first_word(output[160:]) // 10**12, NO_DEBT),
-                tuple(debts), tuple(one for one, _ in held), held[0][1] if held else 0,
+                tuple(debts), tuple(token_position for token_position, _ in collaterals),
+                collaterals[0][1] if collaterals else 0,
                 holdings.withdraw_first, "Aave v3",
             )  # fmt: skip
             collateral = sum(collateral.value for collateral in position.collaterals)
@@ -202,8 +203,8 @@ class AaveMarket:
             if is_low and block_time_s - self._checked_s.get(owner, 0) >= LOW_CACHE_S:
                 self._checked_s[owner] = block_time_s
                 self._outdated.add(owner)
-            found.append(position)
-        return found
+            positions.append(position)
+        return positions
 
     def _record_match(self, owner: bytes, *, matches: bool) -> None:
         if matches:

@@ -80,12 +80,12 @@ class ExchangeVenue(base.MarginVenue):
 
     async def check_keys(self, accounts: Sequence[GuardedAccount]) -> list[KeyCheck]:
         """Refuse a key that can withdraw, unless `move_profit` asks for one."""
-        can_withdraw, wanted = (
+        can_withdraw, must_withdraw = (
             await self._client.can_withdraw(),
             self.section.move_profit is not None,
         )
         self._key = KeyCheck(f"the API key {'can' if can_withdraw else 'cannot'} withdraw")
-        if can_withdraw != wanted:
+        if can_withdraw != must_withdraw:
             remedy = (
                 "remove that permission"
                 if can_withdraw
@@ -97,7 +97,7 @@ class ExchangeVenue(base.MarginVenue):
 
     async def account_names(self, owner: bytes) -> list[str]:
         """Return the names of the key's accounts with positions."""
-        return [one.name for one in await self._client.accounts() if one.holdings]
+        return [account.name for account in await self._client.accounts() if account.holdings]
 
     async def _refresh_key_and_wallet(self) -> None:
         try:
@@ -125,13 +125,13 @@ class ExchangeVenue(base.MarginVenue):
     ) -> VenueReading:
         """Read the positions, and now and then the funding wallet and the key's permissions."""
         await self._refresh_key_and_wallet()
-        by_name = {one.name: one for one in await self._client.accounts()}
+        by_name = {margin.name: margin for margin in await self._client.accounts()}
         reserves: dict[str, Reserve] = {}
-        found = {
+        readings = {
             account.key: self._reading(account_name(account), by_name, reserves)
             for account in accounts
         }
-        return VenueReading(found, reserves, pause_s=POLL_S)
+        return VenueReading(readings, reserves, pause_s=POLL_S)
 
     def _reading(
         self, name: str, by_name: dict[str, MarginAccount], reserves: dict[str, Reserve]
@@ -148,15 +148,15 @@ class ExchangeVenue(base.MarginVenue):
                 f"{currency}:cross", by_name["cross"] if currency == "USDT" else None
             )
             operation, source_name = "margin", f"the free {currency} margin"
-            held = MarginState(pool).spare() if pool else 0
+            available = MarginState(pool).spare() if pool else 0
             problem = (
                 "" if self._kind.adds_isolated_margin else "ccxt cannot add isolated margin here"
             )
         else:
             operation, source_name = "transfer", f"{currency} in the {self._kind.funding} wallet"
-            held, problem = self._wallet.get(currency, 0), self._wallet_error
+            available, problem = self._wallet.get(currency, 0), self._wallet_error
         reserve = f"{self.name}:{operation}:{currency}"
-        reserves[reserve] = Reserve(f"{source_name} at {self.name}", held)
+        reserves[reserve] = Reserve(f"{source_name} at {self.name}", available)
         source = base.margin_source(
             f"{operation} {currency}", source_name, ACTION_S, reserve, blocked or problem
         )
@@ -168,23 +168,23 @@ class ExchangeVenue(base.MarginVenue):
 
     async def sign(self, draft: Rescue) -> Rescue:
         """Return a draft with its calls of ccxt."""
-        state, (operation, _, rest) = self.state_of(draft.account), draft.source.partition(" ")
+        state, (operation, _, target) = self.state_of(draft.account), draft.source.partition(" ")
         amount, kind = f"{Decimal(draft.amount // 10_000).scaleb(-2):f}", self._kind
         action: dict[str, Any] = {}
         if draft.outgoing:
             assert self.section.move_profit is not None
-            to = self.section.move_profit.destinations[rest.split()[-1]]
+            to = self.section.move_profit.destinations[target.split()[-1]]
             wallet = {"accountType": "FUND"} if self.section.kind == "bybit" else {}
             calls: list[list[Any]] = [
                 ["transfer", "USDC", amount, kind.trading, kind.funding],
                 ["withdraw", "USDC", amount, to, {"network": NETWORK, **wallet}],
             ]
         elif operation == "transfer":
-            calls = [["transfer", rest, amount, kind.funding, kind.trading]]
+            calls = [["transfer", target, amount, kind.funding, kind.trading]]
         elif operation == "margin":
             calls = [["add_margin", state.account.holdings[0].symbol, amount]]
         else:
-            holding, client_id = state.position(rest), draft.id[:16].hex()
+            holding, client_id = state.position(target), draft.id[:16].hex()
             market = self._client.api.markets[holding.symbol]
             multiple = underlying_of(market["base"])[1]
             unit = decimal_of(market["contractSize"] or 1) * multiple
@@ -202,7 +202,9 @@ class ExchangeVenue(base.MarginVenue):
                 "client_id": client_id,
                 "value": str(unit * holding.price),
             }
-        paid_from = f"{self.name}:{operation}:{rest}" if draft.method is RescueMethod.REPAY else ""
+        paid_from = (
+            f"{self.name}:{operation}:{target}" if draft.method is RescueMethod.REPAY else ""
+        )
         return base.with_action(draft, action | {"calls": calls}, paid_from=paid_from)
 
     async def send(self, action: SignedAction) -> str:

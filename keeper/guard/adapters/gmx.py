@@ -30,40 +30,43 @@ class GmxVenue(MarginVenue):
         super().__init__(context)
         if self.name not in gmx.DEPLOYMENTS:
             raise ValueError(f"{self.name} is unknown; choose {' or '.join(gmx.DEPLOYMENTS)}")
-        known = gmx.DEPLOYMENTS[self.name]
+        deployment = gmx.DEPLOYMENTS[self.name]
         self._gmx = replace(
-            known, url=section_of(GmxSection, self.name, context.section).url or known.url
+            deployment, url=section_of(GmxSection, self.name, context.section).url or deployment.url
         )
-        if known.chain not in context.evm.chains:
-            raise ValueError(f"{self.name} needs [chains.{known.chain}] with rpc in keeper.toml")
-        self._chain = context.evm.balances.chains[ChainId(known.chain)]
+        if deployment.chain not in context.evm.chains:
+            raise ValueError(
+                f"{self.name} needs [chains.{deployment.chain}] with rpc in keeper.toml"
+            )
+        self._chain = context.evm.balances.chains[ChainId(deployment.chain)]
 
     async def account_names(self, owner: bytes) -> list[str]:
         """Return the names of an owner's positions."""
         return [
-            one.name for one in await gmx.read_positions(self._chain, self._gmx, self.name, owner)
+            position.name
+            for position in await gmx.read_positions(self._chain, self._gmx, self.name, owner)
         ]
 
     async def read_accounts(
         self, accounts: Sequence[GuardedAccount], *, urgent: bool
     ) -> VenueReading:
         """Read each owner's positions."""
-        found: dict[bytes, AccountReading | str] = {}
-        by_hand = FundingSource(
+        readings: dict[bytes, AccountReading | str] = {}
+        manual_top_up = FundingSource(
             RescueMethod.REPAY, "none", "a top-up", 0, 0, unusable=gmx.READ_ONLY
         )
         for owner in dict.fromkeys(account.owner for account in accounts):
-            own = [account for account in accounts if account.owner == owner]
+            owner_accounts = [account for account in accounts if account.owner == owner]
             try:
                 positions = await gmx.read_positions(self._chain, self._gmx, self.name, owner)
             except (RemoteFault, ValueError) as error:
-                found |= {account.key: str(error) for account in own}
+                readings |= {account.key: str(error) for account in owner_accounts}
                 continue
             by_name = {position.name: position for position in positions}
-            for account in own:
+            for account in owner_accounts:
                 name = account_name(account)
                 state = self.observe(by_name.get(name, MarginAccount(self.name, name, (), ZERO)))
-                found[account.key] = AccountReading(
-                    state, (by_hand,), state.reductions(gmx.READ_ONLY)
+                readings[account.key] = AccountReading(
+                    state, (manual_top_up,), state.reductions(gmx.READ_ONLY)
                 )
-        return VenueReading(found, pause_s=POLL_S)
+        return VenueReading(readings, pause_s=POLL_S)

@@ -154,20 +154,20 @@ class HyperliquidVenue(base.MarginVenue):
         users = {_user(account) for account in accounts} & self.context.store.agents(
             self.name
         ).keys()
-        found = [await self._approval(user, needed=True) for user in sorted(users)]
+        checks = [await self._approval(user, needed=True) for user in sorted(users)]
         if self.section.move_profit and isinstance(self._profit_key, str):
-            found.append(
+            checks.append(
                 KeyCheck(self._profit_key, f"correct [exchanges.{self.name}.move_profit]", True)
             )
-        return found
+        return checks
 
     async def account_names(self, owner: bytes) -> list[str]:
         """Return the names of an address's accounts with positions; not those of sub-accounts."""
-        found = await read_all(self.client, self.name, "0x" + owner.hex())
+        accounts = await read_all(self.client, self.name, "0x" + owner.hex())
         return [
-            one.name
-            for one in found
-            if one.holdings and one.can_be_liquidated and "/" not in one.name
+            account.name
+            for account in accounts
+            if account.holdings and account.can_be_liquidated and "/" not in account.name
         ]
 
     async def master_of(self, user: str) -> str:
@@ -211,12 +211,14 @@ class HyperliquidVenue(base.MarginVenue):
             except RemoteFault as fault:
                 errors[user] = str(fault)
 
-        count, wanted = 0, []
-        for user, own in by_user.items():
+        count, planned_reads = 0, []
+        for user, user_accounts in by_user.items():
             try:
                 mode, dexes, needed = "", list[str](), 1
                 if count < reads.MAX_READS:
-                    mode, dexes, needed = await self._users.reads_for(user, map(account_name, own))
+                    mode, dexes, needed = await self._users.reads_for(
+                        user, map(account_name, user_accounts)
+                    )
             except RemoteFault as fault:
                 errors[user] = str(fault)
                 continue
@@ -227,36 +229,36 @@ class HyperliquidVenue(base.MarginVenue):
                 )
                 continue
             count += needed
-            wanted.append((user, mode, dexes))
+            planned_reads.append((user, mode, dexes))
         async with trio.open_nursery() as nursery:
-            for job in wanted:
+            for job in planned_reads:
                 nursery.start_soon(read_one, *job)
             nursery.start_soon(lambda: self._read_balances(urgent=urgent))
             nursery.start_soon(lambda: self._deposits.refresh(urgent=urgent))
         reserves = self._deposits.reserves()
         reserves |= {
-            self._reserve(dex): Reserve(_balance_name(dex), held)
-            for dex, held in self._balances.items()
+            self._reserve(dex): Reserve(_balance_name(dex), balance)
+            for dex, balance in self._balances.items()
         }
-        found: dict[bytes, AccountReading | str] = {}
+        readings: dict[bytes, AccountReading | str] = {}
         liquidations = []
-        for user, own in by_user.items():
+        for user, user_accounts in by_user.items():
             approval = None if user in errors else await self._approval(user)
-            for account in own:
-                found[account.key] = (
+            for account in user_accounts:
+                readings[account.key] = (
                     errors[user] if approval is None else self._reading(account, approval, reserves)
                 )
                 liquidations += [] if approval is None else self._liquidations(account)
-        return VenueReading(found, reserves, liquidations=liquidations, pause_s=reads.POLL_S)
+        return VenueReading(readings, reserves, liquidations=liquidations, pause_s=reads.POLL_S)
 
     def _reserve(self, dex: str) -> str:
         return f"{self.name}:{dex or 'perps'}"
 
     def _liquidations(self, account: GuardedAccount) -> list[LiquidationEvent]:
-        before = self._symbols.setdefault(account.key, set())
+        known_symbols = self._symbols.setdefault(account.key, set())
         user = self._users.users[_user(account)]
-        held = user.accounts.get(account_name(account))
-        before.update(one.symbol for one in (held.holdings if held else ()))
+        margin = user.accounts.get(account_name(account))
+        known_symbols.update(holding.symbol for holding in (margin.holdings if margin else ()))
         return [
             LiquidationEvent(
                 account.key,
@@ -265,7 +267,7 @@ class HyperliquidVenue(base.MarginVenue):
                 f" {'a liquidation' if fill.get('liquidation') else 'auto-deleveraging'}",
             )
             for fill in user.forced_fills
-            if fill.get("coin") in before
+            if fill.get("coin") in known_symbols
         ][:1]
 
     def _reading(
@@ -355,7 +357,7 @@ class HyperliquidVenue(base.MarginVenue):
     async def sign(self, draft: Rescue) -> Rescue:
         """Return a draft with its signed request, or with the transactions of a deposit."""
         account, state = self.latest[draft.account][0], self.state_of(draft.account)
-        user, (operation, _, rest) = _user(account), draft.source.partition(" ")
+        user, (operation, _, target) = _user(account), draft.source.partition(" ")
         standard = self._users.users[user].state.mode in STANDARD_MODES
         dex = dex_of(state.account.name) if standard else SPOT
         details: dict[str, Any] = {
@@ -368,10 +370,10 @@ class HyperliquidVenue(base.MarginVenue):
             return base.with_action(rescue, details, repays_on_arrival=not state.account.isolated)
         if operation == "send":
             request = self._keeper_key().sign(
-                await self._transfer(draft.amount, rest, user, dex), [user]
+                await self._transfer(draft.amount, target, user, dex), [user]
             )
             return base.with_action(
-                draft, details | {"request": request}, paid_from=self._reserve(rest)
+                draft, details | {"request": request}, paid_from=self._reserve(target)
             )
         if draft.outgoing:
             return base.with_action(
@@ -379,7 +381,7 @@ class HyperliquidVenue(base.MarginVenue):
             )
         if (stored := self.context.store.agents(self.name).get(user)) is None:
             raise ValueError("the guard has no agent wallet for the account")
-        holding = state.account.holdings[0] if draft.source == ISOLATED else state.position(rest)
+        holding = state.account.holdings[0] if draft.source == ISOLATED else state.position(target)
         if (market := self._users.markets.by_coin.get(holding.symbol)) is None:
             raise ValueError(f"{holding.symbol} is not in the list of markets yet")
         if draft.source == ISOLATED:
@@ -401,10 +403,14 @@ class HyperliquidVenue(base.MarginVenue):
         )
 
     async def _withdrawal(self, draft: Rescue, dex: str) -> SignedAction:
-        allowed, partner, key = self.section.move_profit, draft.source.split()[-1], self._profit_key
-        assert allowed is not None
+        move_profit, partner, key = (
+            self.section.move_profit,
+            draft.source.split()[-1],
+            self._profit_key,
+        )
+        assert move_profit is not None
         assert not isinstance(key, str)
-        to = allowed.destinations[partner].lower()
+        to = move_profit.destinations[partner].lower()
         if partner == self.name:
             action = await self._transfer(draft.amount, dex, to, "")
         else:
@@ -416,7 +422,7 @@ class HyperliquidVenue(base.MarginVenue):
                 amount=amount,
                 time=self._next_nonce(),
             )
-        return key.sign(action, [one.lower() for one in allowed.destinations.values()])
+        return key.sign(action, [address.lower() for address in move_profit.destinations.values()])
 
     async def execute(self, rescue: Rescue) -> None:
         """Send a stored request or deposit."""

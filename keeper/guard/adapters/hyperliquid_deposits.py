@@ -91,10 +91,12 @@ class HookDeposits:
         clock: Callable[[], float],
         fetch: Fetch,
     ) -> None:
-        self._origins = {chain: one for chain, one in origins.items() if chain in evm.chains}
+        self._origins = {chain: origin for chain, origin in origins.items() if chain in evm.chains}
         self._service, self._evm, self._clock, self._fetch = service.rstrip("/"), evm, clock, fetch
         self._quotes = dict.fromkeys(self._origins, _Quote())
-        self._tokens = {chain: read_address(one.token) for chain, one in self._origins.items()}
+        self._tokens = {
+            chain: read_address(origin.token) for chain, origin in self._origins.items()
+        }
         for chain, token in self._tokens.items():
             evm.balances.track(chain, token)
 
@@ -141,16 +143,16 @@ class HookDeposits:
 
     def sources(self, account: GuardedAccount, *, direct: bool) -> list[FundingSource]:
         """Return the routes that an account may use; `direct` if a deposit adds to its margin."""
-        found, balances = [], self._evm.balances
+        sources, balances = [], self._evm.balances
         for chain, quote in self._quotes.items():
             if account.sources and (chain, symbol("USDC")) not in account.sources:
                 continue
-            funds, where = balances.funds[chain], known.chain_name(chain)
+            funds, chain_name = balances.funds[chain], known.chain_name(chain)
             gas = balances.gas.with_approval(chain, CallKind.BRIDGE_SEND)
             source = FundingSource(
                 RescueMethod.TRANSFER,
                 f"deposit {chain}",
-                f"USDC on {where}",
+                f"USDC on {chain_name}",
                 BURN_LIMIT // 2,
                 DEPOSIT_S,
                 reserve_id(chain, self._tokens[chain]),
@@ -162,14 +164,16 @@ class HookDeposits:
             )
             if funds.error:
                 source = replace(
-                    source, reserve="", unusable=f"{where} cannot be read: {funds.error}"
+                    source, reserve="", unusable=f"{chain_name} cannot be read: {funds.error}"
                 )
             elif funds.native < max(gas * balances.gas_price(chain), 1):
-                source = replace(source, unusable=f"the guard's account lacks gas on {where}")
+                source = replace(source, unusable=f"the guard's account lacks gas on {chain_name}")
             elif quote.error and not self._held(chain):  # the fee is read only for chains with USDC
-                source = replace(source, unusable=f"the guard's account has no USDC on {where}")
-            found.append(source)
-        return found
+                source = replace(
+                    source, unusable=f"the guard's account has no USDC on {chain_name}"
+                )
+            sources.append(source)
+        return sources
 
     def prepare(self, draft: Rescue, recipient: bytes, at_stake: int) -> Rescue:
         """Return a draft with the approval and the burn. The fee is taken from its amount."""

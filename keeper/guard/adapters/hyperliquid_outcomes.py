@@ -37,7 +37,7 @@ _LEDGER = "userNonFundingLedgerUpdates"
 
 
 class HyperliquidOutcomes:
-    """The look-ups of one venue."""
+    """Looks up the outcomes of the guard's actions in Hyperliquid's ledger and order status."""
 
     def __init__(
         self, client: HyperliquidClient, users: HyperliquidUsers, clock: Callable[[], float]
@@ -81,8 +81,8 @@ class HyperliquidOutcomes:
                 rescue, request["nonce"], response, leaves=kind == "withdraw3"
             )
         expired = self._users.time_ms > request["expiresAfter"] + INDEX_S * 1000
-        if kind == "order" and (found := await self._order_progress(rescue)) is not None:
-            return found
+        if kind == "order" and (progress := await self._order_progress(rescue)) is not None:
+            return progress
         if response is not None and not response.refusal and (kind != "order" or expired):
             return RescueProgress(rescue, Phase.DONE, True, "accepted")
         if expired:
@@ -93,11 +93,11 @@ class HyperliquidOutcomes:
     async def _order_progress(self, rescue: Rescue) -> RescueProgress | None:
         action = action_of(rescue)
         (order,) = action["request"]["action"]["orders"]
-        found = await self._client.info("orderStatus", user=action["user"], oid=order["c"])
+        answer = await self._client.info("orderStatus", user=action["user"], oid=order["c"])
         with parsing():
-            if found["status"] != "order" or found["order"]["status"] == "open":
+            if answer["status"] != "order" or answer["order"]["status"] == "open":
                 return None
-            status, row = str(found["order"]["status"]), found["order"]["order"]
+            status, row = str(answer["order"]["status"]), answer["order"]["order"]
             filled = decimal_of(row["origSz"]) - decimal_of(row["sz"])
             if filled <= 0 or "rejected" in status.lower():
                 return RescueProgress(
@@ -117,12 +117,14 @@ class HyperliquidOutcomes:
         if rescue.delivered:
             return withdrawn(rescue, self._clock(), rescue.result)
         asked_at, entries = self._clock(), await self._ledger(rescue)
-        for name, delta in entries or ():
+        for entry_hash, delta in entries or ():
             if delta.get("nonce") == nonce:
                 self._settled = True
                 if leaves:
-                    return withdrawn(rescue.changed(delivered=True, result=name), asked_at, name)
-                return RescueProgress(rescue, Phase.DONE, True, name)
+                    return withdrawn(
+                        rescue.changed(delivered=True, result=entry_hash), asked_at, entry_hash
+                    )
+                return RescueProgress(rescue, Phase.DONE, True, entry_hash)
         if entries is None or response is None or asked_at - response.at < MISSING_S:
             return RescueProgress(rescue, Phase.SENDING, detail="the account does not show it yet")
         # A refused repetition proves only that the nonce is used, so the money may have left.
@@ -135,12 +137,12 @@ class HyperliquidOutcomes:
         rescue = burn.rescue
         if burn.phase in (Phase.FAILED, Phase.REVERTED):
             return burn
-        claimed = {name for name, owner in self._claimed if owner != rescue.id}
+        claimed = {entry_hash for entry_hash, owner in self._claimed if owner != rescue.id}
         action = action_of(rescue)
-        for name, delta in await self._ledger(rescue) or ():
-            if name in claimed or not _is_deposit(delta, action["user"], rescue):
+        for entry_hash, delta in await self._ledger(rescue) or ():
+            if entry_hash in claimed or not _is_deposit(delta, action["user"], rescue):
                 continue
-            self._claimed.append((name, rescue.id))
+            self._claimed.append((entry_hash, rescue.id))
             if action["standard"] and (
                 delta["type"] == "spotTransfer" or delta.get("destinationDex") == SPOT
             ):
@@ -150,7 +152,7 @@ class HyperliquidOutcomes:
                 break  # the origin's balance is older than the burn, so the amount stays reserved
             arrived_s = int(self._clock()) if self._clock() - rescue.began_s < SLOW_AFTER_S else 0
             return RescueProgress(
-                rescue.changed(delivered=True, arrived_s=arrived_s), Phase.DONE, True, name
+                rescue.changed(delivered=True, arrived_s=arrived_s), Phase.DONE, True, entry_hash
             )
         if burn.phase is Phase.SENDING:
             return burn

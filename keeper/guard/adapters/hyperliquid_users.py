@@ -43,7 +43,7 @@ class HyperliquidUser:
 
 
 class HyperliquidUsers:
-    """The reads of one venue. `scope` separates its cached answers from those of other URLs."""
+    """Reads and caches addresses. `scope` separates its cached answers from those of other URLs."""
 
     def __init__(
         self,
@@ -111,13 +111,17 @@ class HyperliquidUsers:
 
     async def reads_for(self, user: str, names: Iterable[str]) -> tuple[str, list[str], int]:
         """Return an address's mode, the dexes that some of its accounts need, and their reads."""
-        known = self.users.get(user)
-        doubtful = known is not None and any(
-            account.mismatch or account.unsupported for account in known.accounts.values()
+        previous = self.users.get(user)
+        doubtful = previous is not None and any(
+            account.mismatch or account.unsupported for account in previous.accounts.values()
         )
         mode = str(await self.cached("userAbstraction", RECHECK_S if doubtful else MODE_S, user))
-        wanted = (dex for dex in map(dex_of, names) if dex in self.markets.collateral)
-        dexes = [one for dex in wanted for one in accounts.dexes_sharing(dex, mode, self.markets)]
+        own_dexes = (dex for dex in map(dex_of, names) if dex in self.markets.collateral)
+        dexes = [
+            sharing
+            for dex in own_dexes
+            for sharing in accounts.dexes_sharing(dex, mode, self.markets)
+        ]
         dexes = list(dict.fromkeys(dexes))
         return mode, dexes, len(dexes) + (mode not in STANDARD_MODES)
 
@@ -127,33 +131,36 @@ class HyperliquidUsers:
             self._client, user, mode, dexes, spot=mode not in STANDARD_MODES
         )
         with parsing():
-            found = {
-                one.name: one for one in accounts.margin_accounts(self._venue, state, self.markets)
+            by_name = {
+                account.name: account
+                for account in accounts.margin_accounts(self._venue, state, self.markets)
             }
-            times = [int(one["time"]) for one in state.dexes.values()]
+            times = [int(dex_state["time"]) for dex_state in state.dexes.values()]
         before = self.users.get(user)
-        now = self.users[user] = HyperliquidUser(
-            state, found, before.fills_from_ms if before else 0
+        current = self.users[user] = HyperliquidUser(
+            state, by_name, before.fills_from_ms if before else 0
         )
-        if before is not None and not now.fills_from_ms and _shrank(before, now):
-            now.fills_from_ms = min(one["time"] for one in before.state.dexes.values())
+        if before is not None and not current.fills_from_ms and _shrank(before, current):
+            current.fills_from_ms = min(
+                dex_state["time"] for dex_state in before.state.dexes.values()
+            )
         if times:
             self.time_ms = max(self.time_ms, *times)
             self._offset_ms = max(times) - int(self._clock() * 1000)
         asked_at = self._cache.get(("fills", user), (float("-inf"), None))[0]
-        due = now.fills_from_ms and self._clock() - asked_at >= FILLS_S
+        due = current.fills_from_ms and self._clock() - asked_at >= FILLS_S
         if due and self._client.has_headroom("userFillsByTime"):
             self._cache["fills", user] = self._clock(), None
             try:
                 fills = await self._client.info(
-                    "userFillsByTime", user=user, startTime=now.fills_from_ms
+                    "userFillsByTime", user=user, startTime=current.fills_from_ms
                 )
                 with parsing():
-                    now.forced_fills = [fill for fill in fills if _is_forced(fill, user)]
+                    current.forced_fills = [fill for fill in fills if _is_forced(fill, user)]
             except RemoteFault:
-                return now  # the reading is still good, and the fills are requested again
-            now.fills_from_ms = 0
-        return now
+                return current  # the reading is still good, and the fills are requested again
+            current.fills_from_ms = 0
+        return current
 
 
 def _sizes(user: HyperliquidUser) -> dict[str, Decimal]:
@@ -164,8 +171,8 @@ def _sizes(user: HyperliquidUser) -> dict[str, Decimal]:
     }
 
 
-def _shrank(before: HyperliquidUser, now: HyperliquidUser) -> bool:
-    sizes = _sizes(now)
+def _shrank(before: HyperliquidUser, current: HyperliquidUser) -> bool:
+    sizes = _sizes(current)
     return any(sizes.get(symbol, 0) < size for symbol, size in _sizes(before).items())
 
 

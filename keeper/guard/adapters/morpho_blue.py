@@ -95,7 +95,7 @@ class MorphoMarket:
         self, owners: Sequence[bytes], outputs: Sequence[bytes], block_time_s: int
     ) -> list[Position | str]:
         """Compute each position as the contract would, with the interest up to this block."""
-        market, names = self._market, self._names
+        market, metadata = self._market, self._names
         totals, price, rate, loan_usd, native_usd = outputs[:_SHARED_READS]
         self.native_price = int.from_bytes(native_usd[:32], "big")
         self._unlisted = not any(loan_usd)
@@ -103,29 +103,35 @@ class MorphoMarket:
         if not any(price):
             return [f"the oracle of market 0x{self._id.hex()} has no price"] * len(owners)
         if not usd:
-            return [f"there is no price of {names.symbol(market.loan)}"] * len(owners)
+            return [f"there is no price of {metadata.symbol(market.loan)}"] * len(owners)
         pool = calls.decode_market_state((totals, price, rate), block_time_s)
         self._totals = totals
-        loan_decimals, decimals = names.decimals(market.loan), names.decimals(market.collateral)
+        loan_decimals, decimals = (
+            metadata.decimals(market.loan),
+            metadata.decimals(market.collateral),
+        )
         collateral_usd = pool.price * 10**decimals * usd // (calls.PRICE_SCALE * 10**loan_decimals)
-        found: list[Position | str] = []
+        positions: list[Position | str] = []
         for owner, output in zip(owners, outputs[_SHARED_READS:], strict=True):
             raw = calls.decode_position(output)
             self._shares[owner] = raw.shares
             owed = pool.owed(raw.shares)
-            debt = TokenPosition(market.loan, names.symbol(market.loan), loan_decimals, owed, usd)
-            held = TokenPosition(
-                market.collateral, names.symbol(market.collateral), decimals, raw.collateral,
+            debt = TokenPosition(
+                market.loan, metadata.symbol(market.loan), loan_decimals, owed, usd
+            )
+            collateral = TokenPosition(
+                market.collateral, metadata.symbol(market.collateral), decimals, raw.collateral,
                 collateral_usd, market.lltv * PPM // calls.WAD,
             )  # fmt: skip
-            found.append(
+            positions.append(
                 Position(
                     owner, self.chain.id, min(NO_DEBT, raw.health_ppm(market, pool)),
-                    (debt,) if owed else (), (held,) if raw.collateral else (), market.bonus_ppm,
+                    (debt,) if owed else (), (collateral,) if raw.collateral else (),
+                    market.bonus_ppm,
                     protocol="Morpho Blue",
                 )
             )  # fmt: skip
-        return found
+        return positions
 
     def repay(
         self, owner: bytes, debt: TokenPosition, units: int, below_ppm: int | None

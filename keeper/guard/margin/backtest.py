@@ -99,7 +99,8 @@ class _SimulatedPair:
         self.pending: list[tuple[float, int, RescueMethod, float]] = []
         """(due time, leg, method, dollars to add or size to close)."""
         long, short = (
-            PairLeg(key, "", Decimal(one)) for key, one in zip(_KEYS, self.sizes, strict=True)
+            PairLeg(key, "", Decimal(leg_size))
+            for key, leg_size in zip(_KEYS, self.sizes, strict=True)
         )
         self.pair = Pair(b"", "X", (long, short), int(NOTIONAL * USD) // 200)
         self.rescues: list[Rescue] = []
@@ -111,18 +112,18 @@ class _SimulatedPair:
         return -self.cash[leg] / (size - abs(size) * RATE)
 
     def settle(self, now: float, price: float, slippage: float) -> None:
-        for _, leg, method, amount in (one for one in self.pending if one[0] <= now):
+        for _, leg, method, amount in (action for action in self.pending if action[0] <= now):
             if method is RescueMethod.TRANSFER:
                 self.cash[leg] += amount
                 continue
-            whole = amount > abs(self.sizes[leg]) * 0.999
-            closed = self.sizes[leg] if whole else amount * (1 - 2 * leg)
+            closes_all = amount > abs(self.sizes[leg]) * 0.999
+            closed = self.sizes[leg] if closes_all else amount * (1 - 2 * leg)
             self.cash[leg] += closed * price - abs(closed) * price * (FEE + slippage)
             self.sizes[leg] -= closed
-        self.pending = [one for one in self.pending if one[0] > now]
+        self.pending = [action for action in self.pending if action[0] > now]
 
     def _waiting(self, leg: int, method: RescueMethod) -> float:
-        return sum(one[3] for one in self.pending if one[1:3] == (leg, method))
+        return sum(action[3] for action in self.pending if action[1:3] == (leg, method))
 
     def decide(self, now: float, price: float, swing: float) -> None:
         accounts, readings = {}, {}
@@ -136,14 +137,14 @@ class _SimulatedPair:
                 MarginAccount("", "", (holding,) if size else (), equity), "", swing
             )
             readings[key] = AccountReading(state, (_DEPOSIT,), state.reductions())
-            coming = int(self._waiting(leg, RescueMethod.TRANSFER) * USD)
-            usage = Usage(self._waiting(leg, RescueMethod.UNWIND) > 0, coming, coming)
+            incoming = int(self._waiting(leg, RescueMethod.TRANSFER) * USD)
+            usage = Usage(self._waiting(leg, RescueMethod.UNWIND) > 0, incoming, incoming)
             accounts[key] = PlannedAccount(
                 _SETTINGS, state, (_DEPOSIT, *readings[key].reductions), usage
             )
-        facts = HedgeInputs(int(now), readings, _KEYS, self.rescues)
+        hedge_inputs = HedgeInputs(int(now), readings, _KEYS, self.rescues)
         _, decisions, (status,) = plan_hedged(
-            accounts, {"reserve": self.reserve}, [self.pair], facts
+            accounts, {"reserve": self.reserve}, [self.pair], hedge_inputs
         )
         self.pair = status.pair
         for leg, key in enumerate(_KEYS):
@@ -159,7 +160,7 @@ class _SimulatedPair:
     def next_tick(self, tick: int) -> int:
         """Skip the prices at which the guard has nothing to do."""
         path = self.path
-        end = min([len(path.prices), *(int(one[0]) // TICK_S for one in self.pending)])
+        end = min([len(path.prices), *(int(action[0]) // TICK_S for action in self.pending)])
         for first in range(tick + 1, end, _CHUNK_TICKS):
             part = slice(first, min(first + _CHUNK_TICKS, end))
             prices = path.prices[part]
@@ -193,7 +194,7 @@ def replay_pair(path: PricePath, start: int, terms: PairTerms) -> PairOutcome:
         run.settle(now, price, float(path.slippage[tick]))
         run.decide(now, price, float(path.swings[tick]))
         tick = run.next_tick(tick)
-    moving = sum(one[3] for one in run.pending if one[2] is RescueMethod.TRANSFER)
+    moving = sum(action[3] for action in run.pending if action[2] is RescueMethod.TRANSFER)
     left = sum(run.cash) + sum(run.sizes) * float(path.prices[-1]) + run.reserve / USD + moving
     cost = 2 / terms.leverage + terms.reserve - left / NOTIONAL
     return PairOutcome(False, twin, min(map(abs, run.sizes)) / run.opened, cost)
@@ -224,9 +225,9 @@ def summary(outcomes: Sequence[PairOutcome]) -> dict[str, Any]:
         "pairs": len(outcomes),
         "guarded_liquidated": len(outcomes) - len(alive),
         "unguarded_liquidated": sum(outcome.twin_liquidated for outcome in outcomes),
-        "size_kept": round(fmean(one.size_kept for one in alive), 4) if alive else None,
-        "cost": round(fmean(one.cost for one in alive), 6) if alive else None,
-        "reduced": sum(one.size_kept < 1 for one in alive),
+        "size_kept": round(fmean(outcome.size_kept for outcome in alive), 4) if alive else None,
+        "cost": round(fmean(outcome.cost for outcome in alive), 6) if alive else None,
+        "reduced": sum(outcome.size_kept < 1 for outcome in alive),
         "reduced_needlessly": sum(
             outcome.size_kept < 1 and not outcome.twin_liquidated for outcome in outcomes
         ),

@@ -53,8 +53,8 @@ def exchange_section(config: Config, venue: str) -> Mapping[str, Any] | None:
 
 def lending_of(venues: VenueDirectory) -> LendingVenues | None:
     """Return the lending markets and the chains of a directory, if it has any."""
-    found = venues.lending if isinstance(venues, AllVenues) else venues
-    return found if isinstance(found, LendingVenues) else None
+    lending = venues.lending if isinstance(venues, AllVenues) else venues
+    return lending if isinstance(lending, LendingVenues) else None
 
 
 class AllVenues:

@@ -35,7 +35,7 @@ class HedgeMonitor:
         self._by_account: dict[bytes, list[PairStatus]] = {}
 
     def reload(self) -> None:
-        """Take up pairs that commands added or deleted."""
+        """Load the pairs that commands added, and forget those that they deleted."""
         self._pairs = {pair.id: self._pairs.get(pair.id, pair) for pair in self._store.pairs()}
 
     def plan(

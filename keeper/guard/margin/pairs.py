@@ -76,7 +76,7 @@ class Pair(msgspec.Struct, frozen=True):
 
     @property
     def name(self) -> str:
-        """Its legs, for people."""
+        """The venues and the asset of both legs, for display."""
         return " / ".join(f"{leg.venue}:{self.underlying}" for leg in self.legs)
 
 
@@ -142,15 +142,19 @@ def _sides(pair: Pair, accounts: Mapping[bytes, PlannedAccount]) -> list[_Side]:
         if account is None:
             sides.append(_Side(leg, Decimal(pair.matched_ppm) / PPM))
             continue
-        held = [holding for holding in account.holdings if holding.underlying == pair.underlying]
-        facts = (held[0].price, max(one.lot for one in held)) if held else ()
-        sides.append(_Side(leg, account.size_of(pair.underlying) / leg.size, *facts))
+        holdings = [
+            holding for holding in account.holdings if holding.underlying == pair.underlying
+        ]
+        price_and_lot = (
+            (holdings[0].price, max(holding.lot for holding in holdings)) if holdings else ()
+        )
+        sides.append(_Side(leg, account.size_of(pair.underlying) / leg.size, *price_and_lot))
     return sides
 
 
 def _reduction(pair: Pair, account: PlannedAccount) -> FundingSource | None:
     unwinds = (source for source in account.sources if source.method is RescueMethod.UNWIND)
-    return next((one for one in unwinds if one.underlying in (pair.underlying, "")), None)
+    return next((unwind for unwind in unwinds if unwind.underlying in (pair.underlying, "")), None)
 
 
 def _limited(pair: Pair, side: _Side, source: FundingSource) -> FundingSource:
@@ -171,7 +175,7 @@ def plan_hedged(
     accounts: Mapping[bytes, PlannedAccount],
     reserves: Mapping[str, int],
     pairs: Sequence[Pair],
-    facts: HedgeInputs,
+    hedge_inputs: HedgeInputs,
 ) -> tuple[dict[bytes, PlannedAccount], dict[bytes, AccountPlan], list[PairStatus]]:
     """Plan for all accounts; return the planner's inputs, the decisions, and the pairs' statuses.
 
@@ -184,7 +188,7 @@ def plan_hedged(
         for side in sides
     }
     for key, account in accounts.items():
-        if reductions := {one.id for one in facts.readings[key].reductions}:
+        if reductions := {reduction.id for reduction in hedge_inputs.readings[key].reductions}:
             sources = [
                 _limited(*paired[key, source.underlying], source)
                 if source.id in reductions
@@ -196,10 +200,10 @@ def plan_hedged(
     decisions = dict(zip(inputs, plan(list(inputs.values()), reserves), strict=True))
     statuses = []
     for pair, sides in zip(pairs, all_sides, strict=True):
-        statuses.append(_match(pair, sides, accounts, decisions, facts))
-        if all(leg.account in facts.fresh for leg in pair.legs):
+        statuses.append(_match(pair, sides, accounts, decisions, hedge_inputs))
+        if all(leg.account in hedge_inputs.fresh for leg in pair.legs):
             for winner, loser in (pair.legs, pair.legs[::-1]):
-                _move_profit(winner, loser, accounts[loser.account], decisions, facts)
+                _move_profit(winner, loser, accounts[loser.account], decisions, hedge_inputs)
     return inputs, decisions, statuses
 
 
@@ -247,20 +251,20 @@ def _match(
     sides: Sequence[_Side],
     accounts: Mapping[bytes, PlannedAccount],
     decisions: dict[bytes, AccountPlan],
-    facts: HedgeInputs,
+    hedge_inputs: HedgeInputs,
 ) -> PairStatus:
-    keys, now_s = [leg.account for leg in pair.legs], facts.now_s
+    keys, now_s = [leg.account for leg in pair.legs], hedge_inputs.now_s
     small, large = sorted(sides, key=lambda side: side.scale)
     gap = large.scale - small.scale
     price = large.price or small.price
     delta = micro(gap * large.leg.size * price)
-    fresh = all(key in facts.fresh for key in keys)
-    ours = any(
+    fresh = all(key in hedge_inputs.fresh for key in keys)
+    caused_by_guard = any(
         rescue.method is RescueMethod.UNWIND
         and rescue.account in keys
         and rescue.state in (RescueState.OPEN, RescueState.DONE)
         and now_s - (rescue.ended_s or now_s) < RECENT_S
-        for rescue in facts.rescues
+        for rescue in hedge_inputs.rescues
     )
     obstacles = [(side, _obstacle(pair, side, accounts.get(side.leg.account))) for side in sides]
     weakness = "; ".join(
@@ -272,13 +276,13 @@ def _match(
     if abs(delta) <= max(pair.band, MIN_ORDER, micro(max(small.lot, large.lot) * price)):
         scale = max(micro(small.scale), 0)
         if fresh and abs(scale - pair.matched_ppm) >= SHRUNK_PPM:
-            closed = max(pair.matched_ppm - scale, 0) if ours else 0
+            closed = max(pair.matched_ppm - scale, 0) if caused_by_guard else 0
             pair = msgspec.structs.replace(
                 pair, matched_ppm=scale, peak_ppm=max(pair.peak_ppm, scale),
                 reduced_ppm=pair.reduced_ppm + closed,
             )  # fmt: skip
         return PairStatus(pair, delta, weakness=weakness)
-    since_s, key = facts.open_since_s.get(pair.id, now_s), large.leg.account
+    since_s, key = hedge_inputs.open_since_s.get(pair.id, now_s), large.leg.account
     size = size_text(gap * large.leg.size, pair.underlying)
     text = f"the pair {pair.name} has an open delta of {size} ({dollars(abs(delta))})"
     cause = next(text for side, text in obstacles if side is large)
@@ -295,13 +299,13 @@ def _match(
     busy = account.usage.acting or any(
         action.source.method is not RescueMethod.TRANSFER for action in decisions[key].actions
     )
-    if not busy and (ours or now_s - since_s >= SETTLE_S):
+    if not busy and (caused_by_guard or now_s - since_s >= SETTLE_S):
         amount = large.value(large.scale - max(small.scale, ZERO))
         if source.threshold_ppm:  # a loan's amount is what the sale raises
             amount = amount * PPM // (PPM + source.cost_ppm)
         amount = min(amount, source.capacity)
-        why = f"{text}: close {dollars(amount)} at {large.leg.venue} to match the other leg"
-        _add(decisions, key, Action(source, amount, why))
+        reason = f"{text}: close {dollars(amount)} at {large.leg.venue} to match the other leg"
+        _add(decisions, key, Action(source, amount, reason))
     return PairStatus(
         pair, delta, since_s, f"{text}; {large.leg.venue} is being reduced", matching=True
     )
@@ -312,24 +316,28 @@ def _move_profit(
     loser: PairLeg,
     account: PlannedAccount,
     decisions: dict[bytes, AccountPlan],
-    facts: HedgeInputs,
+    hedge_inputs: HedgeInputs,
 ) -> None:
     """Withdraw what the losing leg will need and the reserves do not have, within the daily cap."""
-    offer = facts.readings[winner.account].withdrawals.get(loser.venue.partition("/")[0])
+    offer = hedge_inputs.readings[winner.account].withdrawals.get(loser.venue.partition("/")[0])
     if offer is None or offer.source.unusable or decisions[winner.account].actions:
         return
     earlier = [
         rescue
-        for rescue in facts.rescues
+        for rescue in hedge_inputs.rescues
         if rescue.outgoing and rescue.venue == winner.venue.partition("/")[0]
     ]
     pause_s = RECENT_S if earlier and earlier[-1].state is RescueState.FAILED else SETTLE_S
-    if any(one.state is RescueState.OPEN or facts.now_s - one.ended_s < pause_s for one in earlier):
+    if any(
+        withdrawal.state is RescueState.OPEN or hedge_inputs.now_s - withdrawal.ended_s < pause_s
+        for withdrawal in earlier
+    ):
         return
     spent = sum(
-        one.amount
-        for one in earlier
-        if facts.now_s - one.began_s < DAY_S and (one.state is RescueState.DONE or one.missing)
+        withdrawal.amount
+        for withdrawal in earlier
+        if hedge_inputs.now_s - withdrawal.began_s < DAY_S
+        and (withdrawal.state is RescueState.DONE or withdrawal.missing)
     )
     pending = [action for decision in decisions.values() for action in decision.actions]
     spent += sum(action.amount for action in pending if action.source.id == offer.source.id)
@@ -340,8 +348,8 @@ def _move_profit(
     )
     amount = min(needed, offer.source.capacity, offer.daily_limit - spent)
     if state.health_ppm < level and amount >= MIN_WITHDRAWAL:
-        why = (
+        reason = (
             f"the health factor at {loser.venue} is {ratio(state.health_ppm)}, below"
             f" {ratio(level)}: withdraw {dollars(amount)} of profit at {winner.venue} for it"
         )
-        _add(decisions, winner.account, Action(offer.source, amount, why))
+        _add(decisions, winner.account, Action(offer.source, amount, reason))

@@ -86,14 +86,14 @@ class MarginState:
         Raises:
             ValueError: it has none.
         """
-        found = [
+        perps = [
             holding
             for holding in self.account.holdings
             if (holding.underlying, holding.kind) == (underlying, "perp")
         ]
-        if not found:
+        if not perps:
             raise ValueError(f"the account has no position in {underlying}")
-        return max(found, key=lambda one: abs(one.value))
+        return max(perps, key=lambda perp: abs(perp.value))
 
     def spare(self) -> int:
         """Return what can leave the account without bringing it near any trigger."""
@@ -106,9 +106,9 @@ class MarginState:
         moves = self.account.adverse_moves(distance_at(target_ppm))
         missing = max(-self.account.surplus(moves), ZERO) if self.debt else ZERO
         if source.method is RescueMethod.UNWIND and missing:
-            one = self.position(source.underlying)
-            move, value = moves[one.underlying], abs(one.value)
-            relief = one.margin(move)[0] - one.value * move - value * source.cost_ppm / PPM
+            holding = self.position(source.underlying)
+            move, value = moves[holding.underlying], abs(holding.value)
+            relief = holding.margin(move)[0] - holding.value * move - value * source.cost_ppm / PPM
             missing = min(missing * value / relief, value) if relief > 0 else ZERO
         return -micro(-missing)
 
@@ -118,9 +118,11 @@ class MarginState:
         if source.method is not RescueMethod.UNWIND:
             return MarginState(replace(account, equity=account.equity + dollars)).health_ppm
         closed = self.position(source.underlying)
-        kept = max(1 - dollars / abs(closed.value), ZERO)
+        remaining_fraction = max(1 - dollars / abs(closed.value), ZERO)
         holdings = tuple(
-            replace(holding, size=holding.size * kept) if holding is closed else holding
+            replace(holding, size=holding.size * remaining_fraction)
+            if holding is closed
+            else holding
             for holding in account.holdings
         )
         equity = account.equity - dollars * source.cost_ppm / PPM

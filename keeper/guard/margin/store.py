@@ -40,10 +40,12 @@ class MarginStore:
     def replace_pairs(self, added: Iterable[Pair], deleted: Iterable[Pair]) -> None:
         """Add and delete pairs in one transaction."""
         with self._store.durable() as rows:
-            rows.executemany("DELETE FROM guard_pair WHERE id = ?", [(one.id,) for one in deleted])
+            rows.executemany(
+                "DELETE FROM guard_pair WHERE id = ?", [(pair.id,) for pair in deleted]
+            )
             rows.executemany(
                 "INSERT INTO guard_pair VALUES (?, ?)",
-                [(one.id, msgspec.msgpack.encode(one)) for one in added],
+                [(pair.id, msgspec.msgpack.encode(pair)) for pair in added],
             )
 
     def update_pairs(self, pairs: Iterable[Pair]) -> None:

@@ -61,7 +61,7 @@ class Swing:
         self.peak = peak
 
     def add(self, now: float, price: float) -> float:
-        """Take a price, and return the swing as a fraction."""
+        """Record a price, and return the swing as a fraction."""
         # The last price before a gap stays, so that a move during an outage counts.
         while len(self._recent) > 1 and self._recent[0][0] < now - WINDOW_S:
             self._recent.popleft()

@@ -146,9 +146,9 @@ class MarginVenue(ABC):
             del self._answers[closed]
         reading = await self.read_accounts(accounts, urgent=urgent or bool(rescues))
         self.latest = {
-            account.key: (account, found)
+            account.key: (account, account_reading)
             for account in accounts
-            if isinstance(found := reading.accounts.get(account.key), AccountReading)
+            if isinstance(account_reading := reading.accounts.get(account.key), AccountReading)
         }
         return replace(reading, progress=progress)
 
@@ -171,7 +171,7 @@ class MarginVenue(ABC):
         return MarginState(account, advice, weighted / float(account.exposure or 1))
 
     def _swing(self, underlying: str, price: float) -> float:
-        """Take a price. Peaks are stored, so that commands and restarts use the same levels."""
+        """Record a price. Peaks are stored, so that commands and restarts use the same levels."""
         key, store = f"swing {self.name} {underlying}", self.context.store
         if underlying not in self._swings:
             self._swings[underlying] = Swing(store.cached_response(key) or (0.0, 0.0))
@@ -201,7 +201,7 @@ class MarginVenue(ABC):
     async def prepare(self, drafts: Sequence[Rescue]) -> list[Rescue | str]:
         """Sign each draft."""
         prepared = [await self._signed(draft) for draft in drafts]
-        self._never_sent.update(one.id for one in prepared if isinstance(one, Rescue))
+        self._never_sent.update(rescue.id for rescue in prepared if isinstance(rescue, Rescue))
         return prepared
 
     async def rehearse(self, draft: Rescue) -> str:
@@ -269,10 +269,10 @@ def reduce_order(
 
 
 def withdrawals_of(
-    venue: str, allowed: MoveProfit | None, state: MarginState, unusable: str = ""
+    venue: str, move_profit: MoveProfit | None, state: MarginState, unusable: str = ""
 ) -> dict[str, ProfitRoute]:
     """Return the withdrawals that the configuration allows from an account."""
-    if allowed is None or state.account.isolated:
+    if move_profit is None or state.account.isolated:
         return {}
     unusable = unusable or state.account.unsupported or state.account.mismatch
     return {
@@ -281,9 +281,9 @@ def withdrawals_of(
                 RescueMethod.TRANSFER, f"{PROFIT} {venue} {partner}", f"profit at {venue}",
                 state.spare(), WITHDRAWAL_S, unusable=unusable,
             ),
-            allowed.daily_limit * PPM,
+            move_profit.daily_limit * PPM,
         )
-        for partner in allowed.destinations
+        for partner in move_profit.destinations
     }  # fmt: skip
 
 

@@ -51,9 +51,11 @@ async def _outputs(chain: Chain, calls: Sequence[Call]) -> tuple[list[bytes], in
     return [result.output if result.ok else b"" for result in reading.results], reading.timestamp
 
 
-def _words(output: bytes, count: int, what: str) -> list[int]:
+def _words(output: bytes, count: int, call_name: str) -> list[int]:
     if len(output) < 32 * count:
-        raise ValueError(f"{what} failed; check the endpoint's chain and the contract's address")
+        raise ValueError(
+            f"{call_name} failed; check the endpoint's chain and the contract's address"
+        )
     return [int.from_bytes(output[at : at + 32], "big") for at in range(0, 32 * count, 32)]
 
 
@@ -79,7 +81,7 @@ async def read_aave(
     )
     has_loan = any(_words(totals, 2, "getUserAccountData of the pool"))
     tokens, calls = (
-        [address(one) for one in decode_output(("address[]",), listed)[0]],
+        [address(listed_token) for listed_token in decode_output(("address[]",), listed)[0]],
         [totals_read],
     )
 
@@ -101,8 +103,8 @@ async def read_aave(
     (totals, *rest), _ = await _outputs(chain, calls)
     outputs, pledged, debts, idle = iter(rest), [], [], []
     for token in tokens:
-        held, terms, price, name = islice(outputs, 4)
-        supplied, stable, variable, *_, enabled = _words(held, 9, "getUserReserveData")
+        user_reserve, terms, price, name = islice(outputs, 4)
+        supplied, stable, variable, *_, enabled = _words(user_reserve, 9, "getUserReserveData")
         if not (supplied or stable or variable):
             continue
         decimals, _, threshold_bps = _words(terms, 3, "getReserveConfigurationData")
@@ -121,12 +123,12 @@ async def read_aave(
         TokenPosition(p.token, p.symbol, p.decimals, p.amount, p.price, p.threshold_ppm + raised)
         for p in pledged
     ]
-    found = [loan_account(venue, "loan", collaterals, debts)] if collaterals or debts else []
+    accounts = [loan_account(venue, "loan", collaterals, debts)] if collaterals or debts else []
     if idle:
         balance = loan_account(venue, "supplied", idle, ())
         holdings = tuple(replace(holding, kind="spot") for holding in balance.holdings)
-        found.append(replace(balance, holdings=holdings))
-    return found
+        accounts.append(replace(balance, holdings=holdings))
+    return accounts
 
 
 async def read_morpho(
@@ -166,11 +168,11 @@ async def read_morpho(
                 calls += [symbol_read(token), Call(token, calldata("decimals()"))]
             calls.append(price_read(oracle, params.loan))
     rest, now_s = await _outputs(chain, calls) if calls else ([], 0)
-    outputs, found = iter(rest), []
+    outputs, accounts = iter(rest), []
     for params, position, totals in used:
         price, rate, loan_name, loan_places, name, places, loan_usd = islice(outputs, 7)
         (loan_decimals,), (decimals,) = (
-            _words(one, 1, "decimals") for one in (loan_places, places)
+            _words(output, 1, "decimals") for output in (loan_places, places)
         )
         symbol, pool = (
             _symbol(loan_name, params.loan),
@@ -186,5 +188,5 @@ async def read_morpho(
             params.lltv * PPM // morpho.WAD,
         )  # fmt: skip
         label = "0x" + params.id.hex()[:8]
-        found.append(loan_account(venue, label, [collateral], [debt] if debt.amount else []))
-    return found
+        accounts.append(loan_account(venue, label, [collateral], [debt] if debt.amount else []))
+    return accounts

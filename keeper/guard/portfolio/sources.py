@@ -67,41 +67,46 @@ class PortfolioOptions:
 
 
 def _catalogue(options: PortfolioOptions) -> dict[str, Section]:
-    found: dict[str, Section] = {"hyperliquid": {"kind": "hyperliquid"}}
-    found |= {name: deployments.section_of(name) for name in deployments.known_deployments()}
-    found |= {name: {"kind": "gmx", "chain": one.chain} for name, one in gmx.DEPLOYMENTS.items()}
-    found |= {kind: {"kind": kind} for kind in ("flowkeeper", *exchanges.EXCHANGE_KINDS)}
+    catalogue: dict[str, Section] = {"hyperliquid": {"kind": "hyperliquid"}}
+    catalogue |= {name: deployments.section_of(name) for name in deployments.known_deployments()}
+    catalogue |= {
+        name: {"kind": "gmx", "chain": deployment.chain}
+        for name, deployment in gmx.DEPLOYMENTS.items()
+    }
+    catalogue |= {kind: {"kind": kind} for kind in ("flowkeeper", *exchanges.EXCHANGE_KINDS)}
     for name, section in options.sections.items():
-        same = [section.get(key) for key in ("kind", "chain", "pool", "blue")]
-        found = {
+        identity = [section.get(key) for key in ("kind", "chain", "pool", "blue")]
+        catalogue = {
             other: row
-            for other, row in found.items()
-            if [row.get(key) for key in ("kind", "chain", "pool", "blue")] != same
+            for other, row in catalogue.items()
+            if [row.get(key) for key in ("kind", "chain", "pool", "blue")] != identity
             or other in options.sections
         } | {name: section}
-    return {name: section for name, section in found.items() if section.get("kind") in _KINDS}
+    return {name: section for name, section in catalogue.items() if section.get("kind") in _KINDS}
 
 
 def _matching(text: str, catalogue: Mapping[str, Section], option: str) -> list[str]:
     """Return the venues that a name or a kind stands for."""
     kind, at, place = text.strip().lower().partition("@")
-    wanted = _ALIASES.get(kind, kind) + at + place
-    found = [name for name, row in catalogue.items() if wanted in (name.lower(), row["kind"])]
-    if not found:
-        near = get_close_matches(wanted, [*catalogue, *_KINDS], 1)
-        remedy = f"did you mean {near[0]}?" if near else f"choose from {', '.join(_KINDS)}"
+    canonical = _ALIASES.get(kind, kind) + at + place
+    names = [name for name, row in catalogue.items() if canonical in (name.lower(), row["kind"])]
+    if not names:
+        suggestions = get_close_matches(canonical, [*catalogue, *_KINDS], 1)
+        remedy = (
+            f"did you mean {suggestions[0]}?" if suggestions else f"choose from {', '.join(_KINDS)}"
+        )
         raise ConfigError(f"{text!r} is not a known venue", where=option, remedy=remedy)
-    return found
+    return names
 
 
 def _selected(options: PortfolioOptions) -> dict[str, Section]:
     """Return the sections of the venues to read, with the given URLs and key files."""
     catalogue = _catalogue(options)
-    given: tuple[tuple[str, str, Mapping[str, object]], ...] = (
+    overrides: tuple[tuple[str, str, Mapping[str, object]], ...] = (
         ("--url", "url", options.urls),
         ("--api-key", "api_key_file", options.api_keys),
     )
-    for option, key, values in given:
+    for option, key, values in overrides:
         for text, value in values.items():
             for name in _matching(text, catalogue, option):
                 catalogue[name] = {**catalogue[name], key: str(value)}
@@ -134,14 +139,22 @@ async def _read_venue(
         if name not in clients:
             key = read_api_key(Path(section["api_key_file"]))
             clients[name] = exchanges.ExchangeClient(name, kind, key, url)
-        return [one for one in await clients[name].accounts() if one.holdings or one.equity]
+        return [
+            account
+            for account in await clients[name].accounts()
+            if account.holdings or account.equity
+        ]
     if chain is None:
         raise ValueError(f"there is no endpoint; add --rpc {section.get('chain')}=URL")
     if kind == "aave_v3":
         return await loans.read_aave(chain, section, name, owner)
     if kind == "gmx":
-        known = {one.chain: one for one in gmx.DEPLOYMENTS.values()}[chain.id]
-        return await gmx.read_positions(chain, replace(known, url=url or known.url), name, owner)
+        deployment = {
+            gmx_deployment.chain: gmx_deployment for gmx_deployment in gmx.DEPLOYMENTS.values()
+        }[chain.id]
+        return await gmx.read_positions(
+            chain, replace(deployment, url=url or deployment.url), name, owner
+        )
     markets = [read_bytes(market, 32) for market in section.get("market_ids", ())]
     markets = markets or await find_morpho_markets(url or MORPHO_API, chain.id, owner)
     return await loans.read_morpho(chain, section, name, owner, markets)
@@ -187,9 +200,9 @@ async def fetch_portfolio(address: str, options: PortfolioOptions) -> Portfolio:
     ordered = [(name, results[name]) for name in selected]
     return Portfolio(
         to_checksum_address(owner),
-        [account for _, found in ordered if not isinstance(found, str) for account in found],
-        [name for name, found in ordered if not isinstance(found, str)],
-        {name: found for name, found in ordered if isinstance(found, str)},
+        [account for _, result in ordered if not isinstance(result, str) for account in result],
+        [name for name, result in ordered if not isinstance(result, str)],
+        {name: result for name, result in ordered if isinstance(result, str)},
     )
 
 
