@@ -116,7 +116,7 @@ class Helper:
 
     @staticmethod
     def reads() -> list[Read]:
-        """Return the reads that `of` takes the responses of."""
+        """Return the reads that show which version is deployed; `of` decodes them."""
         return [helper_read(), replace(helper_read(), to=FIRST_ADDRESS)]
 
     @classmethod
@@ -157,7 +157,7 @@ class Helper:
 
 
 def deploy(chain: ChainId) -> Call:
-    """Return the call that creates it."""
+    """Return the call that deploys `Close`."""
     return Call(chain, CREATE2_DEPLOYER, SALT + artifact(NAME).bytecode)
 
 
@@ -173,7 +173,7 @@ def close(
     min_out: int,
     chain: ChainId,
 ) -> Call:
-    """Return the call that closes at Aave and keeps at least `min_out` of the debt's token."""
+    """Return the call that liquidates at Aave and keeps at least `min_out` of the debt token."""
     kind, lender_address = lender
     fields = (job.pool, job.borrower, job.debt, job.collateral, job.cover)
     data = encode_call(
@@ -185,7 +185,7 @@ def close(
 def redeem(
     job: ClosingJob, a_token: bytes, dex: Dex, path: bytes, min_out: int, chain: ChainId
 ) -> Call:
-    """Return the call that turns `cover` shares of a pool into the debt's token."""
+    """Return the call that redeems `job.cover` aTokens and sells them for the debt token."""
     fields = (job.pool, job.borrower, job.debt, job.collateral, job.cover)
     data = encode_call(NAME, "redeem", fields, a_token, _swap_route(dex, path), min_out)
     return Call(chain, helper_address(), data)
@@ -199,7 +199,7 @@ def close_morpho(
     route: tuple[Dex, bytes],
     min_out: int,
 ) -> Call:
-    """Return the call that closes at Morpho Blue; one of (collateral, shares) is 0."""
+    """Return the call that liquidates at Morpho Blue; one of (collateral, shares) is 0."""
     data = encode_call(
         NAME, "close_morpho", morpho, market, borrower, *amounts, _swap_route(*route), min_out
     )

@@ -168,19 +168,23 @@ class Sales:
             reader: the block.
             keep: false for hypothetical prices, whose curves must not be reused.
         """
-        wanted, head = _real_sales(largest), reader.head
+        size_by_pair, head = _real_sales(largest), reader.head
         due = [
             pair
-            for pair in wanted
+            for pair in size_by_pair
             if pair not in self._pinned and self._search_due.get(pair, 0) <= head.timestamp
         ]
         searched = sorted(due, key=lambda pair: self._search_due.get(pair, 0))[:NEW_PAIRS]
 
         async def pair_depth(pair: Pair) -> api.Depth:
-            pair_assets, size = (assets[pair[0]], assets[pair[1]]), wanted[pair]
-            known = self._curves.get(pair)
-            if known and known.at == head.ref and size <= known.largest <= 2 * size:
-                return self._depth(pair, replace(known, assets=pair_assets))
+            pair_assets, size = (assets[pair[0]], assets[pair[1]]), size_by_pair[pair]
+            cached_curve = self._curves.get(pair)
+            if (
+                cached_curve
+                and cached_curve.at == head.ref
+                and size <= cached_curve.largest <= 2 * size
+            ):
+                return self._depth(pair, replace(cached_curve, assets=pair_assets))
             if pair in searched:
                 proceeds = await self._search(pair, pair_assets, size, reader)
             else:
@@ -191,7 +195,7 @@ class Sales:
                 self._report(pair, sold=any(proceeds))
             return self._depth(pair, curve)
 
-        return tuple(await gather([partial(pair_depth, pair) for pair in wanted]))
+        return tuple(await gather([partial(pair_depth, pair) for pair in size_by_pair]))
 
     def _report(self, pair: Pair, *, sold: bool) -> None:
         name = "sale of {} for {}".format(*map(symbol_text, pair))
@@ -221,7 +225,7 @@ class Sales:
         points = uniswap_v3.depth_of(*pair_assets, [sizes[probe]], [best])
         if not points or points[0][1] >= POOR_PPM:
             await gather([partial(add, source, name) for name, source in self._optional.items()])
-        quoted.sort(key=lambda each: -each[1][probe])
+        quoted.sort(key=lambda route_quotes: -route_quotes[1][probe])
         self._routes[pair] = [route for route, _ in quoted]
         self._search_due[pair] = reader.head.timestamp + (ROUTE_S if quoted else NO_ROUTE_S)
         chosen = self.route(pair)
@@ -271,8 +275,10 @@ class Sales:
             cause: Exception = error
             while isinstance(cause, ExceptionGroup):  # from concurrent requests
                 cause = cause.exceptions[0]
-            known = isinstance(cause, RemoteFault | ValueError)
-            self.problems[f"route {name}"] = printable(str(cause) if known else repr(cause))[:200]
+            is_expected = isinstance(cause, RemoteFault | ValueError)
+            self.problems[f"route {name}"] = printable(str(cause) if is_expected else repr(cause))[
+                :200
+            ]
             return None
         self.problems.pop(f"route {name}", None)
         return result

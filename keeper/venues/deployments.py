@@ -32,14 +32,14 @@ def known_deployments() -> dict[str, Mapping[str, Any]]:
 def section_name(name: str, sections: Mapping[str, Mapping[str, Any]]) -> str:
     """Return the section that `keeper venue add` wrote for KIND@PLACE, or the name as it is."""
     kind, _, place = name.partition("@")
-    for known in (place, qualified_section_name(name)):
-        if name not in sections and sections.get(known, {}).get("kind") == kind:
-            return known
+    for candidate in (place, qualified_section_name(name)):
+        if name not in sections and sections.get(candidate, {}).get("kind") == kind:
+            return candidate
     return name
 
 
 def qualified_section_name(name: str) -> str:
-    """Return what a deployment's section is called where another kind has its place's name."""
+    """Return the section name that is used if a venue of another kind is already called PLACE."""
     kind, _, place = name.partition("@")
     return f"{place}-{kind}"
 
@@ -52,12 +52,12 @@ def section_of(name: str) -> dict[str, Any]:
     """
     places = known_deployments()
     if name not in places:
-        near = get_close_matches(name, places, 1)
-        meant = f"did you mean {near[0]}? " if near else ""
+        matches = get_close_matches(name, places, 1)
+        hint = f"did you mean {matches[0]}? " if matches else ""
         raise ConfigError(
             f"{name!r} is no known deployment",
             where="keeper venue add",
-            remedy=f"{meant}`keeper venue list` shows them all; any other is written by hand into"
+            remedy=f"{hint}`keeper venue list` shows them all; any other is written by hand into"
             " keeper.toml (docs/how-to/add-a-venue.md)",
         )
     return {"kind": name.partition("@")[0], **places[name]}

@@ -188,12 +188,12 @@ def _cross(kind: str, info: Any, currency: str) -> tuple[str, Decimal, Decimal]:
         return CROSS, decimal_of(equity), decimal_of(free)
     if kind == "okx":
         total = info["data"][0]
-        row = next((one for one in total["details"] if one["ccy"] == currency), {})
+        row = next((entry for entry in total["details"] if entry["ccy"] == currency), {})
         free = decimal_of(row.get("availBal") or 0)
         if total.get("adjEq"):  # only the multi-currency modes have it
             return CROSS, decimal_of(total["adjEq"]), free
         return name, decimal_of(row.get("eq") or 0) - decimal_of(row.get("isoEq") or 0), free
-    row = next((one for one in info["assets"] if one["asset"] == currency), {})
+    row = next((entry for entry in info["assets"] if entry["asset"] == currency), {})
     equity = decimal_of(row.get("crossWalletBalance", 0)) + decimal_of(row.get("crossUnPnl", 0))
     return name, equity, decimal_of(row.get("maxWithdrawAmount", 0))
 
@@ -206,9 +206,9 @@ def accounts_of(
     markets: Mapping[str, Any],
 ) -> list[MarginAccount]:
     """Build the accounts from ccxt's positions and the raw answer about the balance."""
-    found, unsupported = [], ""
-    crossed: dict[tuple[str, Decimal, Decimal], list[MarginHolding]] = defaultdict(list)
-    crossed[_cross(kind, info, "USDT")] = []
+    accounts, unsupported = [], ""
+    cross_holdings: dict[tuple[str, Decimal, Decimal], list[MarginHolding]] = defaultdict(list)
+    cross_holdings[_cross(kind, info, "USDT")] = []
     for position in positions:
         if not position["contracts"]:
             continue
@@ -219,24 +219,24 @@ def accounts_of(
             unsupported = "the account is in hedge mode; the guard needs one-way mode"
         holding = _holding(position, market)
         if position["marginMode"] != "isolated":
-            crossed[_cross(kind, info, market["settle"])].append(holding)
+            cross_holdings[_cross(kind, info, market["settle"])].append(holding)
             continue
         equity = decimal_of(position["collateral"])
-        found.append(
+        accounts.append(
             MarginAccount(
                 venue, market["id"], (holding,), equity, unsupported=unsupported, isolated=True
             )
         )
-    for (name, equity, free), holdings in crossed.items():
+    for (name, equity, free), holdings in cross_holdings.items():
         other = ZERO
         if kind == "bybit" and holdings:
             total = info["result"]["list"][0]["totalMaintenanceMargin"]
             if not total:
                 raise ValueError("Bybit's isolated margin mode is not supported")
             other = max(decimal_of(total) - sum(holding.margin()[0] for holding in holdings), ZERO)
-        found.append(
+        accounts.append(
             MarginAccount(
                 venue, name, tuple(holdings), equity, other, free, unsupported=unsupported
             )
         )
-    return [account.reconciled() for account in found]
+    return [account.reconciled() for account in accounts]

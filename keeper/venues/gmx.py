@@ -86,15 +86,15 @@ async def _tokens(url: str) -> dict[str, _Token]:
         [partial(request, "GET", url, path=path) for path in ("/tokens", "/prices/tickers")]
     )
     try:
-        known = {row["address"].lower(): row for row in listed.json()["tokens"]}
+        by_address = {row["address"].lower(): row for row in listed.json()["tokens"]}
         return {
-            at: _Token(
-                str(known[at]["symbol"]),
-                int(known[at]["decimals"]),
+            address: _Token(
+                str(by_address[address]["symbol"]),
+                int(by_address[address]["decimals"]),
                 (int(row["minPrice"]), int(row["maxPrice"])),
             )
             for row in tickers.json()
-            if (at := row["tokenAddress"].lower()) in known
+            if (address := row["tokenAddress"].lower()) in by_address
         }
     except (LookupError, TypeError, ValueError, AttributeError) as error:
         detail = f"unknown format of prices (HTTP {listed.status} and {tickers.status})"

@@ -88,7 +88,7 @@ class IndexedVenue(ABC):
         self._excluded: tuple[frozenset[bytes], int, list[int]] = frozenset(), 0, []
         """The guarded addresses, how many rows were searched for them, and the rows found."""
 
-    # What a kind of venue provides.
+    # Each kind of venue implements these members.
 
     @property
     @abstractmethod
@@ -181,8 +181,8 @@ class IndexedVenue(ABC):
             if quoted:
                 self.unconfirmed = True
                 return self._build(quoted, head, depth)
-        wanted = users or [self.book.keys[row] for row in selection.rows]
-        keys = [key for key in dict.fromkeys(wanted) if key in self.book]
+        candidates = users or [self.book.keys[row] for row in selection.rows]
+        keys = [key for key in dict.fromkeys(candidates) if key in self.book]
         keys = [key for key in keys if key[-20:] not in self.guarded]
         if not keys:
             return self._build((), head, ())
@@ -201,8 +201,8 @@ class IndexedVenue(ABC):
     ) -> tuple[list[bytes], tuple[api.Depth, ...]]:
         """Return those positions whose sales have recent quotes, and the quotes."""
 
-        def curves(some: list[bytes]) -> tuple[api.Depth, ...] | None:
-            return self._sales.cached(self._needed_sales(some)[0], now_s) if self._sales else None
+        def curves(subset: list[bytes]) -> tuple[api.Depth, ...] | None:
+            return self._sales.cached(self._needed_sales(subset)[0], now_s) if self._sales else None
 
         if (depth := curves(keys)) is not None:
             return keys, depth
@@ -216,8 +216,8 @@ class IndexedVenue(ABC):
             self._priced = key
 
     def _score(self, values: Mapping[int, UnitValue]) -> HealthScores:
-        guarded, (known, searched, rows) = frozenset(self.guarded), self._excluded
-        if guarded != known:
+        guarded, (previously_guarded, searched, rows) = frozenset(self.guarded), self._excluded
+        if guarded != previously_guarded:
             searched, rows = 0, []
         new = enumerate(self.book.keys[searched:], searched) if guarded else ()
         rows = rows + [row for row, key in new if key[-20:] in guarded]
@@ -263,12 +263,12 @@ class IndexedVenue(ABC):
 
     async def _read_slow(self, reader: BlockReader) -> None:
         async def fees() -> int:
-            found = await self.chain.fees()
-            if found.amsterdam and not self._amsterdam:
+            chain_fees = await self.chain.fees()
+            if chain_fees.amsterdam and not self._amsterdam:
                 self._amsterdam = True
                 self.gas_units = self.scaled(self.gas_units)
                 self.separate_gas_units = self.scaled(self.separate_gas_units)
-            return urgent_price(found)
+            return urgent_price(chain_fees)
 
         async def terms() -> int:
             await self._read_terms(reader, None)
@@ -278,7 +278,7 @@ class IndexedVenue(ABC):
         self._fees = reader.head, estimate
 
     def _set_helper(self, responses: Sequence[bytes]) -> None:
-        """Take the responses to `Helper.reads`, which are part of each block's read of prices."""
+        """Decode the responses to `Helper.reads`, which are part of each block's read of prices."""
         helper = Helper.of(responses)
         if helper != self.helper:  # positions that waited for it are candidates again at once
             self.helper, self._selector = helper, CandidateSelector()
@@ -338,8 +338,8 @@ class IndexedVenue(ABC):
 
     def note_separate_gas(self, gas_used: int) -> None:
         """Learn the gas of a liquidation and its separate sale from their receipts."""
-        known = self.separate_gas_units
-        self.separate_gas_units = min(gas_used, known * 5 // 4) if known else gas_used
+        previous = self.separate_gas_units
+        self.separate_gas_units = min(gas_used, previous * 5 // 4) if previous else gas_used
 
     def note_simulation(self, steps: Sequence[Step], gas_used: int | None) -> None:
         """Learn from the simulation of an act's single call; None means that it failed."""
@@ -358,10 +358,10 @@ class IndexedVenue(ABC):
 
     def skipped(self) -> dict[str, str]:
         """Return everything that is not being liquidated, with the reason."""
-        found = dict(self._sales.problems) if self._sales is not None else {}
+        reasons = dict(self._sales.problems) if self._sales is not None else {}
         if self._dust:
-            found["dust"] = f"{self._dust} liquidatable positions pay less than their gas"
-        return found
+            reasons["dust"] = f"{self._dust} liquidatable positions pay less than their gas"
+        return reasons
 
 
 def _pair(sale: Step) -> Pair:

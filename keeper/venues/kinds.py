@@ -32,15 +32,15 @@ def kind_of(name: str) -> Kind:
     Raises:
         ValueError: there is none of that name, or its package is broken.
     """
-    found = built_in().get(name)
-    if found is not None:
-        return found
+    built_in_kind = built_in().get(name)
+    if built_in_kind is not None:
+        return built_in_kind
     for entry in entry_points(group=GROUP, name=name):
         try:
-            made = entry.load()
+            loaded = entry.load()
         except Exception as error:
             raise ValueError(f"the package of kind {name!r} cannot be used: {error}") from error
-        if isinstance(made, Kind):
-            return made
+        if isinstance(loaded, Kind):
+            return loaded
         raise ValueError(f"{entry.value}, of kind {name!r}, is no Kind")
     raise ValueError(f"kind {name!r} is none of {', '.join(names())}")

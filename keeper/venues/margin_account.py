@@ -211,21 +211,24 @@ class MarginAccount:
 
     def reconciled(self) -> "MarginAccount":
         """Compare with the venue's liquidation prices, and follow those on a mismatch."""
-        surplus, wrong = self.surplus({}), []
+        surplus, mismatches = self.surplus({}), []
         for holding in self.holdings:
             if holding.reported is None or (not holding.reported and holding.size < 0):
                 continue
             error = surplus + holding.gain(holding.reported / holding.price - 1)
             if (abs(error) if holding.reported else -error) > TOLERANCE * self.exposure:
-                wrong.append((abs(holding.reported / holding.price - 1), error, holding))
-        if not wrong:
+                mismatches.append((abs(holding.reported / holding.price - 1), error, holding))
+        if not mismatches:
             return self
-        _, error, nearest = min(wrong, key=lambda row: row[0])
-        ours, theirs = (
+        _, error, nearest = min(mismatches, key=lambda row: row[0])
+        computed_price, venue_price = (
             price_text(price) if price else "none"
             for price in (self.liquidation_price(nearest), nearest.reported)
         )
-        text = f"the venue's liquidation price of {nearest.symbol} is {theirs}, and ours is {ours}"
+        text = (
+            f"the venue's liquidation price of {nearest.symbol} is {venue_price},"
+            f" and ours is {computed_price}"
+        )
         return replace(self, other_margin=self.other_margin + error, mismatch=text)
 
 

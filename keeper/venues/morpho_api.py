@@ -23,10 +23,10 @@ async def find_morpho_markets(url: str, chain: int, owner: bytes) -> list[bytes]
     response = await request("POST", url, json={"query": _MARKETS_QUERY, "variables": variables})
     try:
         items = response.json()["data"]["marketPositions"]["items"]
-        found = [bytes.fromhex(item["market"]["marketId"][2:]) for item in items]
+        market_ids = [bytes.fromhex(item["market"]["marketId"][2:]) for item in items]
     except (LookupError, TypeError, ValueError):
-        found = None
-    if found is None or len(found) >= MAX_MARKETS:
+        market_ids = None
+    if market_ids is None or len(market_ids) >= MAX_MARKETS:
         detail = f"no complete list of markets (HTTP {response.status}); name one as VENUE/0xMARKET"
         raise RemoteFault(response.origin, Reason.MALFORMED, detail)
-    return found
+    return market_ids

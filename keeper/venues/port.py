@@ -105,7 +105,7 @@ class Venue(Protocol):
 
     @property
     def topics(self) -> tuple[bytes, ...]:
-        """Those events."""
+        """The topics of the events that name borrowers."""
         ...
 
     @property
@@ -167,7 +167,7 @@ class OpenTasks:
         """Changes with each act, so that a block that is examined again does not repeat an id."""
 
     def id_of(self, user: bytes, at: BlockRef) -> bytes:
-        """Return the id of a user's open task, made of the block if there is none yet."""
+        """Return the id of a user's open task; a new one is derived from the block's hash."""
         return self._ids.setdefault(user, keccak(self._place + user + at.hash + self._salt))
 
     def close(self, user: bytes) -> None:
@@ -176,7 +176,7 @@ class OpenTasks:
 
     def acted(self, task: bytes) -> None:
         """Forget a task: it was acted on."""
-        self._ids = {user: one for user, one in self._ids.items() if one != task}
+        self._ids = {user: task_id for user, task_id in self._ids.items() if task_id != task}
         self._salt = keccak(self._salt + task)
 
 
@@ -203,22 +203,22 @@ def named(step: Step, name: str) -> bytes:
     Raises:
         ValueError: it is a number.
     """
-    found = step.arg(name)
-    if not isinstance(found, bytes):
+    value = step.arg(name)
+    if not isinstance(value, bytes):
         raise ValueError(f"step {step.id!r}: {name} is a number")
-    return found
+    return value
 
 
 def counted(step: Step, name: str) -> int:
     """Return an argument of a step that is a number.
 
     Raises:
-        ValueError: it is none.
+        ValueError: it is not a number.
     """
-    found = step.arg(name)
-    if not isinstance(found, int):
+    value = step.arg(name)
+    if not isinstance(value, int):
         raise ValueError(f"step {step.id!r}: {name} is no number")
-    return found
+    return value
 
 
 async def outputs(chain: Chain, reads: Sequence[Read], at: BlockRef) -> list[bytes]:

@@ -188,15 +188,15 @@ class PositionBook:
             return np.bincount(cell, weights, 2 * len(self.keys) + 2)[2:].astype(float, copy=False)
 
         total = sums(dollars)
-        held, owed = total[::2], total[1::2]
-        backing, reward = (
+        collateral, debt = total[::2], total[1::2]
+        weighted_collateral, reward = (
             sums(dollars * table[1][column])[::2],
             sums(dollars * table[2][column])[::2],
         )
         with np.errstate(all="ignore"):
-            health = np.where(owed == 0, np.inf, backing / owed)
-            bonus = np.where(held > 0, reward / held, 0.0)
-            profit = np.minimum(owed, held / (1 + bonus)) * bonus
+            health = np.where(debt == 0, np.inf, weighted_collateral / debt)
+            bonus = np.where(collateral > 0, reward / collateral, 0.0)
+            profit = np.minimum(debt, collateral / (1 + bonus)) * bonus
         for row, factor in self.corrections.items():
             health[row] *= factor
         health[list(excluded)] = np.nan

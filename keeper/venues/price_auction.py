@@ -106,13 +106,13 @@ def update_of(event: bytes, feeds: Container[bytes]) -> PriceUpdate | None:
         tx_hash = bytes.fromhex(decoded.hash.removeprefix("0x"))
     except (ValueError, RecursionError):
         return None
-    found = dict[bytes, int]()
-    for sent in (decoded.txs or [])[:MAX_CALLS]:
+    prices = dict[bytes, int]()
+    for transaction in (decoded.txs or [])[:MAX_CALLS]:
         try:
-            found.update(_prices_of(sent.data or "", feeds))
+            prices.update(_prices_of(transaction.data or "", feeds))
         except ValueError:
             continue  # a forwarded call of another kind
-    return PriceUpdate(tx_hash, found) if found and len(tx_hash) == 32 else None
+    return PriceUpdate(tx_hash, prices) if prices and len(tx_hash) == 32 else None
 
 
 def _prices_of(text: str, feeds: Container[bytes]) -> dict[bytes, int]:

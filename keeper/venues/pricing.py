@@ -51,14 +51,14 @@ async def usd_prices(
     Raises:
         RemoteFault: the chain cannot be read.
     """
-    wanted = list(dict.fromkeys([*filter(None, hubs), *tokens]))
-    reads = [price_read(oracle, token) for token in wanted]
-    reads += [Read(token, calldata("decimals()")) for token in wanted]
-    found = await outputs(chain, reads, at)
-    prices = dict(zip(wanted, map(bounded_price, found), strict=False))
+    all_tokens = list(dict.fromkeys([*filter(None, hubs), *tokens]))
+    reads = [price_read(oracle, token) for token in all_tokens]
+    reads += [Read(token, calldata("decimals()")) for token in all_tokens]
+    responses = await outputs(chain, reads, at)
+    prices = dict(zip(all_tokens, map(bounded_price, responses), strict=False))
     units = {
         token: 10**decimals
-        for token, data in zip(wanted, found[len(wanted) :], strict=True)
+        for token, data in zip(all_tokens, responses[len(all_tokens) :], strict=True)
         if data and (decimals := int.from_bytes(data[:32], "big")) <= MAX_DECIMALS
     }
     listed = [hub for hub in hubs if prices.get(hub) and hub in units]
@@ -69,9 +69,9 @@ async def usd_prices(
         bought = await _best_proceeds(
             chain, dex, listed, {(base, token): spent for token in unlisted}, at
         )
-        held = {(token, base): amount for (_, token), amount in bought.items() if amount}
-        for (token, _), returned in (await _best_proceeds(chain, dex, listed, held, at)).items():
-            price = PROBE * returned * units[token] // (spent * held[token, base])
+        resales = {(token, base): amount for (_, token), amount in bought.items() if amount}
+        for (token, _), returned in (await _best_proceeds(chain, dex, listed, resales, at)).items():
+            price = PROBE * returned * units[token] // (spent * resales[token, base])
             if returned * PPM >= spent * MIN_RETURN_PPM and price <= MAX_PRICE:
                 prices[token] = price
     return {token: prices[token] for token in tokens}

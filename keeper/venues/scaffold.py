@@ -1,9 +1,9 @@
-"""What `keeper venue new` writes: a package that adds a kind of venue, and passes its own test.
+"""Generate the package of `keeper venue new`, which adds a kind of venue and has its own test.
 
-NAME/pyproject.toml       entry point in `keeper.venues`
+NAME/pyproject.toml       the entry point in `keeper.venues`
 NAME/NAME.py              a venue that finds borrowers by an event and has no tasks yet
-NAME/test_NAME.py         it is found, its section is read, its view holds on a chain in memory
-NAME/README.md            what to fill in, in which order
+NAME/test_NAME.py         parses a section, opens the venue, and reads a view on a simulated chain
+NAME/README.md            the parts to fill in, in order
 """
 
 import keyword
@@ -151,12 +151,12 @@ def files_of(name: str) -> dict[str, str]:
     if not name.isidentifier() or keyword.iskeyword(name) or not name.islower():
         raise ValueError(f"{name!r} is not a lower-case Python name, such as my_market")
     title = "".join(part.capitalize() for part in name.split("_"))
-    words = {"name": name, "dist": name.replace("_", "-"), "title": title}
+    placeholders = {"name": name, "dist": name.replace("_", "-"), "title": title}
     return {
-        "pyproject.toml": _PROJECT.format(**words),
-        f"{name}.py": _VENUE.format(**words),
-        f"test_{name}.py": _TEST.format(**words),
-        "README.md": _README.format(**words),
+        "pyproject.toml": _PROJECT.format(**placeholders),
+        f"{name}.py": _VENUE.format(**placeholders),
+        f"test_{name}.py": _TEST.format(**placeholders),
+        "README.md": _README.format(**placeholders),
     }
 
 

@@ -54,23 +54,23 @@ class VenueSpec:
     poll_s: float = 2.0
 
 
-def venues_of(sections: Mapping[str, Mapping[str, Any]], where: str) -> tuple[VenueSpec, ...]:
+def venues_of(sections: Mapping[str, Mapping[str, Any]], config_path: str) -> tuple[VenueSpec, ...]:
     """Return the configured venues by name.
 
     Raises:
         ConfigError: a key is unknown or missing, or a value is impossible.
     """
-    found = []
+    specs = []
     for name, row in sorted(sections.items()):
         try:
-            found.append(_venue(name, row))
+            specs.append(_venue(name, row))
         except (KeyError, TypeError, ValueError, AttributeError) as error:
             raise ConfigError(
                 f"[venues.{name}]: {_describe(error)}",
-                where=where,
+                where=config_path,
                 remedy="docs/how-to/add-a-venue.md shows a whole section of each kind",
             ) from error
-    return tuple(found)
+    return tuple(specs)
 
 
 def _describe(error: Exception) -> str:

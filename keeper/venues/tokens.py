@@ -29,8 +29,8 @@ def decode_symbol(data: bytes) -> str:
         )
     except ValueError:
         return ""
-    plain = "".join(letter for letter in str(text) if letter.isascii() and letter.isprintable())
-    return plain[:MAX_SYMBOL_LENGTH]
+    printable = "".join(letter for letter in str(text) if letter.isascii() and letter.isprintable())
+    return printable[:MAX_SYMBOL_LENGTH]
 
 
 def price_read(oracle: bytes, token: bytes) -> Read:
@@ -53,14 +53,14 @@ class TokenMetadata:
         fresh = sorted(set(tokens).difference(self._known))
         reads = [symbol_read(token) for token in fresh]
         reads += [Read(token, calldata("decimals()")) for token in fresh]
-        found = await outputs(self._chain, reads, at)
-        taken = {name for name, _ in self._known.values()}
-        for place, token in enumerate(fresh):
-            text = decode_symbol(found[place])
-            if not text or text in taken:
+        responses = await outputs(self._chain, reads, at)
+        used_symbols = {name for name, _ in self._known.values()}
+        for index, token in enumerate(fresh):
+            text = decode_symbol(responses[index])
+            if not text or text in used_symbols:
                 text = f"{text[:13]}-{token.hex()[:6]}"
-            taken.add(text)
-            decimals = int.from_bytes(found[len(fresh) + place][:32], "big")
+            used_symbols.add(text)
+            decimals = int.from_bytes(responses[len(fresh) + index][:32], "big")
             self._known[token] = text, min(decimals, 36)
 
     def symbol(self, token: bytes) -> str:

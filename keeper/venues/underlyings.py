@@ -37,6 +37,6 @@ def underlying_of(symbol: str) -> tuple[str, int]:
     if dex:
         return (name if name in _ON_EVERY_DEX else symbol), 1
     for pattern, multiple in _MULTIPLES:
-        if found := pattern.fullmatch(name):
-            return found["name"], multiple
+        if match := pattern.fullmatch(name):
+            return match["name"], multiple
     return ("" if name.upper() in _DOLLARS else _WRAPPED.get(name.upper(), name)), 1

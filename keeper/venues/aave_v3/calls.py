@@ -80,7 +80,7 @@ class AaveDeployment:
     """One Aave deployment on one chain.
 
     Args:
-        chain: where.
+        chain: the chain id.
         pool, data, oracle: Pool, AaveProtocolDataProvider and AaveOracle, 20 bytes each.
         reserves: its tokens, sorted by asset.
         rules: the liquidation rules of its version.
@@ -124,8 +124,8 @@ def reserves_list_read(market: AaveDeployment) -> Read:
 
 def decode_reserve_tokens(data: bytes) -> tuple[bytes, ...]:
     """Return the tokens' addresses, from the answer to `reserves_list_read`."""
-    (found,) = decode_output(("address[]",), data)
-    return tuple(address(one) for one in found)
+    (tokens,) = decode_output(("address[]",), data)
+    return tuple(address(token) for token in tokens)
 
 
 def reserve_data_read(market: AaveDeployment, token: bytes) -> Read:
@@ -182,8 +182,8 @@ def state_reads(market: AaveDeployment) -> tuple[Read, ...]:
 def decode_state(market: AaveDeployment, outputs: Sequence[bytes], now_s: int) -> AaveDeployment:
     """Return the market from the outputs of `state_reads`. A failed read means inactive."""
     reserves = []
-    for place, reserve in enumerate(market.reserves):
-        bits, grace, cash = outputs[STATE_READS * place : STATE_READS * (place + 1)]
+    for index, reserve in enumerate(market.reserves):
+        bits, grace, cash = outputs[STATE_READS * index : STATE_READS * (index + 1)]
         current = _with_configuration(reserve, first_word(bits))
         if (
             not current.blocked_reason
@@ -256,8 +256,8 @@ class UserAccountData:
 
 def decode_account_data(data: bytes) -> UserAccountData:
     """Return a user's totals and health factor from an `account_data_read`."""
-    held, owed, *_, factor = decode_output(("uint256",) * 6, data)
-    return UserAccountData(held, owed, min(2**62, factor // 10**12))
+    collateral, debt, *_, factor = decode_output(("uint256",) * 6, data)
+    return UserAccountData(collateral, debt, min(2**62, factor // 10**12))
 
 
 def decode_health_factor(data: bytes) -> int:
@@ -357,11 +357,11 @@ def decode_legs(market: AaveDeployment, outputs: Sequence[bytes]) -> list[Leg]:
     """Return a user's collateral and debts (legs) from the answers to `account_reads`."""
     legs = []
     for reserve, data in zip(market.reserves, outputs, strict=True):
-        held, stable, variable, _, _, _, _, _, is_collateral = decode_output(
+        supplied, stable, variable, _, _, _, _, _, is_collateral = decode_output(
             ("uint256",) * 7 + ("uint40", "bool"), data
         )
-        if held and is_collateral:
-            legs.append(Leg(market.chain, market.pool, reserve.asset, LegKind.COLLATERAL, held))
+        if supplied and is_collateral:
+            legs.append(Leg(market.chain, market.pool, reserve.asset, LegKind.COLLATERAL, supplied))
         if stable + variable:
             legs.append(
                 Leg(market.chain, market.pool, reserve.asset, LegKind.DEBT, stable + variable)
@@ -407,8 +407,8 @@ def liquidate(market: AaveDeployment, step: Step, user: bytes, *, as_a_token: bo
     """
     if step.kind is not StepKind.LIQUIDATE or step.venue != market.pool:
         raise ValueError(f"step {step.id!r} is not a liquidation on this pool")
-    names = dict(step.args)
-    size, debt, collateral = names["size"], names["market"], names["collateral"]
+    arguments = dict(step.args)
+    size, debt, collateral = arguments["size"], arguments["market"], arguments["collateral"]
     if not isinstance(size, int) or not isinstance(debt, bytes) or isinstance(collateral, int):
         raise ValueError(f"step {step.id!r} has arguments of the wrong kind")
     return liquidation_call(market, collateral, debt, user, size, as_a_token=as_a_token)
@@ -448,7 +448,7 @@ def approve(chain: ChainId, token: bytes, spender: bytes, amount: int) -> Call:
 
 @dataclass(frozen=True, slots=True)
 class AaveLiquidation:
-    """What one liquidation did, in the tokens' own units; `as_a_token`: it gave the aToken."""
+    """One executed liquidation, in token units. `as_a_token`: it paid out the aToken."""
 
     collateral: bytes
     debt: bytes
@@ -462,11 +462,11 @@ def liquidation_in(market: AaveDeployment, logs: Iterable[Log]) -> AaveLiquidati
     """Return what a receipt's liquidation did, or None when there was none."""
     for log in logs:
         if log.address == market.pool and log.topics[:1] == (LIQUIDATION_CALL,):
-            repaid, seized, _, share = decode_output(
+            repaid, seized, _, as_a_token = decode_output(
                 ("uint256", "uint256", "address", "bool"), log.data
             )
             collateral, debt, user = (topic[12:] for topic in log.topics[1:4])
-            return AaveLiquidation(collateral, debt, user, repaid, seized, share)
+            return AaveLiquidation(collateral, debt, user, repaid, seized, as_a_token)
     return None
 
 

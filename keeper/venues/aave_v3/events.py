@@ -24,8 +24,8 @@ CHANGES = tuple(_USER_TOPICS)
 def touched(logs: Iterable[Log]) -> set[bytes]:
     """Return the users whose positions these events changed."""
     return {
-        log.topics[place][12:]
+        log.topics[index][12:]
         for log in logs
-        for place in _USER_TOPICS.get(log.topics[0] if log.topics else b"", ())
-        if place < len(log.topics)
+        for index in _USER_TOPICS.get(log.topics[0] if log.topics else b"", ())
+        if index < len(log.topics)
     }

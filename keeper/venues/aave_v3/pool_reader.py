@@ -175,9 +175,14 @@ class PoolReader:
         )
         bits = {user: first_word(outputs[read]) for user, read in configuration_reads.items()}
         sides = {user: list(_sides(b)) if b & _DEBT_BITS else [] for user, b in bits.items()}
-        if any(side >> 1 not in self._indexes for each in sides.values() for side in each):
+        if any(
+            side >> 1 not in self._indexes for user_sides in sides.values() for side in user_sides
+        ):
             await self._reload_reserves(reader)
-            sides = {u: [s for s in each if s >> 1 in self._indexes] for u, each in sides.items()}
+            sides = {
+                u: [s for s in user_sides if s >> 1 in self._indexes]
+                for u, user_sides in sides.items()
+            }
         needed = {user: self._position_reads(user, sides[user]) for user in users}
         await fetch([read for reads in needed.values() for read in reads])
         positions = {}
@@ -230,9 +235,11 @@ class PoolReader:
         self._exact[user] = at, account_data, tuple(sorted(legs, key=lambda leg: leg.key))
         if local is None or at != self._priced_at or local.account_data.debt < 10**8:
             return  # below a dollar, rounding alone exceeds the tolerance
-        ours, row = local.account_data.health_ppm, self.book.row(user)
-        if ours and not math.isclose(ours, account_data.health_ppm, rel_tol=TOLERANCE):
-            self.book.corrections[row] = account_data.health_ppm / ours
+        local_health_ppm, row = local.account_data.health_ppm, self.book.row(user)
+        if local_health_ppm and not math.isclose(
+            local_health_ppm, account_data.health_ppm, rel_tol=TOLERANCE
+        ):
+            self.book.corrections[row] = account_data.health_ppm / local_health_ppm
         else:
             self.book.corrections.pop(row, None)
 

@@ -33,13 +33,13 @@ class Borrower:
 
 @dataclass(frozen=True, slots=True)
 class PoolState:
-    """What a liquidation depends on, besides the borrower.
+    """The state of the pool that a liquidation depends on, besides the borrower.
 
     Args:
         market: the reserves.
         prices: asset → 10**-8 USD; 0 if the oracle has none.
         funds: asset → the keeper's balance.
-        morpho_liquidity: asset → what Morpho lends without a fee.
+        morpho_liquidity: asset → the amount that Morpho lends without a fee.
         premium_ppm: the pool's flash loan fee.
         onchain_prices: the on-chain prices of the assets whose entry in `prices` is a forecast.
     """

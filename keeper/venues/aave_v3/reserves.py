@@ -25,10 +25,10 @@ async def read_reserves(
         ValueError: the contract is not a pool, or a named token is not one of its reserves.
     """
     at = (await chain.head()).ref
-    (found,) = await outputs(chain, [aave_v3.reserves_list_read(market)], at)
-    if not found:
+    (reserve_list,) = await outputs(chain, [aave_v3.reserves_list_read(market)], at)
+    if not reserve_list:
         raise ValueError(f"0x{market.pool.hex()} does not answer as an Aave v3 pool")
-    addresses = aave_v3.decode_reserve_tokens(found)
+    addresses = aave_v3.decode_reserve_tokens(reserve_list)
     for asset, token in tokens:
         if token not in addresses:
             name = asset.rstrip(b"\0").decode()
@@ -38,11 +38,11 @@ async def read_reserves(
     reads += aave_v3.rules_reads(market, addresses[0]) if addresses else ()
     answers = await outputs(chain, reads, at)
     count, names = len(addresses), {token: asset for asset, token in tokens}
-    taken = set(names.values())
+    used_symbols = set(names.values())
     for token, data in zip(addresses, answers[count : 2 * count], strict=True):
         if token not in names:
-            names[token] = _name(decode_symbol(data), token, taken)
-            taken.add(names[token])
+            names[token] = _name(decode_symbol(data), token, used_symbols)
+            used_symbols.add(names[token])
     reserves = [
         aave_v3.decode_reserve(names[token], token, data)
         for token, data in zip(addresses, answers[:count], strict=True)
@@ -54,7 +54,11 @@ async def read_reserves(
     )
 
 
-def _name(text: str, token: bytes, taken: set[bytes]) -> bytes:
+def _name(text: str, token: bytes, used_symbols: set[bytes]) -> bytes:
     """Return a unique symbol. Two tokens can both have the symbol USDC."""
-    plain = symbol(text or "?")
-    return symbol(f"{text or '?'}-{token.hex()[:6]}") if plain in taken or not text else plain
+    bare_symbol = symbol(text or "?")
+    return (
+        symbol(f"{text or '?'}-{token.hex()[:6]}")
+        if bare_symbol in used_symbols or not text
+        else bare_symbol
+    )

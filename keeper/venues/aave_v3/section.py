@@ -89,15 +89,19 @@ def parse(chain: ChainId, section: AaveSection) -> AaveSpec:
     pool, data, oracle = map(address_of, (section.pool, section.data, section.oracle))
     market = aave_v3.AaveDeployment(chain, pool, data, oracle)
     tokens = {symbol(name): address_of(text) for name, text in section.tokens.items()}
-    wanted, shares, routes = section.sales, section.shares_ppm, section.routes
-    if isinstance(wanted, str) and wanted != ALL:
-        raise ValueError(f'sales = {wanted!r} is neither "all" nor a list of "SOLD BOUGHT FEE"')
-    sales = () if wanted == ALL else tuple(_sale(text, tokens) for text in wanted)
+    configured_sales, min_bonus_ppm, routes = section.sales, section.shares_ppm, section.routes
+    if isinstance(configured_sales, str) and configured_sales != ALL:
+        raise ValueError(
+            f'sales = {configured_sales!r} is neither "all" nor a list of "SOLD BOUGHT FEE"'
+        )
+    sales = (
+        () if configured_sales == ALL else tuple(_sale(text, tokens) for text in configured_sales)
+    )
     coin = symbol(section.coin)
     if tokens and coin not in tokens:
         raise ValueError(f"coin {section.coin!r} is none of the tokens")
     dex = None
-    if wanted:
+    if configured_sales:
         if section.router is None or section.quoter is None:
             raise ValueError(f"{'router' if section.router is None else 'quoter'} is missing")
         dex = uniswap_v3.Dex(chain, address_of(section.router), address_of(section.quoter))
@@ -106,14 +110,22 @@ def parse(chain: ChainId, section: AaveSection) -> AaveSpec:
     auction = None if section.auction is None else price_auction.parse(section.auction)
     if auction is not None and dex is None:
         raise ValueError("an auction needs sales: a bid is paid from the proceeds of a sale")
-    if shares is not None and not 0 <= shares < PPM:
-        raise ValueError(f"shares_ppm = {shares!r} is no bonus in ppm: 30_000 are 3 %")
-    if shares is not None and dex is None:
+    if min_bonus_ppm is not None and not 0 <= min_bonus_ppm < PPM:
+        raise ValueError(f"shares_ppm = {min_bonus_ppm!r} is no bonus in ppm: 30_000 are 3 %")
+    if min_bonus_ppm is not None and dex is None:
         raise ValueError("shares_ppm needs sales: aTokens are taken to be sold")
     if routes and dex is None:
         raise ValueError("routes needs sales, router and quoter")
     return AaveSpec(
-        market, tuple(sorted(tokens.items())), coin, dex, sales, morpho, auction, shares, routes
+        market,
+        tuple(sorted(tokens.items())),
+        coin,
+        dex,
+        sales,
+        morpho,
+        auction,
+        min_bonus_ppm,
+        routes,
     )
 
 

@@ -109,9 +109,9 @@ class TaskBuilder:
         state, account_data = self.state, borrower.account_data
         reserve, (threshold, bonus) = state.market.reserve(asset), borrower.terms[asset]
         value = state.value(debt.asset, owed)
-        held = state.value(asset, borrower.size(LegKind.COLLATERAL, asset))
+        collateral_value = state.value(asset, borrower.size(LegKind.COLLATERAL, asset))
         limit = max_repay_value(
-            state.market.rules, account_data.health_ppm, account_data.debt, value, held
+            state.market.rules, account_data.health_ppm, account_data.debt, value, collateral_value
         )
         cover = owed if limit >= value else limit * 10**debt.decimals // state.prices[debt.asset]
         available = min(reserve.cash, UNLIMITED)
@@ -119,8 +119,10 @@ class TaskBuilder:
             available = UNLIMITED if self.deferred.is_bonus_enough(bonus, reserve.fee_ppm) else 0
         if reserve.blocked_reason:
             available = 0
-        left = Wide(self._min_left(reserve))
-        return Term(asset, bonus, threshold, reserve.fee_ppm, left, Wide(available), Wide(cover))
+        min_leftover = Wide(self._min_left(reserve))
+        return Term(
+            asset, bonus, threshold, reserve.fee_ppm, min_leftover, Wide(available), Wide(cover)
+        )
 
     def _min_left(self, reserve: AaveReserve) -> int:
         """Return the amount that a partial liquidation must leave."""
@@ -133,8 +135,8 @@ class TaskBuilder:
         """Return the amount to pass to the pool: a little more than all, if all is meant."""
         state = self.state
         bonus = borrower.terms.get(collateral, (0, 0))[1]
-        held = state.value(collateral, borrower.size(LegKind.COLLATERAL, collateral))
+        collateral_value = state.value(collateral, borrower.size(LegKind.COLLATERAL, collateral))
         owed = state.value(debt, borrower.size(LegKind.DEBT, debt))
-        whole = min(owed, held * PPM // (PPM + bonus))
-        is_partial = state.value(debt, size) * PPM < whole * (PPM - 100)
+        max_repay_value = min(owed, collateral_value * PPM // (PPM + bonus))
+        is_partial = state.value(debt, size) * PPM < max_repay_value * (PPM - 100)
         return size if is_partial else size * (PPM + MARGIN_PPM) // PPM + 1

@@ -135,7 +135,7 @@ class AaveVenue(IndexedVenue):
 
     def liquidations(self, logs: Iterable[Log]) -> list[ObservedLiquidation]:
         """Return the liquidations, valued at the latest prices."""
-        state, found = self._state, []
+        state, observed = self._state, []
         names = {reserve.token: reserve.asset for reserve in state.market.reserves}
         for log in logs:
             liquidation = aave_v3.liquidation_in(state.market, [log])
@@ -146,8 +146,8 @@ class AaveVenue(IndexedVenue):
             ):
                 repaid = state.value(names[liquidation.debt], liquidation.repaid) // 100
                 seized = state.value(names[liquidation.collateral], liquidation.seized) // 100
-                found.append(ObservedLiquidation(liquidation.user, log, repaid, seized - repaid))
-        return found
+                observed.append(ObservedLiquidation(liquidation.user, log, repaid, seized - repaid))
+        return observed
 
     def account(self, key: bytes) -> bytes:
         """Return the address as 32 bytes."""
@@ -178,7 +178,7 @@ class AaveVenue(IndexedVenue):
         return self._pool.unit_values(self._state)
 
     def _borrowers_of(self, users: Iterable[bytes]) -> list[Borrower]:
-        return [found for user in users if (found := self._pool.borrower(user, self._state))]
+        return [borrower for user in users if (borrower := self._pool.borrower(user, self._state))]
 
     def _needed_sales(self, keys: Sequence[bytes]) -> tuple[dict[Pair, int], dict[bytes, Asset]]:
         largest: dict[Pair, int] = {}
@@ -238,14 +238,16 @@ class AaveVenue(IndexedVenue):
 
     def skipped(self) -> dict[str, str]:
         """Add reserves without a price, borrowers that cannot be repaid, and corrections."""
-        found = super().skipped()
+        reasons = super().skipped()
         for asset, price in self._state.prices.items():
             if not price:
-                found[symbol_text(asset)] = "the oracle has no usable price; its users are skipped"
-        found |= {f"0x{user.hex()}": reason for user, reason in self._refusals.items()}
+                reasons[symbol_text(asset)] = (
+                    "the oracle has no usable price; its users are skipped"
+                )
+        reasons |= {f"0x{user.hex()}": reason for user, reason in self._refusals.items()}
         if count := len(self.book.corrections):
-            found["audit"] = f"the local health factor of {count} accounts needed a correction"
-        return found
+            reasons["audit"] = f"the local health factor of {count} accounts needed a correction"
+        return reasons
 
     def why_skipped(self, key: bytes) -> str:
         """Add the reason why a borrower's debts could not be repaid."""
@@ -273,12 +275,14 @@ class AaveVenue(IndexedVenue):
             raise ValueError("this venue has not been read yet")
         changed: dict[bytes, int] = {}
         for asset, price in prices.items():
-            now = state.prices.get(asset, 0)
-            if not 0 < now <= 2 * price <= 4 * now:
-                raise ValueError(f"{symbol_text(asset)} costs {now}, but its feed reports {price}")
+            current_price = state.prices.get(asset, 0)
+            if not 0 < current_price <= 2 * price <= 4 * current_price:
+                raise ValueError(
+                    f"{symbol_text(asset)} costs {current_price}, but its feed reports {price}"
+                )
             for other, feeds in self._bases.items():
                 if feeds & self._bases.get(asset, frozenset()):
-                    changed[other] = state.prices[other] * price // now
+                    changed[other] = state.prices[other] * price // current_price
         changed |= prices
         future = copy(self)
         future._tasks, future._open = OpenTasks(state.market.pool + b"ahead"), set()
@@ -316,22 +320,22 @@ class AaveVenue(IndexedVenue):
             if any(borrower.size(LegKind.DEBT, reserve.asset) for borrower in borrowers):
                 needed.append((reserve.token, state.market.pool, state.funds.get(reserve.asset, 0)))
             if self._sales is not None and not builder.atomic:
-                held = max(b.size(LegKind.COLLATERAL, reserve.asset) for b in borrowers)
-                needed.append((reserve.token, self._sales.dex.router, held))
+                max_collateral = max(b.size(LegKind.COLLATERAL, reserve.asset) for b in borrowers)
+                needed.append((reserve.token, self._sales.dex.router, max_collateral))
         return tuple(row for row in needed if row[2])
 
     @property
     def coins(self) -> Mapping[Coin, Price]:
         """The prices of the reserves, their aTokens and the native token."""
         state, chain = self._state, self._state.market.chain
-        found: dict[Coin, Price] = {
+        prices: dict[Coin, Price] = {
             (chain, token): Price(price, reserve.decimals)
             for reserve in state.market.reserves
             for token in (reserve.token, reserve.a_token)
             if (price := state.prices.get(reserve.asset))
         }
-        found[chain, NATIVE] = Price(self._native_price, 18)
-        return found
+        prices[chain, NATIVE] = Price(self._native_price, 18)
+        return prices
 
     # Calls.
 
@@ -395,10 +399,10 @@ class AaveVenue(IndexedVenue):
             raise ValueError(f"step {step.id!r} sells through no pool of this venue")
         pair = named(step, "asset_in"), named(step, "asset_out")
         amount, min_out = counted(step, "amount"), counted(step, "least_out")
-        closed = aave_v3.liquidation_in(state.market, before[-1].logs) if before else None
-        if closed is not None:
-            amount, min_out = closed.seized, min_out * closed.seized // max(1, amount)
-            if closed.as_a_token:
+        liquidation = aave_v3.liquidation_in(state.market, before[-1].logs) if before else None
+        if liquidation is not None:
+            amount, min_out = liquidation.seized, min_out * liquidation.seized // max(1, amount)
+            if liquidation.as_a_token:
                 return self.helper.send(self._deferred.redeem(state, pair, amount))
         self._deferred.path(pair, amount)
         if tries:

@@ -97,7 +97,7 @@ def margin_accounts(venue: str, user: UserState, markets: PerpMarkets) -> list[M
     if user.mode == PORTFOLIO:
         ratio = decimal_of(user.spot.get("portfolioMarginRatio", "0"))
         unsupported += f". The venue's margin ratio is {ratio:.1%}, and it liquidates above 95%"
-    found = []
+    accounts = []
     for group in dict.fromkeys(tuple(dexes_sharing(dex, user.mode, markets)) for dex in user.dexes):
         holdings, set_aside = [], ZERO
         for row in (row for dex in group for row in user.dexes[dex]["assetPositions"]):
@@ -110,7 +110,7 @@ def margin_accounts(venue: str, user: UserState, markets: PerpMarkets) -> list[M
                 continue
             margin = decimal_of(position["marginUsed"])
             set_aside += margin
-            found.append(
+            accounts.append(
                 MarginAccount(
                     venue,
                     holding.symbol,
@@ -127,13 +127,13 @@ def margin_accounts(venue: str, user: UserState, markets: PerpMarkets) -> list[M
             state = user.dexes[group[0]]
             equity = decimal_of(state["crossMarginSummary"]["accountValue"])
             free = decimal_of(state["withdrawable"])
-        found.append(
+        accounts.append(
             MarginAccount(
                 venue, cross_name(group[0]), tuple(holdings), equity, withdrawable=free,
                 unsupported=unsupported,
             )
         )  # fmt: skip
-    return [account.reconciled() for account in found]
+    return [account.reconciled() for account in accounts]
 
 
 def spot_account(
@@ -222,12 +222,14 @@ async def read_all(client: HyperliquidClient, venue: str, owner: str) -> list[Ma
             if account.holdings or account.equity
         ]
 
-    found = [
-        one for part in await gather([partial(read_one, user) for user in users]) for one in part
+    all_accounts = [
+        user_account
+        for part in await gather([partial(read_one, user) for user in users])
+        for user_account in part
     ]
-    if not found:
+    if not all_accounts:
         await master_of(client, owner)
-    return found
+    return all_accounts
 
 
 def pool_of(name: str, mode: str, markets: PerpMarkets) -> str:

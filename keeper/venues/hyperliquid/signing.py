@@ -69,8 +69,8 @@ def _user_type(action: Mapping[str, Any]) -> tuple[str, str]:
 def user_digest(action: Mapping[str, Any]) -> bytes:
     """Return the digest of a transfer, a withdrawal or an approval."""
     name, fields = _user_type(action)
-    words = b"".join(_word(kind, action[field]) for kind, field in _fields(fields))
-    struct = keccak(f"{name}({fields})".encode()) + words
+    encoded_fields = b"".join(_word(kind, action[field]) for kind, field in _fields(fields))
+    struct = keccak(f"{name}({fields})".encode()) + encoded_fields
     return _digest(_USER_DOMAIN, int(action["signatureChainId"], 16), struct)
 
 

@@ -27,7 +27,7 @@ _STATE = ("uint128",) * 6
 
 @dataclass(frozen=True, slots=True)
 class MorphoMarketParams:
-    """One market: tokens, price oracle, rate model, and the loan's largest share of collateral."""
+    """One market: its tokens, price oracle, interest rate model and liquidation LTV."""
 
     id: bytes
     loan: bytes
@@ -38,7 +38,7 @@ class MorphoMarketParams:
 
     @property
     def params(self) -> tuple[bytes, bytes, bytes, bytes, int]:
-        """The market as calls name it."""
+        """The `MarketParams` struct that Morpho's functions take."""
         return self.loan, self.collateral, self.oracle, self.rates, self.lltv
 
     @property
@@ -67,7 +67,7 @@ class MorphoMarketState:
 
 @dataclass(frozen=True, slots=True)
 class MorphoPosition:
-    """What one user owes, in shares, and pledged in one market."""
+    """One user's debt shares and collateral in one market."""
 
     shares: int
     collateral: int
@@ -110,7 +110,7 @@ def state_reads(morpho: bytes, market: MorphoMarketParams) -> tuple[Read, Read]:
 
 
 def rate_read(market: MorphoMarketParams, state: bytes) -> Read:
-    """Return the read of the interest a second, given the answer about the market's totals."""
+    """Return the read of the borrow rate per second, given the market's encoded totals."""
     return Read(
         market.rates,
         calldata(

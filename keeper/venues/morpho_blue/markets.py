@@ -123,20 +123,28 @@ class MarketTable:
         """
         new = sorted(set(ids) - self.markets.keys() - self.invalid)
         blue, factory = self._contracts.blue, self._contracts.factory
-        contracts = [each for each in new if len(each) == 20 and factory]
+        contracts = [key for key in new if len(key) == 20 and factory]
         checks = await reader([pre_liquidation.factory_read(factory, c) for c in contracts])
         if not all(checks):
             raise ValueError(f"0x{factory.hex()} does not answer as a PreLiquidationFactory")
-        contracts = [each for each, data in zip(contracts, checks, strict=True) if any(data)]
-        found = await gather([partial(reader, pre_liquidation.terms_reads(c)) for c in contracts])
-        terms = dict(zip(contracts, map(pre_liquidation.decode_terms, found), strict=True))
-        wanted = {each: each for each in new if len(each) == 32}
-        wanted |= {contract: each.market for contract, each in terms.items()}
-        responses = await reader([calls.params_read(blue, each) for each in wanted.values()])
-        for (each, market_id), data in zip(wanted.items(), responses, strict=True):
+        contracts = [
+            candidate for candidate, data in zip(contracts, checks, strict=True) if any(data)
+        ]
+        term_outputs = await gather(
+            [partial(reader, pre_liquidation.terms_reads(c)) for c in contracts]
+        )
+        terms = dict(zip(contracts, map(pre_liquidation.decode_terms, term_outputs), strict=True))
+        market_ids = {key: key for key in new if len(key) == 32}
+        market_ids |= {
+            contract: contract_terms.market for contract, contract_terms in terms.items()
+        }
+        responses = await reader(
+            [calls.params_read(blue, underlying_id) for underlying_id in market_ids.values()]
+        )
+        for (key, market_id), data in zip(market_ids.items(), responses, strict=True):
             params = calls.decode_market_params(market_id, data)
             if any(data):
-                self.markets.setdefault(each, TrackedMarket(params, terms.get(each)))
+                self.markets.setdefault(key, TrackedMarket(params, terms.get(key)))
         self.invalid |= set(new) - self.markets.keys()
 
     async def read_prices(self, reader: BlockReader, extra: Sequence[Read] = ()) -> list[bytes]:
@@ -145,18 +153,18 @@ class MarketTable:
         The views in `extra` share the oracles' billed call. Their first words are returned.
         """
         await self.load_new(self.offsets, reader)
-        if new := [each for each in self.offsets if self._is_unread(each)]:
+        if new := [market_id for market_id in self.offsets if self._is_unread(market_id)]:
             await self.read_all(reader, new)
         watched = [market for market in self.markets.values() if market.watched]
         reads = [market.price_read for market in watched]
         coin = price_read(self._contracts.oracle, self._contracts.coin)
-        found = await _read_untrusted(reader, [*extra, *reads, coin])
-        *prices, dollars = found[len(extra) :]
+        outputs = await _read_untrusted(reader, [*extra, *reads, coin])
+        *prices, dollars = outputs[len(extra) :]
         self.dollars[self._contracts.coin] = bounded_price(dollars)
         for market, data in zip(watched, prices, strict=True):
             market.price = data
             self._check(market, reader.head.timestamp)
-        return found[: len(extra)]
+        return outputs[: len(extra)]
 
     def _is_unread(self, market_id: bytes) -> bool:
         market = self.markets.get(market_id)
@@ -164,7 +172,7 @@ class MarketTable:
 
     async def read_totals(self, reader: BlockReader, ids: Collection[bytes]) -> None:
         """Read the total debt and shares of some markets."""
-        markets = [self.markets[each] for each in ids if each in self.markets]
+        markets = [self.markets[market_id] for market_id in ids if market_id in self.markets]
         reads = [calls.state_reads(self._contracts.blue, m.params)[0] for m in markets]
         for market, data in zip(markets, await reader(reads), strict=True):
             if market.totals and data:
@@ -179,7 +187,9 @@ class MarketTable:
         """
         if ids is None:
             await self._read_vaults(reader)
-        known = [self.markets.get(each) for each in (self.offsets if ids is None else ids)]
+        known = [
+            self.markets.get(market_id) for market_id in (self.offsets if ids is None else ids)
+        ]
         markets = [market for market in known if market and self.is_allowed(market)]
         for market in known:
             if market and not self.is_allowed(market):
@@ -190,18 +200,20 @@ class MarketTable:
         await self._names.load(tokens, reader.head.ref)
         reads = [calls.state_reads(self._contracts.blue, m.params)[0] for m in markets]
         listed = [price_read(self._contracts.oracle, token) for token in loans]
-        found = await reader([*reads, *listed])
-        totals = found[: len(markets)]
+        outputs = await reader([*reads, *listed])
+        totals = outputs[: len(markets)]
         if not all(totals):
             raise ValueError(f"0x{self._contracts.blue.hex()} does not answer as Morpho Blue")
-        await self._price_loans(dict(zip(loans, found[len(markets) :], strict=True)), reader)
+        await self._price_loans(dict(zip(loans, outputs[len(markets) :], strict=True)), reader)
         rates = [calls.rate_read(m.params, data) for m, data in zip(markets, totals, strict=True)]
-        found = await _read_untrusted(reader, [*rates, *(market.price_read for market in markets)])
-        for place, market in enumerate(markets):
-            market.totals = totals[place]
-            market.rate = found[place] if any(market.params.rates) else bytes(32)
+        outputs = await _read_untrusted(
+            reader, [*rates, *(market.price_read for market in markets)]
+        )
+        for index, market in enumerate(markets):
+            market.totals = totals[index]
+            market.rate = outputs[index] if any(market.params.rates) else bytes(32)
             if not market.watched:  # a watched market may already have the price of a later block
-                market.price = found[len(markets) + place]
+                market.price = outputs[len(markets) + index]
             self._check(market, reader.head.timestamp)
             debt = self.debt_usd(market, market.pool.borrowed)
             market.watched = not market.problem and debt >= DORMANT_USD
@@ -209,13 +221,13 @@ class MarketTable:
     async def _read_vaults(self, reader: BlockReader) -> None:
         """Allow the markets in each vault's withdraw queue; reads past its end fail."""
         reads = [
-            Read(vault, calldata("withdrawQueue(uint256)", place))
+            Read(vault, calldata("withdrawQueue(uint256)", index))
             for vault in self._contracts.vaults
-            for place in range(MAX_VAULT_MARKETS)
+            for index in range(MAX_VAULT_MARKETS)
         ]
-        found = await reader(reads)
-        self._allowed = set(self._contracts.markets) | {data for data in found if len(data) == 32}
-        firsts = zip(self._contracts.vaults, found[::MAX_VAULT_MARKETS], strict=True)
+        outputs = await reader(reads)
+        self._allowed = set(self._contracts.markets) | {data for data in outputs if len(data) == 32}
+        firsts = zip(self._contracts.vaults, outputs[::MAX_VAULT_MARKETS], strict=True)
         self.problems = {
             f"vault 0x{vault.hex()}": "it has no withdraw queue, so it allows no market"
             for vault, data in firsts
@@ -225,12 +237,14 @@ class MarketTable:
     async def _price_loans(self, listed: dict[bytes, bytes], reader: BlockReader) -> None:
         prices = {token: bounded_price(data) for token, data in listed.items()}
         self.dollars |= {token: price for token, price in prices.items() if price}
-        now, where = reader.head.timestamp, self._contracts
+        now, contracts = reader.head.timestamp, self._contracts
         due = [t for t, price in prices.items() if not price and self._quote_due.get(t, 0) <= now]
         due = sorted(due, key=lambda token: self._quote_due.get(token, 0))[:QUOTED_TOKENS]
         if due:
-            hubs, at = (where.dollar, where.coin), reader.head.ref
-            self.dollars |= await usd_prices(reader.chain, where.oracle, where.dex, hubs, due, at)
+            hubs, at = (contracts.dollar, contracts.coin), reader.head.ref
+            self.dollars |= await usd_prices(
+                reader.chain, contracts.oracle, contracts.dex, hubs, due, at
+            )
             self._quote_due |= dict.fromkeys(due, now + QUOTE_S)
 
     def _check(self, market: TrackedMarket, now_s: int) -> None:
@@ -262,9 +276,13 @@ class MarketTable:
         """Return the loan token, and the collateral at the price of the market's oracle."""
         params, names = market.params, self._names
         dollars, decimals = self.dollars[params.loan], names.decimals(params.loan)
-        held = names.decimals(params.collateral)
-        price = market.pool.price * 10**held * dollars // (PRICE_SCALE * 10**decimals)
-        return Asset(params.loan, decimals, dollars), Asset(params.collateral, held, price)
+        collateral_decimals = names.decimals(params.collateral)
+        price = (
+            market.pool.price * 10**collateral_decimals * dollars // (PRICE_SCALE * 10**decimals)
+        )
+        return Asset(params.loan, decimals, dollars), Asset(
+            params.collateral, collateral_decimals, price
+        )
 
     def unit_values(self) -> dict[int, UnitValue]:
         """Return the value of one unit of collateral and one debt share of each sound market."""

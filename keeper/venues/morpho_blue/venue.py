@@ -76,8 +76,8 @@ class _Borrower:
         params, pre = self.market.params, self.market.pre
         if pre is None:
             return (WAD, params.bonus_ppm) if self.health_ppm < PPM else None
-        found = pre.at(self.owed, self.value, params.lltv)
-        return found and (found[0], (found[1] - WAD) * PPM // WAD)
+        pre_terms = pre.at(self.owed, self.value, params.lltv)
+        return pre_terms and (pre_terms[0], (pre_terms[1] - WAD) * PPM // WAD)
 
 
 class MorphoVenue(IndexedVenue):
@@ -107,13 +107,15 @@ class MorphoVenue(IndexedVenue):
     def coins(self) -> Mapping[Coin, Price]:
         """The prices of loan tokens, of the collateral in the view, and of the native token."""
         chain = self.chain.id
-        held = [borrower.assets[1] for borrower in self._borrowers.values()]
-        found: dict[Coin, Price] = {(chain, a.token): Price(a.price, a.decimals) for a in held}
+        collaterals = [borrower.assets[1] for borrower in self._borrowers.values()]
+        prices: dict[Coin, Price] = {
+            (chain, a.token): Price(a.price, a.decimals) for a in collaterals
+        }
         for token, price in self._table.dollars.items():
             if price and token in self._names:
-                found[chain, token] = Price(price, self._names.decimals(token))
-        found[chain, NATIVE] = Price(self._native_price, 18)
-        return found
+                prices[chain, token] = Price(price, self._names.decimals(token))
+        prices[chain, NATIVE] = Price(self._native_price, 18)
+        return prices
 
     # Events.
 
@@ -132,13 +134,20 @@ class MorphoVenue(IndexedVenue):
         """Return the changed positions, also under their market's pre-liquidation contracts."""
         logs = list(logs)
         keys = events.touched(logs)
-        contracts = [(each, m.params.id) for each, m in self._table.markets.items() if m.pre]
-        pre = {each + key[32:] for key in keys for each, market in contracts if market == key[:32]}
+        contracts = [
+            (contract, m.params.id) for contract, m in self._table.markets.items() if m.pre
+        ]
+        pre = {
+            contract + key[32:]
+            for key in keys
+            for contract, market in contracts
+            if market == key[:32]
+        }
         return keys | pre | events.authorizations(logs)
 
     def liquidations(self, logs: Iterable[Log]) -> list[ObservedLiquidation]:
         """Return the liquidations. Those in quarantined markets have no value."""
-        found = []
+        observed = []
         for log in logs:
             if len(log.topics) == 4 and log.topics[0] == events.LIQUIDATE_TOPIC:
                 market, repaid, bonus = self._table.markets.get(log.topics[1]), 0, 0
@@ -147,8 +156,8 @@ class MorphoVenue(IndexedVenue):
                     repaid = min(int(self._table.debt_usd(market, amount) * 10**6), 2**60)
                     bonus = repaid * market.params.bonus_ppm // PPM
                 key = log.topics[1] + log.topics[3][12:]
-                found.append(ObservedLiquidation(key, log, repaid, bonus))
-        return found
+                observed.append(ObservedLiquidation(key, log, repaid, bonus))
+        return observed
 
     def account(self, key: bytes) -> bytes:
         """Return the key's hash."""
@@ -163,14 +172,18 @@ class MorphoVenue(IndexedVenue):
     def skipped(self) -> dict[str, str]:
         """Add quarantined markets by name, and the number of markets outside the allowlist."""
         table = self._table
-        markets = {each: table.markets[each] for each in table.offsets if each in table.markets}
-        found = super().skipped() | table.problems
+        markets = {
+            market_id: table.markets[market_id]
+            for market_id in table.offsets
+            if market_id in table.markets
+        }
+        reasons = super().skipped() | table.problems
         if outside := sum(not table.is_allowed(market) for market in markets.values()):
-            found["allowlist"] = f"{outside} markets with borrowers are not on it"
-        for each, market in markets.items():
+            reasons["allowlist"] = f"{outside} markets with borrowers are not on it"
+        for market_id, market in markets.items():
             if market.problem and market.totals:
-                found[table.name(each)] = market.problem
-        return found
+                reasons[table.name(market_id)] = market.problem
+        return reasons
 
     # Reads.
 
@@ -188,12 +201,14 @@ class MorphoVenue(IndexedVenue):
         pre = [key for key in valid if markets[key[:-20]].pre]
         reads = [Read(blue, _POSITION + markets[k[:-20]].params.id + word(k[-20:])) for k in valid]
         reads += [pre_liquidation.authorized_read(blue, key[20:], key[:20]) for key in pre]
-        found = await reader(reads)
-        if not all(found):
+        outputs = await reader(reads)
+        if not all(outputs):
             raise ValueError(f"0x{blue.hex()} does not answer as Morpho Blue")
-        revoked = {key for key, data in zip(pre, found[len(valid) :], strict=True) if not any(data)}
+        revoked = {
+            key for key, data in zip(pre, outputs[len(valid) :], strict=True) if not any(data)
+        }
         positions = {}
-        for key, data in zip(valid, found, strict=False):
+        for key, data in zip(valid, outputs, strict=False):
             shares, collateral = int.from_bytes(data[32:64]), int.from_bytes(data[64:96])
             owes = shares and key not in revoked
             positions[key] = [(_COLLATERAL, collateral), (_DEBT, shares)] if owes else []
@@ -213,7 +228,7 @@ class MorphoVenue(IndexedVenue):
         return self._table.unit_values()
 
     def _borrowers_of(self, keys: Iterable[bytes]) -> list[_Borrower]:
-        found = []
+        borrowers = []
         for key in keys:
             market, legs = self._table.markets.get(key[:-20]), self.book.legs(key)
             if market is None or market.problem or not legs or legs[_COLLATERAL] >= MAX_AMOUNT:
@@ -224,28 +239,39 @@ class MorphoVenue(IndexedVenue):
                 MorphoPosition(legs[_DEBT], legs[_COLLATERAL]),
                 self._table.assets(market),
             )
-            found.append(_Borrower(key, market, market.pool, position, names, assets))
-        return found
+            borrowers.append(_Borrower(key, market, market.pool, position, names, assets))
+        return borrowers
 
     def _needed_sales(self, keys: Sequence[bytes]) -> tuple[dict[Pair, int], dict[bytes, Asset]]:
         borrowers, largest = self._borrowers_of(keys), dict[Pair, int]()
-        for each in borrowers:
-            largest[each.names] = max(largest.get(each.names, 0), each.position.collateral)
+        for borrower in borrowers:
+            largest[borrower.names] = max(
+                largest.get(borrower.names, 0), borrower.position.collateral
+            )
         return largest, _assets(borrowers)
 
     # Views.
 
     def _build(self, keys: Sequence[bytes], head: Header, depth: Sequence[api.Depth]) -> MarketView:
-        near = [each for each in self._borrowers_of(keys) if each.health_ppm < WATCH_PPM]
-        self._head, self._borrowers = head, {self.account(each.key): each for each in near}
+        near = [
+            borrower for borrower in self._borrowers_of(keys) if borrower.health_ppm < WATCH_PPM
+        ]
+        self._head, self._borrowers = (
+            head,
+            {self.account(borrower.key): borrower for borrower in near},
+        )
         self.near = tuple(
-            Near(each.health_ppm, each.key, int(self._table.debt_usd(each.market, each.owed) * 1e6))
-            for each in near
+            Near(
+                borrower.health_ppm,
+                borrower.key,
+                int(self._table.debt_usd(borrower.market, borrower.owed) * 1e6),
+            )
+            for borrower in near
         )
         tasks = [
-            self._task(each, *terms, head)
-            for each in near
-            if (terms := each.terms) and not (each.market.pre and self.helper.outdated)
+            self._task(borrower, *terms, head)
+            for borrower in near
+            if (terms := borrower.terms) and not (borrower.market.pre and self.helper.outdated)
         ]
         self.lacks, self.refused = self._helper_note(), ""
         if not self.helper and not self.shadow:
@@ -259,7 +285,7 @@ class MorphoVenue(IndexedVenue):
             head.ref.number,
             head.timestamp * 1000,
             seed_of(head.ref),
-            tuple(self._row(each) for each in near),
+            tuple(self._row(borrower) for borrower in near),
             tuple(api.Price(name, a.price, a.decimals, 0) for name, a in _assets(near).items()),
             tuple(depth),
             (self.gas_at(head),),
@@ -344,6 +370,6 @@ class MorphoVenue(IndexedVenue):
 def _assets(borrowers: Iterable[_Borrower]) -> dict[bytes, Asset]:
     return {
         name: asset
-        for each in borrowers
-        for name, asset in zip(each.names, each.assets[::-1], strict=True)
+        for borrower in borrowers
+        for name, asset in zip(borrower.names, borrower.assets[::-1], strict=True)
     }

@@ -206,8 +206,8 @@ def legs_of(market: PerpMarket, trader: PerpTrader) -> list[Leg]:
     ]
 
 
-def liquidate(market: PerpMarket, step: Step, trader: bytes, held: int) -> Call:
-    """Return the call of a LIQUIDATE step on a trader who holds `held` (signed).
+def liquidate(market: PerpMarket, step: Step, trader: bytes, position_size: int) -> Call:
+    """Return the call of a LIQUIDATE step on a trader who holds `position_size` (signed).
 
     Raises:
         ValueError: the step is of another kind or another venue.
@@ -217,7 +217,7 @@ def liquidate(market: PerpMarket, step: Step, trader: bytes, held: int) -> Call:
         raise ValueError(f"step {step.id!r} is not a liquidation on this clearing house")
     if not isinstance(size, int):
         raise ValueError(f"step {step.id!r} has a size of the wrong kind")
-    return liquidation_call(market, trader, size if held > 0 else -size)
+    return liquidation_call(market, trader, size if position_size > 0 else -size)
 
 
 def liquidation_call(market: PerpMarket, trader: bytes, size: int) -> Call:
@@ -248,11 +248,11 @@ def find_liquidation(market: PerpMarket, logs: Iterable[Log]) -> PerpLiquidation
     """Return the liquidation in a receipt's logs, or None if there is none."""
     for log in logs:
         if log.address == market.clearing and log.topics[:1] == (POSITION_LIQUIDATED,):
-            words = [int.from_bytes(log.data[at : at + 32], "big") for at in range(0, 96, 32)]
+            fields = [int.from_bytes(log.data[at : at + 32], "big") for at in range(0, 96, 32)]
             notional, size, penalty = (
-                words[0] // UNITS_PER_UUSD,
-                words[1],
-                words[2] // UNITS_PER_UUSD,
+                fields[0] // UNITS_PER_UUSD,
+                fields[1],
+                fields[2] // UNITS_PER_UUSD,
             )
             return PerpLiquidation(log.topics[1][12:], notional, size, penalty)
     return None

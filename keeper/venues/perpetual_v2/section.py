@@ -51,8 +51,8 @@ async def open_perp(spec: PerpSpec, chain: Chain, keeper: bytes) -> PerpVenue:
     """Return the venue; its margin and penalty ratios are read with each examined block.
 
     Raises:
-        RemoteFault: the chain cannot be asked.
-        ValueError: the coin's feed is none, or not in 10**-8 dollars.
+        RemoteFault: the chain cannot be read.
+        ValueError: `coin_feed` is not a price feed with 8 decimals.
     """
     reads = [Read(spec.coin_feed, calldata("decimals()"))]
     (decimals,) = await outputs(chain, reads, (await chain.head()).ref)

@@ -40,10 +40,10 @@ class PerpVenue:
     """A Perpetual Protocol v2 market.
 
     Args:
-        chain: where it is.
-        market: which.
-        keeper: address that takes positions over; it needs free collateral in the vault.
-        coin_feed: aggregator of the native coin's price in 10**-8 USD.
+        chain: the market's chain.
+        market: its contracts and base token.
+        keeper: the address that takes positions over; it needs free collateral in the vault.
+        coin_feed: the Chainlink feed of the native token's price in 10**-8 USD.
     """
 
     def __init__(
@@ -71,12 +71,12 @@ class PerpVenue:
 
     @property
     def allowances(self) -> tuple[tuple[bytes, bytes, int], ...]:
-        """None: what a liquidator needs is in the vault already."""
+        """No allowances are needed, because a liquidator's collateral is already in the vault."""
         return ()
 
     @property
     def coins(self) -> Mapping[Coin, Price]:
-        """The price of gas: the fee is paid inside the venue."""
+        """Only the native token's price, because the liquidation fee is paid inside the venue."""
         return {(self._market.chain, NATIVE): Price(self._native_price, 18)}
 
     def people(self, logs: Iterable[Log]) -> frozenset[bytes]:
@@ -94,17 +94,20 @@ class PerpVenue:
         count = len(reads)
         for user in users:
             reads += perp_v2.account_reads(market, user)
-        found = await outputs(self.chain, reads, at)
-        self._native_price = perp_v2.decode_feed_price(found[0], head.timestamp)
-        mark, terms = perp_v2.decode_mark_price(found[1]), perp_v2.decode_ratios(found[2:count])
+        responses = await outputs(self.chain, reads, at)
+        self._native_price = perp_v2.decode_feed_price(responses[0], head.timestamp)
+        mark, ratios = (
+            perp_v2.decode_mark_price(responses[1]),
+            perp_v2.decode_ratios(responses[2:count]),
+        )
         rows, tasks = [], []
         self._sizes.clear()
         self.refused = ""
         width = perp_v2.ACCOUNT_READS
         near: list[tuple[bool, int, bytes, perp_v2.PerpTrader, int]] = []
-        for place, user in enumerate(users):
+        for index, user in enumerate(users):
             trader = perp_v2.decode_trader(
-                found[count + width * place : count + width * (place + 1)]
+                responses[count + width * index : count + width * (index + 1)]
             )
             health = trader.value * PPM // max(1, trader.requirement)
             if not trader.is_liquidatable:
@@ -115,10 +118,10 @@ class PerpVenue:
         self.near = tuple(
             Near(health, user, trader.requirement) for _, _, user, trader, health in near
         )
-        for _, _, user, trader, health in sorted(near, key=lambda one: one[:3])[:MAX_READS]:
+        for _, _, user, trader, health in sorted(near, key=lambda entry: entry[:3])[:MAX_READS]:
             rows.append(self._row(user, trader, health))
             if trader.is_liquidatable:
-                task = await self._task(user, trader, terms, at)
+                task = await self._task(user, trader, ratios, at)
                 tasks += [task] if task is not None else []
         return MarketView(
             at.number,
@@ -148,7 +151,7 @@ class PerpVenue:
         )
 
     async def _task(
-        self, user: bytes, trader: perp_v2.PerpTrader, terms: perp_v2.PerpRatios, at: BlockRef
+        self, user: bytes, trader: perp_v2.PerpTrader, ratios: perp_v2.PerpRatios, at: BlockRef
     ) -> Task | None:
         market = self._market
         read = perp_v2.liquidatable_read(market, user, trader.value * perp_v2.UNITS_PER_UUSD)
@@ -166,7 +169,7 @@ class PerpVenue:
             market.clearing,
             market.asset,
             Wide(abs(size)),
-            (Term(market.asset, terms.bonus_ppm, terms.margin_ppm),),
+            (Term(market.asset, ratios.bonus_ppm, ratios.margin_ppm),),
             0,
             0,
             simulation.gas or perp_v2.LIQUIDATION_GAS,
@@ -193,5 +196,7 @@ class PerpVenue:
 
     def credited(self, receipts: Sequence[Receipt]) -> int:
         """Return the fees that were credited to the liquidator's margin account."""
-        found = [perp_v2.find_liquidation(self._market, receipt.logs) for receipt in receipts]
-        return sum(closed.paid for closed in found if closed is not None)
+        liquidations = [
+            perp_v2.find_liquidation(self._market, receipt.logs) for receipt in receipts
+        ]
+        return sum(liquidation.paid for liquidation in liquidations if liquidation is not None)

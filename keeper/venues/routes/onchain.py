@@ -28,16 +28,16 @@ class UniswapRoute:
 
     async def quote(self, sizes: Sequence[int], reader: BlockReader) -> Sequence[int]:
         """Return the quoter's results."""
-        found = await reader(uniswap_v3.quote_reads(self.dex, self.path, sizes))
-        return [uniswap_v3.quoted_amount(data) for data in found]
+        responses = await reader(uniswap_v3.quote_reads(self.dex, self.path, sizes))
+        return [uniswap_v3.quoted_amount(data) for data in responses]
 
     async def swaps(self, amount: int, sandbox: bytes, sender: bytes) -> Sequence[Swap]:
         """Return one swap of the whole balance."""
         call = uniswap_v3.swap(self.dex, self.path, amount, 0, sandbox, _NO_DEADLINE)
-        words = (
+        amount_word = (
             3 if self.dex.is_router02 else 4
         )  # two offsets, the recipient, and the deadline if any
-        return [Swap(self.path[:20], call.to, call.data, _SELECTOR + words * _WORD)]
+        return [Swap(self.path[:20], call.to, call.data, _SELECTOR + amount_word * _WORD)]
 
 
 @dataclass(frozen=True, slots=True)

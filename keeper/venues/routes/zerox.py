@@ -61,24 +61,27 @@ class ZeroExRoute:
 
     async def quote(self, sizes: Sequence[int], reader: BlockReader) -> Sequence[int]:
         """Price each size at the rate of the next larger size that was requested."""
-        asked = [max(1, sizes[-1] // SMALL_SHARE), sizes[-1]]
-        found = await gather([partial(self._get, "price", size) for size in asked])
-        proceeds = [int(each.buy_amount) if each.liquidity_available else 0 for each in found]
-        points = [int(size > asked[0]) for size in sizes]
+        requested_sizes = [max(1, sizes[-1] // SMALL_SHARE), sizes[-1]]
+        responses = await gather([partial(self._get, "price", size) for size in requested_sizes])
+        proceeds = [
+            int(response.buy_amount) if response.liquidity_available else 0
+            for response in responses
+        ]
+        points = [int(size > requested_sizes[0]) for size in sizes]
         return [
-            proceeds[point] * size * SOLD_PPM // (asked[point] * PPM)
+            proceeds[point] * size * SOLD_PPM // (requested_sizes[point] * PPM)
             for size, point in zip(sizes, points, strict=True)
         ]
 
     async def swaps(self, amount: int, sandbox: bytes, sender: bytes) -> Sequence[Swap]:
         """Return the call of a firm quote."""
         accounts = {"taker": "0x" + sandbox.hex(), "txOrigin": "0x" + sender.hex()}
-        found = await self._get("quote", amount * SOLD_PPM // PPM, **accounts)
-        if not found.liquidity_available or found.transaction is None:
+        quote = await self._get("quote", amount * SOLD_PPM // PPM, **accounts)
+        if not quote.liquidity_available or quote.transaction is None:
             raise ValueError("the 0x API has no liquidity for this sale")
-        target = address_of(found.transaction.to)
-        spender = address_of(found.allowance_target) if found.allowance_target else target
-        data = bytes.fromhex(found.transaction.data.removeprefix("0x"))
+        target = address_of(quote.transaction.to)
+        spender = address_of(quote.allowance_target) if quote.allowance_target else target
+        data = bytes.fromhex(quote.transaction.data.removeprefix("0x"))
         return [Swap(self.sold, target, data, spender=spender)]
 
     async def _get(self, endpoint: str, amount: int, **more: str) -> _Response:
