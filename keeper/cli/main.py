@@ -44,6 +44,7 @@ class LazyGroup(TyperGroup):
                 command.rich_help_panel = section
                 _use_markdown(command)
                 _use_default_home(command)
+                _hide_completion(command)
                 return command
         return None
 
@@ -72,6 +73,13 @@ def _use_markdown(command: Any) -> None:
     command.rich_markup_mode = "markdown"
     for subcommand in getattr(command, "commands", {}).values():
         _use_markdown(subcommand)
+
+
+def _hide_completion(command: Any) -> None:
+    """Hide the shell completion options that Typer adds; `keeper --help` lists them once."""
+    for param in command.params:
+        if param.name in {"install_completion", "show_completion"}:
+            param.hidden = True
 
 
 def _use_default_home(command: Any) -> None:
