@@ -29,6 +29,7 @@ from keeper.transactions.executor import Executor
 from keeper.transactions.key_derivation import role_address
 from keeper.transactions.ledger import TransactionLedger
 from keeper.transactions.request import Mode, SenderRole
+from keeper.venues.perpetual_v2.calls import LIQUIDATION_GAS
 from keeper.venues.settings import open_venue, venues_of
 from policies.api import Act, MarketView
 from policies.records.format import Decided, Entry, Received, RecordReader, Sealed, Viewed
@@ -454,4 +455,6 @@ async def works_on_venues(cluster: Cluster) -> None:
         ]
         assert runner["predicted_uusd"] == sum(one.predicted for one in own) > 0
         assert runner["realised_uusd"] == sum(one.realised for one in own)
+        if name == "perp":
+            assert own[0].gas_used == pytest.approx(LIQUIDATION_GAS, rel=0.1)
     assert any(isinstance(one, Sealed) for one in entries)

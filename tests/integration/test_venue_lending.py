@@ -15,6 +15,7 @@ from keeper.common.units import PPM
 from keeper.devnet.morpho import deploy_morpho
 from keeper.transactions.request import Mode
 from keeper.venues import close_contract
+from keeper.venues.aave_v3.tasks import TWO_STEP_GAS
 from policies.api import Act, Skip
 from policies.records.format import Received
 from tests.support.anvil import anvil_binary
@@ -324,6 +325,7 @@ async def test_without_the_helper_a_failed_sale_stays_open_until_it_is_sold(
             assert "sold" not in runner.status()["trouble"]
             used = sum(entry.gas_used for entry in keeper.entries if isinstance(entry, Received))
             assert runner.venue.separate_gas_units == used > 0, "receipts price the next task"
+            assert used == pytest.approx(TWO_STEP_GAS, rel=0.1)
         assert await made.weth.call("balanceOf", me) == 0
         assert sold[-1] == 2
 

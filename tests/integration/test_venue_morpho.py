@@ -7,6 +7,7 @@ import pytest
 from keeper.devnet.contract_harness import MAX_UINT
 from keeper.devnet.morpho import deploy_morpho
 from keeper.transactions.request import Mode
+from keeper.venues.morpho_blue.venue import ASSUMED_GAS
 from tests.support.aave_crowd import compiled
 from tests.support.anvil import anvil_binary
 from tests.support.lending import CACHE, ETHER, USD
@@ -175,6 +176,7 @@ async def test_sound_markets_are_served_beside_broken_ones(anvil_binary):
             await keeper.mine_until(lambda: runner.status()["skipped_count"] >= len(expected))
             status = runner.status()
             assert not status["trouble"]
+            assert runner.venue.gas_units == pytest.approx(ASSUMED_GAS, rel=0.1)
             assert status["skipped"].keys() == expected.keys()
             assert all(why in status["skipped"][name] for name, why in expected.items())
         for token in (made.usdc, unlisted.loan):

@@ -40,7 +40,7 @@ from keeper.venues.uniswap_v3 import Asset
 from policies import api
 from policies.api import Account, MarketView, Task, Term, Wide
 
-ASSUMED_GAS = 230_000
+ASSUMED_GAS = 240_000
 _POSITION = keccak(b"position(bytes32,address)")[:4]
 _COLLATERAL, _DEBT = 0, 1
 

@@ -26,7 +26,7 @@ from keeper.contracts.port import Call
 DECIMALS = 18
 UNITS_PER_UUSD = 10**12
 """Protocol units of one µUSD."""
-LIQUIDATION_GAS = 1_700_000
+LIQUIDATION_GAS = 1_200_000
 """A liquidation was measured at 1.61 million gas."""
 MAX_FEED_AGE_S = 48 * 3_600
 """Twice the longest heartbeat of a price feed."""
