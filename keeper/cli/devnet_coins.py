@@ -14,11 +14,15 @@ from keeper.cli.coins import coins_text, parse_address, parse_coins
 from keeper.cli.common.output import JsonFlag, print_value
 from keeper.common.errors import ConfigError
 from keeper.devnet import control
-from keeper.devnet.litecoind import LEDGER
+from keeper.devnet.litecoind import LEDGER, mine_blocks
 
-app = typer.Typer(no_args_is_help=True, help="Use the Litecoin wallet of a running devnet.")
+app = typer.Typer(no_args_is_help=True, help="Use a running devnet's Litecoin wallet and miner.")
 Folder = Annotated[Path, typer.Option("--dir", help="Directory of a running devnet.")]
+MAX_BLOCKS = 10_000
+"""The daemon's time per block grows with the chain; this many take a few minutes."""
+_BATCH = 1_000
 _LABEL = "withdrawals"
+_OP_TRUE = "51"
 
 
 @app.command()
@@ -49,7 +53,28 @@ def wallet(folder: Folder = Path("net"), as_json: JsonFlag = False) -> None:
     print_value("The devnet's wallet", value, as_json=as_json)
 
 
-def _call(folder: Path, method: str, *params: object) -> Any:
+@app.command()
+def mine(
+    blocks: Annotated[int, typer.Argument(min=1, max=MAX_BLOCKS, help="Number of blocks.")],
+    folder: Folder = Path("net"),
+    as_json: JsonFlag = False,
+) -> None:
+    """Mine Litecoin blocks at once, to confirm a deposit or to let a new keeper catch up."""
+    # The rewards go to a script outside the wallet, which would slow down with each of them.
+    address = _call(folder, "decodescript", _OP_TRUE)["p2sh"]
+
+    async def mine_batches() -> int:
+        async with aclosing(_connect(folder)) as rpc:
+            for mined in range(0, blocks, _BATCH):
+                if mined:
+                    typer.echo(f"mined {mined:,} of {blocks:,} blocks", err=True)
+                height = await mine_blocks(rpc, min(_BATCH, blocks - mined), address)
+        return height
+
+    print_value("Mined", {"blocks": blocks, "height": trio.run(mine_batches)}, as_json=as_json)
+
+
+def _connect(folder: Path) -> HttpRpc:
     daemons = control.read(folder).coins
     if not daemons:
         raise ConfigError(
@@ -57,9 +82,12 @@ def _call(folder: Path, method: str, *params: object) -> Any:
             where=str(folder),
             remedy="start one with `keeper devnet up --keep --coins`",
         )
+    return HttpRpc(daemons[0])
 
+
+def _call(folder: Path, method: str, *params: object) -> Any:
     async def call() -> Any:
-        async with aclosing(HttpRpc(daemons[0])) as rpc:
+        async with aclosing(_connect(folder)) as rpc:
             return await rpc.call(method, params)
 
     return trio.run(call)

@@ -95,7 +95,7 @@ class Litecoind:
 
     async def mine(self, blocks: int = 1) -> None:
         """Mine blocks now."""
-        await self.ask("generatetoaddress", blocks, self.wallet)
+        await mine_blocks(self.rpc, blocks, self.wallet)
 
     async def pay(self, address: str, amount: int) -> str:
         """Send units from the wallet to an address; return the transaction's id."""
@@ -113,6 +113,26 @@ class Litecoind:
             return
         self.process.kill()
         await self.process.wait()
+
+
+async def mine_blocks(rpc: HttpRpc, blocks: int, address: str) -> int:
+    """Extend the chain by at least `blocks` blocks that pay `address`, and return its height.
+
+    The daemon rejects a block if another miner extended the chain first. That miner's blocks count.
+
+    Raises:
+        RemoteFault: the daemon rejected a block although the chain did not grow.
+    """
+    height = int(await rpc.call("getblockcount"))
+    target = height + blocks
+    while height < target:
+        try:
+            await rpc.call("generatetoaddress", (target - height, address))
+        except RemoteFault:
+            if await rpc.call("getblockcount") == height:
+                raise
+        height = await rpc.call("getblockcount")
+    return height
 
 
 @asynccontextmanager

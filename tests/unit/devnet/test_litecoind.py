@@ -1,0 +1,35 @@
+"""The devnet's miner tolerates a second miner on the same daemon."""
+
+import pytest
+
+from keeper.common.errors import RemoteFault
+from keeper.common.reasons import Reason
+from keeper.devnet.litecoind import mine_blocks
+
+
+class Daemon:
+    """Rejects the first request, after another miner has added `foreign` blocks."""
+
+    def __init__(self, foreign):
+        self.height, self.foreign, self.requests = 100, foreign, []
+
+    async def call(self, method, params=()):
+        if method == "getblockcount":
+            return self.height
+        self.requests.append(params[0])
+        if len(self.requests) == 1:
+            self.height += self.foreign
+            raise RemoteFault("daemon", Reason.RPC_ERROR, "ProcessNewBlock, block not accepted")
+        self.height += params[0]
+        return []
+
+
+async def test_blocks_of_another_miner_count_toward_the_target():
+    daemon = Daemon(foreign=3)
+    assert await mine_blocks(daemon, 10, "address") == 110
+    assert daemon.requests == [10, 7]
+
+
+async def test_a_rejected_block_is_an_error_if_the_chain_did_not_grow():
+    with pytest.raises(RemoteFault, match="not accepted"):
+        await mine_blocks(Daemon(foreign=0), 1, "address")
