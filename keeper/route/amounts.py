@@ -57,27 +57,32 @@ def amounts(
     """
     caps: dict[Edge, int] = {}
     for _ in range(_TRIES):
-        found = _filled(flows, ends, amount, dict(exposure), caps)
-        less = _cut(found.hops, ends[1])
-        if not less:
-            return found
-        caps |= less
+        route = _filled(flows, ends, amount, dict(exposure), caps)
+        new_caps = _cut(route.hops, ends[1])
+        if not new_caps:
+            return route
+        caps |= new_caps
     return SizedRoute()
 
 
 def stranded(hops: Sequence[Hop], destination: Place) -> dict[Place, int]:
     """Return the amounts above dust that remain at intermediate places."""
-    came: dict[Place, int] = {}
-    used: dict[Place, int] = {}
+    inflow: dict[Place, int] = {}
+    outflow: dict[Place, int] = {}
     for hop in hops:
-        at, origin = hop.edge.destination, hop.edge.origin
-        came[at] = came.get(at, 0) + hop.min_out
-        used[origin] = used.get(origin, 0) + hop.amount
-    rest = {at: total - used.get(at, 0) for at, total in came.items() if at != destination}
+        place, origin = hop.edge.destination, hop.edge.origin
+        inflow[place] = inflow.get(place, 0) + hop.min_out
+        outflow[origin] = outflow.get(origin, 0) + hop.amount
+    remaining = {
+        place: total - outflow.get(place, 0)
+        for place, total in inflow.items()
+        if place != destination
+    }
     return {
-        at: left
-        for at, left in rest.items()
-        if left > came[at] // DUST_RATIO and left > max(_unit(hop) for hop in _into(hops, at))
+        place: leftover
+        for place, leftover in remaining.items()
+        if leftover > inflow[place] // DUST_RATIO
+        and leftover > max(_unit(hop) for hop in _into(hops, place))
     }
 
 
@@ -93,10 +98,10 @@ def _unit(hop: Hop) -> int:
 def _cut(hops: Sequence[Hop], destination: Place) -> dict[Edge, int]:
     """Return new caps for edges into places with stranded funds, most expensive edge first."""
     caps: dict[Edge, int] = {}
-    for at, left in stranded(hops, destination).items():
-        for hop in sorted(_into(hops, at), key=_marginal_rate):
-            part = min(left, hop.min_out)
-            left -= part
+    for place, leftover in stranded(hops, destination).items():
+        for hop in sorted(_into(hops, place), key=_marginal_rate):
+            part = min(leftover, hop.min_out)
+            leftover -= part
             if part:
                 caps[hop.edge] = _min_input(hop.edge, hop.min_out - part, hop.amount)
     return caps
@@ -111,12 +116,12 @@ def _marginal_rate(hop: Hop) -> tuple[int, int, tuple[object, ...]]:
     return rate, -hop.edge.latency_ms, hop.edge.key()
 
 
-def _min_input(edge: Edge, wanted: int, cap: int) -> int:
-    """Return the smallest input that yields `wanted`. The input `cap` is known to be enough."""
+def _min_input(edge: Edge, min_output: int, cap: int) -> int:
+    """Return the smallest input that yields `min_output`. The input `cap` is known to be enough."""
     low, high = 0, cap
     while low < high:
         middle = (low + high) // 2
-        if output_for(edge, middle) >= wanted:
+        if output_for(edge, middle) >= min_output:
             high = middle
         else:
             low = middle + 1
@@ -127,52 +132,52 @@ def _filled(
     flows: Mapping[Edge, float],
     ends: tuple[Place, Place],
     amount: int,
-    groups: dict[bytes, int],
+    verifier_limits: dict[bytes, int],
     caps: Mapping[Edge, int],
 ) -> SizedRoute:
     """Compute the amounts place by place, in topological order."""
     origin, destination = ends
-    have: dict[Place, int] = {origin: amount}
-    ready: dict[Place, int] = {}
+    balances: dict[Place, int] = {origin: amount}
+    ready_ms: dict[Place, int] = {}
     hops: list[Hop] = []
     sent = 0
     for place in _order(flows, origin):
-        out = sorted(
+        outgoing = sorted(
             ((share, edge) for edge, share in flows.items() if edge.origin == place),
             key=lambda pair: (pair[0], pair[1].key()),
         )
-        rest, total = have.get(place, 0), sum(share for share, _ in out)
-        for share, edge in out:
-            part = rest if share >= total else min(rest, int(rest * (share / total)))
-            part = min(part, max_input(edge, groups), caps.get(edge, part))
+        remaining, total = balances.get(place, 0), sum(share for share, _ in outgoing)
+        for share, edge in outgoing:
+            part = remaining if share >= total else min(remaining, int(remaining * (share / total)))
+            part = min(part, max_input(edge, verifier_limits), caps.get(edge, part))
             total -= share
             min_out = output_for(edge, part)
             if min_out <= 0:
                 continue
-            if isinstance(edge.way, Lane) and edge.way.verifier in groups:
-                groups[edge.way.verifier] -= part
-            rest -= part
+            if isinstance(edge.way, Lane) and edge.way.verifier in verifier_limits:
+                verifier_limits[edge.way.verifier] -= part
+            remaining -= part
             sent += part if place == origin else 0
-            done = ready.get(place, 0) + edge.latency_ms
-            hops.append(Hop(edge, part, min_out, done))
-            have[edge.destination] = have.get(edge.destination, 0) + min_out
-            ready[edge.destination] = max(ready.get(edge.destination, 0), done)
-    return SizedRoute(have.get(destination, 0), sent, tuple(hops))
+            done_ms = ready_ms.get(place, 0) + edge.latency_ms
+            hops.append(Hop(edge, part, min_out, done_ms))
+            balances[edge.destination] = balances.get(edge.destination, 0) + min_out
+            ready_ms[edge.destination] = max(ready_ms.get(edge.destination, 0), done_ms)
+    return SizedRoute(balances.get(destination, 0), sent, tuple(hops))
 
 
 def _order(flows: Mapping[Edge, float], origin: Place) -> list[Place]:
     """Return the places in topological order."""
-    waiting: dict[Place, int] = {}
+    in_degree: dict[Place, int] = {}
     for edge in flows:
-        waiting[edge.destination] = waiting.get(edge.destination, 0) + 1
-    order, fresh = [], [origin]
-    while fresh:
-        place = min(fresh)
-        fresh.remove(place)
+        in_degree[edge.destination] = in_degree.get(edge.destination, 0) + 1
+    order, frontier = [], [origin]
+    while frontier:
+        place = min(frontier)
+        frontier.remove(place)
         order.append(place)
         for edge in flows:
             if edge.origin == place:
-                waiting[edge.destination] -= 1
-                if not waiting[edge.destination]:
-                    fresh.append(edge.destination)
+                in_degree[edge.destination] -= 1
+                if not in_degree[edge.destination]:
+                    frontier.append(edge.destination)
     return order

@@ -1,7 +1,7 @@
 """Compute the best response of many pools at once: each pool's optimal trade at given prices.
 
-    prices ν ──▶ one bank per kind of pool ──▶ flows f = Λ − Δ of every (pool, token)
-                                               Σ ν·f is the profit: the pools' part of the dual
+    prices ν ──▶ one batch per kind of pool ──▶ flows f = Λ − Δ of every (pool, token)
+                                                Σ ν·f is the profit: the pools' part of the dual
 
 A pool's best response has a closed form. Let D be the log distance between the pool's price and
 that of ν, and g = −ln γ the fee. The pool does not trade while |D| ≤ g, and the soft threshold S =
@@ -9,9 +9,9 @@ sign(D)·max(|D|−g, 0) gives the direction and size of the trade. `Curves` use
 instead (x = √(kν₂/ν₁), clipped). A tick range is a constant product over virtual reserves, clipped
 to where the range runs out.
 
-A bank holds all pools of one kind as arrays. R are a pool's reserves, Δ what it is tendered, Λ what
-it pays out, and γ is one minus its fee (pools.py). A lane is one direction of a bridge, and `loads`
-are the prices of the limits that lanes share.
+A batch holds all pools of one kind as arrays. R are a pool's reserves, Δ its input, Λ its output,
+and γ is one minus its fee (pools.py). A lane is one direction of a bridge, and `loads` are the
+prices of the limits that lanes share.
 """
 
 import math
@@ -36,7 +36,7 @@ Places = NDArray[np.int64]
 
 @dataclass(frozen=True, slots=True)
 class Curves:
-    """Products and tick ranges: x₁x₂ = k over (shifted) reserves, x₁ kept in [low, high].
+    """Constant-product pools and tick ranges: x₁x₂ = k over virtual reserves, x₁ in [low, high].
 
     `mean` is √k, `up` is √γ, `down` its inverse, and `fee` 1/γ − 1.
     """
@@ -95,13 +95,13 @@ class Pairs:
         """Return the best flows, which are exactly zero for pools within their fee band."""
         del loads
         logs = np.log(prices)
-        far = logs.take(self.tokens[1])
-        far -= logs.take(self.tokens[0])
-        far += self.spot
-        near = np.minimum(far, self.still)
-        np.maximum(near, -self.still, out=near)
-        far -= near
-        flows = self.powers * far
+        distance = logs.take(self.tokens[1])
+        distance -= logs.take(self.tokens[0])
+        distance += self.spot
+        clipped = np.minimum(distance, self.still)
+        np.maximum(clipped, -self.still, out=clipped)
+        distance -= clipped
+        flows = self.powers * distance
         np.expm1(flows, out=flows)
         flows *= -self.reserves
         return _charged(flows, self.fee)
@@ -109,10 +109,10 @@ class Pairs:
 
 @dataclass(frozen=True, slots=True)
 class WeightedPools:
-    """Weighted pools of one number of tokens above two.
+    """Weighted pools that all have the same number of tokens, more than two.
 
-    The reserves after are clip(R, κγw/ν, κw/ν). In s = ln κ the invariant is piecewise linear and
-    rising, so κ is exact after sorting the 2n corners.
+    The reserves after the trade are clip(R, κγw/ν, κw/ν). In s = ln κ the invariant is piecewise
+    linear and increasing, so κ is exact after sorting the 2n breakpoints.
     """
 
     tokens: Places
@@ -125,25 +125,25 @@ class WeightedPools:
     def respond(self, prices: Floats, loads: Floats) -> Floats:
         """Return the best flows of each pool."""
         del loads
-        still = -np.log(self.gamma)
+        fee_band = -np.log(self.gamma)
         base = np.log(self.shares) - np.log(prices)[self.tokens] - np.log(self.reserves)
-        corners = np.sort(np.concatenate((-base, still - base)), axis=0)
-        levels = np.stack([self._level(base, still, corner) for corner in corners])
+        corners = np.sort(np.concatenate((-base, fee_band - base)), axis=0)
+        levels = np.stack([self._level(base, fee_band, corner) for corner in corners])
         above = np.clip(np.argmax(levels >= 0, axis=0), 1, len(corners) - 1)
         column = np.arange(corners.shape[1])
         left, right = corners[above - 1, column], corners[above, column]
         low, high = levels[above - 1, column], levels[above, column]
         rise = np.where(high > low, high - low, 1.0)
         kappa = left + (right - left) * np.clip(-low / rise, 0.0, 1.0)
-        shift = self._shift(base, still, kappa)
+        shift = self._shift(base, fee_band, kappa)
         return _charged(-self.reserves * np.expm1(shift), self.fee)
 
-    def _shift(self, base: Floats, still: Floats, kappa: Floats) -> Floats:
-        full: Floats = np.clip(0.0, kappa + base - still, kappa + base)
+    def _shift(self, base: Floats, fee_band: Floats, kappa: Floats) -> Floats:
+        full: Floats = np.clip(0.0, kappa + base - fee_band, kappa + base)
         return full
 
-    def _level(self, base: Floats, still: Floats, kappa: Floats) -> Floats:
-        level: Floats = (self.shares * self._shift(base, still, kappa)).sum(axis=0)
+    def _level(self, base: Floats, fee_band: Floats, kappa: Floats) -> Floats:
+        level: Floats = (self.shares * self._shift(base, fee_band, kappa)).sum(axis=0)
         return level
 
 
@@ -182,10 +182,12 @@ class Lanes:
 
     def respond(self, prices: Floats, loads: Floats) -> Floats:
         """Return the best flows; a lane of a limited group also pays the limit's price."""
-        paid, got = prices[self.tokens]
+        input_price, output_price = prices[self.tokens]
         if len(loads):
-            paid = paid + np.where(self.group >= 0, loads[self.group] * self.load, 0.0)
-        margin = self.gain - paid / got
+            input_price = input_price + np.where(
+                self.group >= 0, loads[self.group] * self.load, 0.0
+            )
+        margin = self.gain - input_price / output_price
         linear = np.isinf(self.curvature)
         kappa = np.where(linear, 0.0, self.curvature)
         sent = np.clip(
@@ -204,55 +206,59 @@ class Lanes:
 
 
 Bank = Curves | Pairs | WeightedPools | ConstantSumPools | Lanes
-"""Pools of one kind, as columns: `tokens` of (slot, pool), `pools` their place in the problem."""
+"""Pools of one kind as arrays. `tokens` is indexed by (slot, pool); `pools` holds each pool's
+index in the problem.
+"""
 
 
 def _charged(flows: Floats, fee: Floats) -> Floats:
-    """Add the fee to what is tendered, in place, and return the flows."""
+    """Add the fee to the inputs, in place, and return the flows."""
     flows += flows * ((flows < 0) * fee)
     return flows
 
 
 def banks_of(pools: Iterable[Pool]) -> tuple[Bank, ...]:
-    """Return the pools as columns, each kind in a bank of its own.
+    """Return the pools as arrays, with one batch per kind.
 
     Raises:
-        ValueError: a pool has a reserve, weight, fee or capacity that no pool can have.
+        ValueError: a pool has an invalid reserve, weight, fee or capacity.
     """
     curves: list[tuple[float, ...]] = []
     pairs: list[tuple[int, WeightedPool]] = []
-    means: dict[int, list[tuple[int, WeightedPool]]] = {}
-    totals: list[tuple[int, ConstantSum]] = []
+    weighted: dict[int, list[tuple[int, WeightedPool]]] = {}
+    constant_sums: list[tuple[int, ConstantSum]] = []
     lanes: list[tuple[int, BridgePool]] = []
-    for place, pool in enumerate(pools):
-        _check(place, pool)
+    for index, pool in enumerate(pools):
+        _check(index, pool)
         match pool:
             case ConstantProduct():
-                curves.append((*pool.tokens, place, *pool.reserves, pool.gamma, 0.0, math.inf))
+                curves.append((*pool.tokens, index, *pool.reserves, pool.gamma, 0.0, math.inf))
             case ConcentratedPool():
-                curves += _ranges(place, pool)
+                curves += _ranges(index, pool)
             case WeightedPool():
-                many = len(pool.tokens)
-                (pairs if many == 2 else means.setdefault(many, [])).append((place, pool))
+                token_count = len(pool.tokens)
+                (pairs if token_count == 2 else weighted.setdefault(token_count, [])).append(
+                    (index, pool)
+                )
             case ConstantSum():
-                totals.append((place, pool))
+                constant_sums.append((index, pool))
             case BridgePool():
-                lanes.append((place, pool))
-    made: list[Bank] = [_curves(curves)] if curves else []
+                lanes.append((index, pool))
+    batches: list[Bank] = [_curves(curves)] if curves else []
     if pairs:
-        made.append(_pairs(pairs))
-    made += [_means(rows) for _, rows in sorted(means.items())]
-    if totals:
-        made.append(
+        batches.append(_pairs(pairs))
+    batches += [_means(rows) for _, rows in sorted(weighted.items())]
+    if constant_sums:
+        batches.append(
             ConstantSumPools(
-                _tokens(totals),
-                _places(totals),
-                np.array([pool.reserves for _, pool in totals]).T.copy(),
-                np.array([pool.gamma for _, pool in totals]),
+                _tokens(constant_sums),
+                _places(constant_sums),
+                np.array([pool.reserves for _, pool in constant_sums]).T.copy(),
+                np.array([pool.gamma for _, pool in constant_sums]),
             )
         )
     if lanes:
-        made.append(
+        batches.append(
             Lanes(
                 _tokens(lanes),
                 _places(lanes),
@@ -263,38 +269,38 @@ def banks_of(pools: Iterable[Pool]) -> tuple[Bank, ...]:
                 np.array([pool.load for _, pool in lanes]),
             )
         )
-    return tuple(made)
+    return tuple(batches)
 
 
-def _check(place: int, pool: Pool) -> None:
+def _check(index: int, pool: Pool) -> None:
     if isinstance(pool, BridgePool):
-        fine = pool.gain > 0 and pool.capacity >= 0 and pool.curvature > 0 and pool.load >= 0
+        valid = pool.gain > 0 and pool.capacity >= 0 and pool.curvature > 0 and pool.load >= 0
     else:
-        fine = 0 < pool.gamma <= 1
+        valid = 0 < pool.gamma <= 1
         if not isinstance(pool, ConcentratedPool):
-            fine = fine and all(0 < amount < math.inf for amount in pool.reserves)
+            valid = valid and all(0 < amount < math.inf for amount in pool.reserves)
         if isinstance(pool, WeightedPool):
-            fine = fine and all(weight > 0 for weight in pool.weights)
-    if not fine or len(set(pool.tokens)) != len(pool.tokens):
-        raise ValueError(f"pool {place} cannot exist: {pool}")
+            valid = valid and all(weight > 0 for weight in pool.weights)
+    if not valid or len(set(pool.tokens)) != len(pool.tokens):
+        raise ValueError(f"pool {index} cannot exist: {pool}")
 
 
-def _ranges(place: int, pool: ConcentratedPool) -> list[tuple[float, ...]]:
-    """Return each range as (tokens, place, shifted reserves, γ, bounds of the first)."""
+def _ranges(index: int, pool: ConcentratedPool) -> list[tuple[float, ...]]:
+    """Return each range as (tokens, pool index, virtual reserves, γ, first reserve's bounds)."""
     rows: list[tuple[float, ...]] = []
-    for part in pool.ranges:
-        if part.liquidity <= 0 or not 0 < part.low < part.high:
+    for tick_range in pool.ranges:
+        if tick_range.liquidity <= 0 or not 0 < tick_range.low < tick_range.high:
             continue
-        now = math.sqrt(min(max(pool.price, part.low), part.high))
-        max_first = part.liquidity / math.sqrt(part.low)
-        min_first = part.liquidity / math.sqrt(part.high)
-        first = min(max(part.liquidity / now, min_first), max_first)
+        sqrt_price = math.sqrt(min(max(pool.price, tick_range.low), tick_range.high))
+        max_first = tick_range.liquidity / math.sqrt(tick_range.low)
+        min_first = tick_range.liquidity / math.sqrt(tick_range.high)
+        first = min(max(tick_range.liquidity / sqrt_price, min_first), max_first)
         rows.append(
             (
                 *pool.tokens,
-                place,
+                index,
                 first,
-                part.liquidity * part.liquidity / first,
+                tick_range.liquidity * tick_range.liquidity / first,
                 pool.gamma,
                 min_first,
                 max_first,
@@ -329,8 +335,8 @@ def _pairs(rows: list[tuple[int, WeightedPool]]) -> Pairs:
     gamma = np.array([pool.gamma for _, pool in rows])
     spot = np.log(shares[0] / shares[1]) - np.log(reserves[0] / reserves[1])
     powers = np.stack((shares[1], -shares[0]))
-    still, fee = -np.log(gamma), 1.0 / gamma - 1.0
-    return Pairs(_tokens(rows), _places(rows), reserves, shares, powers, spot, gamma, still, fee)
+    fee_band, fee = -np.log(gamma), 1.0 / gamma - 1.0
+    return Pairs(_tokens(rows), _places(rows), reserves, shares, powers, spot, gamma, fee_band, fee)
 
 
 def _means(rows: list[tuple[int, WeightedPool]]) -> WeightedPools:
@@ -351,4 +357,4 @@ def _tokens(rows: Iterable[tuple[int, Pool]]) -> Places:
 
 
 def _places(rows: Iterable[tuple[int, Pool]]) -> Places:
-    return np.array([place for place, _ in rows], dtype=np.int64)
+    return np.array([index for index, _ in rows], dtype=np.int64)

@@ -25,27 +25,27 @@ _TOLERANCE = 1e-10
 
 def blend(market: PoolMarket, answers: Sequence[tuple[Floats, ...]]) -> tuple[Floats, ...] | None:
     """Return the best combination of several solutions' flows, or None if the solver fails."""
-    pools = sum(bank.tokens.shape[1] for bank in market.banks)
+    pools = sum(batch.tokens.shape[1] for batch in market.banks)
     columns = pools * len(answers)
     entries: list[Floats] = []
-    rows, places = [], []
+    rows, column_indices = [], []
     loads, groups, loaded = [], [], []
     first = 0
-    for place, bank in enumerate(market.banks):
-        many = bank.tokens.shape[1]
-        for at, flows in enumerate(answers):
-            column = at * pools + first + np.arange(many)
-            flow = flows[place]
+    for batch_index, batch in enumerate(market.banks):
+        pool_count = batch.tokens.shape[1]
+        for solution_index, flows in enumerate(answers):
+            column = solution_index * pools + first + np.arange(pool_count)
+            flow = flows[batch_index]
             entries.append(flow.ravel())
-            rows.append(bank.tokens.ravel())
-            places.append(np.broadcast_to(column, flow.shape).ravel())
-            if isinstance(bank, Lanes):
-                limited = np.flatnonzero(bank.group >= 0)
-                loads.append((-flow[0] * bank.load)[limited])
-                groups.append(bank.group[limited])
+            rows.append(batch.tokens.ravel())
+            column_indices.append(np.broadcast_to(column, flow.shape).ravel())
+            if isinstance(batch, Lanes):
+                limited = np.flatnonzero(batch.group >= 0)
+                loads.append((-flow[0] * batch.load)[limited])
+                groups.append(batch.group[limited])
                 loaded.append(column[limited])
-        first += many
-    net = _matrix(entries, rows, places, (market.size, columns))
+        first += pool_count
+    net = _matrix(entries, rows, column_indices, (market.size, columns))
     unit = abs(net).max(axis=1).toarray().ravel()
     unit[unit <= 0] = 1.0
     parts = [-sparse.diags(1.0 / unit) @ net, sparse.hstack([sparse.eye(pools)] * len(answers))]
@@ -56,7 +56,7 @@ def blend(market: PoolMarket, answers: Sequence[tuple[Floats, ...]]) -> tuple[Fl
         parts.append(sparse.diags(1.0 / full) @ used)
         limits.append(market.limits / full)
     worth = net.T @ market.worth
-    found = linprog(
+    result = linprog(
         -worth / (float(np.abs(worth).max(initial=0.0)) or 1.0),
         A_ub=sparse.vstack(parts),
         b_ub=np.concatenate(limits),
@@ -66,16 +66,18 @@ def blend(market: PoolMarket, answers: Sequence[tuple[Floats, ...]]) -> tuple[Fl
             "dual_feasibility_tolerance": _TOLERANCE,
         },
     )
-    if found.x is None:
+    if result.x is None:
         return None
-    weights = np.maximum(found.x, 0.0).reshape(len(answers), pools)
+    weights = np.maximum(result.x, 0.0).reshape(len(answers), pools)
     weights /= np.maximum(weights.sum(axis=0), 1.0)
     mixed, first = [], 0
-    for place, bank in enumerate(market.banks):
-        share = weights[:, first : first + bank.tokens.shape[1]]
-        mixed.append(sum(part * flows[place] for part, flows in zip(share, answers, strict=True)))
-        first += bank.tokens.shape[1]
-    return tuple(np.asarray(one) for one in mixed)
+    for batch_index, batch in enumerate(market.banks):
+        share = weights[:, first : first + batch.tokens.shape[1]]
+        mixed.append(
+            sum(part * flows[batch_index] for part, flows in zip(share, answers, strict=True))
+        )
+        first += batch.tokens.shape[1]
+    return tuple(np.asarray(flow) for flow in mixed)
 
 
 def _matrix(
@@ -86,5 +88,5 @@ def _matrix(
 ) -> sparse.csr_matrix:
     if not entries:
         return sparse.csr_matrix(shape)
-    where = (np.concatenate(rows), np.concatenate(columns))
-    return sparse.csr_matrix((np.concatenate(entries), where), shape=shape)
+    coordinates = (np.concatenate(rows), np.concatenate(columns))
+    return sparse.csr_matrix((np.concatenate(entries), coordinates), shape=shape)

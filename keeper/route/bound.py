@@ -74,9 +74,9 @@ def check_bound(problem: Problem, certificate: BoundProof, allowed_ppb: int = PP
         problem.limits
     ):
         return "the certificate has other tokens or limits than the problem"
-    for place, (price, worth) in enumerate(zip(certificate.prices, problem.worth, strict=True)):
+    for index, (price, worth) in enumerate(zip(certificate.prices, problem.worth, strict=True)):
         if not floor(worth * FIXED_POINT_ONE) <= price < 1 << 256 or price <= 0:
-            return f"price of token {place} is below its worth or out of range"
+            return f"price of token {index} is below its worth or out of range"
     if any(not 0 <= load < 1 << 256 for load in certificate.loads):
         return "a load is negative or out of range"
     bound, error = _dual(market_of(problem), certificate.prices, certificate.loads)
@@ -98,6 +98,6 @@ def _dual(market: PoolMarket, prices: Sequence[int], loads: Sequence[int]) -> tu
     value, *_ = market.dual(nu, theta)
     flows = market.respond(nu, theta)
     terms = float(nu @ np.abs(market.held)) + float(theta @ market.limits)
-    for bank, flow in zip(market.banks, flows, strict=True):
-        terms += float((nu[bank.tokens] * np.abs(flow)).sum())
+    for batch, flow in zip(market.banks, flows, strict=True):
+        terms += float((nu[batch.tokens] * np.abs(flow)).sum())
     return value, terms * ROUNDING

@@ -6,7 +6,7 @@
 L-BFGS-B minimises g. The gradient is h + Ψ(ν), the leftover tokens, so the trades balance at the
 optimal prices. Linear lanes and constant sums make g non-smooth and need `keeper.route.conic`.
 Ψ is the net trade with all pools, c the worth of each token, and h the holdings. ν are the token
-prices, and θ (`loads`) the prices of the limits. A lane is one direction of a bridge, and a bank
+prices, and θ (`loads`) the prices of the limits. A lane is one direction of a bridge, and a batch
 holds all pools of one kind as arrays. CFMM means constant function market maker.
 
 Source: arXiv 2302.04938, sections 3 and 4. The memory and the stopping rule are scipy's.
@@ -50,25 +50,27 @@ class PoolMarket:
         return len(self.worth)
 
     def respond(self, prices: Floats, loads: Floats) -> tuple[Floats, ...]:
-        """Return each bank's best flows."""
-        return tuple(bank.respond(prices, loads) for bank in self.banks)
+        """Return each batch's best flows."""
+        return tuple(batch.respond(prices, loads) for batch in self.banks)
 
     def net(self, flows: tuple[Floats, ...]) -> Floats:
-        """Return Ψ."""
+        """Return Ψ, the net trade of each token."""
         total = np.zeros(self.size)
-        for bank, flow in zip(self.banks, flows, strict=True):
-            total += np.bincount(bank.tokens.ravel(), flow.ravel(), self.size)
+        for batch, flow in zip(self.banks, flows, strict=True):
+            total += np.bincount(batch.tokens.ravel(), flow.ravel(), self.size)
         return total
 
     def carried(self, flows: tuple[Floats, ...]) -> Floats:
-        """Return how much of each limit the flows take."""
+        """Return how much of each limit the flows use."""
         used = np.zeros(len(self.limits))
         if not len(used):
             return used
-        for bank, flow in zip(self.banks, flows, strict=True):
-            if isinstance(bank, Lanes):
-                limited = bank.group >= 0
-                used += np.bincount(bank.group[limited], (-flow[0] * bank.load)[limited], len(used))
+        for batch, flow in zip(self.banks, flows, strict=True):
+            if isinstance(batch, Lanes):
+                limited = batch.group >= 0
+                used += np.bincount(
+                    batch.group[limited], (-flow[0] * batch.load)[limited], len(used)
+                )
         return used
 
     def dual(self, prices: Floats, loads: Floats) -> tuple[float, Floats, Floats]:
@@ -87,7 +89,7 @@ class Solution:
         value: c·Ψ of the trades, less any overspending of h, charged at the prices.
         bound: g at the prices, an upper bound on the value of any trades.
         prices, loads: ν and θ.
-        flows: per bank, Λ − Δ in the shape of the bank's tokens.
+        flows: per batch, Λ − Δ in the shape of the batch's tokens.
         shortfall: the largest overspending of any token, relative to its traded volume.
         solver: the name of the router that found the trades.
     """
@@ -102,10 +104,10 @@ class Solution:
     banks: tuple[Bank, ...]
 
     def by_pool(self) -> Iterator[tuple[int, list[int], list[float]]]:
-        """Yield (pool, its tokens, its flows); a pool of several ranges comes in parts."""
-        for bank, flow in zip(self.banks, self.flows, strict=True):
-            tokens, flows = bank.tokens.T.tolist(), flow.T.tolist()
-            yield from zip(bank.pools.tolist(), tokens, flows, strict=True)
+        """Yield (pool index, tokens, flows). A pool with tick ranges yields one entry per range."""
+        for batch, flow in zip(self.banks, self.flows, strict=True):
+            tokens, flows = batch.tokens.T.tolist(), flow.T.tolist()
+            yield from zip(batch.pools.tolist(), tokens, flows, strict=True)
 
     @property
     def gap(self) -> float:
@@ -114,7 +116,7 @@ class Solution:
 
 
 def market_of(problem: Problem) -> PoolMarket:
-    """Return the problem in columns."""
+    """Return the problem in columnar form."""
     return PoolMarket(
         np.array(problem.worth, dtype=np.float64),
         np.array(problem.held, dtype=np.float64),
@@ -128,19 +130,19 @@ def evaluate(
 ) -> Solution:
     """Evaluate trades: compute their value, bound and overspending."""
     net = market.net(flows)
-    short = np.maximum(-(net + market.held), 0.0)
-    over = np.maximum(market.carried(flows) - market.limits, 0.0)
-    moved = np.abs(market.held)
-    for bank, flow in zip(market.banks, flows, strict=True):
-        moved += np.bincount(bank.tokens.ravel(), np.abs(flow).ravel(), market.size)
+    overspent = np.maximum(-(net + market.held), 0.0)
+    over_limit = np.maximum(market.carried(flows) - market.limits, 0.0)
+    volume = np.abs(market.held)
+    for batch, flow in zip(market.banks, flows, strict=True):
+        volume += np.bincount(batch.tokens.ravel(), np.abs(flow).ravel(), market.size)
     bound = market.dual(prices, loads)[0]
     return Solution(
-        float(market.worth @ net - (prices - market.worth) @ short - loads @ over),
+        float(market.worth @ net - (prices - market.worth) @ overspent - loads @ over_limit),
         bound,
         prices,
         loads,
         flows,
-        float((short / np.maximum(moved, 1e-300)).max(initial=0.0)),
+        float((overspent / np.maximum(volume, 1e-300)).max(initial=0.0)),
         solver,
         market.banks,
     )
@@ -156,8 +158,8 @@ def first_prices(market: PoolMarket) -> Floats:
         if known.all():
             break
         offers = np.zeros(market.size)
-        for bank in market.banks:
-            for bought, sold, rate in _rates(bank):
+        for batch in market.banks:
+            for bought, sold, rate in _rates(batch):
                 usable = known[bought] & ~known[sold]
                 np.maximum.at(offers, sold[usable], (rate * prices[bought])[usable])
         prices = np.where(known, prices, offers)
@@ -166,19 +168,19 @@ def first_prices(market: PoolMarket) -> Floats:
     return np.where(prices > 0, prices, prices[prices > 0].min() * 1e-3)
 
 
-def _rates(bank: Bank) -> list[tuple[Places, Places, Floats]]:
-    """Return (token bought, token sold, bought per sold) of the spot trades of a bank."""
-    if isinstance(bank, Lanes):
-        return [(bank.tokens[1], bank.tokens[0], bank.gain)]
-    if isinstance(bank, Curves):
-        weighed = np.stack((bank.first, bank.second))
-    elif isinstance(bank, ConstantSumPools):
-        weighed = np.ones(bank.reserves.shape)
+def _rates(batch: Bank) -> list[tuple[Places, Places, Floats]]:
+    """Return (token bought, token sold, bought per sold) of the spot trades of a batch."""
+    if isinstance(batch, Lanes):
+        return [(batch.tokens[1], batch.tokens[0], batch.gain)]
+    if isinstance(batch, Curves):
+        weighed = np.stack((batch.first, batch.second))
+    elif isinstance(batch, ConstantSumPools):
+        weighed = np.ones(batch.reserves.shape)
     else:
-        weighed = bank.reserves / bank.shares
-    slots = range(len(bank.tokens))
+        weighed = batch.reserves / batch.shares
+    slots = range(len(batch.tokens))
     return [
-        (bank.tokens[a], bank.tokens[b], weighed[a] / weighed[b])
+        (batch.tokens[a], batch.tokens[b], weighed[a] / weighed[b])
         for a in slots
         for b in slots
         if a != b
@@ -186,7 +188,7 @@ def _rates(bank: Bank) -> list[tuple[Places, Places, Floats]]:
 
 
 def solve_dual(market: PoolMarket, start: Floats | None = None) -> Solution:
-    """Return the dual router's trades; look at `gap` before trusting them."""
+    """Return the dual router's trades. They are optimal only if the solution's `gap` is small."""
     from scipy.optimize import minimize  # imported lazily to save 40 MB
 
     tokens = market.size
@@ -198,10 +200,10 @@ def solve_dual(market: PoolMarket, start: Floats | None = None) -> Solution:
     value, *_ = market.dual(scale, np.zeros(len(loads)))
     size = max(abs(value), float(scale @ np.abs(market.held)), 1e-300)
 
-    def dual(where: Floats) -> tuple[float, Floats]:
-        full = where * units
-        found, slack, headroom = market.dual(full[:tokens], full[tokens:])
-        return found / size, np.concatenate((slack, headroom)) * units / size
+    def dual(scaled_point: Floats) -> tuple[float, Floats]:
+        full = scaled_point * units
+        bound, slack, headroom = market.dual(full[:tokens], full[tokens:])
+        return bound / size, np.concatenate((slack, headroom)) * units / size
 
     best: Solution | None = None
     for _ in range(_ROUNDS):
@@ -217,10 +219,10 @@ def solve_dual(market: PoolMarket, start: Floats | None = None) -> Solution:
         full = point * units
         prices, theta = np.maximum(full[:tokens], market.worth), full[tokens:]
         flows = market.respond(prices, theta)
-        found = evaluate(market, prices, theta, flows, "dual")
-        if best is None or abs(found.gap) < abs(best.gap):
-            best = found
-        if abs(found.gap) <= OPTIMALITY_GAP / 10 or result.nit == 0:
+        solution = evaluate(market, prices, theta, flows, "dual")
+        if best is None or abs(solution.gap) < abs(best.gap):
+            best = solution
+        if abs(solution.gap) <= OPTIMALITY_GAP / 10 or result.nit == 0:
             break
     assert best is not None
     return best

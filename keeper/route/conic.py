@@ -8,7 +8,7 @@
 
 Shares of the reserve keep the numbers near one; the unscaled model fails. The multipliers give the
 same bound as the dual router's, so one checker serves both.
-Clarabel is an interior point solver. A lane is one direction of a bridge, and a bank holds all
+Clarabel is an interior point solver. A lane is one direction of a bridge, and a batch holds all
 pools of one kind as arrays. pools.py and cfmm.py define the symbols.
 
 Source: Diamandis, Angeris, Edelman, "Convex Network Flows", arXiv 2404.00765, section 4.
@@ -52,11 +52,11 @@ class _Model:
     right: list[Floats] = field(default_factory=list)
     cones: list[object] = field(default_factory=list)
 
-    def new(self, many: int) -> Places:
+    def new(self, count: int) -> Places:
         """Return the positions of new variables."""
-        places: Places = np.arange(self.columns, self.columns + many)
-        self.columns += many
-        return places
+        indices: Places = np.arange(self.columns, self.columns + count)
+        self.columns += count
+        return indices
 
     def add(self, cones: list[object], right: Floats, *terms: _Term) -> int:
         """Append rows; terms are (row within the block, column, A's entry)."""
@@ -73,7 +73,7 @@ class _Model:
 
 @dataclass(frozen=True, slots=True)
 class _VariableBlock:
-    """Where a bank's variables are: tendered and received per (slot, pool), and their units."""
+    """The indices of a batch's input and output variables per (slot, pool), and their units."""
 
     bank: Bank
     tendered: Places
@@ -90,7 +90,7 @@ def solve_conic(market: PoolMarket, regularisation: float = REGULARISATIONS[0]) 
         ArithmeticError: the solver found no solution.
     """
     model = _Model()
-    blocks = [_block(model, bank) for bank in market.banks]
+    blocks = [_block(model, batch) for batch in market.banks]
     unit = _units(market)
     balance, limits = _coupling(model, market, blocks, unit)
     cost = np.zeros(model.columns)
@@ -148,18 +148,20 @@ def _run(model: _Model, cost: Floats, regularisation: float) -> clarabel.Default
 def _units(market: PoolMarket) -> Floats:
     """Return the scale of each token's row: its largest reserve in any pool."""
     unit = np.abs(market.held).copy()
-    for bank in market.banks:
+    for batch in market.banks:
         reserves = (
-            np.stack((bank.capacity, bank.capacity)) if isinstance(bank, Lanes) else _reserves(bank)
+            np.stack((batch.capacity, batch.capacity))
+            if isinstance(batch, Lanes)
+            else _reserves(batch)
         )
-        np.maximum.at(unit, bank.tokens.ravel(), reserves.ravel())
+        np.maximum.at(unit, batch.tokens.ravel(), reserves.ravel())
     return np.where(unit > 0, unit, 1.0)
 
 
-def _reserves(bank: Curves | Pairs | WeightedPools | ConstantSumPools) -> Floats:
-    if isinstance(bank, Curves):
-        return np.stack((bank.first, bank.second))
-    return bank.reserves
+def _reserves(batch: Curves | Pairs | WeightedPools | ConstantSumPools) -> Floats:
+    if isinstance(batch, Curves):
+        return np.stack((batch.first, batch.second))
+    return batch.reserves
 
 
 def _coupling(
@@ -186,106 +188,112 @@ def _coupling(
     return balance, model.add(cone, np.ones(len(market.limits)), *shared)
 
 
-def _block(model: _Model, bank: Bank) -> _VariableBlock:
-    if isinstance(bank, Lanes):
-        return _lanes(model, bank)
-    slots, many = bank.tokens.shape
-    tendered = model.new(slots * many).reshape(slots, many)
-    received = model.new(slots * many).reshape(slots, many)
-    every = np.concatenate((tendered.ravel(), received.ravel()))
-    positive: list[object] = [clarabel.NonnegativeConeT(len(every))]
-    model.add(positive, np.zeros(len(every)), (np.arange(len(every)), every, -np.ones(len(every))))
-    kept = _reserves(bank)
-    if isinstance(bank, Curves):
-        _products(model, bank, tendered, received)
-    elif isinstance(bank, ConstantSumPools):
-        _totals(model, bank, tendered, received)
-    elif isinstance(bank, Pairs | WeightedPools):
-        _means(model, bank, tendered, received)
-    return _VariableBlock(bank, tendered, received, kept / bank.gamma, kept)
+def _block(model: _Model, batch: Bank) -> _VariableBlock:
+    if isinstance(batch, Lanes):
+        return _lanes(model, batch)
+    slots, count = batch.tokens.shape
+    tendered = model.new(slots * count).reshape(slots, count)
+    received = model.new(slots * count).reshape(slots, count)
+    variables = np.concatenate((tendered.ravel(), received.ravel()))
+    positive: list[object] = [clarabel.NonnegativeConeT(len(variables))]
+    model.add(
+        positive,
+        np.zeros(len(variables)),
+        (np.arange(len(variables)), variables, -np.ones(len(variables))),
+    )
+    reserves = _reserves(batch)
+    if isinstance(batch, Curves):
+        _products(model, batch, tendered, received)
+    elif isinstance(batch, ConstantSumPools):
+        _totals(model, batch, tendered, received)
+    elif isinstance(batch, Pairs | WeightedPools):
+        _means(model, batch, tendered, received)
+    return _VariableBlock(batch, tendered, received, reserves / batch.gamma, reserves)
 
 
 def _after(row: Places, a: Places, b: Places, sign: float) -> list[_Term]:
     """Return A's entries for sign·x, x = 1 + a − b (a is tendered after the fee)."""
-    one = np.full(a.shape, sign)
-    return [(row, a, -one), (row, b, one)]
+    signs = np.full(a.shape, sign)
+    return [(row, a, -signs), (row, b, signs)]
 
 
-def _products(model: _Model, bank: Curves, a: Places, b: Places) -> None:
-    """x₁x₂ ≥ 1 as ‖(x₁ − x₂, 2)‖ ≤ x₁ + x₂, and the ends of tick ranges."""
-    many = a.shape[1]
-    row = 3 * np.arange(many)
+def _products(model: _Model, batch: Curves, a: Places, b: Places) -> None:
+    """Add x₁x₂ ≥ 1 as ‖(x₁ − x₂, 2)‖ ≤ x₁ + x₂, and the bounds of tick ranges."""
+    count = a.shape[1]
+    row = 3 * np.arange(count)
     terms = [*_after(row, a[0], b[0], 1.0), *_after(row, a[1], b[1], 1.0)]
     terms += [*_after(row + 1, a[0], b[0], 1.0), *_after(row + 1, a[1], b[1], -1.0)]
-    model.add([clarabel.SecondOrderConeT(3)] * many, np.tile((2.0, 0.0, 2.0), many), *terms)
-    if bank.low is None or bank.high is None:
+    model.add([clarabel.SecondOrderConeT(3)] * count, np.tile((2.0, 0.0, 2.0), count), *terms)
+    if batch.low is None or batch.high is None:
         return
-    first = bank.low / bank.first
-    second = bank.second * bank.first / bank.high / bank.second
-    place = np.arange(many)
+    first = batch.low / batch.first
+    second = batch.second * batch.first / batch.high / batch.second
+    row_index = np.arange(count)
     for slot, lower in ((0, first), (1, second)):
-        cone: list[object] = [clarabel.NonnegativeConeT(many)]
-        model.add(cone, 1.0 - lower, *_after(place, a[slot], b[slot], 1.0))
+        cone: list[object] = [clarabel.NonnegativeConeT(count)]
+        model.add(cone, 1.0 - lower, *_after(row_index, a[slot], b[slot], 1.0))
 
 
-def _totals(model: _Model, bank: ConstantSumPools, a: Places, b: Places) -> None:
-    many = a.shape[1]
-    place = np.arange(many)
-    share = bank.reserves / bank.reserves.sum(axis=0)
+def _totals(model: _Model, batch: ConstantSumPools, a: Places, b: Places) -> None:
+    count = a.shape[1]
+    row_index = np.arange(count)
+    share = batch.reserves / batch.reserves.sum(axis=0)
     terms = []
     for slot in (0, 1):
-        terms += [(place, a[slot], -share[slot]), (place, b[slot], share[slot])]
-        cone: list[object] = [clarabel.NonnegativeConeT(many)]
-        model.add(cone, np.ones(many), *_after(place, a[slot], b[slot], 1.0))
-    model.add([clarabel.NonnegativeConeT(many)], np.zeros(many), *terms)
+        terms += [(row_index, a[slot], -share[slot]), (row_index, b[slot], share[slot])]
+        cone: list[object] = [clarabel.NonnegativeConeT(count)]
+        model.add(cone, np.ones(count), *_after(row_index, a[slot], b[slot], 1.0))
+    model.add([clarabel.NonnegativeConeT(count)], np.zeros(count), *terms)
 
 
-def _means(model: _Model, bank: Pairs | WeightedPools, a: Places, b: Places) -> None:
-    """Π xᵢ^wᵢ ≥ 1 as a generalised power cone over (x, 1)."""
-    slots, many = a.shape
-    row = (slots + 1) * np.arange(many)
-    right = np.ones((slots + 1) * many)
+def _means(model: _Model, batch: Pairs | WeightedPools, a: Places, b: Places) -> None:
+    """Add Π xᵢ^wᵢ ≥ 1 as a generalised power cone over (x, 1)."""
+    slots, count = a.shape
+    row = (slots + 1) * np.arange(count)
+    right = np.ones((slots + 1) * count)
     terms = []
     for slot in range(slots):
         terms += _after(row + slot, a[slot], b[slot], 1.0)
     if slots == 2:
-        cones = [clarabel.PowerConeT(float(share)) for share in bank.shares[0]]
+        cones = [clarabel.PowerConeT(float(share)) for share in batch.shares[0]]
     else:
-        cones = [clarabel.GenPowerConeT(list(map(float, share)), 1) for share in bank.shares.T]
+        cones = [clarabel.GenPowerConeT(list(map(float, share)), 1) for share in batch.shares.T]
     model.add(cones, right, *terms)
 
 
-def _lanes(model: _Model, bank: Lanes) -> _VariableBlock:
-    many = len(bank.gain)
-    sent = model.new(many)
-    place = np.arange(many)
-    full = np.maximum(bank.capacity, 1e-300)
-    one = np.ones(many)
-    model.add([clarabel.NonnegativeConeT(many)], np.zeros(many), (place, sent, -one))
-    model.add([clarabel.NonnegativeConeT(many)], one, (place, sent, one))
-    bend = model.new(many)
-    model.add([clarabel.NonnegativeConeT(many)], np.zeros(many), (place, bend, -one))
-    curved = np.flatnonzero(np.isfinite(bank.curvature))
+def _lanes(model: _Model, batch: Lanes) -> _VariableBlock:
+    count = len(batch.gain)
+    sent = model.new(count)
+    row_index = np.arange(count)
+    capacity = np.maximum(batch.capacity, 1e-300)
+    ones = np.ones(count)
+    model.add([clarabel.NonnegativeConeT(count)], np.zeros(count), (row_index, sent, -ones))
+    model.add([clarabel.NonnegativeConeT(count)], ones, (row_index, sent, ones))
+    slippage = model.new(count)
+    model.add([clarabel.NonnegativeConeT(count)], np.zeros(count), (row_index, slippage, -ones))
+    curved = np.flatnonzero(np.isfinite(batch.curvature))
     if len(curved):
         row = 3 * np.arange(len(curved))
-        # bend·b ≥ s²·a with bend in units of `got`: ‖(2s·√a, bend − 1)‖ ≤ bend + 1
-        steep = np.sqrt(full[curved] / (2.0 * bank.curvature[curved]) / bank.gain[curved])
+        # slippage ≥ s²·a in units of the output, as ‖(2s·√a, slippage − 1)‖ ≤ slippage + 1
+        steep = np.sqrt(capacity[curved] / (2.0 * batch.curvature[curved]) / batch.gain[curved])
         unit = np.ones(len(curved))
         model.add(
             [clarabel.SecondOrderConeT(3)] * len(curved),
             np.tile((1.0, -1.0, 0.0), len(curved)),
-            (row, bend[curved], -unit),
-            (row + 1, bend[curved], -unit),
+            (row, slippage[curved], -unit),
+            (row + 1, slippage[curved], -unit),
             (row + 2, sent[curved], -2.0 * steep),
         )
-    got = bank.gain * full
+    max_output = batch.gain * capacity
     pair = np.stack((sent, sent))
-    zero = np.zeros(many)
-    return _VariableBlock(bank, pair, pair, np.stack((full, zero)), np.stack((zero, got)), bend)
+    zero = np.zeros(count)
+    return _VariableBlock(
+        batch, pair, pair, np.stack((capacity, zero)), np.stack((zero, max_output)), slippage
+    )
 
 
 def _flows(block: _VariableBlock, point: Floats) -> Floats:
-    """Return a bank's flows; a lane's output follows from what it is sent."""
+    """Return a batch's flows; a lane's output is computed from its input."""
     tendered = np.maximum(point[block.tendered], 0.0)
     if isinstance(block.bank, Lanes):
         sent = np.minimum(tendered[0] * block.paid[0], block.bank.capacity)

@@ -33,15 +33,15 @@ class Place(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class SwapPool:
-    """A pool of two assets on one chain; equal weights are a constant product.
+    """A pool of two assets on one chain; equal weights make it a constant-product pool.
 
     Args:
-        chain, venue: where; the venue's address, 20 bytes.
+        chain, venue: the chain, and the pool's address (20 bytes).
         assets: 32-byte symbols.
-        reserves: of each, both positive.
+        reserves: the reserve of each asset, both positive.
         fee_ppm: deducted from the input.
         weights: relative, as integers.
-        latency_ms: until the swap is final.
+        latency_ms: the time until the swap is final.
     """
 
     chain: ChainId
@@ -138,10 +138,10 @@ class Graph:
 
     def places(self) -> tuple[Place, ...]:
         """Return every place, sorted."""
-        found = {Place(swap.chain, asset) for swap in self.swaps for asset in swap.assets}
+        places = {Place(swap.chain, asset) for swap in self.swaps for asset in swap.assets}
         for lane in self.lanes:
-            found |= {Place(lane.origin, lane.asset), Place(lane.destination, lane.asset)}
-        return tuple(sorted(found))
+            places |= {Place(lane.origin, lane.asset), Place(lane.destination, lane.asset)}
+        return tuple(sorted(places))
 
 
 def edges_of(way: Way) -> tuple[Edge, ...]:
@@ -166,11 +166,11 @@ def fault_of(way: Way) -> str:
     return "" if min(*way.reserves, *way.weights) > 0 else "empty"
 
 
-def max_input(edge: Edge, groups: Mapping[bytes, int]) -> int:
+def max_input(edge: Edge, verifier_limits: Mapping[bytes, int]) -> int:
     """Return an edge's maximum input, given the verifiers' remaining limits."""
     if not isinstance(edge.way, Lane):
         return (1 << 255) - 1
-    return min(edge.way.available, groups.get(edge.way.verifier, 1 << 255))
+    return min(edge.way.available, verifier_limits.get(edge.way.verifier, 1 << 255))
 
 
 def output_for(edge: Edge, amount: int) -> int:
@@ -186,14 +186,18 @@ def output_for(edge: Edge, amount: int) -> int:
     slot = 0 if edge.origin.asset == way.assets[0] else 1
     if isinstance(way, TickSwap):
         return sell(way.book, amount, down=slot == 0).amount_out
-    into, out_of = way.reserves[slot], way.reserves[1 - slot]
-    kept = amount * (PPM - way.fee_ppm)
+    reserve_in, reserve_out = way.reserves[slot], way.reserves[1 - slot]
+    input_after_fee = amount * (PPM - way.fee_ppm)
     if way.weights[0] == way.weights[1]:
-        return kept * out_of // (into * PPM + kept)
+        return input_after_fee * reserve_out // (reserve_in * PPM + input_after_fee)
     power = _EXACT.divide(Decimal(way.weights[slot]), Decimal(way.weights[1 - slot]))
-    ratio = _EXACT.divide(Decimal(into * PPM), Decimal(into * PPM + kept))
-    left = _EXACT.power(ratio, power)
-    return max(int(_EXACT.multiply(Decimal(out_of), _EXACT.subtract(Decimal(1), left))) - 1, 0)
+    ratio = _EXACT.divide(Decimal(reserve_in * PPM), Decimal(reserve_in * PPM + input_after_fee))
+    remaining_share = _EXACT.power(ratio, power)
+    return max(
+        int(_EXACT.multiply(Decimal(reserve_out), _EXACT.subtract(Decimal(1), remaining_share)))
+        - 1,
+        0,
+    )
 
 
 def shape_of(way: Way, index: dict[Place, int], group: int, limit: int) -> shapes.Pool:

@@ -64,7 +64,7 @@ class _Rows:
     def add(self, terms: Sequence[tuple[int, float]], low: float, high: float) -> None:
         """Add low ≤ Σ entry·x ≤ high."""
         self.rows += [len(self.low)] * len(terms)
-        self.places += [place for place, _ in terms]
+        self.places += [column for column, _ in terms]
         self.entries += [entry for _, entry in terms]
         self.low.append(low)
         self.high.append(high)
@@ -76,8 +76,10 @@ class _Rows:
 
 
 def search(paths: Sequence[Path], task: RebalancingProblem, nodes: int) -> MilpSolution:
-    """Return the cheapest amounts on some paths; the search ends after a number of nodes."""
-    used = sorted({lane for path in paths for lane in path}, key=lambda one: edges_of(one)[0].key())
+    """Return the cheapest amounts for the paths, within `nodes` branch-and-bound nodes."""
+    used = sorted(
+        {lane for path in paths for lane in path}, key=lambda lane: edges_of(lane)[0].key()
+    )
     unit = float(max(amount for _, amount in task.need))
     cost, rows = _model(paths, used, task, unit)
     ceiling = np.full(len(cost), highspy.kHighsInf)
@@ -86,10 +88,10 @@ def search(paths: Sequence[Path], task: RebalancingProblem, nodes: int) -> MilpS
     status, point, bound = _solve(cost * _SCALE, rows, ceiling, shape, nodes)
     if point is None:
         return MilpSolution(status)
-    paid = zip(used, point[len(paths) :].tolist(), strict=False)
-    taken = {lane for lane, share in paid if share > 0.5}
+    lane_usage = zip(used, point[len(paths) :].tolist(), strict=False)
+    chosen_lanes = {lane for lane, share in lane_usage if share > 0.5}
     amounts = tuple(
-        max(share, 0.0) * unit if taken.issuperset(path) else 0.0
+        max(share, 0.0) * unit if chosen_lanes.issuperset(path) else 0.0
         for path, share in zip(paths, point.tolist(), strict=False)
     )
     return MilpSolution(status, amounts, int(bound / _SCALE * unit))
@@ -107,43 +109,43 @@ def _model(
     paths: Sequence[Path], used: Sequence[Lane], task: RebalancingProblem, unit: float
 ) -> tuple[Floats, _Rows]:
     """Return the objective and the rows."""
-    many, cases = len(paths), len(task.cases)
-    slot = {lane: many + at for at, lane in enumerate(used)}
+    path_count, cases = len(paths), len(task.cases)
+    slot = {lane: path_count + index for index, lane in enumerate(used)}
     gas = dict(task.gas)
-    rows = _Rows(many + len(used) + (1 + cases if cases else 0))
+    rows = _Rows(path_count + len(used) + (1 + cases if cases else 0))
     cost = np.zeros(rows.columns)
     through: dict[Lane, list[int]] = {lane: [] for lane in used}
-    guarded: dict[bytes, dict[int, float]] = {}
-    for at, path in enumerate(paths):
-        cost[at] = 1.0 - gain_of(path) + sum(failure_ppm(lane) for lane in path) / PPM
+    exposure_terms: dict[bytes, dict[int, float]] = {}
+    for index, path in enumerate(paths):
+        cost[index] = 1.0 - gain_of(path) + sum(failure_ppm(lane) for lane in path) / PPM
         for lane in path:
-            through[lane].append(at)
-            seen = guarded.setdefault(lane.verifier, {})
-            seen[at] = seen.get(at, 0.0) + 1.0
-            seen[slot[lane]] = lane.fee_fixed / unit  # the fee amount is also exposed
-    carries: dict[Lane, float] = {}
+            through[lane].append(index)
+            coefficients = exposure_terms.setdefault(lane.verifier, {})
+            coefficients[index] = coefficients.get(index, 0.0) + 1.0
+            coefficients[slot[lane]] = lane.fee_fixed / unit  # the fee amount is also exposed
+    max_flows: dict[Lane, float] = {}
     for lane in used:
         cost[slot[lane]] = (lane.fee_fixed + gas.get(lane.origin, 0)) / unit
-        carries[lane] = _linked(rows, paths, task, lane, slot[lane], through[lane], unit)
+        max_flows[lane] = _linked(rows, paths, task, lane, slot[lane], through[lane], unit)
     for chain, amount in task.surplus:
-        terms = [(at, 1.0) for at, path in enumerate(paths) if path[0].origin == chain]
+        terms = [(index, 1.0) for index, path in enumerate(paths) if path[0].origin == chain]
         fees = [
             (slot[lane], lane.fee_fixed / unit)
             for lane in used
-            if lane.origin == chain and all(paths[at][0] is lane for at in through[lane])
+            if lane.origin == chain and all(paths[index][0] is lane for index in through[lane])
         ]
         rows.add([*terms, *fees], 0.0, max(amount, 0) / unit)
     for chain, amount in task.need:
-        ending = [at for at, path in enumerate(paths) if path[-1].destination == chain]
+        ending = [index for index, path in enumerate(paths) if path[-1].destination == chain]
         if amount > 0:
-            terms = [(at, gain_of(paths[at])) for at in ending]
+            terms = [(index, gain_of(paths[index])) for index in ending]
             rows.add(terms, amount / unit, highspy.kHighsInf)
-            into = {slot[lane]: carries[lane] for lane in used if lane.destination == chain}
+            into = {slot[lane]: max_flows[lane] for lane in used if lane.destination == chain}
             _counted(rows, into, amount)
     for verifier, limit in task.exposure:
-        rows.add(sorted(guarded.get(verifier, {}).items()), 0.0, max(limit, 0) / unit)
+        rows.add(sorted(exposure_terms.get(verifier, {}).items()), 0.0, max(limit, 0) / unit)
     if cases:
-        _tail(rows, cost, guarded, task, unit)
+        _tail(rows, cost, exposure_terms, task, unit)
     return cost, rows
 
 
@@ -160,15 +162,15 @@ def _linked(
     surplus, need = dict(task.surplus), dict(task.need)
     ending: dict[ChainId, list[int]] = {}
     starting: dict[ChainId, list[int]] = {}
-    for at in through:
-        ending.setdefault(paths[at][-1].destination, []).append(at)
-        starting.setdefault(paths[at][0].origin, []).append(at)
+    for index in through:
+        ending.setdefault(paths[index][-1].destination, []).append(index)
+        starting.setdefault(paths[index][0].origin, []).append(index)
     max_flow = min(
-        float(lane.available - lane.fee_fixed), float(sum(surplus[one] for one in starting))
+        float(lane.available - lane.fee_fixed), float(sum(surplus[origin] for origin in starting))
     )
     # Sending more than a need is never optimal.
     useful = {
-        chain: need[chain] / min(gain_of(paths[at]) for at in group)
+        chain: need[chain] / min(gain_of(paths[index]) for index in group)
         for chain, group in ending.items()
     }
     groups = [(through, min(max_flow, sum(useful.values())))]
@@ -177,7 +179,9 @@ def _linked(
     if len(starting) > 1:
         groups += [(group, min(max_flow, surplus[chain])) for chain, group in starting.items()]
     for group, limit in groups:
-        rows.add([*((at, 1.0) for at in group), (slot, -limit / unit)], -highspy.kHighsInf, 0.0)
+        rows.add(
+            [*((index, 1.0) for index in group), (slot, -limit / unit)], -highspy.kHighsInf, 0.0
+        )
     return max_flow
 
 
@@ -195,27 +199,27 @@ def _counted(rows: _Rows, into: dict[int, float], amount: int) -> None:
 def _tail(
     rows: _Rows,
     cost: Floats,
-    guarded: dict[bytes, dict[int, float]],
+    exposure_terms: dict[bytes, dict[int, float]],
     task: RebalancingProblem,
     unit: float,
 ) -> None:
-    """Add the CVaR of what is in flight, as a limit, a price, or both."""
+    """Add the CVaR of the funds in flight, as a limit, a cost, or both."""
     first = rows.columns - 1 - len(task.cases)
     share = (PPM - task.alpha_ppm) / PPM
     terms = [(first, 1.0)]
-    for at, case in enumerate(task.cases):
+    for index, case in enumerate(task.cases):
         lost: dict[int, float] = {}
         for verifier in sorted(case.failed):
-            for column, amount in guarded.get(verifier, {}).items():
+            for column, amount in exposure_terms.get(verifier, {}).items():
                 lost[column] = lost.get(column, 0.0) + amount
         rows.add(
-            [(first, -1.0), (first + 1 + at, -1.0), *sorted(lost.items())],
+            [(first, -1.0), (first + 1 + index, -1.0), *sorted(lost.items())],
             -highspy.kHighsInf,
             0.0,
         )
-        terms.append((first + 1 + at, case.probability_ppt / 1e12 / share))
-    for place, weight in terms:
-        cost[place] = weight * task.cvar_ppm / PPM
+        terms.append((first + 1 + index, case.probability_ppt / 1e12 / share))
+    for variable, weight in terms:
+        cost[variable] = weight * task.cvar_ppm / PPM
     if task.cvar_limit:
         rows.add(terms, -highspy.kHighsInf, task.cvar_limit / unit)
 
@@ -249,9 +253,9 @@ def _solve(
     solver.passModel(model)
     solver.run()
     info = solver.getInfo()
-    ended = solver.getModelStatus() == highspy.HighsModelStatus.kOptimal
+    optimal = solver.getModelStatus() == highspy.HighsModelStatus.kOptimal
     if info.primal_solution_status != highspy.SolutionStatus.kSolutionStatusFeasible:
-        cut = solver.getModelStatus() == highspy.HighsModelStatus.kSolutionLimit
-        return ("limit" if cut else "infeasible"), None, 0.0
+        hit_node_limit = solver.getModelStatus() == highspy.HighsModelStatus.kSolutionLimit
+        return ("limit" if hit_node_limit else "infeasible"), None, 0.0
     point = np.array(solver.getSolution().col_value)
-    return ("optimal" if ended else "limit"), point, max(float(info.mip_dual_bound), 0.0)
+    return ("optimal" if optimal else "limit"), point, max(float(info.mip_dual_bound), 0.0)

@@ -55,8 +55,8 @@ class Move:
 
 def fee_ppm(lane: Lane) -> int:
     """Return a linear fee that includes the lane's slippage at full capacity."""
-    bend = ceil_div(lane.available * PPM, 2 * lane.curvature) if lane.curvature else 0
-    return min(lane.fee_ppm + bend, PPM)
+    slippage_ppm = ceil_div(lane.available * PPM, 2 * lane.curvature) if lane.curvature else 0
+    return min(lane.fee_ppm + slippage_ppm, PPM)
 
 
 @dataclass(slots=True)
@@ -94,7 +94,7 @@ class MoveStore:
                 self.limits[lane.verifier] -= amount
 
     def arrives(self, path: Path) -> int:
-        """Return what arrives over a path, rounded down."""
+        """Return the amount that arrives over a path, rounded down."""
         amount = self.sent.get(path, 0)
         for lane in path:
             fixed = lane.fee_fixed if self.payers.get(lane, path) == path else 0
@@ -126,36 +126,36 @@ def round_to_integers(
         task: the needs and limits.
     """
     store = MoveStore(dict(task.surplus), dict(task.exposure))
-    taken = [
+    used_paths = [
         (path, int(amount)) for path, amount in zip(paths, amounts, strict=True) if amount >= 1
     ]
-    for path, amount in taken:
+    for path, amount in used_paths:
         store.send(path, amount + store.fixed(path))
     for chain, amount in task.need:
-        for path, _ in taken:
-            lacking = store.short(chain, amount)
-            if lacking > 0 and path[-1].destination == chain:
-                store.send(path, lacking + ceil_div(lacking, 100) + len(path))
+        for path, _ in used_paths:
+            shortfall = store.short(chain, amount)
+            if shortfall > 0 and path[-1].destination == chain:
+                store.send(path, shortfall + ceil_div(shortfall, 100) + len(path))
     return store
 
 
 def tightened_task(
-    asked: RebalancingProblem, store: MoveStore, task: RebalancingProblem
+    current: RebalancingProblem, store: MoveStore, task: RebalancingProblem
 ) -> RebalancingProblem | None:
     """Return a stricter task if the integer amounts miss a need or the CVaR limit, else None."""
-    lacking = [max(store.short(chain, amount), 0) for chain, amount in task.need]
-    over = 0
+    shortfalls = [max(store.short(chain, amount), 0) for chain, amount in task.need]
+    cvar_excess = 0
     if task.cvar_limit:
         tail = cvar(exposure_of(store.moves()), task.cases, task.alpha_ppm)
-        over = max(tail - task.cvar_limit, 0)
-    if not (any(lacking) or over):
+        cvar_excess = max(tail - task.cvar_limit, 0)
+    if not (any(shortfalls) or cvar_excess):
         return None
     need = tuple(
-        (chain, amount + 2 * more)
-        for (chain, amount), more in zip(asked.need, lacking, strict=True)
+        (chain, amount + 2 * shortfall)
+        for (chain, amount), shortfall in zip(current.need, shortfalls, strict=True)
     )
-    limit = max(asked.cvar_limit - 2 * over, 1) if over else asked.cvar_limit
-    return replace(asked, need=need, cvar_limit=limit)
+    limit = max(current.cvar_limit - 2 * cvar_excess, 1) if cvar_excess else current.cvar_limit
+    return replace(current, need=need, cvar_limit=limit)
 
 
 def exposure_of(moves: Sequence[Move]) -> dict[bytes, int]:

@@ -36,26 +36,26 @@ def net(intents: Sequence[WantedMove]) -> tuple[int, ...]:
         return ()
     chains = sorted({chain for intent in intents for chain in (intent.origin, intent.destination)})
     row = {chain: at for at, chain in enumerate(chains)}
-    many = len(intents)
-    columns = np.tile(np.arange(many), 2)
+    count = len(intents)
+    columns = np.tile(np.arange(count), 2)
     rows = [row[intent.destination] for intent in intents] + [
         row[intent.origin] for intent in intents
     ]
-    signs = np.repeat((1.0, -1.0), many)
-    matrix = sparse.csr_matrix((signs, (rows, columns)), shape=(len(chains), many))
+    signs = np.repeat((1.0, -1.0), count)
+    matrix = sparse.csr_matrix((signs, (rows, columns)), shape=(len(chains), count))
     unit = max(max(intent.amount for intent in intents), 1)
-    found = linprog(
-        -np.ones(many),
+    result = linprog(
+        -np.ones(count),
         A_eq=matrix,
         b_eq=np.zeros(len(chains)),
         bounds=[(0.0, max(intent.amount, 0) / unit) for intent in intents],
         method="highs-ds",
     )
-    if found.x is None:
-        return (0,) * many
+    if result.x is None:
+        return (0,) * count
     amounts = [
-        min(max(round(float(share) * unit), 0), max(one.amount, 0))
-        for share, one in zip(found.x, intents, strict=True)
+        min(max(round(float(share) * unit), 0), max(intent.amount, 0))
+        for share, intent in zip(result.x, intents, strict=True)
     ]
     return _balanced(intents, amounts)
 
@@ -67,16 +67,20 @@ def _balanced(intents: Sequence[WantedMove], amounts: list[int]) -> tuple[int, .
     into that chain, which moves the excess to the intent's origin, until it meets a deficit.
     """
     for _ in range(64 * len(amounts)):
-        over: dict[ChainId, int] = {}
-        for one, amount in zip(intents, amounts, strict=True):
-            over[one.destination] = over.get(one.destination, 0) + amount
-            over[one.origin] = over.get(one.origin, 0) - amount
-        chain = min((chain for chain, extra in over.items() if extra > 0), default=None)
+        net_inflow: dict[ChainId, int] = {}
+        for intent, amount in zip(intents, amounts, strict=True):
+            net_inflow[intent.destination] = net_inflow.get(intent.destination, 0) + amount
+            net_inflow[intent.origin] = net_inflow.get(intent.origin, 0) - amount
+        chain = min((chain for chain, extra in net_inflow.items() if extra > 0), default=None)
         if chain is None:
             return tuple(amounts)
-        place = max(
-            (at for at, one in enumerate(intents) if one.destination == chain and amounts[at]),
-            key=lambda at: (over[intents[at].origin] < 0, amounts[at]),
+        chosen = max(
+            (
+                index
+                for index, intent in enumerate(intents)
+                if intent.destination == chain and amounts[index]
+            ),
+            key=lambda index: (net_inflow[intents[index].origin] < 0, amounts[index]),
         )
-        amounts[place] -= min(over[chain], amounts[place])
+        amounts[chosen] -= min(net_inflow[chain], amounts[chosen])
     return (0,) * len(amounts)

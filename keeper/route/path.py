@@ -14,7 +14,7 @@ from dataclasses import dataclass
 from keeper.route.graph import Edge, Graph, Lane, Place, edges_of, max_input, output_for
 
 MAX_HOPS = 6
-"""Two lanes with a swap before, between and after, and one to spare."""
+"""Enough for two lanes with a swap before, between and after them, plus one hop."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -43,25 +43,25 @@ def best_path(
 ) -> tuple[Edge, ...]:
     """Return the best path found, or an empty one if none meets the deadline."""
     origin, destination = ends
-    out: dict[Place, list[Edge]] = {}
+    outgoing: dict[Place, list[Edge]] = {}
     for way in (*graph.swaps, *graph.lanes):
         for edge in edges_of(way):
-            out.setdefault(edge.origin, []).append(edge)
+            outgoing.setdefault(edge.origin, []).append(edge)
     best = {origin: _Label(amount, 0, (), exposure)}
-    fresh = {origin}
+    frontier = {origin}
     for _ in range(MAX_HOPS):
-        found: dict[Place, _Label] = {}
-        for place in sorted(fresh - {destination}):
+        improved: dict[Place, _Label] = {}
+        for place in sorted(frontier - {destination}):
             label = best[place]
             seen = {origin, *(edge.destination for edge in label.path)}
-            for edge in out.get(place, ()):
+            for edge in outgoing.get(place, ()):
                 if edge.destination in seen:
                     continue
-                tried = label.along(edge)
-                known = found.get(edge.destination, best.get(edge.destination))
-                late = 0 < deadline_ms < tried.done_ms
-                if not late and tried.amount > (known.amount if known else 0):
-                    found[edge.destination] = tried
-        best |= found
-        fresh = set(found)
+                candidate = label.along(edge)
+                incumbent = improved.get(edge.destination, best.get(edge.destination))
+                late = 0 < deadline_ms < candidate.done_ms
+                if not late and candidate.amount > (incumbent.amount if incumbent else 0):
+                    improved[edge.destination] = candidate
+        best |= improved
+        frontier = set(improved)
     return best[destination].path if destination in best else ()

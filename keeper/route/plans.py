@@ -62,17 +62,17 @@ class ClaimedPlan:
     bound: int
 
 
-def plan_of(graph: Graph, found: Quote) -> ClaimedPlan:
+def plan_of(graph: Graph, quote: Quote) -> ClaimedPlan:
     """Return the plan of a quote over this graph."""
-    request, certificate = found.request, found.certificate
-    fit, _ = usable(graph, request)
+    request, certificate = quote.request, quote.certificate
+    usable_graph, _ = usable(graph, request)
     verifiers = (verifier for verifier, _ in limits_of(request))
     return ClaimedPlan(
         request,
-        tuple(PlannedWay(_ends(hop.edge), hop.amount, hop.min_out) for hop in found.hops),
-        found.sent,
-        found.delivered,
-        tuple(zip(priced(fit, request), certificate.prices, strict=True)),
+        tuple(PlannedWay(_ends(hop.edge), hop.amount, hop.min_out) for hop in quote.hops),
+        quote.sent,
+        quote.delivered,
+        tuple(zip(priced(usable_graph, request), certificate.prices, strict=True)),
         tuple(zip(verifiers, certificate.loads, strict=True)),
         certificate.bound,
     )
@@ -89,16 +89,19 @@ def quote_of(graph: Graph, plan: ClaimedPlan) -> Quote | str:
         if edge is None:
             venue, start, end = step.ends
             return f"no way through 0x{venue.hex()} from {place_text(start)} to {place_text(end)}"
-        done = ready.get(edge.origin, 0) + edge.latency_ms
-        ready[edge.destination] = max(ready.get(edge.destination, 0), done)
-        hops.append(Hop(edge, step.amount, step.least_out, done))
-    fit, left_out = usable(graph, plan.request)
-    prices, places = dict(plan.prices), priced(fit, plan.request)
-    lacking = [place_text(place) for place in places if place not in prices]
-    if lacking:
-        return f"its certificate has no price for {', '.join(lacking)}"
-    ours, loads = tuple(prices[place] for place in places), tuple(load for _, load in plan.loads)
-    certificate = BoundProof(ours, loads, plan.delivered, plan.bound)
+        done_ms = ready.get(edge.origin, 0) + edge.latency_ms
+        ready[edge.destination] = max(ready.get(edge.destination, 0), done_ms)
+        hops.append(Hop(edge, step.amount, step.least_out, done_ms))
+    usable_graph, left_out = usable(graph, plan.request)
+    prices, places = dict(plan.prices), priced(usable_graph, plan.request)
+    unpriced = [place_text(place) for place in places if place not in prices]
+    if unpriced:
+        return f"its certificate has no price for {', '.join(unpriced)}"
+    ordered_prices, loads = (
+        tuple(prices[place] for place in places),
+        tuple(load for _, load in plan.loads),
+    )
+    certificate = BoundProof(ordered_prices, loads, plan.delivered, plan.bound)
     return Quote(plan.request, tuple(hops), plan.sent, plan.delivered, certificate, "", left_out)
 
 
@@ -111,7 +114,7 @@ def _ends(edge: Edge) -> Ends:
 
 
 def plan_to_json(plan: ClaimedPlan) -> dict[str, Any]:
-    """Return what `read_plan` reads. Prices and loads are text: they do not fit a JSON number."""
+    """Return the JSON for `read_plan`. Prices and loads are strings because of their size."""
     request = plan.request
     return {
         "request": {
@@ -174,10 +177,10 @@ def read_plan(value: object, where: str) -> ClaimedPlan:
 
 
 def exact_fields(value: object, names: str) -> Mapping[str, Any]:
-    """Return an object of exactly these fields.
+    """Return the value if it is an object with exactly these fields.
 
     Raises:
-        ValueError: it is something else.
+        ValueError: it is not.
     """
     if not isinstance(value, dict) or set(value) != set(names.split()):
         raise ValueError(f"an object of exactly {names}")
@@ -185,10 +188,10 @@ def exact_fields(value: object, names: str) -> Mapping[str, Any]:
 
 
 def bounded_integer(value: object, least: int = 1, most: int = _WORD_LIMIT) -> int:
-    """Return an integer from `least` to below `most`.
+    """Return the value if it is an integer in [`least`, `most`).
 
     Raises:
-        ValueError: it is something else.
+        ValueError: it is not.
     """
     if type(value) is not int or not least <= value < most:
         raise ValueError(f"{str(value)[:80]!r} is not a valid amount")
@@ -227,10 +230,10 @@ def _named(
 ) -> tuple[tuple[Name, int], ...]:
     if not isinstance(value, dict) or len(value) > MAX_ROWS:
         raise ValueError(f"an object of at most {MAX_ROWS}")
-    found = {name(key): number(entry) for key, entry in value.items()}
-    if len(found) < len(value):
+    parsed = {name(key): number(entry) for key, entry in value.items()}
+    if len(parsed) < len(value):
         raise ValueError("something is named twice")
-    return tuple(sorted(found.items()))
+    return tuple(sorted(parsed.items()))
 
 
 def _verifier(text: str) -> bytes:

@@ -51,7 +51,7 @@ class Range:
 
 @dataclass(frozen=True, slots=True)
 class ConcentratedPool:
-    """A Uniswap v3 pool: ranges that do not overlap, and the price they meet at now."""
+    """A Uniswap v3 pool: its current price and its liquidity ranges, which do not overlap."""
 
     tokens: tuple[int, int]
     price: float
@@ -61,7 +61,7 @@ class ConcentratedPool:
 
 @dataclass(frozen=True, slots=True)
 class ConstantSum:
-    """A constant-sum pool of two tokens: one for one until it is empty."""
+    """A constant-sum pool of two tokens, which trades 1:1 until a reserve is empty."""
 
     tokens: tuple[int, int]
     reserves: tuple[float, float]
@@ -74,11 +74,11 @@ class BridgePool:
 
     Args:
         tokens: the input token and the output token.
-        gain: out per in for the first unit.
+        gain: the output for the first unit of input.
         capacity: the maximum input.
-        curvature: κ; the larger, the less a large transfer loses. Infinite: linear.
-        group: which of the problem's limits it counts against, or -1.
-        load: how much of that limit one unit in takes.
+        curvature: κ. A larger value means less slippage; infinity means none.
+        group: the index of the problem's limit that it counts against, or -1.
+        load: how much of that limit one unit of input uses.
     """
 
     tokens: tuple[int, int]
@@ -99,11 +99,11 @@ Pool = ConstantProduct | WeightedPool | ConcentratedPool | ConstantSum | BridgeP
 
 @dataclass(frozen=True, slots=True)
 class Problem:
-    """Maximise c·Ψ over the net trade Ψ, with Ψ + h ≥ 0 and every limit held.
+    """Maximise c·Ψ over the net trade Ψ, with Ψ + h ≥ 0 and within every limit.
 
     Args:
         worth: c, the value of one received unit of each token.
-        held: h, how much of each token there is to spend.
+        held: h, the amount of each token that may be spent.
         pools: the available pools and lanes.
         limits: the maximum total that the lanes of each group may carry.
     """
@@ -122,5 +122,5 @@ def arbitrage(prices: tuple[float, ...], pools: tuple[Pool, ...]) -> Problem:
 def liquidation(target: int, basket: tuple[float, ...], pools: tuple[Pool, ...]) -> Problem:
     """Return the problem of turning a basket into as much as possible of one token."""
     worth = tuple(float(token == target) for token in range(len(basket)))
-    held = tuple(0.0 if token == target else amount for token, amount in enumerate(basket))
-    return Problem(worth, held, pools)
+    holdings = tuple(0.0 if token == target else amount for token, amount in enumerate(basket))
+    return Problem(worth, holdings, pools)

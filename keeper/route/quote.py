@@ -88,20 +88,20 @@ class Quote:
 
 def usable(graph: Graph, request: RouteRequest) -> tuple[Graph, tuple[tuple[str, str], ...]]:
     """Return the part of a graph that a request may use, and why the rest may not."""
-    swaps, lanes, why = [], [], []
-    for swap in sorted(graph.swaps, key=lambda one: edges_of(one)[0].key()):
+    swaps, lanes, left_out = [], [], []
+    for swap in sorted(graph.swaps, key=lambda swap: edges_of(swap)[0].key()):
         fault = fault_of(swap)
         if fault:
-            why.append((name_of(swap), fault))
+            left_out.append((name_of(swap), fault))
         else:
             swaps.append(swap)
     for lane in sorted(graph.lanes, key=lambda lane: edges_of(lane)[0].key()):
         fault = _fault(lane, request)
         if fault:
-            why.append((name_of(lane), fault))
+            left_out.append((name_of(lane), fault))
         else:
             lanes.append(lane)
-    return Graph(tuple(swaps), tuple(lanes)), tuple(why)
+    return Graph(tuple(swaps), tuple(lanes)), tuple(left_out)
 
 
 def _fault(lane: Lane, request: RouteRequest) -> str:
@@ -131,7 +131,7 @@ def priced(graph: Graph, request: RouteRequest) -> tuple[Place, ...]:
 
 
 def limits_of(request: RouteRequest) -> tuple[tuple[bytes, int], ...]:
-    """Return the verifiers' limits that a certificate has loads of, in its order."""
+    """Return the verifiers' positive limits, in the order of a certificate's loads."""
     return tuple(sorted(pair for pair in request.exposure if pair[1] > 0))
 
 
@@ -140,13 +140,13 @@ def problem_of(graph: Graph, request: RouteRequest) -> Problem:
     places, limits = priced(graph, request), limits_of(request)
     index = {place: at for at, place in enumerate(places)}
     group = {verifier: at for at, (verifier, _) in enumerate(limits)}
-    made = [shape_of(swap, index, -1, 0) for swap in graph.swaps]
-    made += [
+    pools = [shape_of(swap, index, -1, 0) for swap in graph.swaps]
+    pools += [
         shape_of(lane, index, group.get(lane.verifier, -1), lane.available) for lane in graph.lanes
     ]
     worth = tuple(float(place == request.destination) for place in places)
-    held = tuple(float(request.amount) * (place == request.origin) for place in places)
-    return Problem(worth, held, tuple(made), tuple(float(limit) for _, limit in limits))
+    holdings = tuple(float(request.amount) * (place == request.origin) for place in places)
+    return Problem(worth, holdings, tuple(pools), tuple(float(limit) for _, limit in limits))
 
 
 def quote(graph: Graph, request: RouteRequest) -> Quote:
@@ -157,40 +157,44 @@ def quote(graph: Graph, request: RouteRequest) -> Quote:
     """
     if request.amount <= 0 or request.origin == request.destination:
         raise ValueError("a route moves a positive amount between two places")
-    fit, why = usable(graph, request)
-    whole = problem_of(fit, request)
-    if not whole.pools:
-        prices = tuple(FIXED_POINT_ONE if worth else 1 for worth in whole.worth)
-        nothing = BoundProof(prices, (0,) * len(whole.limits), 0, 1)
-        return Quote(request, (), 0, 0, nothing, "none", why)
-    solution = solve(whole)
-    best = _within_deadline(fit, request, solution)
-    for _ in range(_MAX_ATTEMPTS):  # a lane whose fixed fee costs more than it saves is left out
-        small = _smallest(best)
-        if small is None:
+    usable_graph, left_out = usable(graph, request)
+    problem = problem_of(usable_graph, request)
+    if not problem.pools:
+        prices = tuple(FIXED_POINT_ONE if worth else 1 for worth in problem.worth)
+        nothing = BoundProof(prices, (0,) * len(problem.limits), 0, 1)
+        return Quote(request, (), 0, 0, nothing, "none", left_out)
+    solution = solve(problem)
+    best = _within_deadline(usable_graph, request, solution)
+    for _ in range(_MAX_ATTEMPTS):  # drop each lane whose fixed fee costs more than it saves
+        smallest_lane = _smallest(best)
+        if smallest_lane is None:
             break
-        fewer = _without(fit, small)
-        if not (fewer.swaps or fewer.lanes):
+        reduced_graph = _without(usable_graph, smallest_lane)
+        if not (reduced_graph.swaps or reduced_graph.lanes):
             break
-        other = _within_deadline(fewer, request, solve(problem_of(fewer, request)))
-        if other.delivered <= best.delivered:
+        candidate = _within_deadline(
+            reduced_graph, request, solve(problem_of(reduced_graph, request))
+        )
+        if candidate.delivered <= best.delivered:
             break
-        fit, best = fewer, other
-    certificate = certify(whole, solution, best.delivered)
+        usable_graph, best = reduced_graph, candidate
+    certificate = certify(problem, solution, best.delivered)
     if certificate.gap_ppb > _SINGLE_PATH_PPB:
         single = _single_path(usable(graph, request)[0], request)
         if single.delivered > best.delivered:
-            best, certificate = single, certify(whole, solution, single.delivered)
-    return Quote(request, best.hops, best.sent, best.delivered, certificate, solution.solver, why)
+            best, certificate = single, certify(problem, solution, single.delivered)
+    return Quote(
+        request, best.hops, best.sent, best.delivered, certificate, solution.solver, left_out
+    )
 
 
 def _within_deadline(graph: Graph, request: RouteRequest, solution: Solution) -> SizedRoute:
     """Size a solution. While a path misses the deadline, drop its slowest edge and solve again."""
     for _ in range(_MAX_ATTEMPTS):
-        found = _whole(_acyclic(_shares(graph, request, solution), request), request)
-        late = _slowest(found, request)
+        route = _whole(_acyclic(_shares(graph, request, solution), request), request)
+        late = _slowest(route, request)
         if late is None:
-            return found
+            return route
         graph = _without(graph, late)
         if not (graph.swaps or graph.lanes):
             break
@@ -216,9 +220,9 @@ def _without(graph: Graph, way: Way) -> Graph:
     )
 
 
-def _smallest(found: SizedRoute) -> Lane | None:
+def _smallest(route: SizedRoute) -> Lane | None:
     """Return the least-used lane with a fixed fee, if the route has two or more lanes."""
-    lanes = [(hop.amount, hop.edge.way) for hop in found.hops if isinstance(hop.edge.way, Lane)]
+    lanes = [(hop.amount, hop.edge.way) for hop in route.hops if isinstance(hop.edge.way, Lane)]
     paying = [(amount, lane) for amount, lane in lanes if lane.fee_fixed]
     if len(lanes) < 2 or not paying:
         return None
@@ -228,25 +232,25 @@ def _smallest(found: SizedRoute) -> Lane | None:
 def _shares(graph: Graph, request: RouteRequest, solution: Solution) -> dict[Edge, float]:
     """Return the input of each edge, without solver noise."""
     ways: tuple[Way, ...] = (*graph.swaps, *graph.lanes)
-    taken: dict[Edge, float] = {}
-    given: dict[Edge, float] = {}
-    for place, _, flows in solution.by_pool():
+    inputs: dict[Edge, float] = {}
+    outputs: dict[Edge, float] = {}
+    for index, _, flows in solution.by_pool():
         slot = 0 if flows[0] < flows[1] else 1
         if flows[slot] < 0:
-            edge = edges_of(ways[place])[slot]
-            taken[edge] = taken.get(edge, 0.0) - flows[slot]
-            given[edge] = given.get(edge, 0.0) + flows[1 - slot]
-    out: dict[Place, float] = {}
-    into: dict[Place, float] = {}
-    for edge, sent in taken.items():
-        out[edge.origin] = out.get(edge.origin, 0.0) + sent
-        into[edge.destination] = into.get(edge.destination, 0.0) + given[edge]
-    kept = {
+            edge = edges_of(ways[index])[slot]
+            inputs[edge] = inputs.get(edge, 0.0) - flows[slot]
+            outputs[edge] = outputs.get(edge, 0.0) + flows[1 - slot]
+    outflow: dict[Place, float] = {}
+    inflow: dict[Place, float] = {}
+    for edge, sent in inputs.items():
+        outflow[edge.origin] = outflow.get(edge.origin, 0.0) + sent
+        inflow[edge.destination] = inflow.get(edge.destination, 0.0) + outputs[edge]
+    significant = {
         edge: sent
-        for edge, sent in taken.items()
-        if sent > DUST * out[edge.origin] and given[edge] > DUST * into[edge.destination]
+        for edge, sent in inputs.items()
+        if sent > DUST * outflow[edge.origin] and outputs[edge] > DUST * inflow[edge.destination]
     }
-    return _cheapest_first(graph, kept, request)
+    return _cheapest_first(graph, significant, request)
 
 
 def _cheapest_first(
@@ -262,15 +266,15 @@ def _cheapest_first(
         if not lane.curvature and lane.verifier not in limited:
             edge = edges_of(lane)[0]
             groups.setdefault((edge.origin, edge.destination), []).append(edge)
-    sharp = dict(flows)
+    redistributed = dict(flows)
     for edges in groups.values():
-        rest = sum(sharp.pop(edge, 0.0) for edge in edges)
+        remaining = sum(redistributed.pop(edge, 0.0) for edge in edges)
         for edge in sorted(edges, key=_fee_order):
-            part = min(rest, float(max_input(edge, {})))
-            rest -= part
+            part = min(remaining, float(max_input(edge, {})))
+            remaining -= part
             if part > 0:
-                sharp[edge] = part
-    return sharp
+                redistributed[edge] = part
+    return redistributed
 
 
 def _fee_order(edge: Edge) -> tuple[int, int, tuple[object, ...]]:
@@ -280,44 +284,46 @@ def _fee_order(edge: Edge) -> tuple[int, int, tuple[object, ...]]:
 
 def _acyclic(flows: dict[Edge, float], request: RouteRequest) -> dict[Edge, float]:
     """Return the edges on paths from origin to destination, cutting each cycle's smallest flow."""
-    left = dict(flows)
-    while cycle := _cycle(left):
-        del left[min(cycle, key=lambda edge: (left[edge], edge.key()))]
-    ahead = _reached(request.origin, [(edge.origin, edge.destination) for edge in left])
-    back = _reached(request.destination, [(edge.destination, edge.origin) for edge in left])
+    remaining = dict(flows)
+    while cycle := _cycle(remaining):
+        del remaining[min(cycle, key=lambda edge: (remaining[edge], edge.key()))]
+    from_origin = _reached(request.origin, [(edge.origin, edge.destination) for edge in remaining])
+    to_destination = _reached(
+        request.destination, [(edge.destination, edge.origin) for edge in remaining]
+    )
     return {
         edge: sent
-        for edge, sent in left.items()
-        if edge.origin in ahead and edge.destination in back
+        for edge, sent in remaining.items()
+        if edge.origin in from_origin and edge.destination in to_destination
     }
 
 
 def _reached(start: Place, arrows: list[tuple[Place, Place]]) -> set[Place]:
-    found, fresh = {start}, [start]
-    while fresh:
-        here = fresh.pop()
+    reached, frontier = {start}, [start]
+    while frontier:
+        here = frontier.pop()
         for origin, destination in arrows:
-            if origin == here and destination not in found:
-                found.add(destination)
-                fresh.append(destination)
-    return found
+            if origin == here and destination not in reached:
+                reached.add(destination)
+                frontier.append(destination)
+    return reached
 
 
 def _cycle(flows: dict[Edge, float]) -> list[Edge]:
     """Return the edges of one cycle, or none."""
-    after: dict[Place, list[Edge]] = {}
+    outgoing: dict[Place, list[Edge]] = {}
     for flow in sorted(flows, key=Edge.key):
-        after.setdefault(flow.origin, []).append(flow)
+        outgoing.setdefault(flow.origin, []).append(flow)
     closed: set[Place] = set()
-    for start in sorted(after):
+    for start in sorted(outgoing):
         edge: Edge | None
         path: list[Edge] = []
         trail: list[Place] = [start]
-        ways = [iter(after.get(start, ()))]
-        while ways:
-            edge = next(ways[-1], None)
+        iterators = [iter(outgoing.get(start, ()))]
+        while iterators:
+            edge = next(iterators[-1], None)
             if edge is None:
-                ways.pop()
+                iterators.pop()
                 closed.add(trail.pop())
                 path = path[:-1]
             elif edge.destination in trail:
@@ -325,28 +331,30 @@ def _cycle(flows: dict[Edge, float]) -> list[Edge]:
             elif edge.destination not in closed:
                 path.append(edge)
                 trail.append(edge.destination)
-                ways.append(iter(after.get(edge.destination, ())))
+                iterators.append(iter(outgoing.get(edge.destination, ())))
     return []
 
 
-def _slowest(found: SizedRoute, request: RouteRequest) -> Way | None:
+def _slowest(route: SizedRoute, request: RouteRequest) -> Way | None:
     """Return the slowest pool or lane of a path that misses the deadline, or None."""
     if not request.deadline_ms:
         return None
-    late = [hop for hop in found.hops if hop.done_ms > request.deadline_ms]
+    late = [hop for hop in route.hops if hop.done_ms > request.deadline_ms]
     if not late:
         return None
-    hop = max(late, key=lambda one: (one.done_ms, one.edge.key()))
+    hop = max(late, key=lambda candidate: (candidate.done_ms, candidate.edge.key()))
     path = [hop]
     while hop.done_ms > hop.edge.latency_ms:
-        wanted = hop.done_ms - hop.edge.latency_ms
+        start_ms = hop.done_ms - hop.edge.latency_ms
         hop = next(
-            one
-            for one in found.hops
-            if one.edge.destination == hop.edge.origin and one.done_ms == wanted
+            candidate
+            for candidate in route.hops
+            if candidate.edge.destination == hop.edge.origin and candidate.done_ms == start_ms
         )
         path.append(hop)
-    return max(path, key=lambda one: (one.edge.latency_ms, one.edge.key())).edge.way
+    return max(
+        path, key=lambda candidate: (candidate.edge.latency_ms, candidate.edge.key())
+    ).edge.way
 
 
 def check_quote(graph: Graph, request: RouteRequest, answer: Quote, allowed_ppb: int) -> str | None:
@@ -362,11 +370,11 @@ def check_quote(graph: Graph, request: RouteRequest, answer: Quote, allowed_ppb:
     """
     if answer.request != request:
         return "the plan answers another request"
-    fit, _ = usable(graph, request)
-    ways = {*fit.swaps, *fit.lanes}
-    have: dict[Place, int] = {request.origin: request.amount}
+    usable_graph, _ = usable(graph, request)
+    ways = {*usable_graph.swaps, *usable_graph.lanes}
+    balances: dict[Place, int] = {request.origin: request.amount}
     ready: dict[Place, int] = {}
-    groups = dict(request.exposure)
+    verifier_limits = dict(request.exposure)
     used: set[Way] = set()
     for hop in answer.hops:
         edge = hop.edge
@@ -375,25 +383,29 @@ def check_quote(graph: Graph, request: RouteRequest, answer: Quote, allowed_ppb:
         if edge.way in used:
             return f"{name_of(edge.way)} is used twice"
         used.add(edge.way)
-        if not 0 < hop.amount <= min(max_input(edge, groups), have.get(edge.origin, 0)):
+        if (
+            not 0
+            < hop.amount
+            <= min(max_input(edge, verifier_limits), balances.get(edge.origin, 0))
+        ):
             return f"{name_of(edge.way)} is sent more than is there, or than it takes"
         if not 0 < hop.min_out <= output_for(edge, hop.amount):
             return f"{name_of(edge.way)} does not give {hop.min_out}"
         if hop.done_ms < ready.get(edge.origin, 0) + edge.latency_ms:
             return f"{name_of(edge.way)} is slower than claimed"
-        if isinstance(edge.way, Lane) and edge.way.verifier in groups:
-            groups[edge.way.verifier] -= hop.amount
-        have[edge.origin] -= hop.amount
-        have[edge.destination] = have.get(edge.destination, 0) + hop.min_out
+        if isinstance(edge.way, Lane) and edge.way.verifier in verifier_limits:
+            verifier_limits[edge.way.verifier] -= hop.amount
+        balances[edge.origin] -= hop.amount
+        balances[edge.destination] = balances.get(edge.destination, 0) + hop.min_out
         ready[edge.destination] = max(ready.get(edge.destination, 0), hop.done_ms)
     if 0 < request.deadline_ms < answer.latency_ms:
         return "the plan is past its deadline"
     if answer.sent != sum(hop.amount for hop in answer.hops if hop.edge.origin == request.origin):
         return "the plan sends another amount than it claims"
-    left = stranded(answer.hops, request.destination)
-    if left:
-        place, amount = min(left.items())
+    leftovers = stranded(answer.hops, request.destination)
+    if leftovers:
+        place, amount = min(leftovers.items())
         return f"the plan leaves {amount} on chain {place.chain}"
-    if have.get(request.destination, 0) < max(answer.delivered, answer.certificate.value):
+    if balances.get(request.destination, 0) < max(answer.delivered, answer.certificate.value):
         return "the plan does not deliver what it claims"
-    return check_bound(problem_of(fit, request), answer.certificate, allowed_ppb)
+    return check_bound(problem_of(usable_graph, request), answer.certificate, allowed_ppb)

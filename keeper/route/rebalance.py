@@ -50,7 +50,7 @@ __all__ = [
 MAX_LANES = 2
 """A third lane adds another fee, risk and delay, and the number of paths grows exponentially."""
 PER_PAIR = 8
-"""Detours kept of each (surplus, need) pair, cheapest first; direct lanes are all kept."""
+"""Two-lane paths kept per (surplus, need) pair, cheapest first. All direct lanes are kept."""
 NODES = 500
 """The branch-and-bound node limit. Problems with sixteen chains need at most a hundred nodes."""
 _MAX_ATTEMPTS = 4
@@ -58,12 +58,12 @@ _MAX_ATTEMPTS = 4
 
 @dataclass(frozen=True, slots=True)
 class Rebalance:
-    """The plan.
+    """A rebalancing plan.
 
     Args:
-        moves: cheapest paths first; empty where no plan was found.
-        cost: fees, gas, expected loss and the priced tail, rounded up.
-        bound: no plan costs less than this by the solver's proof.
+        moves: cheapest paths first; empty if no plan was found.
+        cost: fees, gas, expected loss and the cost of the CVaR, rounded up.
+        bound: the solver's proven lower bound on the cost of any plan.
         status: "optimal", "limit" (the search ended before a proof), or "infeasible".
     """
 
@@ -74,7 +74,7 @@ class Rebalance:
 
 
 def paths_of(lanes: Sequence[Lane], task: RebalancingProblem) -> tuple[Path, ...]:
-    """Return the paths from surplus to need that are in time, cheapest first."""
+    """Return the paths from a surplus to a need that meet the deadline, cheapest first."""
     gas = dict(task.gas)
     usable = sorted(
         (lane for lane in lanes if not lane.cursed and not fault_of(lane) and fee_ppm(lane) < PPM),
@@ -83,31 +83,31 @@ def paths_of(lanes: Sequence[Lane], task: RebalancingProblem) -> tuple[Path, ...
     out: dict[ChainId, list[Lane]] = {}
     for lane in usable:
         out.setdefault(lane.origin, []).append(lane)
-    needing = {chain for chain, amount in task.need if amount > 0}
-    having = sorted(chain for chain, amount in task.surplus if amount > 0)
-    found: list[Path] = []
-    fresh: list[Path] = [(lane,) for chain in having for lane in out.get(chain, ())]
-    fresh = [path for path in fresh if _in_time(path, task)]
+    need_chains = {chain for chain, amount in task.need if amount > 0}
+    surplus_chains = sorted(chain for chain, amount in task.surplus if amount > 0)
+    candidates: list[Path] = []
+    frontier: list[Path] = [(lane,) for chain in surplus_chains for lane in out.get(chain, ())]
+    frontier = [path for path in frontier if _in_time(path, task)]
     for _ in range(MAX_LANES - 1):
-        found += fresh
-        fresh = [
+        candidates += frontier
+        frontier = [
             (*path, lane)
-            for path in fresh
+            for path in frontier
             for lane in out.get(path[-1].destination, ())
             if lane.destination not in {path[0].origin, *(lane.destination for lane in path)}
             and _in_time((*path, lane), task)
         ]
-    found = [path for path in (*found, *fresh) if path[-1].destination in needing]
-    found.sort(key=lambda path: (_rank(path, gas), [edges_of(lane)[0].key() for lane in path]))
-    kept: list[Path] = []
-    taken: dict[tuple[ChainId, ChainId], int] = {}
-    for path in found:
+    candidates = [path for path in (*candidates, *frontier) if path[-1].destination in need_chains]
+    candidates.sort(key=lambda path: (_rank(path, gas), [edges_of(lane)[0].key() for lane in path]))
+    paths: list[Path] = []
+    detour_counts: dict[tuple[ChainId, ChainId], int] = {}
+    for path in candidates:
         pair = (path[0].origin, path[-1].destination)
         if len(path) > 1:
-            taken[pair] = taken.get(pair, 0) + 1
-        if len(path) == 1 or taken[pair] <= PER_PAIR:
-            kept.append(path)
-    return tuple(kept)
+            detour_counts[pair] = detour_counts.get(pair, 0) + 1
+        if len(path) == 1 or detour_counts[pair] <= PER_PAIR:
+            paths.append(path)
+    return tuple(paths)
 
 
 def _in_time(path: Path, task: RebalancingProblem) -> bool:
@@ -125,31 +125,31 @@ def rebalance(lanes: Sequence[Lane], task: RebalancingProblem, nodes: int = NODE
     The same lanes, task and solver version give the same plan, however fast the machine is.
 
     Args:
-        lanes: of one asset; cursed, full and slow ones are left out here.
-        task: what to move, and within which limits.
-        nodes: how far to search for a proof that nothing is cheaper.
+        lanes: the lanes of one asset; cursed, full and slow ones are left out here.
+        task: the needs, surpluses and limits.
+        nodes: the branch-and-bound node limit.
     """
     if not any(amount > 0 for _, amount in task.need):
         return Rebalance((), 0, 0, "optimal")
     paths = paths_of(lanes, task)
     if not paths:
         return Rebalance((), 0, 0, "infeasible")
-    found = search(paths, task, nodes)
-    bound, status, asked, offered = found.bound, found.status, task, paths
+    solution = search(paths, task, nodes)
+    bound, status, current_task, offered = solution.bound, solution.status, task, paths
     for _ in range(_MAX_ATTEMPTS):
-        if not found.amounts:
-            return Rebalance((), 0, 0, found.status)
-        store = round_to_integers(offered, found.amounts, task)
-        more = tightened_task(asked, store, task)
-        if more is None:
+        if not solution.amounts:
+            return Rebalance((), 0, 0, solution.status)
+        store = round_to_integers(offered, solution.amounts, task)
+        tightened = tightened_task(current_task, store, task)
+        if tightened is None:
             moves = store.moves()
             spent = cost_of(moves, task)
             # Report the bound of the original task, not of a tightened one.
             return Rebalance(moves, spent, min(bound, spent), status)
         chosen = {lane for path in store.sent for lane in path}
-        asked, offered = more, tuple(path for path in paths if chosen.issuperset(path))
-        found = search(offered, asked, nodes)
-        if not found.amounts:  # infeasible on the lanes chosen first
+        current_task, offered = tightened, tuple(path for path in paths if chosen.issuperset(path))
+        solution = search(offered, current_task, nodes)
+        if not solution.amounts:  # infeasible on the lanes chosen first
             offered = paths
-            found = search(offered, asked, nodes)
+            solution = search(offered, current_task, nodes)
     return Rebalance((), 0, 0, "infeasible")

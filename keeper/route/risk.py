@@ -57,15 +57,15 @@ def scenarios(verifiers: Sequence[tuple[bytes, int]], together: int = 2) -> tupl
 
     The scenario in which no verifier fails has no loss and is omitted.
     """
-    made = []
-    for many in range(1, together + 1):
-        for group in combinations(sorted(verifiers), many):
+    failures = []
+    for count in range(1, together + 1):
+        for group in combinations(sorted(verifiers), count):
             probability = 10**12
             for _, ppm in group:
                 probability = probability * ppm // PPM
             if probability:
-                made.append(Scenario(frozenset(name for name, _ in group), probability))
-    return tuple(made)
+                failures.append(Scenario(frozenset(name for name, _ in group), probability))
+    return tuple(failures)
 
 
 def loss(exposure: Mapping[bytes, int], scenario: Scenario) -> int:

@@ -38,34 +38,34 @@ def solve(problem: Problem) -> Solution:
     """
     market = market_of(problem)
     lanes = sum(isinstance(pool, BridgePool) for pool in problem.pools)
-    heavy = lanes * _BRIDGE_SHARE > len(problem.pools) and len(problem.pools) > _SMALL
-    answers: list[Solution] = []
-    if not (heavy or is_kinked(problem)):
-        answers.append(solve_dual(market))
-        if abs(answers[0].gap) <= OPTIMALITY_GAP:
-            return answers[0]
+    lane_heavy = lanes * _BRIDGE_SHARE > len(problem.pools) and len(problem.pools) > _SMALL
+    solutions: list[Solution] = []
+    if not (lane_heavy or is_kinked(problem)):
+        solutions.append(solve_dual(market))
+        if abs(solutions[0].gap) <= OPTIMALITY_GAP:
+            return solutions[0]
     # Imported lazily to save 40 MB.
     from keeper.route.blend import blend
     from keeper.route.conic import REGULARISATIONS, solve_conic
 
     for regularisation in REGULARISATIONS:
         try:
-            answers.append(solve_conic(market, regularisation))
+            solutions.append(solve_conic(market, regularisation))
         except ArithmeticError:  # try the next regularisation
             continue
-        best = _joined(market, answers, answers[-1].flows)
+        best = _joined(market, solutions, solutions[-1].flows)
         if abs(best.gap) <= OPTIMALITY_GAP:
             return best
-    if not answers:
+    if not solutions:
         raise ArithmeticError("no router found an answer")
-    responses = [market.respond(answer.prices, answer.loads) for answer in answers]
-    mixed = blend(market, [*(answer.flows for answer in answers), *responses])
-    candidates = [answer.flows for answer in answers] + ([mixed] if mixed is not None else [])
-    joined = [_joined(market, answers, flows) for flows in candidates]
-    return min(joined, key=lambda answer: abs(answer.gap))
+    responses = [market.respond(solution.prices, solution.loads) for solution in solutions]
+    mixed = blend(market, [*(solution.flows for solution in solutions), *responses])
+    candidates = [solution.flows for solution in solutions] + ([mixed] if mixed is not None else [])
+    joined = [_joined(market, solutions, flows) for flows in candidates]
+    return min(joined, key=lambda solution: abs(solution.gap))
 
 
-def _joined(market: PoolMarket, answers: list[Solution], flows: tuple[Floats, ...]) -> Solution:
-    """Return trades under the tightest bound of some answers."""
-    tight = min(answers, key=lambda answer: answer.bound)
+def _joined(market: PoolMarket, solutions: list[Solution], flows: tuple[Floats, ...]) -> Solution:
+    """Evaluate trades at the prices of the solution with the tightest bound."""
+    tight = min(solutions, key=lambda solution: solution.bound)
     return evaluate(market, tight.prices, tight.loads, flows, "conic")

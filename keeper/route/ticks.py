@@ -19,7 +19,7 @@ from keeper.common.units import PPM, ceil_div
 from keeper.route.pools import Range
 
 MIN_TICK, MAX_TICK = -887_272, 887_272
-"""Where 1.0001**tick leaves 2**±128."""
+"""The ticks at which the price 1.0001**tick reaches 2**±128."""
 MAX_CROSSINGS = 4_096
 """Ticks with liquidity kept per pool: the deepest pools have some two thousand."""
 _TICKS_PER_WORD = 256
@@ -73,18 +73,18 @@ def tick_at(sqrt_price: int) -> int:
 
 @dataclass(frozen=True, slots=True)
 class TickBook:
-    """A pool's state at one block.
+    """A Uniswap v3 pool's state at one block.
 
     Args:
-        spacing: of ticks that may hold liquidity.
+        spacing: the tick spacing.
         fee_ppm: deducted from the input.
-        sqrt_price, tick: now.
-        liquidity: in the range the price is in.
-        crossings: (tick, liquidity added when the price rises through it), rising.
-        first, last: words of the bitmap that were read; beyond them nothing is known.
+        sqrt_price, tick: the current price and tick.
+        liquidity: the active liquidity.
+        crossings: (tick, liquidity added when the price rises through it), ascending.
+        first, last: the range of bitmap words that were read; ticks outside it are unknown.
 
     Raises:
-        ValueError: no pool can be in this state.
+        ValueError: the state is invalid.
     """
 
     spacing: int
@@ -118,9 +118,9 @@ class TickBook:
 
     def spans(self) -> list[tuple[int, int, int]]:
         """Return (lower tick, upper tick, liquidity) of every range read, rising."""
-        edge = self.spacing * _TICKS_PER_WORD
-        bottom = max(self.first * edge, MIN_TICK)
-        top = min((self.last + 1) * edge, MAX_TICK)
+        word_width = self.spacing * _TICKS_PER_WORD
+        bottom = max(self.first * word_width, MIN_TICK)
+        top = min((self.last + 1) * word_width, MAX_TICK)
         here = bisect_right(self.crossings, (self.tick, _WORD_LIMIT))
         spans, upper, amount = [], self._next(here, top), self.liquidity
         for tick, net in self.crossings[:here][::-1]:
@@ -128,14 +128,14 @@ class TickBook:
             upper, amount = tick, amount - net
         spans = [(bottom, upper, amount), *spans[::-1]]
         amount = self.liquidity
-        for place in range(here, len(self.crossings)):
-            tick, net = self.crossings[place]
+        for index in range(here, len(self.crossings)):
+            tick, net = self.crossings[index]
             amount += net
-            spans.append((tick, self._next(place + 1, top), amount))
+            spans.append((tick, self._next(index + 1, top), amount))
         return [span for span in spans if span[0] < span[1]]
 
-    def _next(self, place: int, top: int) -> int:
-        return self.crossings[place][0] if place < len(self.crossings) else top
+    def _next(self, index: int, top: int) -> int:
+        return self.crossings[index][0] if index < len(self.crossings) else top
 
     def ranges(self) -> tuple[Range, ...]:
         """Return the ranges as the optimiser takes them."""
@@ -155,8 +155,8 @@ class TickBook:
 
         It is the next one with liquidity in this word of the bitmap, or the word's end.
         """
-        place = tick // self.spacing + (0 if down else 1)
-        word = place // _TICKS_PER_WORD
+        compressed_tick = tick // self.spacing + (0 if down else 1)
+        word = compressed_tick // _TICKS_PER_WORD
         if down:
             end = word * _TICKS_PER_WORD * self.spacing
             at = bisect_right(self.crossings, (tick, _WORD_LIMIT)) - 1
@@ -164,13 +164,13 @@ class TickBook:
                 return self.crossings[at]
             return max(end, MIN_TICK), None
         end = (word * _TICKS_PER_WORD + _TICKS_PER_WORD - 1) * self.spacing
-        at = bisect_left(self.crossings, (place * self.spacing, -_WORD_LIMIT))
+        at = bisect_left(self.crossings, (compressed_tick * self.spacing, -_WORD_LIMIT))
         if at < len(self.crossings) and self.crossings[at][0] <= end:
             return self.crossings[at]
         return min(end, MAX_TICK), None
 
     def knows(self, tick: int, down: bool) -> bool:
-        """Return whether the word that a step from this tick looks into was read."""
+        """Return whether the bitmap word that a step from this tick needs was read."""
         word = (tick // self.spacing + (0 if down else 1)) // _TICKS_PER_WORD
         return self.first <= word <= self.last
 
@@ -195,15 +195,15 @@ def sell(book: TickBook, amount: int, down: bool) -> Sale:
         raise ValueError(f"{amount} cannot be sold")
     limit = MIN_SQRT + 1 if down else MAX_SQRT - 1
     price, tick, liquidity = book.sqrt_price, book.tick, book.liquidity
-    left, brought, crossed = amount, 0, 0
-    while left and price != limit and book.knows(tick, down):
+    remaining, amount_out, crossed = amount, 0, 0
+    while remaining and price != limit and book.knows(tick, down):
         end, net = book.stop(tick, down)
         ratio = sqrt_ratio(end)
         target = max(ratio, limit) if down else min(ratio, limit)
         start = price
-        price, paid, out = _step(price, target, liquidity, left, book.fee_ppm)
-        left -= paid
-        brought += out
+        price, paid, out = _step(price, target, liquidity, remaining, book.fee_ppm)
+        remaining -= paid
+        amount_out += out
         if price == ratio:
             if net is not None:
                 liquidity += -net if down else net
@@ -211,7 +211,7 @@ def sell(book: TickBook, amount: int, down: bool) -> Sale:
             tick = end - 1 if down else end
         elif price != start:
             tick = tick_at(price)
-    return Sale(amount - left, brought, price, crossed)
+    return Sale(amount - remaining, amount_out, price, crossed)
 
 
 def _step(price: int, target: int, liquidity: int, left: int, fee_ppm: int) -> tuple[int, int, int]:
@@ -244,7 +244,7 @@ def _moved(price: int, liquidity: int, amount: int, down: bool) -> int:
     """Return the price after an input, rounded against the trader."""
     if not down:
         return price + (amount << 96) // liquidity
-    whole = liquidity << 96
-    if amount * price < _WORD_LIMIT and whole + amount * price < _WORD_LIMIT:
-        return ceil_div(whole * price, whole + amount * price)
-    return ceil_div(whole, whole // price + amount)  # the pool's overflow fallback
+    numerator = liquidity << 96
+    if amount * price < _WORD_LIMIT and numerator + amount * price < _WORD_LIMIT:
+        return ceil_div(numerator * price, numerator + amount * price)
+    return ceil_div(numerator, numerator // price + amount)  # the pool's overflow fallback
