@@ -33,14 +33,14 @@ def word(address: bytes) -> bytes:
 
 
 def _types(text: str) -> list[str]:
-    """Return the comma separated types of a signature, tuples kept whole."""
-    found, depth, start = [], 0, 0
-    for place, letter in enumerate(text):
-        depth += (letter == "(") - (letter == ")")
-        if letter == "," and depth == 0:
-            found.append(text[start:place])
-            start = place + 1
-    return [*found, text[start:]] if text else []
+    """Split a signature's parameter list into its types, without splitting tuples."""
+    types, depth, start = [], 0, 0
+    for index, char in enumerate(text):
+        depth += (char == "(") - (char == ")")
+        if char == "," and depth == 0:
+            types.append(text[start:index])
+            start = index + 1
+    return [*types, text[start:]] if text else []
 
 
 def decode_output(types: Sequence[str], data: bytes) -> tuple[Any, ...]:

@@ -141,7 +141,7 @@ class _FieldSpec(NamedTuple):
 
 def _items(kind: Any) -> list[_FieldSpec]:
     if not dataclasses.is_dataclass(kind):
-        return [_FieldSpec(f"[{at}]", one) for at, one in enumerate(get_args(kind))]
+        return [_FieldSpec(f"[{at}]", item_type) for at, item_type in enumerate(get_args(kind))]
     hints = get_type_hints(kind, include_extras=True)
     return [
         _FieldSpec(
@@ -190,8 +190,8 @@ class _Compiler:
         return self._function(form.pack("v")), self._function(form.read("v")), form.shape
 
     def _function(self, expression: str) -> _Function:
-        made: _Function = eval(f"lambda v: {expression}", self._named)  # noqa: S307 - see above
-        return made
+        function: _Function = eval(f"lambda v: {expression}", self._named)  # noqa: S307 - see above
+        return function
 
     def _name(self, value: Any = None) -> str:
         name = f"n{len(self._named)}"
@@ -221,36 +221,36 @@ class _Compiler:
         return _Form(kind)
 
     def _sequence(self, item: _Form) -> _Form:
-        shape, one = GenericAlias(tuple, (item.shape, ...)), self._name()
+        shape, variable = GenericAlias(tuple, (item.shape, ...)), self._name()
         if item.is_plain:
             return _Form(shape)
         return _Form(
             shape,
-            lambda v: f"[{item.pack(one)} for {one} in {v}]",
-            lambda v: f"tuple([{item.read(one)} for {one} in {v}])",
+            lambda v: f"[{item.pack(variable)} for {variable} in {v}]",
+            lambda v: f"tuple([{item.read(variable)} for {variable} in {v}])",
         )
 
     def _mapping(self, key: Any, value: Any) -> _Form:
-        one = self._name()
+        variable = self._name()
         if _Marker.SELF_KEYED in _split_markers(value)[1]:
             item = self._form(value)
-            packed, read = item.pack(f"{one}[1]"), f"({one}[0], {item.read(one)})"
+            packed, read = item.pack(f"{variable}[1]"), f"({variable}[0], {item.read(variable)})"
         else:
             item = self._form(GenericAlias(tuple, (key, value)))
-            packed, read = item.pack(one), item.read(one)
+            packed, read = item.pack(variable), item.read(variable)
         return _Form(
             GenericAlias(tuple, (item.shape, ...)),
-            lambda v: f"[{packed} for {one} in sorted({v}.items())]",
-            lambda v: f"dict([{read} for {one} in {v}])",
+            lambda v: f"[{packed} for {variable} in sorted({v}.items())]",
+            lambda v: f"dict([{read} for {variable} in {v}])",
         )
 
     def _optional(self, kind: Any) -> _Form:
         """Return the form of an optional value, which is an empty list for None."""
         form = self._form(kind)
-        whole, convert = self._function(form.read("v")), _converter(form.shape)
+        read_value, convert = self._function(form.read("v")), _converter(form.shape)
 
         def read(packed_value: Any) -> Any:
-            return None if packed_value == [] else whole(convert(packed_value))
+            return None if packed_value == [] else read_value(convert(packed_value))
 
         name = self._name(read)
         return _Form(
@@ -259,18 +259,18 @@ class _Compiler:
 
     def _union(self, kinds: Sequence[Any]) -> _Form:
         """Return the form of a union whose members have distinguishable encodings."""
-        markers = [
+        members = [
             (get_origin(_split_markers(kind)[0]) or _split_markers(kind)[0], *self.functions(kind))
             for kind in kinds
         ]
-        readers = [(read, _converter(shape)) for _, _, read, shape in markers]
-        packers = {kind: pack for kind, pack, _, _ in reversed(markers)}
-        scalars = {shape: read for _, _, read, shape in reversed(markers) if shape in (bytes, str)}
+        readers = [(read, _converter(shape)) for _, _, read, shape in members]
+        packers = {kind: pack for kind, pack, _, _ in reversed(members)}
+        scalars = {shape: read for _, _, read, shape in reversed(members) if shape in (bytes, str)}
 
         def pack(value: Any) -> Any:
             if exact := packers.get(type(value)):
                 return exact(value)
-            return next(pack(value) for kind, pack, _, _ in markers if isinstance(value, kind))
+            return next(pack(value) for kind, pack, _, _ in members if isinstance(value, kind))
 
         def read(packed_value: Any) -> Any:
             if exact := scalars.get(type(packed_value)):
@@ -286,19 +286,19 @@ class _Compiler:
         """Return the form of a dataclass or a tuple."""
         leaves = self._leaves(kind)
         cells = [list(cell) for _, cell in groupby(leaves, lambda leaf: leaf.joined)]
-        plain = all(leaf.form.is_plain for leaf in leaves) and len(cells) == len(get_args(kind))
+        is_plain = all(leaf.form.is_plain for leaf in leaves) and len(cells) == len(get_args(kind))
 
         def pack(v: str) -> str:
             rows = [_listed([leaf.form.pack(v + leaf.path) for leaf in cell]) for cell in cells]
-            return v if plain else f"[{', '.join(rows)}]"
+            return v if is_plain else f"[{', '.join(rows)}]"
 
         def read(v: str) -> str:
-            places = [
+            accessors = [
                 f"{v}[{at}][{place}]" if len(cell) > 1 else f"{v}[{at}]"
                 for at, cell in enumerate(cells)
                 for place, _ in enumerate(cell)
             ]
-            read = [leaf.form.read(place) for leaf, place in zip(leaves, places, strict=True)]
+            read = [leaf.form.read(place) for leaf, place in zip(leaves, accessors, strict=True)]
             return self._construct(kind, iter(read))
 
         shapes = [[leaf.form.shape for leaf in cell] for cell in cells]
@@ -313,29 +313,31 @@ class _Compiler:
 
     def _leaves(self, kind: Any, path: str = "") -> list[_Leaf]:
         """Return the items of an encoded list, with `Inline` fields inlined."""
-        found: list[_Leaf] = []
-        for part, one, _ in _items(kind):
-            inner, markers = _split_markers(one)
+        leaves: list[_Leaf] = []
+        for part, field_type, _ in _items(kind):
+            inner, markers = _split_markers(field_type)
             if _Marker.INLINE in markers:
-                found += self._leaves(inner, path + part)
+                leaves += self._leaves(inner, path + part)
             else:
-                joined = (marker.name for marker in markers if isinstance(marker, Grouped))
-                found.append(_Leaf(path + part, self._form(one), next(joined, path + part)))
-        return found
+                group_names = (marker.name for marker in markers if isinstance(marker, Grouped))
+                leaves.append(
+                    _Leaf(path + part, self._form(field_type), next(group_names, path + part))
+                )
+        return leaves
 
     def _construct(self, kind: Any, read: Iterator[str]) -> str:
         """Return the expression that constructs a dataclass or tuple from its leaves."""
-        made = [
+        arguments = [
             self._construct(inner, read) if _Marker.INLINE in markers else next(read)
             for inner, markers in (_split_markers(item.kind) for item in _items(kind))
         ]
         name = self._name(kind) if dataclasses.is_dataclass(kind) else ""
-        return f"{name}({', '.join(made)}{'' if name else ','})"
+        return f"{name}({', '.join(arguments)}{'' if name else ','})"
 
     def _truncated(self, form: _Form, optional: Sequence[_FieldSpec], required: int) -> _Form:
         """Return the form of a list whose last items may be left out."""
         defaults = [self.functions(item.kind)[0](item.default) for item in optional]
-        whole, convert = self._function(form.read("v")), _converter(form.shape)
+        read_full_row, convert = self._function(form.read("v")), _converter(form.shape)
 
         def pack(row: list[Any]) -> list[Any]:
             while len(row) > required and row[-1] == defaults[len(row) - required - 1]:
@@ -343,7 +345,7 @@ class _Compiler:
             return row
 
         def read(row: list[Any]) -> Any:
-            return whole(convert([*row, *defaults[len(row) - required :]]))
+            return read_full_row(convert([*row, *defaults[len(row) - required :]]))
 
         name = self._name(pack)
         return _Form(

@@ -12,9 +12,9 @@ def parse_duration(text: str) -> int:
     Raises:
         ValueError: the text is not a duration.
     """
-    plain = text.strip().lower()
-    if re.fullmatch(r"\d{1,9}", plain):
-        return int(plain)
-    if not re.fullmatch(f"(?:{_PART}){{1,4}}", plain):
+    normalized = text.strip().lower()
+    if re.fullmatch(r"\d{1,9}", normalized):
+        return int(normalized)
+    if not re.fullmatch(f"(?:{_PART}){{1,4}}", normalized):
         raise ValueError(f"{text!r} is not a duration: write for example 90s, 10m, 12h or 7d")
-    return sum(int(number) * _UNITS[unit] for number, unit in re.findall(_PART, plain))
+    return sum(int(number) * _UNITS[unit] for number, unit in re.findall(_PART, normalized))

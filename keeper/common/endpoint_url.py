@@ -129,9 +129,9 @@ def parse(url: str, schemes: tuple[str, ...] = tuple(_PORTS)) -> EndpointUrl:
 
 def _forms(secret: str) -> tuple[str, ...]:
     """Return the spellings in which a server may repeat a secret."""
-    plain = unquote(secret)
+    decoded = unquote(secret)
     unpadded = secret.rstrip("=") if len(secret) >= _SECRET_LENGTH else secret
-    return secret, plain, unquote_plus(secret), quote(plain, safe=""), unpadded
+    return secret, decoded, unquote_plus(secret), quote(decoded, safe=""), unpadded
 
 
 def _header(pair: str, url: str) -> tuple[str, str]:

@@ -144,9 +144,11 @@ def json_of(text: str, figure: Callable[[str], Any] | None = None) -> Any:
     if not text.strip():
         raise ValueError("the file is empty")
     _check_depth(text)
-    other = figure or _fraction
+    parse_non_integer = figure or _fraction
     try:
-        return json.loads(text, parse_int=figure, parse_float=other, parse_constant=other)
+        return json.loads(
+            text, parse_int=figure, parse_float=parse_non_integer, parse_constant=parse_non_integer
+        )
     except json.JSONDecodeError as error:
         raise ValueError(_explain(error)) from None
 
@@ -167,13 +169,16 @@ def toml_of(text: str) -> dict[str, Any]:
 
 def _explain(error: json.JSONDecodeError) -> str:
     """Describe a JSON syntax error without quoting the content, which may be secret."""
-    there, before = error.doc[error.pos :].lstrip(), error.doc[: error.pos].rstrip()
-    if there.startswith(("//", "/*", "#")):
+    after, before = error.doc[error.pos :].lstrip(), error.doc[: error.pos].rstrip()
+    if after.startswith(("//", "/*", "#")):
         return f"line {error.lineno} has a comment, which JSON does not allow"
-    if there.startswith("```"):
+    if after.startswith("```"):
         return f"line {error.lineno} is a Markdown code fence; remove it"
-    ends = there.removeprefix(",").lstrip()[:1] in ("]", "}")  # Python 3.13 points at the comma
-    if ends and (there.startswith(",") or before.endswith(",")):
+    closes_container = after.removeprefix(",").lstrip()[:1] in (
+        "]",
+        "}",
+    )  # Python 3.13 points at the comma
+    if closes_container and (after.startswith(",") or before.endswith(",")):
         return f"line {before.count(chr(10)) + 1} has a trailing comma after the last value"
     return str(error)
 

@@ -13,9 +13,9 @@ def read_bytes(text: object, size: int) -> bytes:
     Raises:
         ValueError: the text is not hex of that length.
     """
-    plain = str(text).strip()
+    stripped = str(text).strip()
     try:
-        raw = bytes.fromhex(plain[2:] if plain[:2] in ("0x", "0X") else plain)
+        raw = bytes.fromhex(stripped[2:] if stripped[:2] in ("0x", "0X") else stripped)
     except ValueError:
         raw = b""
     if len(raw) != size:
@@ -41,14 +41,14 @@ def read_any_address(text: object) -> bytes:
     Raises:
         ValueError: the address is malformed or has a wrong checksum.
     """
-    plain = str(text).strip()
+    stripped = str(text).strip()
     try:
-        raw = read_bytes(plain, 20)
+        raw = read_bytes(stripped, 20)
     except ValueError:
         raise ValueError(
             f"{str(text)[:80]!r} is not an address: expected 0x and 40 hex digits"
         ) from None
-    prefixed = "0x" + plain[-40:]
+    prefixed = "0x" + stripped[-40:]
     if is_checksum_formatted_address(prefixed) and not is_checksum_address(prefixed):
-        raise ValueError(f"{plain} has a typo: its ERC-55 checksum is wrong")
+        raise ValueError(f"{stripped} has a typo: its ERC-55 checksum is wrong")
     return raw

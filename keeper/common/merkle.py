@@ -43,18 +43,18 @@ class IncrementalTree:
 
     def changed(self, leaves: Mapping[int, bytes]) -> "IncrementalTree":
         """Return a copy of the tree with the leaves at the given indices replaced."""
-        after = IncrementalTree(())
-        after._nodes = nodes = list(self._nodes)
-        waiting = [index + 1 - len(nodes) for index in leaves]  # the last nodes first
+        tree = IncrementalTree(())
+        tree._nodes = nodes = list(self._nodes)
+        dirty = [index + 1 - len(nodes) for index in leaves]  # the last nodes first
         for index, leaf in leaves.items():
             nodes[len(nodes) - 1 - index] = leaf
-        heapify(waiting)
-        while waiting and waiting[0] < 0:
-            at = (-heappop(waiting) - 1) // 2
+        heapify(dirty)
+        while dirty and dirty[0] < 0:
+            at = (-heappop(dirty) - 1) // 2
             if nodes[at] != (node := hash_pair(nodes[2 * at + 1], nodes[2 * at + 2])):
                 nodes[at] = node
-                heappush(waiting, -at)
-        return after
+                heappush(dirty, -at)
+        return tree
 
 
 def merkle_root(leaves: Sequence[bytes]) -> bytes:

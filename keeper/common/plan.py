@@ -12,7 +12,7 @@ from enum import StrEnum
 from keeper.common.units import ChainId
 
 MAX_STEPS = 32
-"""A plan larger than this is a mistake or an attack: every built-in needs fewer than ten."""
+"""The step limit of a plan. Every built-in policy needs fewer than ten."""
 
 
 class StepKind(StrEnum):

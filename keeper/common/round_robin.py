@@ -50,21 +50,21 @@ class RoundRobin(Generic[Name]):
 
     def keep(self, ready: Iterable[Name], now: float) -> None:
         """Record the items that are ready now, and drop all others."""
-        names = list(ready)
-        batches = len(names) // self._capacity if self._capacity else 0
+        keys = list(ready)
+        batches = len(keys) // self._capacity if self._capacity else 0
         self.turn_length = self._turn_s * (1 + batches)
-        self._ready = {name: self._ready.get(name, (now, self.turn_length)) for name in names}
-        self._tries = {name: tried for name, tried in self._tries.items() if name in self._ready}
+        self._ready = {key: self._ready.get(key, (now, self.turn_length)) for key in keys}
+        self._tries = {key: tried for key, tried in self._tries.items() if key in self._ready}
 
-    def at(self, name: Name, turn: int) -> float:
+    def at(self, key: Name, turn: int) -> float:
         """Return when this keeper may submit the item, if `turn` others go before it."""
-        if name in self._tries:
-            return self._tries[name][1]
-        since, length = self._ready[name]
+        if key in self._tries:
+            return self._tries[key][1]
+        since, length = self._ready[key]
         return since + turn * length
 
-    def tried(self, name: Name, now: float, pause: float = 0.0) -> None:
+    def tried(self, key: Name, now: float, pause: float = 0.0) -> None:
         """Record an attempt. The next one waits for the others' turns, and at least for `pause`."""
-        tries, _ = self._tries.get(name, (0, now))
-        again = now + max(pause, self._round * 2 ** min(tries, self._doublings))
-        self._tries[name] = tries + 1, again
+        tries, _ = self._tries.get(key, (0, now))
+        next_attempt = now + max(pause, self._round * 2 ** min(tries, self._doublings))
+        self._tries[key] = tries + 1, next_attempt

@@ -50,8 +50,8 @@ def convert(row: Mapping[str, Any], kind: type[S], hook: Hook | None = None) -> 
                 msgspec.convert(entry, subsection, str_keys=True, dec_hook=hook)
             except msgspec.ValidationError as error:
                 text = str(error)
-                place = f"`$.{field.name}.{name}"
-                text = text.replace("`$", place) if "`$" in text else f"{text} - at {place}`"
+                location = f"`$.{field.name}.{name}"
+                text = text.replace("`$", location) if "`$" in text else f"{text} - at {location}`"
                 raise msgspec.ValidationError(text) from error
     return msgspec.convert(row, kind, str_keys=True, dec_hook=hook)
 
@@ -67,19 +67,21 @@ def _subsection_of(kind: Any) -> Any:
 
 def readable_error(text: str) -> str:
     """Rewrite a msgspec error in terms of the file: section, key and expected value."""
-    message, _, place = text.partition(" - at ")
-    in_key = place.startswith("`key`")
-    place = place.rpartition("`$")[2].strip("`").removeprefix(".")
+    message, _, location = text.partition(" - at ")
+    in_key = location.startswith("`key`")
+    location = location.rpartition("`$")[2].strip("`").removeprefix(".")
     quoted = re.search(r"`(.*?)`|'(.*?)'", message)
     named = quoted and (quoted[1] or quoted[2])
     if message.startswith("Object contains unknown field"):
-        return f"unknown key {named!r} in [{place}]" if place else f"unknown section [{named}]"
+        return (
+            f"unknown key {named!r} in [{location}]" if location else f"unknown section [{named}]"
+        )
     if message.startswith("Object missing required field"):
-        return f"{place + '.' if place else ''}{named} is missing"
-    if in_key and place.endswith(".forks"):
-        return f'each key of {place} must be an epoch in digits, like "411392"'
+        return f"{location + '.' if location else ''}{named} is missing"
+    if in_key and location.endswith(".forks"):
+        return f'each key of {location} must be an epoch in digits, like "411392"'
     if in_key:
-        return f"a section of [{place}] must be named by a numeric chain id"
+        return f"a section of [{location}] must be named by a numeric chain id"
     message = re.sub(
         r"Expected `(?:array|object)` of length >= (\S+)", r"at least \1 is needed", message
     )
@@ -87,4 +89,4 @@ def readable_error(text: str) -> str:
     message = re.sub(r"Expected `int` <= (\S+)", r"at most \1 is allowed", message)
     message = message.replace("Expected", "expected").replace("`object`", "`table`")
     message = message.replace(" | null", "")  # TOML has no null
-    return f"{place}: {message}" if place else message
+    return f"{location}: {message}" if location else message

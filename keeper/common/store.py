@@ -62,7 +62,7 @@ class Store:
         """The level of the idle transaction that holds the write lock, if there is one."""
         closed_cleanly = (
             not read_only and not Path(f"{self.path}-wal").exists()
-        )  # closing removes it
+        )  # a clean shutdown removes the WAL file
         with self._translate_errors():
             self._rows = sqlite3.connect(
                 f"file:{quote(self.path)}?mode=ro" if read_only else self.path,
@@ -129,13 +129,15 @@ class Store:
                 raise StoreError(f"there are no tables of {name!r} yet", where=self.path)
             self._continue_in_a_copy()
         with self._transaction("FULL") as rows:
-            found = rows.execute("SELECT version FROM schema WHERE name = ?", (name,)).fetchone()
-            if found is None:
+            version_row = rows.execute(
+                "SELECT version FROM schema WHERE name = ?", (name,)
+            ).fetchone()
+            if version_row is None:
                 for statement in statements:
                     rows.execute(statement)
                 rows.execute("INSERT INTO schema VALUES (?, ?)", (name, version))
-            elif found[0] != version:
-                self._migrate(rows, name, found[0], version, steps or {})
+            elif version_row[0] != version:
+                self._migrate(rows, name, version_row[0], version, steps or {})
 
     def _migrate(
         self, rows: sqlite3.Connection, name: str, stored: int, version: int, steps: Steps
@@ -221,8 +223,8 @@ class Store:
     def version(self) -> tuple[int, int]:
         """Return a value that changes whenever this program or another one writes."""
         with self._lock, self._translate_errors():
-            (others,) = self._rows.execute("PRAGMA data_version").fetchone()
-            return others, self._rows.total_changes
+            (data_version,) = self._rows.execute("PRAGMA data_version").fetchone()
+            return data_version, self._rows.total_changes
 
     def __del__(self) -> None:
         """Close the connection, which from Python 3.13 on must be closed explicitly."""

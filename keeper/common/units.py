@@ -51,10 +51,10 @@ def symbol(text: str) -> bytes:
     Raises:
         ValueError: the symbol is empty, not printable ASCII, or longer than 32 bytes.
     """
-    plain = text.strip()
-    if not (plain.isascii() and plain.isprintable()) or not 0 < len(plain) <= 32:
+    stripped = text.strip()
+    if not (stripped.isascii() and stripped.isprintable()) or not 0 < len(stripped) <= 32:
         raise ValueError(f"{text[:80]!r} is not a symbol: expected 1 to 32 ASCII characters")
-    return plain.encode("ascii").ljust(32, b"\0")
+    return stripped.encode("ascii").ljust(32, b"\0")
 
 
 def symbol_text(raw: bytes) -> str:
