@@ -27,7 +27,7 @@ DECIMALS = 18
 UNITS_PER_UUSD = 10**12
 """Protocol units of one µUSD."""
 LIQUIDATION_GAS = 1_200_000
-"""A liquidation was measured at 1.61 million gas."""
+"""A liquidation was measured at 1.19 million gas."""
 MAX_FEED_AGE_S = 48 * 3_600
 """Twice the longest heartbeat of a price feed."""
 HAS_OPEN_ORDERS = "CH_CLWTISO"
