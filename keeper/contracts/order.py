@@ -44,7 +44,7 @@ UNFILLED_TYPE = "Unfilled(bytes32 orderId,bytes32 dataHash)"
 DOMAIN_TYPE = "EIP712Domain(string name,string version,uint256 chainId,address verifyingContract)"
 DOMAIN_NAME, DOMAIN_VERSION = "Flowkeeper Intents", "1"
 NO_DEADLINE = 2**32 - 1
-"""openDeadline of an order that its user opened."""
+"""The `openDeadline` of an order that its user opened."""
 
 _ORIGIN_DATA_TYPES = ("bytes32", "uint256", "bytes32", "bytes32", "uint32")
 
@@ -112,7 +112,7 @@ def decode_delivery(data: bytes) -> tuple[bytes, int, bytes, bytes, int]:
 
 @dataclass(frozen=True, slots=True)
 class OnchainOrder:
-    """OnchainCrossChainOrder."""
+    """ERC-7683's `OnchainCrossChainOrder`: an order that its user opens."""
 
     fill_deadline: int
     order_data: bytes
@@ -128,7 +128,7 @@ class OnchainOrder:
 
 @dataclass(frozen=True, slots=True)
 class GaslessOrder:
-    """GaslessCrossChainOrder."""
+    """ERC-7683's `GaslessCrossChainOrder`: an order that its user signs and anyone can open."""
 
     origin_settler: bytes
     user: bytes
@@ -197,7 +197,7 @@ class FillInstruction:
 
 @dataclass(frozen=True, slots=True)
 class ResolvedOrder:
-    """ResolvedCrossChainOrder."""
+    """ERC-7683's `ResolvedCrossChainOrder`: an order in the generic form that fillers read."""
 
     user: bytes
     origin_chain: int
@@ -261,7 +261,7 @@ def resolve(
         user: the address that provides the input.
         nonce: the user's count of orders opened, or the nonce of a signed order.
         order: deadline and order data.
-        open_deadline: of a signed order; None for one that its user opens.
+        open_deadline: the deadline of a signed order; None for one that its user opens.
 
     Raises:
         ValueError: the order data is of another type.
@@ -269,8 +269,8 @@ def resolve(
     if order.order_data_type != type_hash(ORDER):
         raise ValueError("another order type")
     inner = decode_order(order.order_data)
-    given = Output(word(inner.input_token), inner.input_amount, bytes(32), chain)
-    wanted = Output(
+    order_input = Output(word(inner.input_token), inner.input_amount, bytes(32), chain)
+    order_output = Output(
         inner.output_token, inner.output_amount, inner.recipient, inner.destination_chain
     )
     instruction = FillInstruction(
@@ -291,8 +291,8 @@ def resolve(
             fill_deadline=order.fill_deadline,
             order_data=order.order_data,
         ),
-        max_spent=(wanted,),
-        min_received=(given,),
+        max_spent=(order_output,),
+        min_received=(order_input,),
         fill_instructions=(instruction,),
     )
 

@@ -106,21 +106,25 @@ def sample_code(creation: bytes) -> bytes:
 @cache
 def _fingerprints(name: str) -> dict[int, Fingerprint]:
     past = json.loads((files("keeper.contracts") / "releases.json").read_text()).get(name, {})
-    found = {int(version): Fingerprint(**row) for version, row in past.items()}
+    by_version = {int(version): Fingerprint(**row) for version, row in past.items()}
     if (files("keeper.contracts") / "artifacts" / f"{name}.json").is_file():
-        found[CURRENT_VERSION] = fingerprint(artifact(name).bytecode)
-    return found
+        by_version[CURRENT_VERSION] = fingerprint(artifact(name).bytecode)
+    return by_version
 
 
 def release_of(name: str, code: bytes) -> int | None:
     """Return the newest version whose contract of this name has this code, or None."""
     known = _fingerprints(name).items()
-    return max((version for version, one in known if one.matches(code)), default=None)
+    return max((version for version, candidate in known if candidate.matches(code)), default=None)
 
 
 def defects(versions: Mapping[str, int]) -> list[Defect]:
     """Return the known defects of a deployment, given contract name → version."""
-    return [one for one in DEFECTS if versions.get(one.contract, CURRENT_VERSION) < one.fixed_in]
+    return [
+        defect
+        for defect in DEFECTS
+        if versions.get(defect.contract, CURRENT_VERSION) < defect.fixed_in
+    ]
 
 
 def describe_versions(versions: Iterable[int]) -> str:
@@ -135,9 +139,9 @@ def describe_versions(versions: Iterable[int]) -> str:
     return f"contract version {oldest} ({age})"
 
 
-def describe(found: list[Defect]) -> str:
+def describe(known_defects: list[Defect]) -> str:
     """Return one line that lists defects and states whether real money is at risk."""
-    listed = "; ".join(f"{one.contract}: {one.text}" for one in found)
-    if any(one.loses_funds for one in found):
+    listed = "; ".join(f"{defect.contract}: {defect.text}" for defect in known_defects)
+    if any(defect.loses_funds for defect in known_defects):
         return f"older contracts that must not hold real money. {listed}"
     return f"older contracts with no known defect that loses funds. {listed}"

@@ -73,7 +73,7 @@ MAX_FILE = 64 << 20
 MAX_TOTAL = 32 << 30
 """Size limit of the unpacked backup."""
 MAX_MEMBERS = 100_000
-"""Files in a backup. Each epoch adds four."""
+"""Maximum files in a backup. Each epoch adds four."""
 _MAX_HEADER = 64 << 10
 _SQLITE = b"SQLite format 3\0"
 
@@ -167,8 +167,8 @@ def restore(source: Path, home: Path) -> None:
             with suppress(OSError):
                 folder.rmdir()
         if isinstance(error, OSError | EOFError | ValueError | tarfile.TarError | zlib.error):
-            why = printable(str(error))
-            raise ConfigError(f"cannot read the backup: {why}", where=str(source)) from error
+            reason = printable(str(error))
+            raise ConfigError(f"cannot read the backup: {reason}", where=str(source)) from error
         raise
 
 
@@ -217,9 +217,9 @@ def _unpack(source: Path, home: Path) -> None:
 def _check(member: tarfile.TarInfo, count: int, total: int) -> None:
     """Refuse a member that is not a plain file of a home, or that exceeds a limit."""
     folder, _, name = member.name.rpartition("/")
-    plain = member.isfile() and not member.issparse() and member.size >= 0
+    is_regular_file = member.isfile() and not member.issparse() and member.size >= 0
     inside = member.name == (f"keys/{name}" if folder else name) and name not in ("", ".", "..")
-    if not (plain and inside):
+    if not (is_regular_file and inside):
         raise ValueError(f"this is no backup of a keeper: it contains {member.name[:80]}")
     if member.size > MAX_FILE and not name.endswith(".db"):
         raise ValueError(f"{name} is larger than {MAX_FILE >> 20} MiB")

@@ -63,29 +63,32 @@ class BondRecord:
 
 def bonds(spec: ChainSpec, records: Records) -> dict[bytes, BondRecord]:
     """Return keeper → bond, sorted by keeper."""
-    found = {}
+    by_keeper = {}
     for (keeper,), data in rows(records, spec.contract("Bonds"), BOND_TOPIC, 1, 3):
         status = unsigned(data, 2)
         if status in BondStatus.__members__.values():
             operator = address(keeper)
-            found[operator] = BondRecord(
+            by_keeper[operator] = BondRecord(
                 operator, unsigned(data, 0), unsigned(data, 1), BondStatus(status)
             )
-    return found
+    return by_keeper
 
 
 def is_punished(spec: ChainSpec, records: Records, keeper: bytes, task: bytes) -> bool:
     """Return whether a keeper was already slashed for a task or commitment, which happens once."""
-    at = spec.contract("Bonds")
-    return at is not None and records.get(at, SLASHED_TOPIC, word(keeper), task) is not None
+    contract = spec.contract("Bonds")
+    return (
+        contract is not None
+        and records.get(contract, SLASHED_TOPIC, word(keeper), task) is not None
+    )
 
 
 def peers(spec: ChainSpec, records: Records) -> dict[bytes, bytes]:
     """Return keeper → libp2p peer id bytes; malformed entries are left out."""
-    found = {}
+    peer_ids = {}
     for (keeper,), data in rows(records, spec.contract("Bonds"), PEER_TOPIC, 1, 2):
         length = unsigned(data, 1)
         body = data[2 * WORD_BYTES :]
         if 0 < length <= min(len(body), MAX_PEER_BYTES):
-            found[address(keeper)] = body[:length]
-    return found
+            peer_ids[address(keeper)] = body[:length]
+    return peer_ids

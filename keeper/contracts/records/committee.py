@@ -77,33 +77,35 @@ def bonded_peers(network: NetworkSpec, tables: Mapping[ChainId, Records]) -> fro
 
 
 def one_a_peer(
-    found: Mapping[bytes, tuple[int, bytes]], *first: Collection[bytes]
+    keepers: Mapping[bytes, tuple[int, bytes]], *priority: Collection[bytes]
 ) -> dict[bytes, tuple[int, bytes]]:
     """Return bonded keepers without those whose peer id is duplicated: anyone can register any id.
 
     Args:
-        found: as `bonded` returns them.
-        first: keepers with priority for a duplicated id; otherwise the largest stake wins.
+        keepers: the result of `bonded`.
+        priority: keepers with priority for a duplicated id; otherwise the largest stake wins.
     """
 
     def rank(keeper: bytes) -> tuple[tuple[bool, ...], int, bytes]:
-        return tuple([keeper not in some for some in first]), -found[keeper][0], keeper
+        return tuple([keeper not in group for group in priority]), -keepers[keeper][0], keeper
 
-    order = sorted(found, key=rank)
-    named = {found[keeper][1]: keeper for keeper in reversed(order)}
-    return {keeper: found[keeper] for keeper in order if named[found[keeper][1]] == keeper}
+    order = sorted(keepers, key=rank)
+    owner_by_peer = {keepers[keeper][1]: keeper for keeper in reversed(order)}
+    return {
+        keeper: keepers[keeper] for keeper in order if owner_by_peer[keepers[keeper][1]] == keeper
+    }
 
 
 def candidates(
     network: NetworkSpec, tables: Mapping[ChainId, Records]
 ) -> tuple[Member, ...] | None:
     """Return the first committee by address, or None while too few keepers are bonded."""
-    found = one_a_peer(bonded(network, tables))
-    if len(found) < network.committee_size:
+    keepers = one_a_peer(bonded(network, tables))
+    if len(keepers) < network.committee_size:
         return None
-    largest = sorted(found, key=lambda keeper: (-found[keeper][0], keeper))
+    largest = sorted(keepers, key=lambda keeper: (-keepers[keeper][0], keeper))
     chosen = sorted(largest[: network.committee_size])
-    return tuple(Member(keeper, found[keeper][1]) for keeper in chosen)
+    return tuple(Member(keeper, keepers[keeper][1]) for keeper in chosen)
 
 
 def installed(spec: ChainSpec, records: Records, number: int) -> Epoch | None:
@@ -122,12 +124,12 @@ def registered_as(
     network: NetworkSpec, tables: Mapping[ChainId, Records], number: int
 ) -> Epoch | None:
     """Return the epoch of this number if every chain has installed the same one."""
-    found = {
+    epochs = {
         installed(spec, tables[spec.id], number) if spec.id in tables else None
         for spec in network.chains
         if not spec.ledger  # no contracts: it learns the keys from the hub
     }
-    return found.pop() if len(found) == 1 else None
+    return epochs.pop() if len(epochs) == 1 else None
 
 
 def registered(network: NetworkSpec, tables: Mapping[ChainId, Records]) -> Epoch | None:
@@ -166,8 +168,8 @@ def last_moment(spec: ChainSpec, records: Records, epoch: int) -> int | None:
 
 def revoked(spec: ChainSpec, records: Records) -> frozenset[int]:
     """Return the epochs whose keys are revoked on a chain."""
-    found = rows(records, spec.contract("Committee"), KEY_REVOKED, 1, 0)
-    return frozenset(int.from_bytes(epoch, "big") for (epoch,), _ in found)
+    revocations = rows(records, spec.contract("Committee"), KEY_REVOKED, 1, 0)
+    return frozenset(int.from_bytes(epoch, "big") for (epoch,), _ in revocations)
 
 
 def committee_of(

@@ -196,21 +196,21 @@ class EscrowedLeg:
 
 
 def prepared(
-    spec: ChainSpec, records: Records, but: Container[bytes] = ()
+    spec: ChainSpec, records: Records, skip: Container[bytes] = ()
 ) -> Iterator[EscrowedLeg]:
     """Yield the legs ever pledged or locked on a chain, sorted by flow and index.
 
     Args:
         spec: the chain.
         records: its records.
-        but: flows to skip without decoding them.
+        skip: flows to skip without decoding them.
     """
     escrow = spec.contract("Escrow")
     for (flow, index), data in rows(records, escrow, PREPARED_TOPIC, 2, 12):
-        if escrow is not None and flow not in but:
-            one = decoded(spec.id, escrow, flow, index, data)
-            left = records.get(escrow, PAID_TOPIC, flow, index) is not None
-            yield replace(one, left=True) if left else one
+        if escrow is not None and flow not in skip:
+            leg = decoded(spec.id, escrow, flow, index, data)
+            paid_out = records.get(escrow, PAID_TOPIC, flow, index) is not None
+            yield replace(leg, left=True) if paid_out else leg
 
 
 @lru_cache(maxsize=KEPT)
@@ -237,8 +237,8 @@ def decoded(chain: ChainId, escrow: bytes, flow: bytes, index: bytes, data: byte
 
 def outcomes(spec: ChainSpec, records: Records) -> dict[bytes, tuple[int, int]]:
     """Return flow → (1 commit or 2 abort, late legs) of every flow that a chain has settled."""
-    found = rows(records, spec.contract("Escrow"), SETTLED_TOPIC, 1, 2)
-    return {flow: (unsigned(data, 0), unsigned(data, 1)) for (flow,), data in found}
+    settlements = rows(records, spec.contract("Escrow"), SETTLED_TOPIC, 1, 2)
+    return {flow: (unsigned(data, 0), unsigned(data, 1)) for (flow,), data in settlements}
 
 
 def outcome(spec: ChainSpec, records: Records, flow: bytes) -> tuple[int, int]:

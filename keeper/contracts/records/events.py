@@ -63,9 +63,9 @@ def rows(
         yield from well_formed(records.records(contract, topic), topics, words)
 
 
-def well_formed(found: Iterable[Row], topics: int, words: int) -> Iterator[Row]:
+def well_formed(candidates: Iterable[Row], topics: int, words: int) -> Iterator[Row]:
     """Yield the records with exactly `topics` indexed arguments and at least `words` data words."""
-    for indexed, data in found:
+    for indexed, data in candidates:
         if len(indexed) == topics and len(data) >= words * WORD_BYTES:
             yield indexed, data
 

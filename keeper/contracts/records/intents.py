@@ -86,12 +86,12 @@ def orders(spec: ChainSpec, records: Records, *, closed: bool = False) -> Iterat
 def _order(origin: ChainId, order_id: bytes, data: bytes) -> OpenOrder | None:
     """Return the decoded order, or None when the data is not the settler's."""
     try:
-        ((user, _, _, deadline, inner, spent, received, fills),) = decode([RESOLVED], data)
+        ((user, _, _, deadline, resolved_id, spent, received, fills),) = decode([RESOLVED], data)
     except (DecodingError, OverflowError, ValueError):
         return None
-    if inner != order_id or not len(spent) == len(received) == len(fills) == 1:
+    if resolved_id != order_id or not len(spent) == len(received) == len(fills) == 1:
         return None
-    (token, amount, _, _), (given, locked, _, _) = spent[0], received[0]
+    (token, amount, _, _), (input_token, locked, _, _) = spent[0], received[0]
     destination, settler, origin_data = fills[0]
     return OpenOrder(
         id=order_id,
@@ -103,7 +103,7 @@ def _order(origin: ChainId, order_id: bytes, data: bytes) -> OpenOrder | None:
         fill_deadline=deadline,
         token=token,
         amount=amount,
-        input_token=address(given),
+        input_token=address(input_token),
         input_amount=locked,
         closed=False,
     )
@@ -111,5 +111,5 @@ def _order(origin: ChainId, order_id: bytes, data: bytes) -> OpenOrder | None:
 
 def fills(spec: ChainSpec, records: Records) -> dict[tuple[bytes, bytes], bytes]:
     """Return (order id, data hash) → 32-byte payee of every fill delivered on a chain."""
-    found = rows(records, spec.contract("Intents"), FILLED_TOPIC, 3, 1)
-    return {(order, data_hash): data[:32] for (order, data_hash, _), data in found}
+    fill_rows = rows(records, spec.contract("Intents"), FILLED_TOPIC, 3, 1)
+    return {(order, data_hash): data[:32] for (order, data_hash, _), data in fill_rows}

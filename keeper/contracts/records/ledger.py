@@ -50,7 +50,7 @@ class LossLedger:
         settled: the amounts that transfers have cleared; zeros are omitted.
         pending: transfers in flight, in the order they were sealed.
         queued: large transfers that a vault has queued but not executed; they count as settled.
-        nonce: numbers transfers, so that no two leaves are equal.
+        nonce: the next transfer's number, so that no two leaves are equal.
         window: the netting window that was cleared last.
         pool_shares: venue's chain → the shares of its pool, once it has had a request.
         credits_queued: whether a queued transfer counts in its receiver's equity (rule set 2). The
@@ -67,17 +67,17 @@ class LossLedger:
 
     def in_transit(self) -> dict[Key, int]:
         """Return µUSD per receiver that has left its payer and waits in a vault's queue."""
-        found: dict[Key, int] = {}
+        amounts: dict[Key, int] = {}
         for transfer in self.queued if self.credits_queued else ():
-            _add(found, tuple(entry for entry in transfer.entries if entry[1] > 0))
-        return found
+            _add(amounts, tuple(entry for entry in transfer.entries if entry[1] > 0))
+        return amounts
 
     def in_flight(self) -> dict[Key, int]:
         """Return what pending transfers will add to `settled`."""
-        found: dict[Key, int] = {}
+        amounts: dict[Key, int] = {}
         for transfer in self.pending:
-            _add(found, transfer.entries)
-        return found
+            _add(amounts, transfer.entries)
+        return amounts
 
     def advance(self, tables: Tables, clocks: Mapping[ChainId, int]) -> "LossLedger":
         """Return the ledger at a cut: used transfers settle, expired ones are dropped.
@@ -87,7 +87,7 @@ class LossLedger:
             clocks: the time in each chain's block of the cut, in the unit of its contracts.
         """
         settled = dict(self.settled)
-        left, queued = [], []
+        still_pending, queued = [], []
         for transfer in self.queued:
             state = _queue_state(tables, transfer)
             if state == _STOPPED:
@@ -103,8 +103,8 @@ class LossLedger:
                 if state == _WAITING:
                     queued.append(transfer)
             elif clocks.get(transfer.chain, 0) <= transfer.expiry:
-                left.append(transfer)
-        return replace(self, settled=settled, pending=tuple(left), queued=tuple(queued))
+                still_pending.append(transfer)
+        return replace(self, settled=settled, pending=tuple(still_pending), queued=tuple(queued))
 
     def book(self, entries: tuple[tuple[Key, int], ...]) -> "LossLedger":
         """Return the ledger after entries that need no transfer (a shared loss, a loan)."""

@@ -71,13 +71,13 @@ class CreditLimit:
 def legs(spec: ChainSpec, records: Records) -> dict[bytes, list[Leg]]:
     """Return perp legs; closed positions are left out."""
     venue = spec.contract("Perps")
-    found: dict[bytes, list[Leg]] = {}
+    by_account: dict[bytes, list[Leg]] = {}
     for (account, market), data in rows(records, venue, POSITION_TOPIC, 2, 3):
         size, quote, funding = signed(data, 0), signed(data, 1), signed(data, 2)
         if venue is not None and (size or quote):
             leg = Leg(spec.id, venue, market, LegKind.PERP, size, quote, funding)
-            found.setdefault(account, []).append(leg)
-    return found
+            by_account.setdefault(account, []).append(leg)
+    return by_account
 
 
 def markets(spec: ChainSpec, records: Records) -> tuple[bytes, ...]:
@@ -107,8 +107,8 @@ def credit_limits(spec: ChainSpec, records: Records) -> dict[bytes, CreditLimit]
     if venue is None:
         return {}
     read = _limits_at(spec.id, venue)
-    every = chain.from_iterable(map(read, records.pieces(venue, CREDIT_SET_TOPIC)))
-    return {limit.account: limit for limit in every}
+    limits = chain.from_iterable(map(read, records.pieces(venue, CREDIT_SET_TOPIC)))
+    return {limit.account: limit for limit in limits}
 
 
 # Many rules read these records in each view, so each piece is decoded only once.
@@ -149,8 +149,8 @@ def credit_limit(spec: ChainSpec, records: Records, account: bytes) -> CreditLim
 
 def promised(spec: ChainSpec, records: Records) -> dict[bytes, int]:
     """Return account → µUSD of its credit that a flow's leg holds until it is carried out."""
-    found = rows(records, spec.contract("Perps"), PROMISED_TOPIC, 1, 1)
-    return {account: unsigned(data, 0) for (account,), data in found if unsigned(data, 0)}
+    promises = rows(records, spec.contract("Perps"), PROMISED_TOPIC, 1, 1)
+    return {account: unsigned(data, 0) for (account,), data in promises if unsigned(data, 0)}
 
 
 def at_risk(spec: ChainSpec, records: Records) -> int:
@@ -186,8 +186,11 @@ def order_queues(spec: ChainSpec, records: Records) -> dict[bytes, tuple[int, in
 
     Generation 1 contracts trade immediately and have no orders.
     """
-    venue, found = spec.contract("Perps"), {}
+    venue, queues = spec.contract("Perps"), {}
     for (account,), data in rows(records, venue, ORDERED_TOPIC, 1, 5):
-        over = None if venue is None else records.get(venue, FILLED_TOPIC, account)
-        found[account] = (0 if over is None else unsigned(over, 0), unsigned(data, 0))
-    return found
+        last_filled = None if venue is None else records.get(venue, FILLED_TOPIC, account)
+        queues[account] = (
+            0 if last_filled is None else unsigned(last_filled, 0),
+            unsigned(data, 0),
+        )
+    return queues

@@ -76,7 +76,7 @@ class PoolShares:
 
     def joining(self, account: bytes | None = None) -> int:
         """Return the µUSD of one account, or of all, that the pool holds without shares yet."""
-        return sum(one.lend for one in self.committed if account in (None, one.account))
+        return sum(request.lend for request in self.committed if account in (None, request.account))
 
     @property
     def total(self) -> int:
@@ -94,26 +94,26 @@ class PoolShares:
         value += 1  # rounded up
         own = self.own if self.total else value * UNIT
         total = self.total or own
-        held = self.lenders.get(account, Lender(0))
-        held = replace(held, shares=held.shares + amount * total // value)
-        return replace(self, own=own, lenders={**self.lenders, account: held})
+        lender = self.lenders.get(account, Lender(0))
+        lender = replace(lender, shares=lender.shares + amount * total // value)
+        return replace(self, own=own, lenders={**self.lenders, account: lender})
 
     def with_withdrawal(self, account: bytes, part: int) -> "PoolShares":
         """Return the pool with `part` ppm of an account's unqueued shares queued for withdrawal."""
-        held = self.lenders.get(account)
-        if held is None:
+        lender = self.lenders.get(account)
+        if lender is None:
             return self
-        more = (held.shares - held.leaving) * part // PPM
-        held = replace(held, leaving=held.leaving + more)
-        return replace(self, lenders={**self.lenders, account: held})
+        more = (lender.shares - lender.leaving) * part // PPM
+        lender = replace(lender, leaving=lender.leaving + more)
+        return replace(self, lenders={**self.lenders, account: lender})
 
     def withdrawal_queue(self, value: int) -> dict[bytes, int]:
         """Return account → the maximum µUSD of its queued withdrawal."""
         total = self.total
         return {
-            account: max(0, value) * one.leaving // total
-            for account, one in sorted(self.lenders.items())
-            if one.leaving
+            account: max(0, value) * lender.leaving // total
+            for account, lender in sorted(self.lenders.items())
+            if lender.leaving
         }
 
     def pay_queue(
@@ -127,18 +127,24 @@ class PoolShares:
             small_first: if too little is free for all, pay in full the claims that are at most an
                 equal part of it, so that a large claim does not delay them.
         """
-        line = self.withdrawal_queue(value)
-        if small_first and free * MIN_PAYOUT_DIVISOR < sum(line.values()):
-            line = {account: claim for account, claim in line.items() if claim * len(line) <= free}
-        wanted = sum(line.values())
-        part = min(free, wanted)
-        if value <= 0 or part * MIN_PAYOUT_DIVISOR < wanted:
+        claims = self.withdrawal_queue(value)
+        if small_first and free * MIN_PAYOUT_DIVISOR < sum(claims.values()):
+            claims = {
+                account: claim for account, claim in claims.items() if claim * len(claims) <= free
+            }
+        total_claimed = sum(claims.values())
+        payout = min(free, total_claimed)
+        if value <= 0 or payout * MIN_PAYOUT_DIVISOR < total_claimed:
             return self, {}
         lenders, amounts = dict(self.lenders), dict[bytes, int]()
-        for account, amount in line.items():
-            held = lenders.pop(account)
-            given = ceil_div(held.leaving * part, wanted) if wanted else held.leaving
-            amounts[account] = amount * part // wanted if wanted else 0
-            if held.shares > given:
-                lenders[account] = Lender(held.shares - given, held.leaving - given)
+        for account, amount in claims.items():
+            lender = lenders.pop(account)
+            redeemed = (
+                ceil_div(lender.leaving * payout, total_claimed)
+                if total_claimed
+                else lender.leaving
+            )
+            amounts[account] = amount * payout // total_claimed if total_claimed else 0
+            if lender.shares > redeemed:
+                lenders[account] = Lender(lender.shares - redeemed, lender.leaving - redeemed)
         return replace(self, lenders=lenders), amounts

@@ -70,12 +70,12 @@ def pot_account(network: NetworkSpec, venue: bytes) -> bytes:
 )  # by identity: hashing a descriptor costs more than most callers' work
 def system_accounts(network: NetworkSpec) -> frozenset[bytes]:
     """Return the accounts that belong to no trader. They are never liquidated."""
-    found = {system_account(network, which) for which in SystemAccount}
+    account_ids = {system_account(network, which) for which in SystemAccount}
     for spec in network.chains:
         venue = spec.contract("Perps")
         if venue is not None:
-            found |= {pool_account(network, spec.id), pot_account(network, venue)}
-    return frozenset(found)
+            account_ids |= {pool_account(network, spec.id), pot_account(network, venue)}
+    return frozenset(account_ids)
 
 
 def accounts(
@@ -94,19 +94,20 @@ def accounts(
         whole: all records, where `tables` has those of some accounts only.
     """
     ledger = decode((rules or {}).get(LEDGER_STATE, b"")).advance(tables, {})
-    found: dict[bytes, list[Leg]] = {}
+    by_account: dict[bytes, list[Leg]] = {}
     for spec in network.chains:
         records = tables.get(spec.id)
         if records is None:
             continue
         for reader in READERS:
             for account, legs in reader(spec, records).items():
-                found.setdefault(account, []).extend(legs)
+                by_account.setdefault(account, []).extend(legs)
         markets = perps.markets(spec, (whole or tables)[spec.id])
         for account, leg in _unsettled_legs(spec, records, ledger, markets).items():
-            found.setdefault(account, []).append(leg)
+            by_account.setdefault(account, []).append(leg)
     return {
-        account: tuple(sorted(found[account], key=lambda leg: leg.key)) for account in sorted(found)
+        account: tuple(sorted(by_account[account], key=lambda leg: leg.key))
+        for account in sorted(by_account)
     }
 
 
@@ -119,28 +120,28 @@ def unsettled(spec: ChainSpec, records: Records, ledger: LossLedger) -> dict[byt
     if venue is None:
         return {}
     totals = perps.realised(spec, records)
-    found = {
+    amounts = {
         account: total - ledger.settled.get((spec.id, venue, account), 0)
         for account, total in totals.items()
     }
-    for (chain, at, account), amount in ledger.settled.items():
-        if chain == spec.id and at == venue and account not in totals:
-            found[account] = perps.realised_of(spec, records, account) - amount
-    return {account: found[account] for account in sorted(found) if found[account]}
+    for (chain, entry_venue, account), amount in ledger.settled.items():
+        if chain == spec.id and entry_venue == venue and account not in totals:
+            amounts[account] = perps.realised_of(spec, records, account) - amount
+    return {account: amounts[account] for account in sorted(amounts) if amounts[account]}
 
 
 def _unsettled_legs(
     spec: ChainSpec, records: Records, ledger: LossLedger, markets: Sequence[bytes]
 ) -> dict[bytes, Leg]:
-    at = spec.contract("Vault")
-    if at is None or not markets:
+    vault_address = spec.contract("Vault")
+    if vault_address is None or not markets:
         return {}
     amounts = unsettled(spec, records, ledger)
     for (chain, _, account), amount in ledger.in_transit().items():
         if chain == spec.id:
             amounts[account] = amounts.get(account, 0) + amount
     return {
-        account: Leg(spec.id, at, markets[0], LegKind.PERP, 0, amount)
+        account: Leg(spec.id, vault_address, markets[0], LegKind.PERP, 0, amount)
         for account, amount in amounts.items()
         if amount
     }
@@ -148,10 +149,10 @@ def _unsettled_legs(
 
 def funding(network: NetworkSpec, tables: Tables) -> dict[tuple[ChainId, bytes, bytes], int]:
     """Return (chain, venue, market) → funding index."""
-    found = {}
+    indices = {}
     for spec in network.chains:
         records, venue = tables.get(spec.id), spec.contract("Perps")
         if records is not None and venue is not None:
             for market, index in perps.funding(spec, records).items():
-                found[spec.id, venue, market] = index
-    return found
+                indices[spec.id, venue, market] = index
+    return indices

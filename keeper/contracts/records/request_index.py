@@ -25,10 +25,10 @@ def cached_index(
     decoded = memoize_by_identity(decode, PIECES_HELD)
 
     def merge(pieces: Iterable[Piece]) -> Mapping[Key, Request]:
-        found: dict[Key, Request] = {}
+        merged: dict[Key, Request] = {}
         for piece in pieces:
-            found.update(decoded(piece))
-        return found
+            merged.update(decoded(piece))
+        return merged
 
     return memoize_by_identity(merge, VERSIONS_HELD)
 

@@ -30,7 +30,7 @@ from keeper.contracts.records.vault import FINISHED_TOPIC, QUEUED_TOPIC, STOPPED
 HEADER_TOPICS = frozenset(
     {type_hash("Headed(uint64,uint32,bytes32)"), type_hash("Accepted(uint64,uint32,bytes32)")}
 )
-"""Headers that were posted: no rule reads them."""
+"""The events of posted headers. No rule reads them."""
 ENDED_TOPIC_BY_TOPIC: Mapping[bytes, bytes] = {
     FINISHED_TOPIC: QUEUED_TOPIC,
     STOPPED_TOPIC: QUEUED_TOPIC,

@@ -71,14 +71,14 @@ class Events(Protocol):
 
 def vaults(spec: ChainSpec, records: Events) -> tuple[ChainSpec, ...]:
     """Return the chain once for each of its vaults, the newest last; none where it has no vault."""
-    at, found = spec.contract("Vault"), dict[bytes, ChainSpec]()
-    while at is not None and at not in found:
-        found[at] = spec.with_vault(at) if found else spec
-        named = [
-            indexed for indexed, _ in records.records(at, SUCCEEDED_TOPIC) if len(indexed) == 1
+    vault, specs = spec.contract("Vault"), dict[bytes, ChainSpec]()
+    while vault is not None and vault not in specs:
+        specs[vault] = spec.with_vault(vault) if specs else spec
+        successors = [
+            indexed for indexed, _ in records.records(vault, SUCCEEDED_TOPIC) if len(indexed) == 1
         ]
-        at = address(named[0][0]) if named else None
-    return tuple(found.values())
+        vault = address(successors[0][0]) if successors else None
+    return tuple(specs.values())
 
 
 def balances(spec: ChainSpec, records: Records) -> Iterator[tuple[bytes, bytes, int]]:
@@ -99,13 +99,13 @@ def balance(spec: ChainSpec, records: Records, account: bytes, token: bytes) -> 
 def legs(spec: ChainSpec, records: Records) -> dict[bytes, list[Leg]]:
     """Return the collateral legs in all vaults. Tokens that the chain does not list are ignored."""
     assets = {token.address: token.asset for token in spec.tokens}
-    found: dict[bytes, list[Leg]] = {}
+    by_account: dict[bytes, list[Leg]] = {}
     for vault in vaults(spec, records):
         for account, token, amount in balances(vault, records):
             if token in assets:
                 leg = Leg(spec.id, vault.vault, assets[token], LegKind.COLLATERAL, amount)
-                found.setdefault(account, []).append(leg)
-    return found
+                by_account.setdefault(account, []).append(leg)
+    return by_account
 
 
 def withdraw_requests(
@@ -113,8 +113,10 @@ def withdraw_requests(
 ) -> Iterator[WithdrawRequest]:
     """Yield the open requests of all or some accounts, sorted by account and token."""
     if (vault := spec.contract("Vault")) is not None:
-        found = _open_requests(spec.id, vault, records.records(vault, WITHDRAW_REQUESTED_TOPIC))
-        yield from (one for one in found if accounts is None or one.account in accounts)
+        requests = _open_requests(spec.id, vault, records.records(vault, WITHDRAW_REQUESTED_TOPIC))
+        yield from (
+            request for request in requests if accounts is None or request.account in accounts
+        )
 
 
 def listed_requests(
@@ -123,15 +125,17 @@ def listed_requests(
     """Return these accounts' open requests for the descriptor's tokens, without reading others."""
     if (vault := spec.contract("Vault")) is None:
         return []
-    found, pieces = list[WithdrawRequest](), records.pieces(vault, WITHDRAW_REQUESTED_TOPIC)
+    requests, pieces = list[WithdrawRequest](), records.pieces(vault, WITHDRAW_REQUESTED_TOPIC)
     for token in spec.tokens:
         index = _request_index(spec.id, vault, token.address)(pieces)
-        found += [index[account] for account in among(index, accounts)]
-    return sorted(found, key=lambda one: (one.account, one.token))
+        requests += [index[account] for account in among(index, accounts)]
+    return sorted(requests, key=lambda request: (request.account, request.token))
 
 
-def _open_requests(chain: ChainId, vault: bytes, found: Iterable[Row]) -> Iterator[WithdrawRequest]:
-    for (account, token), data in well_formed(found, 2, 3):
+def _open_requests(
+    chain: ChainId, vault: bytes, request_rows: Iterable[Row]
+) -> Iterator[WithdrawRequest]:
+    for (account, token), data in well_formed(request_rows, 2, 3):
         if amount := unsigned(data, 0):
             to, nonce = address_at(data, 1), unsigned(data, 2)
             yield WithdrawRequest(chain, vault, account, address(token), amount, to, nonce)
@@ -143,33 +147,35 @@ def _request_index(
 ) -> Callable[[Iterable[Piece]], Mapping[bytes, WithdrawRequest]]:
     return cached_index(
         lambda piece: {
-            one.account: one for one in _open_requests(chain, vault, piece) if one.token == token
+            request.account: request
+            for request in _open_requests(chain, vault, piece)
+            if request.token == token
         }
     )
 
 
 def queued_leaves(records: Records, vault: bytes) -> dict[bytes, tuple[bytes, bytes, int]]:
     """Return leaf → (account, token, amount) of the queued decisions, sorted."""
-    found = {}
+    queued = {}
     for (leaf, account), data in rows(records, vault, QUEUED_TOPIC, 2, 3):
         ended = (records.get(vault, topic, leaf) for topic in (FINISHED_TOPIC, STOPPED_TOPIC))
         if all(record is None for record in ended):
-            found[leaf] = (account, address_at(data, 0), unsigned(data, 1))
-    return found
+            queued[leaf] = (account, address_at(data, 0), unsigned(data, 1))
+    return queued
 
 
 def finishable_leaves(records: Records, vault: bytes, now: int) -> list[bytes]:
     """Return the queued decisions for which `finish` can be called at this time, sorted."""
     waiting = queued_leaves(records, vault)
-    found = rows(records, vault, QUEUED_TOPIC, 2, 3)
-    return [leaf for (leaf, _), data in found if leaf in waiting and unsigned(data, 2) <= now]
+    queue_rows = rows(records, vault, QUEUED_TOPIC, 2, 3)
+    return [leaf for (leaf, _), data in queue_rows if leaf in waiting and unsigned(data, 2) <= now]
 
 
 def exiting(spec: ChainSpec, records: Records, account: bytes) -> bool:
     """Return whether an account has started an exit from one of the chain's vaults."""
-    every = [vault.vault for vault in vaults(spec, records)]
-    found = [records.get(vault, EXIT_TOPIC, account) for vault in every]
-    return any(data is not None and unsigned(data, 0) != 0 for data in found)
+    addresses = [vault.vault for vault in vaults(spec, records)]
+    exit_records = [records.get(vault, EXIT_TOPIC, account) for vault in addresses]
+    return any(data is not None and unsigned(data, 0) != 0 for data in exit_records)
 
 
 def exits(spec: ChainSpec, records: Records) -> Iterator[tuple[bytes, int]]:
@@ -188,20 +194,22 @@ def handing_over(spec: ChainSpec, records: Records, now: int) -> Iterator[ChainS
         now: the time by the chain's clock.
     """
     for vault in vaults(spec, records):
-        named = [unsigned(data, 0) for _, data in rows(records, vault.vault, SUCCESSOR_TOPIC, 1, 1)]
-        if any(0 < ready <= now for ready in named):
+        ready_times = [
+            unsigned(data, 0) for _, data in rows(records, vault.vault, SUCCESSOR_TOPIC, 1, 1)
+        ]
+        if any(0 < ready <= now for ready in ready_times):
             yield vault
 
 
 def _sums(piece: Sequence[tuple[tuple[bytes, ...], bytes]]) -> Mapping[bytes, int]:
     """Return token → Σ balances of some accounts; no zeros."""
-    found: dict[bytes, int] = {}
+    amounts: dict[bytes, int] = {}
     for indexed, data in piece:
         amount = unsigned(data, 0)
         if len(indexed) == 2 and len(data) >= WORD_BYTES and amount:
             token = address(indexed[1])
-            found[token] = found.get(token, 0) + amount
-    return found
+            amounts[token] = amounts.get(token, 0) + amount
+    return amounts
 
 
 _kept_sums = memoize_by_identity(_sums, most=4_096)  # enough for 250,000 balances
@@ -209,11 +217,11 @@ _kept_sums = memoize_by_identity(_sums, most=4_096)  # enough for 250,000 balanc
 
 def totals(spec: ChainSpec, records: Records) -> dict[bytes, int]:
     """Return token → Σ balances + Σ queued, the amount that the chain's vaults must hold."""
-    found: dict[bytes, int] = {}
+    amounts: dict[bytes, int] = {}
     for vault in vaults(spec, records):
         for piece in records.pieces(vault.vault, BALANCE_TOPIC):
             for token, amount in _kept_sums(piece).items():
-                found[token] = found.get(token, 0) + amount
+                amounts[token] = amounts.get(token, 0) + amount
         for _, token, amount in queued_leaves(records, vault.vault).values():
-            found[token] = found.get(token, 0) + amount
-    return dict(sorted(found.items()))
+            amounts[token] = amounts.get(token, 0) + amount
+    return dict(sorted(amounts.items()))

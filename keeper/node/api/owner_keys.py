@@ -83,23 +83,23 @@ class OwnerKeyStore:
         logs = await chain.history([vault], first, last, [ACCOUNT_OWNER_TOPIC])
         new = {row.topics[1]: row for row in logs if row.topics[1] not in self.owners}
         rows = list(new.values())
-        found: dict[bytes, AccountOwner] = {}
-        for at in range(0, len(rows), BATCH):
-            part = rows[at : at + BATCH]
-            keys = await chain.signers([row.transaction for row in part])
-            for row, key in zip(part, keys, strict=True):
+        owners: dict[bytes, AccountOwner] = {}
+        for offset in range(0, len(rows), BATCH):
+            batch = rows[offset : offset + BATCH]
+            keys = await chain.signers([row.transaction for row in batch])
+            for row, key in zip(batch, keys, strict=True):
                 owner = None if key is None else self._owner(row, key)
                 if owner is not None:
-                    found[row.topics[1]] = owner
+                    owners[row.topics[1]] = owner
         with self._store.cached() as table:
             table.executemany(
                 "INSERT OR REPLACE INTO account_owner VALUES (?, ?, ?)",
-                [(account, owner.key, owner.index) for account, owner in found.items()],
+                [(account, owner.key, owner.index) for account, owner in owners.items()],
             )
             table.execute(
                 "INSERT OR REPLACE INTO account_owner_seen VALUES (?, ?)", (vault, last.number)
             )
-        self.owners |= found
+        self.owners |= owners
 
     def _owner(self, row: Log, key: bytes) -> AccountOwner | None:
         """Return the owner in a log, if the key belongs to it."""

@@ -29,7 +29,7 @@ class SnapshotRoutes:
         self._unsealed: dict[int, Snapshot] = {}
 
     def on_final(self, snapshot: Snapshot) -> None:
-        """Take the newest final snapshot."""
+        """Store the newest final snapshot."""
         self.newest = snapshot
         self._unsealed[snapshot.header.view] = snapshot
         while len(self._unsealed) > MAX_UNSEALED:
@@ -50,9 +50,9 @@ class SnapshotRoutes:
         if self.sealed is None:
             return None
         margin, prices = self.sealed.parameters(self._setting).margin, self.sealed.state.prices
-        assets = {one.symbol: (one.underlying, one.decimals) for one in margin.assets}
-        markets = {one.symbol: (one.underlying, one.decimals) for one in margin.markets}
-        found = []
+        assets = {asset.symbol: (asset.underlying, asset.decimals) for asset in margin.assets}
+        markets = {market.symbol: (market.underlying, market.decimals) for market in margin.markets}
+        accounts = []
         for number in range(OWNER_ACCOUNTS):
             value = self.account(self._setting.network.account(owner, number))
             if value is not None:
@@ -63,8 +63,8 @@ class SnapshotRoutes:
                     )
                     leg |= {"underlying": symbol_text(underlying), "decimals": decimals}
                     leg["price_e8"] = prices[name].price_e8 if name in prices else None
-                found.append(value | {"number": number})
-        return found
+                accounts.append(value | {"number": number})
+        return accounts
 
     def sheet(self, owners: Mapping[bytes, AccountOwner]) -> MarginTable | None:
         """Return every margin of the newest sealed snapshot, or None where none is sealed."""

@@ -118,10 +118,10 @@ class StatusRoutes:
         except ValueError:
             return Response(b'{"error": "owner is not an address"}', 400)
         snapshots = self._snapshots()
-        found = None if snapshots is None else snapshots.accounts_of(owner)
-        if found is None:
+        accounts = None if snapshots is None else snapshots.accounts_of(owner)
+        if accounts is None:
             return Response(b'{"error": "there is no sealed snapshot yet"}', 404)
-        return json_response(found)
+        return json_response(accounts)
 
     def _proof(self, query: str) -> Response:
         """Serve /proof?id=0x… with an account's proofs, or ?at= with the decisions at a time."""
@@ -136,9 +136,9 @@ class StatusRoutes:
 
 def account_id(query: str) -> bytes | None:
     """Return the account of a query `id=0x…`, or None if it is malformed."""
-    found = parse_qs(query).get("id", [""])[0].removeprefix("0x")
+    hex_id = parse_qs(query).get("id", [""])[0].removeprefix("0x")
     try:
-        raw = bytes.fromhex(found)
+        raw = bytes.fromhex(hex_id)
     except ValueError:
         return None
     return raw if len(raw) == 32 else None

@@ -97,14 +97,14 @@ class NetworkAccounts:
         self._snapshot = newest
         registry = newest.state.registry
         healths = array("i", [ABSENT]) * len(registry)
-        found = []
+        ranked = []
         for account, margin in newest.margins.items():
             entry = registry.get(account)
             if entry is not None and account not in self._system_accounts:
                 healths[entry.index] = max(0, min(MAX_HEALTH, margin.health_ppm))
-                found.append((margin.health_ppm, account))
-        found.sort()
-        self._order = ["0x" + account.hex() for _, account in found]
+                ranked.append((margin.health_ppm, account))
+        ranked.sort()
+        self._order = ["0x" + account.hex() for _, account in ranked]
         self._samples.append((now, healths))
 
     def summary(self) -> str:
@@ -122,11 +122,15 @@ class NetworkAccounts:
 
     def find(self, text: str) -> Sequence[str]:
         """Return the ids that contain this text, or all ids if it is empty."""
-        wanted = text.strip().lower()
-        if "…" in wanted:
-            first, _, last = wanted.partition("…")
-            return [one for one in self._order if one.startswith(first) and one.endswith(last)]
-        return [one for one in self._order if wanted in one] if wanted else self._order
+        query = text.strip().lower()
+        if "…" in query:
+            first, _, last = query.partition("…")
+            return [
+                account
+                for account in self._order
+                if account.startswith(first) and account.endswith(last)
+            ]
+        return [account for account in self._order if query in account] if query else self._order
 
     def lowest(self, account: bytes) -> int | None:
         """Return an account's lowest sampled health factor."""
@@ -137,11 +141,11 @@ class NetworkAccounts:
         entry = None if self._snapshot is None else self._snapshot.state.registry.get(account)
         if entry is None:
             return []
-        at = entry.index
+        index = entry.index
         return [
-            healths[at]
+            healths[index]
             for _, healths in self._samples
-            if at < len(healths) and healths[at] != ABSENT
+            if index < len(healths) and healths[index] != ABSENT
         ]
 
     def row(self, account: str) -> dict[str, Any] | None:
@@ -200,12 +204,12 @@ class NetworkAccounts:
             )
         return rows
 
-    def _leg(self, at: int, leg: Leg) -> dict[str, Any]:
+    def _leg(self, index: int, leg: Leg) -> dict[str, Any]:
         table, marks = self._parameters.margin, self._marks()
         perp = leg.kind is LegKind.PERP
-        known = table.market_of.get(leg.market) if perp else table.asset_of.get(leg.market)
+        listing = table.market_of.get(leg.market) if perp else table.asset_of.get(leg.market)
         unit = symbol_text(leg.market).removesuffix("-USD")
-        amount = leg.size / 10 ** (known.decimals if known else 0)
+        amount = leg.size / 10 ** (listing.decimals if listing else 0)
         kind = UNSETTLED if perp and not leg.size else KINDS[leg.kind]
         value = None
         if marks is not None:
@@ -216,7 +220,7 @@ class NetworkAccounts:
                 value = None
         venue = self._names.get((leg.chain, leg.venue), short(leg.venue))
         return {
-            "id": at,
+            "id": index,
             "chain": title(chain_name(leg.chain)),
             "venue": f"{venue}, {kind}",
             "amount": f"{amount:,.4f} {unit}" if leg.size else None,

@@ -51,7 +51,7 @@ class Earnings:
 
     def section(self) -> dict[str, Any]:
         """Return this section of the dashboard."""
-        flow: list[dict[str, Any]] = [
+        rows: list[dict[str, Any]] = [
             {
                 "id": VERSION_2_LABELS.get(code, code),
                 "what": LABELS.get(code, code),
@@ -60,21 +60,25 @@ class Earnings:
             }
             for code, times, uusd in self._event_log.earned()
         ]
-        flow += self._gas()
-        total = sum(row["uusd"] or 0 for row in flow)
+        rows += self._gas()
+        total = sum(row["uusd"] or 0 for row in rows)
         summary = "Nothing earned or spent yet."
-        if flow:
-            flow.append({"id": "sum", "what": "After costs", "times": None, "uusd": total})
+        if rows:
+            rows.append({"id": "sum", "what": "After costs", "times": None, "uusd": total})
             label = "Earned" if total >= 0 else "Spent"
             summary = f"{label} {dollars(abs(total))} after costs since the home was created."
-        return {"say": summary, "flow": flow, "funds": self._funds()}
+        return {"say": summary, "flow": rows, "funds": self._funds()}
 
     def _gas(self) -> list[dict[str, Any]]:
         """Return the gas costs that no other row includes; in native tokens if unpriced."""
         recorded, times, cost, rows = self._event_log.gas_recorded(), 0, 0, []
         for chain, (sent, gwei) in self._ledger.fees().items():
-            known, paid = recorded.get(chain, (0, 0))
-            count, wei, price = sent - known, max(0, gwei - paid) * GWEI, self._native_price(chain)
+            recorded_count, recorded_gwei = recorded.get(chain, (0, 0))
+            count, wei, price = (
+                sent - recorded_count,
+                max(0, gwei - recorded_gwei) * GWEI,
+                self._native_price(chain),
+            )
             if price:
                 times, cost = times + count, cost + ceil_div(wei * price, WEI_PRICE)
             elif count > 0:

@@ -124,36 +124,36 @@ class EventLog:
 
     def newest(self, count: int, before: int = 0, until_ms: int = 0) -> list[dict[str, Any]]:
         """Return the latest events, optionally before an id or up to a time."""
-        found = self._store.read(
+        rows = self._store.read(
             f"SELECT {_COLUMNS} FROM happenings WHERE (?1 = 0 OR id < ?1) AND (?2 = 0 OR at <= ?2)"  # noqa: S608 constant text
             " ORDER BY id DESC LIMIT ?3",
             (before, until_ms, count),
         )
-        return [_row(one) for one in found]
+        return [_row(row) for row in rows]
 
     def since_ms(self) -> int:
         """Return the time of the oldest kept event, or 0 if none was ever pruned."""
-        found = self._store.read("SELECT id, at FROM happenings ORDER BY id LIMIT 1")
-        return found[0][1] if found and found[0][0] > 1 else 0
+        rows = self._store.read("SELECT id, at FROM happenings ORDER BY id LIMIT 1")
+        return rows[0][1] if rows and rows[0][0] > 1 else 0
 
     def last_for(self, account: str) -> dict[str, Any] | None:
         """Return the newest row about an account."""
-        found = self._store.read(
+        rows = self._store.read(
             f"SELECT {_COLUMNS} FROM happenings WHERE account = ? ORDER BY id DESC LIMIT 1",  # noqa: S608 constant text
             (account,),
         )
-        return _row(found[0]) if found else None
+        return _row(rows[0]) if rows else None
 
     # announced alerts
 
     def announced_alerts(self) -> list[Alert]:
         """Return the announced alerts that are not resolved yet."""
-        found = []
+        alerts = []
         for (raw,) in self._store.read("SELECT trouble FROM told ORDER BY key"):
-            kind, about, why, todo = json.loads(raw)
+            kind, about, reason, remedies = json.loads(raw)
             if kind in ALERT_KINDS:
-                found.append(Alert(kind, about, why, tuple(Remedy(*step) for step in todo)))
-        return found
+                alerts.append(Alert(kind, about, reason, tuple(Remedy(*step) for step in remedies)))
+        return alerts
 
     def save_announced(self, raised: Iterable[Alert], resolved: Iterable[Alert] = ()) -> None:
         """Store newly announced alerts, and delete the resolved ones."""
@@ -202,11 +202,11 @@ class EventLog:
 
     def gas_recorded(self) -> dict[int, tuple[int, int]]:
         """Return the number of recorded transactions and their gas cost in gwei, per chain."""
-        found = self._store.read(
+        rows = self._store.read(
             f"SELECT chain, sum(times), sum(gas_gwei) FROM {_ALL_EARNED} WHERE chain > 0"  # noqa: S608 constant text
             " GROUP BY chain"
         )
-        return {chain: (count, gwei) for chain, count, gwei in found}
+        return {chain: (count, gwei) for chain, count, gwei in rows}
 
 
 def _number_earned(rows: sqlite3.Connection) -> None:
@@ -226,13 +226,13 @@ def _replace_labels(rows: sqlite3.Connection) -> None:
 
 
 def _row(row: tuple[Any, ...]) -> dict[str, Any]:
-    number, at, state, text, why, uusd, account, facts = row
+    number, at, state, text, explanation, uusd, account, facts = row
     return {
         "id": number,
         "at": at,
         "state": state,
         "text": text,
-        "why": why,
+        "why": explanation,
         "uusd": uusd,
         "account": account,
         "facts": [{"name": name, "value": value} for name, value in json.loads(facts)],

@@ -66,9 +66,9 @@ def native_amount(wei: int) -> str:
     return f"{wei // 10**14 / 10**4:,.4f}".rstrip("0").rstrip(".")
 
 
-def count(number: int, one: str, many: str = "") -> str:
+def count(number: int, singular: str, plural: str = "") -> str:
     """Return a number with its noun: 1 account, 12 accounts."""
-    return f"{number:,} {one if number == 1 else many or one + 's'}"
+    return f"{number:,} {singular if number == 1 else plural or singular + 's'}"
 
 
 def sentence(clause: str) -> str:

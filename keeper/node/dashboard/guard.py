@@ -84,7 +84,9 @@ class GuardDashboard:
         )
         self._phases: dict[bytes, Phase] = {}
         self._since_ms = events.since_ms()
-        """At the first look, older rescues were logged by an earlier run and have been pruned."""
+        """In the first poll, rescues before this time are skipped: their events were logged and
+        pruned.
+        """
 
     def poll(self, now: float) -> None:
         """Sample the health factors, and log the rescues and liquidations that are new."""
@@ -104,11 +106,11 @@ class GuardDashboard:
                 self._log(rescue, phase, owners.get(rescue.account))
         self._phases, self._since_ms = phases, 0
         while guard.liquidations:
-            found = guard.liquidations[0]
-            text = f"{_name(owners.get(found.account))} was liquidated"
+            liquidation = guard.liquidations[0]
+            text = f"{_name(owners.get(liquidation.account))} was liquidated"
             event = DashboardEvent(
-                f"liquidation {found.id} {found.account.hex()}", Urgency.ACT, text,
-                sentence(found.detail), account="0x" + found.account.hex(),
+                f"liquidation {liquidation.id} {liquidation.account.hex()}", Urgency.ACT, text,
+                sentence(liquidation.detail), account="0x" + liquidation.account.hex(),
             )  # fmt: skip
             if self._events.add(event, int(self._clock() * 1000)):
                 self._announce(text, event.why, Urgency.ACT)
@@ -117,8 +119,8 @@ class GuardDashboard:
     def _log(self, rescue: Rescue, phase: Phase, owner: bytes | None) -> None:
         name, amount = _name(owner), dollars(rescue.amount)
         transfer = rescue.method is RescueMethod.TRANSFER
-        known = self._guard.progress.get(rescue.id)
-        result = known.detail if known else rescue.result
+        progress = self._guard.progress.get(rescue.id)
+        result = progress.detail if progress else rescue.result
         step, urgency, notify = "ended", Urgency.FINE, False
         if rescue.state is RescueState.RECORDED:
             urgency, text = Urgency.SOON, f"{name} needed {amount}; only live mode sends it"
@@ -141,11 +143,13 @@ class GuardDashboard:
         elif transfer and not rescue.repays_on_arrival:
             urgency, text = Urgency.INFO, f"{amount} arrived for {name}"
         else:
-            how = {
+            method_text = {
                 RescueMethod.TRANSFER: "over a bridge",
                 RescueMethod.UNWIND: "by selling collateral",
             }
-            text = f"{name} was rescued: {amount} repaid {how.get(rescue.method, '')}".rstrip()
+            text = (
+                f"{name} was rescued: {amount} repaid {method_text.get(rescue.method, '')}".rstrip()
+            )
             if rescue.venue:
                 done = (
                     "of its position closed"
@@ -155,14 +159,14 @@ class GuardDashboard:
                 text = f"{name} at {rescue.venue}: {amount} {done}"
             notify = self._clock() - rescue.began_s < NOTIFY_WITHIN_S
         facts = ("Amount", amount), ("Health factor before", health(rescue.health_ppm))
-        why = f"{sentence(rescue.why)} {result if step != 'began' else ''}".strip()
+        explanation = f"{sentence(rescue.why)} {result if step != 'began' else ''}".strip()
         event = DashboardEvent(
-            f"rescue {rescue.id.hex()} {step}", urgency, text, why,
+            f"rescue {rescue.id.hex()} {step}", urgency, text, explanation,
             account="0x" + rescue.account.hex(), facts=facts,
         )  # fmt: skip
         at_s = rescue.began_s if step == "began" else rescue.ended_s or self._clock()
         if self._events.add(event, int(at_s * 1000)) and notify:
-            self._announce(text, f"{why}\n{self._summary(rescue.account)}", Urgency.SOON)
+            self._announce(text, f"{explanation}\n{self._summary(rescue.account)}", Urgency.SOON)
         if phase is Phase.DONE and rescue.fee:
             self._events.record_earning(rescue.id, EarningKind.GUARD_BRIDGE_FEES, -rescue.fee)
 
@@ -181,14 +185,14 @@ class GuardDashboard:
             yield Alert("unwritten", "guard.db", f"rescues are not stored: {guard.journal.error}")
         for chain, wei, affordable in self._gas() if guard.live else ():
             if affordable < MIN_TRANSACTIONS:
-                where = chain_name(chain)
+                name = chain_name(chain)
                 enough = count(affordable, "transaction") if affordable else "no transaction"
-                why = f"the guard's account has {gas(wei, chain)} on {where}, enough for {enough}"
-                step = Remedy(f"Send gas on {where} to", address)
+                cause = f"the guard's account has {gas(wei, chain)} on {name}, enough for {enough}"
+                step = Remedy(f"Send gas on {name} to", address)
                 yield Alert(
                     "little_gas" if affordable else "gas",
-                    f"{address[:6]}… on {where}",
-                    why,
+                    f"{address[:6]}… on {name}",
+                    cause,
                     (step,),
                 )
 
@@ -213,7 +217,7 @@ class GuardDashboard:
         return prices.get(chain) or next(same, 0)
 
     def sections(self, now: float) -> Mapping[str, Mapping[str, Any]]:
-        """Return the part with the guard's funds, if it has accounts."""
+        """Return the sections on the guard's funds and portfolio, if it has accounts."""
         guard = self._guard
         if not guard.owners:
             return {}
@@ -287,7 +291,7 @@ class GuardDashboard:
         subject = count(len(protected), "position is", "positions are")
         covered = min(status.protection.covered_fall_ppm for status in protected)
         margin = any(
-            one.planned and isinstance(one.planned.state, MarginState) for one in protected
+            status.planned and isinstance(status.planned.state, MarginState) for status in protected
         )
         move = "an adverse price move" if margin else "a price fall"  # a short loses in a rise
         return f"{subject} protected against {move} of {covered // 10_000} %. "
@@ -301,13 +305,13 @@ class GuardDashboard:
 
     def find(self, text: str) -> Sequence[str]:
         """Return the ids of the accounts whose address or venue contains a text."""
-        wanted = text.strip().lower().partition("…")[0]
-        found = [
+        query = text.strip().lower().partition("…")[0]
+        matches = [
             (status.planned.state.health_ppm if status.planned else -1, status.account.key)
             for status in self._guard.statuses()
-            if wanted in f"0x{status.account.owner.hex()} {status.account.venue.lower()}"
+            if query in f"0x{status.account.owner.hex()} {status.account.venue.lower()}"
         ]
-        return ["0x" + key.hex() for _, key in sorted(found)]
+        return ["0x" + key.hex() for _, key in sorted(matches)]
 
     def row(self, account: str) -> dict[str, Any] | None:
         """Return one position by its id."""
@@ -318,8 +322,8 @@ class GuardDashboard:
         if status is None:
             return None
         state, decision = status.planned.state if status.planned else None, status.decision
-        last, line = self._events.last_for(account), self._samples[status.account.key]
-        minutes = max(1, round((line[-1][0] - line[0][0]) / 60)) if line else 1
+        last, samples = self._events.last_for(account), self._samples[status.account.key]
+        minutes = max(1, round((samples[-1][0] - samples[0][0]) / 60)) if samples else 1
         price = state.liquidation_price if state else ""
         facts = [f"Liquidation price: {price}."] if price else []
         facts += [sentence(_limit_text(status))] if state else []
@@ -334,7 +338,7 @@ class GuardDashboard:
             "health_ppm": _bounded(state.health_ppm) if state else None,
             "floor_ppm": _bounded(decision.trigger_ppm if decision else PPM),
             "target_ppm": _bounded(decision.target_ppm if decision else PPM),
-            "line": [point for _, point in line] or [0],
+            "line": [point for _, point in samples] or [0],
             "span": f"last {minutes} min",
             "falls": [_fall(status, fall) for fall in FALLS_PPM] if state else [],
             "last": last["text"] if last else None,

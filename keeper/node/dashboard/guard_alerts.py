@@ -80,22 +80,22 @@ class GuardAlerts:
             protection, name = status.protection, short(status.account.owner)
             if protection.state is ProtectionState.PROTECTED:
                 continue
-            why = f"for {name}, {protection.reason}"[:MAX_TEXT]
+            reason = f"for {name}, {protection.reason}"[:MAX_TEXT]
             kind = _kind(status, live=live)
             if status.planned is None and not status.error and now - self._started < STALE_S:
                 yield Alert("starting", "guard", "the guarded accounts have not been read yet")
                 continue
             steps = () if kind == "rescuing" else (remedy_of(status, funding_address, live=live),)
-            alert, earlier = Alert(kind, name, why, steps), previous.get(status.account.key, {})
-            kept = {
-                other: (replace(old, why=why, todo=steps or old.todo), since)
+            alert, earlier = Alert(kind, name, reason, steps), previous.get(status.account.key, {})
+            still_urgent = {
+                other: (replace(old, why=reason, todo=steps or old.todo), since)
                 for other, (old, since) in earlier.items()
                 if (protection.endangered or protection.state in _UNSETTLED)
                 and other not in (kind, "unread")
                 and now - since > old.definition.settle_s
             }
             yield alert
-            yield from (old for old, _ in kept.values())
+            yield from (old for old, _ in still_urgent.values())
             if alert.definition.state is Urgency.ACT:
-                kept[kind] = alert, earlier.get(kind, (alert, now))[1]
-            self._urgent[status.account.key] = kept
+                still_urgent[kind] = alert, earlier.get(kind, (alert, now))[1]
+            self._urgent[status.account.key] = still_urgent

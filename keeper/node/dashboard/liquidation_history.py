@@ -88,8 +88,8 @@ class LiquidationHistory:
         if not self._sealed_ms or self._at_ms - self._sealed_ms > MAX_AGE_MS:
             return {"answer": "This keeper has no record of that time."}
         won = [
-            {"winner": short(one.ranks[0]), "price_uusd": one.price, "view": one.view}
-            for at, one in self._awards
+            {"winner": short(award.ranks[0]), "price_uusd": award.price, "view": award.view}
+            for at, award in self._awards
             if self._at_ms - at <= AWARDS_MS
         ]
         view = self._view

@@ -162,10 +162,10 @@ class NetworkDashboard:
         """Return the dashboard sections of a network keeper."""
         earnings = self._earnings.section()
         earnings["say"] += self._income.rpc_text()
-        found = {"network": self._network(now), "money": earnings}
+        by_name = {"network": self._network(now), "money": earnings}
         if isinstance(self._epochs.work, MemberWork):
-            found["risk"] = self._risk(self._epochs.work.risk.report)
-        return found
+            by_name["risk"] = self._risk(self._epochs.work.risk.report)
+        return by_name
 
     def _network(self, now: float) -> dict[str, Any]:
         committee, work = self.committee, self._epochs.work

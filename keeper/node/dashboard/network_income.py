@@ -24,7 +24,7 @@ DAY_S = 86_400
 
 
 class NetworkIncome:
-    """A payout is booked when its chain shows it, not when it is decided."""
+    """Records payouts and RPC costs. A payout counts once it is executed, not when decided."""
 
     def __init__(
         self,
@@ -61,7 +61,7 @@ class NetworkIncome:
             return
         waiting = {decision.leaf for decision in snapshots.newest.state.outstanding}
         cut = snapshots.newest.header.cut
-        clocks = {at.chain: network.clock(at.number, at.timestamp) for at in cut}
+        clocks = {block.chain: network.clock(block.number, block.timestamp) for block in cut}
         for leaf in self._pending.keys() - waiting:
             payout = self._pending.pop(leaf)
             newest = self._parts.watchers[payout.chain].index.newest
@@ -71,7 +71,7 @@ class NetworkIncome:
                 assert isinstance(source, bytes), "the fields of a Transfer"
                 assert isinstance(amount, int)
                 tokens = network.chain(payout.chain).tokens
-                unit = 10 ** next(one.decimals for one in tokens if one.address == token)
+                unit = 10 ** next(listed.decimals for listed in tokens if listed.address == token)
                 self._log.record_earning(leaf, self._pools[source], amount * PPM // unit)
 
     def _rpc_uusd_a_day(self) -> float:

@@ -154,9 +154,9 @@ class Overview:
         if about.isdigit():
             about = chain_name(int(about))
         text += f": {about}" if about else ""
-        why = "" if resolved else sentence(alert.why)
+        explanation = "" if resolved else sentence(alert.why)
         key = f"{alert.key} {'over' if resolved else 'began'} {at_ms}"
-        self._event_log.add(DashboardEvent(key, state, text, why), at_ms)
+        self._event_log.add(DashboardEvent(key, state, text, explanation), at_ms)
 
     def _publish(self, change: AlertRaised | AlertResolved) -> None:
         """Export an alert change to Prometheus, and send a notification."""
@@ -176,7 +176,7 @@ class Overview:
 
     def sections(self, now: float) -> dict[str, Any]:
         """Return every section of the dashboard."""
-        found: dict[str, Any] = {
+        by_name: dict[str, Any] = {
             "node": {
                 "name": self._name(),
                 "version": __version__,
@@ -190,8 +190,8 @@ class Overview:
             "history": self._history(),
         }
         for source in self._sources:
-            found |= source.sections(now)
-        return found
+            by_name |= source.sections(now)
+        return by_name
 
     def _primary_accounts(self) -> Accounts:
         """Return the accounts to show: the owner's own, if there are any."""
@@ -206,7 +206,7 @@ class Overview:
 
     def routes(self) -> dict[str, Route]:
         """Return the handler of each dashboard path."""
-        return {path: page_file(*found) for path, found in FILES.items()} | {
+        return {path: page_file(*file) for path, file in FILES.items()} | {
             "/events": lambda _: StreamingResponse(self._feed),
             "/overview": lambda _: Response(_json(self.sections(trio.current_time()))),
             "/positions": self._positions,
@@ -244,14 +244,14 @@ class Overview:
             total = len(chosen)
         else:
             lists = self._accounts if text else (self._primary_accounts(),)
-            ids = [one for accounts in lists for one in accounts.find(text)]
+            ids = [account for accounts in lists for account in accounts.find(text)]
             first, count = _number(parameters, "first", 0), _number(parameters, "count", ROWS)
             chosen, total = ids[first : first + min(count, MAX_ROWS)], len(ids)
-        rows = [row for one in chosen if (row := self._row(one)) is not None]
+        rows = [row for account in chosen if (row := self._row(account)) is not None]
         return Response(_json({"total": total, "rows": rows}))
 
     def _row(self, account: str) -> dict[str, Any] | None:
-        return next((row for one in self._accounts if (row := one.row(account))), None)
+        return next((row for accounts in self._accounts if (row := accounts.row(account))), None)
 
     def _history_page(self, query: str) -> Response:
         """Answer /history?before=&until=: rows before an id, or up to a time in ms."""

@@ -21,7 +21,8 @@ MAX_ROWS = 50
 def portfolio_part(guard: Guard) -> dict[str, Any]:
     """Return the section from the guard's last readings. An account without one is unknown."""
     statuses = sorted(
-        guard.statuses(), key=lambda one: one.planned.state.health_ppm if one.planned else 0
+        guard.statuses(),
+        key=lambda status: status.planned.state.health_ppm if status.planned else 0,
     )
     accounts, rows = [], list[dict[str, Any]]()
     for status in statuses:
@@ -50,17 +51,21 @@ def portfolio_part(guard: Guard) -> dict[str, Any]:
         "accounts": rows,
         "pairs": [
             {
-                "id": one.pair.id.hex(),
-                "name": one.pair.name,
+                "id": hedge.pair.id.hex(),
+                "name": hedge.pair.name,
                 "state": Urgency.ACT
-                if one.text
+                if hedge.text
                 else Urgency.SOON
-                if one.weakness
+                if hedge.weakness
                 else Urgency.FINE,
-                "standing": "open delta" if one.text else "degraded" if one.weakness else "matched",
-                "uusd": one.delta,
-                "kept": f"{percent(one.pair.matched_ppm)} of the declared size",
+                "standing": "open delta"
+                if hedge.text
+                else "degraded"
+                if hedge.weakness
+                else "matched",
+                "uusd": hedge.delta,
+                "kept": f"{percent(hedge.pair.matched_ppm)} of the declared size",
             }
-            for one in guard.hedging.statuses
+            for hedge in guard.hedging.statuses
         ],
     }

@@ -17,11 +17,11 @@ from policies.records.format import Received
 
 
 def record_receipt(
-    event_log: EventLog, entry: Received, what: EarningKind = EarningKind.LIQUIDATIONS
+    event_log: EventLog, entry: Received, kind: EarningKind = EarningKind.LIQUIDATIONS
 ) -> None:
     """Record a transaction's profit and its gas cost."""
     paid = ceil_div(entry.gas_used * entry.gas_price, GWEI)
-    event_log.record_earning(entry.hash, what, entry.realised, entry.chain, paid)
+    event_log.record_earning(entry.hash, kind, entry.realised, entry.chain, paid)
 
 
 def record_liquidation(event_log: EventLog, entry: Received) -> None:

@@ -21,19 +21,24 @@ def rows(value: Mapping[str, Any]) -> Iterator[Row]:
     for name, item in value.items():
         match name:
             case "desks":
-                yield from ((f"venue {one['venue']}", sentence(venue_summary(one))) for one in item)
+                yield from (
+                    (f"venue {venue['venue']}", sentence(venue_summary(venue))) for venue in item
+                )
             case "policies":
                 yield "policies", policy_modes_text(item)
             case "guards":
-                yield from ((f"guards {one['account']}", guard_text(one)) for one in item)
+                yield from (
+                    (f"guards {account['account']}", guard_text(account)) for account in item
+                )
             case "chains":
                 yield from (
-                    (chain_name(int(chain)), chain_text(one)) for chain, one in item.items()
+                    (chain_name(int(chain)), chain_text(chain_status))
+                    for chain, chain_status in item.items()
                 )
             case "lanes":
                 yield from ((f"{role} account", address) for role, address in item.items())
             case "peers" if item:
-                linked = sum(one["connected"] or one.get("relayed", False) for one in item)
+                linked = sum(peer["connected"] or peer.get("relayed", False) for peer in item)
                 yield "peers", f"{linked} of {count(len(item), 'peer')} linked; see `keeper peers`"
             case "prices":
                 text = (f"{market} {dollars(price // PRICE)}" for market, price in item.items())
@@ -49,8 +54,8 @@ def rows(value: Mapping[str, Any]) -> Iterator[Row]:
             case "filling" if item:
                 funds = dollars(item["rebate_funds_uusd"])
                 yield "filling", f"From account {item['account']}, with {funds} for rebates."
-                for order, why in item["unfillable"].items():
-                    yield f"order {order[:14]}", f"Cannot be filled: {why}"
+                for order, reason in item["unfillable"].items():
+                    yield f"order {order[:14]}", f"Cannot be filled: {reason}"
             case "order_auctions":
                 pass  # `keeper auction list` shows them
             case "routing" if item:
@@ -62,12 +67,12 @@ def rows(value: Mapping[str, Any]) -> Iterator[Row]:
 def _plain(item: object) -> object:
     """Return mappings and lists as text without brackets and quotes."""
     if isinstance(item, dict):
-        known = {key.replace("_", " "): one for key, one in item.items() if one is not None}
-        return ", ".join(f"{key} {_plain(one)}" for key, one in known.items())
+        known = {key.replace("_", " "): value for key, value in item.items() if value is not None}
+        return ", ".join(f"{key} {_plain(value)}" for key, value in known.items())
     if isinstance(item, bool):
         return "yes" if item else "no"
     if isinstance(item, list):
-        return "; ".join(str(_plain(one)) for one in item) or "none"
+        return "; ".join(str(_plain(value)) for value in item) or "none"
     return item
 
 
@@ -76,12 +81,17 @@ def routing_rows(routing: Mapping[str, Any]) -> Iterator[Row]:
     text = f"From account {routing['account']} over {count(routing['lanes'], 'lane')}"
     refused = f", {routing['refused']} refused" if routing["refused"] else ""
     yield "routing", f"{text}{refused}; see `keeper route shipments`."
-    for one in routing["shipments"]:
-        if one["age_s"] is not None or one["trouble"]:
-            age = "" if one["age_s"] is None else f", {one['age_s']:,} s old"
-            text = f"{one['asset']} from chain {one['origin']} to {one['destination']}"
-            problem = f" {sentence(one['trouble'])}" if one["trouble"] else ""
-            yield f"shipment {one['shipment'][:12]}", f"{text}: {one['state']}{age}.{problem}"
+    for shipment in routing["shipments"]:
+        if shipment["age_s"] is not None or shipment["trouble"]:
+            age = "" if shipment["age_s"] is None else f", {shipment['age_s']:,} s old"
+            text = (
+                f"{shipment['asset']} from chain {shipment['origin']} to {shipment['destination']}"
+            )
+            problem = f" {sentence(shipment['trouble'])}" if shipment["trouble"] else ""
+            yield (
+                f"shipment {shipment['shipment'][:12]}",
+                f"{text}: {shipment['state']}{age}.{problem}",
+            )
 
 
 def guard_text(account: Mapping[str, Any]) -> str:

@@ -58,7 +58,7 @@ def _parts(venue: Mapping[str, Any]) -> Iterator[str]:
         yield f"the scan for borrowers is at {venue['scan_ppm'] // 10**4} %"
     if venue.get("unread"):
         yield f"{count(venue['unread'], 'position')} still to be read"
-    yield ", ".join(f"{number} {how}" for how, number in venue["acts"].items())
+    yield ", ".join(f"{number} {outcome}" for outcome, number in venue["acts"].items())
     if venue["predicted_uusd"] or venue["realised_uusd"]:
         earned, expected = (
             dollars(venue["realised_uusd"]),
@@ -71,7 +71,7 @@ def _parts(venue: Mapping[str, Any]) -> Iterator[str]:
     if "scoreboard" in venue:
         yield scoreboard_text(venue["scoreboard"])
     if skipped := venue.get("skipped"):
-        named = [f"{what} ({why})" for what, why in list(skipped.items())[:SHOWN_SKIPS]]
+        named = [f"{subject} ({reason})" for subject, reason in list(skipped.items())[:SHOWN_SKIPS]]
         more = venue["skipped_count"] - len(named)
         yield f"skipped: {', '.join(named)}" + (f" and {more} more" if more else "")
     yield str(venue["notes"])
@@ -84,8 +84,10 @@ def scoreboard_text(summary: Mapping[str, Any], price: float = USD_PER_MILLION_C
     hours = f"{summary['observed_s'] / 3600:.1f} hours"
     parts = [f"{count(sum(verdicts.values()), 'liquidation')} on the chain in {hours}"]
     if verdicts:
-        found = [f"{verdicts[key]} {text}" for key, text in VERDICTS.items() if key in verdicts]
-        parts[0] += f" (this keeper: {', '.join(found)})"
+        verdict_counts = [
+            f"{verdicts[key]} {text}" for key, text in VERDICTS.items() if key in verdicts
+        ]
+        parts[0] += f" (this keeper: {', '.join(verdict_counts)})"
         ahead, tied = dollars(summary["ahead_uusd"]), dollars(summary["contested_uusd"])
         parts.append(f"expected profit {ahead} where it was first and {tied} where it tied")
     if (profit := month["profit_a_month_uusd"]) is not None:
@@ -102,7 +104,9 @@ def bids_summary(venue: Mapping[str, Any]) -> str:
     if auction is None:
         return ""
     ended = [
-        f"{auction['bids'][how]} {label}" for how, label in BIDS.items() if how in auction["bids"]
+        f"{auction['bids'][outcome]} {label}"
+        for outcome, label in BIDS.items()
+        if outcome in auction["bids"]
     ]
     updates = f"{count(auction['updates'], 'auctioned price')} heard"
     text = f"{updates}, bids: {', '.join(ended) or 'none yet'}"

@@ -23,11 +23,11 @@ async def daemons(chain: ChainSpec, urls: Sequence[str], rpc: RpcCall) -> list[F
     except ValueError as error:
         remedy = "correct start_block and pin of this chain in network.json"
         return [failure(f"chain_{chain.id}_start", str(error), remedy)]
-    network, found = network_of(chain), []
-    for at, url in enumerate(urls):
-        check, name = f"chain_{chain.id}_daemon_{at}", shown(url)
+    network, findings = network_of(chain), []
+    for index, url in enumerate(urls):
+        check, name = f"chain_{chain.id}_daemon_{index}", shown(url)
         try:
-            first = await rpc(url, "getblockhash", (0,))
+            genesis_hash = await rpc(url, "getblockhash", (0,))
             state = await rpc(url, "getblockchaininfo", ())
             behind = state["headers"] - state["blocks"]
             pruned_below = state.get("pruneheight", 0) if state.get("pruned") else None
@@ -36,18 +36,18 @@ async def daemons(chain: ChainSpec, urls: Sequence[str], rpc: RpcCall) -> list[F
                 start = await rpc(url, "getblockhash", (chain.start_block,))
         except (RemoteFault, KeyError, TypeError) as error:
             remedy = f"start it, or correct [chains.{chain.id}] in keeper.toml"
-            found.append(failure(check, f"{name} does not answer as a daemon: {error}", remedy))
+            findings.append(failure(check, f"{name} does not answer as a daemon: {error}", remedy))
             continue
-        if first != network.genesis_id[::-1].hex():
+        if genesis_hash != network.genesis_id[::-1].hex():
             served = f": {str(state['chain'])[:20]!r}" if "chain" in state else ""
             text = f"{name} serves another ledger than {network.name}{served}"
-            found.append(failure(check, text, "give the address of a daemon of this ledger"))
+            findings.append(failure(check, text, "give the address of a daemon of this ledger"))
         elif behind > 1:
             text = f"{name} is still syncing: it is at block {state['blocks']}, {behind} behind"
-            found.append(failure(check, text, "wait until it has synced"))
+            findings.append(failure(check, text, "wait until it has synced"))
         elif start != pin:
             text = f"{name} has {start} as block {chain.start_block}, but the pin is {pin}"
-            found.append(
+            findings.append(
                 failure(check, text, "compare the pin in network.json with a block explorer")
             )
         elif pruned_below is not None:
@@ -61,7 +61,7 @@ async def daemons(chain: ChainSpec, urls: Sequence[str], rpc: RpcCall) -> list[F
                     f" every block from {chain.start_block} on"
                 )
                 grade = failure
-            found.append(grade(check, text, "run the daemon with prune=0"))
+            findings.append(grade(check, text, "run the daemon with prune=0"))
         else:
-            found.append(ok(check, f"{name}: {network.name}, block {state['blocks']}"))
-    return found
+            findings.append(ok(check, f"{name}: {network.name}, block {state['blocks']}"))
+    return findings

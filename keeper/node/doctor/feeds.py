@@ -14,7 +14,7 @@ from keeper.settings.parameters import Parameters
 
 async def check_feeds(spec: NetworkSpec, chain: ChainSpec, read: Read) -> list[Finding]:
     """Return a warning for each feed of another asset."""
-    found = []
+    findings = []
     for feed in chain.feeds if spec.parameters else ():
         answers = []
         for function, unknown in (
@@ -32,5 +32,5 @@ async def check_feeds(spec: NetworkSpec, chain: ChainSpec, read: Read) -> list[F
         margin, price = Parameters.decode(spec.parameters).margin, answer * 10**PRICE_DECIMALS
         if text := wrong_feed(margin, symbol_text(feed.market), description, price // 10**decimals):
             remedy = "do not bond or deposit in this network: its margins use a wrong price"
-            found.append(warning(f"chain_{chain.id}_feed", text, remedy))
-    return found
+            findings.append(warning(f"chain_{chain.id}_feed", text, remedy))
+    return findings

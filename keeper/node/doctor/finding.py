@@ -38,6 +38,6 @@ def failure(check: str, message: str, remedy: str) -> Finding:
     return Finding(check, Grade.FAILURE, message, remedy)
 
 
-def can_start(found: Iterable[Finding]) -> bool:
+def can_start(findings: Iterable[Finding]) -> bool:
     """Return whether a node can start."""
-    return all(finding.grade is not Grade.FAILURE for finding in found)
+    return all(finding.grade is not Grade.FAILURE for finding in findings)

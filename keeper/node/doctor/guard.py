@@ -27,11 +27,11 @@ async def examine(config: Config, keys: Keys | None, running: bool) -> list[Find
 
     async def findings(guard: Guard) -> list[Finding]:
         address = guard.venues.funding_address
-        found = [
+        graded = [
             grade_account(status, address, live=guard.live, running=running)
             for status in guard.statuses()
         ]
-        return found + await _key_findings(guard)
+        return graded + await _key_findings(guard)
 
     try:
         if keys is None or not guards_accounts(config):
@@ -43,7 +43,7 @@ async def examine(config: Config, keys: Keys | None, running: bool) -> list[Find
 
 async def _key_findings(guard: Guard) -> list[Finding]:
     """Check the agent wallets and API keys of the exchanges that have guarded accounts."""
-    found = []
+    findings = []
     for name, venue in (
         guard.venues.exchanges.items() if isinstance(guard.venues, AllVenues) else ()
     ):
@@ -56,8 +56,8 @@ async def _key_findings(guard: Guard) -> list[Finding]:
             checks = [KeyCheck(f"its keys cannot be checked: {fault}", "check its settings", True)]
         for check in checks:
             grade = Grade.FAILURE if check.fatal else Grade.WARNING if check.remedy else Grade.OK
-            found.append(Finding("exchange", grade, f"{name}: {check.text}", check.remedy))
-    return found
+            findings.append(Finding("exchange", grade, f"{name}: {check.text}", check.remedy))
+    return findings
 
 
 def grade_account(

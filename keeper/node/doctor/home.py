@@ -26,8 +26,8 @@ DIAL_S = 3.0
 def _failed(check: str, error: FlowkeeperError) -> Finding:
     """Convert an error into a finding with its location and remedy."""
     if isinstance(error, LocalError):
-        where = f" at {error.where}" if error.where else ""
-        return failure(check, f"{error.what}{where}", error.remedy or "see docs")
+        location = f" at {error.where}" if error.where else ""
+        return failure(check, f"{error.what}{location}", error.remedy or "see docs")
     return failure(check, str(error), "see docs")
 
 
@@ -76,23 +76,23 @@ def private(
             check, f"{path}: {error.strerror}", "restore it from a backup, or `keeper init`"
         )
     if mode & mask:
-        wanted = "700" if path.is_dir() else "600"
+        safe_mode = "700" if path.is_dir() else "600"
         return report(
-            check, f"others can read {path} (mode {mode & 0o777:o})", f"chmod {wanted} {path}"
+            check, f"others can read {path} (mode {mode & 0o777:o})", f"chmod {safe_mode} {path}"
         )
     return ok(check, f"{path.name}: mode {mode & 0o777:o}")
 
 
 def permissions(settings: Config) -> list[Finding]:
     """Check the permissions of the keys, the password and the settings, which may hold API keys."""
-    found = [private("key_folder", settings.keys, 0o022)]
-    found.append(private("settings_file", settings.home / "keeper.toml", 0o007, warning))
+    findings = [private("key_folder", settings.keys, 0o022)]
+    findings.append(private("settings_file", settings.home / "keeper.toml", 0o007, warning))
     own = (settings.keys / OPERATOR_KEY_FILE, settings.keys / IDENTITY_KEY_FILE)
     others = sorted(set(settings.keys.glob("*.key")) - set(own))
-    found += [private("key_files", path) for path in (*own, *others)]
+    findings += [private("key_files", path) for path in (*own, *others)]
     if settings.password_file is not None and settings.password_file.exists():
-        found.append(private("password", settings.password_file))
-    return found
+        findings.append(private("password", settings.password_file))
+    return findings
 
 
 def opened(settings: Config) -> tuple[Keys | None, Finding]:
@@ -134,15 +134,15 @@ def policies(settings: Config) -> Finding:
         return ok("policies", "none")
     names = ", ".join(f"{kind} = {name}" for kind, name in settings.policies.items())
     try:
-        found = isolation()
+        sandbox = isolation()
     except PolicyFault as fault:
         return failure(
             "policies", f"{names}; {fault.detail}", "no policy can run; report this error"
         )
-    if found.complete:
-        return ok("policies", f"{names}; isolation: {found}")
+    if sandbox.complete:
+        return ok("policies", f"{names}; isolation: {sandbox}")
     remedy = "run only policies that you trust, or use Linux with Landlock and libseccomp"
-    return warning("policies", f"{names}; isolation: {found}", remedy)
+    return warning("policies", f"{names}; isolation: {sandbox}", remedy)
 
 
 def _bindable(host: str, port: int) -> OSError | None:
@@ -179,16 +179,16 @@ def ports(settings: Config, running: bool) -> list[Finding]:
         host, number = endpoint(settings.p2p.listen)
     except LocalError as error:
         return [_failed("p2p_port", error)]
-    found = [port("p2p_port", host, number, running), served]
+    findings = [port("p2p_port", host, number, running), served]
     if host in ("0.0.0.0", "::") and not settings.p2p.announce:  # noqa: S104 - compared, not bound
-        found.append(
+        findings.append(
             warning(
                 "p2p_port",
                 f"this node announces the unspecified address {host}",
                 "set p2p.announce to its public address or DNS name",
             )
         )
-    return found
+    return findings
 
 
 def _dial(host: str, number: int) -> None:

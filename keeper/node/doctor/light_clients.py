@@ -26,13 +26,13 @@ TIMEOUT_S = 10.0
 
 async def check_trust(chain: ChainId, settings: LightClientConfig, database: Path) -> Finding:
     """Check that the settings name the beacon node's chain, and that the client can start."""
-    check, why = f"chain_{chain}_light_client", f"no answer in {3 * TIMEOUT_S:g} s"
+    check, reason = f"chain_{chain}_light_client", f"no answer in {3 * TIMEOUT_S:g} s"
     with trio.move_on_after(3 * TIMEOUT_S):
         try:
             return await _trust(check, chain, settings, _stored(chain, settings, database))
         except (ConfigError, RemoteFault) as error:
-            why = str(error)
-    text = f"cannot compare the genesis and trusted_root with the beacon node: {why}"
+            reason = str(error)
+    text = f"cannot compare the genesis and trusted_root with the beacon node: {reason}"
     return warning(check, text, f"check beacon in [light_client.{chain}]")
 
 
@@ -79,13 +79,13 @@ async def _trust(
 
 async def check_gloas(chain: ChainId, settings: LightClientConfig) -> Finding:
     """Read the beacon node's fork schedule and grade the settings against it."""
-    check, why = f"chain_{chain}_gloas", f"no answer in {TIMEOUT_S:g} s"
+    check, reason = f"chain_{chain}_gloas", f"no answer in {TIMEOUT_S:g} s"
     with trio.move_on_after(TIMEOUT_S):
         try:
             return _graded(chain, settings, await BeaconRest(settings.beacon).gloas())
         except (ConfigError, RemoteFault) as error:
-            why = str(error)
-    text = f"cannot compare gloas_epoch with the beacon node's fork schedule: {why}"
+            reason = str(error)
+    text = f"cannot compare gloas_epoch with the beacon node's fork schedule: {reason}"
     return warning(check, text, f"check beacon in [light_client.{chain}]")
 
 
@@ -98,14 +98,14 @@ def _graded(chain: ChainId, settings: LightClientConfig, fork: ScheduledFork | N
         remedy = f"update the beacon node, or remove gloas_epoch and its fork from {section}"
         return failure(check, text, remedy)
     version = "0x" + fork.version.hex()
-    theirs = f"Gloas begins at epoch {fork.epoch} with version {version}"
+    reported = f"Gloas begins at epoch {fork.epoch} with version {version}"
     if epoch == fork.epoch and settings.forks[epoch] == fork.version:
-        return ok(check, theirs)
-    ours = "gloas_epoch is not set"
+        return ok(check, reported)
+    configured = "gloas_epoch is not set"
     if epoch >= 0:
-        ours = f"gloas_epoch is {epoch} with version 0x{settings.forks[epoch].hex()}"
+        configured = f"gloas_epoch is {epoch} with version 0x{settings.forks[epoch].hex()}"
     remedy = (
         f"confirm the fork with a second source, then set gloas_epoch = {fork.epoch} and"
         f' "{fork.epoch}" = "{version}" in the forks of {section}'
     )
-    return failure(check, f"{ours}, but the beacon node reports that {theirs}", remedy)
+    return failure(check, f"{configured}, but the beacon node reports that {reported}", remedy)
