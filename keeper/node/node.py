@@ -224,9 +224,9 @@ class Node(BaseNode):
             async with trio.open_nursery() as nursery:
                 await nursery.start(server.run)
                 on_unreached = {
-                    chain: one.report_unreachable
-                    for chain, one in self.watchers.items()
-                    if not one.spec.ledger
+                    chain: watcher.report_unreachable
+                    for chain, watcher in self.watchers.items()
+                    if not watcher.spec.ledger
                 }
                 await wait_for_endpoints(self.config.endpoints, on_unreached, nursery)
                 for client in self.light_clients.values():

@@ -73,11 +73,11 @@ async def _requested(current: config.Config) -> config.Config:
 
 
 def _checked(current: config.Config) -> config.Config:
-    settings, where = config.load(current.home), str(current.home / "keeper.toml")
+    settings, config_path = config.load(current.home), str(current.home / "keeper.toml")
     if not settings.alone or settings.signer != current.signer:
-        raise ConfigError("a new network or signer needs a restart", where=where)
+        raise ConfigError("a new network or signer needs a restart", where=config_path)
     bridges_of_home(settings)
-    venues_of(settings.venues, where)
+    venues_of(settings.venues, config_path)
     return settings
 
 

@@ -126,7 +126,7 @@ class StandaloneNode(BaseNode):
 
     def _venue_statuses(self) -> list[dict[str, Any]]:
         """Return the status of the liquidators, and a row for each component that failed."""
-        failed = [{"venue": name, "trouble": why} for name, why in self._failures.items()]
+        failed = [{"venue": name, "trouble": reason} for name, reason in self._failures.items()]
         return self.venues.status() + failed
 
     async def run(self, *, task_status: Any = trio.TASK_STATUS_IGNORED) -> None:
@@ -177,16 +177,16 @@ class StandaloneNode(BaseNode):
             for row in self._venue_statuses()
             if row["trouble"]
         ]
-        gas = [("gas", why) for why in self.dashboard.out_of_gas()]
+        gas = [("gas", reason) for reason in self.dashboard.out_of_gas()]
         return Health((*chains, *venue_statuses, *gas, *not_ready(self.guard.statuses())))
 
     def _last_error(self, chain: ChainId) -> str:
         client = self.light_clients.get(chain)
         return self.chain_health[chain].last_error or (client.last_error if client else "")
 
-    def _unreached(self, chain: ChainId, why: str) -> None:
+    def _unreached(self, chain: ChainId, reason: str) -> None:
         """Record why a chain cannot be followed yet; empty once it can."""
-        self.chain_health[chain].unreached = why
+        self.chain_health[chain].unreached = reason
 
     def _chain_status(self, chain: ChainId) -> dict[str, Any]:
         """Return what /status shows of a chain."""

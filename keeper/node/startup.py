@@ -74,12 +74,12 @@ async def until_reached(
     async def identify(rpc: Rpc) -> None:
         answer = await rpc.call("eth_chainId")
         try:
-            found = int(answer, 16)
+            served_chain = int(answer, 16)
         except (TypeError, ValueError) as error:
             raise malformed(rpc.name, f"{str(answer)[:80]!r} is no chain id") from error
-        if found != chain:
+        if served_chain != chain:
             raise ConfigError(
-                f"the endpoint serves chain {found}, not {chain}",
+                f"the endpoint serves chain {served_chain}, not {chain}",
                 where=rpc.name,
                 remedy="correct [chains] in keeper.toml",
             )
@@ -90,7 +90,7 @@ async def until_reached(
             nursery.start_soon(endpoints.run)
             while True:
                 answers = await endpoints.poll(identify, skip_open=False)
-                answered = [each for each, _ in answers]
+                answered = [endpoint for endpoint, _ in answers]
                 errors = [
                     endpoint.last_error for endpoint in endpoints.health if endpoint not in answered
                 ]

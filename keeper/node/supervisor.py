@@ -98,12 +98,12 @@ async def supervise(config: Config, make: Callable[[], SupervisedNode], name: st
 
 
 def _first(group: BaseExceptionGroup[StoreBlockedError]) -> StoreBlockedError:
-    one = group.exceptions[0]
-    return _first(one) if isinstance(one, BaseExceptionGroup) else one
+    error = group.exceptions[0]
+    return _first(error) if isinstance(error, BaseExceptionGroup) else error
 
 
-async def _until_writable(config: Config, why: StoreBlockedError, outage: StorageOutage) -> None:
-    health = Health((("database", str(why)),))
+async def _until_writable(config: Config, error: StoreBlockedError, outage: StorageOutage) -> None:
+    health = Health((("database", str(error)),))
     routes = {
         "/livez": lambda _: Response(b'{"live": true}'),
         "/readyz": lambda _: health.response(),

@@ -53,7 +53,7 @@ def engines(names: Sequence[str] | None = None) -> Finding:
 def sync_times(folder: Path) -> list[float]:
     """Return the seconds that each of several one-page writes with fsync takes in a folder."""
     path = folder / ".doctor"
-    took = []
+    durations = []
     try:
         with path.open("wb") as file:
             for _ in range(FSYNC_SAMPLES):
@@ -61,16 +61,16 @@ def sync_times(folder: Path) -> list[float]:
                 file.write(bytes(4096))
                 file.flush()
                 os.fsync(file.fileno())
-                took.append(time.perf_counter() - start)
+                durations.append(time.perf_counter() - start)
     finally:
         path.unlink(missing_ok=True)
-    return took
+    return durations
 
 
-def disk_sync(took: Sequence[float]) -> Finding:
+def disk_sync(durations: Sequence[float]) -> Finding:
     """Grade the latency of a durable write."""
-    median = statistics.median(took)
-    text = f"a durable write takes {median * 1000:.1f} ms (worst {max(took) * 1000:.1f} ms)"
+    median = statistics.median(durations)
+    text = f"a durable write takes {median * 1000:.1f} ms (worst {max(durations) * 1000:.1f} ms)"
     remedy = "put the home on a local disk with a write cache that survives power loss"
     if median > MAX_SYNC_S:
         return failure("disk_sync", f"{text}: votes would come too late", remedy)
@@ -120,14 +120,14 @@ def clock(now: float, heads: Sequence[int]) -> Finding:
 
 def examine(home: Path) -> list[Finding]:
     """Run all checks of the machine."""
-    found = [keccak(), engines()]
+    findings = [keccak(), engines()]
     if not home.is_dir():
-        return found  # the configuration check reports this
+        return findings  # the configuration check reports this
     try:
-        found.append(disk_sync(sync_times(home)))
-        found.append(disk_space(shutil.disk_usage(home).free))
+        findings.append(disk_sync(sync_times(home)))
+        findings.append(disk_space(shutil.disk_usage(home).free))
     except OSError as error:
-        found.append(
+        findings.append(
             failure("disk_sync", f"cannot write to the home: {error}", f"make {home} writable")
         )
-    return found
+    return findings

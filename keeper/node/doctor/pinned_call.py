@@ -12,17 +12,17 @@ _EMPTY_CALL = {"to": "0x" + "00" * 20, "data": "0x"}
 
 
 async def check_pinned_call(
-    chain: ChainId, url: str, ask: Callable[[str, str, Sequence[Any]], Awaitable[Any]]
+    chain: ChainId, url: str, rpc: Callable[[str, str, Sequence[Any]], Awaitable[Any]]
 ) -> list[Finding]:
     """Return a finding if the endpoint refuses a call at a recent block's hash (EIP-1898)."""
-    head = await ask(url, "eth_getBlockByNumber", ("latest", False))
+    head = await rpc(url, "eth_getBlockByNumber", ("latest", False))
     # The parent has reached every node behind a load balancer. The genesis block has no parent.
     block_hash = head["parentHash"] if int(head["number"], 16) else head["hash"]
     try:
-        await ask(
+        await rpc(
             url, "eth_call", (_EMPTY_CALL, {"blockHash": block_hash, "requireCanonical": True})
         )
     except RemoteFault as fault:
-        what = f"{shown(url)} cannot run eth_call at a block hash: {fault.detail}"
-        return [failure(f"chain_{chain}_calls", what, "use an endpoint that supports EIP-1898")]
+        message = f"{shown(url)} cannot run eth_call at a block hash: {fault.detail}"
+        return [failure(f"chain_{chain}_calls", message, "use an endpoint that supports EIP-1898")]
     return []

@@ -24,23 +24,23 @@ def check_releases(
         codes: contract name → deployed code, with the vault that currently takes deposits.
         amsterdam: whether the chain has already activated that fork.
     """
-    found = {name: release_of(name, code) for name, code in sorted(codes.items()) if code}
-    versions = {name: version for name, version in found.items() if version is not None}
-    if unknown := sorted(found.keys() - versions.keys()):
+    releases = {name: release_of(name, code) for name, code in sorted(codes.items()) if code}
+    versions = {name: version for name, version in releases.items() if version is not None}
+    if unknown := sorted(releases.keys() - versions.keys()):
         yield warning(
             f"chain_{chain}_code",
             f"the code of {', '.join(unknown)} belongs to no known release",
             "check network.json with the network's founders, or install a newer release",
         )
     check, version = f"chain_{chain}_release", describe_versions(versions.values())
-    if known := defects(versions):
-        yield warning(check, f"{version}: {describe(known)}", f"see {_PAGE}")
+    if known_defects := defects(versions):
+        yield warning(check, f"{version}: {describe(known_defects)}", f"see {_PAGE}")
     elif versions and not unknown:
         yield ok(check, f"{version}: no known defects, but not audited")
     vault = versions.get("Vault", _AMSTERDAM_SAFE)
     if vault < _AMSTERDAM_SAFE:
         when = "since this chain activated" if amsterdam else "once this chain activates"
-        way_out = (
+        remedy = (
             "move the balances to a new vault: keeper vault new, guard, then hand-over (14 days)"
             if vault > 1
             else "this vault cannot migrate: owners must withdraw or exit"
@@ -49,5 +49,5 @@ def check_releases(
             f"chain_{chain}_amsterdam",
             f"{when} the Amsterdam fork, the vault can fail to count deposits of a token that it"
             " does not hold yet, and releases of that token then revert",
-            f"{way_out}; see {_PAGE}",
+            f"{remedy}; see {_PAGE}",
         )

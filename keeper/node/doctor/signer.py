@@ -16,19 +16,19 @@ async def signs(section: SignerSection) -> list[Finding]:
     Raises:
         ConfigError: the signer's URL is invalid.
     """
-    found = []
+    findings = []
     for role, address in section.accounts.items():
         check, began = f"signer_{role}", trio.current_time()
         try:
             await RemoteSigner(section.url, address).check()
         except NotSigned as fault:
-            found.append(failure(check, f"{fault.culprit}: {fault.detail}", fault.remedy))
+            findings.append(failure(check, f"{fault.culprit}: {fault.detail}", fault.remedy))
             continue
-        took = trio.current_time() - began
-        text = f"signs for 0x{address.hex()} in {took:.2f} s"
-        if took > SLOW_S:
+        elapsed_s = trio.current_time() - began
+        text = f"signs for 0x{address.hex()} in {elapsed_s:.2f} s"
+        if elapsed_s > SLOW_S:
             remedy = "move the signer closer; its delay lets competitors win"
-            found.append(warning(check, text, remedy))
+            findings.append(warning(check, text, remedy))
         else:
-            found.append(ok(check, text))
-    return found
+            findings.append(ok(check, text))
+    return findings

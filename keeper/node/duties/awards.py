@@ -93,13 +93,13 @@ class AwardRunner:
         )
 
     def on_state(self, state: AwardState) -> None:
-        """Take the open awards of a final view."""
+        """Store the open awards of a final view that rank this keeper."""
         ranked = [
             (award, award.ranks.index(self._address))
             for award in state.awards
             if self._address in award.ranks
         ]
-        ranked.sort(key=lambda one: (one[1], one[0].start))
+        ranked.sort(key=lambda entry: (entry[1], entry[0].start))
         self._open = {award.task.id: (award, rank) for award, rank in ranked}
         self._tried &= set(self._open)
         self.wake()

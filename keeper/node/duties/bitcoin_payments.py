@@ -120,38 +120,38 @@ class Payer:
     # inputs
 
     def on_final(self, snapshot: Snapshot) -> None:
-        """Take the payments of a final snapshot; those that may be signed are locked first."""
-        known = payments_of(snapshot.state.rules.get(NAME, b""))
+        """Update the payments from a final snapshot. New ones lock their inputs before signing."""
+        by_chain = payments_of(snapshot.state.rules.get(NAME, b""))
         tables = {} if snapshot.cache is None else snapshot.cache.sources.tables
-        found = dict[bytes, _UnconfirmedPayment]()
-        for chain, payments in known.items():
+        still_open = dict[bytes, _UnconfirmedPayment]()
+        for chain, payments in by_chain.items():
             if chain not in tables:
                 return  # a peer supplied this state; the next one is derived locally
             new = []
             for payment in payments:
                 open_payment = self._open.get(payment.leaf)
                 if open_payment is not None and open_payment.payment == payment:
-                    found[payment.leaf] = open_payment
+                    still_open[payment.leaf] = open_payment
                 elif self._refused.get(payment, 0.0) <= _now():
                     new.append(payment)
             if new:
                 unspent = self._unspent(tables)
-                found |= {
+                still_open |= {
                     open_payment.payment.leaf: open_payment
                     for open_payment in self._lock_inputs(chain, new, unspent)
                 }
-        gone = self._open.keys() - found.keys()
-        self._open = found
+        gone = self._open.keys() - still_open.keys()
+        self._open = still_open
         if gone and self._chains.keys() <= tables.keys():
             self._lock.forget(self._unspent(tables))
         transactions = {
-            name: spend
-            for open_payment in found.values()
-            for name, spend in open_payment.spends.items()
+            txid: spend
+            for open_payment in still_open.values()
+            for txid, spend in open_payment.spends.items()
         }
         for group in self._groups:
             group.signer.retain(tuple(transactions))
-            own = [name for name, spend in transactions.items() if self._group_of(spend) is group]
+            own = [txid for txid, spend in transactions.items() if self._group_of(spend) is group]
             group.turns.keep(own, _now())
         self._wake()
 
@@ -163,7 +163,7 @@ class Payer:
         )
 
     def on_frame(self, peer: bytes, frame: bytes) -> Verdict:
-        """Take a frame of a member."""
+        """Queue a signing message from a member."""
         try:
             self._sender.send_nowait((peer, frame))
         except trio.WouldBlock:
@@ -187,7 +187,7 @@ class Payer:
             for payment in payments
         ]
         now, network = _now(), self._chains[chain].network
-        self._refused = {one: until for one, until in self._refused.items() if until > now}
+        self._refused = {payment: until for payment, until in self._refused.items() if until > now}
         for payment, locked in zip(payments, self._lock.acquire(claims, unspent), strict=True):
             if locked:
                 transactions = spends(network, payment)
@@ -256,11 +256,11 @@ class Payer:
                         peer = group.committee.members[member].peer_id
                         self._p2p.report(peer, verdict_of(reason))
 
-    def _signed(self, name: bytes, signatures: Sequence[bytes]) -> None:
+    def _signed(self, txid: bytes, signatures: Sequence[bytes]) -> None:
         for open_payment in self._open.values():
-            if name in open_payment.spends:
-                transaction = open_payment.spends[name].transaction
-                open_payment.signed[name] = transaction.signed(
+            if txid in open_payment.spends:
+                transaction = open_payment.spends[txid].transaction
+                open_payment.signed[txid] = transaction.signed(
                     [(signature,) for signature in signatures]
                 ).encode()
                 open_payment.next_check = 0.0
@@ -283,35 +283,35 @@ class Payer:
             return
         try:
             if not await chain.is_spent(open_payment.payment.coins[0].outpoint):
-                for name in open_payment.spends:
-                    if not await chain.is_waiting(name) and not await self._broadcast_or_sign(
-                        open_payment, name
+                for txid in open_payment.spends:
+                    if not await chain.is_waiting(txid) and not await self._broadcast_or_sign(
+                        open_payment, txid
                     ):
                         return
         except RemoteFault as fault:
             log.warning("payment_not_taken", chain=open_payment.chain, error=str(fault))
         open_payment.next_check = now + RECHECK_S
 
-    async def _broadcast_or_sign(self, open_payment: _UnconfirmedPayment, name: bytes) -> bool:
+    async def _broadcast_or_sign(self, open_payment: _UnconfirmedPayment, txid: bytes) -> bool:
         """Broadcast a signed transaction, or start signing it. Return whether it was sent."""
-        if name in open_payment.signed:
+        if txid in open_payment.signed:
             if self._sends:
-                await self._chains[open_payment.chain].submit(open_payment.signed[name])
+                await self._chains[open_payment.chain].submit(open_payment.signed[txid])
                 log.info("paid", chain=open_payment.chain, leaf=open_payment.payment.leaf.hex())
             return self._sends
-        group = self._group_of(open_payment.spends[name])
-        if group is not None and self._is_due(open_payment, name):
-            group.turns.tried(name, _now())
-            self._perform(group, group.signer.coordinate(_now(), name))
+        group = self._group_of(open_payment.spends[txid])
+        if group is not None and self._is_due(open_payment, txid):
+            group.turns.tried(txid, _now())
+            self._perform(group, group.signer.coordinate(_now(), txid))
         return False
 
-    def _is_due(self, open_payment: _UnconfirmedPayment, name: bytes) -> bool:
+    def _is_due(self, open_payment: _UnconfirmedPayment, txid: bytes) -> bool:
         """Return whether it is this member's turn to have a transaction signed."""
-        group = self._group_of(open_payment.spends[name])
+        group = self._group_of(open_payment.spends[txid])
         if group is None or self._open.get(open_payment.payment.leaf) is not open_payment:
             return False
         turn = turn_of(group.signer.me, group.committee.size, _first(open_payment.payment))
-        return _now() >= group.turns.at(name, turn)
+        return _now() >= group.turns.at(txid, turn)
 
 
 def _first(payment: BitcoinPayment) -> int:

@@ -66,15 +66,17 @@ class BridgeRelayers:
         Raises:
             ConfigError: a bridge section is invalid.
         """
-        where = str(config.home / "keeper.toml")
-        bridges = bridges_of(config.bridges, parts.network.id, where)
+        config_path = str(config.home / "keeper.toml")
+        bridges = bridges_of(config.bridges, parts.network.id, config_path)
         _require_network_chains(
-            [at.origin for bridge in bridges for at in bridge.crossings()], parts, where
+            [crossing.origin for bridge in bridges for crossing in bridge.crossings()],
+            parts,
+            config_path,
         )
-        others = [bridge for bridge in bridges if parts.keys.address not in signers_of(bridge)]
-        if others:
-            skipped = f"this keeper signs for {len(bridges) - len(others)} of {len(bridges)}"
-            log.warning("bridge", skipped=skipped, where=where)
+        unsigned = [bridge for bridge in bridges if parts.keys.address not in signers_of(bridge)]
+        if unsigned:
+            skipped = f"this keeper signs for {len(bridges) - len(unsigned)} of {len(bridges)}"
+            log.warning("bridge", skipped=skipped, where=config_path)
         self.traffic = LaneTraffic()
         self._relayer = BridgeRelayer(
             origins_of(bridges, parts.keys.operator),
@@ -99,7 +101,9 @@ class BridgeRelayers:
         await self._relayer.run()
 
 
-def _require_network_chains(chains: Sequence[ChainId], parts: NodeComponents, where: str) -> None:
+def _require_network_chains(
+    chains: Sequence[ChainId], parts: NodeComponents, config_path: str
+) -> None:
     """Refuse a bridge to a chain outside the network.
 
     Raises:
@@ -109,6 +113,6 @@ def _require_network_chains(chains: Sequence[ChainId], parts: NodeComponents, wh
     if unknown:
         raise ConfigError(
             f"[bridges] names chain {unknown[0]}, which the network does not have",
-            where=where,
+            where=config_path,
             remedy="leave its route out",
         )

@@ -46,7 +46,7 @@ class FalseHeadReporter:
         self._accused: set[int] = {me}
 
     def on_observations(self, observations: Sequence[SignedObservation]) -> None:
-        """Take the observations of a final view."""
+        """Check the observations of a final view, and queue a report for each false head."""
         fresh = [signed for signed in observations if signed.signer not in self._accused]
         for head in find_false_heads(fresh, self._own_hash):
             try:
@@ -65,21 +65,21 @@ class FalseHeadReporter:
         while True:
             await self._report(await self._receiver.receive())
 
-    async def _report(self, found: FalseHead) -> None:
-        chain = found.head.chain
+    async def _report(self, evidence: FalseHead) -> None:
+        chain = evidence.head.chain
         contract = self._network.chain(chain).contract("Committee")
         newest = self._watchers[chain].index.newest
         if contract is None or newest is None:
             return
-        data = encode_call("Committee", "accuse_head", *found.arguments())
+        data = encode_call("Committee", "accuse_head", *evidence.arguments())
         deadline = self._watchers[chain].time + SLASHING_PROFILE.life_s
-        why = f"member {found.signed.signer} signed a false head {found.head.number}"
+        description = f"member {evidence.signed.signer} signed a false head {evidence.head.number}"
         key = keccak(b"head" + deadline.to_bytes(8, "big") + data)
-        intent = SLASHING_PROFILE.intent(key, Call(chain, contract, data), deadline, why)
+        intent = SLASHING_PROFILE.intent(key, Call(chain, contract, data), deadline, description)
         try:
             outcome = await self._executor.submit(intent)
         except RemoteFault as fault:
-            log.warning("accusation_failed", member=found.signed.signer, error=str(fault))
-            self._accused.discard(found.signed.signer)
+            log.warning("accusation_failed", member=evidence.signed.signer, error=str(fault))
+            self._accused.discard(evidence.signed.signer)
             return
-        log.info("accused", member=found.signed.signer, status=outcome.status.value)
+        log.info("accused", member=evidence.signed.signer, status=outcome.status.value)

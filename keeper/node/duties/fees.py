@@ -68,7 +68,7 @@ class FeeDistributor:
         self._turns = RoundRobin[ChainId](self._size, 2 * TURN_S + slowest, MAX_DOUBLINGS)
 
     def on_final(self, snapshot: Snapshot) -> None:
-        """Take the parameters that are in force."""
+        """Store the parameters that are in force."""
         self._parameters = snapshot.parameters(self._setting)
 
     async def run(self) -> None:

@@ -54,9 +54,9 @@ Order = tuple[bytes, int]
 """An account, and the number of its oldest pending order."""
 
 
-def waiting(found: Mapping[bytes, tuple[int, int]]) -> dict[bytes, tuple[int, int]]:
+def waiting(queues: Mapping[bytes, tuple[int, int]]) -> dict[bytes, tuple[int, int]]:
     """Return the accounts that have a pending order."""
-    return {account: queue for account, queue in found.items() if queue[0] < queue[1]}
+    return {account: queue for account, queue in queues.items() if queue[0] < queue[1]}
 
 
 @dataclass(slots=True)
@@ -103,7 +103,7 @@ class _Venue:
             self.until = until
         self.queues = waiting(self.queues)
         oldest = [(account, completed + 1) for account, (completed, _) in self.queues.items()]
-        self.checked = {one: self.checked.get(one, (now - POLL_S, False)) for one in oldest}
+        self.checked = {order: self.checked.get(order, (now - POLL_S, False)) for order in oldest}
         return bool(oldest)
 
     async def simulate(self, fee_account: bytes, now: float, turns: Mapping[Order, int]) -> None:
@@ -112,7 +112,9 @@ class _Venue:
         `turns` has the candidates, each with the number of members that go before this one.
         """
         length = self.turns.turn_length
-        chosen = sorted(turns, key=lambda one: (self.checked[one][0] + turns[one] * length, one))
+        chosen = sorted(
+            turns, key=lambda order: (self.checked[order][0] + turns[order] * length, order)
+        )
         del chosen[BATCH_SIZE:]
         calls = [
             Call(self.address, encode_call("Perps", "fill", account, fee_account))
@@ -120,10 +122,10 @@ class _Venue:
         ]
         head = await self.watcher.chain.head()
         answers = await self.watcher.chain.calls(calls, head.ref)
-        for one, answer in zip(chosen, answers, strict=True):
+        for order, answer in zip(chosen, answers, strict=True):
             pays = answer.ok and unsigned(answer.output, 0) >= (self.fee or 0)
-            self.checked[one] = now, pays
-        self.turns.keep((one for one, (_, pays) in self.checked.items() if pays), now)
+            self.checked[order] = now, pays
+        self.turns.keep((order for order, (_, pays) in self.checked.items() if pays), now)
 
 
 class TradeFiller:
@@ -177,8 +179,8 @@ class TradeFiller:
         now = self._clock()
         if not await venue.read(now):
             return
-        free = (one for one in venue.checked if (venue.spec.id, one) not in self._busy)
-        await venue.simulate(self._fee_account, now, {one: self._turn(one) for one in free})
+        free = (order for order in venue.checked if (venue.spec.id, order) not in self._busy)
+        await venue.simulate(self._fee_account, now, {order: self._turn(order) for order in free})
         for order, (_, pays) in venue.checked.items():
             busy = (venue.spec.id, order) in self._busy
             if pays and not busy and now >= venue.turns.at(order, self._turn(order)):

@@ -62,7 +62,8 @@ FAILED = (Status.REFUSED, Status.REVERTED, Status.DROPPED)
 ALREADY_RELAYED = ": decision used"
 """Ends the revert reason of a decision that another member relayed and that awaits finality."""
 CAUSES_KEPT = 256
-"""Logged causes that are remembered, more than the contracts have revert reasons for decisions."""
+"""Failure causes remembered as logged: more than the contracts have revert reasons for decisions.
+"""
 RELAYED_KINDS = frozenset(
     {
         *("Credit", "Release", "Transfer", "Penalty", "Attestation", "BreakerChange"),
@@ -150,7 +151,8 @@ class DecisionRelayer:
         }
         now = self._clock()
         self._items = {
-            leaf: self._items.get(leaf) or _Item(one, now) for leaf, one in current.items()
+            leaf: self._items.get(leaf) or _Item(decision, now)
+            for leaf, decision in current.items()
         }
         self._turns.keep(self._items, now)
         self._waiting.set(len(self._items))

@@ -45,7 +45,9 @@ class Slasher:
             self._sender.send_nowait(evidence)
         except trio.WouldBlock:
             return
-        self._culprits = {one for one in self._culprits if one[0] == evidence.config} | {culprit}
+        self._culprits = {
+            reported for reported in self._culprits if reported[0] == evidence.config
+        } | {culprit}
 
     async def run(self) -> None:
         """Submit until cancelled."""
@@ -61,9 +63,9 @@ class Slasher:
         data = encode_call("Bonds", "slash_conflict", *slash_arguments(evidence))
         deadline = self._hub.time + SLASHING_PROFILE.life_s
         call = Call(self._network.hub, bonds, data)
-        why = f"member {evidence.culprit} equivocated in view {evidence.view}"
+        description = f"member {evidence.culprit} equivocated in view {evidence.view}"
         intent = SLASHING_PROFILE.intent(
-            keccak(b"slash" + deadline.to_bytes(8, "big") + data), call, deadline, why
+            keccak(b"slash" + deadline.to_bytes(8, "big") + data), call, deadline, description
         )
         try:
             outcome = await self._executor.submit(intent)

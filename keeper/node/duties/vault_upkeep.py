@@ -100,9 +100,9 @@ class VaultUpkeep:
         snapshot, now = self._snapshot, self._clock()
         if snapshot is None:
             return
-        found = dict(self._needed_calls(snapshot))
-        self._turns.keep(found, now)
-        for job, delayed in found.items():
+        needed = dict(self._needed_calls(snapshot))
+        self._turns.keep(needed, now)
+        for job, delayed in needed.items():
             turn = turn_of(self._me, self._size, int.from_bytes(job.arguments[0][:4], "big"))
             due = self._turns.at(job, turn + (DELAY_TURNS if delayed else 0))
             if now >= due and job not in self._busy and len(self._busy) < MAX_CONCURRENT:
@@ -146,7 +146,7 @@ class VaultUpkeep:
         self, snapshot: Snapshot, spec: ChainSpec, token: bytes, amount: int
     ) -> bool:
         """Return whether a balance is worth a transfer."""
-        asset = next((one for one in spec.tokens if one.address == token), None)
+        asset = next((listed for listed in spec.tokens if listed.address == token), None)
         price = None if asset is None else snapshot.state.prices.get(asset.asset)
         if asset is None or price is None:
             return False
@@ -157,14 +157,16 @@ class VaultUpkeep:
         deadline = self._watchers[job.chain].time + VAULT_UPKEEP_PROFILE.life_s
         data = encode_call("Vault", job.function, *job.arguments)
         place = job.chain.to_bytes(8, "big") + job.vault + deadline.to_bytes(8, "big")
-        what = f"{job.function} 0x{job.arguments[0].hex()[:16]} in the vault"
+        description = f"{job.function} 0x{job.arguments[0].hex()[:16]} in the vault"
         intent = VAULT_UPKEEP_PROFILE.intent(
-            keccak(place + data), Call(job.chain, job.vault, data), deadline, what
+            keccak(place + data), Call(job.chain, job.vault, data), deadline, description
         )
         try:
             outcome = await self._executor.submit(intent, settled=False)
-            log.debug("vault_tended", what=what, chain=job.chain, status=outcome.status.value)
+            log.debug(
+                "vault_tended", what=description, chain=job.chain, status=outcome.status.value
+            )
         except RemoteFault as fault:
-            log.warning("vault_not_tended", what=what, chain=job.chain, error=str(fault))
+            log.warning("vault_not_tended", what=description, chain=job.chain, error=str(fault))
         finally:
             self._busy.discard(job)

@@ -45,7 +45,7 @@ class EpochCatchUp:
         """Store the dependencies.
 
         Args:
-            committee: of the active epoch.
+            committee: the active epoch's committee.
             network: queries peers.
             newest: returns the latest registered committee.
             view: returns this node's latest finalized view.
@@ -76,12 +76,12 @@ class EpochCatchUp:
         for row in self._network.peers():
             if not row.connected:
                 continue
-            ours = await self._ask(row.peer, Sync(self._committee.epoch, self._view()))
-            if ours is not None:
-                await self._follow(ours)
+            history = await self._ask(row.peer, Sync(self._committee.epoch, self._view()))
+            if history is not None:
+                await self._follow(history)
             elif not proven:
-                ahead = await self._ask(row.peer, Sync(later.epoch, 0))
-                proven = ahead is not None and verify_history(later, Ecdsa(), ahead)
+                later_history = await self._ask(row.peer, Sync(later.epoch, 0))
+                proven = later_history is not None and verify_history(later, Ecdsa(), later_history)
         return proven
 
     async def _ask(self, peer: bytes, request: Sync) -> History | None:

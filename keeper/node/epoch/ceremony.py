@@ -95,7 +95,7 @@ class KeyCeremony:
         self.done = trio.Event()
 
     def on_frame(self, peer: bytes, frame: bytes) -> Verdict:
-        """Take one frame of the ceremony's channel."""
+        """Queue one message of the ceremony's channel."""
         if peer not in self._peers:
             return Ignore(Reason.NOT_A_MEMBER)  # the peer may still be in an earlier ceremony
         try:
@@ -187,9 +187,9 @@ async def generate_key(
     async def ask(scope: trio.CancelScope) -> None:
         while True:
             await trio.sleep(RETRY_S)
-            found = await recover_share(committee, keys, network)
-            if found is not None:
-                generated.append(found)
+            recovered = await recover_share(committee, keys, network)
+            if recovered is not None:
+                generated.append(recovered)
                 scope.cancel()
 
     async with trio.open_nursery() as racing:

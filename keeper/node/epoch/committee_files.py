@@ -37,7 +37,7 @@ from p2p.types import Committee, Member
 _DOMAIN = b"flowkeeper/committee/card/1"
 
 
-def digest_of(text: str, where: str) -> bytes:
+def digest_of(text: str, source: str) -> bytes:
     """Parse 0x-prefixed hex into 32 bytes.
 
     Raises:
@@ -46,7 +46,7 @@ def digest_of(text: str, where: str) -> bytes:
     try:
         return read_bytes(text, 32)
     except ValueError as error:
-        raise ConfigError(str(error), where=where) from None
+        raise ConfigError(str(error), where=source) from None
 
 
 @dataclass(frozen=True, slots=True)
@@ -112,7 +112,7 @@ class Card:
         return cls.of(_json(path), str(path))
 
     @classmethod
-    def of(cls, fields: Any, where: str) -> "Card":
+    def of(cls, fields: Any, source: str) -> "Card":
         """Return the card of its fields. Raises ConfigError."""
         try:
             card = cls(
@@ -124,11 +124,11 @@ class Card:
                 read_bytes(fields["by_identity"], 64),
             )
         except (KeyError, TypeError, ValueError) as error:
-            raise ConfigError(f"not a card: {error}", where=where) from error
+            raise ConfigError(f"not a card: {error}", where=source) from error
         if not card.is_genuine:
             raise ConfigError(
                 "the card is not signed by its operator and its peer",
-                where=where,
+                where=source,
                 remedy="ask for it again: keeper committee join",
             )
         return card
@@ -305,8 +305,8 @@ class KeyFiles:
 
     def _has(self, share: KeyShare, password: bytes) -> bool:
         with suppress(KeyFileError):  # missing or damaged
-            held = keyfile.load_key_share(self.share, password)
-            return held.signing_share == share.signing_share
+            stored = keyfile.load_key_share(self.share, password)
+            return stored.signing_share == share.signing_share
         return False
 
     def replace(
@@ -340,14 +340,14 @@ class KeyFiles:
 
 def card_addresses(folder: Path) -> tuple[str, ...]:
     """Return the addresses from the cards of the newest key, if it was made from cards."""
-    held = list(KeyFiles.all(folder))
-    if not held or not held[-1].addresses.exists():
+    key_files = list(KeyFiles.all(folder))
+    if not key_files or not key_files[-1].addresses.exists():
         return ()
-    return tuple(read_text(held[-1].addresses).split())
+    return tuple(read_text(key_files[-1].addresses).split())
 
 
 def _free_name(path: Path) -> Path:
     number = 1
-    while (found := path.with_name(f"{path.stem}.retired-{number}{path.suffix}")).exists():
+    while (candidate := path.with_name(f"{path.stem}.retired-{number}{path.suffix}")).exists():
         number += 1
-    return found
+    return candidate

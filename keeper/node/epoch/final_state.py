@@ -132,9 +132,9 @@ class FinalState:
         stored = self._archive.state()
         if stored is not None:
             self._resume_from(epoch, *stored)
-        for kept, later in self._archive.pending_states():
-            if later.header.epoch == epoch and later.header.view > self.view:
-                self.application.states[kept] = later
+        for digest, snapshot in self._archive.pending_states():
+            if snapshot.header.epoch == epoch and snapshot.header.view > self.view:
+                self.application.states[digest] = snapshot
 
     def _resume_from(self, epoch: int, digest: bytes, snapshot: Snapshot) -> None:
         if snapshot.header.epoch == epoch:
@@ -145,7 +145,7 @@ class FinalState:
             self.view = snapshot.header.view
 
     def on_finalized(self, block: Finalized) -> None:
-        """Take the next final block."""
+        """Adopt the next final block, or hold it until its state is available."""
         if self.last is not None:
             return
         snapshot = self.application.states.get(block.digest)
@@ -170,7 +170,7 @@ class FinalState:
                 self.on_finalized(block)
 
     def on_seal(self, view: int, numbers: SealNumbers) -> None:
-        """Take a verified seal of a view that this node has finalized or soon will."""
+        """Store a verified seal of a view that this node has finalized or soon will."""
         self.seals += 1
         self.sealed_view = max(self.sealed_view, view)
         self.sealed_at = trio.current_time()

@@ -174,7 +174,7 @@ class FollowerWork:
         self.state.retry()
 
     def _on_seal_frame(self, peer: bytes, frame: bytes) -> Verdict:
-        """Take a seal from gossip if it is the group's signature."""
+        """Store a seal from gossip if it is a valid signature of the group key."""
         if len(frame) != SEAL_BYTES:
             return verdict_of(Reason.MALFORMED)
         epoch, view = int.from_bytes(frame[:4], "big"), int.from_bytes(frame[4:12], "big")

@@ -17,7 +17,7 @@ def missing_vote_text(
         seat: the member's index in the committee.
         address: its address.
         heads: its newest indexed block of each chain, from its last heartbeat.
-        own_heads: this keeper's, oldest first. Heartbeats are a few seconds old, so the member
+        own_heads: this keeper's heads, oldest first. Heartbeats are seconds old, so the member
             counts as behind only on a chain where it has not reached the oldest.
         reachable: whether there is a link to it.
     """

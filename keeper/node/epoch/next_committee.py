@@ -99,7 +99,7 @@ class NextCommitteeKeygen:
         return frozenset(member.peer_id for member in members)
 
     def on_frame(self, peer: bytes, frame: bytes) -> Verdict:
-        """Take a frame of the ceremony's channel."""
+        """Pass a message of the ceremony's channel to the running ceremony, if any."""
         return ACCEPT if self._ceremony is None else self._ceremony.on_frame(peer, frame)
 
     def missing(self) -> tuple[bytes, ...]:

@@ -362,11 +362,11 @@ class Session:
         try:
             while True:
                 logged &= self.state.missing.keys()
-                for view, why in self.state.missing.items():
+                for view, reason in self.state.missing.items():
                     if view not in logged:
                         logged.add(view)
-                        self._on_effect(Noted(view, "state missing", detail=why))
-                        log.warning("state_missing", view=view, why=why)
+                        self._on_effect(Noted(view, "state missing", detail=reason))
+                        log.warning("state_missing", view=view, why=reason)
                 await aligned_sleep(JOURNAL_S)
                 if self._journal.has_pending:
                     await trio.to_thread.run_sync(self._journal.flush)
@@ -428,11 +428,11 @@ class Session:
                 pass
 
     def _note_missing_votes(self, view: int, event: str) -> None:
-        """Record for `keeper explain` who has stopped voting, and who missed a failed view."""
+        """Record for `keeper explain` the members that stopped voting or missed a failed view."""
         notes = []
         if event == "entered":
             missing = self.missing_votes()
-            notes = [Noted(view, "not voting", (seat,), why) for seat, why in missing.items()]
+            notes = [Noted(view, "not voting", (seat,), reason) for seat, reason in missing.items()]
         elif 0 < len(late := self.consensus.participation.without_vote(view)) < self.committee.size:
             notes = [Noted(view, "votes missing", late)]
         for note in notes:

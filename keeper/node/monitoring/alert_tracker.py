@@ -94,7 +94,9 @@ class AlertTracker:
                 and now - entry.last < RESOLVE_AFTER_S
             )
         ]
-        return sorted(recent, key=lambda one: (BY_URGENCY.index(one.definition.state), one.key))
+        return sorted(
+            recent, key=lambda alert: (BY_URGENCY.index(alert.definition.state), alert.key)
+        )
 
 
 @dataclass(frozen=True, slots=True)
@@ -126,11 +128,11 @@ def overall_status(
             (advice or Remedy("There is nothing to do."),),
         )
     worst = serious[0]
-    why = sentence(worst.why)
+    cause = sentence(worst.why)
     if len(serious) > 1:
-        why += f" {count(len(serious) - 1, 'more thing needs', 'more things need')} a look."
+        cause += f" {count(len(serious) - 1, 'more thing needs', 'more things need')} a look."
     steps = dict.fromkeys(step for alert in serious for step in alert.todo)
-    todo = tuple(steps)[:MAX_REMEDIES] or (
+    remedies = tuple(steps)[:MAX_REMEDIES] or (
         Remedy("There is nothing to do: it resolves automatically."),
     )
-    return AlertVerdict(worst.definition.state, worst.definition.title, why, todo)
+    return AlertVerdict(worst.definition.state, worst.definition.title, cause, remedies)

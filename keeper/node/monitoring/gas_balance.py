@@ -17,7 +17,7 @@ from keeper.node.dashboard.formatting import chain_name, count, gas, short
 from keeper.node.monitoring.alerts import Alert, Remedy
 
 EVERY_S = 12.0
-"""The time between two reads of a network member. Each read is one billed call per chain."""
+"""The poll interval of a network member. Each poll is one billed call per chain."""
 LIQUIDATOR_EVERY_S = 15.0
 """The interval of a live standalone liquidator: 5,760 of its 150,000 calls a day."""
 CLOCK_EVERY_S = 900.0
@@ -88,8 +88,8 @@ class GasBalanceMonitor:
         while True:
             answered, now = await self._read(chain), trio.current_time()
             short_of_gas = any(
-                each.affordable < MIN_TRANSACTIONS
-                for each in self.balances.get(chain.id, {}).values()
+                balance.affordable < MIN_TRANSACTIONS
+                for balance in self.balances.get(chain.id, {}).values()
             )
             if answered and not short_of_gas and self._ahead[chain.id] <= AHEAD_S:
                 await aligned_sleep(self._every_s)
@@ -123,25 +123,27 @@ class GasBalanceMonitor:
     def active_alerts(self) -> list[Alert]:
         """Return alerts for accounts that cannot sign or are low on gas, and for a slow clock."""
         step = Remedy("Check the signer:", "keeper doctor")
-        found = [
-            Alert("signer", short(sender), f"{short(sender)} cannot send; {why}"[:300], (step,))
-            for sender, why in self._unsigned().items()
+        alerts = [
+            Alert("signer", short(sender), f"{short(sender)} cannot send; {cause}"[:300], (step,))
+            for sender, cause in self._unsigned().items()
         ]
         for chain, accounts in self.balances.items():
             name, lowest = min(accounts.items(), key=lambda item: item[1].wei)
             if lowest.affordable >= MIN_TRANSACTIONS:
                 continue
-            where = chain_name(chain)
+            place = chain_name(chain)
             enough = (
                 count(lowest.affordable, "transaction") if lowest.affordable else "no transaction"
             )
-            why = f"the {name} account has {gas(lowest.wei, chain)} on {where}, enough for {enough}"
-            step = Remedy(f"Send gas on {where} to", "0x" + lowest.address.hex())
-            found.append(
-                Alert("little_gas" if lowest.affordable else "gas", str(chain), why, (step,))
+            cause = (
+                f"the {name} account has {gas(lowest.wei, chain)} on {place}, enough for {enough}"
+            )
+            step = Remedy(f"Send gas on {place} to", "0x" + lowest.address.hex())
+            alerts.append(
+                Alert("little_gas" if lowest.affordable else "gas", str(chain), cause, (step,))
             )
         ahead = max(self._ahead.values(), default=0)
         if ahead > AHEAD_S:
             step = Remedy("Enable time synchronization:", "timedatectl set-ntp true")
-            found.append(Alert("clock", "", f"a new block is {ahead} s in its future", (step,)))
-        return found
+            alerts.append(Alert("clock", "", f"a new block is {ahead} s in its future", (step,)))
+        return alerts

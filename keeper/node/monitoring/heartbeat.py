@@ -48,7 +48,7 @@ async def report_liveness(settings: Notify, guard: Guard, name: Callable[[], str
 
 async def _beat(url: str, guard: Guard) -> bool:
     """Request the URL if all accounts can be read; return whether it was requested."""
-    if any(one.protection.state is ProtectionState.UNKNOWN for one in guard.statuses()):
+    if any(account.protection.state is ProtectionState.UNKNOWN for account in guard.statuses()):
         return False
     try:
         status = (await request("GET", url)).status

@@ -66,37 +66,40 @@ class Conservation:
         """
         rules = snapshot.state.rules
         sums = await trio.to_thread.run_sync(clearing_sums, self._network, tables, rules)
-        held = {
+        token_balances = {
             place: min(amount, sums.held.get(place, 0))
             for place, amount in (await self._vault_balances(snapshot, tables)).items()
         }
-        found = violations(self._network, sums, held)
-        for text in found:
+        faults = violations(self._network, sums, token_balances)
+        for text in faults:
             log.error("not_conserved", view=snapshot.header.view, what=text)
-        self._faults.set(len(found))
+        self._faults.set(len(faults))
         self._view.set(snapshot.header.view)
-        return found
+        return faults
 
     async def _vault_balances(
         self, snapshot: Snapshot, tables: Mapping[ChainId, Table]
     ) -> VaultTotals:
         """Return the vaults' balances at the cut. An unreadable token is counted and skipped."""
-        found: VaultTotals = {}
+        totals: VaultTotals = {}
         for chain, ref in snapshot.cut.items():
             spec = self._network.chain(chain)
             owners = [vault.vault for vault in vaults(spec, tables[chain])]
-            at = BlockRef(chain, BlockNumber(ref.number), ref.hash)
+            block = BlockRef(chain, BlockNumber(ref.number), ref.hash)
             for token in spec.tokens if owners else ():
-                known = self._read.get((chain, token.address))
-                if known is not None and known[0] == at:
-                    found[chain, token.address] = known[1]
+                cached = self._read.get((chain, token.address))
+                if cached is not None and cached[0] == block:
+                    totals[chain, token.address] = cached[1]
                     continue
-                asked = [(token.address, balance_of(vault), at) for vault in owners]
+                calls = [(token.address, balance_of(vault), block) for vault in owners]
                 try:
-                    answers = [await self._chains[chain].call(*one) for one in asked]
+                    answers = [await self._chains[chain].call(*call) for call in calls]
                 except RemoteFault:
                     self._unread.labels(str(chain)).inc()
                     continue
-                held = sum(int.from_bytes(answer[:32], "big") for answer in answers)
-                found[chain, token.address], self._read[chain, token.address] = held, (at, held)
-        return found
+                total = sum(int.from_bytes(answer[:32], "big") for answer in answers)
+                totals[chain, token.address], self._read[chain, token.address] = (
+                    total,
+                    (block, total),
+                )
+        return totals

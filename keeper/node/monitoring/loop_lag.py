@@ -99,12 +99,14 @@ class LoopLagMonitor(trio.abc.Instrument):
         if self._times:
             worst_ms = round(self._worst * 1000)
             log.warning("loop_held", times=self._times, worst_ms=worst_ms, task=self._worst_task)
-        why = {
+        explanations = {
             WORK: "its own work saturates one CPU core",
             MACHINE: "other programs or a slow disk delay it",
         }
         share = sum(self._blocked_s.values()) / elapsed
-        self.why = f"{why[cause]}: {share:.0%} of the last minute" if share > MAX_BLOCKED else ""
+        self.why = (
+            f"{explanations[cause]}: {share:.0%} of the last minute" if share > MAX_BLOCKED else ""
+        )
         self._worst, self._worst_task, self._times, self._reported_at = 0.0, "", 0, now
         self._blocked_s = dict.fromkeys(self._blocked_s, 0.0)
 

@@ -38,9 +38,9 @@ PHASES = {
 CATCH_UP_S = 20.0
 """Grace period for catching up after a start, or after too few peers were reachable."""
 SEAL_GAP = 20
-"""Views between the newest final and the newest sealed one; a healthy committee has one or two."""
+"""Alert threshold for final views without a seal. A healthy committee has one or two."""
 MISSED_BIDS = 5
-"""Uncertified commitments among the last ten. Single ones happen on any busy machine."""
+"""Alert threshold for uncertified commitments among the last ten. A busy machine misses a few."""
 FAULT_S = 60.0
 """How long a policy counts as failing after its last fault."""
 
@@ -77,8 +77,8 @@ class NetworkFaults:
                 yield chain_alert(chain, last_error)
             if lag := watcher.behind:
                 step = Remedy("Use faster endpoints or a larger plan, and check:", "keeper doctor")
-                why = f"{chain_name(chain)}: {lag}"
-                yield Alert("chain_behind", str(chain), why[:400], (step,))
+                cause = f"{chain_name(chain)}: {lag}"
+                yield Alert("chain_behind", str(chain), cause[:400], (step,))
         yield from venue_alerts(self._status.venue_statuses())
         yield from self._bond()
         network = self._parts.network
@@ -98,17 +98,19 @@ class NetworkFaults:
             return
         missed = work.auction.recent.count(False)
         if missed >= MISSED_BIDS:
-            why = f"{missed} of its last {len(work.auction.recent)} commitments were not certified"
+            cause = (
+                f"{missed} of its last {len(work.auction.recent)} commitments were not certified"
+            )
             step = Remedy("Check the machine's load and the round trips:", "keeper peers")
-            yield Alert("uncertified", "", why, (step,))
+            yield Alert("uncertified", "", cause, (step,))
         faults = sum(work.auction.policy.host.faults.values())
         known, last = self._faults
         self._faults = faults, now if faults > known else last  # each epoch counts from zero
         if now - self._faults[1] < FAULT_S:
             step = Remedy("Test the policy:", "keeper policy check")
-            why = f"it failed {count(faults, 'time')} in this epoch"
-            why += f"; the last: {work.auction.policy.host.last_fault}"
-            yield Alert("policy", "", why[:400], (step,))
+            cause = f"it failed {count(faults, 'time')} in this epoch"
+            cause += f"; the last: {work.auction.policy.host.last_fault}"
+            yield Alert("policy", "", cause[:400], (step,))
 
     def _failed_rules(self) -> Iterator[Alert]:
         snapshots = self._epochs.snapshots
@@ -134,11 +136,11 @@ class NetworkFaults:
             bond = bonds(network.chain(network.hub), newest.table).get(self._parts.keys.address)
         match bond.status if bond else None:
             case BondStatus.TOMBSTONED:
-                why = "it signed two conflicting votes and is permanently banned"
+                cause = "it signed two conflicting votes and is permanently banned"
                 yield Alert(
                     "tombstoned",
                     "",
-                    why,
+                    cause,
                     (Remedy("Check the remaining bond:", "keeper bond status"),),
                 )
             case BondStatus.LEAVING:
@@ -162,33 +164,35 @@ class NetworkFaults:
         needed, missing = committee.quorum - 1, self._status.missing_votes()
         check_peers = Remedy("See which peers are missing:", "keeper peers")
         if isinstance(work, MemberWork) and len(linked) < needed:
-            why = f"{count(len(linked), 'other keeper')} can be reached, {needed} are needed"
-            yield Alert("quorum", "", why, (check_peers,))
+            cause = f"{count(len(linked), 'other keeper')} can be reached, {needed} are needed"
+            yield Alert("quorum", "", cause, (check_peers,))
             self._no_quorum_at = now
         elif now - max(self._no_quorum_at, self._since(committee.epoch, now)) < CATCH_UP_S:
             if work.state.final_at is None:
                 yield Alert("starting", "", "it waits for the first view of its committee")
         elif work.state.final_at is None or now - work.state.final_at > STALE_VIEWS_S:
-            why = "no view became final here " + _ago(now, work.state.final_at)
+            cause = "no view became final here " + _ago(now, work.state.final_at)
             kind = "halted" if len(others) - len(missing) < needed else "stuck"
-            why = "; ".join((why, *missing.values()))[:400]
-            yield Alert(kind, "", why, (Remedy("Why:", "keeper explain"), check_peers))
+            cause = "; ".join((cause, *missing.values()))[:400]
+            yield Alert(kind, "", cause, (Remedy("Why:", "keeper explain"), check_peers))
         elif now - (work.state.sealed_at or self._since(committee.epoch, now)) > STALE_VIEWS_S:
-            why = "no view was sealed " + _ago(now, work.state.sealed_at)
-            yield Alert("unsealed", "", f"{why}, so no decision reaches the chains", (check_peers,))
+            cause = "no view was sealed " + _ago(now, work.state.sealed_at)
+            yield Alert(
+                "unsealed", "", f"{cause}, so no decision reaches the chains", (check_peers,)
+            )
         elif work.state.sealed_at and work.state.view - work.state.sealed_view > SEAL_GAP:
-            why = (
+            cause = (
                 f"view {work.state.view:,} is final but the newest sealed view is"
                 f" {work.state.sealed_view:,}, so decisions reach the chains late"
             )
-            yield Alert("seal_gap", "", why, (check_peers,))
+            yield Alert("seal_gap", "", cause, (check_peers,))
         for member in others:
             if member not in linked:
                 name = self._member(member.address)
                 yield Alert("member", name, f"{name} cannot be reached", (check_peers,))
-        for seat, why in missing.items():
+        for seat, cause in missing.items():
             if (member := committee.members[seat]) in linked:
-                yield Alert("votes", self._member(member.address), why)
+                yield Alert("votes", self._member(member.address), cause)
 
     def _since(self, epoch: int, now: float) -> float:
         """Return the time at which this node first saw the epoch active."""
@@ -210,11 +214,13 @@ class NetworkFaults:
         agreed = self._agreed_state()
         rotation = None if agreed is None else rotation_of(agreed)
         if rotation is not None and rotation.stolen:
-            why = (
+            cause = (
                 "the key sealed a decision that no keeper made. The members' votes revoke it,"
                 " and a new key is generated; find out whether your home was copied"
             )
-            yield Alert("stolen", "", why, (Remedy("Follow the key generation:", "keeper status"),))
+            yield Alert(
+                "stolen", "", cause, (Remedy("Follow the key generation:", "keeper status"),)
+            )
 
     def _tripped(self) -> Iterator[Alert]:
         for trip in self.board():
@@ -239,9 +245,9 @@ def disk_alerts(home: Path) -> Iterator[Alert]:
         yield Alert("unwritten", "", str(error))
         return
     if free < LOW_FREE:
-        why = f"{free // 2**20:,} MiB are free on the disk of the keeper's home"
+        cause = f"{free // 2**20:,} MiB are free on the disk of the keeper's home"
         step = Remedy("Free some space on the disk of", str(home))
-        yield Alert("disk" if free < MIN_FREE else "little_disk", "", why, (step,))
+        yield Alert("disk" if free < MIN_FREE else "little_disk", "", cause, (step,))
 
 
 def venue_alerts(venue_statuses: Iterable[Mapping[str, Any]]) -> Iterator[Alert]:
@@ -249,12 +255,12 @@ def venue_alerts(venue_statuses: Iterable[Mapping[str, Any]]) -> Iterator[Alert]
     for venue_status in venue_statuses:
         if last_error := venue_status["trouble"]:
             step = Remedy("See the venue's status:", "keeper status")
-            why = f"{venue_status['venue']}: {last_error}"[:200]
-            yield Alert("venue", str(venue_status["venue"]), why, (step,))
+            cause = f"{venue_status['venue']}: {last_error}"[:200]
+            yield Alert("venue", str(venue_status["venue"]), cause, (step,))
 
 
 def chain_alert(chain: ChainId, last_error: str) -> Alert:
     """Return the alert for an unreadable chain, with API keys removed from its URLs."""
-    last_error = re.sub(r"\w+://\S+", lambda found: shown(found[0]), last_error)
+    last_error = re.sub(r"\w+://\S+", lambda url: shown(url[0]), last_error)
     step = Remedy("Check its endpoints:", "keeper doctor")
     return Alert("chain", str(chain), f"{chain_name(chain)}: {last_error}"[:200], (step,))

@@ -28,7 +28,7 @@ QUEUE = 64
 """Messages queued for an unresponsive service. More would flood the reader when it recovers."""
 MAX_ATTEMPTS = 8
 FIRST_RETRY_S = 5.0
-"""Doubled each time: the last try comes ten minutes after the first."""
+"""The first retry delay. It doubles, so the last attempt comes ten minutes after the first."""
 LEVELS = {Urgency.ACT: "failure", Urgency.SOON: "warning"}
 
 
@@ -78,9 +78,9 @@ class Notifier:
         """Queue a message, unless it is less urgent than the receivers asked for."""
         if BY_URGENCY.index(urgency) > BY_URGENCY.index(self._min_urgency):
             return
-        for into, _ in self._queues.values():
+        for sender, _ in self._queues.values():
             try:
-                into.send_nowait((title, body, level or LEVELS.get(urgency, "info")))
+                sender.send_nowait((title, body, level or LEVELS.get(urgency, "info")))
             except trio.WouldBlock:
                 self._sent.labels("dropped").inc()
 
@@ -99,15 +99,15 @@ class Notifier:
     async def _serve(self, url: str, queue: trio.MemoryReceiveChannel[_Message]) -> None:
         receiver = url.partition("://")[0]  # the rest may hold secrets
         async for title, body, level in queue:
-            for turn in range(MAX_ATTEMPTS):
-                taken = await trio.to_thread.run_sync(  # type: ignore[call-arg]  # older stubs
+            for attempt in range(MAX_ATTEMPTS):
+                accepted = await trio.to_thread.run_sync(  # type: ignore[call-arg]  # older stubs
                     send, (url,), title, body, level, abandon_on_cancel=True
                 )
-                if taken:
+                if accepted:
                     self._sent.labels("sent").inc()
                     break
                 log.warning("message_waits", receiver=receiver, title=title)
-                await trio.sleep(FIRST_RETRY_S * 2**turn)
+                await trio.sleep(FIRST_RETRY_S * 2**attempt)
             else:
                 self._sent.labels("lost").inc()
                 log.error("message_lost", receiver=receiver, title=title)
@@ -125,15 +125,15 @@ def receivers_of(urls: Sequence[str]) -> "apprise.Apprise":
         raise ConfigError(
             "messages need the package apprise", remedy="pip install apprise"
         ) from error
-    found = apprise.Apprise()
+    receivers = apprise.Apprise()
     for url in urls:
-        if not found.add(url):
+        if not receivers.add(url):
             raise ConfigError(
                 f"{url.partition('://')[0]}://… is not a supported notification URL",
                 where="[notify] of keeper.toml",
                 remedy="use an Apprise URL, such as tgram://TOKEN/CHAT",
             )
-    return found
+    return receivers
 
 
 def send(urls: Sequence[str], title: str, body: str, level: str = "info") -> bool:

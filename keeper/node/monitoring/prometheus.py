@@ -65,10 +65,10 @@ def rules() -> dict[str, Any]:
     ]
     for name, kind in ALERT_KINDS.items():
         if kind.state in SEVERITY:
-            words = "".join(part.capitalize() for part in name.split("_"))
+            camel_name = "".join(part.capitalize() for part in name.split("_"))
             alerts.append(
                 {
-                    "alert": f"Keeper{words}",
+                    "alert": f"Keeper{camel_name}",
                     "expr": f'keeper_trouble{{kind="{name}"}} > 0',
                     "for": "0s",
                     "labels": {"severity": SEVERITY[kind.state]},

@@ -16,7 +16,7 @@ from p2p.transport.multiaddrs import endpoint, resolved
 log = structlog.get_logger(__name__)
 
 PEERS_ASKED = 3
-"""Two of them must agree before a new address is announced."""
+"""Peers asked to dial back. Two of them must agree before a new address is announced."""
 CHECK_S, RECHECK_S, FIRST_S = 300.0, 15.0, 2.0
 """Time between checks: normally, while a member has no link, and until a peer has answered."""
 
@@ -46,17 +46,17 @@ def evaluate(address: str, hosts: Sequence[str], answers: Sequence[DialBack]) ->
     """Compare the peers' answers with an announced address, which resolves to `hosts`."""
     _, port = endpoint(address)
     families = {":" in host for host in hosts} or {False, True}
-    usable = [one for one in answers if (":" in one.host) in families]
+    usable = [answer for answer in answers if (":" in answer.host) in families]
     if not usable:
         other = Reachability(Reach.UNKNOWN, f"no peer is connected in the IP family of {address}")
         return other if answers else UNCHECKED
-    if any(one.reached and one.host in hosts for one in usable):
+    if any(answer.reached and answer.host in hosts for answer in usable):
         return Reachability(Reach.REACHABLE, f"a peer reached this keeper at {address}")
-    if reached := [one.host for one in usable if one.reached]:
+    if reached := [answer.host for answer in usable if answer.reached]:
         host = max(reached, key=reached.count)
-        found = f"/{'ip6' if ':' in host else 'ip4'}/{host}/tcp/{port}"
-        text = f"this keeper announces {address}, but peers reach it at {found}"
-        return Reachability(Reach.MOVED, text, found if reached.count(host) >= 2 else "")
+        new_address = f"/{'ip6' if ':' in host else 'ip4'}/{host}/tcp/{port}"
+        text = f"this keeper announces {address}, but peers reach it at {new_address}"
+        return Reachability(Reach.MOVED, text, new_address if reached.count(host) >= 2 else "")
     return Reachability(
         Reach.UNREACHABLE,
         f"peers see this keeper at {usable[0].host} and cannot dial port {port} there, so it"
@@ -70,12 +70,12 @@ async def check(network: Network, peers: Sequence[bytes], announced: Sequence[st
     for address in announced:
         _, port = endpoint(address)
         if port not in answers:
-            asked = [await dialback.ask(network, peer, port) for peer in peers[:PEERS_ASKED]]
-            answers[port] = [one for one in asked if one is not None]
+            replies = [await dialback.ask(network, peer, port) for peer in peers[:PEERS_ASKED]]
+            answers[port] = [reply for reply in replies if reply is not None]
         hosts = [plain_host(endpoint(place)[0]) for place in await resolved(address)]
         results.append(evaluate(address, hosts, answers[port]))
     order = (Reach.REACHABLE, Reach.MOVED, Reach.UNREACHABLE, Reach.UNKNOWN)
-    return min(results, key=lambda one: order.index(one.state))
+    return min(results, key=lambda result: order.index(result.state))
 
 
 class ReachabilityMonitor:

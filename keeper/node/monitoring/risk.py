@@ -31,12 +31,13 @@ from keeper.snapshot.derive import Snapshot
 log = structlog.get_logger(__name__)
 
 EVERY_S = 10.0
-"""A report on a million accounts takes under a second, so this leaves the CPU to consensus."""
+"""The report interval. A million accounts take under a second, which leaves the CPU to consensus.
+"""
 AGE_TOLERANCE_S = 10
 """An otherwise unchanged snapshot is reported again once a chain's state age differs by this much.
 """
 ENGINE = "numpy"
-"""Not numba, whose compilation would cost seconds and tens of megabytes at startup."""
+"""The margin engine. Numba's compilation would cost seconds and tens of megabytes at startup."""
 
 
 class RiskReporter:
@@ -71,33 +72,33 @@ class RiskReporter:
         """Log the outcome of a governance proposal once."""
         state = snapshot.state.rules.get(governance.STATE, b"")
         if state != self._governance_state:
-            self._governance_state, now = state, governance.decode(state)
+            self._governance_state, outcome = state, governance.decode(state)
             digest = governance.in_force(self._parts.parameters, state).digest.hex()
-            if now.why:
-                log.warning("parameters_refused", why=now.why, in_force=digest)
+            if outcome.why:
+                log.warning("parameters_refused", why=outcome.why, in_force=digest)
             else:
                 log.info("parameters_in_force", digest=digest, view=snapshot.header.view)
 
     def _tables(self, snapshot: Snapshot) -> dict[ChainId, Table] | None:
         """Return the tables at the snapshot's cut, or None where an index no longer holds one."""
-        found = {}
+        tables = {}
         for chain, ref in snapshot.cut.items():
             index = self._parts.watchers[chain].index
             table = index.at(ref.number, ref.hash, ref.account_root)
             if table is None:
                 return None
-            found[chain] = table
-        return found
+            tables[chain] = table
+        return tables
 
     def _report(self, snapshot: Snapshot, tables: Mapping[ChainId, Table]) -> None:
         tick = tick_of(self._parts, snapshot, tables)
         if self.tick is None or not is_same(tick, self.tick):
             try:
-                found = report(tick.book, tick.marks, tick.parameters.breakers, engine=ENGINE)
+                risk_report = report(tick.book, tick.marks, tick.parameters.breakers, engine=ENGINE)
             except Unpriced:
                 return  # a market has no price yet; the next report retries
-            export(found, self._parts.metrics)
-            self.tick, self.report = tick, found
+            export(risk_report, self._parts.metrics)
+            self.tick, self.report = tick, risk_report
         try:
             write_atomically(self._parts.home / "tick", dump.dump(tick))
         except OSError as error:  # `keeper risk` shows the previous tick meanwhile
