@@ -16,12 +16,14 @@ POLICY = (
 )
 
 
-def page_file(name: str, kind: str) -> Route:
+def page_file(name: str, content_type: str) -> Route:
     """Return the route of a file in keeper/web/page."""
 
     @cache
     def body() -> bytes:
         return resources.files("keeper.web").joinpath("page", name).read_bytes()
 
-    headers = (POLICY,) if kind == "text/html" else ()
-    return lambda _: Response(body(), content_type=f"{kind}; charset=utf-8", headers=headers)
+    headers = (POLICY,) if content_type == "text/html" else ()
+    return lambda _: Response(
+        body(), content_type=f"{content_type}; charset=utf-8", headers=headers
+    )

@@ -83,21 +83,23 @@ async def request(
         ConfigError: the URL is not a valid http(s) URL.
         RemoteFault: ENDPOINT_DOWN without a complete response in time, OVERSIZE for a large one.
     """
-    at = parse(url, ("http", "https")) if isinstance(url, str) else url
+    endpoint = parse(url, ("http", "https")) if isinstance(url, str) else url
     body = bytearray()
 
-    def take(piece: bytes) -> None:
-        if len(body) + len(piece) > max_bytes:
-            raise RemoteFault(at.name, Reason.OVERSIZE, f"more than {max_bytes} bytes")
-        body.extend(piece)
+    def take(chunk: bytes) -> None:
+        if len(body) + len(chunk) > max_bytes:
+            raise RemoteFault(endpoint.name, Reason.OVERSIZE, f"more than {max_bytes} bytes")
+        body.extend(chunk)
 
-    opened = stream(method, at, path=path, params=params, json=json, headers=headers, tls=tls)
+    opened = stream(method, endpoint, path=path, params=params, json=json, headers=headers, tls=tls)
     _load()
     with trio.move_on_after(timeout_s):
         async with opened as response:
             await read_body(response, take)
-        return HttpResponse(response.status_code, dict(response.headers), bytes(body), at.name)
-    raise RemoteFault(at.name, Reason.ENDPOINT_DOWN, f"no answer in {timeout_s:g} s")
+        return HttpResponse(
+            response.status_code, dict(response.headers), bytes(body), endpoint.name
+        )
+    raise RemoteFault(endpoint.name, Reason.ENDPOINT_DOWN, f"no answer in {timeout_s:g} s")
 
 
 def request_sync(method: str, url: str | EndpointUrl, **options: Any) -> HttpResponse:
@@ -109,7 +111,7 @@ def request_sync(method: str, url: str | EndpointUrl, **options: Any) -> HttpRes
 @asynccontextmanager
 async def stream(
     method: str,
-    at: EndpointUrl,
+    endpoint: EndpointUrl,
     *,
     path: str = "",
     params: Mapping[str, str | int] | None = None,
@@ -125,37 +127,39 @@ async def stream(
     """
     import httpx
 
-    base, _, own_query = at.target.partition("?")
+    base, _, own_query = endpoint.target.partition("?")
     path, _, path_query = path.partition("?")
     query = "&".join(part for part in (own_query, path_query, urlencode(params or {})) if part)
     target = (base.rstrip("/") + path if path else base) + (f"?{query}" if query else "")
-    sent = {"Accept-Encoding": "identity", **dict(at.headers), **(headers or {})}
-    trusted = tls or (_system_tls() if at.scheme == "https" else _NO_TLS)
+    request_headers = {"Accept-Encoding": "identity", **dict(endpoint.headers), **(headers or {})}
+    trusted = tls or (_system_tls() if endpoint.scheme == "https" else _NO_TLS)
     timeout = httpx.Timeout(None if silent_s == math.inf else silent_s).as_dict()
     try:
         # The bare transport has no proxies, redirects or cookies, and does not log the URL.
         async with httpx.AsyncHTTPTransport(verify=trusted, trust_env=False) as transport:
-            url = f"{at.scheme}://{at.netloc}{target}"
+            url = f"{endpoint.scheme}://{endpoint.netloc}{target}"
             message = httpx.Request(
-                method, url, headers=sent, json=json, extensions={"timeout": timeout}
+                method, url, headers=request_headers, json=json, extensions={"timeout": timeout}
             )
             yield await transport.handle_async_request(message)
     except httpx.TimeoutException:
-        raise RemoteFault(at.name, Reason.ENDPOINT_DOWN, f"silent for {silent_s:g} s") from None
+        raise RemoteFault(
+            endpoint.name, Reason.ENDPOINT_DOWN, f"silent for {silent_s:g} s"
+        ) from None
     except (httpx.HTTPError, httpx.InvalidURL, OSError) as error:
-        why = printable(at.hide(str(error))[:200]) or "the connection was closed"
-        raise RemoteFault(at.name, Reason.ENDPOINT_DOWN, why) from None
+        detail = printable(endpoint.hide(str(error))[:200]) or "the connection was closed"
+        raise RemoteFault(endpoint.name, Reason.ENDPOINT_DOWN, detail) from None
 
 
-async def read_body(response: "httpx.Response", take: Callable[[bytes], None]) -> None:
-    """Pass each piece of a body to `take`, which may raise RemoteFault or ValueError to stop."""
+async def read_body(response: "httpx.Response", on_chunk: Callable[[bytes], None]) -> None:
+    """Pass each body chunk to `on_chunk`, which may raise RemoteFault or ValueError to stop."""
     error: Exception | None = None
     # Leaving the loop with `break` would abandon httpx's nested generators. Cancelling closes them.
     with trio.CancelScope() as scope:
-        async for piece in response.aiter_raw():
+        async for chunk in response.aiter_raw():
             try:
                 if error is None:
-                    take(piece)
+                    on_chunk(chunk)
             except (RemoteFault, ValueError) as raised:
                 error = raised
                 scope.cancel()

@@ -178,14 +178,14 @@ class Server:
         host = next((value for name, value in request.headers if name == b"host"), b"")
         try:
             parts = urlsplit(request.target.decode("ascii", "replace"))
-            ours = not host or self.is_ours(host.decode("ascii", "replace"))
+            host_accepted = not host or self.is_ours(host.decode("ascii", "replace"))
         except ValueError:  # brackets that do not contain an IP address
             return Response(b'{"error":"no such address"}', 400)
         route = self.routes.get(parts.path)
         if route is None:
             known = " ".join(sorted(self.routes))
             return Response(f"no such page; there are: {known}\n".encode(), 404, "text/plain")
-        if not ours and parts.path not in ANY_HOST:
+        if not host_accepted and parts.path not in ANY_HOST:
             text = "this keeper does not accept that host name; add it to names in [http]\n"
             return Response(text.encode(), 421, "text/plain")
         return route(parts.query)
