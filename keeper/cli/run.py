@@ -106,12 +106,12 @@ def run(
     share_heaps()
     tune_garbage_collector()
     with contextlib.ExitStack() as stack:
-        lines = stack.enter_context(LogWriter(sys.stderr.fileno()))
-        start_logging(log_level, as_json=log_json, into=lines)
+        log_writer = stack.enter_context(LogWriter(sys.stderr.fileno()))
+        start_logging(log_level, as_json=log_json, into=log_writer)
         settings = config.load(home.resolve())
-        opened = keys.of(settings)
+        own_keys = keys.of(settings)
         spec = None if settings.alone else network.load(settings.network_file)
-        work = TEST_KDF_COST if quick_keys else PRODUCTION_KDF_COST
+        kdf_cost = TEST_KDF_COST if quick_keys else PRODUCTION_KDF_COST
         stack.enter_context(supervisor.locked(settings.home))
         opener = None if record is None else FlightRecordFiles(record, stack).open
 
@@ -121,14 +121,14 @@ def run(
 
             def make() -> Node | StandaloneNode:
                 node = (
-                    StandaloneNode(current, opened)
+                    StandaloneNode(current, own_keys)
                     if spec is None
-                    else Node(current, spec, opened, work, opener)
+                    else Node(current, spec, own_keys, kdf_cost, opener)
                 )
-                lines.count_in(node.metrics)
+                log_writer.count_in(node.metrics)
                 return node
 
-            name = f"Keeper {short(opened.address)}, {current.node.mode} mode"
+            name = f"Keeper {short(own_keys.address)}, {current.node.mode} mode"
             await supervisor.supervise(current, make, name)
 
         # With --follow, a reload could not apply a new mode, so the command must not report one.
@@ -157,7 +157,9 @@ class FlightRecordFiles:
         if self._opened:
             name = f"{path.name}.{epoch}"
             names = itertools.chain([name], (f"{name}.{number}" for number in itertools.count(2)))
-            path = next(each for each in map(path.with_name, names) if not each.exists())
+            path = next(
+                candidate for candidate in map(path.with_name, names) if not candidate.exists()
+            )
         self._opened = True
         return self._stack.enter_context(path.open("xb"))
 

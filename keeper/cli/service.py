@@ -57,10 +57,10 @@ def install(
     checker = shutil.which("systemd-analyze")
     warnings = ""
     if checker is not None:
-        done = subprocess.run(  # noqa: S603 a path of ours
+        result = subprocess.run(  # noqa: S603 a path of ours
             [checker, "verify", path], capture_output=True, text=True, check=False
         )
-        warnings = "\n".join(line for line in done.stderr.splitlines() if path.name in line)
+        warnings = "\n".join(line for line in result.stderr.splitlines() if path.name in line)
     value = {
         "unit": str(path),
         "systemd-analyze": warnings or ("fine" if checker else "not there"),

@@ -60,7 +60,7 @@ WITHOUT = {
     "challenge": "the statement has no challenge, so it may be a copy of an earlier one",
     "date": "the statement's date is unknown; add --network FILE to see it",
 }
-"""The warning for each thing that a verified statement may lack."""
+"""The warning for each field that a verified statement may lack."""
 LIMITS = (
     "The statement locks no funds. It shows that an owner signed this claim, not that the holder"
     " owns the account."
@@ -166,15 +166,15 @@ def prove(
         raise ConfigError("one signature is needed", remedy="give --browser or --signature FILE")
     raw = sign_in_browser(typed, port) if signature is None else _signature(signature)
     try:
-        made = files.prove(sheet, claim, raw, secrets.randbelow)
+        proof = files.prove(sheet, claim, raw, secrets.randbelow)
     except ValueError as error:
         raise ConfigError(str(error), where=str(folder)) from error
-    out.write_text(files.file_text(made))
+    out.write_text(files.file_text(proof))
     check = ["keeper", "standing", "verify", str(out), "--network", "network.json"]
     check += ["--max-age", "24h", *(f"--{name}={text}" for name, text in claim.texts.items())]
     value = {
         "file": str(out),
-        "one of": len(made.candidates),
+        "one of": len(proof.candidates),
         "for": claim.reader,
         "to check": shlex.join(check),
     }
@@ -204,20 +204,20 @@ def verify(
 
     With --group-key it works offline. Otherwise it reads the key from the hub of --network.
     """
-    made = _read(file)
-    claim, date = made.statement, None
-    wrong = _fault_on_hub(made, network, rpc) if group_key is None else _fault(made, group_key)
+    proof = _read(file)
+    claim, date = proof.statement, None
+    fault = _fault_on_hub(proof, network, rpc) if group_key is None else _fault(proof, group_key)
     max_age_s = _max_age_s(max_age, network)
-    for name, wanted in (("reader", reader), ("holder", holder), ("challenge", challenge)):
-        found = claim.texts.get(name)
-        if wrong is None and wanted is not None and not _same_text(found, wanted):
-            wrong = f"its {name} is {found!r}, not {wanted!r}" if found else f"it has no {name}"
-    if wrong is None and network is not None:
-        date, wrong = _dated(made, network, max_age_s)
+    for name, expected in (("reader", reader), ("holder", holder), ("challenge", challenge)):
+        actual = claim.texts.get(name)
+        if fault is None and expected is not None and not _same_text(actual, expected):
+            fault = f"its {name} is {actual!r}, not {expected!r}" if actual else f"it has no {name}"
+    if fault is None and network is not None:
+        date, fault = _dated(proof, network, max_age_s)
     options = {"reader": reader, "holder": holder, "challenge": challenge, "max-age": max_age}
     value = {
-        "valid": wrong is None,
-        "fault": wrong,
+        "valid": fault is None,
+        "fault": fault,
         "view": claim.view,
         "date": date,
         "equity of at least": f"${claim.equity_usd:,}",
@@ -225,28 +225,28 @@ def verify(
         "written for": claim.reader,
         "holder": claim.holder or None,
         "challenge": claim.challenge or None,
-        "one of": len(made.candidates),
+        "one of": len(proof.candidates),
         "lacks": _lacks(claim) + ([] if date else ["date"]),
-        "not checked": [name for name, wanted in options.items() if wanted is None],
+        "not checked": [name for name, expected in options.items() if expected is None],
     }
-    if wrong is None or as_json:
+    if fault is None or as_json:
         _print("A candidate signed this claim", value, as_json)
     else:
-        console(err=True).print(f"not proven: {wrong}", style="red", markup=False)
-    if wrong is not None:
+        console(err=True).print(f"not proven: {fault}", style="red", markup=False)
+    if fault is not None:
         raise typer.Exit(1)
     if not as_json:
         for name in _lacks(claim) + ([] if date else ["date"]):
             console(err=True).print(f"warning: {WITHOUT[name]}", style="yellow")
-        if skipped := [f"--{name}" for name, wanted in options.items() if wanted is None]:
+        if skipped := [f"--{name}" for name, expected in options.items() if expected is None]:
             text = f"warning: without {', '.join(skipped)}, an old or copied statement may pass"
             console(err=True).print(text, style="yellow")
         print_out(LIMITS)
 
 
-def _same_text(found: str | None, wanted: str) -> bool:
+def _same_text(actual: str | None, expected: str) -> bool:
     """Compare two texts, whether their accents are composed or separate characters."""
-    return found is not None and normalize("NFC", found) == normalize("NFC", wanted)
+    return actual is not None and normalize("NFC", actual) == normalize("NFC", expected)
 
 
 def _print(title: str, value: Mapping[str, object], as_json: bool) -> None:
@@ -262,29 +262,29 @@ def _print(title: str, value: Mapping[str, object], as_json: bool) -> None:
     print_rows(title, rows)
 
 
-def _fault(made: files.AccountStatement, group_key: str) -> str | None:
+def _fault(proof: files.AccountStatement, group_key: str) -> str | None:
     try:
-        wrong = files.fault(made, int(group_key, 16))
+        fault = files.fault(proof, int(group_key, 16))
     except ValueError as error:
         raise ConfigError("the key is not hexadecimal", where="--group-key") from error
     digits = len(group_key.strip().lower().removeprefix("0x"))
-    if wrong is not None and digits != KEY_DIGITS:
-        wrong += f"; --group-key has {digits} hex digits, and a group key has {KEY_DIGITS}"
-    return wrong
+    if fault is not None and digits != KEY_DIGITS:
+        fault += f"; --group-key has {digits} hex digits, and a group key has {KEY_DIGITS}"
+    return fault
 
 
 def _fault_on_hub(
-    made: files.AccountStatement, network: Path | None, rpc: list[str] | None
+    proof: files.AccountStatement, network: Path | None, rpc: list[str] | None
 ) -> str | None:
     """Check a statement against the key that the hub's `Committee` holds for its epoch."""
     from keeper.cli.common.trader import open_client  # slow import, not needed offline
 
     if network is None:
         raise ConfigError("no key to trust is given", remedy="add --network FILE or --group-key")
-    anyone = "0x" + "11" * 20  # a client needs an owner, which these views ignore
-    connection = open_client(network, Path(), rpc, None, address=anyone).connection
-    hub, epoch = connection.spec.chain(connection.spec.hub), made.sealed.epoch
-    if connection.spec.id != made.statement.network or not 0 <= epoch < 2**32:
+    placeholder = "0x" + "11" * 20  # a client needs an owner, which these views ignore
+    connection = open_client(network, Path(), rpc, None, address=placeholder).connection
+    hub, epoch = connection.spec.chain(connection.spec.hub), proof.sealed.epoch
+    if connection.spec.id != proof.statement.network or not 0 <= epoch < 2**32:
         return "the statement is about another network than the descriptor"
     committee = connection.address(hub, "Committee")
     (active,), (key,) = (
@@ -293,7 +293,7 @@ def _fault_on_hub(
     )
     if not active:
         return f"the key of its epoch {epoch} is unknown, expired or revoked; ask for a new file"
-    return files.fault(made, key)
+    return files.fault(proof, key)
 
 
 def _lacks(claim: Statement) -> list[str]:
@@ -310,11 +310,11 @@ def _max_age_s(text: str | None, network: Path | None) -> int | None:
 
 
 def _dated(
-    made: files.AccountStatement, network: Path, max_age_s: int | None
+    proof: files.AccountStatement, network: Path, max_age_s: int | None
 ) -> tuple[str | None, str | None]:
     """Return the date of a verified statement, and the reason to reject it, if any."""
     try:
-        sealed_at = files.sealed_at(made, descriptor.load(network))
+        sealed_at = files.sealed_at(proof, descriptor.load(network))
     except ValueError as error:
         return None, str(error)
     date = datetime.fromtimestamp(sealed_at, UTC).isoformat()
@@ -330,22 +330,22 @@ def open_(
     as_json: JsonFlag = False,
 ) -> None:
     """Identify a statement's account from the signature that its owner disclosed to you."""
-    made = _read(file)
-    found = files.identify_signer(made, _signature(signature))
-    if found is None:
+    proof = _read(file)
+    signer = files.identify_signer(proof, _signature(signature))
+    if signer is None:
         raise ConfigError("the signature is not of this statement", where=str(signature))
     value = {
-        "account": "0x" + found.row.account.hex(),
-        "equity_uusd": found.row.equity,
-        "health_ppm": found.row.health_ppm,
+        "account": "0x" + signer.row.account.hex(),
+        "equity_uusd": signer.row.equity,
+        "health_ppm": signer.row.health_ppm,
     }
     if as_json:
         print_json(value)
         return
-    health = found.row.health_ppm
-    rows = [("account", value["account"]), ("equity", dollars(found.row.equity))]
+    health = signer.row.health_ppm
+    rows = [("account", value["account"]), ("equity", dollars(signer.row.equity))]
     rows.append(("health factor", "unlimited" if health >= HEALTH_LIMIT else f"{health / PPM:.2f}"))
-    print_rows("The statement is by the owner of", [*rows, *made.statement.texts.items()])
+    print_rows("The statement is by the owner of", [*rows, *proof.statement.texts.items()])
     print_out("This does not check the seal or the date; `keeper standing verify` does.")
 
 
@@ -386,12 +386,14 @@ def _set_aside(folder: Path) -> Path | None:
     """Move the files of an earlier `ask` to a new subfolder, where `prove` can still use them."""
     if not (folder / SIGN).exists():
         return None
-    kept = next(one for n in itertools.count(1) if not (one := folder / f"earlier-{n}").exists())
-    kept.mkdir(mode=0o700)
+    subfolder = next(
+        candidate for n in itertools.count(1) if not (candidate := folder / f"earlier-{n}").exists()
+    )
+    subfolder.mkdir(mode=0o700)
     for name in (SIGN, MARGINS):
         if (folder / name).exists():
-            (folder / name).rename(kept / name)
-    return kept
+            (folder / name).rename(subfolder / name)
+    return subfolder
 
 
 def _private(path: Path, text: str) -> None:

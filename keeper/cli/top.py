@@ -63,9 +63,9 @@ def _part(overview: Mapping[str, Any], name: str, table: Table | None) -> list[R
 
 def _table(*columns: str) -> Table:
     table = Table(box=None, padding=(0, 2, 0, 0), header_style="dim")
-    for at, name in enumerate(columns):
+    for index, name in enumerate(columns):
         table.add_column(
-            name.lstrip(">"), justify="right" if name[:1] == ">" else "left", no_wrap=at < 2
+            name.lstrip(">"), justify="right" if name[:1] == ">" else "left", no_wrap=index < 2
         )
     return table
 
@@ -102,8 +102,8 @@ def _ms(value: int | None) -> str:
 
 def _ask(settings: Config, rows: int) -> tuple[Any, Any]:
     host, port = settings.http.host, settings.http.port
-    found = fetch(host, port, "/overview")
-    return found, fetch(host, port, f"/positions?count={rows}")["rows"]
+    overview = fetch(host, port, "/overview")
+    return overview, fetch(host, port, f"/positions?count={rows}")["rows"]
 
 
 @app.command()

@@ -54,8 +54,8 @@ def _find(ledger: TransactionLedger, name: str) -> LedgerTask:
         raise ConfigError(f"{name!r} is not hexadecimal", remedy="keeper tx list shows task ids")
     keys = ledger.find(text)
     if len(keys) != 1:
-        what = f"{len(keys)} tasks start" if keys else "no task starts"
-        raise ConfigError(f"{what} with {name}", remedy="keeper tx list shows task ids")
+        problem = f"{len(keys)} tasks start" if keys else "no task starts"
+        raise ConfigError(f"{problem} with {name}", remedy="keeper tx list shows task ids")
     task = ledger.task(keys[0])
     assert task is not None, "a key that was found has a task"
     return task
@@ -146,11 +146,11 @@ def show(name: Name, home: Home = Path(), as_json: JsonFlag = False) -> None:
         print_json(shown)
         return
     attempts = shown.pop("attempts")
-    plain = {
+    printable = {
         key: "0x" + value.hex() if isinstance(value, bytes) else value
         for key, value in shown.items()
     }
-    print_rows("Task", [(key, "–" if value is None else value) for key, value in plain.items()])
+    print_rows("Task", [(key, "–" if value is None else value) for key, value in printable.items()])
     print_table(
         ("transaction", "for", "tip", "max fee", "gas", "at block"),
         [

@@ -87,22 +87,22 @@ class VaultStatus:
 
 async def standings(client: EvmChain, chain: ChainSpec) -> list[VaultStatus]:
     """Return a chain's vaults, the current one last."""
-    head, at, found = await client.head(), chain.contract("Vault"), dict[bytes, VaultStatus]()
-    while at is not None and at not in found:
-        held: dict[tuple[bytes, bytes], int] = {}
+    head, vault, vaults = await client.head(), chain.contract("Vault"), dict[bytes, VaultStatus]()
+    while vault is not None and vault not in vaults:
+        balances: dict[tuple[bytes, bytes], int] = {}
         for log in await client.history(
-            [at], BlockNumber(chain.start_block), head.ref, [BALANCE_TOPIC]
+            [vault], BlockNumber(chain.start_block), head.ref, [BALANCE_TOPIC]
         ):
-            held[log.topics[1], address(log.topics[2])] = unsigned(log.data, 0)
-        held = {place: amount for place, amount in held.items() if amount}
-        (answer,) = await client.calls([Call(at, encode_call("Vault", "successor"))], head.ref)
+            balances[log.topics[1], address(log.topics[2])] = unsigned(log.data, 0)
+        balances = {vaults: amount for vaults, amount in balances.items() if amount}
+        (answer,) = await client.calls([Call(vault, encode_call("Vault", "successor"))], head.ref)
         if not answer.ok or not answer.output:
-            found[at] = VaultStatus(at, held=held)
+            vaults[vault] = VaultStatus(vault, held=balances)
             break
         voted_for, ready, delay = decode_result("Vault", "successor", answer.output)
-        found[at] = VaultStatus(at, bytes.fromhex(voted_for[2:]), ready, delay, held)
-        at = found[at].successor if 0 < ready <= head.timestamp else None
-    return list(found.values())
+        vaults[vault] = VaultStatus(vault, bytes.fromhex(voted_for[2:]), ready, delay, balances)
+        vault = vaults[vault].successor if 0 < ready <= head.timestamp else None
+    return list(vaults.values())
 
 
 class _ChainVaults:
@@ -110,12 +110,16 @@ class _ChainVaults:
 
     def __init__(self, home: Path, chain: int) -> None:
         self.settings = config.load(home.resolve())
-        known = network.load(self.settings.network_file).chains
-        found = [one for one in known if one.id == chain and one.vault and not one.ledger]
-        if not found:
-            chains = ", ".join(str(chain.id) for chain in known if chain.vault and not chain.ledger)
+        specs = network.load(self.settings.network_file).chains
+        matching = [
+            candidate
+            for candidate in specs
+            if candidate.id == chain and candidate.vault and not candidate.ledger
+        ]
+        if not matching:
+            chains = ", ".join(str(chain.id) for chain in specs if chain.vault and not chain.ledger)
             raise ConfigError(f"no vault on chain {chain}", where="--chain", remedy=f"of {chains}")
-        self.spec, self.id = found[0], found[0].id
+        self.spec, self.id = matching[0], matching[0].id
         self.vaults: list[VaultStatus] = self.visit(partial(standings, chain=self.spec))
 
     def visit(self, work: Any) -> Any:
@@ -144,8 +148,8 @@ class _ChainVaults:
 
     def send(self, key: bytes, to: bytes, name: str, function: str, *args: object) -> str:
         """Send one call and return its hash."""
-        one = BatchCall(to, encode_call(name, function, *args), least=MIN_GAS)
-        return send(self.settings, self.id, key, [one])[0]
+        call = BatchCall(to, encode_call(name, function, *args), least=MIN_GAS)
+        return send(self.settings, self.id, key, [call])[0]
 
 
 @app.command()
@@ -155,10 +159,10 @@ def show(
     as_json: JsonFlag = False,
 ) -> None:
     """Show every vault with its number of balances, its successor and the migration time."""
-    known = network.load(config.load(home.resolve()).network_file).chains
-    chosen = [chain] if chain else [chain.id for chain in known if chain.vault and not chain.ledger]
-    places = [_ChainVaults(home, one) for one in chosen]
-    rows = [vault.row(place.id) for place in places for vault in place.vaults]
+    specs = network.load(config.load(home.resolve()).network_file).chains
+    chosen = [chain] if chain else [chain.id for chain in specs if chain.vault and not chain.ledger]
+    per_chain = [_ChainVaults(home, chain_id) for chain_id in chosen]
+    rows = [vault.row(vaults.id) for vaults in per_chain for vault in vaults.vaults]
     if as_json:
         print_json(rows)
         return
@@ -178,23 +182,27 @@ def show(
 @app.command()
 def new(chain: Chain, key: Key, home: Home = Path(), as_json: JsonFlag = False) -> None:
     """Deploy a vault with the limits of the current one. Nothing changes until members vote."""
-    place, secret = _ChainVaults(home, chain), read_secret(key)
-    old, spec = place.present, place.spec
-    big, leave = place.ask(old.vault, "delays")  # of a large payment, and of an exit
-    (breaker,) = place.ask(old.vault, "breaker")
-    sums = {token.address: place.ask(old.vault, "big", token.address)[0] for token in spec.tokens}
-    rules = VaultRules(big, leave, old.delay, sums, bytes.fromhex(breaker[2:]))
+    vaults, secret = _ChainVaults(home, chain), read_secret(key)
+    old, spec = vaults.present, vaults.spec
+    queue_delay, exit_delay = vaults.ask(old.vault, "delays")  # of a large payment, and of an exit
+    (breaker,) = vaults.ask(old.vault, "breaker")
+    hourly_limits = {
+        token.address: vaults.ask(old.vault, "big", token.address)[0] for token in spec.tokens
+    }
+    rules = VaultRules(
+        queue_delay, exit_delay, old.delay, hourly_limits, bytes.fromhex(breaker[2:])
+    )
 
     async def work(client: EvmChain) -> bytes:
-        wallet = BatchSender(client.endpoints.ranked()[0].rpc, place.id, secret, WAIT_S)
+        wallet = BatchSender(client.endpoints.ranked()[0].rpc, vaults.id, secret, WAIT_S)
         return await deploy_vault(wallet, spec, rules)
 
-    made = place.visit(work)
+    new_vault = vaults.visit(work)
     if as_json:
-        print_json({"chain": place.id, "vault": made})
+        print_json({"chain": vaults.id, "vault": new_vault})
     else:
-        text = "0x" + made.hex()
-        typer.echo(f"{text}: members vote by keeper vault hand-over {text} --chain {place.id}")
+        text = "0x" + new_vault.hex()
+        typer.echo(f"{text}: members vote by keeper vault hand-over {text} --chain {vaults.id}")
 
 
 @app.command()
@@ -205,17 +213,17 @@ def guard(
     home: Home = Path(),
 ) -> None:
     """As the breaker's governor, apply its limits to a new vault. The change is announced first."""
-    place, secret, to = _ChainVaults(home, chain), read_secret(key), address_of(vault, "VAULT")
-    breaker = place.spec.contract("Breaker")
+    vaults, secret, to = _ChainVaults(home, chain), read_secret(key), address_of(vault, "VAULT")
+    breaker = vaults.spec.contract("Breaker")
     if breaker is None:
         raise ConfigError(f"chain {chain} has no breaker", where="--chain")
     try:
-        place.send(secret, breaker, "Breaker", "set_guard", to, True)
+        vaults.send(secret, breaker, "Breaker", "set_guard", to, True)
     except LocalError as refused:
-        if not any(why in str(refused) for why in ("steps: not announced", "steps: expired")):
+        if not any(reason in str(refused) for reason in ("steps: not announced", "steps: expired")):
             raise
-        (change,) = ask(place.settings, place.id, breaker, "Breaker", "guard_change", to, True)
-        place.send(secret, breaker, "Breaker", "announce", change)
+        (change,) = ask(vaults.settings, vaults.id, breaker, "Breaker", "guard_change", to, True)
+        vaults.send(secret, breaker, "Breaker", "announce", change)
         typer.echo("announced: repeat the command when the breaker's delay is over")
         return
     typer.echo("the breaker's limits hold for this vault, too")
@@ -230,13 +238,13 @@ def hand_over(
 ) -> None:
     """Vote as this member for a successor vault. A quorum of votes starts the migration delay."""
     to = bytes(20) if successor == "none" else address_of(successor, "SUCCESSOR")
-    place = _ChainVaults(home, chain)
-    old = place.present
+    vaults = _ChainVaults(home, chain)
+    old = vaults.present
     if any(to):
-        _check(place, old, to)
-    opened = keys.load(place.settings.keys, place.settings.password())
-    sent = place.send(opened.operator, old.vault, "Vault", "hand_over", to)
-    voted_for, ready, _ = place.ask(old.vault, "successor")
+        _check(vaults, old, to)
+    own_keys = keys.load(vaults.settings.keys, vaults.settings.password())
+    sent = vaults.send(own_keys.operator, old.vault, "Vault", "hand_over", to)
+    voted_for, ready, _ = vaults.ask(old.vault, "successor")
     decided = bool(ready) and bytes.fromhex(voted_for[2:]) == to
     if as_json:
         print_json({"transaction": sent, "decided": decided, "ready": ready if decided else 0})
@@ -246,7 +254,7 @@ def hand_over(
         typer.echo("voted; a quorum has not yet")
 
 
-def _check(place: _ChainVaults, old: VaultStatus, to: bytes) -> None:
+def _check(vaults: _ChainVaults, old: VaultStatus, to: bytes) -> None:
     """Refuse a successor with unknown code, or with weaker limits than the current vault.
 
     Raises:
@@ -255,37 +263,37 @@ def _check(place: _ChainVaults, old: VaultStatus, to: bytes) -> None:
     where = "0x" + to.hex()
 
     async def code(client: EvmChain) -> str:
-        found: str = await client.endpoints.call("eth_getCode", [where, "latest"])
-        return found
+        bytecode: str = await client.endpoints.call("eth_getCode", [where, "latest"])
+        return bytecode
 
     if (
-        releases.release_of("Vault", bytes.fromhex(place.visit(code)[2:]))
+        releases.release_of("Vault", bytes.fromhex(vaults.visit(code)[2:]))
         != releases.CURRENT_VERSION
     ):
         remedy = "upgrade this keeper to the release that the vault is of, or ask who deployed it"
         raise LocalError("this is not a vault of this release", where=where, remedy=remedy)
-    before = (*place.ask(old.vault, "delays"), old.delay)
-    after = (*place.ask(to, "delays"), place.ask(to, "successor")[2])
-    if any(late < soon for late, soon in zip(after, before, strict=True)):
+    before = (*vaults.ask(old.vault, "delays"), old.delay)
+    after = (*vaults.ask(to, "delays"), vaults.ask(to, "successor")[2])
+    if any(new_delay < old_delay for new_delay, old_delay in zip(after, before, strict=True)):
         raise LocalError(
             f"its delays are {after} s, shorter than the current vault's {before} s", where=where
         )
-    if place.ask(to, "breaker") != place.ask(old.vault, "breaker"):
+    if vaults.ask(to, "breaker") != vaults.ask(old.vault, "breaker"):
         raise LocalError("it is not bound to the chain's breaker", where=where)
 
 
 @app.command()
 def move(chain: Chain, key: Key, home: Home = Path(), as_json: JsonFlag = False) -> None:
     """Move the remaining balances out of replaced vaults. Any account may do this."""
-    place, secret = _ChainVaults(home, chain), read_secret(key)
-    left = [(vault.vault, *balance) for vault in place.vaults[:-1] for balance in vault.held]
-    sends = [BatchCall(at, encode_call("Vault", "move", *rest)) for at, *rest in left]
-    done: list[str] = []
+    vaults, secret = _ChainVaults(home, chain), read_secret(key)
+    balances = [(vault.vault, *balance) for vault in vaults.vaults[:-1] for balance in vault.held]
+    sends = [BatchCall(at, encode_call("Vault", "move", *rest)) for at, *rest in balances]
+    sent: list[str] = []
     for first in range(0, len(sends), AT_ONCE):
-        done += send(place.settings, place.id, secret, sends[first : first + AT_ONCE])
+        sent += send(vaults.settings, vaults.id, secret, sends[first : first + AT_ONCE])
     if as_json:
-        print_json({"moved": len(done), "transactions": done})
-    elif done:
-        print_sent(done, "Moved")
+        print_json({"moved": len(sent), "transactions": sent})
+    elif sent:
+        print_sent(sent, "Moved")
     else:
         typer.echo("no balances are left to move")

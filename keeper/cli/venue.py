@@ -169,8 +169,8 @@ def _changes(texts: Sequence[str]) -> dict[str, Any]:
         key, mark, value = text.partition("=")
         if not mark or not key.strip():
             raise ConfigError(f"{text!r} is not KEY=VALUE", where="--set", remedy="coin=WETH")
-        plain = value.strip()
-        changes[key.strip()] = int(plain) if plain.isdecimal() else plain
+        stripped = value.strip()
+        changes[key.strip()] = int(stripped) if stripped.isdecimal() else stripped
     return changes
 
 
@@ -264,8 +264,8 @@ def deploy_helper(
             )
         payer = sender_for(keys.of(settings), SenderRole.URGENT)
         call = close_contract.deploy(where)
-        order = BatchCall(call.to, call.data, gas=on_chain(settings, where, _deploy_gas))
-        sent = send(settings, where, payer, [order])
+        creation = BatchCall(call.to, call.data, gas=on_chain(settings, where, _deploy_gas))
+        sent = send(settings, where, payer, [creation])
     if as_json:
         print_json({"helper": address, "chain": chain, "transactions": sent})
         return
@@ -283,13 +283,13 @@ async def _deploy_gas(chain: EvmChain) -> int:
 async def _helper_state(chain: EvmChain) -> Mapping[str, bool]:
     """Return whether the helper and the deployment proxy are on a chain."""
     ask = partial(chain.endpoints.call, "eth_getCode")
-    found = {}
+    deployed = {}
     for name, address in (
         ("there", close_contract.helper_address()),
         ("deployer", close_contract.CREATE2_DEPLOYER),
     ):
-        found[name] = len(await ask(("0x" + address.hex(), "latest"))) > 2
-    return found
+        deployed[name] = len(await ask(("0x" + address.hex(), "latest"))) > 2
+    return deployed
 
 
 @app.command()

@@ -160,12 +160,14 @@ async def _check(
         batch = keys[first : first + POSITIONS_PER_BATCH]
         unknown = await venue.refresh(batch, BlockReader(chain, await chain.head()))
         # An authorized pre-liquidation is kept without debt, because no later event names it.
-        kept = [key for key in batch if book.packed(key) or (len(key) == 40 and key not in unknown)]
-        book.changes = {key: book.changes[key] for key in kept}
-        borrowers.add(kept, None)
+        tracked = [
+            key for key in batch if book.packed(key) or (len(key) == 40 and key not in unknown)
+        ]
+        book.changes = {key: book.changes[key] for key in tracked}
+        borrowers.add(tracked, None)
         positions.save(book)
         with_debt, invalid = (
-            with_debt + sum(bool(book.packed(k)) for k in kept),
+            with_debt + sum(bool(book.packed(k)) for k in tracked),
             invalid + len(unknown),
         )
         if len(keys) > POSITIONS_PER_BATCH:

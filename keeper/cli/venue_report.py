@@ -18,7 +18,7 @@ from keeper.policy_runtime.venue.scoreboard import USD_PER_MILLION_CALLS, Scoreb
 from keeper.settings import config
 
 REASONS = 5
-"""The most frequent reasons that are listed."""
+"""The number of reasons that are listed, most frequent first."""
 
 
 def report(
@@ -49,14 +49,16 @@ def report(
     if as_json:
         print_json(dict(zip(names, reports, strict=True)))
         return
-    for name, each in zip(names, reports, strict=True):
-        text = scoreboard_text(each, usd_per_million_calls)
+    for name, venue_report in zip(names, reports, strict=True):
+        text = scoreboard_text(venue_report, usd_per_million_calls)
         console().print(sentence(f"{name}: {text}"), markup=False)
-        if each["last"]:
+        if venue_report["last"]:
             columns = ("block", "borrower", "repaid", "this keeper", "lead", "expected")
-            print_table(columns, map(_row, each["last"]))
-        if each["reasons"]:
-            print_table(("count", "why not"), [(n, why) for why, n in each["reasons"].items()])
+            print_table(columns, map(_row, venue_report["last"]))
+        if venue_report["reasons"]:
+            print_table(
+                ("count", "why not"), [(n, reason) for reason, n in venue_report["reasons"].items()]
+            )
 
 
 def _report(store: ScoreboardStore, last: int, price: float) -> dict[str, Any]:

@@ -1,9 +1,9 @@
 """Deploy unmodified Aave 3.6.0 on a local chain. Live pools follow the same rules.
 
-    made = await deploy_aave(harness, cache)
-    await made.list_reserve(token, feed, (loan_to_value, threshold, bonus))      basis points
-    await made.lend(token, amount)
-    await made.borrow(user, collateral, held, debt, owed)
+    aave = await deploy_aave(harness, cache)
+    await aave.list_reserve(token, feed, (loan_to_value, threshold, bonus))      basis points
+    await aave.lend(token, amount)
+    await aave.borrow(user, collateral, supplied, debt, owed)
 
 The sources are those of npm's `@aave-dao/aave-v3-origin`, compiled here with its own settings; the
 first time takes half a minute. They are licensed for such use only, and never shipped.
@@ -57,25 +57,21 @@ def artefacts(cache: Path) -> dict[str, dict[str, Any]]:
         UnreachableError: a package is not in the cache and cannot be fetched.
     """
     utils = package("@bgd-labs/solidity-utils@1.1.2", cache)
-    plain = package("@openzeppelin/contracts@5.1.0", cache)
-    more = package("@openzeppelin/contracts-upgradeable@5.1.0", cache)
-    places = {
+    openzeppelin = package("@openzeppelin/contracts@5.1.0", cache)
+    upgradeable = package("@openzeppelin/contracts-upgradeable@5.1.0", cache)
+    remappings = {
         "aave/": package("@aave-dao/aave-v3-origin@3.6.0", cache) / "src/contracts",
         "solidity-utils/": utils / "src",
-        "openzeppelin-contracts/contracts/": plain,
-        "@openzeppelin/contracts/": plain,
-        "openzeppelin-contracts-upgradeable/contracts/": more,
+        "openzeppelin-contracts/contracts/": openzeppelin,
+        "@openzeppelin/contracts/": openzeppelin,
+        "openzeppelin-contracts-upgradeable/contracts/": upgradeable,
     }
-    return compiled(SOLC, [f"aave/{root}.sol" for root in ROOTS], places, SETTINGS, cache)
+    return compiled(SOLC, [f"aave/{root}.sol" for root in ROOTS], remappings, SETTINGS, cache)
 
 
 @dataclass
 class Aave:
-    """A deployment's contracts, with helpers that list reserves and open positions.
-
-    `book` is the PoolAddressesProvider, `parts` are the implementations of the aToken and the debt
-    token, and `made` has the compiled contracts by name.
-    """
+    """A deployment's contracts, with helpers that list reserves and open positions."""
 
     harness: ContractHarness
     book: Contract
@@ -96,13 +92,13 @@ class Aave:
         await self.oracle.tx("setAssetSources", [token.address], [feed.address])
         rates = encode(("uint16", "uint32", "uint32", "uint32"), RATES)
         row = (*self.parts, token.address, "a", "a", "v", "v", b"", rates)
-        setter, where = self.configurator, token.address
-        await setter.tx("initReserves", [row])
+        configurator, asset = self.configurator, token.address
+        await configurator.tx("initReserves", [row])
         if bps[1]:
-            await setter.tx("configureReserveAsCollateral", where, *bps)
-        await setter.tx("setReserveBorrowing", where, True)
-        await setter.tx("setReserveFlashLoaning", where, True)
-        await setter.tx("setLiquidationProtocolFee", where, fee_bps)
+            await configurator.tx("configureReserveAsCollateral", asset, *bps)
+        await configurator.tx("setReserveBorrowing", asset, True)
+        await configurator.tx("setReserveFlashLoaning", asset, True)
+        await configurator.tx("setLiquidationProtocolFee", asset, fee_bps)
 
     async def emode(
         self,
@@ -112,12 +108,12 @@ class Aave:
         debt: Sequence[Contract],
     ) -> None:
         """Open an eMode category with (loan to value, threshold, 10,000 + bonus)."""
-        setter = self.configurator
-        await setter.tx("setEModeCategory", category, *bps, f"category {category}")
+        configurator = self.configurator
+        await configurator.tx("setEModeCategory", category, *bps, f"category {category}")
         for token in collateral:
-            await setter.tx("setAssetCollateralInEMode", token.address, category, True)
+            await configurator.tx("setAssetCollateralInEMode", token.address, category, True)
         for token in debt:
-            await setter.tx("setAssetBorrowableInEMode", token.address, category, True)
+            await configurator.tx("setAssetBorrowableInEMode", token.address, category, True)
 
     async def lend(self, token: Contract, amount: int, lender: str | None = None) -> None:
         """Mint and supply an amount."""
@@ -127,10 +123,10 @@ class Aave:
         await self.pool.tx("supply", token.address, amount, lender, 0, sender=lender)
 
     async def borrow(
-        self, user: str, collateral: Contract, held: int, debt: Contract, owed: int
+        self, user: str, collateral: Contract, supplied: int, debt: Contract, owed: int
     ) -> None:
         """Let a user supply one token and borrow another."""
-        await self.lend(collateral, held, user)
+        await self.lend(collateral, supplied, user)
         await self.pool.tx("borrow", debt.address, owed, VARIABLE_RATE_MODE, 0, user, sender=user)
 
     async def health(self, user: str) -> int:
@@ -139,9 +135,9 @@ class Aave:
 
     async def share(self, token: Contract) -> Contract:
         """Return the aToken of a reserve."""
-        where = await self.pool.call("getReserveAToken", token.address)
+        address = await self.pool.call("getReserveAToken", token.address)
         return Contract(
-            self.harness, to_checksum_address(where), self.made["ATokenInstance"]["abi"]
+            self.harness, to_checksum_address(address), self.made["ATokenInstance"]["abi"]
         )
 
 
@@ -158,42 +154,53 @@ async def deploy_aave(
     Raises:
         UnreachableError: its sources cannot be fetched or compiled.
     """
-    made, libraries = artefacts(cache), dict[str, str]()
+    contracts, libraries = artefacts(cache), dict[str, str]()
 
     async def make(name: str, *args: Any) -> Contract:
-        return await harness.deploy(made[name]["abi"], linked(made[name], libraries), *args)
+        return await harness.deploy(
+            contracts[name]["abi"], linked(contracts[name], libraries), *args
+        )
 
     def known(name: str, address: str) -> Contract:
-        return Contract(harness, to_checksum_address(address), made[name]["abi"])
+        return Contract(harness, to_checksum_address(address), contracts[name]["abi"])
 
-    async def place_copy(made: Contract, key: str) -> Contract:
-        return made if at is None else await harness.copied(made, at[key])
+    async def place_copy(original: Contract, key: str) -> Contract:
+        return original if at is None else await harness.copied(original, at[key])
 
     for name in LIBRARIES:
         libraries[f"{name}Logic"] = (await make(f"{name}Logic")).address
-    book = await make("PoolAddressesProvider", "local", harness.me)
-    await book.tx("setACLAdmin", harness.me)
-    roles = await make("ACLManager", book.address)
-    await book.tx("setACLManager", roles.address)
+    provider = await make("PoolAddressesProvider", "local", harness.me)
+    await provider.tx("setACLAdmin", harness.me)
+    roles = await make("ACLManager", provider.address)
+    await provider.tx("setACLManager", roles.address)
     for role in ROLES:
         await roles.tx(role, harness.me)
-    oracle = await make("AaveOracle", book.address, [], [], ZERO_ADDRESS, ZERO_ADDRESS, 10**8)
+    oracle = await make("AaveOracle", provider.address, [], [], ZERO_ADDRESS, ZERO_ADDRESS, 10**8)
     oracle = await place_copy(oracle, "oracle")
-    await book.tx("setPriceOracle", oracle.address)
-    rates = await make("DefaultReserveInterestRateStrategyV2", book.address)
-    logic = await make("PoolInstance", book.address, rates.address)
+    await provider.tx("setPriceOracle", oracle.address)
+    rates = await make("DefaultReserveInterestRateStrategyV2", provider.address)
+    logic = await make("PoolInstance", provider.address, rates.address)
     if at is not None:  # the provider adopts an existing proxy
-        await book.tx("setAddressAsProxy", SPARE, logic.address)
-        spare = known("PoolInstance", await book.call("getAddress", SPARE))
+        await provider.tx("setAddressAsProxy", SPARE, logic.address)
+        spare = known("PoolInstance", await provider.call("getAddress", SPARE))
         await harness.copied(spare, at["pool"], slots=0)
-        await book.tx("setAddress", POOL, at["pool"])
-    await book.tx("setPoolImpl", logic.address)
-    await book.tx("setPoolConfiguratorImpl", (await make("PoolConfiguratorInstance")).address)
-    pool = known("PoolInstance", await book.call("getPool"))
-    setter = known("PoolConfiguratorInstance", await book.call("getPoolConfigurator"))
-    data = await place_copy(await make("AaveProtocolDataProvider", book.address), "data")
-    await book.tx("setPoolDataProvider", data.address)
-    share = await make("ATokenInstance", pool.address, ZERO_ADDRESS, harness.me)
+        await provider.tx("setAddress", POOL, at["pool"])
+    await provider.tx("setPoolImpl", logic.address)
+    await provider.tx("setPoolConfiguratorImpl", (await make("PoolConfiguratorInstance")).address)
+    pool = known("PoolInstance", await provider.call("getPool"))
+    configurator = known("PoolConfiguratorInstance", await provider.call("getPoolConfigurator"))
+    data = await place_copy(await make("AaveProtocolDataProvider", provider.address), "data")
+    await provider.tx("setPoolDataProvider", data.address)
+    a_token = await make("ATokenInstance", pool.address, ZERO_ADDRESS, harness.me)
     debt = await make("VariableDebtTokenInstance", pool.address, ZERO_ADDRESS)
-    await setter.tx("updateFlashloanPremium", FLASH_BPS)
-    return Aave(harness, book, pool, setter, oracle, data, (share.address, debt.address), made)
+    await configurator.tx("updateFlashloanPremium", FLASH_BPS)
+    return Aave(
+        harness,
+        provider,
+        pool,
+        configurator,
+        oracle,
+        data,
+        (a_token.address, debt.address),
+        contracts,
+    )

@@ -136,12 +136,12 @@ class BeaconBlock:
 
     @cached_property
     def _state(self) -> _SparseTree:
-        at = self.spec.indices(self.slot)
+        indices = self.spec.indices(self.slot)
         return _SparseTree(
             {
-                at.finalized_root: self.finalized.root if self.finalized else bytes(32),
-                at.current_committee: self.current.root,
-                at.next_committee: self.next.root,
+                indices.finalized_root: self.finalized.root if self.finalized else bytes(32),
+                indices.current_committee: self.current.root,
+                indices.next_committee: self.next.root,
             }
         )
 
@@ -177,8 +177,10 @@ class BeaconBlock:
 
     def committee_branch(self, *, following: bool) -> tuple[bytes, ...]:
         """Return the branch of the current or the next committee."""
-        at = self.spec.indices(self.slot)
-        return self._state.branch(at.next_committee if following else at.current_committee)
+        indices = self.spec.indices(self.slot)
+        return self._state.branch(
+            indices.next_committee if following else indices.current_committee
+        )
 
     def finality_branch(self) -> tuple[bytes, ...]:
         """Return the branch of the finalized root."""
@@ -248,22 +250,24 @@ class SimulatedBeacon:
         slot = self.slot_of(execution.timestamp)
         if self.faults.stalled:
             return False
-        again = self.has_block(execution.block_hash)
-        kept = self._until(execution.block_hash if again else execution.raw[:32])
-        if self.blocks and not kept:
+        is_known = self.has_block(execution.block_hash)
+        ancestors = self._until(execution.block_hash if is_known else execution.raw[:32])
+        if self.blocks and not ancestors:
             return False
-        if again:
-            self.blocks = kept
+        if is_known:
+            self.blocks = ancestors
             return False
         self._parents[execution.block_hash] = execution.raw[:32]
         while len(self._parents) > 2 * KEPT_BLOCKS:
             del self._parents[next(iter(self._parents))]
-        takes = slot > self._highest
+        is_new_slot = slot > self._highest
         self._highest = max(slot, self._highest)
         self.blocks = (
-            [*kept[-KEPT_BLOCKS:], self._build_block(slot, execution, kept)] if takes else kept
+            [*ancestors[-KEPT_BLOCKS:], self._build_block(slot, execution, ancestors)]
+            if is_new_slot
+            else ancestors
         )
-        return takes
+        return is_new_slot
 
     def has_block(self, block_hash: bytes) -> bool:
         """Return whether an execution block was added."""
@@ -271,10 +275,10 @@ class SimulatedBeacon:
 
     def _until(self, block_hash: bytes) -> list[BeaconBlock]:
         """Return the beacon blocks up to an execution block, which may lie within the last slot."""
-        places = {each.execution.block_hash: at for at, each in enumerate(self.blocks)}
-        while block_hash not in places and block_hash in self._parents:
+        positions = {block.execution.block_hash: index for index, block in enumerate(self.blocks)}
+        while block_hash not in positions and block_hash in self._parents:
             block_hash = self._parents[block_hash]
-        return self.blocks[: places[block_hash] + 1] if block_hash in places else []
+        return self.blocks[: positions[block_hash] + 1] if block_hash in positions else []
 
     def _build_block(
         self, slot: int, execution: ExecutionHeader, before: list[BeaconBlock]

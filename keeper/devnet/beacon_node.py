@@ -84,19 +84,19 @@ class BeaconNode:
                 missing.append(await self._block("eth_getBlockByHash", missing[-1]["parentHash"]))
         except RemoteFault:
             return  # the chain is unreachable, so no beacon block is produced
-        for block in reversed([each for each in missing if each]):
+        for block in reversed([fetched for fetched in missing if fetched]):
             self.beacon.add(block)
-        for each in self.beacon.blocks[-_CATCH_UP:]:
+        for beacon_block in self.beacon.blocks[-_CATCH_UP:]:
             self.server.routes.setdefault(
-                f"{LIGHT}/bootstrap/0x{each.root.hex()}", self._bootstrap(each.root)
+                f"{LIGHT}/bootstrap/0x{beacon_block.root.hex()}", self._bootstrap(beacon_block.root)
             )
 
     def _known(self, block: dict[str, Any]) -> bool:
         return self.beacon.has_block(bytes.fromhex(block["hash"][2:]))
 
-    async def _block(self, method: str, which: str) -> dict[str, Any]:
-        found: dict[str, Any] | None = await self._rpc.call(method, [which, False])
-        return found or {}
+    async def _block(self, method: str, block_id: str) -> dict[str, Any]:
+        block: dict[str, Any] | None = await self._rpc.call(method, [block_id, False])
+        return block or {}
 
     def _routes(self) -> dict[str, Route]:
         return {
@@ -137,11 +137,11 @@ class BeaconNode:
 
     def _bootstrap(self, root: bytes) -> Route:
         def answer(_: str) -> Response:
-            found = self.beacon.bootstrap(root)
+            bootstrap = self.beacon.bootstrap(root)
             return (
                 _missing()
-                if found is None
-                else Response(found.encode(), content_type=SSZ_MEDIA_TYPE)
+                if bootstrap is None
+                else Response(bootstrap.encode(), content_type=SSZ_MEDIA_TYPE)
             )
 
         return answer
@@ -249,8 +249,8 @@ def main() -> None:
     parser.add_argument("--host", default="127.0.0.1")
     parser.add_argument("--port", type=int, required=True)
     parser.add_argument("--slots-per-epoch", type=int, default=SLOTS_PER_EPOCH)
-    chosen = parser.parse_args()
-    trio.run(serve, chosen.rpc, chosen.host, chosen.port, chosen.slots_per_epoch)
+    arguments = parser.parse_args()
+    trio.run(serve, arguments.rpc, arguments.host, arguments.port, arguments.slots_per_epoch)
 
 
 if __name__ == "__main__":

@@ -77,14 +77,16 @@ class CctpAttester:
 
     def _answer(self, query: str) -> Response:
         transaction = parse_qs(query).get("transactionHash", [""])[0].lower()
-        found = self.attested.get(transaction)
-        if found is None and self.status == 200:
+        messages = self.attested.get(transaction)
+        if messages is None and self.status == 200:
             return Response(b'{"error": "Message not found"}', 404)
-        return self._json({"messages": found})
+        return self._json({"messages": messages})
 
     def _fees(self, _: str) -> Response:
         fees = {FAST_THRESHOLD: self.fee_ppm / 100, FINALIZED_THRESHOLD: 0}
-        return self._json([{"finalityThreshold": at, "minimumFee": fees[at]} for at in fees])
+        return self._json(
+            [{"finalityThreshold": threshold, "minimumFee": fees[threshold]} for threshold in fees]
+        )
 
     def _json(self, body: object) -> Response:
         return Response(json.dumps(body).encode() if self.status == 200 else b"", self.status)
@@ -112,17 +114,17 @@ class CctpAttester:
         for log in logs:
             (raw,) = decode_output(("bytes",), bytes.fromhex(log["data"][2:]))
             message = bytearray(raw)
-            name = keccak(f"{log['transactionHash']}{log['logIndex']}".encode())
+            nonce = keccak(f"{log['transactionHash']}{log['logIndex']}".encode())
             amount = int.from_bytes(raw[HEADER_BYTES + 68 : HEADER_BYTES + 100], "big")
             fee = ceil_div(amount * self.fee_ppm, 10**6)
-            message[12:44] = name
+            message[12:44] = nonce
             message[144:148] = FAST_THRESHOLD.to_bytes(4, "big")
             message[HEADER_BYTES + 164 : HEADER_BYTES + 196] = fee.to_bytes(32, "big")
             assert len(message) == HEADER_BYTES + BODY_BYTES
-            seal = sign(self.key, keccak(bytes(message)))
+            attestation = sign(self.key, keccak(bytes(message)))
             row: dict[str, Any] = {
-                "message": "0x" + message.hex(), "eventNonce": "0x" + name.hex(),
-                "attestation": "0x" + seal.hex(), "cctpVersion": 2, "status": "complete",
+                "message": "0x" + message.hex(), "eventNonce": "0x" + nonce.hex(),
+                "attestation": "0x" + attestation.hex(), "cctpVersion": 2, "status": "complete",
             }  # fmt: skip
             if decode(raw).max_fee < fee or amount > self.allowance * 10**6:
                 too_cheap = decode(raw).max_fee < fee

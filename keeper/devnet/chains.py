@@ -79,13 +79,13 @@ def ensure_anvil(cache: Path) -> Path:
     """
     pin = _PINNED.get((platform.system(), platform.machine()))
     if pin is None:
-        found = shutil.which("anvil")
-        if found is None:
+        on_path = shutil.which("anvil")
+        if on_path is None:
             raise UnreachableError(
                 f"no pinned anvil for {platform.system()} {platform.machine()}",
                 remedy=f"install Foundry's anvil {ANVIL_VERSION} so that `anvil` is on the PATH",
             )
-        return Path(found)
+        return Path(on_path)
     package, digest = pin
     target = cache / f"anvil-{ANVIL_VERSION}"
     if target.exists() and _sha256(target) == digest:

@@ -140,11 +140,11 @@ class Cluster:
     @property
     def endpoints(self) -> dict[ChainId, tuple[str, ...]]:
         """The endpoints that keepers use, by chain."""
-        found = {
+        evm_endpoints = {
             chain: (self.providers.get(chain, anvil.url),) for chain, anvil in self.chains.items()
         }
         ledgers = [spec.id for spec in self.spec.chains if spec.ledger]
-        return found | dict.fromkeys(ledgers, tuple(coin.url for coin in self.coins))
+        return evm_endpoints | dict.fromkeys(ledgers, tuple(coin.url for coin in self.coins))
 
     @property
     def hub(self) -> Anvil:
@@ -153,33 +153,33 @@ class Cluster:
 
     async def wait(
         self,
-        what: str,
-        ask: Callable[[Mapping[int, dict[str, Any]]], bool],
+        description: str,
+        condition: Callable[[Mapping[int, dict[str, Any]]], bool],
         seconds: float,
         keepers: list[KeeperProcess] | None = None,
     ) -> dict[int, dict[str, Any]]:
-        """Poll the keepers' status until `ask` holds for all that answer; longer on a busy machine.
+        """Poll until every keeper answers and `condition` holds. The timeout grows with the load.
 
         Raises:
             LocalError: the wait timed out. The message includes the last statuses.
         """
         chosen = self.keepers if keepers is None else keepers
-        seen: dict[int, dict[str, Any]] = {}
+        statuses: dict[int, dict[str, Any]] = {}
         seconds = scaled_timeout(seconds)
         with trio.move_on_after(seconds):
             while True:
-                seen = {}
+                statuses = {}
                 for keeper in chosen:
                     self._check_alive(keeper)
                     value = await keeper.status()
                     if value is not None:
-                        seen[keeper.index] = value
-                if len(seen) == len(chosen) and ask(seen):
-                    return seen
+                        statuses[keeper.index] = value
+                if len(statuses) == len(chosen) and condition(statuses):
+                    return statuses
                 await trio.sleep(0.2)
-        shown = {index: _short(value) for index, value in seen.items()}
+        shown = {index: _short(value) for index, value in statuses.items()}
         raise LocalError(
-            f"{what} did not happen in {seconds:g} s: {shown}",
+            f"{description} did not happen in {seconds:g} s: {shown}",
             where=str(self.folder),
             remedy="look into keeper-*/keeper.log there",
         )

@@ -36,9 +36,9 @@ def _contract(name: str, function: str) -> "type[Contract]":
     from web3 import Web3
     from web3.providers import BaseProvider
 
-    made = artifact(name)
+    compiled = artifact(name)
     eth = Web3(BaseProvider(), middleware=[]).eth  # it only encodes, so it needs no endpoint
-    return eth.contract(abi=entries(made.abi, function), bytecode=made.bytecode)
+    return eth.contract(abi=entries(compiled.abi, function), bytecode=compiled.bytecode)
 
 
 def creation(name: str, *args: object) -> BatchCall:

@@ -36,14 +36,14 @@ ZERO_ADDRESS = "0x" + "00" * 20
 MAX_UINT = 2**256 - 1
 
 
-def linked(made: Mapping[str, Any], libraries: Mapping[str, str]) -> str:
+def linked(artefact: Mapping[str, Any], libraries: Mapping[str, str]) -> str:
     """Return an artefact's creation code with the addresses of its libraries put in."""
-    body: str = made["bytecode"].removeprefix("0x")
-    for names in made.get("linkReferences", {}).values():
+    body: str = artefact["bytecode"].removeprefix("0x")
+    for names in artefact.get("linkReferences", {}).values():
         for name, places in names.items():
             for place in places:
-                at = 2 * place["start"]
-                body = body[:at] + libraries[name][2:].lower() + body[at + 40 :]
+                offset = 2 * place["start"]
+                body = body[:offset] + libraries[name][2:].lower() + body[offset + 40 :]
     return "0x" + body
 
 
@@ -96,9 +96,9 @@ class ContractHarness:
         """The chain's web3. It is imported on first use, which takes about a second."""
         from keeper.chain.trio_web3 import plain_web3
 
-        made = plain_web3(self.anvil.rpc)
-        made.strict_bytes_type_checking = False  # short bytes32 values are padded
-        return made
+        w3 = plain_web3(self.anvil.rpc)
+        w3.strict_bytes_type_checking = False  # short bytes32 values are padded
+        return w3
 
     async def send(self, to: str | None, data: str, sender: str | None = None) -> "TxReceipt":
         """Send and return the receipt.
@@ -113,13 +113,15 @@ class ContractHarness:
         }
         if to is not None:
             request["to"] = to_checksum_address(to)
-        name = await self.w3.eth.send_transaction(request)
+        transaction_hash = await self.w3.eth.send_transaction(request)
         with trio.move_on_after(RECEIPT_S):
-            receipt = await self.w3.eth.wait_for_transaction_receipt(name, None, POLL_S)
+            receipt = await self.w3.eth.wait_for_transaction_receipt(transaction_hash, None, POLL_S)
             if not receipt["status"]:
                 raise LocalError(f"a call of {to} with {data[:10]} reverted", where=self.anvil.url)
             return receipt
-        raise LocalError(f"0x{name.hex()} was not mined in {RECEIPT_S:g} s", where=self.anvil.url)
+        raise LocalError(
+            f"0x{transaction_hash.hex()} was not mined in {RECEIPT_S:g} s", where=self.anvil.url
+        )
 
     async def deploy(self, abi: Sequence[Mapping[str, Any]], code: str, *args: Any) -> Contract:
         """Deploy creation code with constructor arguments."""
@@ -127,22 +129,24 @@ class ContractHarness:
         receipt = await self.send(None, factory.constructor(*checksummed(args)).data_in_transaction)
         return Contract(self, str(receipt["contractAddress"]), abi)
 
-    async def copied(self, made: Contract, where: str, slots: int = SLOTS) -> Contract:
+    async def copied(self, original: Contract, address: str, slots: int = SLOTS) -> Contract:
         """Copy a contract to a chosen address, such as its address on a real chain.
 
         The copy has the contract's code and its first storage slots.
         """
-        ask = self.anvil.rpc.call
-        await ask("anvil_setCode", [where, await ask("eth_getCode", [made.address, "latest"])])
+        call = self.anvil.rpc.call
+        await call(
+            "anvil_setCode", [address, await call("eth_getCode", [original.address, "latest"])]
+        )
         for slot in range(slots):
-            value = await ask("eth_getStorageAt", [made.address, hex(slot), "latest"])
-            await ask("anvil_setStorageAt", [where, f"0x{slot:064x}", value])
-        return Contract(self, str(to_checksum_address(where)), made.abi)
+            value = await call("eth_getStorageAt", [original.address, hex(slot), "latest"])
+            await call("anvil_setStorageAt", [address, f"0x{slot:064x}", value])
+        return Contract(self, str(to_checksum_address(address)), original.abi)
 
     async def own(self, name: str, *args: Any) -> Contract:
         """Deploy one of the project's own contracts."""
-        made = artifact(name)
-        return await self.deploy(made.abi, "0x" + made.bytecode.hex(), *args)
+        compiled = artifact(name)
+        return await self.deploy(compiled.abi, "0x" + compiled.bytecode.hex(), *args)
 
     async def token(self, name: str, decimals: int) -> Contract:
         """Deploy a token that anybody can mint."""

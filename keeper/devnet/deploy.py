@@ -292,7 +292,7 @@ async def deploy_vault(wallet: BatchSender, chain: ChainSpec, rules: VaultRules)
     """Deploy one more vault beside a chain's contracts and return its address."""
     batch = _Batch(wallet.address, await wallet.nonce())
     venue = chain.contract("Perps")
-    made = batch.create(
+    vault = batch.create(
         "Vault",
         chain.contract("Snapshots"),
         *(rules.big, rules.exit, rules.hand_over),
@@ -300,9 +300,9 @@ async def deploy_vault(wallet: BatchSender, chain: ChainSpec, rules: VaultRules)
         [] if venue is None else [venue],
     )
     if any(rules.breaker):
-        batch.call("Vault", made, "bind", rules.breaker)
+        batch.call("Vault", vault, "bind", rules.breaker)
     await wallet.send(*batch.sends)
-    return made
+    return vault
 
 
 class _Batch:

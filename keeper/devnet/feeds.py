@@ -42,7 +42,7 @@ class FeedChains(Protocol):
 
 
 class Feeds:
-    """Publishes with the deployer's wallets."""
+    """Publishes prices to the test feeds from the deployer's wallets."""
 
     def __init__(
         self, cluster: FeedChains, prices: dict[str, int], fresh_s: float = FRESH_S
@@ -102,13 +102,13 @@ def read_series(path: Path) -> list[int]:
         ConfigError: the file cannot be read, or holds no series.
     """
     try:
-        found = read(path, ReadOptions(timed=False))
+        all_series = read(path, ReadOptions(timed=False))
     except (OSError, ValueError) as error:
         raise ConfigError(f"cannot read the prices: {error}", where=str(path)) from error
-    if len(found) > 1:
-        names = ", ".join(series.market for series in found)
+    if len(all_series) > 1:
+        names = ", ".join(series.market for series in all_series)
         raise ConfigError(f"prices of several markets: {names}", where=str(path))
-    return [bar.close for bar in found[0]]
+    return [bar.close for bar in all_series[0]]
 
 
 def markets_of(cluster: FeedChains) -> dict[str, int]:

@@ -36,7 +36,7 @@ class Party:
 
     @property
     def address(self) -> bytes:
-        """20 bytes."""
+        """The party's address, 20 bytes."""
         return address_of(self.secret)
 
 
@@ -59,52 +59,52 @@ class FlowActors:
         self, sends: Mapping[ChainId, Mapping[bytes, Sequence[BatchCall]]]
     ) -> dict[ChainId, list[MinedCall]]:
         """Send each party's calls, as one batch per chain, on all chains concurrently."""
-        done: dict[ChainId, list[MinedCall]] = {}
+        mined: dict[ChainId, list[MinedCall]] = {}
 
-        async def on(chain: ChainId, wanted: Mapping[bytes, Sequence[BatchCall]]) -> None:
+        async def on(chain: ChainId, by_sender: Mapping[bytes, Sequence[BatchCall]]) -> None:
             raws: list[str] = []
-            for address, some in wanted.items():
-                raws += await self.wallet(address, chain).sign(some)
-            done[chain] = await broadcast(self.cluster.chains[chain].rpc, raws)
+            for address, calls in by_sender.items():
+                raws += await self.wallet(address, chain).sign(calls)
+            mined[chain] = await broadcast(self.cluster.chains[chain].rpc, raws)
 
         async with trio.open_nursery() as nursery:
-            for chain, wanted in sends.items():
-                if wanted:
-                    nursery.start_soon(on, chain, wanted)
-        return done
+            for chain, by_sender in sends.items():
+                if by_sender:
+                    nursery.start_soon(on, chain, by_sender)
+        return mined
 
     async def fund(self, holdings: Mapping[tuple[ChainId, bytes], int]) -> None:
         """Mint tokens for parties, and let every escrow pull them."""
-        wanted: dict[ChainId, dict[bytes, list[BatchCall]]] = {}
+        sends: dict[ChainId, dict[bytes, list[BatchCall]]] = {}
         for (chain, address), amount in sorted(holdings.items()):
             token, escrow = self.token(chain), self.contract(chain, "Escrow")
-            wanted.setdefault(chain, {})[address] = [
+            sends.setdefault(chain, {})[address] = [
                 transaction("DevToken", token, "mint", address, amount, gas=GAS_LIMIT),
                 transaction("DevToken", token, "approve", escrow, ENDLESS, gas=GAS_LIMIT),
             ]
-        await self.send(wanted)
+        await self.send(sends)
 
     async def enter(
         self, flow: Flow, function: str, address: Iterable[bytes] | None = None
     ) -> dict[ChainId, list[MinedCall]]:
         """Let payers pledge or lock their legs of a flow: all of them, or only some."""
         payers = {leg.payer for leg in flow.legs} if address is None else set(address)
-        wanted: dict[ChainId, dict[bytes, list[BatchCall]]] = {}
+        sends: dict[ChainId, dict[bytes, list[BatchCall]]] = {}
         for index, leg in enumerate(flow.legs):
             if leg.payer in payers:
-                some = wanted.setdefault(leg.chain, {}).setdefault(leg.payer, [])
-                some.append(
+                batch = sends.setdefault(leg.chain, {}).setdefault(leg.payer, [])
+                batch.append(
                     transaction("Escrow", leg.escrow, function, *flow.entry(index), gas=GAS_LIMIT)
                 )
-        return await self.send(wanted)
+        return await self.send(sends)
 
     async def call(self, calls: Sequence[Call], address: bytes) -> None:
         """Send calls as one party, in order on each chain."""
-        wanted: dict[ChainId, dict[bytes, list[BatchCall]]] = {}
+        sends: dict[ChainId, dict[bytes, list[BatchCall]]] = {}
         for call in calls:
-            some = wanted.setdefault(call.chain, {}).setdefault(address, [])
-            some.append(BatchCall(call.to, call.data, gas=GAS_LIMIT))
-        await self.send(wanted)
+            batch = sends.setdefault(call.chain, {}).setdefault(address, [])
+            batch.append(BatchCall(call.to, call.data, gas=GAS_LIMIT))
+        await self.send(sends)
 
     def contract(self, chain: ChainId, name: str) -> bytes:
         """Return a contract of a chain."""

@@ -218,7 +218,7 @@ async def _deploy(
         rule_set=RULE_SETS[-1],
         generation=GENERATION_2,
     )
-    public = spec.to_json() | {"rpc": {str(chain): [one.url] for chain, one in anvils.items()}}
+    public = spec.to_json() | {"rpc": {str(chain): [node.url] for chain, node in anvils.items()}}
     (folder / "network.json").write_text(json.dumps(public, indent=2) + "\n")
     (folder / "password").write_text(PASSWORD + "\n")
     (folder / "password").chmod(0o600)
@@ -246,45 +246,45 @@ async def _with_litecoin_feed(wallet: BatchSender, hub: ChainSpec) -> ChainSpec:
 
 async def _make_keepers(cluster: Cluster, count: int) -> None:
     ports = [free_port() for _ in range(2 * count)]
-    for at in range(count):
+    for index in range(count):
         bootstrap = tuple(address_of_peer(keeper) for keeper in cluster.keepers[:1])
-        http_port, p2p_port = ports[2 * at : 2 * at + 2]
-        home = cluster.folder / f"keeper-{at}"
-        one = KeeperProcess(at, home, http_port, p2p_port, guard=cluster.guard)
-        cluster.keepers.append(make_home(cluster, one, bootstrap))
+        http_port, p2p_port = ports[2 * index : 2 * index + 2]
+        home = cluster.folder / f"keeper-{index}"
+        process = KeeperProcess(index, home, http_port, p2p_port, guard=cluster.guard)
+        cluster.keepers.append(make_home(cluster, process, bootstrap))
     await fund(cluster, cluster.keepers)
     await join(cluster, cluster.keepers)
 
 
-def address_of_peer(one: KeeperProcess) -> str:
-    """Return the address other keepers start from."""
-    return f"/ip4/127.0.0.1/tcp/{one.p2p_port}/p2p/{one.peer}"
+def address_of_peer(keeper: KeeperProcess) -> str:
+    """Return the multiaddr from which other keepers bootstrap."""
+    return f"/ip4/127.0.0.1/tcp/{keeper.p2p_port}/p2p/{keeper.peer}"
 
 
-def make_home(cluster: Cluster, one: KeeperProcess, bootstrap: tuple[str, ...]) -> KeeperProcess:
+def make_home(cluster: Cluster, keeper: KeeperProcess, bootstrap: tuple[str, ...]) -> KeeperProcess:
     """Make a keeper's home as `keeper init` does."""
-    made = home_folder.make(
-        one.home,
+    new_keys = home_folder.make(
+        keeper.home,
         cluster.folder / "network.json",
         cluster.endpoints,
         PASSWORD,
         mode="live",
-        p2p_port=one.p2p_port,
-        http_port=one.http_port,
+        p2p_port=keeper.p2p_port,
+        http_port=keeper.http_port,
         bootstrap=bootstrap,
         password_file=cluster.folder / "password",
         work=TEST_KDF_COST,
     )
-    with (one.home / "keeper.toml").open("a") as file:  # its last section is [policies]
+    with (keeper.home / "keeper.toml").open("a") as file:  # its last section is [policies]
         file.writelines(f'{kind} = "{name}"\n' for kind, name in cluster.policies.items())
-        file.write(cluster.sections if one.index == 0 else "")
+        file.write(cluster.sections if keeper.index == 0 else "")
         file.write(cluster.bridges)
         file.writelines(
             "\n" + section_text(f"light_client.{chain}", client, comments=False)
             for chain, client in cluster.light_clients.items()
         )
-    one.keys, one.peer = made, peer_id_text(made.peer_id)
-    return one
+    keeper.keys, keeper.peer = new_keys, peer_id_text(new_keys.peer_id)
+    return keeper
 
 
 async def fund(cluster: Cluster, keepers: Sequence[KeeperProcess]) -> None:
@@ -321,17 +321,19 @@ async def join(cluster: Cluster, keepers: Sequence[KeeperProcess]) -> None:
 async def _register_first_committee(cluster: Cluster) -> None:
     """Wait until every keeper generated the same key, and register it on every chain."""
 
-    def agreed(seen: Mapping[int, dict[str, Any]]) -> bool:
-        keys = {value["generated"] and value["generated"]["group_key"] for value in seen.values()}
+    def agreed(statuses: Mapping[int, dict[str, Any]]) -> bool:
+        keys = {
+            value["generated"] and value["generated"]["group_key"] for value in statuses.values()
+        }
         return len(keys) == 1 and None not in keys
 
-    seen = await cluster.wait("a common group key", agreed, READY_S)
-    made = next(iter(seen.values()))["generated"]
+    statuses = await cluster.wait("a common group key", agreed, READY_S)
+    generated = next(iter(statuses.values()))["generated"]
     await install_committee(
         cluster.wallets,
         cluster.contracts,
-        epoch=made["epoch"],
-        group_key=int(made["group_key"], 16),
-        config=bytes.fromhex(made["config"][2:]),
-        members=[bytes.fromhex(member[2:]) for member in made["members"]],
+        epoch=generated["epoch"],
+        group_key=int(generated["group_key"], 16),
+        config=bytes.fromhex(generated["config"][2:]),
+        members=[bytes.fromhex(member[2:]) for member in generated["members"]],
     )

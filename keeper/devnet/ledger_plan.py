@@ -77,6 +77,6 @@ def with_ledger(parameters: Parameters, ledger: LedgerPlan) -> Parameters:
         final_s = 3 * (ledger.spec.finality_depth + 1) * ledger.spacing_s // 2
         delays = final_s, final_s, 3 * ledger.spacing_s
         chains.append(ChainParameters(ledger.spec.id, *delays, BridgeClass.CANONICAL))
-    assets.sort(key=lambda one: one.symbol)
-    chains.sort(key=lambda one: one.chain)
+    assets.sort(key=lambda entry: entry.symbol)
+    chains.sort(key=lambda chain: chain.chain)
     return replace(parameters, margin=replace(margin, assets=tuple(assets), chains=tuple(chains)))

@@ -156,14 +156,14 @@ def find_litecoind() -> Path:
     Raises:
         UnreachableError: it is not installed.
     """
-    found = shutil.which("litecoind")
-    if found is None:
+    on_path = shutil.which("litecoind")
+    if on_path is None:
         raise UnreachableError(
             "there is no litecoind here",
             where="PATH",
             remedy="install it: apt-get install litecoind (Debian, Ubuntu)",
         )
-    return Path(found)
+    return Path(on_path)
 
 
 @asynccontextmanager
@@ -227,8 +227,8 @@ async def _wait_until_ready(daemon: Litecoind) -> None:
 
 async def _wait_until_synced(daemon: Litecoind, other: Litecoind) -> None:
     with trio.move_on_after(_START_S):
-        wanted = await other.ask("getblockcount")
-        await daemon.ask("waitforblockheight", wanted, int(1000 * _START_S))
+        height = await other.ask("getblockcount")
+        await daemon.ask("waitforblockheight", height, int(1000 * _START_S))
         return
     raise UnreachableError("a second litecoind does not follow the first", where=daemon.rpc.name)
 

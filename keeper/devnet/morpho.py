@@ -43,11 +43,11 @@ class Morpho:
         """Set the price: `collateral` units of collateral cost `loan` loan token units."""
         await self.oracle.tx("setPrice", loan * 10**36 // collateral)
 
-    async def borrow(self, user: str, held: int, owed: int) -> None:
+    async def borrow(self, user: str, supplied: int, owed: int) -> None:
         """Supply collateral and borrow as a user."""
-        await self.collateral.tx("mint", user, held)
+        await self.collateral.tx("mint", user, supplied)
         await self.collateral.tx("approve", self.blue.address, MAX_UINT, sender=user)
-        await self.blue.tx("supplyCollateral", self.market, held, user, b"", sender=user)
+        await self.blue.tx("supplyCollateral", self.market, supplied, user, b"", sender=user)
         await self.blue.tx("borrow", self.market, owed, 0, user, user, sender=user)
 
 
@@ -59,12 +59,12 @@ async def deploy_morpho(
     Raises:
         UnreachableError: its sources cannot be fetched or compiled.
     """
-    places = {"morpho/": package("@morpho-org/morpho-blue@1.0.0", cache) / "src"}
+    remappings = {"morpho/": package("@morpho-org/morpho-blue@1.0.0", cache) / "src"}
     roots = [f"morpho/{root}.sol" for root in ROOTS]
-    made = compiled("solc@0.8.19", roots, places, SETTINGS, cache)
+    artefacts = compiled("solc@0.8.19", roots, remappings, SETTINGS, cache)
 
     async def make(name: str, *args: Any) -> Contract:
-        return await harness.deploy(made[name]["abi"], made[name]["bytecode"], *args)
+        return await harness.deploy(artefacts[name]["abi"], artefacts[name]["bytecode"], *args)
 
     blue, rates, oracle = (
         await make("Morpho", harness.me),

@@ -30,7 +30,7 @@ _GET = (
 
 @dataclass(frozen=True, slots=True)
 class Machine:
-    """Where an operator works.
+    """The machine on which an operator runs commands.
 
     Args:
         address: its public address, for `keeper init --address`.
@@ -53,8 +53,10 @@ class Operator(KeeperProcess):
 
     def _command(self, line: str, more: Sequence[str]) -> list[str]:
         self.typed.append(line)
-        _, *words = [Template(word).substitute(self.variables) for word in shlex.split(line)]
-        return [*self.machine.prefix, *self.command, *words, *more]
+        _, *arguments = [
+            Template(argument).substitute(self.variables) for argument in shlex.split(line)
+        ]
+        return [*self.machine.prefix, *self.command, *arguments, *more]
 
     @property
     def _environment(self) -> Mapping[str, str]:
@@ -66,7 +68,7 @@ class Operator(KeeperProcess):
         Raises:
             LocalError: the command failed.
         """
-        done = await trio.run_process(
+        result = await trio.run_process(
             self._command(line, more),
             stdin=answer,
             capture_stdout=True,
@@ -75,10 +77,10 @@ class Operator(KeeperProcess):
             cwd=self.home.parent,
             env=self._environment,
         )
-        if done.returncode:
-            output = (done.stdout + done.stderr).decode(errors="replace")
+        if result.returncode:
+            output = (result.stdout + result.stderr).decode(errors="replace")
             raise LocalError(f"`{line}` failed: {output[-3000:]}", where=str(self.home.parent))
-        return done.stdout.decode()
+        return result.stdout.decode()
 
     async def launch(self, line: str) -> None:
         """Start a command that keeps running; its output goes to the home's log."""
@@ -97,10 +99,10 @@ class Operator(KeeperProcess):
     async def page(self, path: str) -> str:
         """Return a page of the keeper's HTTP API, or an empty text while it does not answer."""
         fetch = [sys.executable, "-I", "-S", "-c", _GET, str(self.http_port), path]
-        done = await trio.run_process(
+        result = await trio.run_process(
             [*self.machine.prefix, *fetch], capture_stdout=True, capture_stderr=True, check=False
         )
-        return "" if done.returncode else done.stdout.decode()
+        return "" if result.returncode else result.stdout.decode()
 
     async def status(self) -> dict[str, Any] | None:
         """Return /status, or None while the keeper does not answer."""

@@ -58,8 +58,8 @@ async def run_bridge(cluster: Cluster) -> AsyncIterator[None]:
             bridge = creation("DevCctp", domain, chain.tokens[0].address, address_of(key))
             link = ("DevCctp", addresses[domain], "addRemoteTokenMessenger")
             links = [
-                transaction(*link, other, word(there), gas=_GAS_LIMIT)
-                for other, there in addresses.items()
+                transaction(*link, other, word(remote), gas=_GAS_LIMIT)
+                for other, remote in addresses.items()
                 if other != domain
             ]
             nursery.start_soon(cluster.wallets[chain.id].send, bridge, *links)

@@ -62,8 +62,8 @@ class Progress:
         last = -1
         while True:
             await trio.sleep(1.0)
-            seen = [await keeper.status() for keeper in cluster.keepers]
-            alive = [value for value in seen if value is not None and "final_view" in value]
+            statuses = [await keeper.status() for keeper in cluster.keepers]
+            alive = [value for value in statuses if value is not None and "final_view" in value]
             if not alive:
                 continue
             top = max(alive, key=lambda value: value["final_view"])
@@ -85,8 +85,10 @@ class Progress:
                 }
             )
             return
-        words = " · ".join(f"{count} {name}" for name, count in counts.items())
-        text = f"view {top['final_view']} · sealed {top['sealed_view']} · {alive} keepers · {words}"
+        summary = " · ".join(f"{count} {name}" for name, count in counts.items())
+        text = (
+            f"view {top['final_view']} · sealed {top['sealed_view']} · {alive} keepers · {summary}"
+        )
         if self._status is not None:
             self._status.update(text)
         elif time.monotonic() - self._printed >= SILENCE_S and not self.finished:

@@ -34,10 +34,10 @@ async def run_reaper() -> AsyncIterator[Guard]:
         start_new_session=True,
     )
     assert process.stdin is not None
-    stream, turn = process.stdin, trio.Lock()
+    stream, lock = process.stdin, trio.Lock()
 
     async def guard(pid: int) -> None:
-        async with turn:  # keepers may be started concurrently
+        async with lock:  # keepers may be started concurrently
             await stream.send_all(b"%d\n" % pid)
 
     try:
@@ -50,15 +50,15 @@ async def run_reaper() -> AsyncIterator[Guard]:
 
 def watch(names: Iterable[str], timeout_s: float = KILL_TIMEOUT_S) -> None:
     """Read one process id per line, and stop those processes when the input ends."""
-    held = []
+    pidfds = []
     for name in names:
         with suppress(ProcessLookupError):
-            held.append(os.pidfd_open(int(name)))
+            pidfds.append(os.pidfd_open(int(name)))
     poll = select.poll()
-    for fd in held:
+    for fd in pidfds:
         poll.register(fd, select.POLLIN)
         _send(fd, signal.SIGTERM)
-    end, left = time.monotonic() + timeout_s, set(held)
+    end, left = time.monotonic() + timeout_s, set(pidfds)
     while left and time.monotonic() < end:
         for fd, _ in poll.poll(1_000 * (end - time.monotonic())):
             poll.unregister(fd)

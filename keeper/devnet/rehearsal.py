@@ -54,7 +54,7 @@ class Rehearsal:
     @property
     def urls(self) -> dict[ChainId, str]:
         """Each chain's endpoint."""
-        return {one.chain: f"http://{self.host}:{one.port}" for one in self.anvils}
+        return {anvil.chain: f"http://{self.host}:{anvil.port}" for anvil in self.anvils}
 
     @property
     def variables(self) -> dict[str, str]:
@@ -105,11 +105,11 @@ class Rehearsal:
 
 
 async def _deploy_assets(wallet: BatchSender, priced: Sequence[str]) -> ChainSpec:
-    made = await wallet.send(
+    mined = await wallet.send(
         creation("DevToken", "USD Coin", COLLATERAL, 6),
         *(creation("DevFeed", name, FIRST_PRICES[name]) for name in priced),
     )
-    token, *feeds = (one.contract or b"" for one in made)
+    token, *feeds = (deployment.contract or b"" for deployment in mined)
     return ChainSpec(
         wallet.chain,
         contracts=(),
@@ -134,8 +134,10 @@ async def run_chains(
         guard = await stack.enter_async_context(run_reaper())
         extra = () if host == "127.0.0.1" else ("--host", host)
         specs = [AnvilSpec(ChainId(FIRST_CHAIN + at), extra=extra, accounts=20) for at in (0, 1)]
-        anvils = [await stack.enter_async_context(run_anvil(binary, one, guard)) for one in specs]
-        wallets = {one.chain: BatchSender(one.rpc, one.chain, one.key(0)) for one in anvils}
+        anvils = [await stack.enter_async_context(run_anvil(binary, spec, guard)) for spec in specs]
+        wallets = {
+            anvil.chain: BatchSender(anvil.rpc, anvil.chain, anvil.key(0)) for anvil in anvils
+        }
         priced = zip(wallets.values(), ((COLLATERAL,), (MARKET, COLLATERAL)), strict=True)
-        contracts = await gather([partial(_deploy_assets, *one) for one in priced])
+        contracts = await gather([partial(_deploy_assets, *arguments) for arguments in priced])
         yield Rehearsal(folder, anvils, contracts, wallets, guard, host)

@@ -64,10 +64,10 @@ class ChainFacts:
     table: Table = EMPTY_TABLE
     held: dict[bytes, int] = field(default_factory=dict)
 
-    def events(self, contract: str, wanted: bytes) -> list[ChainLog]:
+    def events(self, contract: str, first_topic: bytes) -> list[ChainLog]:
         """Return the events of one contract with one first topic."""
         address = self.spec.contract(contract)
-        return [log for log in self.logs if log.address == address and log.topics[0] == wanted]
+        return [log for log in self.logs if log.address == address and log.topics[0] == first_topic]
 
 
 def _raw(text: str) -> bytes:
@@ -147,7 +147,7 @@ async def read_chains(cluster: Cluster) -> dict[ChainId, ChainFacts]:
 
 @dataclass(frozen=True, slots=True)
 class StoreFacts:
-    """What one keeper's store holds: its final views in order, and its newest agreed state."""
+    """The contents of one keeper's store: its final views in order, and its newest agreed state."""
 
     views: tuple[ArchivedView, ...]
     state: SnapshotState | None
@@ -162,8 +162,8 @@ def _read_store(keeper: KeeperProcess) -> StoreFacts:
     store = Store(keeper.home / "keeper.db", read_only=True)
     try:
         archive = Archive(store)
-        held = archive.newest_state()
-        return StoreFacts(tuple(archive.since(0)), None if held is None else held[1])
+        newest = archive.newest_state()
+        return StoreFacts(tuple(archive.since(0)), None if newest is None else newest[1])
     finally:
         store.close()
 
@@ -175,10 +175,10 @@ def spread(values: list[float]) -> dict[str, float]:
 
 def executions(facts: ChainFacts) -> dict[bytes, list[ChainLog]]:
     """Return task → its Executed events."""
-    found: dict[bytes, list[ChainLog]] = defaultdict(list)
+    by_task: dict[bytes, list[ChainLog]] = defaultdict(list)
     for log in facts.events("Awards", EXECUTED_TOPIC):
-        found[log.topics[1]].append(log)
-    return found
+        by_task[log.topics[1]].append(log)
+    return by_task
 
 
 def mean_gas(facts: ChainFacts, logs: list[ChainLog]) -> int:

@@ -32,8 +32,8 @@ def shipments(
     not
     used until the transfer ends.
     """
-    found = [shipment for shipment in reversed(_read(home)) if shipment.open or not going]
-    rows = [_plain(shipment) for shipment in found]
+    selected = [shipment for shipment in reversed(_read(home)) if shipment.open or not going]
+    rows = [_plain(shipment) for shipment in selected]
     if as_json:
         print_json(rows)
         return
@@ -72,24 +72,30 @@ def forget(
             where=str(settings.home),
             remedy="stop it, write the transfer off, and start it again",
         )
-    found = [one for one in _read(home) if one.id.hex().startswith(shipment.removeprefix("0x"))]
-    if len(found) != 1:
+    matching = [
+        candidate
+        for candidate in _read(home)
+        if candidate.id.hex().startswith(shipment.removeprefix("0x"))
+    ]
+    if len(matching) != 1:
         raise ConfigError(
-            f"{len(found)} shipments start with {shipment!r}",
+            f"{len(matching)} shipments start with {shipment!r}",
             where=str(settings.store_file),
             remedy="`keeper route shipments` lists them; give more of its digits",
         )
-    (one,) = found
-    if not (one.open and one.warned):
+    (selected,) = matching
+    if not (selected.open and selected.warned):
         raise ConfigError(
-            f"shipment {one.id.hex()[:12]} is {one.state.value}, and not late",
+            f"shipment {selected.id.hex()[:12]} is {selected.state.value}, and not late",
             where=str(settings.store_file),
             remedy="only a late transfer that is still in transit can be written off",
         )
-    after = replace(one, state=ShipmentState.FORGOTTEN, why=f"{one.why}; written off")
+    forgotten = replace(selected, state=ShipmentState.FORGOTTEN, why=f"{selected.why}; written off")
     with closing(Store(settings.store_file)) as store:
-        ShipmentStore(store).put(after)
-    print_json(_plain(after)) if as_json else print_rows("written off", list(_plain(after).items()))
+        ShipmentStore(store).put(forgotten)
+    print_json(_plain(forgotten)) if as_json else print_rows(
+        "written off", list(_plain(forgotten).items())
+    )
 
 
 def _decimals(home: Path) -> dict[tuple[int, str], int]:
@@ -122,17 +128,17 @@ def _read(home: Path) -> list[Shipment]:
         ) from error
 
 
-def _plain(one: Shipment) -> dict[str, Any]:
+def _plain(shipment: Shipment) -> dict[str, Any]:
     return {
-        "shipment": one.id.hex(),
-        "asset": symbol_text(one.crossing.asset),
-        "origin": one.crossing.origin,
-        "destination": one.crossing.destination,
-        "amount": one.amount,
-        "state": one.state.value,
-        "late": one.open and one.warned,
-        "decided_ms": one.decided_ms,
-        "left_ms": one.left_ms,
-        "ended_ms": one.ended_ms,
-        "why": one.why,
+        "shipment": shipment.id.hex(),
+        "asset": symbol_text(shipment.crossing.asset),
+        "origin": shipment.crossing.origin,
+        "destination": shipment.crossing.destination,
+        "amount": shipment.amount,
+        "state": shipment.state.value,
+        "late": shipment.open and shipment.warned,
+        "decided_ms": shipment.decided_ms,
+        "left_ms": shipment.left_ms,
+        "ended_ms": shipment.ended_ms,
+        "why": shipment.why,
     }

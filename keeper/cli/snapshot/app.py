@@ -54,13 +54,13 @@ def show(
     if as_json:
         print_json(value)
         return
-    plain = {
+    printable = {
         name: "0x" + item.hex() if isinstance(item, bytes) else item for name, item in value.items()
     }
     cut = {chain: ref["number"] for chain, ref in value["cut"].items()}
     kinds = [decision["kind"] for decision in value["decisions"]]
     counted = ", ".join(f"{kinds.count(kind)} {kind}" for kind in sorted(set(kinds))) or "none"
-    print_rows("Snapshot", (plain | {"cut": cut, "decisions": counted}).items())
+    print_rows("Snapshot", (printable | {"cut": cut, "decisions": counted}).items())
 
 
 @app.command()
@@ -115,20 +115,20 @@ def verify(
         fact = loads(read_text(file))
     except (OSError, ValueError) as error:
         raise ConfigError(f"cannot read the proof: {error}", where=str(file)) from error
-    wrong = fault(fact, is_sealed)
-    if wrong is None and fact.group_key != trusted:
-        wrong = "it is sealed by another key than the one you trust"
-    names = [] if wrong is not None else [name for _, name in fact.fact.fields()]
+    failure = fault(fact, is_sealed)
+    if failure is None and fact.group_key != trusted:
+        failure = "it is sealed by another key than the one you trust"
+    names = [] if failure is not None else [name for _, name in fact.fact.fields()]
     values = dict(zip(names, fact.fact.values, strict=False))
     if as_json:
-        print_json({"valid": wrong is None, "fault": wrong, "view": fact.view, "fact": values})
-    elif wrong is None:
+        print_json({"valid": failure is None, "fault": failure, "view": fact.view, "fact": values})
+    elif failure is None:
         shown = {
             name: "0x" + item.hex() if isinstance(item, bytes) else item
             for name, item in values.items()
         }
         print_rows(f"proven in view {fact.view}", shown.items())
     else:
-        console(err=True).print(f"[red]not proven[/]: {wrong}")
-    if wrong is not None:
+        console(err=True).print(f"[red]not proven[/]: {failure}")
+    if failure is not None:
         raise typer.Exit(1)

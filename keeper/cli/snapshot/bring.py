@@ -37,9 +37,9 @@ from p2p.consensus.wal import StoreLog
 
 def waiting(archive: Archive) -> list[Decision]:
     """Return the decisions that have not been executed on their chain yet."""
-    held = archive.newest_state()
-    found = () if held is None else held[1].outstanding
-    return [decision for decision in found if decision.kind in RELAYED_KINDS]
+    newest = archive.newest_state()
+    outstanding = () if newest is None else newest[1].outstanding
+    return [decision for decision in outstanding if decision.kind in RELAYED_KINDS]
 
 
 def bring(
@@ -57,17 +57,17 @@ def bring(
     """
     settings, spec, archive = open_archive(home)
     prefix = name.removeprefix("0x").lower()
-    found = [decision for decision in waiting(archive) if decision.leaf.hex().startswith(prefix)]
+    matching = [decision for decision in waiting(archive) if decision.leaf.hex().startswith(prefix)]
     if key is None:
-        _show(archive, found, as_json)
+        _show(archive, matching, as_json)
         return
-    if not prefix or len(found) != 1:
+    if not prefix or len(matching) != 1:
         raise ConfigError(
-            f"{len(found)} pending decisions begin with {name!r}",
+            f"{len(matching)} pending decisions begin with {name!r}",
             where="LEAF",
             remedy="keeper snapshot bring, without a key, lists them",
         )
-    (decision,) = found
+    (decision,) = matching
     view = _view(settings, spec, archive, decision, votes)
     if view is None:
         raise ConfigError(
@@ -100,7 +100,7 @@ def _view(
     return None if archived is None else SealedView(spec.id, archived)
 
 
-def _show(archive: Archive, found: list[Decision], as_json: bool) -> None:
+def _show(archive: Archive, decisions: list[Decision], as_json: bool) -> None:
     rows: list[dict[str, Any]] = [
         {
             "leaf": decision.leaf,
@@ -109,7 +109,7 @@ def _show(archive: Archive, found: list[Decision], as_json: bool) -> None:
             "sealed": archive.find_leaf(decision.leaf, 0) is not None,
             **until(decision.expiry),
         }
-        for decision in found
+        for decision in decisions
     ]
     if as_json:
         print_json(rows)

@@ -51,8 +51,8 @@ def balances(
     """Show what each account holds on each chain, and which account needs gas where."""
     settings = config.load(home.expanduser().resolve())
     extra = [address_of(text, "--token") for text in token or ()]
-    opened = keys.of(settings)
-    accounts = {name: account_of(opened, role) for name, role in ROLE_BY_ACCOUNT_NAME.items()}
+    own_keys = keys.of(settings)
+    accounts = {name: account_of(own_keys, role) for name, role in ROLE_BY_ACCOUNT_NAME.items()}
     holdings = read_holdings(settings, accounts, evm_chains(settings), extra)
     if as_json:
         print_json([_plain(holding) for holding in holdings])
@@ -90,27 +90,35 @@ def _print(holdings: list[AccountBalances]) -> None:
     out = console()
     for name in ROLE_BY_ACCOUNT_NAME:
         shown = [
-            one
-            for one in holdings
-            if one.name == name and not one.error and (name == "guard" or one.native or one.purpose)
+            holding
+            for holding in holdings
+            if holding.name == name
+            and not holding.error
+            and (name == "guard" or holding.native or holding.purpose)
         ]
         if not shown:
             continue
         out.print(f"{name} account {to_checksum_address(shown[0].address)}", style="bold")
         rows = [
-            (known.chain_name(one.chain), amount_text(one.native, 18), one.tokens_text or "none")
-            for one in shown
+            (
+                known.chain_name(holding.chain),
+                amount_text(holding.native, 18),
+                holding.tokens_text or "none",
+            )
+            for holding in shown
         ]
         print_table(("chain", "native token", "tokens"), rows)
-        for one in shown:
-            if one.incoming:
-                out.print(one.incoming_text, markup=False)
-            if one.shortfall:
+        for holding in shown:
+            if holding.incoming:
+                out.print(holding.incoming_text, markup=False)
+            if holding.shortfall:
                 out.print(
-                    f"Send {amount_text(one.shortfall, 18)} of the native token to this account on"
-                    f" {known.chain_name(one.chain)}, as gas for {one.purpose}."
+                    f"Send {amount_text(holding.shortfall, 18)} of the native token to this"
+                    f" account on {known.chain_name(holding.chain)}, as gas for {holding.purpose}."
                 )
-    for chain, error in {one.chain: one.error for one in holdings if one.error}.items():
+    for chain, error in {
+        holding.chain: holding.error for holding in holdings if holding.error
+    }.items():
         out.print(f"{known.chain_name(chain)} was not read: {error}", markup=False)
 
 
@@ -143,7 +151,7 @@ def export(
         )
     if path.exists():
         raise ConfigError("the file exists", where=str(path), remedy="choose another name")
-    opened = keys.of(settings)
+    own_keys = keys.of(settings)
     if password_file is None:
         prompt = "Password for the new keystore"
         password = typer.prompt(prompt, hide_input=True, confirmation_prompt=True, err=True)
@@ -151,12 +159,12 @@ def export(
         password = read_password(password_file.expanduser())
     if not password.strip():
         raise ConfigError("the password is empty", where="the keystore", remedy="choose one")
-    keystore = Account.encrypt(role_key(opened.operator, role), password, kdf="scrypt")
+    keystore = Account.encrypt(role_key(own_keys.operator, role), password, kdf="scrypt")
     with os.fdopen(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "w") as out:
         json.dump(keystore, out)
     value = {
         "account": name,
-        "address": to_checksum_address(account_of(opened, role)),
+        "address": to_checksum_address(account_of(own_keys, role)),
         "file": path,
     }
     print_value("The key was exported", value, as_json=as_json)

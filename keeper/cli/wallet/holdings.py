@@ -130,11 +130,11 @@ def read_holdings(
     guarded, incoming = _read_guard(settings)
     tokens = {chain: [*_configured_tokens(settings, chain), *extra_tokens] for chain in chains}
     estimates = stored_gas_estimates(settings.store_file)
-    found: dict[ChainId, list[AccountBalances]] = {}
+    by_chain: dict[ChainId, list[AccountBalances]] = {}
 
     async def read(client: EvmChain) -> None:
         try:
-            found[client.id] = await _read_chain(
+            by_chain[client.id] = await _read_chain(
                 settings,
                 client,
                 accounts,
@@ -144,7 +144,7 @@ def read_holdings(
                 estimates,
             )
         except RemoteFault as fault:
-            found[client.id] = [
+            by_chain[client.id] = [
                 AccountBalances(*pair, client.id, error=str(fault)) for pair in accounts.items()
             ]
 
@@ -154,7 +154,7 @@ def read_holdings(
                 nursery.start_soon(read, client)
 
     trio.run(with_chains, {chain: settings.endpoints[chain] for chain in chains}, read_all)
-    return [holding for chain in chains for holding in found[chain]]
+    return [holding for chain in chains for holding in by_chain[chain]]
 
 
 def _read_guard(settings: Config) -> tuple[set[str], Counter[ChainId]]:
@@ -164,35 +164,39 @@ def _read_guard(settings: Config) -> tuple[set[str], Counter[ChainId]]:
     if not path.exists():
         return set(), incoming
     with closing(GuardStore(Store(path, read_only=True))) as store:
-        for one in store.rescues():
+        for rescue in store.rescues():
             if (
-                one.state is RescueState.OPEN
-                and one.crossing
-                and not (one.delivered or one.returned)
+                rescue.state is RescueState.OPEN
+                and rescue.crossing
+                and not (rescue.delivered or rescue.returned)
             ):
-                incoming[one.crossing.destination] += one.amount
+                incoming[rescue.crossing.destination] += rescue.amount
         return {account.venue for account in store.guarded_accounts()}, incoming
 
 
 def _configured_tokens(settings: Config, chain: ChainId) -> list[bytes]:
     """Return the built-in tokens and those that a bridge, a venue or the network names."""
-    found = list(known.tokens(chain).values())
+    addresses = list(known.tokens(chain).values())
     for bridge in bridges_of_home(settings):
-        found += [bridge.tokens(way)[0] for way in bridge.crossings() if way.origin == chain]
+        addresses += [
+            bridge.tokens(crossing)[0]
+            for crossing in bridge.crossings()
+            if crossing.origin == chain
+        ]
     for row in settings.venues.values():
-        named = row.get("tokens")
+        venue_tokens = row.get("tokens")
         texts = [
             row.get("coin"),
             row.get("dollar"),
-            *(named.values() if isinstance(named, dict) else ()),
+            *(venue_tokens.values() if isinstance(venue_tokens, dict) else ()),
         ]
         for text in texts if row.get("chain") == chain else ():
             with suppress(ValueError):  # `coin` may be a symbol
-                found.append(read_address(str(text)))
+                addresses.append(read_address(str(text)))
     if settings.network_file.exists():
         for spec in network.load(settings.network_file).chains:
-            found += [token.address for token in spec.tokens if spec.id == chain]
-    return found
+            addresses += [token.address for token in spec.tokens if spec.id == chain]
+    return addresses
 
 
 async def _venue_tokens(
@@ -212,11 +216,11 @@ async def _venue_tokens(
                     for id_ in ids
                 ]
     replies = await outputs(client, [*pools, *markets], at) if pools or markets else []
-    found = [reply[12:32] for reply in replies[len(pools) :] if reply]
+    tokens = [reply[12:32] for reply in replies[len(pools) :] if reply]
     for reply in replies[: len(pools)]:
         with suppress(ValueError):
-            found += map(address, decode_output(("address[]",), reply)[0])
-    return found
+            tokens += map(address, decode_output(("address[]",), reply)[0])
+    return tokens
 
 
 async def _read_chain(
@@ -230,22 +234,24 @@ async def _read_chain(
 ) -> list[AccountBalances]:
     at = (await client.head()).ref
     tokens = list(dict.fromkeys([*tokens, *await _venue_tokens(settings, client, guarded, at)]))
-    asks = [calldata("symbol()"), calldata("decimals()"), *map(balance_of, accounts.values())]
-    reads = [Call(token, data) for token in tokens for data in asks]
+    queries = [calldata("symbol()"), calldata("decimals()"), *map(balance_of, accounts.values())]
+    reads = [Call(token, data) for token in tokens for data in queries]
     replies = await outputs(client, reads, at) if reads else []
-    held: dict[str, list[tuple[WalletToken, int]]] = {name: [] for name in accounts}
+    token_balances: dict[str, list[tuple[WalletToken, int]]] = {name: [] for name in accounts}
     for index, token in enumerate(tokens):
-        symbol, *numbers = replies[index * len(asks) : (index + 1) * len(asks)]
+        symbol, *numbers = replies[index * len(queries) : (index + 1) * len(queries)]
         decimals, *balances = (int.from_bytes(number[:32], "big") for number in numbers)
         name = known.token_symbol(client.id, token) or _symbol(symbol) or "0x" + token.hex()
         for owner, balance in zip(accounts, balances, strict=True):
             if balance:
-                held[owner].append((WalletToken(token, name, min(decimals, 255)), balance))
+                token_balances[owner].append(
+                    (WalletToken(token, name, min(decimals, 255)), balance)
+                )
     natives, fees = await client.balances(list(accounts.values())), await client.fees()
     estimates.observe(client.id, fees.amsterdam)
-    found = []
+    holdings = []
     for (name, account), native in zip(accounts.items(), natives, strict=True):
-        holding = AccountBalances(name, account, client.id, native, tuple(held[name]))
+        holding = AccountBalances(name, account, client.id, native, tuple(token_balances[name]))
         holding = replace(holding, incoming=incoming if name == "guard" else 0)
         purpose, gas, actions = _gas_need(settings, holding, guarded, estimates)
         wei = actions * (gas * (fees.base + fees.tip) + fees.data)
@@ -255,8 +261,8 @@ async def _read_chain(
                 * estimates.largest(client.id)
                 * (2 * fees.base + fees.tip)
             )
-        found.append(replace(holding, purpose=purpose, recommended=_rounded_up(wei)))
-    return found
+        holdings.append(replace(holding, purpose=purpose, recommended=_rounded_up(wei)))
+    return holdings
 
 
 def _symbol(reply: bytes) -> str:
@@ -270,12 +276,18 @@ def _gas_need(
     settings: Config, holding: AccountBalances, guarded: set[str], estimates: GasEstimates
 ) -> tuple[str, int, int]:
     """Return why an account needs gas on a chain, the gas of one action, and how many actions."""
-    here = {name: row for name, row in settings.venues.items() if row.get("chain") == holding.chain}
+    local_venues = {
+        name: row for name, row in settings.venues.items() if row.get("chain") == holding.chain
+    }
     gas = partial(estimates.largest, holding.chain)
     if holding.name == "guard" and guarded:
-        if any(venue.partition("/")[0] in here for venue in guarded):
+        if any(venue.partition("/")[0] in local_venues for venue in guarded):
             return "rescues", gas(CallKind.UNWIND) + gas(CallKind.BRIDGE_DELIVERY), RESERVE
-        origins = {way.origin for one in bridges_of_home(settings) for way in one.crossings()}
+        origins = {
+            crossing.origin
+            for bridge in bridges_of_home(settings)
+            for crossing in bridge.crossings()
+        }
         if holding.chain in origins:
             send = gas(CallKind.APPROVAL) + gas(CallKind.BRIDGE_SEND)
             return "sending funds over a bridge", send, RESERVE
@@ -287,7 +299,7 @@ def _gas_need(
     if (
         holding.name == "operator"
         and liquidates
-        and any(row.get("liquidate", True) for row in here.values())
+        and any(row.get("liquidate", True) for row in local_venues.values())
     ):
         return "liquidations", gas(), RESERVE
     if holding.tokens:  # a node requires the gas limit at twice the base fee in advance

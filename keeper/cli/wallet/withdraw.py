@@ -72,29 +72,37 @@ def withdraw(
         chains = [chain_of(chain, chains, "--chain")]
     extra = [address_of(token, "--token")] if token.lower().startswith("0x") else []
     names = [account_name(account)] if account else list(ROLE_BY_ACCOUNT_NAME)
-    opened = keys.of(settings)
-    accounts = {name: account_of(opened, ROLE_BY_ACCOUNT_NAME[name]) for name in names}
-    own = next((name for name, at in accounts.items() if at == recipient), "")
-    accounts.pop(own, None)
+    own_keys = keys.of(settings)
+    accounts = {name: account_of(own_keys, ROLE_BY_ACCOUNT_NAME[name]) for name in names}
+    own_account = next((name for name, at in accounts.items() if at == recipient), "")
+    accounts.pop(own_account, None)
     if not accounts:
-        raise _own_address(own)
+        raise _own_address(own_account)
     holdings = read_holdings(settings, accounts, chains, extra)
     unread = {holding.chain: holding.error for holding in holdings if holding.error}
     for chain_id, error in unread.items():
         console(err=True).print(f"{known.chain_name(chain_id)} was not read: {error}", markup=False)
     awaited = [holding for holding in holdings if holding.incoming]
     for holding in awaited:
-        kept = "" if token else " That gas is not withdrawn now; repeat this command afterwards."
-        console(err=True).print(holding.incoming_text + kept, markup=False)
-    planned = plan(holdings, token, amount, own)
-    if any(recipient == held.address for holding in holdings for held, _ in holding.tokens):
+        gas_note = (
+            "" if token else " That gas is not withdrawn now; repeat this command afterwards."
+        )
+        console(err=True).print(holding.incoming_text + gas_note, markup=False)
+    planned = plan(holdings, token, amount, own_account)
+    if any(
+        recipient == wallet_token.address
+        for holding in holdings
+        for wallet_token, _ in holding.tokens
+    ):
         raise ConfigError(f"{to} is a token contract", where="TO", remedy="give a wallet's address")
     if not yes:
-        for one in planned:
-            row = _row(one, one.units) | {"chain": known.chain_name(one.holding.chain)}
+        for transfer in planned:
+            row = _row(transfer, transfer.units) | {
+                "chain": known.chain_name(transfer.holding.chain)
+            }
             console(err=True).print("  ".join(map(str, row.values())), markup=False)
         typer.confirm(f"Send this to {to_checksum_address(recipient)}?", abort=True, err=True)
-    rows = _send_all(settings, opened, planned, recipient)
+    rows = _send_all(settings, own_keys, planned, recipient)
     try:
         report_moved_funds(settings)
     except StoreError as error:
@@ -119,17 +127,17 @@ def plan(
     Raises:
         ConfigError: nothing matches, or an amount does not fit exactly one balance.
     """
-    wanted = token.strip().lower()
-    found = [
-        WalletTransfer(holding, held, units, everything=True)
+    selector = token.strip().lower()
+    transfers = [
+        WalletTransfer(holding, wallet_token, units, everything=True)
         for holding in holdings
-        for held, units in (*holding.tokens, (NATIVE, holding.native))
-        if units and (not wanted or wanted in _names(held, holding.chain))
-        if wanted or held is not NATIVE or not holding.incoming
+        for wallet_token, units in (*holding.tokens, (NATIVE, holding.native))
+        if units and (not selector or selector in _names(wallet_token, holding.chain))
+        if selector or wallet_token is not NATIVE or not holding.incoming
     ]
-    if not found and own:
+    if not transfers and own:
         raise _own_address(own)
-    if not found:
+    if not transfers:
         raise ConfigError(
             f"the selected accounts hold no {token or 'funds'}",
             where="keeper wallet withdraw",
@@ -137,22 +145,23 @@ def plan(
             " token as `native`",
         )
     if amount.strip().lower() == "all":
-        return found
-    if len(found) > 1 or not wanted:
+        return transfers
+    if len(transfers) > 1 or not selector:
         raise ConfigError(
             "an amount needs exactly one balance of a named token",
             where="--amount",
             remedy="select it with --token, --chain and --account",
         )
-    (one,) = found
-    units = parse_units(amount, one.token.decimals, "--amount")
-    if units > one.units:
+    (transfer,) = transfers
+    units = parse_units(amount, transfer.token.decimals, "--amount")
+    if units > transfer.units:
         raise ConfigError(
-            f"the balance is only {amount_text(one.units, one.token.decimals)} {one.token.symbol}",
+            f"the balance is only {amount_text(transfer.units, transfer.token.decimals)}"
+            f" {transfer.token.symbol}",
             where="--amount",
             remedy="leave the option out to withdraw all of it",
         )
-    return [WalletTransfer(one.holding, one.token, units, everything=False)]
+    return [WalletTransfer(transfer.holding, transfer.token, units, everything=False)]
 
 
 def _names(token: WalletToken, chain: ChainId) -> tuple[str, str]:
@@ -170,52 +179,57 @@ def _own_address(name: str) -> ConfigError:
     )
 
 
-def _row(one: WalletTransfer, units: int) -> dict[str, Any]:
+def _row(transfer: WalletTransfer, units: int) -> dict[str, Any]:
     return {
-        "account": one.holding.name,
-        "chain": one.holding.chain,
-        "amount": amount_text(units, one.token.decimals),
-        "token": one.token.symbol,
+        "account": transfer.holding.name,
+        "chain": transfer.holding.chain,
+        "amount": amount_text(units, transfer.token.decimals),
+        "token": transfer.token.symbol,
     }
 
 
 def _send_all(
-    settings: config.Config, opened: keys.Keys, planned: Sequence[WalletTransfer], recipient: bytes
+    settings: config.Config,
+    own_keys: keys.Keys,
+    planned: Sequence[WalletTransfer],
+    recipient: bytes,
 ) -> list[dict[str, Any]]:
     """Send each transfer; a failure keeps its account's gas there and stops nothing else."""
     rows, failed = [], set()
-    for one in planned:
-        holding = one.holding
+    for transfer in planned:
+        holding = transfer.holding
         try:
-            if one.token is NATIVE and holding in failed:
+            if transfer.token is NATIVE and holding in failed:
                 raise LocalError("kept as gas, because a token of this account was not withdrawn")
             call, units = trio.run(
                 over, settings.endpoints[holding.chain], holding.chain,
-                lambda client, one=one: _call(client, one, recipient),
+                lambda client, transfer=transfer: _call(client, transfer, recipient),
             )  # fmt: skip
-            sender = sender_for(opened, ROLE_BY_ACCOUNT_NAME[holding.name])
+            sender = sender_for(own_keys, ROLE_BY_ACCOUNT_NAME[holding.name])
             sent = send(settings, holding.chain, sender, [call])[0] if units else ""
-            rows.append(_row(one, units) | {"transaction": sent, "error": ""})
+            rows.append(_row(transfer, units) | {"transaction": sent, "error": ""})
         except FlowkeeperError as error:
             failed.add(holding)
-            rows.append(_row(one, 0) | {"transaction": "", "error": str(error)})
+            rows.append(_row(transfer, 0) | {"transaction": "", "error": str(error)})
     return rows
 
 
-async def _call(client: EvmChain, one: WalletTransfer, recipient: bytes) -> tuple[BatchCall, int]:
+async def _call(
+    client: EvmChain, transfer: WalletTransfer, recipient: bytes
+) -> tuple[BatchCall, int]:
     """Return the transaction and the amount that it moves; 0 if its fee would use up the balance.
 
     Raises:
         LocalError: the transfer would fail, or its gas cannot be paid.
     """
-    sender, head = one.holding.address, await client.head()
-    if one.token is NATIVE:
+    sender, head = transfer.holding.address, await client.head()
+    if transfer.token is NATIVE:
         trial = Call(recipient, b"", sender, 1)
     else:
-        data = calldata("transfer(address,uint256)", recipient, one.units)
-        trial = Call(one.token.address, data, sender)
+        data = calldata("transfer(address,uint256)", recipient, transfer.units)
+        trial = Call(transfer.token.address, data, sender)
     result = await client.simulate(trial, head.ref)
-    if not result.ok or (result.output and not any(result.output) and one.token is not NATIVE):
+    if not result.ok or (result.output and not any(result.output) and transfer.token is not NATIVE):
         raise LocalError(f"the transfer would fail: {result.reason or 'the token returned false'}")
     schedule, market = fees.Schedule(), fees.cautious_fees(await client.fees(), head.base_fee)
     fee = (
@@ -223,13 +237,13 @@ async def _call(client: EvmChain, one: WalletTransfer, recipient: bytes) -> tupl
         + market.data
     )
     (balance,) = await client.balances([sender])
-    if one.token is NATIVE and one.everything:
+    if transfer.token is NATIVE and transfer.everything:
         units = max(balance - ppm_ceil(fee, _FEE_MARGIN_PPM), 0)
         return BatchCall(recipient, value=units), units
-    value = one.units if one.token is NATIVE else 0
+    value = transfer.units if transfer.token is NATIVE else 0
     if balance < fee + value:
         raise LocalError(
             f"{to_checksum_address(sender)} lacks {amount_text(fee + value - balance, 18)} of the"
             f" native token for gas on {known.chain_name(client.id)}"
         )
-    return BatchCall(trial.to, trial.data, value), one.units
+    return BatchCall(trial.to, trial.data, value), transfer.units

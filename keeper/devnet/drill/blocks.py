@@ -18,7 +18,9 @@ from keeper.transactions.lifecycle import MAX_IN_FLIGHT
 from keeper.transactions.request import Intent, TaskOutcome, TaskState
 
 TIMEOUT_S = 120.0
-"""For one block's transactions. It ends the drill with an error, and never changes a report."""
+"""Timeout for one block's transactions. It ends the drill with an error, and never changes a
+report.
+"""
 POLL_S = 0.005
 
 

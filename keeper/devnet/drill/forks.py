@@ -80,7 +80,7 @@ class ChainFork:
                 await self.set_code(feed.address, feed_code(prices[feed.market]))
 
     async def mine_to(self, moment: int) -> None:
-        """Mine until the newest block has reached this number, or this time."""
+        """Mine until the head has reached `moment`, which is a block number or a timestamp."""
         head = await self.chain.head()
         if deadline_passed(moment, head.ref.number, head.timestamp):
             return
@@ -116,46 +116,46 @@ class ChainForks:
     by_chain: Mapping[ChainId, ChainFork]
 
     async def advance(self, min_time_s: int) -> None:
-        """Give every chain's next block one time: this one, or the latest chain's if later."""
-        times = [(await copy.chain.head()).timestamp for copy in self.by_chain.values()]
-        for copy in self.by_chain.values():
-            await copy.anvil.rpc.call("evm_setNextBlockTimestamp", [max(min_time_s, *times)])
+        """Time every next block at `min_time_s`, or at the latest head's time if later."""
+        times = [(await fork.chain.head()).timestamp for fork in self.by_chain.values()]
+        for fork in self.by_chain.values():
+            await fork.anvil.rpc.call("evm_setNextBlockTimestamp", [max(min_time_s, *times)])
 
     async def indexed(self) -> None:
         """Wait until every chain's watcher has caught up."""
         async with trio.open_nursery() as nursery:
-            for copy in self.by_chain.values():
-                nursery.start_soon(copy.indexed)
+            for fork in self.by_chain.values():
+                nursery.start_soon(fork.indexed)
 
     async def prices(self) -> tuple[SeenPrice, ...]:
         """Return the prices of all feeds."""
-        found: list[SeenPrice] = []
-        for copy in self.by_chain.values():
-            await copy.watcher.refresh()
-            found += copy.watcher.prices
-        return tuple(sorted(found))
+        prices: list[SeenPrice] = []
+        for fork in self.by_chain.values():
+            await fork.watcher.refresh()
+            prices += fork.watcher.prices
+        return tuple(sorted(prices))
 
     async def publish(self, prices: Mapping[bytes, int]) -> None:
         """Set these prices on the feeds of every chain."""
-        for copy in self.by_chain.values():
-            await copy.publish(prices)
+        for fork in self.by_chain.values():
+            await fork.publish(prices)
 
     async def fund_keeper(self, secret: bytes) -> None:
         """Give a keeper gas on every chain and a bond on the hub.
 
         Automatic mining is then turned off, so that the caller decides what each block holds.
         """
-        for copy in self.by_chain.values():
-            wallet = BatchSender(copy.anvil.rpc, copy.spec.id, secret)
+        for fork in self.by_chain.values():
+            wallet = BatchSender(fork.anvil.rpc, fork.spec.id, secret)
             where = "0x" + wallet.address.hex()
-            await copy.anvil.rpc.call("anvil_setBalance", [where, hex(FUNDS_WEI)])
-            await copy.anvil.mine()
+            await fork.anvil.rpc.call("anvil_setBalance", [where, hex(FUNDS_WEI)])
+            await fork.anvil.mine()
         hub = self.by_chain[self.network.hub]
         wallet = BatchSender(hub.anvil.rpc, hub.spec.id, secret)
         join = ("Bonds", hub.spec.contract("Bonds"), "join", b"\x01" * 20, b"drill")
         await wallet.send(transaction(*join, value=BOND_WEI, gas=1_000_000))
-        for copy in self.by_chain.values():
-            await copy.anvil.rpc.call("evm_setAutomine", [False])
+        for fork in self.by_chain.values():
+            await fork.anvil.rpc.call("evm_setAutomine", [False])
 
 
 @asynccontextmanager
@@ -164,11 +164,11 @@ async def copies_of(
 ) -> AsyncIterator[ChainForks]:
     """Fork every chain of a network inside the context, and replace its committee contract."""
     binary = await trio.to_thread.run_sync(ensure_anvil, cache)
-    made: dict[ChainId, ChainFork] = {}
+    forks: dict[ChainId, ChainFork] = {}
     async with AsyncExitStack() as stack:
         for spec in network.chains:
-            fork = ("--fork-url", endpoints[spec.id], "--no-rate-limit")
-            local = AnvilSpec(spec.id, block_time_s=None, extra=fork, manual_clock=True)
+            flags = ("--fork-url", endpoints[spec.id], "--no-rate-limit")
+            local = AnvilSpec(spec.id, block_time_s=None, extra=flags, manual_clock=True)
             anvil = await stack.enter_async_context(run_anvil(binary, local))
             depth = DepthFinality(spec.finality_depth)
             chain, followed = (
@@ -176,12 +176,12 @@ async def copies_of(
             )
             stack.push_async_callback(chain.aclose)
             stack.push_async_callback(followed.aclose)
-            copy = made[spec.id] = ChainFork(spec, anvil, chain, followed, Watcher(spec, followed))
+            fork = forks[spec.id] = ChainFork(spec, anvil, chain, followed, Watcher(spec, followed))
             committee = spec.contract("Committee")
             assert committee is not None, f"chain {spec.id} has no committee"
-            await copy.set_code(committee, constant_code(1))
+            await fork.set_code(committee, constant_code(1))
         async with trio.open_nursery() as nursery:
-            for copy in made.values():
-                nursery.start_soon(copy.watcher.run)
-            yield ChainForks(network, made)
+            for fork in forks.values():
+                nursery.start_soon(fork.watcher.run)
+            yield ChainForks(network, forks)
             nursery.cancel_scope.cancel()

@@ -12,7 +12,7 @@ The report does not depend on the machine's speed: the drill sets the forks' clo
 decides what each block holds (blocks.py). Only the policy's time budget is wall time.
 
 A drill (`keeper policy drill`) tests a policy by liquidating every account on a local fork. A close
-is one liquidation. An account table holds a chain's latest contract events. `copies` are the forks.
+is one liquidation. An account table holds a chain's latest contract events.
 """
 
 from collections.abc import Mapping
@@ -114,8 +114,8 @@ class DrillSession:
     async def read_bonuses(self) -> None:
         """Read the venues' liquidation bonuses."""
         markets = [market.symbol for market in self.committee.setting.parameters.margin.markets]
-        for copy in self.committee.copies.by_chain.values():
-            self.bonuses |= await bonuses_of(self.network, copy.chain, markets)
+        for fork in self.committee.copies.by_chain.values():
+            self.bonuses |= await bonuses_of(self.network, fork.chain, markets)
 
     def find_accounts(self) -> None:
         """Record every account that holds a position."""
@@ -125,7 +125,7 @@ class DrillSession:
 
     @property
     def left(self) -> int:
-        """How many accounts were not liquidated yet."""
+        """The number of accounts that are not liquidated yet."""
         return sum(not tally.done for tally in self.tallies.values())
 
     async def at_price(self, price_ppm: int) -> None:
@@ -169,9 +169,9 @@ class DrillSession:
             self.network.account(self._signer.address),
         )
         outcome = await self.host.outcome(view)
-        values = {task.target.subject: task for task in state.tasks}
+        tasks = {task.target.subject: task for task in state.tasks}
         for decision in outcome.decisions:
-            task = values.get(decision.task)
+            task = tasks.get(decision.task)
             if isinstance(decision, Act) and task is not None:
                 self._acts[decision.task] = decision
             if isinstance(decision, Skip) and task is not None:
@@ -180,7 +180,7 @@ class DrillSession:
                     tally.why = outcome.fault or decision.why
         commit = self.bidder.commit(
             state.collecting,
-            desired_bids_of(outcome.decisions, values),
+            desired_bids_of(outcome.decisions, tasks),
             Reservation(BOND_WEI, 0),
             keccak(b"salt" + state.collecting.to_bytes(8, "big")),
             self._signer.sign,
@@ -192,13 +192,13 @@ class DrillSession:
         price = self.committee.snapshot.state.prices.get(self._coin)
         if price is None:
             return ()
-        copies = self.committee.copies.by_chain.values()
-        return tuple([await gas_of(copy.chain, price.price_e8) for copy in copies])
+        forks = self.committee.copies.by_chain.values()
+        return tuple([await gas_of(fork.chain, price.price_e8) for fork in forks])
 
     async def _execute(self, state: AwardState) -> None:
         """Carry out the awards of this view, each on its chain, in its window."""
         leaves = {decision.leaf: decision for decision in self.committee.snapshot.decisions}
-        for chain, copy in self.committee.copies.by_chain.items():
+        for chain, fork in self.committee.copies.by_chain.items():
             due = [
                 award
                 for award in state.awards
@@ -209,11 +209,11 @@ class DrillSession:
             if not due:
                 continue
             self._run |= {award.task.id for award in due}
-            await copy.mine_to(max(award.start for award in due))
+            await fork.mine_to(max(award.start for award in due))
             intents = [self._intent(award, leaves[award.leaf]) for award in due]
-            outcomes = await execute_in_order(copy, self.executor, intents)
+            outcomes = await execute_in_order(fork, self.executor, intents)
             for award, outcome in zip(due, outcomes, strict=True):
-                await self._count(copy, award, outcome)
+                await self._count(fork, award, outcome)
 
     def _intent(self, award: OpenAward, decision: Decision) -> Intent:
         seal, proof = self.committee.certified(decision)
@@ -230,13 +230,13 @@ class DrillSession:
             why="drill",
         )
 
-    async def _count(self, copy: ChainFork, award: OpenAward, outcome: TaskOutcome) -> None:
+    async def _count(self, fork: ChainFork, award: OpenAward, outcome: TaskOutcome) -> None:
         """Add an execution to its account's result."""
         tally = self.tallies.setdefault(award.task.target.account, Tally())
         if not outcome.succeeded:
             tally.why = outcome.detail or (outcome.reason or outcome.status).value
             return
-        receipt = await copy.chain.receipt(outcome.transaction)
+        receipt = await fork.chain.receipt(outcome.transaction)
         act = self._acts.get(award.task.target.subject)
         if receipt is None or act is None:
             return
@@ -313,11 +313,11 @@ async def drill(
         quorum=1,
         rules=(TransferRule(), AwardRule()),
     )
-    async with copies_of(network, endpoints, cache) as copies, trio.open_nursery() as nursery:
-        await copies.fund_keeper(secret)
-        committee = SoloCommittee(copies, setting, _begin(setting, parent))
+    async with copies_of(network, endpoints, cache) as forks, trio.open_nursery() as nursery:
+        await forks.fund_keeper(secret)
+        committee = SoloCommittee(forks, setting, _begin(setting, parent))
         store, host = Store(":memory:"), PolicyHost(spec)
-        chains = {chain: copy.chain for chain, copy in copies.by_chain.items()}
+        chains = {chain: fork.chain for chain, fork in forks.by_chain.items()}
         keys = {(chain, SenderRole.URGENT): lambda: secret for chain in chains}
         executor = Executor(TransactionLedger(store), chains, Mode.LIVE, keys, poll_s=PAUSE_S)
         nursery.start_soon(executor.run)
@@ -335,11 +335,11 @@ def newest_of(store_file: Path) -> Snapshot | None:
         return None
     store = Store(store_file, read_only=True)
     archive = Archive(store)
-    newest, held = archive.newest(), archive.newest_state()
+    newest, state = archive.newest(), archive.newest_state()
     store.close()
-    if newest is None or held is None or newest.header.view != held[0]:
+    if newest is None or state is None or newest.header.view != state[0]:
         return None
-    return Snapshot(newest.header, held[1], newest.decisions, {}, {}, newest.root)
+    return Snapshot(newest.header, state[1], newest.decisions, {}, {}, newest.root)
 
 
 def _begin(setting: EpochSetting, parent: Snapshot | None) -> Snapshot:
@@ -350,14 +350,16 @@ def _begin(setting: EpochSetting, parent: Snapshot | None) -> Snapshot:
     empty = genesis(setting)
     if parent is None:
         return empty
-    kept = {**empty.state.rules, "transfer": parent.state.rules["transfer"]}
+    rule_states = {**empty.state.rules, "transfer": parent.state.rules["transfer"]}
     return replace(
-        parent, header=replace(parent.header, cut=()), state=replace(parent.state, rules=kept)
+        parent,
+        header=replace(parent.header, cut=()),
+        state=replace(parent.state, rules=rule_states),
     )
 
 
 async def _both_ways(session: DrillSession) -> None:
-    """Move all markets down and then up, a step at a time, until everybody was closed."""
+    """Move all markets down and then up, a step at a time, until every account is liquidated."""
     committee = session.committee
     start = {price.market: price.price_e8 for price in await committee.copies.prices()}
     moving = {market.symbol for market in committee.setting.parameters.margin.markets} & set(start)

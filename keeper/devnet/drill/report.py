@@ -42,7 +42,7 @@ class AccountRow:
 
 @dataclass(frozen=True, slots=True)
 class Drill:
-    """The report."""
+    """The report of a drill."""
 
     accounts: int
     liquidated: int

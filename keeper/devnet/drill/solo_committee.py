@@ -67,8 +67,8 @@ class SoloCommittee:
         await self.copies.advance(ceil_div(next_ms, 1000))
         await self.copies.indexed()
         heads: list[SeenHead] = []
-        for copy in self.copies.by_chain.values():
-            heads += copy.watcher.index.recent()
+        for fork in self.copies.by_chain.values():
+            heads += fork.watcher.index.recent()
         now_ms = 1000 * max(head.timestamp for head in heads)
         tick = (now_ms - network.genesis_time_ms) // network.tick_ms
         prices = await self.copies.prices()
@@ -86,12 +86,12 @@ class SoloCommittee:
             tuple(sorted(self.bodies)),
         )
         observed = (AttachedObservation(0, self.setting.members[0], body),)
-        found = derive(
+        result = derive(
             self.setting, self, self.snapshot, header.view + 1, tick, observed, self.bodies
         )
-        if isinstance(found, MissingInputs):
-            raise LocalError(f"the drill lacks {found}", where="copies of the chains")
-        self.snapshot = found[0]
+        if isinstance(result, MissingInputs):
+            raise LocalError(f"the drill lacks {result}", where="copies of the chains")
+        self.snapshot = result[0]
         return self.snapshot
 
     def certified(self, decision: Decision) -> tuple[SealTuple, tuple[bytes, ...]]:

@@ -21,7 +21,7 @@ from keeper.devnet.flaky_rpc.meter import Meter
 from keeper.devnet.flaky_rpc.profile import Profile
 
 _MAX_BODY = 8 << 20
-"""Bytes of one request."""
+"""Size limit of one request, in bytes."""
 
 
 class Provider:
@@ -60,10 +60,10 @@ class Provider:
             return 200, _error(None, -32600, f"batch size exceeds {self.profile.batch}")
         stale = self._every(self.profile.stale_every)
         self.refused["stale"] += stale
-        found = await self._all(calls, stale)
+        responses = await self._all(calls, stale)
         if isinstance(body, list):
-            return 200, found
-        return 429 if found[0].get("error", {}).get("code") == 429 else 200, found[0]
+            return 200, responses
+        return 429 if responses[0].get("error", {}).get("code") == 429 else 200, responses[0]
 
     def _every(self, count: int) -> bool:
         return count > 0 and self._requests % count == 0
@@ -100,26 +100,28 @@ class Provider:
         head = None
         if any(_tag(call) for call in calls):
             head = int(await self.chain.call("eth_blockNumber"), 16)
-        asked = [(call["method"], self._params(call, head, stale)) for call in calls]
-        errors = [self._refusal(method, params) for method, params in asked]
-        known = [one for one, bad in zip(asked, errors, strict=True) if not bad]
-        results = iter(await self.chain.batch(known) if known else [])
-        found = []
-        for call, bad in zip(calls, errors, strict=True):
-            if bad:
-                found.append(_error(call["id"], *bad))
+        requests = [(call["method"], self._params(call, head, stale)) for call in calls]
+        errors = [self._refusal(method, params) for method, params in requests]
+        accepted = [
+            request for request, refusal in zip(requests, errors, strict=True) if not refusal
+        ]
+        results = iter(await self.chain.batch(accepted) if accepted else [])
+        responses = []
+        for call, refusal in zip(calls, errors, strict=True):
+            if refusal:
+                responses.append(_error(call["id"], *refusal))
                 continue
-            one = next(results)
-            if isinstance(one, RpcError):
-                answer = _error(call["id"], one.code, one.message)
-                answer["error"]["data"] = one.data
-                found.append(answer)
+            result = next(results)
+            if isinstance(result, RpcError):
+                answer = _error(call["id"], result.code, result.message)
+                answer["error"]["data"] = result.data
+                responses.append(answer)
             else:
-                found.append({"jsonrpc": "2.0", "id": call["id"], "result": one})
-        return found
+                responses.append({"jsonrpc": "2.0", "id": call["id"], "result": result})
+        return responses
 
     def _params(self, call: Any, head: int | None, stale: bool) -> list[Any]:
-        """Return the parameters with a final block as old as the profile's."""
+        """Return a call's parameters, with its block tag resolved as the profile requires."""
         params = list(call.get("params") or [])
         tag = _tag(call)
         if tag is None or head is None:
@@ -141,10 +143,10 @@ class Provider:
 
 
 def _tag(call: Any) -> str | None:
-    """Return the tag that a call asks a block by."""
+    """Return the block tag of an `eth_getBlockByNumber` call, or None."""
     params = call.get("params") or [None]
-    known = call.get("method") == "eth_getBlockByNumber"
-    return params[0] if known and params[0] in ("latest", "safe", "finalized") else None
+    is_block_query = call.get("method") == "eth_getBlockByNumber"
+    return params[0] if is_block_query and params[0] in ("latest", "safe", "finalized") else None
 
 
 def _error(number: object, code: int, message: str) -> dict[str, Any]:

@@ -100,15 +100,15 @@ class StandInExchange(ExchangeLedger):
             "userRole": lambda: self._role(user),
             "subAccounts": lambda: (
                 [
-                    {"name": one.name, "subAccountUser": at, "master": user}
-                    for at, one in self.traders.items()
-                    if one.master == user
+                    {"name": account.name, "subAccountUser": address, "master": user}
+                    for address, account in self.traders.items()
+                    if account.master == user
                 ]
                 or None
             ),
             "extraAgents": lambda: [
-                {"name": name, "address": at, "validUntil": until}
-                for at, (owner, name, until) in self.agents.items()
+                {"name": name, "address": address, "validUntil": until}
+                for address, (owner, name, until) in self.agents.items()
                 if owner == user
             ],
             "orderStatus": lambda: trader.orders.get(body["oid"], {"status": "unknownOid"}),
@@ -229,7 +229,7 @@ class StandInExchange(ExchangeLedger):
                 if end > self.now_ms + 180 * DAY_MS:
                     raise Refusal("An approval lasts at most 180 days.")
                 self.agents = {
-                    at: row for at, row in self.agents.items() if row[:2] != (user, name)
+                    address: row for address, row in self.agents.items() if row[:2] != (user, name)
                 }
                 self.agents[action["agentAddress"].lower()] = user, name, end
         self.executed.append(action)

@@ -21,8 +21,8 @@ FEE = Decimal("0.00045")
 
 def text(number: Decimal) -> str:
     """Format a number as the venue's answers do."""
-    plain = f"{round(number, 10).normalize():f}"
-    return plain if "." in plain else plain + ".0"
+    digits = f"{round(number, 10).normalize():f}"
+    return digits if "." in digits else digits + ".0"
 
 
 @dataclass(slots=True)
@@ -41,7 +41,7 @@ class Listing:
 
 @dataclass(slots=True)
 class OpenPosition:
-    """One position; `margin` is what an isolated one was given, and None for a cross one."""
+    """One position. `margin` is its isolated margin, or None for a cross position."""
 
     size: Decimal
     entry: Decimal
@@ -96,9 +96,9 @@ class ExchangeLedger:
 
     def _crossed(self, trader: ExchangeAccount, pool: str) -> dict[str, OpenPosition]:
         return {
-            coin: one
-            for coin, one in trader.positions.items()
-            if one.margin is None and self.pool(trader, dex_of(coin)) == pool
+            coin: position
+            for coin, position in trader.positions.items()
+            if position.margin is None and self.pool(trader, dex_of(coin)) == pool
         }
 
     def _profit(self, coin: str, position: OpenPosition) -> Decimal:
@@ -117,18 +117,18 @@ class ExchangeLedger:
         )
 
     def withdrawable(self, trader: ExchangeAccount, pool: str) -> Decimal:
-        """Return what may leave a cross account: all but a tenth of its notional."""
+        """Return a cross account's equity less a tenth of its notional, which may be withdrawn."""
         equity, _, notional = self.cross(trader, pool)
         return max(equity - notional / 10, ZERO)
 
     def _margin(self, trader: ExchangeAccount, coin: str) -> tuple[Decimal, Decimal]:
         """Return (equity, maintenance margin) of the margin account that holds a position."""
-        one = trader.positions[coin]
-        if one.margin is None:
+        position = trader.positions[coin]
+        if position.margin is None:
             return self.cross(trader, self.pool(trader, dex_of(coin)))[:2]
-        return one.margin + self._profit(coin, one), self._notional(coin, one) * self.markets[
-            coin
-        ].rate
+        return position.margin + self._profit(coin, position), self._notional(
+            coin, position
+        ) * self.markets[coin].rate
 
     def record(self, delta: dict[str, Any], *users: str) -> None:
         """Add an entry to the ledger updates of some addresses."""
@@ -146,31 +146,36 @@ class ExchangeLedger:
 
     def open(self, user: str, coin: str, size: Decimal | int, margin: int | None = None) -> None:
         """Give an address a position at the mark price; with `margin` it is isolated."""
-        given = None if margin is None else Decimal(margin)
+        isolated_margin = None if margin is None else Decimal(margin)
         self.traders[user].positions[coin] = OpenPosition(
-            Decimal(size), self.markets[coin].mark, given
+            Decimal(size), self.markets[coin].mark, isolated_margin
         )
 
     def trade(self, user: str, coin: str, size: Decimal, price: Decimal) -> None:
         """Fill a signed size. An isolated position releases margin in proportion."""
         trader = self.traders[user]
-        pool, one = (
+        pool, position = (
             self.pool(trader, dex_of(coin)),
             trader.positions.setdefault(coin, OpenPosition(ZERO, price)),
         )
         trader.cash[pool] -= abs(size) * price * FEE
         trader.volume += abs(size) * price
-        if one.size * size < 0:
-            closed = min(abs(size), abs(one.size)).copy_sign(one.size)
-            trader.cash[pool] += closed * (price - one.entry)
-            if one.margin is not None:
-                released = one.margin * closed / one.size
-                trader.cash[pool], one.margin = trader.cash[pool] + released, one.margin - released
-            one.size, size = one.size - closed, size + closed
+        if position.size * size < 0:
+            closed = min(abs(size), abs(position.size)).copy_sign(position.size)
+            trader.cash[pool] += closed * (price - position.entry)
+            if position.margin is not None:
+                released = position.margin * closed / position.size
+                trader.cash[pool], position.margin = (
+                    trader.cash[pool] + released,
+                    position.margin - released,
+                )
+            position.size, size = position.size - closed, size + closed
         if size:
-            one.entry = (one.entry * one.size + price * size) / (one.size + size)
-            one.size += size
-        if not one.size:
+            position.entry = (position.entry * position.size + price * size) / (
+                position.size + size
+            )
+            position.size += size
+        if not position.size:
             del trader.positions[coin]
 
     def deleverage(self, user: str, coin: str, size: Decimal | int) -> None:
@@ -206,26 +211,28 @@ class ExchangeLedger:
             trader.liquidations += 1
 
     def _position(self, trader: ExchangeAccount, coin: str) -> dict[str, Any]:
-        one, market = trader.positions[coin], self.markets[coin]
-        (equity, required), side = self._margin(trader, coin), Decimal(1).copy_sign(one.size)
-        price = market.mark - side * (equity - required) / abs(one.size) / (1 - side * market.rate)
-        notional = self._notional(coin, one)
+        position, market = trader.positions[coin], self.markets[coin]
+        (equity, required), side = self._margin(trader, coin), Decimal(1).copy_sign(position.size)
+        price = market.mark - side * (equity - required) / abs(position.size) / (
+            1 - side * market.rate
+        )
+        notional = self._notional(coin, position)
         return {
             "coin": coin,
-            "szi": text(one.size),
-            "entryPx": text(one.entry),
-            "leverage": {"type": "cross" if one.margin is None else "isolated", "value": 10},
+            "szi": text(position.size),
+            "entryPx": text(position.entry),
+            "leverage": {"type": "cross" if position.margin is None else "isolated", "value": 10},
             "positionValue": text(notional),
-            "unrealizedPnl": text(self._profit(coin, one)),
-            "returnOnEquity": text(self._profit(coin, one) * 10 / notional),
-            "marginUsed": text(notional / 10 if one.margin is None else equity),
+            "unrealizedPnl": text(self._profit(coin, position)),
+            "returnOnEquity": text(self._profit(coin, position) * 10 / notional),
+            "marginUsed": text(notional / 10 if position.margin is None else equity),
             "liquidationPx": text(price) if price > 0 else None,
             "maxLeverage": market.max_leverage,
         }
 
     def _isolated(self, trader: ExchangeAccount, coins: list[str]) -> Decimal:
-        held = (coin for coin in coins if trader.positions[coin].margin is not None)
-        return sum((self._margin(trader, coin)[0] for coin in held), ZERO)
+        isolated = (coin for coin in coins if trader.positions[coin].margin is not None)
+        return sum((self._margin(trader, coin)[0] for coin in isolated), ZERO)
 
     def state(self, user: str, dex: str) -> dict[str, Any]:
         """Return the answer to `clearinghouseState`."""

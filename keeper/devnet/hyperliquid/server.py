@@ -19,7 +19,7 @@ class _Server(HTTPServer):
 @contextmanager
 def serve(handle: Handle, lock: "threading.Lock | None" = None) -> Iterator[str]:
     """Yield the URL of a server that handles one request at a time, while it holds `lock`."""
-    held = lock or threading.Lock()
+    request_lock = lock or threading.Lock()
 
     class Handler(BaseHTTPRequestHandler):
         timeout = 10
@@ -31,7 +31,7 @@ def serve(handle: Handle, lock: "threading.Lock | None" = None) -> Iterator[str]
             body: Any = self.rfile.read(int(self.headers.get("Content-Length", 0))).decode()
             with suppress(ValueError):
                 body = json.loads(body)
-            with held:
+            with request_lock:
                 status, value = handle(self.path, body)
             answer = json.dumps(value).encode()
             with suppress(OSError):  # the client has gone
