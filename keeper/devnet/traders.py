@@ -60,12 +60,12 @@ class Trader:
 
 def make_traders(cluster: Cluster, seed: int, count: int, price_e8: int) -> list[Trader]:
     """Return traders drawn from a seed: longs and shorts, with safe or high leverage."""
-    draw = random.Random(seed)
+    rng = random.Random(seed)
     traders = []
     for at in range(count):
-        deposit = draw.randrange(2_000, 20_000) * USD
-        leverage = draw.choice(HIGH_LEVERAGE_PPM if draw.random() < 0.4 else SAFE_LEVERAGE_PPM)
-        short = draw.random() < 0.25
+        deposit = rng.randrange(2_000, 20_000) * USD
+        leverage = rng.choice(HIGH_LEVERAGE_PPM if rng.random() < 0.4 else SAFE_LEVERAGE_PPM)
+        short = rng.random() < 0.25
         on_venue = deposit // 5 if at % 4 == 3 else 0
         traders.append(make_trader(cluster, at, deposit, leverage, price_e8, on_venue, short=short))
     return traders
@@ -119,9 +119,9 @@ class TraderActions:
         self, chain: ChainId, sends: Sequence[tuple[Trader, Sequence[BatchCall]]]
     ) -> list[MinedCall]:
         raws: list[str] = []
-        for trader, wanted in sends:
+        for trader, calls in sends:
             raws += await self._wallet(trader, chain).sign(
-                [replace(one, gas=GAS) for one in wanted]
+                [replace(call, gas=GAS) for call in calls]
             )
         return await broadcast(self.cluster.chains[chain].rpc, raws) if raws else []
 
@@ -207,21 +207,21 @@ class TraderActions:
 
     async def _credited(self, traders: Sequence[Trader]) -> int:
         accounts = [self._pool_account, *(trader.account for trader in traders)]
-        (lent, *_), *given = await self._ask("credit", accounts)
+        (pool_credit, *_), *trader_credits = await self._ask("credit", accounts)
         rpc = self.cluster.chains[self.venue.id].rpc
         block = await rpc.call("eth_getBlockByNumber", ["latest", False])
         last = int(block["timestamp"], 16) + ORDERED_S
         return sum(
-            lent > 0 and limit >= one.credit and expiry >= last
-            for (limit, _, expiry, *_), one in zip(given, traders, strict=True)
+            pool_credit > 0 and limit >= trader.credit and expiry >= last
+            for (limit, _, expiry, *_), trader in zip(trader_credits, traders, strict=True)
         )
 
     async def open(self) -> int:
-        """Open every trader's position; return a block of the venue in which all are there."""
+        """Open every trader's position, and return a block of the venue that contains them all."""
         return await self._trade(self.traders, closes=False)
 
     async def close(self, traders: Sequence[Trader]) -> int:
-        """Close these traders' positions whole; return a block in which all are closed."""
+        """Close these traders' positions fully, and return a block in which all are closed."""
         return await self._trade(traders, closes=True)
 
     async def _trade(self, traders: Sequence[Trader], *, closes: bool) -> int:
@@ -242,9 +242,9 @@ class TraderActions:
         left = [trader.account for trader in traders]
         with trio.move_on_after(scaled_timeout(FILLED_S)):
             while True:
-                asked, left = left[:POLLED], left[POLLED:]
-                answers = await self._ask("waiting", asked)
-                waiting = [one for one, waits in zip(asked, answers, strict=True) if waits]
+                polled, left = left[:POLLED], left[POLLED:]
+                answers = await self._ask("waiting", polled)
+                waiting = [account for account, waits in zip(polled, answers, strict=True) if waits]
                 left = waiting + left
                 if not left:
                     return int(await rpc.call("eth_blockNumber"), 16)
@@ -254,9 +254,9 @@ class TraderActions:
     async def _ask(self, function: str, accounts: Sequence[bytes]) -> list[Any]:
         """Return what the venue's view function answers for each account."""
         perps = "0x" + _contract(self.venue, "Perps").hex()
-        asked = [encode_call("Perps", function, account).hex() for account in accounts]
+        calls = [encode_call("Perps", function, account).hex() for account in accounts]
         answers = await self.cluster.chains[self.venue.id].rpc.batch(
-            [("eth_call", [{"to": perps, "data": "0x" + data}, "latest"]) for data in asked]
+            [("eth_call", [{"to": perps, "data": "0x" + data}, "latest"]) for data in calls]
         )
         return [
             decode_result("Perps", function, bytes.fromhex(answer[2:]))[0] for answer in answers

@@ -61,15 +61,15 @@ class Uniswap:
     ) -> None:
         """Trade a pool until `price[0]` units of `sold` are worth `price[1]` of `bought`."""
         low = int(sold.address, 16) < int(bought.address, 16)
-        many, few = (price[1], price[0]) if low else price
-        root = isqrt((many << 192) // few)
+        numerator, denominator = (price[1], price[0]) if low else price
+        root = isqrt((numerator << 192) // denominator)
         now = (await (await self.pool(sold, bought, fee)).call("slot0"))[0]
         if now == root:
             return
-        give, take = (sold, bought) if (root < now) == low else (bought, sold)
-        await give.tx("mint", self.harness.me, 10**30)
-        await give.tx("approve", self.router.address, MAX_UINT)
-        order = (give.address, take.address, fee, self.harness.me, LATER, 10**30, 0, root)
+        token_in, token_out = (sold, bought) if (root < now) == low else (bought, sold)
+        await token_in.tx("mint", self.harness.me, 10**30)
+        await token_in.tx("approve", self.router.address, MAX_UINT)
+        order = (token_in.address, token_out.address, fee, self.harness.me, LATER, 10**30, 0, root)
         await self.router.tx("exactInputSingle", order)
 
 
@@ -85,8 +85,8 @@ async def deploy_uniswap(harness: ContractHarness, coin: str, cache: Path) -> Un
     """
 
     async def make(pack: str, path: str, *args: Any) -> Contract:
-        made = artifact(pack, path, cache)
-        return await harness.deploy(made["abi"], linked(made, {}), *args)
+        compiled = artifact(pack, path, cache)
+        return await harness.deploy(compiled["abi"], linked(compiled, {}), *args)
 
     factory = await make(CORE, _path("UniswapV3Factory"))
     both = (factory.address, coin)

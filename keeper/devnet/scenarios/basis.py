@@ -72,15 +72,15 @@ class BasisStage:
     deposits: int = 0
     peak_delta: float = 0.0
 
-    def address(self, person: int) -> str:
+    def address(self, trader_index: int) -> str:
         """Return a trader's address."""
-        return self.lending.harness.people[person].lower()
+        return self.lending.harness.people[trader_index].lower()
 
     async def open_pairs(self) -> None:
         """Give both traders their positions."""
         stage = self.lending
-        for person, extra in ((GUARDED, 0), (TWIN, RESERVE // 2)):
-            owner = stage.harness.people[person]
+        for trader_index, extra in ((GUARDED, 0), (TWIN, RESERVE // 2)):
+            owner = stage.harness.people[trader_index]
             await stage.aave.borrow(
                 owner, stage.weth, SIZE * ETHER, stage.usdc, (DEBT - extra) * USD
             )
@@ -90,12 +90,12 @@ class BasisStage:
     async def sizes(self) -> tuple[float, float]:
         """Return the guarded trader's ether on Aave, and the size of the short."""
         stage = self.lending
-        held = await stage.aave.data.call(
+        reserve_data = await stage.aave.data.call(
             "getUserReserveData", stage.weth.address, stage.harness.people[GUARDED]
         )
         with self.lock:
             short = self.exchange.traders[self.address(GUARDED)].positions.get("ETH")
-            return held[0] / ETHER, float(-short.size) if short else 0.0
+            return reserve_data[0] / ETHER, float(-short.size) if short else 0.0
 
     async def delta(self) -> float:
         """Return the guarded pair's open delta in dollars."""
@@ -144,7 +144,10 @@ async def open_stage(
         )
         for at in range(2)
     ]
-    guard_stage, far = await deploy_stage(anvils[0], 0, cache / "npm"), ContractHarness(anvils[1])
+    guard_stage, reserve_chain = (
+        await deploy_stage(anvils[0], 0, cache / "npm"),
+        ContractHarness(anvils[1]),
+    )
     password = folder / "password"
     password.write_text(PASSWORD + "\n")
     password.chmod(0o600)
@@ -155,8 +158,10 @@ async def open_stage(
     )  # fmt: skip
     funds = to_checksum_address(role_address(keys.operator, SenderRole.SETTLEMENT))
     async with mining_at_once(anvils[0]), mining_at_once(anvils[1]):
-        usdc = await far.token("USDC", 6)
-        stage = BasisStage(guard_stage, usdc, await far.own("DevHookMessenger", usdc.address))
+        usdc = await reserve_chain.token("USDC", 6)
+        stage = BasisStage(
+            guard_stage, usdc, await reserve_chain.own("DevHookMessenger", usdc.address)
+        )
         await stage.open_pairs()
         await usdc.tx("mint", funds, RESERVE * USD)
     for anvil in anvils:
@@ -189,15 +194,15 @@ async def _guard_pair(stage: BasisStage, home: Path) -> None:
     await command(home, "mode", "live")
     await command(home, "guard", "deploy-helper", "--venue", "aave0")
     order = "guard", "order", owner, "--venue", "aave0", "--collateral", "WETH", "--debt", "USDC"
-    words = *order, "--hedge"
-    typed = json.loads(await command(home, *words))
+    arguments = *order, "--hedge"
+    typed = json.loads(await command(home, *arguments))
     signatures = (
         "--signature",
         signed(stage, typed["order"]),
         "--permit",
         signed(stage, typed["permit"]),
     )
-    await command(home, *words, "--until", str(typed["until"]), *signatures)
+    await command(home, *arguments, "--until", str(typed["until"]), *signatures)
 
 
 async def _healths(keeper: KeeperProcess) -> list[str]:
@@ -245,10 +250,15 @@ async def play(
                 await stage.lending.price(dollars)
                 with stage.lock:
                     stage.exchange.set_mark("ETH", Decimal(dollars))
-                for person in (GUARDED, TWIN):
-                    health = await stage.lending.aave.health(stage.lending.harness.people[person])
-                    if health < ETHER or stage.exchange.traders[stage.address(person)].liquidations:
-                        lost.add(person)
+                for trader_index in (GUARDED, TWIN):
+                    health = await stage.lending.aave.health(
+                        stage.lending.harness.people[trader_index]
+                    )
+                    if (
+                        health < ETHER
+                        or stage.exchange.traders[stage.address(trader_index)].liquidations
+                    ):
+                        lost.add(trader_index)
                 await _hold_price(stage, keeper, before)
                 deltas.append(await _settled(stage, keeper))
                 long, short = await stage.sizes()

@@ -81,8 +81,8 @@ class _Scenario:
         self.vault = self.spec.contract("Vault") or b""
         self.rules, self.daemon = NETWORKS[LEDGER], cluster.coins[0]
         value = DEPOSIT * FIRST_PRICE // 10**10
-        made = make_trader(cluster, 0, value, LEVERAGE_PPM, feeds.prices[MARKET])
-        self.trader: Trader = replace(made, on_hub=0)
+        trader = make_trader(cluster, 0, value, LEVERAGE_PPM, feeds.prices[MARKET])
+        self.trader: Trader = replace(trader, on_hub=0)
         self.exit_key = PrivateKey().public_key.format()[1:]
         self.pool = pool_account(cluster.spec, venue_chain(cluster).id)
         self.members, self.begin = list(cluster.keepers), 0
@@ -155,7 +155,7 @@ class _Scenario:
         await BatchSender(rpc, hub.id, self.trader.secret).send(request)
 
     async def _state(self) -> CertifiedState:
-        """Return what the first keeper holds as certified, as `keeper account` reads it."""
+        """Return the first keeper's certified state, as `keeper account` reads it."""
         home_, tries = self.cluster.keepers[0].home, 5
         while True:
             try:
@@ -167,11 +167,11 @@ class _Scenario:
                 await trio.sleep(1.0)
 
     async def _address(self) -> str:
-        found: list[str] = []
+        addresses: list[str] = []
 
         async def known() -> bool:
             try:
-                found.append(
+                addresses.append(
                     deposit_address(await self._state(), self.spec, self.trader.account).address
                 )
             except ConfigError:
@@ -179,7 +179,7 @@ class _Scenario:
             return True
 
         await until("an address to pay in", known, 90)
-        return found[0]
+        return addresses[0]
 
     async def _coins(self, account: bytes) -> tuple[Coin, ...]:
         table = (await self._state()).tables[self.spec.id]
@@ -188,28 +188,28 @@ class _Scenario:
     async def _one_more(self) -> None:
         """Start another keeper, as `keeper join` does, so that the next committee includes it."""
         cluster = self.cluster
-        one = KeeperProcess(
+        keeper = KeeperProcess(
             len(cluster.keepers),
             cluster.folder / "keeper-more",
             free_port(),
             free_port(),
             guard=cluster.guard,
         )
-        make_home(cluster, one, (address_of_peer(cluster.keepers[0]),))
-        await fund(cluster, [one])
-        await join(cluster, [one])
-        await one.start()
-        cluster.keepers.append(one)
+        make_home(cluster, keeper, (address_of_peer(cluster.keepers[0]),))
+        await fund(cluster, [keeper])
+        await join(cluster, [keeper])
+        await keeper.start()
+        cluster.keepers.append(keeper)
 
     async def _swept(self) -> None:
         """Wait until a later committee's key is installed and holds all coins."""
 
         async def moved() -> bool:
             table = (await self._state()).tables[self.spec.id]
-            word = table.get(self.vault, VAULT_KEY_TOPIC) or bytes(64)
+            key_record = table.get(self.vault, VAULT_KEY_TOPIC) or bytes(64)
             rows = table.records(self.vault, COINS_TOPIC)
             keys = {coin.committee for _, data in rows for coin in decode_coins(data)}
-            return int.from_bytes(word[32:], "big") > 1 and keys == {word[:32]}
+            return int.from_bytes(key_record[32:], "big") > 1 and keys == {key_record[:32]}
 
         await until("coins under the next key", moved, 300)
 
@@ -238,7 +238,7 @@ class _Scenario:
         await until("the payout in an agreed view", seen, 60)
         return amount
 
-    # what must be true afterwards
+    # The assertions after the run.
 
     async def _report(self, withdrawn: int) -> dict[str, Any]:
         state = await self._state()
@@ -303,17 +303,17 @@ class _Scenario:
             for mined in block["tx"][1:]:
                 places = [(spent.get("txid", ""), spent.get("vout", 0)) for spent in mined["vin"]]
                 spent = sum(vault_outputs.pop(place, 0) for place in places)
-                kept = total = 0
+                to_vault = total = 0
                 for output in mined["vout"]:
                     value = amount_of(output["value"])
                     total += value
                     if output["scriptPubKey"]["hex"] in scripts:
                         vault_outputs[mined["txid"], output["n"]] = value
-                        kept += value
+                        to_vault += value
                 if spent:
-                    paid_out, fees = paid_out + total - kept, fees + spent - total
+                    paid_out, fees = paid_out + total - to_vault, fees + spent - total
                 else:
-                    paid_in += kept
+                    paid_in += to_vault
         return VaultMovements(paid_in, paid_out, fees, sum(vault_outputs.values()))
 
 

@@ -74,7 +74,7 @@ GRIEF_ARM_S, GRIEF_LOCK_S = 10, 30
 GAP_PPB = 1_000_000
 """The gap from the bound that a peer accepts in a route, to allow for fixed fees and rounding."""
 GIVEN, ASKED = 2_000 * USD, 1_990 * USD
-"""What the order gives on the hub, and asks for at the venue."""
+"""The order's input on the hub, and its output at the venue."""
 ASSET = symbol("USDC")
 
 Announce = Callable[[str], None]
@@ -140,7 +140,7 @@ class _Stage:
         self.announce("reading chains and stores")
         facts = await read_chains(cluster)
         stores = [await read_store(keeper) for keeper in cluster.keepers]
-        held = {
+        balances = {
             (chain, address): await self.actors.token_balance(chain, address)
             for chain in cluster.chains
             for address in self.actors.parties
@@ -156,11 +156,11 @@ class _Stage:
             self.owner.account,
             self.twin.account,
             self.minted,
-            held,
+            balances,
         )
         return await make_report(self.actors, facts, stores, record)
 
-    # before
+    # Setup.
 
     async def _open_positions(self) -> None:
         self.announce(
@@ -241,39 +241,43 @@ class _Stage:
         await until("the release of the reserve", arrived, 90)
         self.announce("the reserve has left its account by a certified release")
 
-    # flows
+    # The flows.
 
-    async def _migrate(self, why: str, target_ppm: int, *, kill: bool = False) -> ScenarioFlow:
+    async def _migrate(
+        self, description: str, target_ppm: int, *, kill: bool = False
+    ) -> ScenarioFlow:
         """Move enough collateral to reach a target health, over the best current route."""
         facts = await read_chains(self.cluster)
         margin = self._margin(facts, self.owner)
-        wanted = token_amount_for(
+        required = token_amount_for(
             collateral_shortfall(margin.equity, margin.requirement, target_ppm), 10**8, 6, 0
         )
         seconds = self._seconds(facts, margin)
         graph = build_graph(self.cluster.spec, await self._conditions(facts))
         places = (Place(self.hub, ASSET), Place(self.venue, ASSET))
-        found = quote_exact_output(graph, RouteRequest(*places, wanted, seconds * 1000))
-        if found is None:
-            raise LocalError(f"no route brings {wanted} to the venue in {seconds} s")
-        fault = check_quote(graph, found.request, found, GAP_PPB)
+        quote = quote_exact_output(graph, RouteRequest(*places, required, seconds * 1000))
+        if quote is None:
+            raise LocalError(f"no route brings {required} to the venue in {seconds} s")
+        fault = check_quote(graph, quote.request, quote, GAP_PPB)
         if fault is not None:
             raise LocalError(f"a peer would refuse the route: {fault}")
         legs = route_legs(
             self.cluster.spec,
-            found,
+            quote,
             owner=self.owner.owner,
             account=self.owner.account,
             deposit_ppm=DEPOSIT_PPM,
         )
         flow = await self._flow(legs, ARM_S, LOCK_S)
-        chains = [hop.edge.destination.chain for hop in found.hops]
-        self.announce(f"{why}: {found.delivered} to {' → '.join(map(str, (self.hub, *chains)))}")
+        chains = [hop.edge.destination.chain for hop in quote.hops]
+        self.announce(
+            f"{description}: {quote.delivered} to {' → '.join(map(str, (self.hub, *chains)))}"
+        )
         await self.actors.enter(flow, "pledge")
         await self.actors.enter(flow, "prepare")
         if kill:
             await self._kill()
-        played = ScenarioFlow(why, flow, COMMIT, 0, found, margin.health_ppm)
+        played = ScenarioFlow(description, flow, COMMIT, 0, quote, margin.health_ppm)
         await self._finish(played, COMMIT, 60)
         return played
 
@@ -317,17 +321,19 @@ class _Stage:
         if set((await self.actors.outcomes(flow)).values()) != {outcome}:
             raise LocalError(f"the flow {played.why} has another outcome")
         facts = await read_chains(self.cluster)
-        tables = {chain: one.table for chain, one in facts.items()}
+        tables = {chain: chain_facts.table for chain, chain_facts in facts.items()}
         await self.actors.call(payments(self.cluster.spec, tables, flow.id), self.twin.owner)
 
     async def _conditions(self, facts: Mapping[ChainId, ChainFacts]) -> dict[MakerOffer, LaneState]:
         """Read the current condition of every lane."""
-        tables = {chain: one.table for chain, one in facts.items()}
+        tables = {chain: chain_facts.table for chain, chain_facts in facts.items()}
         promised = open_obligations(self.cluster.spec, tables)
         limit = token_amount_for(self.cluster.parameters.breakers.lane_capacity, 10**8, 6, 0)
-        logs = {chain: one.logs for chain, one in facts.items()}
+        logs = {chain: chain_facts.logs for chain, chain_facts in facts.items()}
         times = {
-            (chain, at): time for chain, one in facts.items() for at, time in one.times.items()
+            (chain, at): time
+            for chain, chain_facts in facts.items()
+            for at, time in chain_facts.times.items()
         }
         seen = deliveries(flows_by_lane(self.cluster.spec, tables, logs, self.offers), times)
         return {
@@ -383,7 +389,7 @@ class _Stage:
         seconds = self._seconds(facts, self._margin(facts, self.owner))
         spec, owner = self.cluster.spec, self.owner.owner
         settler, token = self.actors.contract(self.hub, "Intents"), self.actors.token(self.hub)
-        wanted = RequiredDeposit(
+        deposit = RequiredDeposit(
             account=self.owner.account,
             chain=self.venue,
             settler=self.actors.contract(self.venue, "Intents"),
@@ -391,9 +397,13 @@ class _Stage:
             token=self.actors.token(self.venue),
             amount=ASKED,
         )
-        asked = make_order(wanted, token, GIVEN, await self.actors.now(), seconds)
-        resolved = resolve(spec.id, self.hub, settler, user=owner, nonce=0, order=asked)
-        struct = (asked.fill_deadline, asked.order_data_type, asked.order_data)
+        onchain_order = make_order(deposit, token, GIVEN, await self.actors.now(), seconds)
+        resolved = resolve(spec.id, self.hub, settler, user=owner, nonce=0, order=onchain_order)
+        struct = (
+            onchain_order.fill_deadline,
+            onchain_order.order_data_type,
+            onchain_order.order_data,
+        )
         sends = [
             transaction("DevToken", token, "approve", settler, GIVEN, gas=GAS_LIMIT),
             transaction("Intents", settler, "open", struct, gas=2 * GAS_LIMIT),
@@ -407,7 +417,7 @@ class _Stage:
         await until("a delivery by a keeper, and its payment", paid, 90)
         return ScenarioOrder(resolved.order_id, GIVEN, ASKED, frozenset(self.fillers))
 
-    # after
+    # The final price fall.
 
     async def _fall_on(self) -> None:
         """Let the price fall until the position without flows has to be liquidated."""
@@ -425,7 +435,7 @@ class _Stage:
 
     def _engine(self, facts: Mapping[ChainId, ChainFacts]) -> Engine:
         """Return the margin model for the chains' records and the published prices."""
-        tables = {chain: one.table for chain, one in facts.items()}
+        tables = {chain: chain_facts.table for chain, chain_facts in facts.items()}
         prices = {symbol(name): price for name, price in self.feeds.prices.items()}
         parameters = self.cluster.parameters.margin
         ages = dict.fromkeys(tables, AGES_S)
@@ -433,7 +443,10 @@ class _Stage:
 
     def _margin(self, facts: Mapping[ChainId, ChainFacts], trader: Trader) -> AccountMargin:
         """Return a trader's margin."""
-        tables, engine = {chain: one.table for chain, one in facts.items()}, self._engine(facts)
+        tables, engine = (
+            {chain: chain_facts.table for chain, chain_facts in facts.items()},
+            self._engine(facts),
+        )
         return engine.margin(engine.rows(accounts(self.cluster.spec, tables)[trader.account]))
 
     def _seconds(self, facts: Mapping[ChainId, ChainFacts], margin: AccountMargin) -> int:
@@ -442,7 +455,7 @@ class _Stage:
         Raises:
             LocalError: not long enough for any route.
         """
-        tables = {chain: one.table for chain, one in facts.items()}
+        tables = {chain: chain_facts.table for chain, chain_facts in facts.items()}
         prices = {symbol(name): price for name, price in self.feeds.prices.items()}
         legs = accounts(self.cluster.spec, tables)[self.owner.account]
         seconds = seconds_above(self.cluster.parameters.margin, prices, legs, margin, PPM)

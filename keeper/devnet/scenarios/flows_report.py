@@ -68,7 +68,7 @@ class ScenarioFlow:
 
 @dataclass(frozen=True, slots=True)
 class ScenarioOrder:
-    """The scenario's order: its amounts, and who may fill it."""
+    """The scenario's order: its input and output amounts, and the accounts that may fill it."""
 
     id: bytes
     given: int
@@ -78,19 +78,19 @@ class ScenarioOrder:
 
 @dataclass(frozen=True, slots=True)
 class FlowScenarioRecord:
-    """What was done, to be compared with what the chains show.
+    """The scenario's actions, which the report compares with the chains.
 
     Args:
         committed: the flows that moved the owner's collateral, in order.
         grief: the flow whose first payer did not lock.
         order: the cross-chain order (ERC-7683) that a keeper fills.
         pair: the flow that reduces two positions at two venues.
-        reduced: what it was planned to close.
+        reduced: the sizes that this flow was planned to close.
         left: the two positions at the end. A `Leg` is a position here, not a flow's payment.
-        names: address → who it is.
+        names: address → the party's name.
         owner, twin: margin accounts of the two equal positions.
-        minted: (chain, who) → what a party began with.
-        held: (chain, who) → what it holds at the end.
+        minted: (chain, address) → a party's initial balance.
+        held: (chain, address) → its final balance.
     """
 
     committed: tuple[ScenarioFlow, ...]
@@ -162,15 +162,15 @@ def _failed(report: Mapping[str, Any], record: FlowScenarioRecord, facts: Facts)
     """Return the assertions that do not hold."""
     routes = [route["makers"] for route in report["routes"]]
     flows = (*record.committed, record.grief, record.pair)
-    wanted = {flow.why: flow.outcome for flow in flows}
+    expected = {flow.why: flow.outcome for flow in flows}
     checks = {
         "the cheapest lane is taken": routes[0] == ["near"],
         "a lane without capacity is replaced by another": routes[1] == ["over", "on"],
         "a cursed lane is left for another": routes[2] == ["far"],
         "a flow ran over three chains": len(report["outcomes"][record.committed[1].why]) == 3,
         "every chain with a leg knows the one outcome": all(
-            found and set(found.values()) == {wanted[why]}
-            for why, found in report["outcomes"].items()
+            by_chain and set(by_chain.values()) == {expected[description]}
+            for description, by_chain in report["outcomes"].items()
         ),
         "every leg's chain has settled": all(
             report["outcomes"][flow.why].keys() == {str(leg.chain) for leg in flow.flow.legs}
@@ -212,23 +212,23 @@ def _route(flow_run: ScenarioFlow, record: FlowScenarioRecord) -> dict[str, Any]
         "sent": flow_run.route.sent,
         "delivered": flow_run.route.delivered,
         "bound": flow_run.route.certificate.bound,
-        "left_out": [f"{name}: {why}" for name, why in flow_run.route.left_out],
+        "left_out": [f"{name}: {reason}" for name, reason in flow_run.route.left_out],
         "health_ppm_before": flow_run.health_ppm,
     }
 
 
-def _events(facts: ChainFacts, wanted: bytes, flow: bytes) -> list[ChainLog]:
-    return [log for log in facts.events("Escrow", wanted) if log.topics[1] == flow]
+def _events(facts: ChainFacts, event_topic: bytes, flow: bytes) -> list[ChainLog]:
+    return [log for log in facts.events("Escrow", event_topic) if log.topics[1] == flow]
 
 
 def _outcomes(facts: Facts, flow_run: ScenarioFlow) -> dict[str, int]:
     """Return chain → its settled outcome, or -1 if it settled more than once."""
-    found = {}
-    for chain, one in facts.items():
-        logs = _events(one, SETTLED_TOPIC, flow_run.flow.id)
+    by_chain = {}
+    for chain, chain_facts in facts.items():
+        logs = _events(chain_facts, SETTLED_TOPIC, flow_run.flow.id)
         if logs:
-            found[str(chain)] = unsigned(logs[0].data, 0) if len(logs) == 1 else -1
-    return found
+            by_chain[str(chain)] = unsigned(logs[0].data, 0) if len(logs) == 1 else -1
+    return by_chain
 
 
 def _conflicts(stores: Sequence[StoreFacts], flows: Sequence[ScenarioFlow]) -> int:
@@ -317,9 +317,9 @@ def _off_by(actors: FlowActors, record: FlowScenarioRecord) -> dict[str, int]:
     due[late.chain, late.payer] -= late.deposit
     due[late.chain, waited.payer] += late.deposit
     return {
-        f"{record.names[address]} on {chain}": held - due[chain, address]
-        for (chain, address), held in record.held.items()
-        if held != due[chain, address]
+        f"{record.names[address]} on {chain}": balance - due[chain, address]
+        for (chain, address), balance in record.held.items()
+        if balance != due[chain, address]
     }
 
 
@@ -339,7 +339,7 @@ def times(
         for decision in view.decisions
         if decision.kind == "FlowOutcome" and decision.fields[1] == COMMIT
     }
-    found: dict[str, list[float]] = defaultdict(list)
+    durations: dict[str, list[float]] = defaultdict(list)
     for flow in flows:
         entered = _stamps(facts, PREPARED_TOPIC, flow.id)
         settled = _stamps(facts, SETTLED_TOPIC, flow.id)
@@ -348,26 +348,28 @@ def times(
             continue
         depth = max(spec.chain(leg.chain).finality_depth for leg in flow.legs)
         final_ms = (max(entered) + depth) * 1000
-        taken = max(settled) - min(entered)
-        found["open_to_committed_s"].append(float(taken))
-        found["open_to_committed_ticks"].append(taken * 1000 / spec.tick_ms)
-        found["locked_to_committed_s"].append(float(max(settled) - max(entered)))
-        found["locked_to_sealed_ticks"].append(
+        elapsed_s = max(settled) - min(entered)
+        durations["open_to_committed_s"].append(float(elapsed_s))
+        durations["open_to_committed_ticks"].append(elapsed_s * 1000 / spec.tick_ms)
+        durations["locked_to_committed_s"].append(float(max(settled) - max(entered)))
+        durations["locked_to_sealed_ticks"].append(
             (view.sealed_ms - max(entered) * 1000) / spec.tick_ms
         )
-        found["final_to_sealed_ticks"].append((view.sealed_ms - final_ms) / spec.tick_ms)
-    return found
+        durations["final_to_sealed_ticks"].append((view.sealed_ms - final_ms) / spec.tick_ms)
+    return durations
 
 
-def _stamps(facts: Facts, wanted: bytes, flow: bytes) -> list[int]:
+def _stamps(facts: Facts, event_topic: bytes, flow: bytes) -> list[int]:
     """Return the block times of a flow's events of one kind, over all chains."""
     return [
-        chain.times[log.block] for chain in facts.values() for log in _events(chain, wanted, flow)
+        chain.times[log.block]
+        for chain in facts.values()
+        for log in _events(chain, event_topic, flow)
     ]
 
 
 def _gas(facts: Facts) -> dict[str, int]:
-    hub = min(facts.values(), key=lambda one: one.spec.id)
+    hub = min(facts.values(), key=lambda chain_facts: chain_facts.spec.id)
     stages: dict[int, list[ChainLog]] = defaultdict(list)
     for log in hub.events("Escrow", PREPARED_TOPIC):
         stages[unsigned(log.data, 11)].append(log)

@@ -88,31 +88,33 @@ class FoundingScenario:
             self.folder, chains, spec, Parameters.decode(spec.parameters), self._chains.wallets
         )
 
-    async def prepare(self, one: Operator) -> None:
+    async def prepare(self, operator: Operator) -> None:
         """Make an operator's home, and fund its one account on each chain."""
-        shutil.copy(self.folder / "mine.json", one.home.parent)
-        ports = ("--p2p-port", str(one.p2p_port), "--http-port", str(one.http_port))
-        line = INIT if one.index else INIT_FIRST
-        made = json.loads(await one.run(line, *ports, "--quick-keys", "--json"))
-        one.address = made["address"]
-        for other in self.operators if not one.index else ():
-            other.variables["PEER"] = made["bootstrap"]
+        shutil.copy(self.folder / "mine.json", operator.home.parent)
+        ports = ("--p2p-port", str(operator.p2p_port), "--http-port", str(operator.http_port))
+        line = INIT if operator.index else INIT_FIRST
+        init_output = json.loads(await operator.run(line, *ports, "--quick-keys", "--json"))
+        operator.address = init_output["address"]
+        for other in self.operators if not operator.index else ():
+            other.variables["PEER"] = init_output["bootstrap"]
         for anvil in self._chains.anvils:
-            await anvil.rpc.call("anvil_setBalance", [one.address, hex(10 * 10**18)])
+            await anvil.rpc.call("anvil_setBalance", [operator.address, hex(10 * 10**18)])
 
-    async def check(self, one: Operator) -> None:
+    async def check(self, operator: Operator) -> None:
         """Run `keeper doctor`, and record whether peers can connect to the keeper (dial back)."""
-        found = json.loads(await one.run(DOCTOR, "--json"))
-        self.dial_backs[one.index] = next(f["grade"] for f in found if f["check"] == "dial_back")
+        findings = json.loads(await operator.run(DOCTOR, "--json"))
+        self.dial_backs[operator.index] = next(
+            f["grade"] for f in findings if f["check"] == "dial_back"
+        )
 
     async def found(self, cluster: Cluster, announce: Announce) -> int:
-        """Bring the first committee to its first seal; return the number of commands typed."""
+        """Run the first committee until its first seal, and return the number of commands typed."""
         first, *others = members = self.operators[:MEMBERS]
         announce("four operators create homes, post bonds and start their keepers")
         await self.prepare(first)
         await first.launch(JOIN)
         await _each(others, self.prepare)
-        await _each(others, lambda one: one.launch(JOIN))
+        await _each(others, lambda operator: operator.launch(JOIN))
         cluster.keepers += members
         await cluster.wait("the first key", _waiting_for("registration"), 120)
         announce("the founder checks the ceremony's record and registers the key")
@@ -120,13 +122,13 @@ class FoundingScenario:
         await self.founder.run(FOUND, answer=b"y\n")
         await cluster.wait("a sealed view", all_sealed, 60)
         await _each(others, self.check)
-        return sum(len(one.typed) for one in (self.founder, *members))
+        return sum(len(operator.typed) for operator in (self.founder, *members))
 
 
-async def _each(some: Sequence[Operator], work: Callable[[Operator], Awaitable[None]]) -> None:
+async def _each(operators: Sequence[Operator], work: Callable[[Operator], Awaitable[None]]) -> None:
     async with trio.open_nursery() as nursery:
-        for one in some:
-            nursery.start_soon(work, one)
+        for operator in operators:
+            nursery.start_soon(work, operator)
 
 
 def _waiting_for(code: str) -> Callable[[Seen], bool]:
@@ -187,21 +189,21 @@ async def run(
             report |= await _earnings(members, fifth, announce)
             report |= await _handover(cluster, members, fifth, announce)
         report["dial_back"] = {str(at): grade for at, grade in sorted(scenario.dial_backs.items())}
-    wanted = {
+    checks = {
         "founding took at most 14 commands": report["founding_commands"] <= 14,
         "the keeper without a seat executed an award": report["unseated_awards"] > 0,
         "every member was paid": report["members_paid"] == MEMBERS,
         "the fifth keeper replaced the member that left": report["replaced"],
     }
-    failed = [what for what, holds in wanted.items() if not holds]
+    failed = [assertion for assertion, holds in checks.items() if not holds]
     return {"ok": not failed, "failed": failed, **report}
 
 
 async def _earnings(members: list[Operator], fifth: Operator, announce: Announce) -> dict[str, Any]:
     """Wait until awards are executed, their prices are split and every member has a payout."""
 
-    async def income(one: Operator, row: str) -> int:
-        flow = json.loads(await one.page("/overview"))["money"]["flow"]
+    async def income(operator: Operator, row: str) -> int:
+        flow = json.loads(await operator.page("/overview"))["money"]["flow"]
         return sum(line["uusd"] for line in flow if line["what"] == row)
 
     async def awards() -> int:
@@ -210,12 +212,14 @@ async def _earnings(members: list[Operator], fifth: Operator, announce: Announce
 
     async def paid() -> bool:
         rewarded = await income(fifth, "Rewards for executed awards")  # only a split funds this
-        return bool(rewarded) and all([await income(one, "Member rewards") for one in members])
+        return bool(rewarded) and all(
+            [await income(operator, "Member rewards") for operator in members]
+        )
 
     await until("an award of the keeper without a seat", awards, 90)
     announce("the keeper without a seat has liquidated; the pools are filled and paid out")
     await until("a payout to every member and to the winner", paid, 120)
-    rewards = [await income(one, "Member rewards") for one in members]
+    rewards = [await income(operator, "Member rewards") for operator in members]
     status = await fifth.status() or {}
     return {
         "unseated_awards": await awards() if status.get("phase") == "follower" else 0,
@@ -223,7 +227,7 @@ async def _earnings(members: list[Operator], fifth: Operator, announce: Announce
         "unseated_bids_uncertified": status.get("bids_uncertified"),
         "members_paid": sum(reward > 0 for reward in rewards),
         "member_rewards_uusd": sum(rewards),
-        "member_refunds_uusd": sum([await income(one, "Gas refunds") for one in members]),
+        "member_refunds_uusd": sum([await income(operator, "Gas refunds") for operator in members]),
     }
 
 
@@ -240,14 +244,15 @@ async def _handover(
 
     def sealing(seen: Seen) -> bool:
         return all(
-            (one["phase"], one.get("epoch")) == ("member", 2) and one["sealed_view"] > one["began"]
-            for one in seen.values()
+            (status["phase"], status.get("epoch")) == ("member", 2)
+            and status["sealed_view"] > status["began"]
+            for status in seen.values()
         )
 
     seen = await cluster.wait("a seal of the next committee", sealing, 120, list(next_))
     left = await leaver.status() or {}
-    sizes = {one["members"] for one in seen.values()}
-    relayed = sum(peer["relayed"] for one in seen.values() for peer in one["peers"])
+    sizes = {status["members"] for status in seen.values()}
+    relayed = sum(peer["relayed"] for status in seen.values() for peer in status["peers"])
     return {
         "replaced": sizes == {MEMBERS} and left.get("phase") != "member",
         "relayed_links": relayed,

@@ -59,13 +59,13 @@ DEBT = 12_000
 GUARDED, TWIN = 1, 2
 """Their indices among the chain's test accounts."""
 OTHERS = ((3, 13_500), (4, 12_900), (5, 11_000))
-"""(person, dollars owed for ten ether) on each chain, all without a guard."""
+"""(test account index, dollars owed against ten ether) on each chain, all without a guard."""
 ATTESTER_INDEX = 7
 READY_S = 60.0
 
 REPLAY_PAUSE_S = 2.0
 WALLET = "0x" + "12" * 20
-"""Where the owner withdraws the guard's funds to."""
+"""The address to which the owner withdraws the guard's funds."""
 
 Announce = Callable[[str], None]
 
@@ -164,8 +164,8 @@ async def _join(stages: Sequence[GuardStage]) -> None:
     for stage in stages:
         for other in stages:
             if other is not stage:
-                there = other.cctp.raw.rjust(32, b"\0")
-                await stage.cctp.tx("addRemoteTokenMessenger", other.domain, there)
+                remote = other.cctp.raw.rjust(32, b"\0")
+                await stage.cctp.tx("addRemoteTokenMessenger", other.domain, remote)
 
 
 def _bridge(stages: Sequence[GuardStage], port: int) -> str:
@@ -189,36 +189,38 @@ p95_s = 15
 {ends}"""
 
 
-async def command(home: Path, *words: str) -> str:
+async def command(home: Path, *arguments: str) -> str:
     """Run a `keeper` command on a home and return what it prints.
 
     Raises:
         LocalError: it failed.
     """
-    done = await trio.run_process(
-        [*keeper_command(), *words, "--home", str(home)], check=False, stdin=b"",
+    result = await trio.run_process(
+        [*keeper_command(), *arguments, "--home", str(home)], check=False, stdin=b"",
         capture_stdout=True, capture_stderr=True,
     )  # fmt: skip
-    if done.returncode != 0:
-        stderr = (done.stderr or b"").decode().strip()
-        raise LocalError(f"keeper {' '.join(words[:2])}: {stderr}", where=str(home))
-    return (done.stdout or b"").decode()
+    if result.returncode != 0:
+        stderr = (result.stderr or b"").decode().strip()
+        raise LocalError(f"keeper {' '.join(arguments[:2])}: {stderr}", where=str(home))
+    return (result.stdout or b"").decode()
 
 
 async def _order(home: Path, stage: GuardStage) -> None:
     """Sign the owner's order that allows unwinding the guarded account as a last resort."""
     owner = stage.harness.people[GUARDED]
     await command(home, "guard", "deploy-helper", "--venue", "aave0")
-    words = ("guard", "order", owner, "--collateral", "WETH", "--debt", "USDC")
-    typed = json.loads(await command(home, *words))
-    seals = [
+    arguments = ("guard", "order", owner, "--collateral", "WETH", "--debt", "USDC")
+    typed = json.loads(await command(home, *arguments))
+    signatures = [
         Account.sign_message(
             encode_typed_data(full_message=typed[name]), stage.anvil.key(GUARDED)
         ).signature.hex()
         for name in ("order", "permit")
     ]
     until = str(typed["until"])
-    await command(home, *words, "--until", until, "--signature", seals[0], "--permit", seals[1])
+    await command(
+        home, *arguments, "--until", until, "--signature", signatures[0], "--permit", signatures[1]
+    )
 
 
 @asynccontextmanager
@@ -231,43 +233,43 @@ async def _keeper(
     script: ScenarioInputs,
 ) -> AsyncIterator[tuple[KeeperProcess, Keys]]:
     """Run one standalone keeper, with its funds on the second chain."""
-    home, (here, there) = folder / "keeper-0", stages
+    home, (loan_stage, funds_stage) = folder / "keeper-0", stages
     password = folder / "password"
     password.write_text(PASSWORD + "\n")
     password.chmod(0o600)
-    one = KeeperProcess(0, home, free_port(), 0, guard=guard)
-    made = home_folder.make(
+    keeper = KeeperProcess(0, home, free_port(), 0, guard=guard)
+    keys = home_folder.make(
         home, None,
         {stage.anvil.chain: (url,) for stage, url in zip(stages, urls, strict=True)}, PASSWORD,
-        mode="live", p2p_port=None, http_port=one.http_port, password_file=password,
+        mode="live", p2p_port=None, http_port=keeper.http_port, password_file=password,
         work=TEST_KDF_COST,
     )  # fmt: skip
     with (home / "keeper.toml").open("a") as file:
         file.write("".join(stage.sections() for stage in stages) + _bridge(stages, port))
-    account, keeper_account = (
-        to_checksum_address(role_address(made.operator, lane))
-        for lane in (SenderRole.URGENT, SenderRole.SETTLEMENT)
+    operator_account, keeper_account = (
+        to_checksum_address(role_address(keys.operator, role))
+        for role in (SenderRole.URGENT, SenderRole.SETTLEMENT)
     )
     for stage in stages:
-        for borrower in (account, keeper_account):
-            await stage.anvil.rpc.call("anvil_setBalance", [borrower, hex(COIN_WEI)])
-    await there.usdc.tx("mint", keeper_account, script.funds * USD)
+        for address in (operator_account, keeper_account):
+            await stage.anvil.rpc.call("anvil_setBalance", [address, hex(COIN_WEI)])
+    await funds_stage.usdc.tx("mint", keeper_account, script.funds * USD)
     for stage in stages:
         await command(home, "venue", "deploy-helper", "--chain", str(stage.anvil.chain))
-    add = "guard", "add", here.harness.people[GUARDED], "--venue", "aave0"
+    add = "guard", "add", loan_stage.harness.people[GUARDED], "--venue", "aave0"
     if script.is_replay:
         await command(home, *add)
         await command(home, "guard", "deploy-helper", "--venue", "aave0")
     else:
-        source = f"{there.anvil.chain}:USDC"
+        source = f"{funds_stage.anvil.chain}:USDC"
         await command(home, *add, "--floor", "1.25", "--target", "1.6", "--from", source)
-        await _order(home, here)
+        await _order(home, loan_stage)
     try:
-        await one.start()
-        yield one, made
+        await keeper.start()
+        yield keeper, keys
     finally:
         with trio.CancelScope(shield=True):
-            await one.stop()
+            await keeper.stop()
 
 
 async def run(
@@ -299,7 +301,7 @@ async def run(
                     binary, AnvilSpec(ChainId(FIRST_CHAIN_ID + at), block_time_s=block_s), guard
                 )
             )
-            for at, block_s in enumerate([sky.mined_s for sky in providers] or (1, 1))
+            for at, block_s in enumerate([profile.mined_s for profile in providers] or (1, 1))
         ]
         announce(
             "deploying Aave v3 and Uniswap v3 on both (compiled the first time: half a minute)"
@@ -310,22 +312,22 @@ async def run(
         ]
         await _join(stages)
         urls = [anvil.url for anvil in anvils]
-        for at, sky in enumerate(providers):
-            urls[at] = await stack.enter_async_context(serve_provider(sky, anvils[at].rpc))
-        issuer = CctpAttester(
+        for at, profile in enumerate(providers):
+            urls[at] = await stack.enter_async_context(serve_provider(profile, anvils[at].rpc))
+        attester = CctpAttester(
             anvils[0].key(ATTESTER_INDEX), {stage.domain: stage.cctp for stage in stages}
         )
         async with trio.open_nursery() as nursery:
             port = free_port()
-            nursery.start_soon(issuer.run, port)
+            nursery.start_soon(attester.run, port)
             announce("setting up a standalone keeper, and adding an account to its guard")
-            async with _keeper(folder, stages, urls, port, guard, script) as (one, keys):
-                report = await _play(stages, one, keys, announce, script)
+            async with _keeper(folder, stages, urls, port, guard, script) as (keeper, keys):
+                report = await _play(stages, keeper, keys, announce, script)
                 if script.is_replay:
                     announce("the owner withdraws the guard's remaining USDC")
-                    report |= await _withdraw(stages, one.home, keys, report["failed"])
+                    report |= await _withdraw(stages, keeper.home, keys, report["failed"])
                 if keep is not None:
-                    announce(f"dashboard: http://127.0.0.1:{one.http_port}/ home: {one.home}")
+                    announce(f"dashboard: http://127.0.0.1:{keeper.http_port}/ home: {keeper.home}")
                     await keep(report)
             nursery.cancel_scope.cancel()
     return report
@@ -333,12 +335,12 @@ async def run(
 
 async def _play(
     stages: Sequence[GuardStage],
-    one: KeeperProcess,
+    keeper: KeeperProcess,
     keys: Keys,
     announce: Announce,
     script: ScenarioInputs,
 ) -> dict[str, Any]:
-    await _ready(one)
+    await _ready(keeper)
     lowest_health = 100 * ETHER
     for dollars in script.steps:
         announce(f"ether is at {dollars} dollars")
@@ -355,7 +357,7 @@ async def _play(
         )
         if dollars == min(script.steps):  # the last rescue and the liquidations need some blocks
             await trio.sleep(scaled_timeout(2 * PAUSE_S))
-    status = await one.status() or {}
+    status = await keeper.status() or {}
     predicted = sum(row.get("predicted_uusd", 0) for row in status.get("desks", ()))
     announce("reading the chains")
     return await _report(stages, keys, predicted, script, lowest_health)
@@ -380,20 +382,20 @@ async def _withdraw(
     return {"withdrawn": round(received / USD, 2), "ok": not failed, "failed": failed}
 
 
-async def _ready(one: KeeperProcess) -> None:
+async def _ready(keeper: KeeperProcess) -> None:
     with trio.move_on_after(scaled_timeout(READY_S)):
         while True:
-            readiness = await one.ready()
+            readiness = await keeper.ready()
             if readiness is not None and readiness["ready"]:
                 return
             await trio.sleep(0.2)
-    raise LocalError(f"the keeper is not ready: {await one.ready()}", where=str(one.home))
+    raise LocalError(f"the keeper is not ready: {await keeper.ready()}", where=str(keeper.home))
 
 
 async def _logs(contract: Contract, topic: bytes) -> list[dict[str, Any]]:
     query = {"address": contract.address, "topics": ["0x" + topic.hex()], "fromBlock": "0x0"}
-    found: list[dict[str, Any]] = await contract.chain.anvil.rpc.call("eth_getLogs", [query])
-    return found
+    logs: list[dict[str, Any]] = await contract.chain.anvil.rpc.call("eth_getLogs", [query])
+    return logs
 
 
 async def _time(stage: GuardStage, log: dict[str, Any]) -> int:
@@ -408,16 +410,16 @@ async def _report(
     script: ScenarioInputs,
     lowest_health: int,
 ) -> dict[str, Any]:
-    """Return what the chains show."""
-    here = stages[0]
-    guarded = here.harness.people[GUARDED].lower()
+    """Return the report, computed from the chains."""
+    loan_stage = stages[0]
+    guarded = loan_stage.harness.people[GUARDED].lower()
     closed, earned = list[tuple[int, str]](), 0
     for stage in stages:
         logs = await _logs(stage.aave.pool, LIQUIDATION_CALL)
         closed += [(stage.domain, "0x" + log["topics"][3][-40:]) for log in logs]
         earned += await _earned(stage, to_checksum_address(keys.address), script.steps[-1])
     lost = {borrower for borrower in closed if borrower == (0, guarded)}
-    left = [
+    sent_at = [
         await _time(stage, log)
         for stage in stages
         for log in await _logs(stage.cctp, MESSAGE_SENT_TOPIC)
@@ -427,8 +429,10 @@ async def _report(
         for stage in stages
         for log in await _logs(stage.cctp, MESSAGE_RECEIVED_TOPIC)
     ]
-    took = [after - before for before, after in zip(sorted(left), sorted(arrived), strict=False)]
-    health = await here.aave.health(here.harness.people[GUARDED])
+    latencies = [
+        after - before for before, after in zip(sorted(sent_at), sorted(arrived), strict=False)
+    ]
+    health = await loan_stage.aave.health(loan_stage.harness.people[GUARDED])
     value = {
         "guarded_saved": int(not lost and health > ETHER),
         "lowest_health": round(lowest_health / ETHER, 3),
@@ -437,8 +441,8 @@ async def _report(
         "profit_predicted": round(predicted / PPM, 2),
         "profit_realised": round(earned / PPM, 2),
         "transfers": len(arrived),
-        "latency": max(took, default=0),
-        "unwound": len(await _unwound(here)),
+        "latency": max(latencies, default=0),
+        "unwound": len(await _unwound(loan_stage)),
     }
     failed = [
         assertion
@@ -446,7 +450,7 @@ async def _report(
             ("the guarded account is saved", value["guarded_saved"] == 1),
             (
                 "its twin without a guard is liquidated",
-                (0, here.harness.people[TWIN].lower()) in closed,
+                (0, loan_stage.harness.people[TWIN].lower()) in closed,
             ),
             ("funds came from the other chain", value["transfers"] > 0),
             ("it was unwound once they were spent", script.is_replay or value["unwound"] > 0),
@@ -468,7 +472,7 @@ async def _unwound(stage: GuardStage) -> list[dict[str, Any]]:
 
 async def _earned(stage: GuardStage, account: str, price: int) -> int:
     """Return the µUSD earned by liquidations on a chain: current holdings less initial ones."""
-    held = await stage.usdc.call("balanceOf", account)
-    coin = int(await stage.anvil.rpc.call("eth_getBalance", [account, "latest"]), 16) - COIN_WEI
-    ether = await stage.weth.call("balanceOf", account) + coin
-    return int(held) + int(ether) * price * USD // ETHER
+    usdc = await stage.usdc.call("balanceOf", account)
+    native = int(await stage.anvil.rpc.call("eth_getBalance", [account, "latest"]), 16) - COIN_WEI
+    ether = await stage.weth.call("balanceOf", account) + native
+    return int(usdc) + int(ether) * price * USD // ETHER

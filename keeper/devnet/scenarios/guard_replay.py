@@ -44,12 +44,12 @@ def steps_of(path: Path, start: int) -> list[int]:
         ConfigError: it cannot be read, has several markets, or falls too little or too far.
     """
     try:
-        found = read(path, ReadOptions(timed=False))
+        all_series = read(path, ReadOptions(timed=False))
     except (OSError, ValueError) as error:
         raise ConfigError(f"cannot read the prices: {error}", where=str(path)) from error
-    if len(found) != 1:
+    if len(all_series) != 1:
         raise ConfigError("the file must have the prices of one market", where=str(path))
-    steps = compressed(found[0], start)
+    steps = compressed(all_series[0], start)
     fall = 100 - min(start, *steps) * 100 / start
     if not MIN_FALL_PERCENT <= fall <= MAX_FALL_PERCENT:
         raise ConfigError(

@@ -29,7 +29,7 @@ TARGET_PPM = 1_500_000
 
 @dataclass(frozen=True, slots=True)
 class PlannedReduction:
-    """What was planned for the pair's account: its positions, and what to close of each."""
+    """The pair's account and the planned reduction of each of its positions."""
 
     account: bytes
     plan: Reduction
@@ -48,8 +48,8 @@ class HedgedOwner:
         self.party = Party("hedger", long.secret)
         chains = [cluster.spec.chain(chain) for chain in venues]
         self._trader_actions = [
-            TraderActions(cluster, [one], chain)
-            for one, chain in zip((long, short), chains, strict=True)
+            TraderActions(cluster, [side], chain)
+            for side, chain in zip((long, short), chains, strict=True)
         ]
 
     async def ask(self) -> None:
@@ -59,11 +59,11 @@ class HedgedOwner:
             await actions.deposit_and_ask()
 
     async def credited(self) -> bool:
-        """Return whether both credits are there."""
+        """Return whether both venues have granted the credit."""
         return all([await actions.credited() for actions in self._trader_actions])
 
     async def open(self) -> dict[ChainId, int]:
-        """Open both sides; return a block of each venue in which they are there."""
+        """Open both sides, and return a block of each venue that contains its position."""
         return {
             chain: await actions.open()
             for chain, actions in zip(self.venues, self._trader_actions, strict=True)
@@ -74,7 +74,7 @@ class HedgedOwner:
         return reducible_positions(self._cluster.spec, self._legs(facts))
 
     def _legs(self, facts: Mapping[ChainId, ChainFacts]) -> tuple[Leg, ...]:
-        tables = {chain: one.table for chain, one in facts.items()}
+        tables = {chain: chain_facts.table for chain, chain_facts in facts.items()}
         return accounts(self._cluster.spec, tables)[self.account]
 
     def reduction(
@@ -85,7 +85,7 @@ class HedgedOwner:
         target = engine.margin(engine.rows(legs)).health_ppm * TARGET_PPM // PPM
         positions = self.positions(facts)
         fees = {(leg.chain, leg.market): FEE_PPM for leg in positions}
-        found = plan(engine, legs, positions, fees, target)
-        assert found is not None, "closing half of a hedged pair frees half of its requirement"
-        made = reduction_legs(self._cluster.spec, found, self.owner, 0)
-        return PlannedReduction(self.account, found), made
+        planned = plan(engine, legs, positions, fees, target)
+        assert planned is not None, "closing half of a hedged pair frees half of its requirement"
+        flow_legs = reduction_legs(self._cluster.spec, planned, self.owner, 0)
+        return PlannedReduction(self.account, planned), flow_legs

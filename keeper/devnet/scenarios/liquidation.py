@@ -160,18 +160,18 @@ async def _polls() -> AsyncIterator[None]:
         await trio.sleep(POLL_S)
 
 
-async def until(what: str, holds: Callable[[], Any], seconds: float) -> None:
-    """Wait until something holds.
+async def until(description: str, condition: Callable[[], Any], seconds: float) -> None:
+    """Poll until a condition holds.
 
     Raises:
-        LocalError: it did not in time.
+        LocalError: the wait timed out.
     """
     seconds = scaled_timeout(seconds)
     with trio.move_on_after(seconds):
         async for _ in _polls():
-            if await holds():
+            if await condition():
                 return
-    raise LocalError(f"{what} did not happen in {seconds:g} s")
+    raise LocalError(f"{description} did not happen in {seconds:g} s")
 
 
 async def _shock(cluster: Cluster, feeds: Feeds, options: Options, announce: Announce) -> RunRecord:
@@ -219,7 +219,7 @@ async def _settle_down(
     return record
 
 
-async def quiet(cluster: Cluster, what: str, seconds: float) -> None:
+async def quiet(cluster: Cluster, description: str, seconds: float) -> None:
     """Wait until no keeper has anything open for a while."""
     idle_polls = 0
 
@@ -233,7 +233,7 @@ async def quiet(cluster: Cluster, what: str, seconds: float) -> None:
         idle_polls = 0 if busy else idle_polls + 1
         return idle_polls >= QUIET_POLLS
 
-    await cluster.wait(what, idle, seconds)
+    await cluster.wait(description, idle, seconds)
 
 
 def _leaving(traders: Sequence[Trader], record: RunRecord, options: Options) -> list[Trader]:
@@ -263,11 +263,11 @@ async def _leave(
         await quiet(cluster, "their results cleared", 60)
     announce("withdrawals are requested and certified")
     await actions.ask_back(leaving, WITHDRAW_PPM)
-    asked = sum(trader.on_hub * WITHDRAW_PPM // PPM for trader in leaving)
+    requested = sum(trader.on_hub * WITHDRAW_PPM // PPM for trader in leaving)
 
     async def paid() -> bool:
-        return sum(await actions.tokens_of(leaving)) - sum(before) >= asked
+        return sum(await actions.tokens_of(leaving)) - sum(before) >= requested
 
     await until("certified withdrawals", paid, 120)
-    got = sum(await actions.tokens_of(leaving)) - sum(before)
-    return replace(record, withdrawn=(asked, got))
+    received = sum(await actions.tokens_of(leaving)) - sum(before)
+    return replace(record, withdrawn=(requested, received))

@@ -63,17 +63,17 @@ class PositionSampler:
 
     async def sizes(self, account: bytes) -> list[int]:
         """Return what an account holds at each venue."""
-        found = []
+        sizes = []
         for venue in self.venues:
             rpc, perps = self.cluster.chains[venue.id].rpc, venue.contract("Perps")
-            found.append((await view(rpc, "Perps", perps, "position", account, symbol(MARKET)))[0])
-        return found
+            sizes.append((await view(rpc, "Perps", perps, "position", account, symbol(MARKET)))[0])
+        return sizes
 
     async def run(self) -> None:
         """Sample until cancelled."""
         while True:
             price = self.feeds.prices[MARKET]
-            nets = [sum(await self.sizes(one)) * price // 10**16 for one in self.accounts]
+            nets = [sum(await self.sizes(account)) * price // 10**16 for account in self.accounts]
             if not self.stopped:
                 self.samples += 1
                 self.inside += abs(nets[0]) <= BAND
@@ -91,12 +91,12 @@ def _traders(cluster: Cluster) -> list[Trader]:
     """Return the first keeper and its twin, as traders."""
     keys = cluster.keepers[0].keys
     assert keys is not None, "a keeper of the cluster has keys"
-    found = []
+    traders = []
     for secret in (keys.operator, cluster.hub.key(FIRST_ACCOUNT)):
         owner = BatchSender.account(secret)
         account = cluster.spec.account(owner)
-        found.append(Trader(secret, owner, account, COLLATERAL, 0, 0, CREDIT))
-    return found
+        traders.append(Trader(secret, owner, account, COLLATERAL, 0, 0, CREDIT))
+    return traders
 
 
 async def _play(
@@ -107,7 +107,7 @@ async def _play(
     unit = 10**16 // feeds.prices[MARKET]
 
     def actions(venue: ChainSpec, dollars: int, on_hub: int = 0) -> TraderActions:
-        sized = [replace(one, size=dollars * unit, on_hub=on_hub) for one in traders]
+        sized = [replace(trader, size=dollars * unit, on_hub=on_hub) for trader in traders]
         return TraderActions(cluster, sized, venue)
 
     long, short = actions(first, BASIS, COLLATERAL), actions(second, -BASIS)
@@ -117,56 +117,62 @@ async def _play(
         await one.deposit_and_ask()
 
     async def credited() -> bool:
-        return [await one.credited() for one in (long, short)] == [len(traders)] * 2
+        return [await side.credited() for side in (long, short)] == [len(traders)] * 2
 
     await until("credit at both venues", credited, 60)
     announce("both open the same basis")
     for one in (long, short):
         await _open(one, feeds)
-    watch = PositionSampler(cluster, feeds, (first, second), tuple(one.account for one in traders))
-    nursery.start_soon(watch.run)
+    sampler = PositionSampler(
+        cluster, feeds, (first, second), tuple(trader.account for trader in traders)
+    )
+    nursery.start_soon(sampler.run)
     began = await _view(cluster)
     for step in range(STEPS):
         announce(f"the owners add {STEP:,} dollars to their longs ({step + 1} of {STEPS})")
         if step == STEPS // 3:
-            nursery.start_soon(_disturb, cluster, second.id, watch, announce)
+            nursery.start_soon(_disturb, cluster, second.id, sampler, announce)
         await _ask_again(cluster, traders[1], (first, second))
         await _open(actions(first, STEP), feeds)
         await feeds.move(MARKET, 1_000 if step % 2 else -1_000)
         await trio.sleep(3)
-    held = [await watch.sizes(one.account) for one in traders]
+    sizes_before = [await sampler.sizes(trader.account) for trader in traders]
     announce("prices fall by 30 %")
     for _ in range(FALLS):
         await feeds.move(MARKET, FALL_PPM)
 
     async def liquidated() -> bool:
-        return (await watch.sizes(traders[1].account))[0] < held[1][0]
+        return (await sampler.sizes(traders[1].account))[0] < sizes_before[1][0]
 
     await until("the twin's liquidation", liquidated, 90)
-    return await _report(cluster, watch, traders, held[0], began)
+    return await _report(cluster, sampler, traders, sizes_before[0], began)
 
 
 async def _report(
-    cluster: Cluster, watch: PositionSampler, traders: list[Trader], held: list[int], began: int
+    cluster: Cluster,
+    sampler: PositionSampler,
+    traders: list[Trader],
+    sizes_before: list[int],
+    began: int,
 ) -> dict[str, Any]:
-    after = await watch.sizes(traders[0].account)
+    after = await sampler.sizes(traders[0].account)
     status = await cluster.keepers[0].status() or {}
     trades = (status.get("hedging") or {}).get("trades", [])
-    inside = watch.inside * PPM // max(1, watch.samples)
+    inside = sampler.inside * PPM // max(1, sampler.samples)
     checks = {
         "the keeper's net was outside its band": inside >= MIN_INSIDE_PPM,
-        "the keeper was liquidated": min(map(abs, after)) * 2 > min(map(abs, held)),
-        "the keeper did not trade": any(one["state"] == "filled" for one in trades),
-        "the twin did not drift": watch.largest[1] > BAND,
+        "the keeper was liquidated": min(map(abs, after)) * 2 > min(map(abs, sizes_before)),
+        "the keeper did not trade": any(trade["state"] == "filled" for trade in trades),
+        "the twin did not drift": sampler.largest[1] > BAND,
     }
-    failed = [what for what, holds in checks.items() if not holds]
+    failed = [failure for failure, holds in checks.items() if not holds]
     return {
         "ok": not failed,
         "failed": failed,
         "views": await _view(cluster) - began,
         "inside_ppm": inside,
-        "most_open_usd": dict(zip(("keeper", "twin"), watch.largest, strict=True)),
-        "trades": [one["why"] for one in trades],
+        "most_open_usd": dict(zip(("keeper", "twin"), sampler.largest, strict=True)),
+        "trades": [trade["why"] for trade in trades],
         "liquidated": ["twin"],
     }
 
@@ -199,15 +205,15 @@ async def _ask_again(cluster: Cluster, twin: Trader, venues: tuple[ChainSpec, ..
 
 
 async def _disturb(
-    cluster: Cluster, chain: ChainId, watch: PositionSampler, announce: Announce
+    cluster: Cluster, chain: ChainId, sampler: PositionSampler, announce: Announce
 ) -> None:
     """Slow a chain down, then halt it for a while."""
     rpc = cluster.chains[chain].rpc
-    for seconds, block_s, what in ((SLOW_S, 6, "slow"), (STILL_S, 0, "still")):
-        announce(f"chain {chain} is {what} for {seconds} s")
-        watch.stopped = block_s == 0
+    for seconds, block_s, condition in ((SLOW_S, 6, "slow"), (STILL_S, 0, "still")):
+        announce(f"chain {chain} is {condition} for {seconds} s")
+        sampler.stopped = block_s == 0
         await rpc.call("evm_setIntervalMining", [block_s])
         await trio.sleep(seconds)
     await rpc.call("evm_setIntervalMining", [1])
     await trio.sleep(SETTLED_S)
-    watch.stopped = False
+    sampler.stopped = False

@@ -102,7 +102,7 @@ class OrdersScenario:
         self.intents.append(client.execute(plan))
         self.intents.append(client.execute(client.plan_withdrawal(500, chain=self.destination)))
 
-    async def _row(self, order: str, holds: Callable[[Row], bool], what: str) -> Row:
+    async def _row(self, order: str, holds: Callable[[Row], bool], description: str) -> Row:
         """Poll the first keeper until an order's row meets a condition."""
         with trio.move_on_after(scaled_timeout(90)):
             while True:
@@ -111,7 +111,7 @@ class OrdersScenario:
                 if order in self.rows and holds(self.rows[order]):
                     return self.rows[order]
                 await trio.sleep(0.15)
-        raise LocalError(f"{what} did not happen: {self.rows.get(order, order)}")
+        raise LocalError(f"{description} did not happen: {self.rows.get(order, order)}")
 
     async def deliver(self, *, kill: bool) -> Row:
         """Order a delivery, and return its last row. With `kill`, a custom winner is killed."""
@@ -165,7 +165,7 @@ class OrdersScenario:
         await until("the settlement of all decisions", settled, 60)
         facts = await read_chains(cluster)
         opened, filled, closed = (
-            sum(len(one.events("Intents", topic)) for one in facts.values())
+            sum(len(chain_facts.events("Intents", topic)) for chain_facts in facts.values())
             for topic in (OPEN_TOPIC, FILLED_TOPIC, CLOSED_TOPIC)
         )
         slashed = facts[cluster.spec.hub].events("Bonds", SLASHED_TOPIC)
@@ -185,8 +185,10 @@ class OrdersScenario:
             and conserved(cluster, facts, await read_store(cluster.keepers[0])),
         }
         owed = sum(self.rows[order]["rebate_uusd"] for order in self.deliveries)
-        wanted = {
-            "every intent was completed": all(one.state == "completed" for one in self.intents),
+        checks = {
+            "every intent was completed": all(
+                intent.state == "completed" for intent in self.intents
+            ),
             "every order was delivered": filled == opened,
             "the custom policy outbid a rival and delivered": won["keeper"] == self.custom.address
             and won["rebate_uusd"] > 0,
@@ -198,7 +200,7 @@ class OrdersScenario:
             <= MAX_VIEWS,
             "conserved": report["conserved"],
         }
-        failed = [what for what, holds in wanted.items() if not holds]
+        failed = [assertion for assertion, holds in checks.items() if not holds]
         return {"ok": not failed, "failed": failed, **report}
 
 
@@ -233,7 +235,7 @@ async def run(cluster: Cluster, announce: Announce) -> dict[str, Any]:
             announce("the custom keeper takes its seat")  # a committee change would excuse a winner
             await cluster.wait(
                 "the next committee",
-                lambda seen: all(one.get("members") == len(seen) for one in seen.values()),
+                lambda seen: all(status.get("members") == len(seen) for status in seen.values()),
                 180,
                 [*cluster.keepers, scenario.custom],
             )

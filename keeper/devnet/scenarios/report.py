@@ -40,13 +40,13 @@ UNEXPLAINED = "the chain shows no cause"
 
 @dataclass(frozen=True, slots=True)
 class RunRecord:
-    """What the scenario did, to be compared with what the chains show.
+    """The scenario's actions and expectations, which the report compares with the chains.
 
     Args:
         shock_s: unix seconds of the block with the shocked price; 0 without a shock.
         liquidatable: accounts the scenario itself found unhealthy after the shock.
         restarts: keepers killed and started again.
-        withdrawn: (asked, got) µUSD of the traders that left.
+        withdrawn: (requested, received) µUSD of the traders that withdrew.
     """
 
     shock_s: int
@@ -59,7 +59,7 @@ def unhealthy(
     cluster: Cluster, facts: Mapping[ChainId, ChainFacts], prices: Mapping[bytes, int]
 ) -> frozenset[bytes]:
     """Return the traders' accounts that are unhealthy by the chains' own records."""
-    tables = {chain: one.table for chain, one in facts.items()}
+    tables = {chain: chain_facts.table for chain, chain_facts in facts.items()}
     marks = Marks(
         prices,
         funding(cluster.spec, tables),
@@ -68,16 +68,16 @@ def unhealthy(
     )
     engine = Engine(marks)
     system = system_accounts(cluster.spec)
-    found = set()
+    liquidatable = set()
     for account, legs in accounts(cluster.spec, tables).items():
         if account in system:
             continue
         try:
             if not engine.margin(engine.rows(legs)).healthy:
-                found.add(account)
+                liquidatable.add(account)
         except Unpriced:
             continue
-    return frozenset(found)
+    return frozenset(liquidatable)
 
 
 def make_report(
@@ -89,30 +89,30 @@ def make_report(
     """Return the report; `ok` holds only if every assertion does."""
     best = max(stores, key=lambda store: len(store.views))
     venue = next(chain for chain in facts.values() if chain.spec.contract("Perps") is not None)
-    done = executions(venue)
-    executed = {logs[0].topics[2] for logs in done.values()}
+    by_task = executions(venue)
+    executed = {logs[0].topics[2] for logs in by_task.values()}
     report: dict[str, Any] = {
         "ok": False,
         "chains": len(facts),
         "keepers": len(stores),
         "views_final": len(best.views),
         "seals_verified": {
-            str(chain): len(_with_seal(one)) for chain, one in sorted(facts.items())
+            str(chain): len(_with_seal(chain_facts)) for chain, chain_facts in sorted(facts.items())
         },
         "liquidatable": len(record.liquidatable),
         "liquidated": len(executed & record.liquidatable),
         "healthy_touched": len(executed - record.liquidatable),
         "claims_paid": _claims_paid(cluster, facts, best, record.liquidatable & executed),
         "conserved": conserved(cluster, facts, best),
-        "double_executions": sum(len(logs) > 1 for logs in done.values()),
+        "double_executions": sum(len(logs) > 1 for logs in by_task.values()),
         "keeper_restarts": record.restarts,
         "tick_to_final_ms": spread(_tick_to_final(cluster, stores)),
         "shock_to_award_s": spread(_shock_to_award(best.views, record)),
         "shock_to_claim_s": spread(_shock_to_claim(facts, best.views, record)),
         "gas": _gas(facts, venue),
-        "transactions_per_task": _per_task(venue, len(done)),
+        "transactions_per_task": _per_task(venue, len(by_task)),
         "extra_transactions": extra_transactions(venue),
-        "tasks_executed": len(done),
+        "tasks_executed": len(by_task),
         "withdrawn_uusd": {"asked": record.withdrawn[0], "got": record.withdrawn[1]},
     }
     report["failed"] = _failed(report, record)
@@ -157,12 +157,12 @@ def _claims_paid(
     if store.state is None:
         return 0
     ledger = decode_ledger(store.state.rules["transfer"])
-    tables = {chain: one.table for chain, one in facts.items()}
+    tables = {chain: chain_facts.table for chain, chain_facts in facts.items()}
     ledger = ledger.advance(tables, {})
     minimum = cluster.parameters.clearing.transfer_minimum
     open_: set[bytes] = set()
-    for one in facts.values():
-        for account, amount in unsettled(one.spec, one.table, ledger).items():
+    for chain_facts in facts.values():
+        for account, amount in unsettled(chain_facts.spec, chain_facts.table, ledger).items():
             if abs(amount) >= minimum:
                 open_.add(account)
     settled = {account for (_, _, account) in ledger.settled}
@@ -171,13 +171,13 @@ def _claims_paid(
 
 def conserved(cluster: Cluster, facts: Mapping[ChainId, ChainFacts], store: StoreFacts) -> bool:
     """Return whether tokens per chain and the clearing sums over all chains are exact."""
-    tables = {chain: one.table for chain, one in facts.items()}
+    tables = {chain: chain_facts.table for chain, chain_facts in facts.items()}
     rules = store.state.rules if store.state is not None else {}
     sums = clearing_sums(cluster.spec, tables, rules)
     tokens = all(
         sums.held.get((chain, token), 0) == amount
-        for chain, one in facts.items()
-        for token, amount in one.held.items()
+        for chain, chain_facts in facts.items()
+        for token, amount in chain_facts.held.items()
     )
     zero = not any(sums.realised.values()) and not any(sums.settled.values())
     return tokens and zero and sums.unsettled == 0
@@ -232,7 +232,7 @@ def _shock_to_claim(
 
 
 def _gas(facts: Mapping[ChainId, ChainFacts], venue: ChainFacts) -> dict[str, int]:
-    hub = min(facts.values(), key=lambda one: one.spec.id)
+    hub = min(facts.values(), key=lambda chain_facts: chain_facts.spec.id)
     return {
         "seal": mean_gas(hub, hub.events("Snapshots", HEADED_TOPIC)),
         "execute": mean_gas(venue, venue.events("Awards", EXECUTED_TOPIC)),
@@ -243,7 +243,7 @@ def _gas(facts: Mapping[ChainId, ChainFacts], venue: ChainFacts) -> dict[str, in
 def extra_transactions(venue: ChainFacts) -> list[str]:
     """Return the cause of each transaction to Awards that did not execute a task."""
     voided = venue.events("Awards", VOIDED_TOPIC)
-    found = [f"{log.transaction}: voided the award of an account that recovered" for log in voided]
+    causes = [f"{log.transaction}: voided the award of an account that recovered" for log in voided]
     for transaction, block, data in venue.reverted:
         cause = UNEXPLAINED
         for ended, logs in (
@@ -254,8 +254,8 @@ def extra_transactions(venue: ChainFacts) -> list[str]:
                 if log.topics[1] in data:
                     order = "had been" if log.block <= block else "was later"
                     cause = f"its task {order} {ended} by {log.transaction} in block {log.block}"
-        found.append(f"{transaction}: reverted in block {block}; {cause}")
-    return found
+        causes.append(f"{transaction}: reverted in block {block}; {cause}")
+    return causes
 
 
 def _per_task(venue: ChainFacts, tasks: int) -> float:

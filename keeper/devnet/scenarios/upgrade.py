@@ -171,21 +171,21 @@ async def _hand_over(cluster: Cluster, announce: Announce) -> dict[ChainId, byte
     key.chmod(0o600)
     chain_option = ("--chain", str(hub.id))
     answer = await _keeper(voters[0], "vault", "new", *chain_option, "--key", str(key))
-    made = {hub.id: bytes.fromhex(answer["vault"][2:])}
-    held = (await _held(cluster, {hub.id: hub.vault}))[hub.id]
+    new_vaults = {hub.id: bytes.fromhex(answer["vault"][2:])}
+    hub_balance = (await _held(cluster, {hub.id: hub.vault}))[hub.id]
     async with trio.open_nursery() as nursery:
         for voter in voters:
             nursery.start_soon(_keeper, voter, "vault", "hand-over", answer["vault"], *chain_option)
         for spec in cluster.contracts:
             if spec.id != hub.id:
-                made[spec.id] = await _migrate_other_chain(cluster, spec, voters)
-    await until("balances that move", partial(_balance_fell, cluster, hub, held), 60)
-    still = cluster.chains[cluster.contracts[-1].id]
-    announce(f"balances of the hub move, and chain {still.chain} stands still")
-    await still.rpc.call("evm_setIntervalMining", [0])
+                new_vaults[spec.id] = await _migrate_other_chain(cluster, spec, voters)
+    await until("balances that move", partial(_balance_fell, cluster, hub, hub_balance), 60)
+    halted = cluster.chains[cluster.contracts[-1].id]
+    announce(f"balances of the hub move, and chain {halted.chain} stands still")
+    await halted.rpc.call("evm_setIntervalMining", [0])
     await trio.sleep(STILL_S)
-    await still.rpc.call("evm_setIntervalMining", [still.spec.block_time_s])
-    return made
+    await halted.rpc.call("evm_setIntervalMining", [halted.spec.block_time_s])
+    return new_vaults
 
 
 async def _migrate_other_chain(
@@ -195,34 +195,34 @@ async def _migrate_other_chain(
     rpc, token, delays = cluster.chains[spec.id].rpc, spec.tokens[0].address, Delays()
     breaker, times = spec.contract("Breaker") or b"", (delays.big, delays.exit, delays.hand_over_s)
     wallet = BatchSender(rpc, spec.id, cluster.chains[spec.id].key(DEPLOYER))
-    made = await deploy_vault(wallet, spec, VaultRules(*times, {token: HOURLY}, breaker))
+    new_vault = await deploy_vault(wallet, spec, VaultRules(*times, {token: HOURLY}, breaker))
     raws = []
     for voter in voters:
         assert voter.keys is not None
-        vote = transaction("Vault", spec.vault, "hand_over", made, gas=500_000)
+        vote = transaction("Vault", spec.vault, "hand_over", new_vault, gas=500_000)
         raws += await BatchSender(rpc, spec.id, voter.keys.operator).sign([vote])
     await broadcast(rpc, raws)
-    return made
+    return new_vault
 
 
-async def _keeper(one: KeeperProcess, *words: str) -> dict[str, Any]:
+async def _keeper(keeper: KeeperProcess, *arguments: str) -> dict[str, Any]:
     """Run a command in a keeper's home and return its JSON output."""
-    command = [*keeper_command(), *words, "--home", str(one.home), "--json"]
-    done = await trio.run_process(command, capture_stdout=True, capture_stderr=True, check=False)
-    if done.returncode:
-        raise LocalError(f"{' '.join(words)}: {done.stderr.decode().strip()}")
-    value: dict[str, Any] = json.loads(done.stdout)
+    command = [*keeper_command(), *arguments, "--home", str(keeper.home), "--json"]
+    result = await trio.run_process(command, capture_stdout=True, capture_stderr=True, check=False)
+    if result.returncode:
+        raise LocalError(f"{' '.join(arguments)}: {result.stderr.decode().strip()}")
+    value: dict[str, Any] = json.loads(result.stdout)
     return value
 
 
 async def _held(cluster: Cluster, vaults: Mapping[ChainId, bytes]) -> dict[ChainId, int]:
     """Return each vault's balance of its chain's first token."""
-    found = {}
+    amounts = {}
     for chain, vault in vaults.items():
         token = cluster.spec.chain(chain).tokens[0].address
         call = {"to": "0x" + token.hex(), "data": "0x" + balance_of(vault).hex()}
-        found[chain] = int(await cluster.chains[chain].rpc.call("eth_call", [call, "latest"]), 16)
-    return found
+        amounts[chain] = int(await cluster.chains[chain].rpc.call("eth_call", [call, "latest"]), 16)
+    return amounts
 
 
 async def _only_dust(cluster: Cluster) -> bool:
@@ -245,9 +245,9 @@ async def _move_dust(cluster: Cluster, announce: Announce) -> None:
         ]
         if calls:
             announce(f"the deployer moves {len(calls)} balance(s) below one cent on chain {chain}")
-            chain_option = cluster.chains[chain]
-            wallet = BatchSender(chain_option.rpc, chain, chain_option.key(DEPLOYER))
-            await broadcast(chain_option.rpc, await wallet.sign(calls))
+            anvil = cluster.chains[chain]
+            wallet = BatchSender(anvil.rpc, chain, anvil.key(DEPLOYER))
+            await broadcast(anvil.rpc, await wallet.sign(calls))
 
 
 async def _empty(cluster: Cluster, vaults: Mapping[ChainId, bytes]) -> bool:
@@ -259,21 +259,21 @@ async def _balance_fell(cluster: Cluster, chain: ChainSpec, before: int) -> bool
 
 
 async def _owned(
-    cluster: Cluster, lines: Sequence[Mapping[ChainId, bytes]], traders: Sequence[Trader]
+    cluster: Cluster, generations: Sequence[Mapping[ChainId, bytes]], traders: Sequence[Trader]
 ) -> OnchainHoldings:
     """Read every account's holdings in the vaults, their queues and the owners' wallets."""
-    of: dict[Place, int] = {}
-    held: dict[tuple[ChainId, bytes], int] = {}
-    for vaults in lines:
+    holdings: dict[Place, int] = {}
+    vault_balances: dict[tuple[ChainId, bytes], int] = {}
+    for vaults in generations:
         for chain, amount in (await _held(cluster, vaults)).items():
-            held[chain, vaults[chain]] = amount
+            vault_balances[chain, vaults[chain]] = amount
         chains = [chain.with_vault(vaults.get(chain.id, b"")) for chain in cluster.spec.chains]
-        chain_option = replace(cluster, spec=replace(cluster.spec, chains=tuple(chains)))
-        for chain, facts in (await read_chains(chain_option)).items():
+        with_vaults = replace(cluster, spec=replace(cluster.spec, chains=tuple(chains)))
+        for chain, facts in (await read_chains(with_vaults)).items():
             for account, token, amount in balances(facts.spec, facts.table):
-                of[chain, account, token] = of.get((chain, account, token), 0) + amount
+                holdings[chain, account, token] = holdings.get((chain, account, token), 0) + amount
             for account, token, amount in queued_leaves(facts.table, facts.spec.vault).values():
-                of[chain, account, token] = of.get((chain, account, token), 0) + amount
+                holdings[chain, account, token] = holdings.get((chain, account, token), 0) + amount
     for spec in cluster.contracts:
         token = spec.tokens[0].address
         calls = [encode_call("DevToken", "balanceOf", trader.owner).hex() for trader in traders]
@@ -282,5 +282,5 @@ async def _owned(
         )
         for one, answer in zip(traders, answers, strict=True):
             place = (spec.id, one.account, token)
-            of[place] = of.get(place, 0) + int(answer, 16)
-    return OnchainHoldings(of, held)
+            holdings[place] = holdings.get(place, 0) + int(answer, 16)
+    return OnchainHoldings(holdings, vault_balances)
