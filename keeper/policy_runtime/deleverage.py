@@ -100,7 +100,7 @@ class DeleverageRunner(PolicyLoop):
         self.reduced = 0
 
     def on_final(self, snapshot: Snapshot) -> None:
-        """Take a finalized view. It is used only while an own account has a balance or position."""
+        """Receive a final view. It is used only while an own account has a balance or position."""
         for task, (chain, block) in list(self._busy.items()):
             cut = snapshot.cut.get(chain)
             if block > 0 and cut is not None and cut.number >= block:
@@ -189,7 +189,7 @@ class DeleverageRunner(PolicyLoop):
 
     async def _wait_for_fill(self, leg: Leg, index: int) -> int:
         """Wait until the account has no pending order, and return that block."""
-        account = next(one for one, at in self._accounts.items() if at == index)
+        account = next(account_id for account_id, at in self._accounts.items() if at == index)
         query, chain = encode_call("Perps", "waiting", account), self._chains[leg.chain]
         while True:
             try:

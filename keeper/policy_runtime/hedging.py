@@ -130,7 +130,7 @@ class Hedger(PolicyLoop):
         self._trades: deque[dict[str, Any]] = deque(maxlen=MAX_RECENT_TRADES)
 
     def on_final(self, snapshot: Snapshot) -> None:
-        """Take a finalized view, and drop the pending orders whose trades it includes."""
+        """Receive a finalized view, and drop the pending orders whose trades it includes."""
         for place, orders in list(self._sent.items()):
             cut = snapshot.cut.get(place[1])
             self._sent[place] = [
@@ -148,12 +148,12 @@ class Hedger(PolicyLoop):
         async def read_one(spec: ChainSpec) -> None:
             with trio.move_on_after(POLL_S):  # a chain that does not respond is not traded on
                 try:
-                    found = await self._read_chain(spec, base_view)
+                    chain_rows = await self._read_chain(spec, base_view)
                 except RemoteFault as fault:
                     log.debug("hedge_chain_silent", chain=spec.id, error=str(fault))
                 else:
-                    venues.extend(found[0])
-                    funds.extend(found[1])
+                    venues.extend(chain_rows[0])
+                    funds.extend(chain_rows[1])
 
         async with trio.open_nursery() as readers:
             for spec in self._network.chains:
@@ -165,7 +165,7 @@ class Hedger(PolicyLoop):
             return
         view = msgspec.structs.replace(
             base_view,
-            inventory=tuple(sorted(funds, key=lambda one: (one.chain, one.asset))),
+            inventory=tuple(sorted(funds, key=lambda holding: (holding.chain, holding.asset))),
             venues=tuple(
                 sorted(venues, key=lambda venue: (venue.account, venue.chain, venue.market))
             ),
@@ -175,15 +175,15 @@ class Hedger(PolicyLoop):
         for act in outcome.decisions:
             for step in act.steps if isinstance(act, Act) else ():
                 assert isinstance(act, Act)
-                wanted = self._validate(view, step)
-                if not isinstance(wanted, str) and self._in_cooldown(wanted.place):
+                validated = self._validate(view, step)
+                if not isinstance(validated, str) and self._in_cooldown(validated.place):
                     continue
-                if isinstance(wanted, str):
-                    log.warning("hedge_refused", task=act.task.hex(), error=wanted)
+                if isinstance(validated, str):
+                    log.warning("hedge_refused", task=act.task.hex(), error=validated)
                     continue
-                order = PendingOrder(wanted.size, trio.current_time())
-                self._sent.setdefault(wanted.place, []).append(order)
-                nursery.start_soon(self._trade, view, act, wanted, order)
+                order = PendingOrder(validated.size, trio.current_time())
+                self._sent.setdefault(validated.place, []).append(order)
+                nursery.start_soon(self._trade, view, act, validated, order)
 
     # the policy's view
 
@@ -201,7 +201,9 @@ class Hedger(PolicyLoop):
         head, accounts = await chain.head(), list(self._accounts)
         tokens = [token for token in spec.tokens if priced.get(token.asset) == token.decimals]
         (listed,) = await chain.calls([Call(perps, encode_call("Perps", "markets"))], head.ref)
-        markets = [one for one in _decode_or_none("markets", listed) or () if one in priced]
+        markets = [
+            symbol for symbol in _decode_or_none("markets", listed) or () if symbol in priced
+        ]
         queries = [("fill_fee",), *(("market", market) for market in markets)]
         queries += [("skew", market) for market in markets]
         for name in ("credit", "exposure", "waiting"):
@@ -210,26 +212,26 @@ class Hedger(PolicyLoop):
         reads += [Call(token.address, balance_of(self._wallet)) for token in tokens]
         answers = await chain.calls(reads, head.ref)
         results = {
-            query: _decode_or_none(query[0], one)
-            for query, one in zip(queries, answers, strict=False)
+            query: _decode_or_none(query[0], answer)
+            for query, answer in zip(queries, answers, strict=False)
         }
         funds = [
-            api.Holding(spec.id, token.asset, Wide(int.from_bytes(one.output[:32], "big")))
-            for token, one in zip(tokens, answers[len(queries) :], strict=True)
-            if one.ok
+            api.Holding(spec.id, token.asset, Wide(int.from_bytes(answer.output[:32], "big")))
+            for token, answer in zip(tokens, answers[len(queries) :], strict=True)
+            if answer.ok
         ]
-        known = {account.account for account in base_view.accounts}
+        accounts_in_view = {account.account for account in base_view.accounts}
         late_ms = max(0, base_view.now_ms - head.timestamp * 1000)
         rows = []
         for account in accounts:
             credit = results["credit", account]
             if credit is None:
                 continue
-            wanted = max(credit[0], 0 if self._accounts[account] else self._credit)
-            if wanted:
-                left_s = credit[2] - head.timestamp if credit[0] == wanted else 0
-                self._credits[account, spec.id] = wanted, left_s
-            if not (credit[0] or account in known):
+            limit = max(credit[0], 0 if self._accounts[account] else self._credit)
+            if limit:
+                left_s = credit[2] - head.timestamp if credit[0] == limit else 0
+                self._credits[account, spec.id] = limit, left_s
+            if not (credit[0] or account in accounts_in_view):
                 continue
             if results["waiting", account] and not self._has_pending_order(account, spec.id):
                 self._unknown_orders.add(spec.id)
@@ -316,8 +318,8 @@ class Hedger(PolicyLoop):
 
     def _validate(self, view: api.MarketView, step: PlanStep) -> HedgeStep | str:
         """Return the order for a step, or an error text."""
-        names, size = dict(step.blobs), int(dict(step.numbers).get("size", 0))
-        account, market = names.get("account", b""), names.get("market", b"")
+        blobs, size = dict(step.blobs), int(dict(step.numbers).get("size", 0))
+        account, market = blobs.get("account", b""), blobs.get("market", b"")
         index, chain = self._accounts.get(account), ChainId(step.chain)
         position_key = (account, chain, step.venue, market)
         row = next(
@@ -332,12 +334,12 @@ class Hedger(PolicyLoop):
             return f"{step.kind} on chain {chain} is for no own account at a venue of the network"
         price = next(price for price in view.prices if price.market == market)
         closes = step.kind == "reduce"
-        held = next(
+        position = next(
             (
                 leg.size
-                for one in view.accounts
-                if one.account == account
-                for leg in api.legs_of(one)
+                for account_row in view.accounts
+                if account_row.account == account
+                for leg in api.legs_of(account_row)
                 if (leg.chain, leg.venue, leg.market, leg.kind) == (*position_key[1:], api.PERP)
             ),
             0,
@@ -345,27 +347,29 @@ class Hedger(PolicyLoop):
         value = abs(size) * price.price // 10 ** (price.decimals + 2)
         if step.kind not in ("open", "reduce") or not size:
             return f"{step.kind} of {size} is no trade"
-        if closes and not 0 < size <= abs(held):
-            return f"a size of {size} of {held}"
-        if not closes and (value > row.room or held * size < 0):
+        if closes and not 0 < size <= abs(position):
+            return f"a size of {size} of {position}"
+        if not closes and (value > row.room or position * size < 0):
             return f"opens {value} µUSD, more than the credit allows, or against a position"
         args = (("index", index), ("market", market), ("size", size))
         kind = StepKind.REDUCE if closes else StepKind.OPEN
-        change = (-size if held > 0 else size) if closes else size
+        change = (-size if position > 0 else size) if closes else size
         order = Step(step.id, chain, kind, step.venue, args)
         return HedgeStep((account, chain, market), index, change, order)
 
     async def _trade(
-        self, view: api.MarketView, act: Act, wanted: HedgeStep, order: PendingOrder
+        self, view: api.MarketView, act: Act, hedge_step: HedgeStep, order: PendingOrder
     ) -> None:
         """Send an order, and wait until any keeper fills it."""
-        place, chain = wanted.place, self._chains[wanted.place[1]]
+        place, chain = hedge_step.place, self._chains[hedge_step.place[1]]
         trade = {"at_ms": view.now_ms, "why": act.why, "chain": place[1], "state": "sent"}
         self._trades.append(trade)
-        name = b"".join((place[0], place[2], view.view.to_bytes(8, "big"), wanted.step.id.encode()))
+        name = b"".join(
+            (place[0], place[2], view.view.to_bytes(8, "big"), hedge_step.step.id.encode())
+        )
         try:
             head = await chain.head()
-            call = step_call(wanted.step)
+            call = step_call(hedge_step.step)
             key = keccak(act.task + place[1].to_bytes(8, "big") + name)
             intent = HEDGE_PROFILE.intent(key, call, head.timestamp + HEDGE_PROFILE.life_s, act.why)
             outcome = await self._executor.submit(intent, settled=False)
@@ -379,7 +383,7 @@ class Hedger(PolicyLoop):
             self._cooldown_until[place] = trio.current_time() + COOLDOWN_S
             self._drop(place, order)
             return
-        order.block = await self._wait_for_fill(place, wanted.step.venue)
+        order.block = await self._wait_for_fill(place, hedge_step.step.venue)
         took_ms = int((trio.current_time() - order.since) * 1000)
         self._latency_ms[place[1]] = (self._latency_ms[place[1]] + took_ms) // 2
         trade["state"] = "filled"
@@ -405,7 +409,7 @@ class Hedger(PolicyLoop):
         if view is None:
             return {"coins": [], "places": [], "trades": []}
         prices = {price.market: price for price in view.prices}
-        coins = sorted(
+        underlyings = sorted(
             {underlying_of(prices[venue.market]) for venue in view.venues if venue.market in prices}
         )
         steps = [
@@ -413,8 +417,10 @@ class Hedger(PolicyLoop):
         ]
         return {
             "coins": [
-                {"coin": symbol_text(coin), "says": one.why, "trades": len(todo)}
-                for coin, one, todo in zip(coins, self._decisions, steps, strict=False)
+                {"coin": symbol_text(underlying), "says": decision.why, "trades": len(act_steps)}
+                for underlying, decision, act_steps in zip(
+                    underlyings, self._decisions, steps, strict=False
+                )
             ],
             "places": [
                 {
@@ -432,11 +438,11 @@ class Hedger(PolicyLoop):
         }
 
 
-def _decode_or_none(name: str, found: Simulation) -> Any:
+def _decode_or_none(name: str, result: Simulation) -> Any:
     """Decode a venue call's result, or return None if it reverted, as on a stale price."""
-    if not found.ok or not found.output:
+    if not result.ok or not result.output:
         return None
-    return decode_result("Perps", name, found.output)[0]
+    return decode_result("Perps", name, result.output)[0]
 
 
 def hedger_of(

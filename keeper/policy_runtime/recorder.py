@@ -108,11 +108,11 @@ class CompetitionRecorder:
                 self._folder.close()
 
     def _drain_queue(self) -> list[Queued]:
-        found = []
+        entries = []
         with suppress(trio.WouldBlock):
             while True:
-                found.append(self._queue.receive_nowait())
-        return found
+                entries.append(self._queue.receive_nowait())
+        return entries
 
     def put(self, entry: Entry) -> None:
         """Queue one entry; never waits."""
@@ -159,12 +159,12 @@ class CompetitionRecorder:
 
     def on_seal(self, view: int) -> None:
         """Write a sealed view."""
-        found = self._archive.get(view)
-        if found is None or found.seal is None:
+        archived = self._archive.get(view)
+        if archived is None or archived.seal is None:
             return
-        seal = b"".join(number.to_bytes(32, "big") for number in found.seal)
-        header = HEADER_CODEC.encode(found.header)
-        self.put(Sealed(view, found.sealed_ms or 0, header, found.root, seal))
+        seal = b"".join(number.to_bytes(32, "big") for number in archived.seal)
+        header = HEADER_CODEC.encode(archived.header)
+        self.put(Sealed(view, archived.sealed_ms or 0, header, archived.root, seal))
 
     def on_final(self, snapshot: Snapshot) -> None:
         """Write the awards of liquidations and orders that a final view made."""
@@ -237,8 +237,8 @@ def earned(award: OpenAward, rank: int, receipt: Receipt, native_price: int) -> 
     return bonus - (award.price if rank == 0 else 0) - gas
 
 
-def _remember(held: OrderedDict[bytes, int], key: bytes, value: int) -> None:
-    held[key] = value
-    held.move_to_end(key)
-    while len(held) > MAX_REMEMBERED:
-        held.popitem(last=False)
+def _remember(cache: OrderedDict[bytes, int], key: bytes, value: int) -> None:
+    cache[key] = value
+    cache.move_to_end(key)
+    while len(cache) > MAX_REMEMBERED:
+        cache.popitem(last=False)

@@ -39,10 +39,10 @@ async def follow_settings(host: PolicyHost, home: Path, kind: str) -> None:
 def _stamp(home: Path) -> tuple[int, int]:
     """Return the file's modification time and size; zeros while it is being replaced."""
     try:
-        found = (home / "keeper.toml").stat()
+        stat = (home / "keeper.toml").stat()
     except FileNotFoundError:
         return 0, 0
-    return found.st_mtime_ns, found.st_size
+    return stat.st_mtime_ns, stat.st_size
 
 
 async def apply_settings(host: PolicyHost, home: Path, kind: str) -> str:
@@ -56,16 +56,16 @@ async def apply_settings(host: PolicyHost, home: Path, kind: str) -> str:
 async def _apply(host: PolicyHost, home: Path, kind: str) -> str:
     try:
         loaded = await trio.to_thread.run_sync(config.load, home)
-        wanted, current = loaded.settings_of(kind), dict(host.spec.config)
-        if wanted == current:
+        updated, current = loaded.settings_of(kind), dict(host.spec.config)
+        if updated == current:
             return ""
         description = await trio.to_thread.run_sync(describe, host.spec.target)
     except (ConfigError, PolicyFault) as fault:
         return str(fault)
-    fixed = fixed_changes(description["schema"], current, wanted)
+    fixed = fixed_changes(description["schema"], current, updated)
     if fixed:
         return f"{', '.join(fixed)} cannot change while the node runs"
-    result = await host.reload(wanted)
+    result = await host.reload(updated)
     if not result.swapped:
         return result.fault
     log.info(
@@ -75,12 +75,12 @@ async def _apply(host: PolicyHost, home: Path, kind: str) -> str:
 
 
 def fixed_changes(
-    schema: Mapping[str, Any], current: Mapping[str, Any], wanted: Mapping[str, Any]
+    schema: Mapping[str, Any], current: Mapping[str, Any], updated: Mapping[str, Any]
 ) -> list[str]:
     """Return the fields that differ and are not marked updatable."""
     fields = fields_of(schema)
     return sorted(
         name
-        for name in {*current, *wanted}
-        if current.get(name) != wanted.get(name) and not fields.get(name, {}).get("updatable")
+        for name in {*current, *updated}
+        if current.get(name) != updated.get(name) and not fields.get(name, {}).get("updatable")
     )

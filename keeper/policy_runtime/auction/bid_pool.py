@@ -94,9 +94,9 @@ class BidPool:
             return Reason.OTHER_EPOCH
         if not self._stake(commit.bidder):
             return Reason.NOT_A_MEMBER
-        known = self._commitments.get((commit.view, commit.bidder))
-        if known is not None:
-            return Reason.DUPLICATE if known == commit.commitment else Reason.EQUIVOCATION
+        previous = self._commitments.get((commit.view, commit.bidder))
+        if previous is not None:
+            return Reason.DUPLICATE if previous == commit.commitment else Reason.EQUIVOCATION
         if not verify_commit(self._network, self._epoch, self._config, commit):
             return Reason.BAD_SIGNATURE
         self._commitments[commit.view, commit.bidder] = commit.commitment
@@ -125,7 +125,9 @@ class BidPool:
                 rounds.setdefault(view, []).append(SeenCommitment(view, bidder, commitment))
         commitments: list[SeenCommitment] = []
         for view in sorted(rounds):
-            largest = sorted(rounds[view], key=lambda one: (-self._stake(one.bidder), one.bidder))
+            largest = sorted(
+                rounds[view], key=lambda seen: (-self._stake(seen.bidder), seen.bidder)
+            )
             commitments += sorted(largest[:MAX_BIDDERS])
         reveals = sorted(
             (view, digest)
@@ -137,5 +139,5 @@ class BidPool:
 
     def body(self, digest: bytes) -> bytes | None:
         """Return a revealed body by its hash."""
-        found = self._bodies.get(digest)
-        return None if found is None else found[1]
+        entry = self._bodies.get(digest)
+        return None if entry is None else entry[1]

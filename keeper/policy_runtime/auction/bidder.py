@@ -121,9 +121,9 @@ class Bidder:
         worst: dict[bytes, Reservation] = dict(self.award_reservations)
         for reservations in self.bid_reservations.values():
             for subject, reserve in reservations.items():
-                known = worst.get(subject, Reservation())
+                previous = worst.get(subject, Reservation())
                 worst[subject] = Reservation(
-                    max(known.bond, reserve.bond), max(known.capital, reserve.capital)
+                    max(previous.bond, reserve.bond), max(previous.capital, reserve.capital)
                 )
         return sum(worst.values(), Reservation())
 
@@ -220,7 +220,9 @@ class Bidder:
         self._hold(won)
         orders = state.orders
         locks = [(award.task.order, award.keeper, award.lock) for award in orders.awards]
-        locks += [(one.result.order, one.result.keeper, one.lock) for one in orders.rebates]
+        locks += [
+            (rebate.result.order, rebate.result.keeper, rebate.lock) for rebate in orders.rebates
+        ]
         self.award_reservations |= {
             order: Reservation(lock) for order, keeper, lock in locks if keeper == self.address
         }
@@ -235,19 +237,19 @@ class Bidder:
         slower than the fastest one by a view is therefore left out.
         """
         closed = {round_.view: round_.frozen for round_ in state.revealing}
-        found = []
+        results = []
         for view in sorted(self.pending.keys() - {state.collecting, *state.late}):
             vector = self.pending.pop(view)
             if view not in closed:
-                found.append(Certification(vector, ROUND_EXPIRED))
+                results.append(Certification(vector, ROUND_EXPIRED))
             else:
                 certified = (self.address, vector.commitment) in closed[view]
-                found.append(Certification(vector, "" if certified else LATE))
-        return found
+                results.append(Certification(vector, "" if certified else LATE))
+        return results
 
     def _hold(self, won: Sequence[OpenAward]) -> None:
         """Keep the reservations of held awards, and release those of ended ones."""
-        held = {}
+        by_subject = {}
         for award in won:
             subject = award.task.target.subject
             capital = max(
@@ -258,8 +260,8 @@ class Bidder:
                 ],
                 default=self.award_reservations.get(subject, Reservation()).capital,
             )
-            held[subject] = Reservation(award.lock, capital)
-        self.award_reservations = held
+            by_subject[subject] = Reservation(award.lock, capital)
+        self.award_reservations = by_subject
 
     def _drop(self, view: int) -> None:
         self.vectors.pop(view, None)

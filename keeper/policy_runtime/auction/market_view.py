@@ -64,12 +64,12 @@ async def bonuses_of(
     venue = spec.contract("Perps")
     if venue is None or network.generation == GENERATION_2:
         return {}
-    wanted = sorted(markets)
-    reads = [Call(venue, encode_call("Perps", "market", market)) for market in wanted]
+    symbols = sorted(markets)
+    reads = [Call(venue, encode_call("Perps", "market", market)) for market in symbols]
     answers = await chain.calls(reads, (await chain.head()).ref)
     return {
         (spec.id, venue, market): unsigned(answer.output, BONUS_FIELD)
-        for market, answer in zip(wanted, answers, strict=True)
+        for market, answer in zip(symbols, answers, strict=True)
         if answer.ok and len(answer.output) > BONUS_FIELD * WORD_BYTES
     }
 
@@ -121,14 +121,14 @@ class ExecutionCosts:
                         nursery.start_soon(self.read_fees, chain)
 
     async def _follow(self, chain: Chain) -> None:
-        asked = False
+        has_bonuses = False
         while True:
-            if not asked or trio.current_time() - self._wanted_at <= MAX_FEE_AGE_S:
+            if not has_bonuses or trio.current_time() - self._wanted_at <= MAX_FEE_AGE_S:
                 await self.read_fees(chain)
-            if not asked:
+            if not has_bonuses:
                 with suppress(RemoteFault):
                     self.bonuses |= await bonuses_of(self._network, chain, self._markets)
-                    asked = True
+                    has_bonuses = True
             await aligned_sleep(FEE_POLL_S)
 
     async def read_fees(self, chain: Chain) -> None:
@@ -148,12 +148,12 @@ class ExecutionCosts:
     def gas(self, snapshot: Snapshot) -> tuple[api.Gas, ...]:
         """Return the gas prices of chains with known fees and a known native token price."""
         now = self._wanted_at = trio.current_time()
-        found = []
+        gas_prices = []
         for chain, (price_wei, seen_at) in sorted(self._fees.items()):
-            coin = self.native_price(chain, snapshot)
-            if coin and now - seen_at <= MAX_FEE_AGE_S:
-                found.append(api.Gas(chain, price_wei, coin))
-        return tuple(found)
+            native_price = self.native_price(chain, snapshot)
+            if native_price and now - seen_at <= MAX_FEE_AGE_S:
+                gas_prices.append(api.Gas(chain, price_wei, native_price))
+        return tuple(gas_prices)
 
 
 def market_view(
@@ -185,8 +185,8 @@ def market_view(
     margin, per_unit = parameters.margin, parameters.competition.bond_per_unit
     decimals = {market.symbol: market.decimals for market in margin.markets}
     decimals |= {asset.symbol: asset.decimals for asset in margin.assets}
-    coins = {market.symbol: market.underlying for market in margin.markets}
-    coins |= {asset.symbol: asset.underlying for asset in margin.assets}
+    underlyings = {market.symbol: market.underlying for market in margin.markets}
+    underlyings |= {asset.symbol: asset.underlying for asset in margin.assets}
     accounts = {task.target.account for task in tasks}
     accounts |= {margin_account, *watched, *near_limit(parameters, snapshot.margins)}
     return api.MarketView(
@@ -199,7 +199,7 @@ def market_view(
             if account in snapshot.margins
         ),
         prices=tuple(
-            api.Price(market, price.price_e8, decimals[market], 0, coin=coins[market])
+            api.Price(market, price.price_e8, decimals[market], 0, coin=underlyings[market])
             for market, price in sorted(snapshot.state.prices.items())
             if not price.stale and market in decimals
         ),
@@ -229,13 +229,13 @@ def desired_bids_of(
     The venue may pay more than this minimum bonus, but the rules reject a higher bid. A policy is
     untrusted code, so its price may be any number.
     """
-    found = []
+    bids = []
     for act in decisions:
         task = tasks.get(act.task) if isinstance(act, api.Act) else None
         if isinstance(act, api.Act) and task is not None and act.price >= 0:
             price, near = min(act.price, task.bonus), act.task in standing
-            found.append(DesiredBid(act.task, price, task.value, profit=act.profit, standing=near))
-    return found
+            bids.append(DesiredBid(act.task, price, task.value, profit=act.profit, standing=near))
+    return bids
 
 
 def _breakers(snapshot: Snapshot) -> tuple[api.Breaker, ...]:

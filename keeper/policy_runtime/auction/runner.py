@@ -130,7 +130,7 @@ class AuctionRunner:
     # gossip
 
     def take(self, peer: bytes, frame: bytes) -> Verdict:
-        """Take a frame of the bids topic."""
+        """Validate and store a frame of the bids topic, and return the gossip verdict."""
         reason = self.bid_pool.add(frame)
         if reason is not None:
             return verdict_of(reason)
@@ -152,7 +152,7 @@ class AuctionRunner:
     # final views
 
     def on_final(self, snapshot: Snapshot) -> None:
-        """Follow the competition's state; give the policy something to decide."""
+        """Update the auction state from a final snapshot, and wake the policy for open tasks."""
         view = snapshot.header.view
         self._parameters = self.bidder.parameters = snapshot.parameters(self._setting)
         network = self._node.network
@@ -204,7 +204,7 @@ class AuctionRunner:
 
     def _biddable_tasks(self, snapshot: Snapshot, state: AwardState) -> list[LiquidationTask]:
         """Return the open tasks, plus unawarded positions that may become tasks."""
-        taken = {task.target for task in state.tasks} | {
+        existing_targets = {task.target for task in state.tasks} | {
             award.task.target for award in state.awards
         }
         near = standing_tasks(
@@ -214,7 +214,7 @@ class AuctionRunner:
             snapshot.legs,
             snapshot.margins,
         )
-        return [*state.tasks, *(task for task in near if task.target not in taken)]
+        return [*state.tasks, *(task for task in near if task.target not in existing_targets)]
 
     def _market_view(self, snapshot: Snapshot) -> api.MarketView:
         return market_view(

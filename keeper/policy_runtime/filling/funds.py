@@ -39,9 +39,9 @@ async def holdings(
         head, rows = await chains[chain].head(), []
         for token in network.chain(chain).tokens:
             raw = await chains[chain].call(token.address, balance_of(account), head.ref)
-            held = api.Wide(min(int.from_bytes(raw[:WORD_BYTES], "big"), MAX_AMOUNT))
+            balance = api.Wide(min(int.from_bytes(raw[:WORD_BYTES], "big"), MAX_AMOUNT))
             leaving = api.Wide(min(reserved.get((chain, token.asset), 0), MAX_AMOUNT))
-            rows.append(api.Holding(chain, token.asset, held, api.Wide(0), leaving))
+            rows.append(api.Holding(chain, token.asset, balance, api.Wide(0), leaving))
         return rows
 
     return tuple(row for rows in await gather([partial(read, at) for at in chains]) for row in rows)

@@ -29,17 +29,17 @@ def orders_of(
     network: NetworkSpec,
     parameters: Parameters,
     snapshot: Snapshot,
-    found: Mapping[bytes, Deliverable],
+    deliverables: Mapping[bytes, Deliverable],
     turns: Mapping[bytes, int],
     rebates: Mapping[bytes, int],
 ) -> tuple[api.Order, ...]:
-    """Return a policy's orders: those that give most, at most `MAX_ORDERS`, sorted by id.
+    """Return the `MAX_ORDERS` orders with the most valuable input, sorted by id.
 
     Args:
         network: the descriptor.
-        parameters: what governance set.
-        snapshot: the view they are seen in.
-        found: by id.
+        parameters: the parameters that governance set.
+        snapshot: the view in which the orders are open.
+        deliverables: the deliverable orders, by id.
         turns: unix milliseconds of this keeper's turn, by id.
         rebates: the highest rebate that this keeper can offer, for the orders that it bids for.
     """
@@ -47,11 +47,13 @@ def orders_of(
     prices = {market: price.price_e8 for market, price in snapshot.state.prices.items()}
     decimals = {token.asset: token.decimals for spec in network.chains for token in spec.tokens}
 
-    def worth(one: Deliverable) -> int:
-        unit: int = 10 ** decimals[one.input_asset]
-        return -one.order.input_amount * prices.get(one.input_asset, 0) // unit
+    def worth(deliverable: Deliverable) -> int:
+        unit: int = 10 ** decimals[deliverable.input_asset]
+        return -deliverable.order.input_amount * prices.get(deliverable.input_asset, 0) // unit
 
-    chosen = sorted(found.values(), key=lambda one: (worth(one), one.open.id))[:MAX_ORDERS]
+    chosen = sorted(
+        deliverables.values(), key=lambda deliverable: (worth(deliverable), deliverable.open.id)
+    )[:MAX_ORDERS]
     return tuple(
         api.Order(
             order=order.open.id,
@@ -68,7 +70,7 @@ def orders_of(
             auctioned=order.open.id in rebates,
             max_rebate=rebates.get(order.open.id, 0),
         )
-        for order in sorted(chosen, key=lambda one: one.open.id)
+        for order in sorted(chosen, key=lambda deliverable: deliverable.open.id)
     )
 
 
@@ -92,17 +94,17 @@ def needed_ms(
         return 0
     if margin.health_ppm >= parameters.margin.near_ppm:
         return 0
-    short = collateral_shortfall(
+    shortfall = collateral_shortfall(
         margin.equity, margin.requirement, parameters.liquidation.target_health_ppm
     )
-    wanted = RequiredDeposit(
+    deposit = RequiredDeposit(
         account=account,
         chain=deliverable.open.destination,
         settler=deliverable.settler,
         vault=address(deliverable.order.vault),
         token=address(deliverable.order.output_token),
         amount=token_amount_for(
-            short, prices[deliverable.output_asset], asset.decimals, asset.haircut_ppm
+            shortfall, prices[deliverable.output_asset], asset.decimals, asset.haircut_ppm
         ),
     )
     try:
@@ -112,6 +114,6 @@ def needed_ms(
     now = now_ms // 1000
     return (
         now_ms + seconds * 1000
-        if covers_deposit(deliverable.order, now, wanted, now + seconds)
+        if covers_deposit(deliverable.order, now, deposit, now + seconds)
         else 0
     )

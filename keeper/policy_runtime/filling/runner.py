@@ -121,11 +121,11 @@ class Filler(PolicyLoop):
         return {
             "account": "0x" + self._account.hex(),
             "rebate_funds_uusd": self._rebate_funds(),
-            "unfillable": {"0x" + order.hex(): why for order, why in self._refused.items()},
+            "unfillable": {"0x" + order.hex(): reason for order, reason in self._refused.items()},
         }
 
     def on_final(self, snapshot: Snapshot) -> None:
-        """Look at the orders of the newest final view."""
+        """Update the order auctions from a finalized snapshot, and schedule a round."""
         state = snapshot.state.rules.get("award")
         self._auctions = decode(state).orders if state else NO_ORDERS
         super().on_final(snapshot)
@@ -133,11 +133,11 @@ class Filler(PolicyLoop):
     def take_bids(self) -> list[DesiredBid]:
         """Return the policy's latest bids, once, for orders that are open and funded."""
         bids, self._bids = self._bids, []
-        tasks, pledged = {task.order for task in self._auctions.tasks}, self._committed_orders()
-        for deliverable in pledged.values():
+        tasks, committed = {task.order for task in self._auctions.tasks}, self._committed_orders()
+        for deliverable in committed.values():
             self._count(deliverable)
-        wanted = (bid for bid in bids if bid.subject in tasks and bid.subject not in pledged)
-        return [bid for bid in wanted if self._reserve(bid.subject)]
+        open_bids = (bid for bid in bids if bid.subject in tasks and bid.subject not in committed)
+        return [bid for bid in open_bids if self._reserve(bid.subject)]
 
     # --- deciding
 
@@ -153,12 +153,16 @@ class Filler(PolicyLoop):
             order = award.task.order
             if self._must_deliver(award) and order in self._open and order not in self._delivering:
                 self._start(self._open[order], nursery)
-        taken = {award.task.order for award in self._auctions.awards if self._exclusive(award)}
+        unavailable = {
+            award.task.order for award in self._auctions.awards if self._exclusive(award)
+        }
         tasks = self._tasks(snapshot)
-        taken |= {*self._committed_orders(), *self._delivered, *self._failures}
-        taken |= self._refused.keys() & tasks.keys()
+        unavailable |= {*self._committed_orders(), *self._delivered, *self._failures}
+        unavailable |= self._refused.keys() & tasks.keys()
         candidates = {
-            order: deliverable for order, deliverable in self._open.items() if order not in taken
+            order: deliverable
+            for order, deliverable in self._open.items()
+            if order not in unavailable
         }
         if not candidates:
             self._bids = []
@@ -194,7 +198,7 @@ class Filler(PolicyLoop):
         self._open = {order.open.id: order for order in deliverable_orders(self._network, tables)}
         self._delivered &= self._open.keys()  # a delivered order is open until its fill is final
         self._failures = Counter({k: n for k, n in self._failures.items() if k in self._open})
-        self._refused = {k: why for k, why in self._refused.items() if k in self._open}
+        self._refused = {k: reason for k, reason in self._refused.items() if k in self._open}
 
     def _tasks(self, snapshot: Snapshot) -> dict[bytes, OrderTask]:
         """Return the orders to bid for. Only a live keeper bids, because a winner must deliver."""
@@ -275,15 +279,15 @@ class Filler(PolicyLoop):
         ):
             return
         try:
-            why = await refusal(
+            reason = await refusal(
                 self._watchers[deliverable.open.destination].chain, self._account, deliverable
             )
         except RemoteFault as fault:
             log.warning("order_not_checked", order=bid.subject.hex(), error=str(fault))
             return
-        if why:
-            self._refused[bid.subject] = why
-            log.warning("order_unfillable", order=bid.subject.hex(), why=why)
+        if reason:
+            self._refused[bid.subject] = reason
+            log.warning("order_unfillable", order=bid.subject.hex(), why=reason)
         else:
             accepted.append(bid)
 
@@ -293,15 +297,17 @@ class Filler(PolicyLoop):
         if self._newest is None:
             return 0
         keeper, snapshot = self._bidder.address, self._newest
-        held = rebate_funds(self._network, self._parameters_at(snapshot), snapshot, keeper)
-        return max(0, held - self._auctions.rebates_promised(keeper))
+        balance = rebate_funds(self._network, self._parameters_at(snapshot), snapshot, keeper)
+        return max(0, balance - self._auctions.rebates_promised(keeper))
 
     def _committed_orders(self) -> dict[bytes, Deliverable]:
         """Return the orders that this keeper has bid for, has won, or is delivering."""
-        mine = {award.task.order for award in self._auctions.awards if self._must_deliver(award)}
-        mine |= self._bidder.subjects() - self._delivered
+        order_ids = {
+            award.task.order for award in self._auctions.awards if self._must_deliver(award)
+        }
+        order_ids |= self._bidder.subjects() - self._delivered
         return {
-            order: self._open[order] for order in mine if order in self._open
+            order: self._open[order] for order in order_ids if order in self._open
         } | self._delivering
 
     def reserved_tokens(self) -> dict[Place, int]:

@@ -41,7 +41,7 @@ class AttestedDeliveries:
         self._running: set[bytes] = set()
 
     def forget(self, shipment: bytes) -> None:
-        """Drop what is known of a shipment that has ended."""
+        """Drop the attestation and the delay reason of a shipment that has ended."""
         self.proven.pop(shipment, None)
         self.delays.pop(shipment, None)
 

@@ -29,31 +29,31 @@ _MAX_WIDE, _MAX_INT64 = (1 << 127) - 1, (1 << 63) - 1
 
 def own_lanes(network: NetworkSpec, bridges: Sequence[Bridge]) -> list[tuple[Bridge, Crossing]]:
     """Return the lanes between this network's tokens. Others are logged once and not used."""
-    known = {(spec.id, token.asset): token for spec in network.chains for token in spec.tokens}
-    found = []
+    tokens = {(spec.id, token.asset): token for spec in network.chains for token in spec.tokens}
+    lanes = []
     for bridge in bridges:
         for crossing in bridge.crossings():
-            ends = [known.get((chain, crossing.asset)) for chain in _chains_of(crossing)]
+            ends = [tokens.get((chain, crossing.asset)) for chain in _chains_of(crossing)]
             origin, destination = ends
             if origin is None or destination is None or origin.decimals != destination.decimals:
-                why = "the network does not name its asset at both ends, in the same units"
+                reason = "the network does not name its asset at both ends, in the same units"
             elif (origin.address, destination.address) != bridge.tokens(crossing):
-                why = "its token is not the network's"
+                reason = "its token is not the network's"
             else:
-                found.append((bridge, crossing))
+                lanes.append((bridge, crossing))
                 continue
-            log.warning("lane_not_used", bridge=bridge.name, why=why, **log_fields(crossing))
-    return found
+            log.warning("lane_not_used", bridge=bridge.name, why=reason, **log_fields(crossing))
+    return lanes
 
 
 def decimals_of(network: NetworkSpec, places: Collection[Place]) -> dict[bytes, int]:
     """Return the decimals of each asset that has the same decimals on all own chains."""
-    found: dict[bytes, set[int]] = {}
+    decimals: dict[bytes, set[int]] = {}
     for spec in network.chains:
         for token in spec.tokens:
             if (spec.id, token.asset) in places:
-                found.setdefault(token.asset, set()).add(token.decimals)
-    return {asset: next(iter(units)) for asset, units in found.items() if len(units) == 1}
+                decimals.setdefault(token.asset, set()).add(token.decimals)
+    return {asset: next(iter(units)) for asset, units in decimals.items() if len(units) == 1}
 
 
 def _chains_of(crossing: Crossing) -> tuple[ChainId, ChainId]:
@@ -88,21 +88,21 @@ def native_cost(
     return ceil_div(wei * gas.coin_price * 10**price.decimals, 10**18 * price.price)
 
 
-def holding(place: Place, one: PlaceInventory, own: int | None) -> api.Holding:
-    """Return a place's inventory row. `own` is the change caused by own transfers."""
+def holding(place: Place, funds: PlaceInventory, own_change: int | None) -> api.Holding:
+    """Return a place's inventory row. `own_change` is the change caused by own transfers."""
     return api.Holding(
         place[0],
         place[1],
-        _wide(one.available),
-        _wide(one.in_flight),
-        _wide(one.reserved),
-        None if own is None else _wide(own),
+        _wide(funds.available),
+        _wide(funds.in_flight),
+        _wide(funds.reserved),
+        None if own_change is None else _wide(own_change),
     )
 
 
-def quote_row(one: QuotedLane, capacity: int) -> api.BridgeQuote:
+def quote_row(quoted: QuotedLane, capacity: int) -> api.BridgeQuote:
     """Return a lane's quote for the policy. `capacity` is its current capacity."""
-    lane = one.lane
+    lane = quoted.lane
     return api.BridgeQuote(
         lane.bridge,
         lane.origin,
@@ -114,7 +114,7 @@ def quote_row(one: QuotedLane, capacity: int) -> api.BridgeQuote:
         lane.p95_ms,
         lane.security.value,
         _wide(capacity),
-        min(one.native_cost or 0, _MAX_INT64),
+        min(quoted.native_cost or 0, _MAX_INT64),
     )
 
 

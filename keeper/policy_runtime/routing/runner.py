@@ -186,11 +186,11 @@ class RoutingRunner(PolicyLoop):
         now_ms: int,
     ) -> dict[tuple[bytes, Crossing], QuotedLane]:
         """Return the current terms of every lane that could be read."""
-        found = {}
+        quotes = {}
         gas = {row.chain: row for row in base_view.gas}
-        known: dict[tuple[bytes, Crossing], list[Shipment]] = {}
+        by_lane: dict[tuple[bytes, Crossing], list[Shipment]] = {}
         for shipment in self.tracker.shipments:
-            known.setdefault((shipment.bridge, shipment.crossing), []).append(shipment)
+            by_lane.setdefault((shipment.bridge, shipment.crossing), []).append(shipment)
         all_terms = await read_terms(self._chains, self._lanes, poll.finals)
         for (bridge, crossing), terms in zip(self._lanes, all_terms, strict=True):
             if terms is None:
@@ -200,7 +200,7 @@ class RoutingRunner(PolicyLoop):
                 self._traffic.latencies_of(bridge.name, crossing),
             )
             history = lane_history(
-                known.get((address, crossing), ()), terms, other_latencies, now_ms
+                by_lane.get((address, crossing), ()), terms, other_latencies, now_ms
             )
             native_cost = inventory.native_cost(
                 gas.get(crossing.origin),
@@ -210,10 +210,10 @@ class RoutingRunner(PolicyLoop):
             )
             lane = current_lane(bridge, crossing, terms, history)
             problem = self.tracker.known_problem(bridge)
-            found[address, crossing] = QuotedLane(
+            quotes[address, crossing] = QuotedLane(
                 bridge, crossing, lane, terms, native_cost, problem
             )
-        return found
+        return quotes
 
     def _prices(self, base_view: api.MarketView) -> dict[bytes, AssetPrice]:
         """Return the prices of assets whose token decimals match the price's decimals."""
@@ -227,18 +227,20 @@ class RoutingRunner(PolicyLoop):
         self, base_view: api.MarketView, state: RoutingState, poll: PollResult
     ) -> api.MarketView:
         rows = inventories(poll.balances, state.shipments, poll.observations, self._promised())
-        own = self.tracker.balance_changes_since(poll)
+        own_changes = self.tracker.balance_changes_since(poll)
         return msgspec.structs.replace(
             base_view,
             accounts=(),
             inventory=tuple(
-                inventory.holding(place, one, None if own is None else own.get(place, 0))
-                for place, one in rows.items()
+                inventory.holding(
+                    place, funds, None if own_changes is None else own_changes.get(place, 0)
+                )
+                for place, funds in rows.items()
             ),
             bridges=tuple(
-                inventory.quote_row(one, max_sendable(state, one))
-                for _, one in sorted(state.quotes.items(), key=lambda item: item[0])
-                if one.usable and not state.is_stopped(one)
+                inventory.quote_row(lane, max_sendable(state, lane))
+                for _, lane in sorted(state.quotes.items(), key=lambda item: item[0])
+                if lane.usable and not state.is_stopped(lane)
             ),
         )
 
@@ -250,17 +252,17 @@ class RoutingRunner(PolicyLoop):
         stopped: Callable[[QuotedLane], bool],
         now_ms: int,
     ) -> RoutingState:
-        known = self.tracker.shipments
-        rows = inventories(poll.balances, known, poll.observations, self._promised())
+        shipments = self.tracker.shipments
+        rows = inventories(poll.balances, shipments, poll.observations, self._promised())
         return RoutingState(
             self._limits,
             self._account,
             now_ms,
-            {place: max(one.available - one.reserved, 0) for place, one in rows.items()},
+            {place: max(funds.available - funds.reserved, 0) for place, funds in rows.items()},
             quotes,
             prices,
-            known,
-            busy_chains(known, poll.observations),
+            shipments,
+            busy_chains(shipments, poll.observations),
             stopped,
             {chain: ref.number for chain, ref in poll.finals.items()},
         )
@@ -283,50 +285,50 @@ class RoutingRunner(PolicyLoop):
 
     # sending
 
-    async def _log_unsent(self, found: ApprovedShipment) -> None:
+    async def _log_unsent(self, approved: ApprovedShipment) -> None:
         """Log a transfer that is not sent. In dry mode, also simulate its first call."""
-        one, mode, result = found.shipment, self._executor.mode, "recorded"
+        shipment, mode, result = approved.shipment, self._executor.mode, "recorded"
         if mode is Mode.DRY:
-            first = found.sends[0]
+            first = approved.sends[0]
             call = Call(first.to, first.data, self._account, first.value)
             try:
                 simulation = await self._chains[first.chain].simulate(call)
                 result = "rehearsed" if simulation.ok else f"would revert: {simulation.reason}"
             except RemoteFault as fault:
                 result = str(fault)
-        where = inventory.log_fields(one.crossing)
+        fields = inventory.log_fields(shipment.crossing)
         log.info(
-            "routing_not_sent", mode=mode.value, result=result, amount=one.amount, why=one.why,
-            **where,
+            "routing_not_sent", mode=mode.value, result=result, amount=shipment.amount,
+            why=shipment.why, **fields,
         )  # fmt: skip
 
-    async def _send(self, found: ApprovedShipment) -> None:
+    async def _send(self, approved: ApprovedShipment) -> None:
         """Send the transactions in order. The tracker follows the outcome of the last one."""
-        one = found.shipment
+        shipment = approved.shipment
         try:
-            head = await self._chains[one.crossing.origin].head()
+            head = await self._chains[shipment.crossing.origin].head()
             deadline = head.timestamp + SHIPMENT_PROFILE.life_s
-            for place, send in enumerate(found.sends):
-                last = place == len(found.sends) - 1
+            for index, send in enumerate(approved.sends):
+                last = index == len(approved.sends) - 1
                 intent = SHIPMENT_PROFILE.intent(
-                    one.key(place, last),
+                    shipment.key(index, last),
                     send,
                     deadline,
-                    one.why,
+                    shipment.why,
                     value=send.value,
-                    bridge=one.bridge,
+                    bridge=shipment.bridge,
                 )
                 outcome = await self._executor.submit(intent, settled=False)
                 if not outcome.succeeded:
                     log.warning(
-                        "shipment_not_sent", shipment=one.id.hex(), status=outcome.status.value,
-                        detail=outcome.detail,
+                        "shipment_not_sent", shipment=shipment.id.hex(),
+                        status=outcome.status.value, detail=outcome.detail,
                     )  # fmt: skip
                     return
         except RemoteFault as fault:
-            log.warning("shipment_not_sent", shipment=one.id.hex(), error=str(fault))
+            log.warning("shipment_not_sent", shipment=shipment.id.hex(), error=str(fault))
         finally:
-            self.tracker.handed_over(one)
+            self.tracker.handed_over(shipment)
 
 
 def routing_of(

@@ -151,14 +151,14 @@ class ShipmentTracker:
 
     def leaving(self) -> dict[Place, int]:
         """Return the amounts that are about to leave but are still in the balances."""
-        found: dict[Place, int] = {}
+        amounts: dict[Place, int] = {}
         for shipment in self._shipments.values():
             if shipment.open and shipment.left_ms == 0:
-                found[shipment.origin] = found.get(shipment.origin, 0) + shipment.amount
-        return found
+                amounts[shipment.origin] = amounts.get(shipment.origin, 0) + shipment.amount
+        return amounts
 
     def known_problem(self, bridge: Bridge) -> str:
-        """Return why a bridge must not be used: a late or inconsistent transfer. Or "".
+        """Return a late or inconsistent transfer as a reason to avoid a bridge, or an empty text.
 
         Otherwise a bridge that fails to deliver would keep receiving funds.
         """
@@ -172,7 +172,7 @@ class ShipmentTracker:
 
         The first call returns None, because changes before this run are unknown.
         """
-        before, found = self._effects, dict[Place, int]()
+        before, changes = self._effects, dict[Place, int]()
         now = {
             shipment.id: balance_changes(
                 shipment, poll.observations.get(shipment.id, NO_OBSERVATION)
@@ -182,11 +182,16 @@ class ShipmentTracker:
         self._effects = now
         if before is None:
             return {} if self._written_off else None
-        for name, (taken, brought) in now.items():
-            one, (was_taken, was_brought) = self._shipments[name], before.get(name, (0, 0))
-            found[one.origin] = found.get(one.origin, 0) + was_taken - taken
-            found[one.destination] = found.get(one.destination, 0) + brought - was_brought
-        return found
+        for shipment_id, (debited, credited) in now.items():
+            changed, (was_debited, was_credited) = (
+                self._shipments[shipment_id],
+                before.get(shipment_id, (0, 0)),
+            )
+            changes[changed.origin] = changes.get(changed.origin, 0) + was_debited - debited
+            changes[changed.destination] = (
+                changes.get(changed.destination, 0) + credited - was_credited
+            )
+        return changes
 
     def deliver(self, poll: PollResult, nursery: trio.Nursery) -> None:
         """Start the next step of each shipment that its sender has to deliver."""
@@ -213,19 +218,23 @@ class ShipmentTracker:
         observations = {}
         for shipment in open_shipments:
             sent, destination = transfers[shipment.id], shipment.crossing.destination
-            known = self._observe(shipment, mined[shipment.id], heads, now_ms)
-            known = replace(known, head_stage=newest[shipment.id], final_stage=final[shipment.id])
-            if known.head_stage is Stage.ARRIVED:
-                base_view = await self._is_delivery_proven(
+            observation = self._observe(shipment, mined[shipment.id], heads, now_ms)
+            observation = replace(
+                observation, head_stage=newest[shipment.id], final_stage=final[shipment.id]
+            )
+            if observation.head_stage is Stage.ARRIVED:
+                proven = await self._is_delivery_proven(
                     shipment, sent, heads.get(destination), now_ms
                 )
-                known = replace(known, head_stage=Stage.ARRIVED if base_view else Stage.SENT)
-            if known.final_stage is Stage.ARRIVED:
+                observation = replace(
+                    observation, head_stage=Stage.ARRIVED if proven else Stage.SENT
+                )
+            if observation.final_stage is Stage.ARRIVED:
                 paid = await self._is_delivery_proven(
                     shipment, sent, finals.get(destination), now_ms
                 )
-                known = replace(known, paid=paid)
-            observations[shipment.id] = known
+                observation = replace(observation, paid=paid)
+            observations[shipment.id] = observation
         await self._apply(open_shipments, observations, transfers, now_ms)
         return PollResult(heads, finals, balances, observations)
 
@@ -284,17 +293,17 @@ class ShipmentTracker:
         transfers: Mapping[bytes, Transfer | None],
         tokens: Mapping[Place, bytes],
     ) -> tuple[dict[bytes, Stage], dict[Place, int]]:
-        """Return stages and balances at some blocks, from one batch a chain."""
+        """Return stages and balances at the given blocks, with one batch of reads per chain."""
         places = sorted(tokens)
-        own = balance_of(self._account)
-        reads = [BridgeRead(place[0], Call(tokens[place], own)) for place in places]
-        asked: list[tuple[Shipment, Bridge, Transfer, int]] = []
+        balance_call = balance_of(self._account)
+        reads = [BridgeRead(place[0], Call(tokens[place], balance_call)) for place in places]
+        queries: list[tuple[Shipment, Bridge, Transfer, int]] = []
         for shipment in open_shipments:
             bridge, transfer = self._bridge(shipment), transfers[shipment.id]
             if bridge is not None and transfer is not None:
-                mine = bridge.arrival_reads(transfer)
-                asked.append((shipment, bridge, transfer, len(mine)))
-                reads += mine
+                arrival_reads = bridge.arrival_reads(transfer)
+                queries.append((shipment, bridge, transfer, len(arrival_reads)))
+                reads += arrival_reads
         replies = await read_all(self._chains, reads, heads)
         balances = {
             place: int.from_bytes(reply, "big")
@@ -303,11 +312,11 @@ class ShipmentTracker:
         }
         stages = {shipment.id: Stage.SENT for shipment in open_shipments}
         replies = replies[len(places) :]
-        for one, bridge, transfer, count in asked:
+        for queried, bridge, transfer, count in queries:
             own_replies, replies = replies[:count], replies[count:]
-            known = [reply for reply in own_replies if reply is not None]
-            if len(known) == count:
-                stages[one.id] = bridge.stage(transfer, known)
+            answered = [reply for reply in own_replies if reply is not None]
+            if len(answered) == count:
+                stages[queried.id] = bridge.stage(transfer, answered)
         return stages, balances
 
     async def _is_delivery_proven(
@@ -330,27 +339,27 @@ class ShipmentTracker:
         if block is None and now_ms < due_ms:
             return False
         first = BlockNumber(shipment.first_block if block is None else block)
-        chain, found, receipt = self._chains[last.chain], None, None
+        chain, delivery, receipt = self._chains[last.chain], None, None
         try:
             logs = await chain.history(bridge.delivery_contracts(transfer), first, last)
             with suppress(ValueError, IndexError):  # logs that its contract does not emit
-                found = bridge.delivery(transfer, logs)
-            if found is not None:
-                receipt = await chain.receipt(found.transaction)
+                delivery = bridge.delivery(transfer, logs)
+            if delivery is not None:
+                receipt = await chain.receipt(delivery.transaction)
         except RemoteFault as fault:
             log.debug("chain_not_read", chain=last.chain, error=str(fault))
             return None
         coin = last.chain, bridge.tokens(shipment.crossing)[1]
         received = net_flows([receipt] if receipt else [], self._account).get(coin, 0)
         paid = received >= transfer.amount
-        if found is not None and paid:
-            self._delivery_blocks[shipment.id] = found.block.number
+        if delivery is not None and paid:
+            self._delivery_blocks[shipment.id] = delivery.block.number
         elif (
             self._delivery_blocks.pop(shipment.id, None) is None
         ):  # never found, as opposed to reorged out
             pause_ms = min(max(2 * pause_ms, SEARCH_MS), MAX_SEARCH_MS)
             self._searches[shipment.id] = now_ms + pause_ms, pause_ms
-        return found is not None and paid
+        return delivery is not None and paid
 
     # state changes
 
@@ -366,7 +375,7 @@ class ShipmentTracker:
             for shipment in self._shipments.values()
             if shipment.state is ShipmentState.FORGOTTEN and shipment.ended_ms == 0
         ]
-        self._written_off |= bool(changed)  # what was in flight has not arrived
+        self._written_off |= bool(changed)  # the funds of a forgotten shipment never arrive
         errors = dict[bytes, str]()
         for shipment in open_shipments:
             after = advance(shipment, observations[shipment.id], transfers[shipment.id], now_ms)
@@ -400,8 +409,8 @@ class ShipmentTracker:
 
     def _log_end(self, shipment: Shipment) -> None:
         """Log and count the end of a shipment."""
-        for held in (self._watched, self._sending):
-            held.discard(shipment.id)
+        for ids in (self._watched, self._sending):
+            ids.discard(shipment.id)
         self._delivery_blocks.pop(shipment.id, None)
         self._searches.pop(shipment.id, None)
         self._attested.forget(shipment.id)

@@ -43,20 +43,20 @@ def parse(text: str, *, with_markets: bool) -> tuple[list[bytes], ListSource | N
     keys: dict[bytes, None] = {}
     origin = None
     for number, line in enumerate(text.lower().splitlines(), 1):
-        if found := _ORIGIN.search(line):
-            origin = ListSource(int(found[1]), bytes.fromhex(found[2]), int(found[3]))
+        if match := _ORIGIN.search(line):
+            origin = ListSource(int(match[1]), bytes.fromhex(match[2]), int(match[3]))
         content = line.partition("#")[0]
         values = [bytes.fromhex(digits) for digits in _HEX.findall(content)]
         ids = [value for value in values if len(value) == 32]
         addresses = [value for value in values if len(value) == 20]
-        node = [*ids[:1], *addresses][:2]
+        key_parts = [*ids[:1], *addresses][:2]
         if addresses and not with_markets:
             keys.update(dict.fromkeys(addresses))
-        elif len(node) == 2:
-            keys[b"".join(node)] = None
+        elif len(key_parts) == 2:
+            keys[b"".join(key_parts)] = None
         elif "0x" in content or (keys and content.strip(" \t,;\"'")):
-            wanted = "a market id and an address" if with_markets else "an address"
-            raise ValueError(f"line {number} does not hold {wanted}: {line[:80]!r}")
+            expected = "a market id and an address" if with_markets else "an address"
+            raise ValueError(f"line {number} does not hold {expected}: {line[:80]!r}")
     if not keys:
         raise ValueError("the file holds no address")
     return list(keys), origin

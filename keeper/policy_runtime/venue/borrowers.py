@@ -32,11 +32,13 @@ class BorrowerSet:
             "CREATE TABLE desk_scanned (venue TEXT PRIMARY KEY, block INTEGER NOT NULL)",
         )
         self._store, self._venue, self.first_block = store, venue, first_block
-        found = store.read("SELECT user FROM desk_people WHERE venue = ? ORDER BY user", (venue,))
-        self._borrowers: list[bytes] = [user for (user,) in found]
+        user_rows = store.read(
+            "SELECT user FROM desk_people WHERE venue = ? ORDER BY user", (venue,)
+        )
+        self._borrowers: list[bytes] = [user for (user,) in user_rows]
         self._known = set(self._borrowers)
-        held = store.read("SELECT block FROM desk_scanned WHERE venue = ?", (venue,))
-        self.scanned: int = held[0][0] if held else first_block - 1
+        scan_rows = store.read("SELECT block FROM desk_scanned WHERE venue = ?", (venue,))
+        self.scanned: int = scan_rows[0][0] if scan_rows else first_block - 1
         self._near: dict[bytes, int] = {}
         self._rotation = self._read_count = self._batch_end = 0
 
@@ -94,7 +96,7 @@ class BorrowerSet:
         self._read_count = self._batch_end
         for user in read_users:
             self._near.pop(user, None)
-        self._near |= {one.user: one.owed for one in near}
+        self._near |= {account.user: account.owed for account in near}
         if len(self._near) > MAX_NEAR:
-            ranked = sorted(self._near.items(), key=lambda one: (-one[1], one[0]))
+            ranked = sorted(self._near.items(), key=lambda entry: (-entry[1], entry[0]))
             self._near = dict(ranked[:MAX_NEAR])

@@ -138,7 +138,9 @@ class ActDispatcher:
             is_single = self._store.stored_call(started.act.task, SINGLE_CALL_STEP) is not None
             account = dict(started.act.steps[0].blobs).get("account", b"") if is_single else b""
             self._running[started.act.task] = _Running(account, trio.current_time())
-        for act, fault in sorted(check_acts(view, decisions), key=lambda each: -each[0].profit):
+        for act, fault in sorted(
+            check_acts(view, decisions), key=lambda checked: -checked[0].profit
+        ):
             if fault:
                 self._refuse(act, fault)
                 continue
@@ -190,13 +192,13 @@ class ActDispatcher:
     async def _act(self, started: StartedAct) -> None:
         services, task = self._services, started.act.task
         try:
-            done = await execute(
+            result = await execute(
                 services.executor, self._venue, started, services.keeper, self._store
             )
         except (RemoteFault, UnsoldCollateral) as fault:
             self._report("act", str(fault))
             if self._live:
-                self._unfinished = {each.act.task: each for each in self._store.open()}
+                self._unfinished = {stored.act.task: stored for stored in self._store.open()}
         except ValueError as fault:  # the venue cannot turn a step into a call
             self._unfinished.pop(task, None)
             self._decided(self._running[task].account, started.view, 0, str(fault))
@@ -204,7 +206,7 @@ class ActDispatcher:
         else:
             self._unfinished.pop(task, None)
             self._report("act", "")
-            self._finish(started, done)
+            self._finish(started, result)
         finally:
             del self._running[task]
             if self._live:
@@ -216,39 +218,39 @@ class ActDispatcher:
         self._acts_total.labels(self._name, "refused").inc()
         log.warning("desk_act_refused", venue=self._name, task=act.task.hex(), error=fault)
 
-    def _finish(self, started: StartedAct, done: ActResult) -> None:
-        account, self.caveat = self._running[done.task].account, done.caveat
-        if self._live and done.outcomes and done.outcomes[0].status is not Status.REFUSED:
-            self._mined_at[account] = max(done.outcomes[0].block, started.view + 1)
+    def _finish(self, started: StartedAct, result: ActResult) -> None:
+        account, self.caveat = self._running[result.task].account, result.caveat
+        if self._live and result.outcomes and result.outcomes[0].status is not Status.REFUSED:
+            self._mined_at[account] = max(result.outcomes[0].block, started.view + 1)
         if not self._live:
-            self._remember(done.task)
-        self._decided(account, started.view, done.predicted, done.failure)
+            self._remember(result.task)
+        self._decided(account, started.view, result.predicted, result.failure)
         if self._scoreboard is not None:
-            self._scoreboard.sent(receipt.transaction for receipt in done.receipts)
-        status = done.outcomes[-1].status.value if done.outcomes else "refused"
+            self._scoreboard.sent(receipt.transaction for receipt in result.receipts)
+        status = result.outcomes[-1].status.value if result.outcomes else "refused"
         self.ended[status] += 1
         self._acts_total.labels(self._name, status).inc()
-        if done.receipts and done.kept:
-            self.kept += done.realised
-        elif done.receipts or status in NOT_SENT:
-            self.predicted += done.predicted
-            self.realised += done.realised
+        if result.receipts and result.kept:
+            self.kept += result.realised
+        elif result.receipts or status in NOT_SENT:
+            self.predicted += result.predicted
+            self.realised += result.realised
             self._gauge.labels(self._name).set(self.realised)
         log.info(
             "desk_act",
             venue=self._name,
-            task=done.task.hex(),
+            task=result.task.hex(),
             status=status,
-            detail=done.outcomes[-1].detail if done.outcomes else "",
+            detail=result.outcomes[-1].detail if result.outcomes else "",
             why=started.act.why,
-            predicted=done.predicted,
-            realised=done.realised if done.receipts else None,
-            unpriced=[token.hex() for _, token in done.unpriced],
+            predicted=result.predicted,
+            realised=result.realised if result.receipts else None,
+            unpriced=[token.hex() for _, token in result.unpriced],
         )
-        record, last = self._services.record, len(done.receipts) - 1
-        for at, (step, receipt) in enumerate(zip(started.act.steps, done.receipts, strict=False)):
-            place = (done.task, step.id, int(receipt.block.chain), receipt.transaction)
-            profits = (done.predicted, done.realised) if at == last else (0, 0)
+        record, last = self._services.record, len(result.receipts) - 1
+        for at, (step, receipt) in enumerate(zip(started.act.steps, result.receipts, strict=False)):
+            place = (result.task, step.id, int(receipt.block.chain), receipt.transaction)
+            profits = (result.predicted, result.realised) if at == last else (0, 0)
             gas = receipt.gas_used, receipt.gas_price
             record(Sent(*place))
             record(Received(*place, int(receipt.succeeded), *gas, *profits))
@@ -286,8 +288,8 @@ class ActDispatcher:
             return []
         chain, owner = self._venue.chain, self._services.keeper
         reads = [Read(t, calldata("allowance(address,address)", owner, s)) for t, s, _ in pairs]
-        found = await outputs(chain, reads, (await chain.head()).ref)
-        amounts = [int.from_bytes(data[:32]) for data in found]
+        responses = await outputs(chain, reads, (await chain.head()).ref)
+        amounts = [int.from_bytes(data[:32]) for data in responses]
         self._allowances |= {pair[:2]: amount for pair, amount in zip(pairs, amounts, strict=True)}
         return amounts
 

@@ -155,11 +155,11 @@ class ActStore:
     def open(self) -> list[StartedAct]:
         """Return the acts that were begun and not ended."""
         rows = self._store.read("SELECT body FROM desk_acts WHERE venue = ?", (self._venue,))
-        found = []
+        acts = []
         for (body,) in rows:
             act, view, cap = msgpack.unpackb(body)
-            found.append(StartedAct(self._decode(act), view, Wei(int(cap))))
-        return found
+            acts.append(StartedAct(self._decode(act), view, Wei(int(cap))))
+        return acts
 
     def stored_call(self, task: bytes, step: str) -> StoredCall | None:
         """Return a step's call, if one is stored."""
@@ -203,9 +203,9 @@ async def execute(
         if acts.stored_call(plan.task, SINGLE_CALL_STEP) is not None:  # continue after a crash
             return await execution.as_single_call(plan, None)
         if acts.stored_call(plan.task, plan.steps[0].id) is None:
-            whole = await single_call_of(venue, plan.steps, keeper)
-            if whole is not None:
-                return await execution.as_single_call(plan, whole)
+            single_call = await single_call_of(venue, plan.steps, keeper)
+            if single_call is not None:
+                return await execution.as_single_call(plan, single_call)
         return await execution.in_steps(plan)
     except ValueError:
         acts.end(started.act.task)
@@ -226,16 +226,19 @@ class _ActExecution:
     def _live(self) -> bool:
         return self.executor.mode is Mode.LIVE
 
-    async def as_single_call(self, plan: Plan, whole: Whole | None) -> ActResult:
+    async def as_single_call(self, plan: Plan, single_call: Whole | None) -> ActResult:
         """Send all steps as one call: a new one, or with None the one that is stored."""
         if self._live:
             self.acts.begin(self.started)
-        code, simulations = b"" if whole is None else whole.code, list[tuple[Simulation, Fees]]()
+        code, simulations = (
+            b"" if single_call is None else single_call.code,
+            list[tuple[Simulation, Fees]](),
+        )
         try:
             outcome = await self._submit(
                 plan,
                 SINGLE_CALL_STEP,
-                lambda _: whole.call if whole else None,
+                lambda _: single_call.call if single_call else None,
                 code,
                 lambda *simulation: simulations.append(simulation),
             )
@@ -247,46 +250,52 @@ class _ActExecution:
             ) from fault
         result = ActResult(plan.task, (outcome,), (), self.started.act.profit, 0)
         if (
-            whole is not None and outcome.status is Status.RECORDED
+            single_call is not None and outcome.status is Status.RECORDED
         ):  # only shadow mode records without simulating
             try:
-                simulations.append(await self._simulate(whole))
+                simulations.append(await self._simulate(single_call))
             except RemoteFault as fault:
                 result = replace(
                     result, caveat=f"{CANNOT_SIMULATE}: {ESTIMATED} ({fault})" if code else ""
                 )
-        if whole is not None and simulations:
-            result = self._with_simulation(result, plan, whole, *simulations[0])
+        if single_call is not None and simulations:
+            result = self._with_simulation(result, plan, single_call, *simulations[0])
         mined = outcome.status in (Status.SUCCEEDED, Status.REVERTED)  # a revert costs gas too
         receipts = [await self._receipt(outcome)] if mined else []
         if self._live:
             self.acts.end(plan.task)
         return self._with_earnings(result, receipts, kept=False)
 
-    async def _simulate(self, whole: Whole) -> tuple[Simulation, Fees]:
-        chain, call = self.venue.chain, whole.call
-        simulation = await chain.simulate(Read(call.to, call.data, self.keeper, code=whole.code))
+    async def _simulate(self, single_call: Whole) -> tuple[Simulation, Fees]:
+        chain, call = self.venue.chain, single_call.call
+        simulation = await chain.simulate(
+            Read(call.to, call.data, self.keeper, code=single_call.code)
+        )
         return simulation, await chain.fees()
 
     def _with_simulation(
-        self, result: ActResult, plan: Plan, whole: Whole, simulation: Simulation, fees: Fees
+        self, result: ActResult, plan: Plan, single_call: Whole, simulation: Simulation, fees: Fees
     ) -> ActResult:
         """Replace the policy's estimate with the profit that the simulation shows."""
         if simulation.ok and not simulation.output:  # the endpoint ignored the state override
-            return replace(result, caveat=f"{CANNOT_SIMULATE}: {ESTIMATED}" if whole.code else "")
+            return replace(
+                result, caveat=f"{CANNOT_SIMULATE}: {ESTIMATED}" if single_call.code else ""
+            )
         if isinstance(self.venue, IndexedVenue):
             self.venue.note_simulation(
-                plan.steps, whole.used(simulation.gas) if simulation.ok else None
+                plan.steps, single_call.used(simulation.gas) if simulation.ok else None
             )
         if not simulation.ok:
             failure = f"the simulated call fails: {simulation.reason}"
             return replace(
                 result, predicted=0, failure=failure, caveat="" if self._live else failure
             )
-        cost = (whole.used(simulation.gas) * urgent_price(fees) + fees.data) * native_price_of(
-            self.venue
+        cost = (
+            single_call.used(simulation.gas) * urgent_price(fees) + fees.data
+        ) * native_price_of(self.venue)
+        return replace(
+            result, predicted=single_call.gained(simulation.output) - cost // MICRO_PER_WEI
         )
-        return replace(result, predicted=whole.gained(simulation.output) - cost // MICRO_PER_WEI)
 
     async def in_steps(self, plan: Plan) -> ActResult:
         """Send each step as its own transaction, and stop at the first that fails."""
@@ -314,11 +323,11 @@ class _ActExecution:
             receipts.append(await self._receipt(outcomes[-1]))
         if self._live:
             self.acts.end(plan.task)
-        kept = all(step.kind is StepKind.LIQUIDATE for step in plan.steps)
+        keeps_collateral = all(step.kind is StepKind.LIQUIDATE for step in plan.steps)
         if isinstance(self.venue, IndexedVenue) and len(receipts) == len(plan.steps):
             self.venue.note_separate_gas(sum(receipt.gas_used for receipt in receipts))
         result = ActResult(plan.task, tuple(outcomes), (), self.started.act.profit, 0)
-        return self._with_earnings(result, receipts, kept=kept)
+        return self._with_earnings(result, receipts, kept=keeps_collateral)
 
     async def _submit(
         self,

@@ -108,7 +108,7 @@ class BorrowerIndexer:
             self._unread = {key: None for key in self._borrowers if key not in book}
 
     def on_head(self, head: Header) -> None:
-        """Take a new head."""
+        """Record a new head and its link to its parent."""
         if len(self._children) >= _MAX_LINKS:
             self._children.clear()
         self.head, self._children[head.parent] = head, head.ref
@@ -221,8 +221,8 @@ class BorrowerIndexer:
                 unproven.add(newest)
         reorganised = any(ref.number >= head.ref.number for ref in unproven)
         if unproven and not reorganised:
-            found = await self._venue.chain.by_number(sorted({ref.number for ref in unproven}))
-            reorganised = not unproven <= {header.ref for header in found}
+            canonical = await self._venue.chain.by_number(sorted({ref.number for ref in unproven}))
+            reorganised = not unproven <= {header.ref for header in canonical}
         self._anchors -= anchors
         if reorganised:
             log.info("position_book_rewound", block=self._safe)

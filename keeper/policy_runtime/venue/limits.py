@@ -20,15 +20,17 @@ MAX_SWAPS = 2
 def check_acts(view: MarketView, decisions: Iterable[Decision]) -> list[tuple[Act, str]]:
     """Return each act with its error, if any. Acts need distinct tasks and share the funds."""
     spent: dict[tuple[int, bytes], int] = {}
-    taken: set[bytes] = set()
-    found = []
+    seen_tasks: set[bytes] = set()
+    checked = []
     for act in decisions:
         if not isinstance(act, Act):
             continue
-        fault = "a second act on one task" if act.task in taken else act_fault(view, act, spent)
-        taken.add(act.task)
-        found.append((act, fault))
-    return found
+        fault = (
+            "a second act on one task" if act.task in seen_tasks else act_fault(view, act, spent)
+        )
+        seen_tasks.add(act.task)
+        checked.append((act, fault))
+    return checked
 
 
 def act_fault(view: MarketView, act: Act, spent: dict[tuple[int, bytes], int] | None = None) -> str:
@@ -47,9 +49,9 @@ def act_fault(view: MarketView, act: Act, spent: dict[tuple[int, bytes], int] | 
         return f"an act here has 1 to {1 + MAX_SWAPS} steps, this one {len(act.steps)}"
     first, *sales = act.steps
     numbers, blobs = dict(first.numbers), dict(first.blobs)
-    wanted = ("liquidate", task.chain, task.venue, task.account, task.market)
-    place = (first.kind, first.chain, first.venue, blobs.get("account"), blobs.get("market"))
-    if place != wanted:
+    expected = ("liquidate", task.chain, task.venue, task.account, task.market)
+    actual = (first.kind, first.chain, first.venue, blobs.get("account"), blobs.get("market"))
+    if actual != expected:
         return f"step {first.id!r} is not the task's liquidation"
     size = int(numbers.get("size", 0))
     if not 0 < size <= task.max_size or size != act.size:
@@ -58,8 +60,8 @@ def act_fault(view: MarketView, act: Act, spent: dict[tuple[int, bytes], int] | 
         return "a sale without seized collateral" if sales else ""
     balance_key = (task.chain, task.market)
     funds = {(holding.chain, holding.asset): holding for holding in view.inventory}.get(balance_key)
-    lent = task.loan >= size
-    if not lent and (
+    uses_loan = task.loan >= size
+    if not uses_loan and (
         funds is None or spent.get(balance_key, 0) + size > funds.available - funds.reserved
     ):
         return f"repays {size}, more than this keeper has"
@@ -70,7 +72,7 @@ def act_fault(view: MarketView, act: Act, spent: dict[tuple[int, bytes], int] | 
         fault = _sale_fault(task, step, blobs["collateral"], prices)
         if fault:
             return fault
-    if not lent:
+    if not uses_loan:
         spent[balance_key] = spent.get(balance_key, 0) + size
     return ""
 

@@ -62,14 +62,14 @@ class VenueManager:
             ConfigError: a section is wrong, its chain is none of the node's, or there is no such
                 policy.
         """
-        where = str(config.home / "keeper.toml")
-        self._specs = venues_of(config.venues, where)
+        config_path = str(config.home / "keeper.toml")
+        self._specs = venues_of(config.venues, config_path)
         for spec in self._specs:
             if spec.chain not in chains:
                 known = ", ".join(str(chain) for chain in chains)
                 raise ConfigError(
                     f"[venues.{spec.name}]: this node has no chain {spec.chain}",
-                    where=where,
+                    where=config_path,
                     remedy=f"one of {known}",
                 )
         self._chains, self._errors = chains, dict[str, str]()
@@ -81,7 +81,9 @@ class VenueManager:
             try:
                 self._policy = spec_of(name, config.settings_of(KIND))
             except LookupError as error:
-                raise ConfigError(str(error), where=where, remedy="`keeper policy list`") from error
+                raise ConfigError(
+                    str(error), where=config_path, remedy="`keeper policy list`"
+                ) from error
         self._services = RunnerServices(
             config.home,
             store,
@@ -172,7 +174,7 @@ class VenueManager:
 
     def status(self) -> list[dict[str, Any]]:
         """Return the /status rows of running venues and of those that are not open."""
-        waiting = [{"venue": name, "trouble": why} for name, why in self._errors.items()]
+        waiting = [{"venue": name, "trouble": error} for name, error in self._errors.items()]
         return [runner.status() for runner in self.runners] + waiting
 
 

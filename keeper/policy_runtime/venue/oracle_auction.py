@@ -77,10 +77,10 @@ def bid_gas_limit(
         block_limit: the gas limit of a block.
     """
     price = max(max_fee, 1)
-    wanted = min(
+    affordable = min(
         usual_gas + profit_wei // price, balance // price, block_limit // BLOCK_SHARE, fees.MAX_GAS
     )
-    return max(MIN_GAS_MULTIPLE * usual_gas, wanted)
+    return max(MIN_GAS_MULTIPLE * usual_gas, affordable)
 
 
 def bidder_of(executor: Executor, account: Account, key: KeySource) -> Signer | None:
@@ -145,18 +145,18 @@ class OracleAuctionBidder:
                 if self._relay is not None:
                     await self._relay.aclose()
 
-    async def _catch_errors(self, what: str, work: Callable[[], Awaitable[None]]) -> None:
+    async def _catch_errors(self, subject: str, work: Callable[[], Awaitable[None]]) -> None:
         try:
             await work()
         except (RemoteFault, ValueError, trio.TooSlowError) as fault:
-            self._report_error(what, str(fault) or "no answer in time")
+            self._report_error(subject, str(fault) or "no answer in time")
         else:
-            self.last_error.pop(what, None)
+            self.last_error.pop(subject, None)
 
-    def _report_error(self, what: str, why: str) -> None:
-        if self.last_error.get(what) != why:
-            log.warning("auction_waits", what=what, error=why)
-        self.last_error[what] = why
+    def _report_error(self, subject: str, error: str) -> None:
+        if self.last_error.get(subject) != error:
+            log.warning("auction_waits", what=subject, error=error)
+        self.last_error[subject] = error
 
     async def _listen(self) -> None:
         while True:
@@ -200,17 +200,17 @@ class OracleAuctionBidder:
         valid = [act for act, fault in check_acts(view, outcome.decisions) if not fault]
         if not valid:
             return
-        act = max(valid, key=lambda one: one.profit)
+        act = max(valid, key=lambda candidate: candidate.profit)
         expected = min(act.profit, max_profit(view, act))
         value = expected * self._auction.share_ppm // PPM
         tip = fee_cap_of(value, native_price_of(future_venue))
         if tip <= 0:
             return
         steps = StartedAct(act, view.view, tip).plan().steps
-        whole = await single_call_of(
+        single_call = await single_call_of(
             future_venue, steps, self._signer.address if self._signer else NO_BIDDER, tip
         )
-        if whole is None:
+        if single_call is None:
             raise ValueError("a bid needs the helper contract: `keeper venue deploy-helper`")
         log.info("auction_bid", why=act.why, profit=act.profit, tip=tip, sent=bool(self._signer))
         if self._signer is None:
@@ -218,13 +218,13 @@ class OracleAuctionBidder:
             return
         usual_gas = next(task.gas_units for task in view.tasks if task.task == act.task)
         profit_wei = fee_cap_of(expected - value, native_price_of(future_venue))
-        await self._send_bid(self._signer, update, whole, tip, usual_gas, profit_wei)
+        await self._send_bid(self._signer, update, single_call, tip, usual_gas, profit_wei)
 
     async def _send_bid(
         self,
         signer: Signer,
         update: PriceUpdate,
-        whole: Whole,
+        single_call: Whole,
         tip: int,
         usual_gas: int,
         profit_wei: int,
@@ -243,7 +243,7 @@ class OracleAuctionBidder:
             raise ValueError(
                 f"0x{signer.address.hex()} has {balance} wei to bid with, needs {needed}"
             )
-        call = whole.call
+        call = single_call.call
         envelope = UnsignedTransaction(call.chain, nonce, call.to, call.data, tip, gas, offer)
         bid = BundleBid(*signer.sign(envelope), head.ref.number + BID_VALID_BLOCKS, tip)
         self._bids.add(bid)
@@ -287,7 +287,7 @@ class OracleAuctionBidder:
         log.info("auction_bid_ended", status=status, tx=bid.transaction.hex(), realised=earned)
 
     def status(self) -> dict[str, Any]:
-        """Return what /status shows; µUSD since the node's start."""
+        """Return the bidder's part of /status. Amounts are µUSD since the node's start."""
         return {
             "account": None if self._signer is None else self._signer.address,
             "updates": self.updates,

@@ -27,8 +27,8 @@ class PositionStore:
             "CREATE TABLE venue_synced (venue TEXT PRIMARY KEY, block INTEGER NOT NULL)",
         )
         self._store, self._venue = store, venue
-        found = store.read("SELECT block FROM venue_synced WHERE venue = ?", (venue,))
-        self.synced: int | None = found[0][0] if found else None
+        rows = store.read("SELECT block FROM venue_synced WHERE venue = ?", (venue,))
+        self.synced: int | None = rows[0][0] if rows else None
 
     async def load(self, book: PositionBook) -> None:
         """Put the stored positions into a book."""

@@ -166,13 +166,13 @@ class Scoreboard:
 
     def observe(self, logs: Sequence[Log], pending: Collection[bytes]) -> None:
         """Score the liquidations among new events, except those of accounts being liquidated."""
-        found, self._postponed = [*self._postponed, *self._venue.liquidations(logs)], []
+        liquidations, self._postponed = [*self._postponed, *self._venue.liquidations(logs)], []
         scores = []
-        for each in found:
-            if self._venue.account(each.key) in pending:
-                self._postponed.append(each)
-            elif self._first_block is not None and each.log.block.number > self._first_block:
-                scores.append(self._score(each))
+        for liquidation in liquidations:
+            if self._venue.account(liquidation.key) in pending:
+                self._postponed.append(liquidation)
+            elif self._first_block is not None and liquidation.log.block.number > self._first_block:
+                scores.append(self._score(liquidation))
         self._decisions = {
             account: decision
             for account, decision in self._decisions.items()
