@@ -77,8 +77,8 @@ def evaluate_book(book: Positions, marks: Marks, engine: str = NUMPY) -> Margins
         from keeper.margin import numba_engine
 
         run = numba_engine.margins
-    found, left = run(book, table(book, marks))
-    return _with_reference(book, marks, found, [int(i) for i in np.flatnonzero(left)])
+    margins, outside_guards = run(book, table(book, marks))
+    return _with_reference(book, marks, margins, [int(i) for i in np.flatnonzero(outside_guards)])
 
 
 def _with_reference(book: Positions, marks: Marks, out: Margins, indices: Iterable[int]) -> Margins:

@@ -208,12 +208,12 @@ def next_board(
     for reading in readings:
         for rule, scope, trip in _evaluate(reading, state, now, parameters):
             key = (rule.value, scope)
-            known = state.get(key)
+            existing = state.get(key)
             if trip is None:
-                if known is None or rule not in WITH_HYSTERESIS or now >= known.until:
+                if existing is None or rule not in WITH_HYSTERESIS or now >= existing.until:
                     state.pop(key, None)
-            elif known is not None and known.grades == trip.grades:
-                since = known.since
+            elif existing is not None and existing.grades == trip.grades:
+                since = existing.since
                 state[key] = Trip(rule, scope, trip.grades, since, trip.until, trip.why)
             else:
                 state[key] = trip
@@ -235,11 +235,11 @@ def _evaluate(
     """Return the effects of a reading as (rule, scope, trip), where None means a reset."""
 
     def trip(
-        rule: TripRule, scope: bytes, why: str, until: int = NO_END, grades: Grades | None = None
+        rule: TripRule, scope: bytes, reason: str, until: int = NO_END, grades: Grades | None = None
     ) -> TripUpdate:
         if rule in WITH_HYSTERESIS:
             until = now + limits.hold_s
-        return (rule, scope, Trip(rule, scope, grades or LEVELS_BY_RULE[rule], now, until, why))
+        return (rule, scope, Trip(rule, scope, grades or LEVELS_BY_RULE[rule], now, until, reason))
 
     match reading:
         case OracleReading():
@@ -251,30 +251,30 @@ def _evaluate(
             scope = chain_scope(chain)
             if age <= limits.state_soft_age_s:
                 return [(TripRule.STATE_AGE, scope, None)]
-            why = f"the state of chain {chain} is {age} s old, above {limits.state_soft_age_s} s"
+            reason = f"the state of chain {chain} is {age} s old, above {limits.state_soft_age_s} s"
             if age > limits.state_hard_age_s:
-                why += f"; above {limits.state_hard_age_s} s it counts nothing for opening"
-            return [trip(TripRule.STATE_AGE, scope, why)]
-        case FinalityBroken(chain, what):
-            return [trip(TripRule.CURSE, chain_scope(chain), f"chain {chain}: {what}")]
+                reason += f"; above {limits.state_hard_age_s} s it counts nothing for opening"
+            return [trip(TripRule.STATE_AGE, scope, reason)]
+        case FinalityBroken(chain, detail):
+            return [trip(TripRule.CURSE, chain_scope(chain), f"chain {chain}: {detail}")]
         case CurseLifted(scope):
             return [(TripRule.CURSE, scope, None)]
         case Shortfall(chain, chain_time, owed, insurance):
             if owed < limits.bad_debt_begin or owed * PPM <= insurance * limits.insurance_ppm:
                 return []
             until = chain_time + limits.negative_gate_blocks
-            why = (
+            reason = (
                 f"traders owe {owed} µUSD beyond what they have and insurance holds {insurance}; "
                 f"withdrawals wait until block or time {until} of chain {chain}"
             )
             scope = chain_scope(chain)
-            known = state.get((TripRule.NEGATIVE.value, scope))
-            if known is not None and known.until >= until:
+            existing = state.get((TripRule.NEGATIVE.value, scope))
+            if existing is not None and existing.until >= until:
                 return []
-            return [trip(TripRule.NEGATIVE, scope, why, until)]
+            return [trip(TripRule.NEGATIVE, scope, reason, until)]
         case ClockReading(chain, chain_time):
-            known = state.get((TripRule.NEGATIVE.value, chain_scope(chain)))
-            over = known is not None and chain_time >= known.until
+            existing = state.get((TripRule.NEGATIVE.value, chain_scope(chain)))
+            over = existing is not None and chain_time >= existing.until
             return [(TripRule.NEGATIVE, chain_scope(chain), None)] if over else []
         case CascadeReading():
             fault = _cascade_fault(reading, limits)
@@ -285,20 +285,20 @@ def _evaluate(
             over = before >= limits.outflow_begin
             if over and left * PPM < before * limits.outflow_retained_ppm:
                 share = _percent(limits.outflow_retained_ppm)
-                why = f"{left} µUSD of {before} are left, below {share}"
-                return [trip(TripRule.OUTFLOW, scope, why, ends)]
+                reason = f"{left} µUSD of {before} are left, below {share}"
+                return [trip(TripRule.OUTFLOW, scope, reason, ends)]
             return []
         case ExposureReading(classes):
             return _exposure(classes, trip, limits)
         case ScopePaused(scope):
             return [trip(TripRule.PAUSE, scope, "paused by governance")]
         case ScopeUnpaused(scope):
-            known = state.get((TripRule.PAUSE.value, scope))
-            if known is None or known.grades == GRACE_LEVELS:
+            existing = state.get((TripRule.PAUSE.value, scope))
+            if existing is None or existing.grades == GRACE_LEVELS:
                 return []
             until = now + limits.grace_s
-            why = f"un-paused; liquidations wait until {until} so that positions can be repaired"
-            return [trip(TripRule.PAUSE, scope, why, until, GRACE_LEVELS)]
+            reason = f"un-paused; liquidations wait until {until} so that positions can be repaired"
+            return [trip(TripRule.PAUSE, scope, reason, until, GRACE_LEVELS)]
 
 
 def _percent(ppm: int) -> str:
@@ -326,8 +326,8 @@ def _oracle_fault(
 
 def _cascade_fault(reading: CascadeReading, limits: BreakerParameters) -> str | None:
     if reading.multiplier_ppm > limits.cascade_ppm:
-        found, limit = _percent(reading.multiplier_ppm), _percent(limits.cascade_ppm)
-        return f"the cascade multiplier is {found}, above {limit}"
+        multiplier, limit = _percent(reading.multiplier_ppm), _percent(limits.cascade_ppm)
+        return f"the cascade multiplier is {multiplier}, above {limit}"
     is_material = reading.bad_debt >= limits.bad_debt_begin
     if is_material and reading.bad_debt * PPM > reading.insurance * limits.insurance_ppm:
         drop = _percent(limits.insurance_probe_ppm)
@@ -342,17 +342,17 @@ def _exposure(
     classes: Sequence[int], trip: TripMaker, limits: BreakerParameters
 ) -> list[TripUpdate]:
     total = sum(classes)
-    found: list[TripUpdate] = []
+    updates: list[TripUpdate] = []
     for index, (value, cap) in enumerate(zip(classes, limits.class_cap_ppm, strict=True)):
         scope = class_scope(index)
         if value * PPM > total * cap:
             share, limit = _percent(value * PPM // total), _percent(cap)
             name = BridgeClass(index).name.lower()
-            why = f"{share} of all collateral is behind {name} bridges, above {limit}"
-            found.append(trip(TripRule.EXPOSURE, scope, why))
+            reason = f"{share} of all collateral is behind {name} bridges, above {limit}"
+            updates.append(trip(TripRule.EXPOSURE, scope, reason))
         else:
-            found.append((TripRule.EXPOSURE, scope, None))
-    return found
+            updates.append((TripRule.EXPOSURE, scope, None))
+    return updates
 
 
 # --- queries ---
@@ -374,12 +374,12 @@ def allowed(
 
 def grades_of(board: Board) -> dict[tuple[bytes, RestrictedAction], BreakerLevel]:
     """Return the strictest level per (scope, action) that is not closed."""
-    found: dict[tuple[bytes, RestrictedAction], BreakerLevel] = {}
+    levels: dict[tuple[bytes, RestrictedAction], BreakerLevel] = {}
     for trip in board:
         for action, level in trip.grades:
             key = (trip.scope, action)
-            found[key] = max(found.get(key, BreakerLevel.CLOSED), level)
-    return found
+            levels[key] = max(levels.get(key, BreakerLevel.CLOSED), level)
+    return levels
 
 
 def grades_on(
@@ -391,23 +391,25 @@ def grades_on(
     and classes are ignored.
     """
     chain_wide = {GLOBAL_SCOPE, chain_scope(chain), class_scope(bridge_class)}
-    found: dict[tuple[bytes, RestrictedAction], BreakerLevel] = {}
+    levels: dict[tuple[bytes, RestrictedAction], BreakerLevel] = {}
     for trip in board:
         if trip.scope not in chain_wide and trip.scope.startswith((b"chain:", b"class:")):
             continue
         scope = GLOBAL_SCOPE if trip.scope in chain_wide else trip.scope
         for action, level in trip.grades:
-            found[scope, action] = max(found.get((scope, action), BreakerLevel.CLOSED), level)
-    return found
+            levels[scope, action] = max(levels.get((scope, action), BreakerLevel.CLOSED), level)
+    return levels
 
 
 def changes(old: Board, new: Board) -> list[tuple[bytes, RestrictedAction, BreakerLevel]]:
     """Return the updates for the contracts as (scope, action, new level), in sorted order."""
     before, after = grades_of(old), grades_of(new)
     keys = sorted(before.keys() | after.keys())
-    found = [(key, after.get(key, BreakerLevel.CLOSED)) for key in keys]
+    new_levels = [(key, after.get(key, BreakerLevel.CLOSED)) for key in keys]
     return [
-        (s, a, level) for (s, a), level in found if before.get((s, a), BreakerLevel.CLOSED) != level
+        (s, a, level)
+        for (s, a), level in new_levels
+        if before.get((s, a), BreakerLevel.CLOSED) != level
     ]
 
 

@@ -40,12 +40,12 @@ SCALE = 10**18
 
 def sizes(legs: Iterable[Leg]) -> dict[RateKey, int]:
     """Return Σ |size| of perps per key."""
-    found: dict[RateKey, int] = {}
+    totals: dict[RateKey, int] = {}
     for leg in legs:
         if leg.kind == LegKind.PERP and leg.size:
             key = (int(leg.kind), leg.chain, leg.venue, leg.market)
-            found[key] = found.get(key, 0) + abs(leg.size)
-    return found
+            totals[key] = totals.get(key, 0) + abs(leg.size)
+    return totals
 
 
 def book_sizes(book: Positions) -> dict[RateKey, int]:
@@ -85,23 +85,23 @@ def sum_of_depths(parameters: MarginParameters) -> int:
     return max(1, sum(u.depth for u in parameters.underlyings))
 
 
-def margins_of(found: Sequence[tuple[AccountMargin, int, int]]) -> Margins:
+def margins_of(accounts: Sequence[tuple[AccountMargin, int, int]]) -> Margins:
     """Convert margins, each with its `batch.exposures`, to the arrays of a curve."""
-    count = len(found)
+    count = len(accounts)
     rows = [
         (
             *(m.equity, m.initial_equity, m.imr, m.mmr, m.requirement, m.initial_requirement),
             *(m.health_ppm, gross, direction),
         )
-        for m, gross, direction in found
+        for m, gross, direction in accounts
     ]
     if all(-HEALTH_LIMIT <= value <= HEALTH_LIMIT for row in rows for value in row):
         values = np.array(rows, np.int64).reshape(count, 9).T
-        local = np.array([margin.healthy_local for margin, _, _ in found], np.bool_)
+        local = np.array([margin.healthy_local for margin, _, _ in accounts], np.bool_)
         return Margins.of(np.ascontiguousarray(values), local)
     out = Margins.empty(count)
-    for index, one in enumerate(found):
-        out.put(index, *one)
+    for index, account in enumerate(accounts):
+        out.put(index, *account)
     return out
 
 

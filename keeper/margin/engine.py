@@ -117,11 +117,11 @@ class RiskRankable(Protocol):
 
     @property
     def equity(self) -> int:
-        """µUSD."""
+        """The account's equity, in µUSD."""
 
     @property
     def requirement(self) -> int:
-        """R, µUSD."""
+        """The netted maintenance requirement R, in µUSD."""
 
     @property
     def mmr(self) -> int:
@@ -182,7 +182,7 @@ class Engine:
         Raises:
             ValueError: a collateral or a debt has a negative size.
         """
-        cost, bonus = self.parameters.leg_cost, self.parameters.positive_pnl_ppm
+        cost, positive_pnl_ppm = self.parameters.leg_cost, self.parameters.positive_pnl_ppm
         venues: dict[int, list[int]] = {}
         hedges: dict[int, list[int]] = {}
         deltas = [0] * GROUP_COUNT
@@ -195,7 +195,7 @@ class Engine:
             if rate.kind == LegKind.PERP:
                 pnl = value + quote + -size * (rate.funding - settled) // FUNDING_UNIT
                 sums[0] += pnl
-                initial_equity += pnl * bonus // PPM if pnl > 0 else pnl
+                initial_equity += pnl * positive_pnl_ppm // PPM if pnl > 0 else pnl
                 if size == 0:
                     continue
                 notional = value if size > 0 else -value

@@ -115,14 +115,14 @@ class IncrementalMargins:
         """Sum `width` values over all accounts with a margin, cached as in `cached`."""
         zeros = (0,) * width
 
-        def renew(known: _Sums, changed: Iterable[bytes]) -> _Sums:
-            each, sums = dict(known[0]), known[1]
+        def renew(previous: _Sums, changed: Iterable[bytes]) -> _Sums:
+            by_account, sums = dict(previous[0]), previous[1]
             for account in changed:
                 new = values(account) if account in self.margins else zeros
-                old = each.get(account, zeros)
-                each[account] = new
+                old = by_account.get(account, zeros)
+                by_account[account] = new
                 sums = tuple([total + b - a for total, a, b in zip(sums, old, new, strict=True)])
-            return each, sums
+            return by_account, sums
 
         return self.cached(name, inputs, lambda: renew(({}, zeros), self.margins), renew)[1]
 
@@ -170,25 +170,25 @@ def _differing(before: Legs, now: Legs) -> set[bytes]:
 
 
 def _index_by_rate(
-    known: _AccountsByRate, fresh: Iterable[bytes], before: Legs, now: Legs
+    previous: _AccountsByRate, changed: Iterable[bytes], before: Legs, now: Legs
 ) -> _AccountsByRate:
     """Update the index from rates to accounts after the legs of some accounts changed."""
     touched: dict[RateKey, set[bytes]] = {}
-    for account in fresh:
+    for account in changed:
         for legs, step in ((before, set[bytes].discard), (now, set[bytes].add)):
             for leg in legs.get(account, ()):
                 key = (leg.kind, leg.chain, leg.venue, leg.market)
                 if key not in touched:
-                    touched[key] = set(known.get(key, ()))
+                    touched[key] = set(previous.get(key, ()))
                 step(touched[key], account)
-    return {**known, **touched}
+    return {**previous, **touched}
 
 
 def _margins(
-    engine: Engine, legs: Legs, known: Mapping[bytes, AccountMargin], changed: Iterable[bytes]
+    engine: Engine, legs: Legs, previous: Mapping[bytes, AccountMargin], changed: Iterable[bytes]
 ) -> dict[bytes, AccountMargin]:
     """Return the margins after those of some accounts have changed, sorted by account."""
-    margins = dict(known)
+    margins = dict(previous)
     by_legs: dict[tuple[Leg, ...], AccountMargin] = {}  # many accounts may have identical legs
     for account in sorted(changed):
         account_legs = legs.get(account, ())
@@ -201,4 +201,4 @@ def _margins(
             margins[account] = by_legs[account_legs]
         else:
             margins.pop(account, None)
-    return margins if margins.keys() <= known.keys() else dict(sorted(margins.items()))
+    return margins if margins.keys() <= previous.keys() else dict(sorted(margins.items()))

@@ -103,16 +103,16 @@ def size_position(
         window_left: what the market's window still allows, µUSD.
     """
     bonus = bonus_ppm(equity, requirement, parameters)
-    wanted = close_to_target(equity, requirement, freed_ppm, bonus, parameters.target_health_ppm)
-    if wanted == 0:
+    needed = close_to_target(equity, requirement, freed_ppm, bonus, parameters.target_health_ppm)
+    if needed == 0:
         return Size(0, bonus, Bound.TARGET)
     limit = close_limit(value, equity, requirement, parameters)
-    if wanted is None:
+    if needed is None:
         size = Size(value, bonus, Bound.TOXIC)
-    elif wanted >= value:
+    elif needed >= value:
         size = Size(value, bonus, Bound.WHOLE)
     else:
-        size = Size(wanted, bonus, Bound.TARGET)
+        size = Size(needed, bonus, Bound.TARGET)
     if size.bound is not Bound.TOXIC and size.value > limit:
         size = Size(limit, bonus, Bound.CLOSE_FACTOR)
     if size.value < value and value - size.value < parameters.dust_value:

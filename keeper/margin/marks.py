@@ -87,10 +87,10 @@ class Marks:
 
     def rate_of(self, key: RateKey) -> Rate:
         """Return the rate of a key; see `rate`."""
-        found = self.rates.get(key)
-        if found is None:
-            found = self.rates[key] = self._resolve(key)
-        return found
+        rate = self.rates.get(key)
+        if rate is None:
+            rate = self.rates[key] = self._resolve(key)
+        return rate
 
     def latency(self, underlying: bytes, chain: ChainId) -> int:
         """Return λ of an underlying held on a chain."""
@@ -112,34 +112,34 @@ class Marks:
         kind, chain, venue, market = key
         perp = kind == LegKind.PERP
         table = self.parameters
-        known = table.market_of.get(market) if perp else table.asset_of.get(market)
+        instrument = table.market_of.get(market) if perp else table.asset_of.get(market)
         price = self.prices.get(market)
-        if known is None or price is None or price <= 0:
+        if instrument is None or price is None or price <= 0:
             raise Unpriced(f"{market.rstrip(bytes(1))!r} has no parameters or no positive price")
-        extra = self.latency(known.underlying, chain)
-        underlying = table.underlying_of[known.underlying]
+        latency_ppm = self.latency(instrument.underlying, chain)
+        underlying = table.underlying_of[instrument.underlying]
         weight, maintenance, initial, concentration = PPM, 0, 0, 0
         if perp:
             perpetual = table.market_of[market]
             maintenance, initial = perpetual.maintenance_ppm, perpetual.initial_ppm
             concentration = perpetual.concentration
         else:
-            haircut = table.asset_of[market].haircut_ppm + extra
+            haircut = table.asset_of[market].haircut_ppm + latency_ppm
             weight = max(0, PPM - haircut) if kind == LegKind.COLLATERAL else PPM + haircut
         floor = table.concentration_floor_ppm
         return Rate(
             kind=int(kind),
             price=price,
-            divisor=10 ** (known.decimals + PRICE_DECIMALS - QUOTE_DECIMALS),
+            divisor=10 ** (instrument.decimals + PRICE_DECIMALS - QUOTE_DECIMALS),
             weight=weight,
             maintenance=maintenance,
             maintenance_floor=ppm_ceil(maintenance, floor),
             initial=initial,
             initial_floor=ppm_ceil(initial, floor),
             concentration=concentration,
-            latency=extra,
+            latency=latency_ppm,
             funding=self.funding.get((chain, venue, market), 0) if perp else 0,
-            underlying=self._underlyings[known.underlying],
+            underlying=self._underlyings[instrument.underlying],
             group=underlying.group,
             venue=self.venue_index(chain, venue),
         )

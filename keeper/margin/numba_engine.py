@@ -49,8 +49,8 @@ def _mul_floor(a, b, divisor, extra):  # type: ignore[no-untyped-def]  # numba c
 
 @nb.njit(inline="always")
 def _ppm_floor(value, rate):  # type: ignore[no-untyped-def]  # numba compiles it
-    whole = value // _PPM
-    return whole * rate + (value - whole * _PPM) * rate // _PPM
+    quotient = value // _PPM
+    return quotient * rate + (value - quotient * _PPM) * rate // _PPM
 
 
 @nb.njit(inline="always")
@@ -69,12 +69,12 @@ def _root_up(value):  # type: ignore[no-untyped-def]  # numba compiles it
 def _health(equity, requirement):  # type: ignore[no-untyped-def]  # numba compiles it
     if requirement == 0:
         return _BIG if equity >= 0 else -_BIG
-    whole = equity // requirement
-    if whole > _WHOLE:
+    quotient = equity // requirement
+    if quotient > _WHOLE:
         return _BIG
-    if whole < -_WHOLE:
+    if quotient < -_WHOLE:
         return -_BIG
-    rest = equity - whole * requirement
+    rest = equity - quotient * requirement
     part = np.int64(np.float64(rest) * _PPM / np.float64(requirement))
     left = rest * _PPM - part * requirement
     while left < 0:
@@ -83,7 +83,7 @@ def _health(equity, requirement):  # type: ignore[no-untyped-def]  # numba compi
     while left >= requirement:
         part += 1
         left -= requirement
-    return whole * _PPM + part
+    return quotient * _PPM + part
 
 
 @nb.njit(cache=True, boundscheck=False)
@@ -103,7 +103,7 @@ def _run(  # type: ignore[no-untyped-def]  # numba compiles it
     out,
     holds,
 ):
-    cost, bonus, scenario_ppm = scalars[0], scalars[1], scalars[2]
+    cost, positive_pnl_ppm, scenario_ppm = scalars[0], scalars[1], scalars[2]
     width, venues = basis.size, local.size
     long = np.zeros(width, np.int64)
     short = np.zeros(width, np.int64)
@@ -137,7 +137,7 @@ def _run(  # type: ignore[no-untyped-def]  # numba compiles it
             kind = rates[k, _KIND]
             delta = np.int64(0)
             term = np.int64(0)
-            kept = np.int64(0)
+            leg_mmr = np.int64(0)
             if kind == 2:
                 if (
                     not abs(np.float64(quote[j])) < _LIMIT
@@ -148,15 +148,15 @@ def _run(  # type: ignore[no-untyped-def]  # numba compiles it
                 value, rest, ok = _mul_floor(s, rates[k, _PRICE], rates[k, _DIVISOR], 0)
                 moved = np.int64(0)
                 if rates[k, _FUNDING] != funding[j]:
-                    moved, _, fine = _mul_floor(
+                    moved, _, in_range = _mul_floor(
                         -s, rates[k, _FUNDING] - funding[j], _FUNDING_UNIT, 0
                     )
-                    ok = ok and fine
+                    ok = ok and in_range
                 if not ok:
                     fits = False
                     break
                 term = value + quote[j] + moved
-                initial += _ppm_floor(term, bonus) if term > 0 else term
+                initial += _ppm_floor(term, positive_pnl_ppm) if term > 0 else term
                 if s != 0:
                     notional = -value
                     if s > 0:
@@ -176,7 +176,7 @@ def _run(  # type: ignore[no-untyped-def]  # numba compiles it
                         fits = False
                         break
                     imr += cost - _ppm_floor(-notional, open_)
-                    kept = cost - _ppm_floor(-notional, keep)
+                    leg_mmr = cost - _ppm_floor(-notional, keep)
                     costs += cost
                     gross += notional
                     delta = value
@@ -203,8 +203,10 @@ def _run(  # type: ignore[no-untyped-def]  # numba compiles it
                 if rates[k, _SCALE] != 1:
                     low = sign * quote[j]
                     extra, _, ok = _mul_floor(low, rates[k, _PRICE], rates[k, _SCALE], 0)
-                value, _, fine = _mul_floor(sign * s, rates[k, _PRICE], rates[k, _DIVISOR], extra)
-                if not (ok and fine):
+                value, _, in_range = _mul_floor(
+                    sign * s, rates[k, _PRICE], rates[k, _DIVISOR], extra
+                )
+                if not (ok and in_range):
                     fits = False
                     break
                 term = _ppm_floor(value, rates[k, _WEIGHT])
@@ -214,11 +216,11 @@ def _run(  # type: ignore[no-untyped-def]  # numba compiles it
                     delta = value
                     gross -= value
                     if s != 0 or low != 0:
-                        kept = cost
+                        leg_mmr = cost
                         imr += cost
                         costs += cost
             equity += term
-            mmr += kept
+            mmr += leg_mmr
             g = rates[k, _GROUP]
             if g != _STABLE:
                 moving += value if kind == 2 else term
@@ -230,7 +232,7 @@ def _run(  # type: ignore[no-untyped-def]  # numba compiles it
                 d2 += delta
             if any_local:
                 own[rates[k, _VENUE]] += term
-                need[rates[k, _VENUE]] += kept
+                need[rates[k, _VENUE]] += leg_mmr
         if any_local:
             healthy = True
             for j in range(starts[i], starts[i + 1]):
@@ -264,15 +266,15 @@ def _run(  # type: ignore[no-untyped-def]  # numba compiles it
         u = 0
         while used >> u != 0:
             if used >> u & 1:
-                apart = basis[u]
+                divergence = basis[u]
                 if chains[u] & (chains[u] - 1):
                     worst = np.int64(0)
                     for c in range(classes.size):
                         if chains[u] >> c & 1:
                             worst = max(worst, classes[c])
-                    apart += worst
+                    divergence += worst
                 net = abs(long[u] - short[u])
-                hedged = -_ppm_floor(-min(long[u], short[u]), apart)
+                hedged = -_ppm_floor(-min(long[u], short[u]), divergence)
                 net_keep += hedged - _ppm_floor(-net, max_keep[u])
                 net_open += hedged - _ppm_floor(-net, max_open[u])
             u += 1

@@ -31,9 +31,9 @@ def mul_floor(a: Ints, b: Ints, divisor: Ints, extra: Ints | int = 0) -> tuple[I
 
 def ppm_floor(value: Ints, rate: Ints | int) -> Ints:
     """Return ⌊value · rate / 10^6⌋ for |value| < 2^61 and |rate| < 2^23."""
-    whole: Ints = value // PPM64
+    quotient: Ints = value // PPM64
     factor: Ints = np.asarray(rate, np.int64)
-    out: Ints = whole * factor + (value - whole * PPM64) * factor // PPM64
+    out: Ints = quotient * factor + (value - quotient * PPM64) * factor // PPM64
     return out
 
 
@@ -54,14 +54,16 @@ def root_up(value: Ints) -> Ints:
 def health(equity: Ints, requirement: Ints) -> Ints:
     """Return health in ppm as `engine.health_ppm`."""
     safe = np.maximum(requirement, 1)
-    whole = equity // safe
-    rest = equity - whole * safe
+    quotient = equity // safe
+    rest = equity - quotient * safe
     part = (rest.astype(np.float64) * PPM64 / safe).astype(np.int64)
     left = rest * PPM64 - part * safe
     part += left // safe
     bound = np.int64(HEALTH_LIMIT // PPM64 - 1)
-    inside = np.clip(whole, -bound, bound) * PPM64 + part
-    out = np.where(whole > bound, HEALTH_LIMIT, np.where(whole < -bound, -HEALTH_LIMIT, inside))
+    inside = np.clip(quotient, -bound, bound) * PPM64 + part
+    out = np.where(
+        quotient > bound, HEALTH_LIMIT, np.where(quotient < -bound, -HEALTH_LIMIT, inside)
+    )
     empty = np.where(equity >= 0, HEALTH_LIMIT, -HEALTH_LIMIT)
     chosen: Ints = np.where(requirement == 0, empty, out).astype(np.int64)
     return chosen
@@ -76,7 +78,7 @@ def margins(book: Positions, table: BookColumns) -> tuple[Margins, Bools]:
     rate = table.rates[key] if len(key) else np.zeros((0, 16), np.int64)
     field = rate.T
     kind, price, divisor = field[col.KIND], field[col.PRICE], np.maximum(field[col.DIVISOR], 1)
-    perp, held = kind == LegKind.PERP, kind == LegKind.COLLATERAL
+    perp, collateral = kind == LegKind.PERP, kind == LegKind.COLLATERAL
     debt = kind == LegKind.DEBT
 
     def per_account(values: Ints) -> Ints:
@@ -121,7 +123,7 @@ def margins(book: Positions, table: BookColumns) -> tuple[Margins, Bools]:
     out.direction = per_account(np.where(moving, np.where(perp, value, weighed), 0))
     costs = per_account(cost)
     premium = per_account(np.where(debt, -weighed + value, 0))
-    groups = [np.where(field[col.GROUP] == g, np.where(held, 0, value), 0) for g in range(3)]
+    groups = [np.where(field[col.GROUP] == g, np.where(collateral, 0, value), 0) for g in range(3)]
     loss = _worst([per_account(g) for g in groups], table)
     nets = _hedges(owner, field, live, np.where(live, notional, 0), keep, open_, size, count, table)
     worst_open = ppm_ceil(loss, table.initial_scenario_ppm) - premium
@@ -135,11 +137,11 @@ def margins(book: Positions, table: BookColumns) -> tuple[Margins, Bools]:
 
 def _worst(deltas: list[Ints], table: BookColumns) -> Ints:
     """Return the largest loss over the scenarios."""
-    whole = [delta // PPM64 for delta in deltas]
-    rest = [delta - w * PPM64 for delta, w in zip(deltas, whole, strict=True)]
+    quotients = [delta // PPM64 for delta in deltas]
+    rest = [delta - w * PPM64 for delta, w in zip(deltas, quotients, strict=True)]
     gain = np.full(len(deltas[0]), HEALTH_LIMIT, np.int64)
     for shock in table.shocks:
-        high = sum((w * s for w, s in zip(whole, shock, strict=True)), np.int64(0))
+        high = sum((w * s for w, s in zip(quotients, shock, strict=True)), np.int64(0))
         low = sum((r * s for r, s in zip(rest, shock, strict=True)), np.int64(0))
         gain = np.minimum(gain, high + low // PPM64)
     return -gain
@@ -172,9 +174,10 @@ def _hedges(
         on = several & ((chains >> index & 1) == 1)
         surcharge = np.where(on, np.maximum(surcharge, ppm), surcharge)
     net, hedged = np.abs(long - short), np.minimum(long, short)
-    apart = ppm_ceil(hedged, np.tile(table.basis, count) + surcharge)
+    divergence_margin = ppm_ceil(hedged, np.tile(table.basis, count) + surcharge)
     sums = [
-        (ppm_ceil(net, r) + apart).reshape(count, width).sum(axis=1) for r in (max_keep, max_open)
+        (ppm_ceil(net, r) + divergence_margin).reshape(count, width).sum(axis=1)
+        for r in (max_keep, max_open)
     ]
     return sums[0], sums[1]
 

@@ -57,7 +57,7 @@ def svg(report: Report) -> str:
     return chart.svg()
 
 
-def _fraction(whole: int) -> float:
+def _fraction(number: int) -> float:
     """Return the linear part of a logarithmic position inside its decade."""
-    base = float(10 ** (len(str(whole)) - 1))
-    return (whole / base - 1) / 9
+    base = float(10 ** (len(str(number)) - 1))
+    return (number / base - 1) / 9

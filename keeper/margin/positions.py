@@ -74,11 +74,11 @@ class Positions:
 
     def legs(self, index: int) -> list[Leg]:
         """Return an account's legs, in key order."""
-        found = []
+        legs = []
         for key, size, quote, funding in self.entries(index):
             kind, chain, venue, market = self.keys[key]
-            found.append(Leg(chain, venue, market, LegKind(kind), size, quote, funding))
-        return found
+            legs.append(Leg(chain, venue, market, LegKind(kind), size, quote, funding))
+        return legs
 
     def _values(self, at: int) -> tuple[int, int, int]:
         if at in self.wide:
@@ -94,17 +94,19 @@ def build(rows: Iterable[tuple[bytes, int, int, Sequence[Leg]]]) -> Positions:
     Raises:
         ValueError: an account has two legs with one key.
     """
-    taken = [(account, seq, flags, sorted(legs, key=_key)) for account, seq, flags, legs in rows]
+    sorted_rows = [
+        (account, seq, flags, sorted(legs, key=_key)) for account, seq, flags, legs in rows
+    ]
     large: set[RateKey] = set()
     small: set[RateKey] = set()
-    for _, _, _, legs in taken:
+    for _, _, _, legs in sorted_rows:
         for leg in legs:
             fits = leg.kind == LegKind.PERP or abs(leg.size) < INT_BOUND
             (small if fits else large).add(_rate_key(leg))
     book = Positions(keys=sorted(small | large))
     book.scales = [SCALE if key in large else 1 for key in book.keys]
     position = {key: i for i, key in enumerate(book.keys)}
-    for account, seq, flags, legs in taken:
+    for account, seq, flags, legs in sorted_rows:
         if len({_key(leg) for leg in legs}) != len(legs):
             raise ValueError(f"account {account.hex()} has two legs with one key")
         book.accounts += account

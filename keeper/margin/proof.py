@@ -207,7 +207,7 @@ def _struct(value: object) -> Struct:
 
 def _value(item: object) -> Value:
     if isinstance(item, list):
-        return tuple(_bytes(one) for one in item)
+        return tuple(_bytes(element) for element in item)
     if type(item) is int:
         return item
     return _bytes(item)

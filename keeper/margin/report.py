@@ -166,15 +166,15 @@ def report(
     )
 
 
-def cascade_reading(found: Report, insurance: int) -> CascadeReading:
+def cascade_reading(risk: Report, insurance: int) -> CascadeReading:
     """Return the reading for the cascade breaker."""
-    return CascadeReading(found.multiplier_ppm, found.probe_bad_debt, insurance)
+    return CascadeReading(risk.multiplier_ppm, risk.probe_bad_debt, insurance)
 
 
-def _points(found: Curve, depth: int) -> tuple[LiquidationCurvePoint, ...]:
+def _points(curve: Curve, depth: int) -> tuple[LiquidationCurvePoint, ...]:
     return tuple(
         LiquidationCurvePoint(
-            fall, found.liquidated(fall), found.bad_debt(fall), found.cascade_ppm(fall, depth)
+            fall, curve.liquidated(fall), curve.bad_debt(fall), curve.cascade_ppm(fall, depth)
         )
         for fall in FALLS_PPM
     )
@@ -196,38 +196,38 @@ def _tail(falling: Curve, rising: Curve, returns: Sequence[float]) -> tuple[floa
     return stress.value_at_risk(losses, 0.99)
 
 
-def export(found: Report, metrics: Metrics) -> None:
+def export(risk: Report, metrics: Metrics) -> None:
     """Set the gauges of a report."""
     dollars = [
-        ("keeper_risk_equity_usd", "Sum of equity over accounts.", found.equity),
-        ("keeper_risk_imr_usd", "Sum of initial margin requirements.", found.imr),
-        ("keeper_risk_mmr_usd", "Sum of maintenance margin requirements.", found.mmr),
-        ("keeper_risk_var_usd", "Bad debt at the 99 % quantile of returns.", found.var),
-        ("keeper_risk_shortfall_usd", "Mean bad debt beyond that quantile.", found.shortfall),
-        ("keeper_risk_depth_usd", "Depth of the market as it is traded.", found.depth),
-        ("keeper_risk_probe_bad_debt_usd", "Bad debt at the probed fall.", found.probe_bad_debt),
+        ("keeper_risk_equity_usd", "Sum of equity over accounts.", risk.equity),
+        ("keeper_risk_imr_usd", "Sum of initial margin requirements.", risk.imr),
+        ("keeper_risk_mmr_usd", "Sum of maintenance margin requirements.", risk.mmr),
+        ("keeper_risk_var_usd", "Bad debt at the 99 % quantile of returns.", risk.var),
+        ("keeper_risk_shortfall_usd", "Mean bad debt beyond that quantile.", risk.shortfall),
+        ("keeper_risk_depth_usd", "Depth of the market as it is traded.", risk.depth),
+        ("keeper_risk_probe_bad_debt_usd", "Bad debt at the probed fall.", risk.probe_bad_debt),
     ]
     for name, text, value in dollars:
         metrics.gauge(name, text).set(value / PPM)
     numbers = [
-        ("keeper_risk_accounts", "Accounts in the snapshot.", found.count),
-        ("keeper_risk_unhealthy_accounts", "Accounts that may be liquidated.", found.unhealthy),
-        ("keeper_risk_watched_accounts", "Accounts below the watch line.", found.watched),
-        ("keeper_risk_cascade_ratio", "Largest LaR'/depth.", found.multiplier_ppm / PPM),
-        ("keeper_risk_concentration_hhi", "Herfindahl index of notional, 0 to 10000.", found.hhi),
+        ("keeper_risk_accounts", "Accounts in the snapshot.", risk.count),
+        ("keeper_risk_unhealthy_accounts", "Accounts that may be liquidated.", risk.unhealthy),
+        ("keeper_risk_watched_accounts", "Accounts below the watch line.", risk.watched),
+        ("keeper_risk_cascade_ratio", "Largest LaR'/depth.", risk.multiplier_ppm / PPM),
+        ("keeper_risk_concentration_hhi", "Herfindahl index of notional, 0 to 10000.", risk.hhi),
     ]
     for name, text, number in numbers:
         metrics.gauge(name, text).set(number)
     health = metrics.gauge("keeper_risk_health_accounts", "Accounts by health below.", ["below"])
     names = [f"{edge / PPM:g}" for edge in HEALTH_EDGES] + ["inf"]
-    for label, count in zip(names, found.histogram, strict=True):
+    for label, count in zip(names, risk.histogram, strict=True):
         health.labels(label).set(count)
     curve = metrics.gauge("keeper_risk_liquidated_usd", "Liquidation-at-risk by fall.", ["fall"])
-    for point in found.points:
+    for point in risk.points:
         curve.labels(f"{point.fall_ppm / PPM:g}").set(point.liquidated / PPM)
     bridges = metrics.gauge("keeper_risk_exposure_usd", "Collateral by bridge class.", ["class"])
-    for bridge_class, value in zip(BridgeClass, found.exposure, strict=True):
+    for bridge_class, value in zip(BridgeClass, risk.exposure, strict=True):
         bridges.labels(bridge_class.name.lower()).set(value / PPM)
     age = metrics.gauge("keeper_risk_state_age_seconds", "Age of the agreed state.", ["chain"])
-    for chain, seconds in found.ages:
+    for chain, seconds in risk.ages:
         age.labels(str(chain)).set(seconds)

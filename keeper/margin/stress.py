@@ -31,7 +31,7 @@ Floats = npt.NDArray[np.float64]
 STEPS = 64
 """A cascade that has not converged after this many iterations counts as a 100 % drop."""
 WIDTH_PPM = 10_000
-"""Move over which a slope is taken."""
+"""The price move over which the slope of LaR is measured."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -113,11 +113,11 @@ def _sums(values: Ints) -> Ints:
     return np.concatenate([np.zeros(1, column.dtype), np.cumsum(column)])
 
 
-def worst_multiplier_ppm(found: Curve, depth: int, to_ppm: int, steps: int = 60) -> int:
+def worst_multiplier_ppm(lar_curve: Curve, depth: int, to_ppm: int, steps: int = 60) -> int:
     """Return the largest `multiplier_ppm` over `steps` evenly spaced drops up to `to_ppm`."""
     falls = np.array([to_ppm * i // steps for i in range(steps)], np.int64)
-    low, high = (found.at.searchsorted(falls + more, side="right") for more in (0, WIDTH_PPM))
-    largest = int((found.notional[high] - found.notional[low]).max())
+    low, high = (lar_curve.at.searchsorted(falls + more, side="right") for more in (0, WIDTH_PPM))
+    largest = int((lar_curve.notional[high] - lar_curve.notional[low]).max())
     return largest * PPM * PPM // (WIDTH_PPM * depth)
 
 
@@ -136,20 +136,20 @@ def value_at_risk(losses: Floats, level: float) -> tuple[float, float]:
 
 def concentration(values: Ints | Floats) -> int:
     """Return the Herfindahl-Hirschman index of positive values: 10,000 for a single holder."""
-    held = np.maximum(values, 0).astype(np.float64)
-    total = held.sum()
-    return round(float(((held / total) ** 2).sum()) * 10_000) if total > 0 else 0
+    positive = np.maximum(values, 0).astype(np.float64)
+    total = positive.sum()
+    return round(float(((positive / total) ** 2).sum()) * 10_000) if total > 0 else 0
 
 
 def shocked(marks: Marks, shocks: Mapping[int, int]) -> Marks:
     """Return the market data with prices moved by ppm per risk group (majors, alts, stables)."""
     parameters = marks.parameters
     groups = {u.symbol: u.group for u in parameters.underlyings}
-    known = {asset.symbol: groups[asset.underlying] for asset in parameters.assets}
-    known |= {market.symbol: groups[market.underlying] for market in parameters.markets}
+    group_of = {asset.symbol: groups[asset.underlying] for asset in parameters.assets}
+    group_of |= {market.symbol: groups[market.underlying] for market in parameters.markets}
     prices = {
-        market: max(1, price * (PPM + shocks.get(known[market], 0)) // PPM)
+        market: max(1, price * (PPM + shocks.get(group_of[market], 0)) // PPM)
         for market, price in marks.prices.items()
-        if market in known
+        if market in group_of
     }
     return Marks(prices, marks.funding, parameters, marks.ages)

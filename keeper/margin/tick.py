@@ -141,13 +141,15 @@ def sum_by_key(book: Positions, values: Ints) -> list[int]:
 
 def _below(book: Positions, margins: Margins, threshold: int) -> list[WatchedAccount]:
     low = np.flatnonzero((margins.health < threshold) | ~margins.local)
-    found = []
+    watched = []
     for index in map(int, low):
         equity, _, imr, mmr, requirement, _, health, local = margins.row(index)
         healthy = local and equity >= requirement
         account = book.account(index)
-        found.append(WatchedAccount(index, account, equity, imr, mmr, requirement, health, healthy))
-    return found
+        watched.append(
+            WatchedAccount(index, account, equity, imr, mmr, requirement, health, healthy)
+        )
+    return watched
 
 
 def watched_of(index: int, account: bytes, margin: AccountMargin) -> WatchedAccount:

@@ -52,7 +52,7 @@ def watch_leaf(
     account: bytes, equity: int, imr: int, mmr: int, health_ppm: int, epoch: int
 ) -> bytes:
     """Return the leaf of an account near its limit; a negative health is written as 0."""
-    words = (
+    fields = (
         _WATCH,
         account,
         equity.to_bytes(32, "big", signed=True),
@@ -61,7 +61,7 @@ def watch_leaf(
         _word(max(0, health_ppm)),
         _word(epoch),
     )
-    return keccak(keccak(b"".join(words)))
+    return keccak(keccak(b"".join(fields)))
 
 
 def price_leaf(market: bytes, price: int) -> bytes:
@@ -103,7 +103,7 @@ def check_changes(
     added = [change for change in changes.values() if change != ZERO]
     if len(set(added)) != len(added):
         raise ValueError("a leaf occurs twice")
-    if any(one in known and one not in removed for one in added):
+    if any(new_leaf in known and new_leaf not in removed for new_leaf in added):
         raise ValueError("a leaf is already there")
     return removed
 
@@ -223,10 +223,10 @@ class Tree:
 def parents_of(level: Sequence[bytes], zero: bytes) -> list[bytes]:
     """Return the parents of a level, a missing last node being `zero`."""
     hashed = keccak
-    whole = len(level) & ~1
+    paired = len(level) & ~1
     parents = [
         hashed(a + b if a < b else b + a)
-        for a, b in zip(level[0:whole:2], level[1:whole:2], strict=True)
+        for a, b in zip(level[0:paired:2], level[1:paired:2], strict=True)
     ]
     if len(level) & 1:
         parents.append(hash_pair(level[-1], zero))
