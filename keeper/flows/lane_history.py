@@ -33,7 +33,7 @@ from keeper.snapshot.decisions import CutBlock
 LOOKBACK_BLOCKS = 10 * LOG_SPAN
 """Blocks before the cut whose logs are read: a week of 12-second blocks, in ten calls."""
 BLOCKS_PER_BATCH = 100
-"""Blocks asked for in one batch: what public endpoints allow."""
+"""The number of blocks that public endpoints return in one batch."""
 
 
 @dataclass(frozen=True, slots=True)

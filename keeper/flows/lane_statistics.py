@@ -206,8 +206,8 @@ def _observed_fee_ppm(
     if net_by_chain.get(offer.origin, 0) <= 0 or net_by_chain.get(offer.destination, 0) >= 0:
         return None
     received = sum(amount for amount in net_by_chain.values() if amount > 0)
-    kept = sum(net_by_chain.values()) - offer.fee_fixed
-    return (kept - 1) * PPM // received + 1 if kept > 0 else 0
+    variable_fee = sum(net_by_chain.values()) - offer.fee_fixed
+    return (variable_fee - 1) * PPM // received + 1 if variable_fee > 0 else 0
 
 
 def _is_paid(records: Records, flow: bytes, leg: FlowLeg) -> bool:
@@ -218,7 +218,7 @@ def _is_paid(records: Records, flow: bytes, leg: FlowLeg) -> bool:
 
 @dataclass(frozen=True, slots=True)
 class _StepBlocks:
-    """In which blocks of one chain legs were entered, by stage, and flows were settled."""
+    """The blocks of one chain in which legs reached each stage, and in which flows settled."""
 
     entered: Mapping[tuple[bytes, FlowLeg, int], int]
     settled: Mapping[bytes, int]

@@ -141,7 +141,7 @@ def build_graph(network: NetworkSpec, offers: Mapping[MakerOffer, LaneState]) ->
     return Graph(lanes=tuple(lanes))
 
 
-def read_offers(rows: object, where: str) -> tuple[MakerOffer, ...]:
+def read_offers(rows: object, source: str) -> tuple[MakerOffer, ...]:
     """Parse the offers in a JSON list.
 
     Raises:
@@ -157,7 +157,7 @@ def read_offers(rows: object, where: str) -> tuple[MakerOffer, ...]:
     except (ArithmeticError, AttributeError, KeyError, TypeError, ValueError) as error:
         raise ConfigError(
             f"cannot read the offers: {type(error).__name__} {error}",
-            where=where,
+            where=source,
             remedy='[{"maker": 0x…, "origin": 31501, "destination": 31502, "asset": "USDC", '
             '"fee_ppm": 300, "p50_ms": 10000, "p95_ms": 20000}]',
         ) from error

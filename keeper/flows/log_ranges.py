@@ -25,9 +25,9 @@ async def raw_logs(rpc: Endpoints, query: Mapping[str, Any], first: int, last: i
     width = last - first + 1
     while first <= last:
         end = min(last, first + width - 1)
-        where = {"fromBlock": hex(first), "toBlock": hex(end)}
+        block_range = {"fromBlock": hex(first), "toBlock": hex(end)}
         try:
-            answer = await rpc.call("eth_getLogs", [{**query, **where}])
+            answer = await rpc.call("eth_getLogs", [{**query, **block_range}])
         except RpcError as error:
             if error.refusal not in NEEDS_SMALLER_RANGE or end == first:
                 raise

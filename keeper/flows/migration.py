@@ -43,16 +43,16 @@ def quote_exact_output(graph: Graph, request: RouteRequest) -> Quote | None:
 
     The quote's own amount is the amount sent: the requested amount plus the route's cost.
     """
-    wanted = request.amount
+    required = request.amount
     for attempt in range(_MAX_ATTEMPTS):
         route = _without_dust(graph, quote(graph, request))
-        if route.delivered >= wanted:
+        if route.delivered >= required:
             return route
         unsent = request.amount - route.sent
         if not route.hops or unsent > _MAX_DUST + request.amount * _NOISE_PPM // PPM:
             return None  # the capacity is exhausted
         # One more unit per attempt, because rounding may absorb one.
-        shortfall = wanted - route.delivered + attempt
+        shortfall = required - route.delivered + attempt
         request = replace(request, amount=request.amount + shortfall)
     return None
 

@@ -73,7 +73,7 @@ def planned_to_json(planned: PlannedFlow) -> dict[str, Any]:
     }
 
 
-def read_planned(value: object, where: str) -> PlannedFlow:
+def read_planned(value: object, source: str) -> PlannedFlow:
     """Parse a flow's plan from a JSON object.
 
     Raises:
@@ -81,7 +81,7 @@ def read_planned(value: object, where: str) -> PlannedFlow:
     """
     try:
         row = exact_fields(value, "payer account deposit_ppm plan")
-        plan = read_plan(row["plan"], where)
+        plan = read_plan(row["plan"], source)
         if plan.request.exposure or plan.request.exclude:
             raise ValueError("a plan of a flow limits no verifier and leaves out no lane")
         if not 0 < len(plan.steps) < MAX_LEGS or not plan.delivered:
@@ -95,7 +95,7 @@ def read_planned(value: object, where: str) -> PlannedFlow:
     except (AttributeError, TypeError, ValueError) as error:
         raise ConfigError(
             f"cannot read the plan: {type(error).__name__} {error}",
-            where=where,
+            where=source,
             remedy="keeper flow plan --plan writes such a file",
         ) from error
 
@@ -126,8 +126,11 @@ def check_plan(
         return PlanCheck((*faults, recomputed), ())
     fault = check_quote(graph, plan.request, recomputed, allowed_ppb)
     if fault is not None:
-        taken = {name_of(hop.edge.way) for hop in recomputed.hops}
-        faults += [fault, *(f"{name}: {why}" for name, why in recomputed.left_out if name in taken)]
+        used_lanes = {name_of(hop.edge.way) for hop in recomputed.hops}
+        faults += [
+            fault,
+            *(f"{name}: {reason}" for name, reason in recomputed.left_out if name in used_lanes),
+        ]
     if 0 < deadline_ms < recomputed.latency_ms:
         late = (
             f"{recomputed.latency_ms} ms in transit, but the account is safe for {deadline_ms} ms"
@@ -166,14 +169,14 @@ def overdraft_faults(graph: Graph, plan: ClaimedPlan) -> list[str]:
     for lane in graph.lanes:
         key = lane.bridge, Place(lane.destination, lane.asset)
         capacity[key] = max(capacity.get(key, 0), lane.available)
-    taken: dict[tuple[bytes, Place], list[int]] = {}
+    amounts_by_maker: dict[tuple[bytes, Place], list[int]] = {}
     for step in plan.steps:
         bridge, _, place = step.ends
-        taken.setdefault((bridge, place), []).append(step.amount)
+        amounts_by_maker.setdefault((bridge, place), []).append(step.amount)
     return [
         f"the lanes of 0x{bridge.hex()} to {place_text(place)} are to bring {sum(amounts)}, "
         f"and it has enough for {capacity.get((bridge, place), 0)}"
-        for (bridge, place), amounts in taken.items()
+        for (bridge, place), amounts in amounts_by_maker.items()
         if len(amounts) > 1 and sum(amounts) > capacity.get((bridge, place), 0)
     ]
 
@@ -189,10 +192,11 @@ def _leg_text(leg: FlowLeg) -> str:
 
 def _deadline_faults(graph: Graph, plan: ClaimedPlan, deadline_ms: int) -> list[str]:
     """Return a fault for every lane that the plan's deadline shuts out and this node's does not."""
-    ours, _ = usable(graph, replace(plan.request, deadline_ms=deadline_ms))
-    theirs, _ = usable(graph, plan.request)
+    usable_here, _ = usable(graph, replace(plan.request, deadline_ms=deadline_ms))
+    usable_in_plan, _ = usable(graph, plan.request)
     excluded = sorted(
-        (lane.bridge, lane.origin, lane.destination) for lane in set(ours.lanes) - set(theirs.lanes)
+        (lane.bridge, lane.origin, lane.destination)
+        for lane in set(usable_here.lanes) - set(usable_in_plan.lanes)
     )
     return [
         f"its deadline of {plan.request.deadline_ms} ms shuts out the lane of 0x{bridge.hex()}"

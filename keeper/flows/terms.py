@@ -67,7 +67,7 @@ def make_flow(
     return Flow.of(network, terms, legs)
 
 
-def read_flow(spec: NetworkSpec, value: object, where: str) -> Flow:
+def read_flow(spec: NetworkSpec, value: object, source: str) -> Flow:
     """Return the flow of a JSON object: epoch, number, arm_by, lock_by, legs.
 
     Raises:
@@ -81,10 +81,10 @@ def read_flow(spec: NetworkSpec, value: object, where: str) -> Flow:
     except (KeyError, TypeError, ValueError) as error:
         raise ConfigError(
             f"cannot read the flow: {type(error).__name__} {error}",
-            where=where,
+            where=source,
             remedy="keeper flow draft makes such a file from a list of legs",
         ) from error
-    return make_flow(spec.id, terms, read_legs(spec, rows, where))
+    return make_flow(spec.id, terms, read_legs(spec, rows, source))
 
 
 def flow_to_json(flow: Flow) -> dict[str, Any]:
@@ -116,7 +116,7 @@ def leg_to_json(leg: FlowLeg) -> dict[str, Any]:
     return row | {"receiver": "0x" + receiver.hex()} | into
 
 
-def read_legs(spec: NetworkSpec, rows: object, where: str) -> tuple[FlowLeg, ...]:
+def read_legs(spec: NetworkSpec, rows: object, source: str) -> tuple[FlowLeg, ...]:
     """Return the legs of a JSON list.
 
     Each has chain, payer, amount, and may have a deposit. A payment has a token and a receiver: an
@@ -133,7 +133,7 @@ def read_legs(spec: NetworkSpec, rows: object, where: str) -> tuple[FlowLeg, ...
     except (AttributeError, KeyError, OverflowError, TypeError, ValueError) as error:
         raise ConfigError(
             f"cannot read the legs: {type(error).__name__} {error}",
-            where=where,
+            where=source,
             remedy='[{"chain": 31501, "payer": 0x…, "token": "USDC", "amount": 1, "receiver": …}]',
         ) from error
 

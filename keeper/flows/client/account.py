@@ -160,12 +160,12 @@ def read_account(connection: Connection) -> MarginInputs:
         for token in chain.tokens:
             total = 0
             for vault in vault_addresses:
-                (held,) = connection.read(
+                (deposited,) = connection.read(
                     chain.id, vault, "Vault", "balance_of", account, token.address
                 )
-                total += held
-                if held:
-                    legs.append(Leg(chain.id, vault, token.asset, LegKind.COLLATERAL, held))
+                total += deposited
+                if deposited:
+                    legs.append(Leg(chain.id, vault, token.asset, LegKind.COLLATERAL, deposited))
             wallet = connection.token_balance(chain.id, token)
             name = symbol_text(token.asset)
             balances.append(Balance(chain.id, name, token.decimals, total, wallet))

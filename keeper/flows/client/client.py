@@ -325,16 +325,16 @@ def _secret(key: Any, password: str) -> bytes:
     return bytes(secret)
 
 
-def _endpoints(given: Any, where: str) -> dict[ChainId, tuple[str, ...]]:
+def _endpoints(configured: Any, source: str) -> dict[ChainId, tuple[str, ...]]:
     try:
         endpoints = {
             ChainId(int(chain)): (urls,) if isinstance(urls, str) else tuple(map(str.strip, urls))
-            for chain, urls in given.items()
+            for chain, urls in configured.items()
         }
     except (AttributeError, TypeError, ValueError):
-        raise ConfigError('"rpc" must map chain ids to lists of URLs', where=where) from None
-    if where != "rpc" and any("://" not in url for urls in endpoints.values() for url in urls):
-        raise ConfigError('"rpc" may list only HTTP and websocket URLs', where=where)
+        raise ConfigError('"rpc" must map chain ids to lists of URLs', where=source) from None
+    if source != "rpc" and any("://" not in url for urls in endpoints.values() for url in urls):
+        raise ConfigError('"rpc" may list only HTTP and websocket URLs', where=source)
     return endpoints
 
 
@@ -358,9 +358,9 @@ def _token_units(amount: Amount, token: Token) -> int:
     return parse_units(text, token.decimals, "AMOUNT")
 
 
-def _units(amount: Amount, decimals: int, where: str, *, zero: bool = False) -> int:
+def _units(amount: Amount, decimals: int, option: str, *, zero: bool = False) -> int:
     text = _text(amount).strip()
-    return 0 if zero and text and not text.strip("0.") else parse_units(text, decimals, where)
+    return 0 if zero and text and not text.strip("0.") else parse_units(text, decimals, option)
 
 
 def _seconds(duration: Duration) -> int:

@@ -143,7 +143,7 @@ class Connection:
         address = chain.contract(contract)
         if address is None:
             name = {"Perps": "venue", "Intents": "settler"}.get(contract, contract)
-            others = ", ".join(str(one.id) for one in self.chains if one.contract(contract))
+            others = ", ".join(str(other.id) for other in self.chains if other.contract(contract))
             raise ConfigError(
                 f"there is no {name} on chain {chain.id}",
                 remedy=f"chains that have one: {others or 'none'}",
@@ -233,13 +233,13 @@ class Connection:
 
         Each call reads only new blocks and the last few, which may have been reorganised.
         """
-        found: list[Log] = []
+        known_logs: list[Log] = []
         start, width = max(0, first), LOG_SPAN
 
         def poll() -> list[Log]:
             nonlocal start, width
             last = int(self.request(chain, "eth_blockNumber"), 16)
-            logs, begin = [log for log in found if log.block.number < start], start
+            logs, begin = [log for log in known_logs if log.block.number < start], start
             while begin <= last:
                 end = min(last, begin + width - 1)
                 query = {
@@ -260,7 +260,7 @@ class Connection:
                     width = narrower(end - begin + 1)
                 else:
                     begin = end + 1
-            found[:], start = logs, max(start, last - 64)
+            known_logs[:], start = logs, max(start, last - 64)
             return logs
 
         return poll

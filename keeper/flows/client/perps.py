@@ -92,21 +92,27 @@ def read_market(connection: Connection, chain: ChainSpec, name: str) -> Market:
     Raises:
         ConfigError: the chain has no venue, or the venue does not list the market.
     """
-    listed = [symbol_text(one) for one in read_venue(connection, chain, "markets")[0]]
-    found = next((one for one in listed if one.lower() == name.strip().lower()), None)
-    if found is None:
+    listed = [
+        symbol_text(listed_name) for listed_name in read_venue(connection, chain, "markets")[0]
+    ]
+    market_name = next(
+        (listed_name for listed_name in listed if listed_name.lower() == name.strip().lower()), None
+    )
+    if market_name is None:
         raise ConfigError(
             f"there is no market {name!r} on chain {chain.id}",
             where="MARKET",
             remedy=f"one of {', '.join(listed)}",
         )
-    (row,) = read_venue(connection, chain, "market", symbol(found))
+    (row,) = read_venue(connection, chain, "market", symbol(market_name))
     price = connection.read(chain.id, bytes.fromhex(row[1][2:]), "DevFeed", "latestRoundData")[1]
     try:
         (fill_fee,) = read_venue(connection, chain, "fill_fee")
     except RefusedError:
         fill_fee = None
-    return Market(chain, found, row[3], price, row[4], row[6], row[8], row[9], row[11], fill_fee)
+    return Market(
+        chain, market_name, row[3], price, row[4], row[6], row[8], row[9], row[11], fill_fee
+    )
 
 
 def credit_in_use(connection: Connection, chain: ChainSpec) -> int:
@@ -145,16 +151,22 @@ def request_credit(connection: Connection, chain: ChainSpec, limit: int) -> Cred
     nonce = next(unsigned(log.data, 1) for log in receipt.logs if log.topics[0] == event)
 
     def granted() -> Credit | None:
-        ((given, given_nonce, expiry, _),) = read_venue(connection, chain, "credit", account)
-        if given_nonce >= nonce and given != limit:
+        ((granted_limit, granted_nonce, expiry, _),) = read_venue(
+            connection, chain, "credit", account
+        )
+        if granted_nonce >= nonce and granted_limit != limit:
             raise RefusedError(
-                f"the credit was set to {dollars(given)} instead of {dollars(limit)}",
+                f"the credit was set to {dollars(granted_limit)} instead of {dollars(limit)}",
                 where=f"chain {chain.id}",
                 remedy="a newer request replaced this one, or the account is insolvent",
             )
-        if given_nonce >= nonce or (not limit and connection.clock(chain.id) > expiry):
+        if granted_nonce >= nonce or (not limit and connection.clock(chain.id) > expiry):
             return Credit(chain.id, limit, expiry, receipt.transaction)
-        return Credit(chain.id, 0, expiry, receipt.transaction) if not limit and not given else None
+        return (
+            Credit(chain.id, 0, expiry, receipt.transaction)
+            if not limit and not granted_limit
+            else None
+        )
 
     return connection.wait(
         "the keepers to grant the credit",

@@ -211,30 +211,34 @@ class Planner:
             if (chain == destination or chain.contract("Intents"))
             and (token := find_token(chain, name))
         ]
-        holdings.sort(key=lambda one: (one[0] != destination, -self._value(one[2], one[1])))
+        holdings.sort(
+            key=lambda holding: (holding[0] != destination, -self._value(holding[2], holding[1]))
+        )
         left, parts = units, []
-        for chain, token, held in holdings:
-            part = taken = min(left, held * 10**output_token.decimals // 10**token.decimals)
+        for chain, token, balance in holdings:
+            part = withdrawn = min(left, balance * 10**output_token.decimals // 10**token.decimals)
             if part > 0 and chain != destination:
-                taken = self._input_for(part, output_token, token, destination, fee)
-                if taken > held:  # the fee comes out of this part
-                    part -= ceil_div((taken - held) * 10**output_token.decimals, 10**token.decimals)
-                    taken = held
+                withdrawn = self._input_for(part, output_token, token, destination, fee)
+                if withdrawn > balance:  # the fee comes out of this part
+                    part -= ceil_div(
+                        (withdrawn - balance) * 10**output_token.decimals, 10**token.decimals
+                    )
+                    withdrawn = balance
             if part <= 0:
                 continue
             receiver = to if chain == destination else connection.owner
             text = (
-                f"withdraw {vault.amount_text(taken, token)} from the vault on chain {chain.id} to"
-                f" {'your wallet' if receiver == connection.owner else _name(receiver)}"
+                f"withdraw {vault.amount_text(withdrawn, token)} from the vault on chain {chain.id}"
+                f" to {'your wallet' if receiver == connection.owner else _name(receiver)}"
             )
-            terms = {"token": name, "amount": str(taken), "to": hex_of(receiver)}
+            terms = {"token": name, "amount": str(withdrawn), "to": hex_of(receiver)}
             self.steps.append(IntentStep("withdraw", chain.id, text, terms))
             if chain != destination:
                 order = settler.make_order(
-                    connection, (token, taken), destination, (output_token, part), to
+                    connection, (token, withdrawn), destination, (output_token, part), to
                 )
                 self._add_order(chain, order, within_s)
-            parts.append((chain, token, taken))
+            parts.append((chain, token, withdrawn))
             left -= part
         if left:
             raise RefusedError(
@@ -261,20 +265,22 @@ class Planner:
             raise RefusedError(
                 "the account has pending orders", remedy="wait for their fills, and try again"
             )
-        held = {
+        size_by_chain = {
             position.chain: position.size for position in state.positions if position.market == name
         }
-        kept = sum(abs(one) for one in held.values() if one * target > 0)
+        retained = sum(
+            abs(chain_size) for chain_size in size_by_chain.values() if chain_size * target > 0
+        )
         for market in sorted(markets, key=lambda market: market.fee_ppm):
-            position = held.get(market.chain.id, 0)
+            position = size_by_chain.get(market.chain.id, 0)
             closed = abs(position)
             if position * target > 0:
-                closed = min(closed, max(0, kept - abs(target)))
-                kept -= closed
+                closed = min(closed, max(0, retained - abs(target)))
+                retained -= closed
             if closed:
                 self._add_trade(market, closed, slippage_ppm, buys=position < 0, close=True)
-        if kept < abs(target):
-            more = target - kept if target > 0 else target + kept
+        if retained < abs(target):
+            more = target - retained if target > 0 else target + retained
             market = self._cheapest(markets, more)
             if self.check and not self.steps:
                 limit = perps.credit_needed(self.connection, market, more)
@@ -322,7 +328,7 @@ class Planner:
             )
         if not costs:
             raise RefusedError(f"no venue can open the position: {'; '.join(self.notes)}")
-        return min(costs, key=lambda one: one[:2])[2]
+        return min(costs, key=lambda entry: entry[:2])[2]
 
     def _opening_cost(self, market: perps.Market, size: int) -> int:
         connection, chain, name = self.connection, market.chain, symbol(market.name)

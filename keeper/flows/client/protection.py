@@ -101,10 +101,10 @@ def _deposit(
             continue
         if balance.wallet and rate.weight:
             sources.append((rate, chain, token, balance.wallet))
-    for rate, chain, token, held in sorted(sources, key=lambda source: -source[0].weight):
+    for rate, chain, token, wallet_balance in sorted(sources, key=lambda source: -source[0].weight):
         budget = step.terms["budget_uusd"] - result["deposited_uusd"]
-        wanted = ceil_div(missing * PPM * rate.divisor, rate.weight * rate.price)
-        amount = min(held, wanted, budget * rate.divisor // rate.price)
+        needed = ceil_div(missing * PPM * rate.divisor, rate.weight * rate.price)
+        amount = min(wallet_balance, needed, budget * rate.divisor // rate.price)
         if amount <= 0:
             continue
         value = ceil_div(amount * rate.price, rate.divisor)

@@ -82,13 +82,13 @@ class FailoverProvider(JSONBaseProvider):
                     failures[url] = response
             if not (urls := limited):
                 break
-        wanted = "a working endpoint"
+        advice = "a working endpoint"
         if _RATE_LIMITED in failures.values():
-            wanted = "an endpoint with a higher rate limit"
+            advice = "an endpoint with a higher rate limit"
         raise UnreachableError(
             f"no endpoint answered {method}: {'; '.join(failures.values())}",
             where=f"chain {self._chain}",
-            remedy=f"give {wanted} with --rpc {self._chain}=URL",
+            remedy=f"give {advice} with --rpc {self._chain}=URL",
         )
 
     def _answer(self, url: str, method: RPCEndpoint, params: Any) -> RPCResponse | str:

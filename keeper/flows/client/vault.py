@@ -43,10 +43,10 @@ def check_wallet(connection: Connection, chain: ChainSpec, token: Token, amount:
     Raises:
         RefusedError: the wallet holds less than `amount`.
     """
-    held = connection.token_balance(chain.id, token)
-    if held < amount:
+    balance = connection.token_balance(chain.id, token)
+    if balance < amount:
         raise RefusedError(
-            f"the wallet holds {amount_text(held, token)}, not {amount_text(amount, token)}",
+            f"the wallet holds {amount_text(balance, token)}, not {amount_text(amount, token)}",
             where=f"chain {chain.id}",
             remedy=f"fund {to_checksum_address(connection.owner)}; on a devnet, run"
             " `keeper devnet fund ADDRESS`",
@@ -79,13 +79,13 @@ def whole_balance(connection: Connection, chain: ChainSpec, token: Token) -> int
     """
     arguments = ("Vault", "balance_of", connection.account, token.address)
     read = (connection.read(chain.id, vault, *arguments) for vault in vaults(connection, chain))
-    held = [int(balance) for (balance,) in read if balance]
-    if not held:
+    balances = [int(balance) for (balance,) in read if balance]
+    if not balances:
         raise RefusedError(f"the account has no {symbol_text(token.asset)} on chain {chain.id}")
-    if len(held) > 1:
-        parts = " and ".join(amount_text(one, token) for one in held)
+    if len(balances) > 1:
+        parts = " and ".join(amount_text(amount, token) for amount in balances)
         raise RefusedError("the balance is in several vaults", remedy=f"withdraw {parts} in turn")
-    return held[0]
+    return balances[0]
 
 
 def credits_to_lower(
@@ -122,10 +122,11 @@ def request_withdrawal(
     Raises:
         RefusedError: the vault holds less, or positions need the collateral.
     """
-    held, vault = largest_balance(connection, chain, token)
-    if held < amount:
+    balance, vault = largest_balance(connection, chain, token)
+    if balance < amount:
         raise RefusedError(
-            f"the account holds {amount_text(held, token)} here, not {amount_text(amount, token)}",
+            f"the account holds {amount_text(balance, token)} here,"
+            f" not {amount_text(amount, token)}",
             where=f"chain {chain.id}",
             remedy="withdraw less, or use collateral of other chains with `keeper intent withdraw`",
         )
@@ -157,14 +158,14 @@ def wait_for_payment(connection: Connection, withdrawal: Withdrawal) -> Withdraw
         RefusedError: the request was cancelled or replaced, or the balance fell below it.
     """
     chain, vault = connection.chain(withdrawal.chain), bytes.fromhex(withdrawal.vault[2:])
-    token, where = connection.token(chain, withdrawal.token), f"chain {chain.id}"
+    token, location = connection.token(chain, withdrawal.token), f"chain {chain.id}"
     topics = (topic("Vault", "WithdrawRequested"), connection.account, word(token.address))
     requests = connection.watch(chain.id, vault, topics, withdrawal.block)
     low_polls = 0
 
     def released() -> bytes | None:
         nonlocal low_polls
-        held = connection.read(
+        balance = connection.read(
             chain.id, vault, "Vault", "balance_of", connection.account, token.address
         )[0]
         for log in requests():
@@ -172,13 +173,13 @@ def wait_for_payment(connection: Connection, withdrawal: Withdrawal) -> Withdraw
             if nonce == withdrawal.nonce and not amount and to:
                 return log.transaction
             if nonce > withdrawal.nonce or (nonce == withdrawal.nonce and not amount):
-                raise RefusedError("the withdrawal was cancelled or replaced", where=where)
-        low_polls = low_polls + 1 if held < withdrawal.amount else 0
+                raise RefusedError("the withdrawal was cancelled or replaced", where=location)
+        low_polls = low_polls + 1 if balance < withdrawal.amount else 0
         if low_polls > 3:  # the logs of an endpoint can lag behind its state
             cancel_withdrawal(connection, chain, token)
             raise RefusedError(
-                f"the balance fell to {amount_text(held, token)}, so the request was cancelled",
-                where=where,
+                f"the balance fell to {amount_text(balance, token)}, so the request was cancelled",
+                where=location,
                 remedy="fees or losses were settled meanwhile; withdraw at most this amount",
             )
         return None

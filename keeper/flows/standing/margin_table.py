@@ -94,9 +94,9 @@ def account_of(network: bytes, owner: bytes, index: int) -> bytes:
 
 
 def index_of(network: bytes, owner: bytes, account: bytes) -> int | None:
-    """Return which of the owner's accounts it is, or None."""
-    found = (i for i in range(MAX_INDEX) if account_of(network, owner, i) == account)
-    return next(found, None)
+    """Return the account's index among the owner's accounts, or None if it is not the owner's."""
+    matches = (i for i in range(MAX_INDEX) if account_of(network, owner, i) == account)
+    return next(matches, None)
 
 
 def table_to_json(table: MarginTable) -> str:

@@ -42,12 +42,12 @@ class _Equations:
         self._seed = keccak(b"flowkeeper/standing" + digest + point + b"".join(keys))
 
     def challenge(self, at: int, point: Element) -> int:
-        """Return the challenge of place `at`, from the point of the place before it."""
+        """Return the challenge at index `at`, from the point at the previous index."""
         position = (at % len(self.targets)).to_bytes(4, "big")
         return int.from_bytes(keccak(self._seed + position + point.raw), "big") % GROUP.order
 
     def after(self, at: int, challenge: int, response: int) -> int:
-        """Return the challenge that follows place `at`."""
+        """Return the challenge that follows index `at`."""
         parts = GROUP.multiply(self.base, response), GROUP.multiply(self.targets[at], challenge)
         return self.challenge(at + 1, GROUP.sum(parts))
 
