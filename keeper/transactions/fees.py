@@ -38,7 +38,7 @@ class Schedule:
         replace_after: an attempt is replaced after this many blocks, and seconds, without progress.
         gas_ppm: gas limit as a share of the estimate.
         races: whether the position within a block matters. If not, a tip above the median is
-            offered only while blocks are full. On a quiet chain the median is the keepers' own tip,
+            offered only while blocks are full. On a quiet chain the median is another member's tip,
             and outbidding it would double it every few blocks until it exceeds the fee cap.
     """
 
@@ -79,9 +79,13 @@ def cautious_fees(hint: Fees, head_base: Wei) -> Fees:
 
 
 def first_offer(schedule: Schedule, market: Fees) -> FeeOffer:
-    """Return the opening offer."""
+    """Return the opening offer.
+
+    A tip that outbids the market gets one more wei. It then differs from the round tips of rivals,
+    so the chain's client can recognise it in the fee history (`keeper.chain.evm.fees`).
+    """
     share = schedule.tip_ppm if schedule.races or market.congested else min(schedule.tip_ppm, PPM)
-    tip = max(ppm_ceil(market.tip, share), schedule.tip_floor)
+    tip = max(ppm_ceil(market.tip, share) + (1 if share > PPM else 0), schedule.tip_floor)
     return FeeOffer(Wei(tip), Wei(ppm_ceil(market.base, schedule.headroom_ppm) + tip))
 
 

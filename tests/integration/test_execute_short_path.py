@@ -96,3 +96,15 @@ async def test_a_lack_of_gas_is_logged_once_and_ends_with_a_deposit(anvil_binary
         await anvil.rpc.call("anvil_setBalance", [account, hex(10**18)])
         await anvil.mine()
         await until(executor, FIRST, TaskState.SENT)
+
+
+async def test_the_only_sender_on_a_chain_does_not_outbid_itself(anvil_binary, monkeypatch):  # noqa: F811
+    async with running(anvil_binary, monkeypatch) as (anvil, _, _, executor, nursery):
+        tips = set()
+        for number in range(4):
+            intent = replace(FIRST, key=bytes([number]))
+            nursery.start_soon(executor.submit, intent)
+            tips.add((await until(executor, intent, TaskState.SENT)).attempts[0].offer.tip)
+            await anvil.mine()
+            assert (await executor.wait(intent.key, settled=False)).succeeded
+        assert len(tips) == 1, tips

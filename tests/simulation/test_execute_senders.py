@@ -116,7 +116,7 @@ async def test_a_task_submitted_many_times_is_executed_once() -> None:
 
 
 @pytest.mark.parametrize(
-    ("exclusive", "congested", "tip"), [(True, False, 7), (True, True, 14), (False, False, 14)]
+    ("exclusive", "congested", "tip"), [(True, False, 7), (True, True, 15), (False, False, 15)]
 )
 async def test_an_exclusive_task_outbids_the_median_tip_only_in_full_blocks(
     exclusive, congested, tip, monkeypatch

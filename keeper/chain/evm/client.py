@@ -419,6 +419,7 @@ class EvmChain:
 
     async def submit(self, raw: bytes) -> bytes:
         """Send a signed transaction to every relay, or else every endpoint; return its hash."""
+        self._fees.record_sent(raw)
         return await self._broadcast.submit(raw)
 
     @property
@@ -428,6 +429,7 @@ class EvmChain:
 
     async def submit_publicly(self, raw: bytes) -> bytes:
         """Send a transaction to the relays and also to every endpoint; return its hash."""
+        self._fees.record_sent(raw)
         return await self._broadcast.submit_publicly(raw)
 
     async def preflight(
@@ -439,7 +441,7 @@ class EvmChain:
         tries = 0
         while True:
             state = await preflight_at_latest(
-                self.endpoints, self._headers, sender, transactions, views
+                self.endpoints, self._headers, self._fees, sender, transactions, views
             )
             tries += 1
             if tries == _EMPTY_REVERT_TRIES or Simulation(False, b"") not in state.simulations:

@@ -1,15 +1,20 @@
-"""Read the current gas fees from the RPC endpoints."""
+"""Read the current gas fees from the RPC endpoints.
+
+On a quiet chain, the fee history and the endpoint's suggestion repeat the keeper's own tips. A
+sender that outbids them would double its tip with every transaction. The reader therefore
+remembers the tips that were sent through its client, and leaves them out of the market's tip.
+"""
 
 import math
 from collections.abc import Sequence
 from dataclasses import replace
-from statistics import median_low
+from statistics import median_high, median_low
 from typing import Any
 
 import trio
 
 from keeper.chain.endpoints import Endpoints
-from keeper.chain.evm import codec
+from keeper.chain.evm import codec, rlp
 from keeper.chain.evm.decoding import decoded, result_or_raise
 from keeper.chain.port import Fees
 from keeper.chain.rpc import Request, Rpc
@@ -30,6 +35,10 @@ REQUESTS: tuple[Request, ...] = (
 SCHEDULE_S = 3_600
 """The time between two checks of the gas schedule. Each is one billed call, in the same batch."""
 _LATEST: Request = ("eth_getBlockByNumber", ["latest", False])
+_MAX_OWN_TIPS = 256
+"""Own tips that are remembered: more than five blocks of a quiet chain can contain."""
+_ROUND_WEI = 1_000
+"""Many senders choose a multiple of this as their tip, so such a tip does not identify ours."""
 
 
 class FeeReader:
@@ -38,6 +47,9 @@ class FeeReader:
     def __init__(self, endpoints: Endpoints) -> None:
         self._endpoints = endpoints
         self._amsterdam, self._checked_at = False, -math.inf
+        self._market_tip: int | None = None
+        self._own_tips: dict[int, int] = {}
+        """A tip that this client sent → the lower market tip at that time. Newest last."""
 
     async def read(self) -> Fees:
         """Return the next block's base fee and the usual tip, each as the endpoints' median."""
@@ -46,56 +58,78 @@ class FeeReader:
 
         async def fetch(rpc: Rpc) -> tuple[Fees, Sequence[Any]]:
             results = await rpc.batch(requests)
-            return decode(rpc, results[: len(REQUESTS)]), results[len(REQUESTS) :]
+            return self.decode(rpc, results[: len(REQUESTS)]), results[len(REQUESTS) :]
 
         answers = [answer for _, answer in await endpoints.all_answers(fetch, endpoints.quorum)]
         blocks = [block for _, rest in answers for block in rest if isinstance(block, dict)]
         if blocks:
             self._amsterdam = median_low(map(codec.is_amsterdam, blocks))
             self._checked_at = now
-        return replace(median([fees for fees, _ in answers]), amsterdam=self._amsterdam)
+        return replace(self.combine([fees for fees, _ in answers]), amsterdam=self._amsterdam)
 
+    def record_sent(self, raw: bytes) -> None:
+        """Remember the tip of a signed EIP-1559 transaction if it outbids the market."""
+        tip = _tip_of(raw)
+        if self._market_tip is None or tip <= self._market_tip or tip % _ROUND_WEI == 0:
+            return
+        self._own_tips[tip] = self._own_tips.pop(tip, self._market_tip)
+        if len(self._own_tips) > _MAX_OWN_TIPS:
+            del self._own_tips[next(iter(self._own_tips))]
 
-def median(answers: Sequence[Fees]) -> Fees:
-    """Return the lower median of each fee.
+    def combine(self, answers: Sequence[Fees]) -> Fees:
+        """Return the lower median of each fee, and remember its tip as the market's.
 
-    One of two or three endpoints can then not block a sender with a price above every cap. It
-    cannot make the offer too low either, because `keeper.transactions.fees.cautious_fees` applies
-    the head's own base fee.
-    """
-    middle = (len(answers) - 1) // 2
-    return Fees(
-        sorted(fees.base for fees in answers)[middle],
-        sorted(fees.tip for fees in answers)[middle],
-        sorted(fees.data for fees in answers)[middle],
-        congested=any(fees.congested for fees in answers),
-    )
-
-
-def decode(rpc: Rpc, results: Sequence[Any]) -> Fees:
-    """Return the fees from the results of `REQUESTS`.
-
-    The tip is the median of the last blocks that were not empty, or else the endpoint's suggestion.
-    The data fee oracle exists only on OP stack chains.
-    """
-    history, suggested, data = results
-    result_or_raise(history)
-
-    def read() -> Fees:
-        try:
-            used = history.get("gasUsedRatio") or [1] * _FEE_BLOCKS
-            rows = zip(history.get("reward") or [], used, strict=False)
-            tips = sorted(codec.quantity(row[0]) for row, share in rows if share)
-            base = codec.quantity(history["baseFeePerGas"][-1])
-        except (KeyError, IndexError, TypeError, AttributeError) as error:
-            raise ValueError(f"fee history lacks a field: {error}") from error
-        tip = tips[len(tips) // 2] if tips else 0
-        if not tip and isinstance(suggested, str):
-            tip = codec.quantity(suggested)
-        known = isinstance(data, str) and len(data) == 2 + 64
-        has_space = all(isinstance(share, int | float) and share < _FULL for share in used)
+        One of two or three endpoints can then not block a sender with a price above every cap. It
+        cannot make the offer too low either, because `keeper.transactions.fees.cautious_fees`
+        applies the head's own base fee.
+        """
+        self._market_tip = median_low(fees.tip for fees in answers)
         return Fees(
-            Wei(base), Wei(tip), Wei(int(data, 16) if known else 0), congested=not has_space
+            median_low(fees.base for fees in answers),
+            Wei(self._market_tip),
+            median_low(fees.data for fees in answers),
+            congested=any(fees.congested for fees in answers),
         )
 
-    return decoded(rpc, read)
+    def decode(self, rpc: Rpc, results: Sequence[Any]) -> Fees:
+        """Return the fees from the results of `REQUESTS`.
+
+        The tip is the median of the last blocks that were not empty, or else the endpoint's
+        suggestion. The data fee oracle exists only on OP stack chains.
+        """
+        history, suggested, data = results
+        result_or_raise(history)
+
+        def read() -> Fees:
+            try:
+                used = history.get("gasUsedRatio") or [1] * _FEE_BLOCKS
+                rows = zip(history.get("reward") or [], used, strict=False)
+                tips = [codec.quantity(row[0]) for row, share in rows if share]
+                base = codec.quantity(history["baseFeePerGas"][-1])
+            except (KeyError, IndexError, TypeError, AttributeError) as error:
+                raise ValueError(f"fee history lacks a field: {error}") from error
+            tip = self._median_of_others(tips)
+            if not tip and isinstance(suggested, str):
+                tip = self._median_of_others([codec.quantity(suggested)])
+            known = isinstance(data, str) and len(data) == 2 + 64
+            has_space = all(isinstance(share, int | float) and share < _FULL for share in used)
+            return Fees(
+                Wei(base), Wei(tip), Wei(int(data, 16) if known else 0), congested=not has_space
+            )
+
+        return decoded(rpc, read)
+
+    def _median_of_others(self, tips: Sequence[int]) -> int:
+        """Return the median of other senders' tips, or else of the tips that ours outbid."""
+        others = [tip for tip in tips if tip not in self._own_tips]
+        return median_high(others or [self._own_tips[tip] for tip in tips] or [0])
+
+
+def _tip_of(raw: bytes) -> int:
+    """Return the tip of a signed EIP-1559 transaction, or 0 for anything else."""
+    try:
+        fields = rlp.decode(raw[1:]) if raw[:1] == b"\x02" else []
+    except ValueError:
+        return 0
+    tip = fields[2] if len(fields) > 2 else None  # after the chain id and the nonce
+    return int.from_bytes(tip, "big") if isinstance(tip, bytes) else 0

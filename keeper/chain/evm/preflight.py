@@ -23,6 +23,7 @@ from keeper.common.errors import RemoteFault
 async def preflight_at_latest(
     endpoints: Endpoints,
     headers: HeaderCache,
+    fee_reader: fees.FeeReader,
     sender: bytes,
     transactions: Sequence[Call],
     views: Sequence[Call],
@@ -46,7 +47,8 @@ async def preflight_at_latest(
             raise missing_block(rpc, "latest")
         nonce = decoded(rpc, lambda: codec.count(result_or_raise(mined)))
         waiting = decoded(rpc, lambda: codec.count(pending)) if isinstance(pending, str) else nonce
-        market, rest = fees.decode(rpc, rest[: len(fees.REQUESTS)]), rest[len(fees.REQUESTS) :]
+        market = fee_reader.decode(rpc, rest[: len(fees.REQUESTS)])
+        rest = rest[len(fees.REQUESTS) :]
         shown, rest = (
             tuple(simulation(rpc, each) for each in rest[: len(views)]),
             rest[len(views) :],
@@ -59,7 +61,7 @@ async def preflight_at_latest(
     # A nonce that is too high would block the account for good, so a quorum must have reached it.
     nonces = sorted((each.nonce for each in found), reverse=True)
     nonce = nonces[min(endpoints.quorum, len(nonces)) - 1]
-    return replace(best, fees=fees.median([each.fees for each in found]), nonce=nonce)
+    return replace(best, fees=fee_reader.combine([each.fees for each in found]), nonce=nonce)
 
 
 def _estimated(rpc: Rpc, output: Any, gas: Any) -> Simulation | RemoteFault:

@@ -54,8 +54,6 @@ MAX_STEPS = 60
 """After 60 steps the price is 16 % of its starting value."""
 ROUNDS = 6
 """Closes per account and price. A close factor of one half needs several."""
-QUIET_BLOCKS = 6
-"""Empty blocks after a close. A fork has no other senders, so the keeper would outbid itself."""
 FUNDS = 10**15
 """Whole tokens of each kind that the drill's keeper receives on the fork."""
 
@@ -226,7 +224,6 @@ class _Session:
                 why = f"{done.outcomes[-1].status.value}: {done.outcomes[-1].detail}"
                 break
             closes += 1
-            await self.fork.anvil.mine(QUIET_BLOCKS)
             predicted, realised = predicted + done.predicted, realised + done.realised
             health, why = await self.fork.health(user), acts[0].why
             if health >= PPM:
