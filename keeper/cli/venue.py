@@ -244,15 +244,15 @@ def deploy_helper(
 ) -> None:
     """Create the contract that liquidates and sells in one transaction. It has no owner."""
     settings = config.load(home.resolve())
-    where = ChainId(chain)
-    if where not in settings.endpoints:
+    target_chain = ChainId(chain)
+    if target_chain not in settings.endpoints:
         raise ConfigError(
             f"this node has no endpoint of chain {chain}",
             where=str(settings.home / "keeper.toml"),
             remedy=f"one of {', '.join(map(str, settings.endpoints))}",
         )
     address = "0x" + close_contract.helper_address().hex()
-    state = on_chain(settings, where, _helper_state)
+    state = on_chain(settings, target_chain, _helper_state)
     sent: list[str] = []
     if not state["there"]:
         if not state["deployer"]:
@@ -263,9 +263,9 @@ def deploy_helper(
                 " deploy it",
             )
         payer = sender_for(keys.of(settings), SenderRole.URGENT)
-        call = close_contract.deploy(where)
-        creation = BatchCall(call.to, call.data, gas=on_chain(settings, where, _deploy_gas))
-        sent = send(settings, where, payer, [creation])
+        call = close_contract.deploy(target_chain)
+        creation = BatchCall(call.to, call.data, gas=on_chain(settings, target_chain, _deploy_gas))
+        sent = send(settings, target_chain, payer, [creation])
     if as_json:
         print_json({"helper": address, "chain": chain, "transactions": sent})
         return

@@ -52,9 +52,9 @@ class Uniswap:
 
     async def pool(self, first: Contract, second: Contract, fee: int = 500) -> Contract:
         """Return the pool of two tokens."""
-        where = await self.factory.call("getPool", first.address, second.address, fee)
+        address = await self.factory.call("getPool", first.address, second.address, fee)
         abi = artifact(CORE, _path("UniswapV3Pool"), self.cache)["abi"]
-        return Contract(self.harness, to_checksum_address(where), abi)
+        return Contract(self.harness, to_checksum_address(address), abi)
 
     async def move(
         self, sold: Contract, bought: Contract, price: tuple[int, int], fee: int = 500

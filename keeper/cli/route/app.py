@@ -120,7 +120,7 @@ def _plain(graph: Graph, best: Quote) -> dict[str, Any]:
         "latency_ms": best.latency_ms,
         "router": best.solver,
         "through": [{"way": name_of(h.edge.way), "done_ms": h.done_ms} for h in best.hops],
-        "left_out": [{"way": way, "why": why} for way, why in best.left_out],
+        "left_out": [{"way": way, "why": reason} for way, reason in best.left_out],
     }
 
 

@@ -147,8 +147,8 @@ class ChainForks:
         """
         for fork in self.by_chain.values():
             wallet = BatchSender(fork.anvil.rpc, fork.spec.id, secret)
-            where = "0x" + wallet.address.hex()
-            await fork.anvil.rpc.call("anvil_setBalance", [where, hex(FUNDS_WEI)])
+            address = "0x" + wallet.address.hex()
+            await fork.anvil.rpc.call("anvil_setBalance", [address, hex(FUNDS_WEI)])
             await fork.anvil.mine()
         hub = self.by_chain[self.network.hub]
         wallet = BatchSender(hub.anvil.rpc, hub.spec.id, secret)

@@ -112,17 +112,17 @@ async def _play(
 
     long, short = actions(first, BASIS, COLLATERAL), actions(second, -BASIS)
     announce("a keeper and its twin deposit, and ask for credit at two venues")
-    for one in (long, short):
-        await one.fund()
-        await one.deposit_and_ask()
+    for side in (long, short):
+        await side.fund()
+        await side.deposit_and_ask()
 
     async def credited() -> bool:
         return [await side.credited() for side in (long, short)] == [len(traders)] * 2
 
     await until("credit at both venues", credited, 60)
     announce("both open the same basis")
-    for one in (long, short):
-        await _open(one, feeds)
+    for side in (long, short):
+        await _open(side, feeds)
     sampler = PositionSampler(
         cluster, feeds, (first, second), tuple(trader.account for trader in traders)
     )

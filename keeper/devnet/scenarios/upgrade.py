@@ -280,7 +280,7 @@ async def _owned(
         answers = await cluster.chains[spec.id].rpc.batch(
             [("eth_call", [{"to": "0x" + token.hex(), "data": "0x" + c}, "latest"]) for c in calls]
         )
-        for one, answer in zip(traders, answers, strict=True):
-            place = (spec.id, one.account, token)
+        for trader, answer in zip(traders, answers, strict=True):
+            place = (spec.id, trader.account, token)
             holdings[place] = holdings.get(place, 0) + int(answer, 16)
     return OnchainHoldings(holdings, vault_balances)
