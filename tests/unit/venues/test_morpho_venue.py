@@ -138,7 +138,7 @@ async def test_all_collateral_is_seized_if_the_repayment_buys_nearly_all(
     call = venue.whole([Step("one", CHAIN, StepKind.LIQUIDATE, BLUE, arguments)]).call
     types = ("address",) * 5 + ("uint256", "address", "uint256", "uint256", "(address,bool,bytes)")
     *_, seized, shares, _, least = decode_output((*types, "uint256"), call.data[4:])
-    assert ((seized, shares), least) == (amounts, 460_000)
+    assert ((seized, shares), least) == (amounts, 480_000)
 
 
 async def test_observed_liquidations_are_valued_in_known_markets(morpho):
