@@ -179,9 +179,9 @@ class Gate:
     def _forget_labels(self, peers: Iterable[bytes]) -> None:
         """Remove these peers' metric labels. A bond can change its peer id, so they accumulate."""
         for peer in peers:
-            named = {"peer": peer_id_text(peer)}
-            for one in (self._drops, self._frames, self._bytes, self._rtt, self._late):
-                one.remove_by_labels(named)
+            labels = {"peer": peer_id_text(peer)}
+            for metric in (self._drops, self._frames, self._bytes, self._rtt, self._late):
+                metric.remove_by_labels(labels)
             self._frames_of.cache_clear()
             self._bytes_of.cache_clear()
 
@@ -265,14 +265,14 @@ class Gate:
     def _limit_bans(self) -> None:
         """Shorten the bans of members to the limit, and lift all but the latest f."""
         now = self.clock()
-        refused = [
+        banned = [
             (self.scores.refused_until(peer), peer)
             for peer in self.committee
             if self.scores.standing(peer, now) is PeerStanding.REFUSED
         ]
         max_banned = max(1, faults(len(self.committee) + 1))
-        for at, (_, peer) in enumerate(sorted(refused, reverse=True)):
-            self.scores.shorten(peer, now + MEMBER_REFUSAL_S if at < max_banned else now)
+        for rank, (_, peer) in enumerate(sorted(banned, reverse=True)):
+            self.scores.shorten(peer, now + MEMBER_REFUSAL_S if rank < max_banned else now)
 
     def wait(self, peer: bytes, size: int) -> float:
         """Return how many seconds to pause reading, to throttle a member without a penalty.
@@ -319,10 +319,10 @@ class Gate:
             return False
         return True
 
-    def flooded(self, peer: bytes, more: int) -> None:
+    def flooded(self, peer: bytes, dropped: int) -> None:
         """Count messages that were dropped unread after one that exceeded the rate limit."""
-        if more:
-            self.report(peer, Ignore(Reason.RATE_LIMITED), more)
+        if dropped:
+            self.report(peer, Ignore(Reason.RATE_LIMITED), dropped)
 
     def is_muted(self, peer: bytes) -> bool:
         """Return whether a peer's messages are currently neither relayed nor answered."""
@@ -376,17 +376,17 @@ class Gate:
 
     def traffic(self, peer: bytes) -> PeerTraffic:
         """Return a peer's counters. Creating new ones may evict disconnected followers."""
-        found = self._traffic.get(peer)
-        if found is None:
+        peer_traffic = self._traffic.get(peer)
+        if peer_traffic is None:
             self._evict_followers()
             limits = self.limits
-            found = self._traffic[peer] = PeerTraffic(
+            peer_traffic = self._traffic[peer] = PeerTraffic(
                 PeerRateLimiter(limits.frames_per_s, limits.frames_burst),
                 PeerRateLimiter(limits.bytes_per_s, limits.bytes_burst),
                 PeerRateLimiter(limits.requests_per_s, limits.requests_burst),
                 PeerRateLimiter(limits.connects_per_s, limits.connects_burst),
             )
-        return found
+        return peer_traffic
 
     def connected(self, peer: bytes, up: bool) -> None:
         """Record whether a peer has a live connection."""
@@ -413,8 +413,8 @@ class Gate:
 
     def distance(self, peer: bytes) -> float | None:
         """Return the minimum recent round trip, which excludes delays caused by load."""
-        found = self._traffic.get(peer)
-        return None if found is None else found.min_round_trip_s
+        peer_traffic = self._traffic.get(peer)
+        return None if peer_traffic is None else peer_traffic.min_round_trip_s
 
     def late(self, peer: bytes, seconds: float) -> None:
         """Record how late a peer's vote arrived."""

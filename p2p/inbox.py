@@ -33,16 +33,16 @@ class FairInbox:
     def put(self, item: Inbound) -> None:
         """Add a frame, and drop the sender's oldest frames while its queue is over a limit."""
         queue = self._queues.setdefault(item.peer, deque())
-        held = self._bytes.get(item.peer, 0) + len(item.frame)
+        queued_bytes = self._bytes.get(item.peer, 0) + len(item.frame)
         if not queue:
             self._turns.append(item.peer)
         queue.append(item)
         while len(queue) > 1 and (
-            len(queue) > self._limits.inbox_frames or held > self._limits.inbox_bytes
+            len(queue) > self._limits.inbox_frames or queued_bytes > self._limits.inbox_bytes
         ):
-            held -= len(queue.popleft().frame)
+            queued_bytes -= len(queue.popleft().frame)
             self._dropped(item.peer)
-        self._bytes[item.peer] = held
+        self._bytes[item.peer] = queued_bytes
         self._waiting.unpark()
 
     def receive_nowait(self) -> Inbound | None:

@@ -51,7 +51,9 @@ class Participation:
 
     def reached(self, chain: int, faults: int) -> int:
         """Return the highest block that more than `faults` other members have indexed, or -1."""
-        heights = [heads.get(chain, -1) for seat, heads in self.heads.items() if seat != self._me]
+        heights = [
+            heads.get(chain, -1) for member, heads in self.heads.items() if member != self._me
+        ]
         return sorted(heights, reverse=True)[faults] if len(heights) > faults else -1
 
     def missing(self) -> tuple[int, ...]:

@@ -157,7 +157,10 @@ Handler = Callable[[bytes, bytes], bytes | Awaitable[bytes]]
 
 
 class Network(Protocol):
-    """A peer-to-peer network. Only `run` and `request` wait; no other method blocks or raises."""
+    """A peer-to-peer network. Only `run` and `request` wait.
+
+    Sending a frame above the size limit raises `LocalError` (see `check_size`).
+    """
 
     @property
     def me(self) -> bytes:

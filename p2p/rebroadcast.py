@@ -73,7 +73,7 @@ class Rebroadcaster:
             case _:
                 return
         if self._held:
-            self._held = [held for held in self._held if not self._is_known(*held[1:])]
+            self._held = [delayed for delayed in self._held if not self._is_known(*delayed[1:])]
 
     @staticmethod
     def _note(facts: OrderedDict[Fact, set[int]], fact: Fact, member: int) -> None:
@@ -132,5 +132,5 @@ class Rebroadcaster:
     def due(self, now: float) -> Sequence[Effect]:
         """Return the rebroadcasts whose delay has passed."""
         ready = [send for at, send, _ in self._held if at <= now]
-        self._held = [held for held in self._held if held[0] > now]
+        self._held = [delayed for delayed in self._held if delayed[0] > now]
         return ready

@@ -104,9 +104,9 @@ class Relay:
 
     def keep_only(self, keepers: frozenset[bytes]) -> None:
         """Forget the replay windows and rate limits of all other peers."""
-        self._received = {p: held for p, held in self._received.items() if p in keepers}
-        self._targets = {p: held for p, held in self._targets.items() if p in keepers}
-        self._pairs = {p: held for p, held in self._pairs.items() if keepers.issuperset(p)}
+        self._received = {p: window for p, window in self._received.items() if p in keepers}
+        self._targets = {p: limiter for p, limiter in self._targets.items() if p in keepers}
+        self._pairs = {p: limiters for p, limiters in self._pairs.items() if keepers.issuperset(p)}
 
     def lacks(self, peer: bytes, other: bytes) -> bool:
         """Return whether a neighbour has reported its connections, and `other` is not one."""
@@ -116,8 +116,8 @@ class Relay:
     def routes(self, target: bytes, linked: Iterable[bytes], members: int) -> list[bytes]:
         """Return the first of the `linked` members that are connected to the target."""
         short = target[-SHORT_ID_BYTES:]
-        able = [peer for peer in linked if short in self._connections.get(peer, ())]
-        return able[: min(faults(members) + 1, MAX_RELAYS)]
+        relays = [peer for peer in linked if short in self._connections.get(peer, ())]
+        return relays[: min(faults(members) + 1, MAX_RELAYS)]
 
     def wrap(self, target: bytes, frame: bytes, now_ns: int) -> bytes:
         """Return a signed envelope with a timestamp that no other envelope of ours has."""
@@ -142,12 +142,12 @@ class Relay:
 
     def is_new(self, envelope: Envelope, now_ns: int) -> bool:
         """Return whether an envelope is recent and arrives for the first time."""
-        held, stamp = self._received.setdefault(envelope.origin, _Received()), envelope.stamp_ns
-        if abs(now_ns - stamp) > MAX_AGE_NS or stamp <= held.floor or stamp in held.stamps:
+        window, stamp = self._received.setdefault(envelope.origin, _Received()), envelope.stamp_ns
+        if abs(now_ns - stamp) > MAX_AGE_NS or stamp <= window.floor or stamp in window.stamps:
             return False
-        held.stamps[stamp] = None
-        if len(held.stamps) > STAMPS_HELD:
-            oldest = next(iter(held.stamps))
-            del held.stamps[oldest]
-            held.floor = max(held.floor, oldest)
+        window.stamps[stamp] = None
+        if len(window.stamps) > STAMPS_HELD:
+            oldest = next(iter(window.stamps))
+            del window.stamps[oldest]
+            window.floor = max(window.floor, oldest)
         return True

@@ -24,9 +24,9 @@ class StoredScores:
 
     def save(self, records: Iterable[PeerScore]) -> None:
         """Replace the saved records."""
-        with self._store.cached() as rows:
-            rows.execute("DELETE FROM peer_score")
-            rows.executemany(
+        with self._store.cached() as connection:
+            connection.execute("DELETE FROM peer_score")
+            connection.executemany(
                 "INSERT INTO peer_score VALUES (?, ?, ?, ?, ?)",
                 [(r.peer, r.score, r.at, r.refusals, r.refused_until) for r in records],
             )

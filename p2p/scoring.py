@@ -118,8 +118,8 @@ class PeerRateLimiter:
 
     def wait(self, now: float, amount: float = 1.0) -> float:
         """Return the seconds until `amount` tokens, capped at the burst, are available."""
-        held = min(self.burst, self.tokens + max(0.0, now - self.at) * self.rate)
-        return max(0.0, min(amount, self.burst) - held) / self.rate
+        tokens = min(self.burst, self.tokens + max(0.0, now - self.at) * self.rate)
+        return max(0.0, min(amount, self.burst) - tokens) / self.rate
 
 
 @dataclass(frozen=True, slots=True)

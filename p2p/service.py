@@ -221,8 +221,8 @@ class ConsensusService:
         return ()
 
     def _other(self, key: str | Channel, peer: bytes, frame: bytes) -> Verdict:
-        take = self._others.get(key)
-        return ACCEPT if take is None else take(peer, frame)
+        handler = self._others.get(key)
+        return ACCEPT if handler is None else handler(peer, frame)
 
     def _on_link(self, item: Inbound) -> Sequence[Effect]:
         channel, body = item.frame[:1], item.frame[1:]
@@ -230,15 +230,15 @@ class ConsensusService:
             if channel == bytes((other,)):
                 self._network.report(item.peer, self._other(other, item.peer, body))
                 return ()
-        text = peer_id_text(item.peer)
+        peer_name = peer_id_text(item.peer)
         if channel != bytes((Channel.CONSENSUS,)):
-            raise RemoteFault(text, Reason.MALFORMED, "unknown channel")
-        message, committee = decode(body, text), self._core.committee.epoch
+            raise RemoteFault(peer_name, Reason.MALFORMED, "unknown channel")
+        message, own_epoch = decode(body, peer_name), self._core.committee.epoch
         sender, epoch = self._core.committee.index_of_peer(item.peer), epoch_of(message)
-        if epoch not in (None, committee) or (sender is None and epoch is None):
-            raise RemoteFault(text, Reason.OTHER_EPOCH)
+        if epoch not in (None, own_epoch) or (sender is None and epoch is None):
+            raise RemoteFault(peer_name, Reason.OTHER_EPOCH)
         if sender is None:
-            raise RemoteFault(text, Reason.NOT_A_MEMBER)
+            raise RemoteFault(peer_name, Reason.NOT_A_MEMBER)
         if isinstance(message, SignedObservation):
             return self._on_observation(item, message)
         if isinstance(message, Vote) and message.signer == sender:
@@ -251,16 +251,16 @@ class ConsensusService:
         return effects
 
     def _on_observation(self, item: Inbound, message: Message) -> Sequence[Effect]:
-        text = peer_id_text(item.peer)
+        peer_name = peer_id_text(item.peer)
         committee = self._core.committee
         if not isinstance(message, SignedObservation):
-            raise RemoteFault(text, Reason.MALFORMED, "not an observation")
+            raise RemoteFault(peer_name, Reason.MALFORMED, "not an observation")
         if message.epoch != committee.epoch:
-            raise RemoteFault(text, Reason.OTHER_EPOCH)
+            raise RemoteFault(peer_name, Reason.OTHER_EPOCH)
         if message.signer != committee.index_of_peer(item.peer):
-            raise RemoteFault(text, Reason.NOT_A_MEMBER, "another keeper's observation")
+            raise RemoteFault(peer_name, Reason.NOT_A_MEMBER, "another keeper's observation")
         if not self._accept(message):
-            raise RemoteFault(text, Reason.WRONG_OBSERVATIONS)
+            raise RemoteFault(peer_name, Reason.WRONG_OBSERVATIONS)
         return self._core.observe(message, self._clock())
 
     def _note_lateness(self, item: Inbound, vote: Vote) -> None:

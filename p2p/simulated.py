@@ -253,13 +253,13 @@ class SimulatedNetwork:
         peer: bytes,
         protocol: StreamProtocol,
         frame: bytes,
-        back: Callable[[bytes | RemoteFault], None],
+        respond: Callable[[bytes | RemoteFault], None],
     ) -> None:
         """Handle a request and send the response over the simulated wire."""
         handler = self._handlers.get(protocol)
 
         def reply(answer: bytes | RemoteFault) -> None:
-            self._wire.transmit(self.me, peer, lambda: back(answer))
+            self._wire.transmit(self.me, peer, lambda: respond(answer))
 
         refused = RemoteFault(peer_id_text(self.me), Reason.REFUSED)
         if handler is None or not self.gate.admit_request(peer):

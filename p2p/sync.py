@@ -90,8 +90,8 @@ class Follower:
         """Create a follower that starts after what its log holds.
 
         Args:
-            committee: of the epoch to follow, as the registry names it.
-            network: with the committee allowed; the caller runs it.
+            committee: the committee of the epoch to follow, as the registry lists it.
+            network: a network that admits the committee; the caller runs it.
             log: where final blocks are kept and served from.
             on_final: gets each final block once, in order.
             seals: handles frames of the seals topic.
@@ -146,12 +146,12 @@ class Follower:
     async def _fetch_all(self) -> None:
         while True:
             self._behind = trio.Event()
-            moved = False
+            advanced = False
             for peer in self._sources():
-                moved = await self._fetch(peer)
-                if moved:
+                advanced = await self._fetch(peer)
+                if advanced:
                     break
-            if moved:
+            if advanced:
                 continue  # there may be more
             with trio.move_on_after(POLL_S):
                 await self._behind.wait()
@@ -177,15 +177,15 @@ class Follower:
             return False
 
     def _adopt(self, peer: bytes, history: object) -> bool:
-        text = peer_id_text(peer)
+        peer_name = peer_id_text(peer)
         if not isinstance(history, History) or not history.blocks:
-            raise RemoteFault(text, Reason.MALFORMED, "not a history")
+            raise RemoteFault(peer_name, Reason.MALFORMED, "not a history")
         if not verify_history(self.committee, self._scheme, history):
-            raise RemoteFault(text, Reason.BELOW_QUORUM, "history")
+            raise RemoteFault(peer_name, Reason.BELOW_QUORUM, "history")
         first = history.blocks[0]
-        begins = first.parent_view == self.view and first.parent == self._digest
-        if not begins and first.parent_view <= self.view:
-            raise RemoteFault(text, Reason.UNKNOWN_PARENT, f"view {first.parent_view}")
+        extends_tip = first.parent_view == self.view and first.parent == self._digest
+        if not extends_tip and first.parent_view <= self.view:
+            raise RemoteFault(peer_name, Reason.UNKNOWN_PARENT, f"view {first.parent_view}")
         for body in history.blocks:
             digest = digest_of(body)
             final = Final(body.epoch, body.view, digest)

@@ -167,8 +167,8 @@ def _certificate(value: Any) -> Certificate:
 def _pack_proposal(p: Proposal) -> list[Any]:
     observations = [_pack_observation(o) for o in p.observations]
     certificates = [_pack_certificate(c) for c in p.certificates]
-    place = [p.epoch, p.view, p.parent_view, p.parent, p.tick]
-    return [*place, p.payload, p.root, observations, certificates, p.signer, p.signature]
+    position = [p.epoch, p.view, p.parent_view, p.parent, p.tick]
+    return [*position, p.payload, p.root, observations, certificates, p.signer, p.signature]
 
 
 def _proposal(value: Any) -> Proposal:
@@ -204,8 +204,8 @@ def _history(value: Any) -> History:
 
 def _pack_heartbeat(h: Heartbeat) -> list[Any]:
     heads = [list(head) for head in h.heads]
-    place = [h.view, h.final_view, h.final_digest]
-    return [h.epoch, h.config, *place, heads, h.version, h.clock_ms]
+    position = [h.view, h.final_view, h.final_digest]
+    return [h.epoch, h.config, *position, heads, h.version, h.clock_ms]
 
 
 def _heartbeat(value: Any) -> Heartbeat:

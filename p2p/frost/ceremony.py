@@ -190,8 +190,8 @@ class Ceremony:
 
     def receive(self, member: int, message: CeremonyMessage) -> tuple[Effect, ...]:
         """Handle a message from a member that is either its author or a relay."""
-        known = 0 <= member < len(self.terms.hosts) and member != self.me
-        if not known or self.outcome is not None:
+        is_member = 0 <= member < len(self.terms.hosts) and member != self.me
+        if not is_member or self.outcome is not None:
             return ()
         if any(
             self._messages.get((message.kind, i)) == message for i in range(len(self.terms.hosts))
@@ -243,9 +243,9 @@ class Ceremony:
 
     def tick(self, now: Instant) -> tuple[Effect, ...]:
         """Resend this member's messages, or fail if the step has timed out."""
-        late = now - (self.deadline or now)
-        if late > self._timing.resend_s:  # we stalled, so messages may still be unread
-            self._step_deadline = Instant(self._step_deadline + late)
+        overdue_s = now - (self.deadline or now)
+        if overdue_s > self._timing.resend_s:  # we stalled, so messages may still be unread
+            self._step_deadline = Instant(self._step_deadline + overdue_s)
         self._now = now
         if self.outcome is None and now >= self._step_deadline:
             return self._advance(self._expire())
@@ -458,28 +458,32 @@ class Ceremony:
             result = self._participant.finalize(shares)
             if isinstance(result, KeyShare):
                 self._share = result
-                seen = seen_by(
+                digests = seen_by(
                     self.terms, self._all(MessageKind.COMMIT), self._all(MessageKind.DEAL)
                 )
-                return self._enter(MessageKind.CONFIRM, pack(seen))
+                return self._enter(MessageKind.CONFIRM, pack(digests))
             suspects = [i - 1 for i, _ in result.faults]
         return [self._accuse(dealer) for dealer in suspects]
 
     def _compare(self) -> list[Effect]:
-        """Compare what all members saw of every dealer."""
+        """Compare the digests that all members confirmed for each dealer's messages."""
         own = unpack_confirm(self.terms, self._message(MessageKind.CONFIRM, self.me).body)
         differing, disagreeing = set(), set()
         for member in range(len(self.terms.hosts)):
             try:
-                seen = unpack_confirm(self.terms, self._message(MessageKind.CONFIRM, member).body)
+                confirmed = unpack_confirm(
+                    self.terms, self._message(MessageKind.CONFIRM, member).body
+                )
             except ValueError:
                 disagreeing.add(member)
                 continue
-            other = {
-                i for i, (mine, theirs) in enumerate(zip(own, seen, strict=True)) if mine != theirs
+            mismatched = {
+                i
+                for i, (own_digest, member_digest) in enumerate(zip(own, confirmed, strict=True))
+                if own_digest != member_digest
             }
-            differing |= other
-            disagreeing |= {member} if other else set()
+            differing |= mismatched
+            disagreeing |= {member} if mismatched else set()
         if not disagreeing:
             return self._finish()
         if disagreeing != self._disagreeing:
@@ -568,8 +572,8 @@ class Ceremony:
                 self.terms.hosts[dealer], self._session
             ):
                 raise ValueError("shows what the dealer did not sign")
-            if found := self._store(dealer, signed_message):
-                return found
+            if effects := self._store(dealer, signed_message):
+                return effects
         if message.kind is MessageKind.EXPOSE or member in self._accused.get(dealer, ()):
             return []
         if [signed_message.kind for signed_message in signed_messages] != [
@@ -594,8 +598,8 @@ class Ceremony:
             raise ValueError("reveals a box it did not deal")
         box = unpack_deal(self.terms, deal.body)[accuser]
         host = identity.public_key_of(self.terms.hosts[accuser])
-        plain = boxes.decrypt_revealed(box, host, ephemeral)
-        self._revealed[dealer, accuser] = open_share(self.terms.suite, plain)
+        plaintext = boxes.decrypt_revealed(box, host, ephemeral)
+        self._revealed[dealer, accuser] = open_share(self.terms.suite, plaintext)
         return self._settle_complaint(dealer, accuser)
 
     def _settle_complaint(self, dealer: int, accuser: int) -> list[Effect]:

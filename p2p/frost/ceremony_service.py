@@ -27,7 +27,7 @@ async def run_ceremony(
 ) -> Completed | Failed:
     """Return the outcome once this member no longer needs to resend its messages."""
     hosts = ceremony.terms.hosts
-    waited: tuple[int, ...] = ()
+    awaited: tuple[int, ...] = ()
 
     def perform(effects: tuple[Effect, ...]) -> None:
         for effect in effects:
@@ -36,9 +36,9 @@ async def run_ceremony(
 
     perform(ceremony.start(_now()))
     while ceremony.deadline is not None:
-        if ceremony.missing != waited and ceremony.outcome is None:
-            waited = ceremony.missing
-            on_wait([hosts[i] for i in waited])
+        if ceremony.missing != awaited and ceremony.outcome is None:
+            awaited = ceremony.missing
+            on_wait([hosts[i] for i in awaited])
         with trio.move_on_at(ceremony.deadline or math.inf) as scope:
             item = await network.inbox.receive()
             if item.protocol != StreamProtocol.CONSENSUS or item.frame[:1] != bytes((CHANNEL,)):

@@ -30,7 +30,7 @@ from p2p.frost.tweak import tweaked_group, tweaked_share
 
 
 class CeremonyFault(StrEnum):
-    """What a participant did wrong."""
+    """A protocol violation by a participant."""
 
     MISSING = "sent nothing"
     RESTARTED = "began anew again and again"
@@ -216,9 +216,9 @@ class Participant:
         raise TypeError("a participant is never pickled or copied")
 
 
-def share_fits(suite: Suite, commitment: polynomial.Commitment, at: int, share: Secret) -> bool:
+def share_fits(suite: Suite, commitment: polynomial.Commitment, x: int, share: Secret) -> bool:
     """Return whether f(at)·G = F(at)."""
-    return suite.group.base_point(share) == polynomial.evaluate(suite.group, commitment, at)
+    return suite.group.base_point(share) == polynomial.evaluate(suite.group, commitment, x)
 
 
 def combine(

@@ -199,8 +199,8 @@ class Secp256k1:
     def base_point(self, secret: Secret) -> Element:
         """Return secret · base in constant time."""
         native = ffi.new(_POINT)
-        held = ffi.from_buffer(_BUFFER, secret.buffer)
-        if not lib.secp256k1_ec_pubkey_create(_CONTEXT, native, held):
+        c_buffer = ffi.from_buffer(_BUFFER, secret.buffer)
+        if not lib.secp256k1_ec_pubkey_create(_CONTEXT, native, c_buffer):
             raise ValueError("secret is not a scalar")
         return Element(native, _encode_k1)
 
@@ -219,8 +219,8 @@ class Secp256k1:
     def scale(self, a: Secret, factor: int) -> Secret:
         """Return a · factor."""
         result = Secret(a.buffer)
-        held = ffi.from_buffer(_BUFFER, result.buffer)
-        if not lib.secp256k1_ec_seckey_tweak_mul(_CONTEXT, held, factor.to_bytes(32, "big")):
+        c_buffer = ffi.from_buffer(_BUFFER, result.buffer)
+        if not lib.secp256k1_ec_seckey_tweak_mul(_CONTEXT, c_buffer, factor.to_bytes(32, "big")):
             raise ValueError("factor is zero")
         return result
 
@@ -231,9 +231,9 @@ class Secp256k1:
         return result
 
     def _add_into(self, result: Secret, other: Secret) -> None:
-        held = ffi.from_buffer(_BUFFER, result.buffer)
+        c_buffer = ffi.from_buffer(_BUFFER, result.buffer)
         if not lib.secp256k1_ec_seckey_tweak_add(
-            _CONTEXT, held, ffi.from_buffer(_BUFFER, other.buffer)
+            _CONTEXT, c_buffer, ffi.from_buffer(_BUFFER, other.buffer)
         ):
             raise ValueError("sum of secrets is zero")
 
@@ -247,12 +247,12 @@ class Secp256k1:
         """Return Σ a_k·x^k by Horner's rule in one buffer."""
         factor = x.to_bytes(32, "big")
         result = Secret(coefficients[-1].buffer)
-        held = ffi.from_buffer(_BUFFER, result.buffer)
+        c_buffer = ffi.from_buffer(_BUFFER, result.buffer)
         for coefficient in reversed(coefficients[:-1]):
             term = ffi.from_buffer(_BUFFER, coefficient.buffer)
             if not (
-                lib.secp256k1_ec_seckey_tweak_mul(_CONTEXT, held, factor)
-                and lib.secp256k1_ec_seckey_tweak_add(_CONTEXT, held, term)
+                lib.secp256k1_ec_seckey_tweak_mul(_CONTEXT, c_buffer, factor)
+                and lib.secp256k1_ec_seckey_tweak_add(_CONTEXT, c_buffer, term)
             ):
                 raise ValueError("polynomial value is zero")
         return result

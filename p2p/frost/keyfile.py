@@ -35,7 +35,7 @@ _BOM: Final = b"\xef\xbb\xbf"
 
 @dataclass(frozen=True, slots=True)
 class KdfCost:
-    """How expensive one guess of the passphrase is (argon2id)."""
+    """The argon2id cost of one guess of the passphrase."""
 
     operations: int
     memory: int
@@ -47,17 +47,17 @@ TEST_KDF_COST: Final = KdfCost(argon2id.OPSLIMIT_MIN, argon2id.MEMLIMIT_MIN)
 """For devnets and tests, whose keys protect nothing."""
 
 
-def _header(work: KdfCost, salt: bytes, nonce: bytes, tag: bytes) -> bytes:
-    fields = [_LABEL, _VERSION, work.operations, work.memory, salt, nonce, tag]
+def _header(cost: KdfCost, salt: bytes, nonce: bytes, tag: bytes) -> bytes:
+    fields = [_LABEL, _VERSION, cost.operations, cost.memory, salt, nonce, tag]
     return bytes(msgpack.packb(fields))
 
 
-def _key(passphrase: bytes, work: KdfCost, salt: bytes) -> bytes:
-    return bytes(argon2id.kdf(32, passphrase, salt, work.operations, work.memory))
+def _key(passphrase: bytes, cost: KdfCost, salt: bytes) -> bytes:
+    return bytes(argon2id.kdf(32, passphrase, salt, cost.operations, cost.memory))
 
 
 def encrypt(
-    plain: bytes,
+    plaintext: bytes,
     passphrase: bytes,
     tag: bytes,
     random_bytes: RandomBytes,
@@ -67,13 +67,13 @@ def encrypt(
     salt, nonce = random_bytes(argon2id.SALTBYTES), random_bytes(_NONCE_SIZE)
     header = _header(work, salt, nonce, tag)
     box = sodium.crypto_aead_xchacha20poly1305_ietf_encrypt(
-        plain, header, nonce, _key(passphrase, work, salt)
+        plaintext, header, nonce, _key(passphrase, work, salt)
     )
     return bytes(msgpack.packb([header, box]))
 
 
 def decrypt(raw: bytes, passphrase: bytes, where: str = "") -> tuple[bytes, bytes]:
-    """Decrypt a file and return (plain, tag).
+    """Decrypt a file and return (plaintext, tag).
 
     Raises:
         KeyFileError: not an encrypted key file, damaged, or the passphrase is wrong.
@@ -91,7 +91,7 @@ def decrypt(raw: bytes, passphrase: bytes, where: str = "") -> tuple[bytes, byte
             f"not an encrypted key file: {error}", where=where, remedy="restore it from a backup"
         ) from error
     try:
-        plain = sodium.crypto_aead_xchacha20poly1305_ietf_decrypt(box, header, nonce, key)
+        plaintext = sodium.crypto_aead_xchacha20poly1305_ietf_decrypt(box, header, nonce, key)
     except (CryptoError, TypeError, ValueError) as error:
         if not passphrase.startswith(_BOM):
             return decrypt(raw, _BOM + passphrase, where)
@@ -100,7 +100,7 @@ def decrypt(raw: bytes, passphrase: bytes, where: str = "") -> tuple[bytes, byte
             where=where,
             remedy="try the passphrase again, or restore the file from a backup",
         ) from error
-    return bytes(plain), bytes(tag)
+    return bytes(plaintext), bytes(tag)
 
 
 def write_new(path: Path, raw: bytes) -> None:
@@ -166,8 +166,8 @@ def save_key_share(
         KeyFileError: the file already exists.
     """
     fields = [share.identifier, share.signing_share.reveal(), share.group.encode()]
-    plain = bytes(msgpack.packb(fields))
-    write_new(path, encrypt(plain, passphrase, share.group.digest(), random_bytes, work))
+    plaintext = bytes(msgpack.packb(fields))
+    write_new(path, encrypt(plaintext, passphrase, share.group.digest(), random_bytes, work))
 
 
 def load_key_share(path: Path, passphrase: bytes) -> KeyShare:
@@ -176,9 +176,9 @@ def load_key_share(path: Path, passphrase: bytes) -> KeyShare:
     Raises:
         KeyFileError: missing, readable by others, damaged, or the passphrase is wrong.
     """
-    plain, tag = decrypt(read_private(path), passphrase, str(path))
+    plaintext, tag = decrypt(read_private(path), passphrase, str(path))
     try:
-        return _share_of(msgpack.unpackb(plain), tag)
+        return _share_of(msgpack.unpackb(plaintext), tag)
     except (ValueError, TypeError, msgpack.UnpackException) as error:
         raise KeyFileError(f"not a key share: {error}", where=str(path)) from error
 

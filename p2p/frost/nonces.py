@@ -22,7 +22,7 @@ from p2p.frost.round1 import SigningCommitments, SigningNonces, generate_nonces
 from p2p.frost.suite import Identifier
 
 MAX_AHEAD = 64
-"""Pairs one signer keeps for one coordinator: some seconds of views, a few kilobytes."""
+"""Nonce pairs that a signer keeps per coordinator: some seconds of views, a few kilobytes."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -99,7 +99,7 @@ class NoncePool:
 
 
 class CommitmentStore:
-    """The points a coordinator may still spend, per signer.
+    """The nonce commitments that a coordinator has not used yet, per signer.
 
     Invariants: per signer one boot, counters strictly ascending, at most MAX_AHEAD kept; an entry
     is returned once.

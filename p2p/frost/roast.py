@@ -64,7 +64,7 @@ class Coordinator:
         preference: Sequence[Identifier] = (),
     ) -> None:
         self._group, self._message, self._commitments = group, message, commitments
-        rank = {identifier: place for place, identifier in enumerate(preference)}
+        rank = {identifier: position for position, identifier in enumerate(preference)}
         self._order = sorted(group.identifiers, key=lambda i: (rank.get(i, len(rank)), i))
         self._open: dict[int, _OpenSession] = {}
         self._pending: set[Identifier] = set()

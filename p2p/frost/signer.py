@@ -332,7 +332,7 @@ class SealSigner:
     def _make_share(
         self, member: int, request: SignRequest, state: _View
     ) -> SignatureShare | ShareRefused | None:
-        """Return the share, None if the nonce is gone, or what is wrong with the request."""
+        """Return the share, None if the nonce is gone, or the reason to refuse the request."""
         if self._locks.get(request.view, state.digest) != state.digest:
             return ShareRefused(self.me, Reason.EQUIVOCATION, f"view {request.view} is locked")
         own = [
@@ -510,9 +510,9 @@ class SealSigner:
         """Prune old views, retry those that are due, and set the deadline."""
         if len(self._views) + len(self._seals) > WINDOW:
             oldest = self._oldest()
-            for kept in (self._views, self._seals, self._locks):
-                for view in [view for view in kept if view < oldest]:
-                    del kept[view]
+            for by_view in (self._views, self._seals, self._locks):
+                for view in [view for view in by_view if view < oldest]:
+                    del by_view[view]
         for early in self._early_requests.values():
             early[:] = [r for r in early if not self._is_old(r.view) and r.view not in self._seals]
         effects += self._retry_due()

@@ -65,19 +65,19 @@ class SqliteSignLock:
         Raises:
             StoreError: the view is locked to another digest, or below the floor.
         """
-        with self._store.durable() as rows:
-            found = rows.execute(
+        with self._store.durable() as connection:
+            row = connection.execute(
                 "SELECT digest FROM frost_lock WHERE epoch = ? AND view = ?", (epoch, view)
             ).fetchone()
-            if found is not None:
-                if bytes(found[0]) != digest:
+            if row is not None:
+                if bytes(row[0]) != digest:
                     raise StoreError(
                         f"view {view} of epoch {epoch} is locked to another digest",
                         where=self._store.path,
                         remedy="two final blocks in one view: stop, and keep this file as evidence",
                     )
                 return
-            floor = rows.execute(
+            floor = connection.execute(
                 "SELECT view FROM frost_floor WHERE epoch = ?", (epoch,)
             ).fetchone()
             if floor is not None and view < floor[0]:
@@ -86,25 +86,27 @@ class SqliteSignLock:
                     where=self._store.path,
                     remedy="old views are never signed again; nothing to do",
                 )
-            rows.execute("INSERT INTO frost_lock VALUES (?, ?, ?)", (epoch, view, digest))
+            connection.execute("INSERT INTO frost_lock VALUES (?, ?, ?)", (epoch, view, digest))
             if view % (KEPT // 4) == 0:
-                self._prune(rows, epoch)
+                self._prune(connection, epoch)
 
     @staticmethod
-    def _prune(rows: sqlite3.Connection, epoch: int) -> None:
-        highest = rows.execute(
+    def _prune(connection: sqlite3.Connection, epoch: int) -> None:
+        highest = connection.execute(
             "SELECT MAX(view) FROM frost_lock WHERE epoch = ?", (epoch,)
         ).fetchone()[0]
         floor = max(0, highest - KEPT)
-        rows.execute("DELETE FROM frost_lock WHERE epoch = ? AND view < ?", (epoch, floor))
-        rows.execute("INSERT OR REPLACE INTO frost_floor VALUES (?, ?)", (epoch, floor))
-        over = (epoch - 1,)  # the previous epoch may still await the seal of its last view
-        rows.execute(
+        connection.execute("DELETE FROM frost_lock WHERE epoch = ? AND view < ?", (epoch, floor))
+        connection.execute("INSERT OR REPLACE INTO frost_floor VALUES (?, ?)", (epoch, floor))
+        previous_epoch = (
+            epoch - 1,
+        )  # the previous epoch may still await the seal of its last view
+        connection.execute(
             "INSERT OR REPLACE INTO frost_floor"
             " SELECT epoch, MAX(view) + 1 FROM frost_lock WHERE epoch < ? GROUP BY epoch",
-            over,
+            previous_epoch,
         )
-        rows.execute("DELETE FROM frost_lock WHERE epoch < ?", over)
+        connection.execute("DELETE FROM frost_lock WHERE epoch < ?", previous_epoch)
 
     def load(self, epoch: int) -> Locks:
         """Return the locks of an epoch."""
@@ -119,8 +121,8 @@ class SqliteSignLock:
         Peers reject nonces from a run older than one that they know. After an old backup is
         restored, only the clock yields a number that is new to them.
         """
-        with self._store.durable() as rows:
-            found = rows.execute("SELECT boot FROM frost_boot").fetchone()
-            boot = max(now, (found[0] if found else 0) + 1)
-            rows.execute("INSERT OR REPLACE INTO frost_boot VALUES (1, ?)", (boot,))
+        with self._store.durable() as connection:
+            row = connection.execute("SELECT boot FROM frost_boot").fetchone()
+            boot = max(now, (row[0] if row else 0) + 1)
+            connection.execute("INSERT OR REPLACE INTO frost_boot VALUES (1, ?)", (boot,))
         return int(boot)

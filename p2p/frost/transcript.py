@@ -1,7 +1,7 @@
 """The terms, signed messages and recovery record of a key generation ceremony.
 
-`p2p.frost.ceremony` runs the steps: each member says Hello, each dealer commits to a polynomial and
-deals one encrypted share (a box) per member, and each member confirms what it saw. A host is a
+`p2p.frost.ceremony` runs the steps: each member sends a Hello, each dealer commits to a polynomial
+and deals one encrypted share (a box) per member, and each member confirms what it saw. A host is a
 member's libp2p peer id, and the host key is the key behind it. A seat is an index into the hosts.
 
     Hello = [digest of the terms, nonce], signed first by every operator
@@ -84,9 +84,11 @@ class CeremonyTerms:
             raise ValueError(f"{self.min_signers} of {len(self.hosts)} signers is out of range")
         if self.old is None and not self.dealers:
             return
-        known = self.old is not None and self.old.suite is self.suite
-        seats = set(self.dealers) & {i - 1 for i in self.old.identifiers} if self.old else set()
-        if not known or self.old is None or list(self.dealers) != sorted(seats):
+        same_suite = self.old is not None and self.old.suite is self.suite
+        old_dealers = (
+            set(self.dealers) & {i - 1 for i in self.old.identifiers} if self.old else set()
+        )
+        if not same_suite or self.old is None or list(self.dealers) != sorted(old_dealers):
             raise ValueError("dealers must be seats of the old key, ascending")
         if len(self.dealers) < self.old.min_signers or self.dealers[-1] >= len(self.hosts):
             raise ValueError("too few of the old members can deal")
@@ -105,8 +107,8 @@ class CeremonyTerms:
         """Return the canonical bytes."""
         fields = [self.suite.name, self.min_signers, list(self.hosts)]
         old = self.old.encode() if self.old else b""
-        place = [self.network, self.epoch, self.config, old, list(self.dealers)]
-        return bytes(msgpack.packb([VERSION, *fields, *place]))
+        context = [self.network, self.epoch, self.config, old, list(self.dealers)]
+        return bytes(msgpack.packb([VERSION, *fields, *context]))
 
     @classmethod
     def decode(cls, raw: bytes) -> "CeremonyTerms":
@@ -225,18 +227,20 @@ def unpack_package(suite: Suite, identifier: Identifier, body: bytes) -> Round1P
 def unpack_deal(terms: CeremonyTerms, body: bytes) -> tuple[bytes, ...]:
     """Return the boxes of a Deal, one per host. Raises ValueError."""
     size = terms.suite.group.scalar_size + boxes.OVERHEAD
-    held = tuple(_bytes(box) for box in unpack(body))
-    if len(held) != len(terms.hosts) or any(len(box) != size for box in held):
+    encrypted_shares = tuple(_bytes(box) for box in unpack(body))
+    if len(encrypted_shares) != len(terms.hosts) or any(
+        len(box) != size for box in encrypted_shares
+    ):
         raise ValueError("deal has other boxes")
-    return held
+    return encrypted_shares
 
 
 def unpack_confirm(terms: CeremonyTerms, body: bytes) -> tuple[bytes, ...]:
     """Return a Confirm's digest of each dealer's messages. Raises ValueError."""
-    seen = tuple(_bytes(digest) for digest in unpack(body))
-    if len(seen) != len(terms.hosts) or any(len(item) != 32 for item in seen):
+    digests = tuple(_bytes(digest) for digest in unpack(body))
+    if len(digests) != len(terms.hosts) or any(len(item) != 32 for item in digests):
         raise ValueError("confirm has other digests")
-    return seen
+    return digests
 
 
 def _fields(value: Any, count: int) -> list[Any]:
@@ -275,18 +279,18 @@ def seen_by(
     terms: CeremonyTerms, commits: Sequence[CeremonyMessage], deals: Sequence[CeremonyMessage]
 ) -> list[bytes]:
     """Return the body of a Confirm: one digest per host, with zeros for non-dealers."""
-    seen = [bytes(32)] * len(terms.hosts)
+    digests = [bytes(32)] * len(terms.hosts)
     for dealer, commit, deal in zip(terms.dealing, commits, deals, strict=True):
-        seen[dealer] = seen_of(commit, deal)
-    return seen
+        digests[dealer] = seen_of(commit, deal)
+    return digests
 
 
-def open_share(suite: Suite, plain: Secret | None) -> Secret | None:
+def open_share(suite: Suite, plaintext: Secret | None) -> Secret | None:
     """Return the content of a box as a scalar, or None."""
-    if plain is None:
+    if plaintext is None:
         return None
     try:
-        return suite.group.secret(plain.reveal())
+        return suite.group.secret(plaintext.reveal())
     except ValueError:
         return None
 
@@ -350,7 +354,9 @@ class Recovery:
         if terms.old is not None:
             return terms.old.verifying_key
         pairs = zip(terms.identifiers, self.commits, strict=True)
-        key = suite.group.sum([unpack_package(suite, i, w.body).commitment[0] for i, w in pairs])
+        key = suite.group.sum(
+            [unpack_package(suite, i, commit.body).commitment[0] for i, commit in pairs]
+        )
         if not suite.even_y:
             return key
         return tweaked_key(suite, key, (suite.taptweak(suite.normal(key)),))
@@ -375,8 +381,8 @@ class Recovery:
             for host, message in zip(hosts, messages, strict=True):
                 if not message.is_by(host, signed_for):
                     raise ValueError(f"a signature of {identity.peer_id_text(host)} is missing")
-        seen = tuple(seen_by(terms, self.commits, self.deals))
-        if any(unpack_confirm(terms, message.body) != seen for message in self.confirms):
+        digests = tuple(seen_by(terms, self.commits, self.deals))
+        if any(unpack_confirm(terms, message.body) != digests for message in self.confirms):
             raise ValueError("the members did not confirm this transcript")
 
 

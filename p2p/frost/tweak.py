@@ -60,7 +60,7 @@ def tweaked_share(base: KeyShare, tweaked: GroupKey, tweaks: Sequence[int]) -> K
     negated, total, _ = _moved(base.group.suite, base.group.verifying_key, tweaks)
     own = base.signing_share
     flipped = group.negate_secret(own) if negated else own
-    moved = group.add(flipped, group.secret(group.encode_scalar(total)))
+    tweaked_secret = group.add(flipped, group.secret(group.encode_scalar(total)))
     if negated:
         flipped.wipe()
-    return KeyShare(base.identifier, moved, tweaked)
+    return KeyShare(base.identifier, tweaked_secret, tweaked)

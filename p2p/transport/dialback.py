@@ -1,8 +1,8 @@
 """Let a peer check whether this keeper's port can be reached from outside.
 
-    question: port (2 bytes)        answer: reached (1 byte) ‖ the asker's IP address as text
+    request: port (2 bytes)        response: reached (1 byte) ‖ the requester's IP address as text
 
-The peer dials only the IP address that the question came from, and only exchanges the libp2p
+The peer dials only the IP address that the request came from, and only exchanges the libp2p
 greeting there, so it cannot be used to reach or scan other hosts.
 """
 
@@ -40,21 +40,21 @@ def plain_host(host: str) -> str:
     return str(address.ipv4_mapped or address if isinstance(address, IPv6Address) else address)
 
 
-async def answer(peer: bytes, host: str, question: bytes) -> bytes:
-    """Dial the port of a question at the asker's own IP address.
+async def answer(peer: bytes, host: str, request: bytes) -> bytes:
+    """Dial the requested port at the requester's own IP address.
 
     Raises:
-        RemoteFault: the question is not a port.
+        RemoteFault: the request is not a port.
     """
-    if len(question) != 2:
+    if len(request) != 2:
         raise RemoteFault(peer_id_text(peer), Reason.MALFORMED, "not a port")
     host, greeting = plain_host(host), b""
     with trio.move_on_after(DIAL_S):
         try:
-            async with await trio.open_tcp_stream(host, int.from_bytes(question, "big")) as stream:
+            async with await trio.open_tcp_stream(host, int.from_bytes(request, "big")) as stream:
                 await stream.send_all(_GREETING)
-                while len(greeting) < len(_GREETING) and (more := await stream.receive_some(64)):
-                    greeting += more
+                while len(greeting) < len(_GREETING) and (chunk := await stream.receive_some(64)):
+                    greeting += chunk
         except (OSError, trio.BrokenResourceError):
             greeting = b""
     return bytes([greeting.startswith(_GREETING)]) + host.encode()

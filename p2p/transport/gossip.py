@@ -1,6 +1,6 @@
 """Gossipsub 1.2 with a faster, hardened read loop.
 
-    bytes ─► buffered varint cut ─► size ─► parse guard ─► per message, in order, no task spawned:
+    bytes ─► split by varint length ─► size ─► parse ─► per message, in order, no task spawned:
        topic known? ─► rate of the forwarder ─► origin a keeper? ─► seen? ─► signature ─► inbox
                                                                                    └─► relay
 
@@ -9,7 +9,7 @@ accountable for messages that it should have dropped. Stock py-libp2p reads leng
 acknowledges every read, re-verifies a signed record in every message and sends IDONTWANT to every
 peer. That costs 3.7 ms per delivery, against 0.7 ms here.
 
-"Guard N" is a fix for a weakness of py-libp2p, as numbered in docs/reference/wire-protocol.md. A
+docs/reference/wire-protocol.md lists the defences against py-libp2p's weaknesses by name. A
 follower is a peer without a bond, and the gate (`p2p.gater`) applies admission and rate limits.
 The gate mutes a peer with a bad score: its messages are not relayed. The hello is the first
 gossipsub message on a stream.
@@ -79,7 +79,7 @@ class SeenIds:
 
 
 class LeanGossipSub(GossipSub):
-    """Guard 9: the gossipsub router with its costly and unsafe defaults disabled.
+    """The gossipsub router with its costly and unsafe defaults disabled (low-overhead gossip).
 
     A keeper sends its messages to every keeper itself. They are therefore forwarded only to
     followers, and to keepers for which `lacks(peer, origin)` reports no connection to the origin.
@@ -117,15 +117,15 @@ class LeanGossipSub(GossipSub):
         already_have = self.already_have.get(msg_id or b"", frozenset())
         for peer in super()._get_peers_to_send(topic_ids, msg_forwarder, origin, msg_id):
             target = peer.to_bytes()
-            wanted = (
+            is_needed = (
                 target not in already_have if is_own else self._lacks(target, origin.to_bytes())
             )
-            if wanted or self._gate.role(target) is Role.FOLLOWER:
+            if is_needed or self._gate.role(target) is Role.FOLLOWER:
                 yield peer
 
     async def _emit_idontwant_for_message(self, msg_id: bytes, topic_ids: Any) -> None:
-        held = self.mcache.get(msg_id)
-        if held is not None and len(held.data) >= IDONTWANT_BYTES:
+        cached = self.mcache.get(msg_id)
+        if cached is not None and len(cached.data) >= IDONTWANT_BYTES:
             await super()._emit_idontwant_for_message(msg_id, topic_ids)
 
     def send_rpc(self, peer_id: ID, rpc: rpc_pb2.RPC, priority: bool = False) -> None:
@@ -150,7 +150,10 @@ class LeanGossipSub(GossipSub):
 
 
 class GuardedPubsub(Pubsub):
-    """Guards 1, 4, 7: a custom read loop, and sequence numbers above those of earlier runs."""
+    """Pubsub with a custom read loop, and sequence numbers above those of earlier runs.
+
+    It implements the defences exception isolation, startup order and increasing sequence numbers.
+    """
 
     def __init__(self, host: IHost, router: LeanGossipSub, gate: Gate) -> None:
         super().__init__(host, router, allowed_topics=TOPICS, max_subscriptions_per_peer=16)
@@ -181,22 +184,22 @@ class GuardedPubsub(Pubsub):
             if not chunk:
                 return
             buffer += chunk
-            at, dropped, kept = 0, 0, True
-            while (cut := cut_varint(buffer, at)) is not None:
-                size, start = cut
+            offset, dropped, admitted = 0, 0, True
+            while (prefix := cut_varint(buffer, offset)) is not None:
+                size, start = prefix
                 if size > limit:
                     raise RemoteFault(peer_id_text(peer), Reason.OVERSIZE)
                 if len(buffer) - start < size:
                     break
-                at = start + size
+                offset = start + size
                 while pause := self._gate.wait(peer, size):  # noqa: ASYNC110  # time is what it waits for
                     await trio.sleep(pause)
-                kept = kept and self._gate.admit_message(peer, size, limit)
-                dropped += not kept
-                if kept:
-                    await self._handle(stream.muxed_conn.peer_id, bytes(buffer[start:at]))
+                admitted = admitted and self._gate.admit_message(peer, size, limit)
+                dropped += not admitted
+                if admitted:
+                    await self._handle(stream.muxed_conn.peer_id, bytes(buffer[start:offset]))
                     await trio.lowlevel.checkpoint()
-            del buffer[:at]
+            del buffer[:offset]
             if dropped:  # the first was counted when it was refused
                 self._gate.flooded(peer, dropped - 1)
                 await trio.sleep(FLOOD_S)
@@ -205,7 +208,7 @@ class GuardedPubsub(Pubsub):
         peer = forwarder.to_bytes()
         rpc = rpc_pb2.RPC()
         rpc.ParseFromString(raw)  # if malformed, `hardening.guarded` penalises the peer
-        rpc.ClearField("senderRecord")  # guard 13: addresses are not learned from gossip
+        rpc.ClearField("senderRecord")  # no automatic dialling: ignore gossiped addresses
         for index, message in enumerate(rpc.publish):
             if index == 0 or self._gate.admit_message(peer, 0, 0):
                 await self._take(forwarder, message)
@@ -270,14 +273,14 @@ class GuardedPubsub(Pubsub):
         )
         assert self.sign_key is not None
         message.signature = self.sign_key.sign(signed_bytes(message))
-        name = self._gate.me + message.seqno
-        self._seen.add(name)
+        message_id = self._gate.me + message.seqno
+        self._seen.add(message_id)
         if already_have:
-            self._router.already_have[name] = already_have
+            self._router.already_have[message_id] = already_have
         try:
             await self._router.publish(self.my_id, message)
         finally:
-            self._router.already_have.pop(name, None)
+            self._router.already_have.pop(message_id, None)
 
     async def join(self) -> None:
         """Subscribe to every topic; deliveries go to the inbox, so nothing is queued here."""
@@ -298,7 +301,7 @@ def signed_bytes(message: rpc_pb2.Message) -> bytes:
     return PUBSUB_SIGNING_PREFIX.encode() + bare.SerializeToString()
 
 
-def cut_varint(buffer: bytearray, at: int) -> tuple[int, int] | None:
+def cut_varint(buffer: bytearray, offset: int) -> tuple[int, int] | None:
     """Return (value, offset after it) of an unsigned varint, or None if it is incomplete.
 
     Raises:
@@ -306,10 +309,10 @@ def cut_varint(buffer: bytearray, at: int) -> tuple[int, int] | None:
     """
     value = 0
     for index in range(5):
-        if at + index >= len(buffer):
+        if offset + index >= len(buffer):
             return None
-        byte = buffer[at + index]
+        byte = buffer[offset + index]
         value |= (byte & 0x7F) << (7 * index)
         if byte < 0x80:
-            return value, at + index + 1
+            return value, offset + index + 1
     raise ValueError("a varint of more than five bytes")

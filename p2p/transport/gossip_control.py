@@ -1,6 +1,6 @@
 """Filter and bound a peer's gossip control messages before they reach the router.
 
-    graft, prune   one per known topic; peer exchange is removed from prunes (guard 14)
+    graft, prune   one per known topic; peer exchange is removed from prunes
     ihave          the first `WANTED_MAX` ids
     iwant          each id once, because a 46-byte id can trigger a 64 KiB response
     idontwant      only as many ids as py-libp2p stores
@@ -37,23 +37,23 @@ def filter_control(control: rpc_pb2.ControlMessage) -> rpc_pb2.ControlMessage:
     entries = len(control.ihave) + len(control.iwant) + len(control.idontwant)
     if entries + len(control.graft) + len(control.prune) > ENTRIES_MAX:
         raise ValueError("too many control entries")
-    kept = rpc_pb2.ControlMessage()
+    filtered = rpc_pb2.ControlMessage()
     for topic in sorted(TOPICS & {graft.topicID for graft in control.graft}):
-        kept.graft.add(topicID=topic)
+        filtered.graft.add(topicID=topic)
     for prune in control.prune:
         if prune.topicID in TOPICS:
-            kept.prune.add(topicID=prune.topicID, backoff=min(prune.backoff, BACK_OFF_MAX_S))
+            filtered.prune.add(topicID=prune.topicID, backoff=min(prune.backoff, BACK_OFF_MAX_S))
     for ihave in control.ihave:
         if ihave.topicID in TOPICS:
             ids = [messageID for messageID in ihave.messageIDs if len(messageID) <= ID_MAX]
-            kept.ihave.add(topicID=ihave.topicID, messageIDs=ids[:WANTED_MAX])
+            filtered.ihave.add(topicID=ihave.topicID, messageIDs=ids[:WANTED_MAX])
     resent = dict.fromkeys(messageID for iwant in control.iwant for messageID in iwant.messageIDs)
     if resent:
-        kept.iwant.add(messageIDs=list(resent)[:RESENT_MAX])
+        filtered.iwant.add(messageIDs=list(resent)[:RESENT_MAX])
     unwanted = dict.fromkeys(
         messageID for entry in control.idontwant for messageID in entry.messageIDs
     )
     if unwanted:
         ids = [message for message in unwanted if len(message) <= ID_MAX]
-        kept.idontwant.add(messageIDs=ids[:UNWANTED_MAX])
-    return kept
+        filtered.idontwant.add(messageIDs=ids[:UNWANTED_MAX])
+    return filtered

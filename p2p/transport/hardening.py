@@ -1,10 +1,10 @@
-"""Guards that make py-libp2p 0.8.1 safe to expose to untrusted peers, one per weakness.
+"""Defences that make py-libp2p 0.8.1 safe to expose to untrusted peers, one per weakness.
 
     TCP accept ─► HalfOpen (newest win, per source) ─► GatedNoise (Noise only; admitted?) ─► yamux
                ─► guarded stream handler (an exception costs the peer, never the process)
 
-Each guard has a regression test that shows the stock library failing without it. The guard numbers
-refer to the list in docs/reference/wire-protocol.md.
+Each defence has a regression test that shows the stock library failing without it. Their names
+are those of the table in docs/reference/wire-protocol.md.
 """
 
 import errno
@@ -67,7 +67,7 @@ StreamHandler = Callable[[INetStream], Awaitable[None]]
 
 
 class GatedNoise(Noise):
-    """Guard 2: Noise only, with admission by peer id before a muxer or stream is created.
+    """Noise-only admission: check the peer id before a muxer or stream is created.
 
     Stock py-libp2p also offers SECIO and PLAINTEXT, and PLAINTEXT allows impersonation.
     """
@@ -105,13 +105,13 @@ class GatedNoise(Noise):
 
 
 def guard_addresses(host: BasicHost) -> None:
-    """Guard 9: cache the listening addresses, which py-libp2p parses for every gossip message."""
+    """Cache the listening addresses, which py-libp2p parses for every gossip message."""
     addresses = host.get_addrs()
     setattr(host, "get_addrs", lambda: addresses)  # noqa: B010  # no public switch exists
 
 
 class HalfOpen:
-    """Guards 3 and 5: a bounded, fair set of connections that are still in their handshake.
+    """Handshake slots: a bounded, fair set of connections that are still in their handshake.
 
     Stock py-libp2p never frees its 250 inbound slots, so 250 connections in total, or 250 idle
     sockets, lock out every peer. Here a slot is held only during the handshake. When all slots are
@@ -172,7 +172,7 @@ class ConnectionWatch(INotifee):
         self._changed(conn.muxed_conn.peer_id.to_bytes())
 
     async def opened_stream(self, network: INetwork, stream: INetStream) -> None:
-        """Guard 9: remove the lock that py-libp2p acquires before each read and write."""
+        """Low-overhead gossip: remove the lock that py-libp2p takes for each read and write."""
         setattr(stream, "_state_lock", nullcontext())  # noqa: B010  # no public switch exists
 
     async def closed_stream(self, network: INetwork, stream: INetStream) -> None:
@@ -217,7 +217,7 @@ def guard_inbound(swarm: Swarm, half_open: HalfOpen, denied: Callable[[Reason], 
 def guard_muxer(
     swarm: Swarm, fault: Callable[[bytes, Reason], None], cost: Callable[[bytes], float]
 ) -> None:
-    """Guard 5: use our muxer on every connection; py-libp2p ignores the configured class."""
+    """Bounded muxer: use our muxer on every connection; py-libp2p ignores the configured class."""
     upgrader = swarm.upgrader.muxer_multistream
 
     async def new_conn(conn: ISecureConn, peer_id: ID) -> Muxer:
@@ -228,7 +228,7 @@ def guard_muxer(
 
 
 class NoDialler:
-    """Guard 13: a no-op replacement for py-libp2p's automatic connector.
+    """No automatic dialling: a no-op replacement for py-libp2p's automatic connector.
 
     The stock connector dials any known address while connections are below its target. That
     includes addresses from untrusted peers, and members to which we already have a link.
@@ -251,12 +251,12 @@ class NoDialler:
 
 
 def guard_dialling(swarm: Swarm) -> None:
-    """Guard 13: disable automatic dialling, so that only our links dial."""
+    """Disable automatic dialling, so that only our links dial."""
     setattr(swarm, "auto_connector", NoDialler())  # noqa: B010  # no public switch exists
 
 
 def guard_identify(host: BasicHost) -> None:
-    """Guard 11: answer identify requests, but send none and accept no pushes.
+    """Passive identify: answer identify requests, but send none and accept no pushes.
 
     Stock py-libp2p queries every peer in tasks outside any nursery, and lets a peer write unbounded
     data to the address store. Addresses come from signed records instead.
@@ -270,7 +270,7 @@ def guard_identify(host: BasicHost) -> None:
 
 
 def guarded(handler: StreamHandler, fault: Callable[[bytes, Reason], None]) -> StreamHandler:
-    """Guard 1: an exception in a stream handler resets the stream and counts against the peer.
+    """Exception isolation: a handler's exception resets the stream and counts against the peer.
 
     In stock py-libp2p it would stop the swarm and the process.
     """
@@ -300,7 +300,7 @@ async def reset(stream: INetStream) -> None:
 
 
 def check_port(host: str, port: int) -> None:
-    """Guard 5: check that the port is free, because py-libp2p silently binds it twice.
+    """Check that the port is free, because py-libp2p silently binds it twice.
 
     Raises:
         LocalError: the address is in use or cannot be bound.
@@ -313,9 +313,9 @@ def check_port(host: str, port: int) -> None:
         try:
             probe.bind((host, port))
         except OSError as error:
-            what = "is in use" if error.errno == errno.EADDRINUSE else f"cannot be used: {error}"
+            problem = "is in use" if error.errno == errno.EADDRINUSE else f"cannot be used: {error}"
             raise LocalError(
-                f"the peer-to-peer address {what}",
+                f"the peer-to-peer address {problem}",
                 where=f"{host}:{port}",
                 remedy="stop the other keeper, or set another port in [p2p] listen",
             ) from error

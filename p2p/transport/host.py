@@ -8,8 +8,7 @@
 A crash in the library does not stop the keeper: it is counted and the host restarts.
 
 A link is the consensus stream to one peer, and the gate (`p2p.gater`) applies admission and rate
-limits. "Guard N" is a fix for a weakness of py-libp2p, as numbered in
-docs/reference/wire-protocol.md.
+limits.
 """
 
 import logging
@@ -172,16 +171,16 @@ class Libp2pNetwork:
                     task_status.started(value)
 
         while True:
-            began = trio.current_time()
+            run_started_at = trio.current_time()
             try:
                 await self._run_once(Once())
             except (Exception, BaseExceptionGroup) as error:
-                more = isinstance(error, BaseExceptionGroup) and error.split(Exception)[1]
-                if more or not started:
+                non_errors = isinstance(error, BaseExceptionGroup) and error.split(Exception)[1]
+                if non_errors or not started:
                     raise
                 self._crashes.inc()
                 log.warning("p2p_host_crashed", error=repr(error))
-            if trio.current_time() - began > 60:
+            if trio.current_time() - run_started_at > 60:
                 wait = RESTART_S
             await trio.sleep(wait)
             wait = min(2 * wait, RESTART_MAX_S)
@@ -232,7 +231,7 @@ class Libp2pNetwork:
             answer = partial(self._answerer.handle, protocol)
             host.set_stream_handler(TProtocol(protocol), guarded(answer, self._fault))
         swarm.set_stream_handler(guarded(swarm.common_stream_handler, self._fault))
-        # guard 4: services first, then listen
+        # Startup order: a gossip stream that opens before its service runs would end the process.
         async with (
             host.run([]),
             background_trio_service(pubsub),
@@ -353,8 +352,8 @@ class Libp2pNetwork:
             self._relaying.send(peer, frame)
 
     def _link(self, peer: bytes) -> Link | None:
-        held = self._links.get(peer)
-        return None if held is None else held[0]
+        entry = self._links.get(peer)
+        return None if entry is None else entry[0]
 
     def _report_connections(self) -> None:
         report = self._relaying.report()
@@ -386,11 +385,11 @@ class Libp2pNetwork:
         async with trio.open_nursery() as nursery:
             while True:
                 self._admission = trio.Event()
-                wanted = self._wanted()
-                for peer in sorted(self._links.keys() - wanted):
+                link_peers = self._wanted()
+                for peer in sorted(self._links.keys() - link_peers):
                     self._links.pop(peer)[1].cancel()
                     self._awaited.pop(peer, None)
-                for peer in sorted(wanted - self._links.keys()):
+                for peer in sorted(link_peers - self._links.keys()):
                     link, scope = Link(peer, self.gate, self.limits), trio.CancelScope()
                     self._links[peer] = (link, scope)
                     nursery.start_soon(self._keep_link, link, scope)
@@ -409,19 +408,21 @@ class Libp2pNetwork:
 
     def is_linked(self, peer: bytes) -> bool:
         """Return whether our link to a peer is up."""
-        held = self._links.get(peer)
-        return held is not None and held[0].up
+        entry = self._links.get(peer)
+        return entry is not None and entry[0].up
 
     def is_connected(self, peer: bytes) -> bool:
         """Return whether a live connection exists."""
         return bool(self.connections(peer))
 
     def _connection_changed(self, peer: bytes) -> None:
-        held = self.connections(peer)
+        connections = self.connections(peer)
         # several may have been admitted at once, or admitted before the peer was cut off
-        refused = bool(held) and self.gate.admits(peer) is not None
-        self.close_soon(held if refused else held[: -self.limits.connections_per_peer])
-        up = bool(held) and not refused
+        refused = bool(connections) and self.gate.admits(peer) is not None
+        self.close_soon(
+            connections if refused else connections[: -self.limits.connections_per_peer]
+        )
+        up = bool(connections) and not refused
         self.gate.connected(peer, up)
         if not up:
             self._relaying.state.disconnected(peer)
@@ -433,9 +434,9 @@ class Libp2pNetwork:
             self._redial(peer)
 
     def _redial(self, peer: bytes) -> None:
-        held = self._links.get(peer)
-        if held is not None:
-            held[0].redial()
+        entry = self._links.get(peer)
+        if entry is not None:
+            entry[0].redial()
 
     async def connected(self, peer: bytes) -> None:
         """Return once a live connection exists."""
@@ -473,7 +474,9 @@ class Libp2pNetwork:
     async def _open(self, peer: bytes, *protocols: str) -> INetStream:
         if self._host is None or not self.is_connected(peer):
             raise LinkDown("not connected")
-        return await self._host.new_stream(ID(peer), [TProtocol(one) for one in protocols])
+        return await self._host.new_stream(
+            ID(peer), [TProtocol(protocol) for protocol in protocols]
+        )
 
     # gossip
 
@@ -610,7 +613,7 @@ class Libp2pNetwork:
 
 
 async def _close(connections: Sequence[INetConn]) -> None:
-    # not `disconnect`: it forgets what the peer opened while we close (guard 12)
+    # Per-connection close: `disconnect` loses track of connections that the peer opens meanwhile.
     for connection in connections:
         with trio.move_on_after(CLOSE_S):
             try:

@@ -6,11 +6,12 @@
 
 A frame is 4 bytes of length, big endian, then one byte of kind, then the body. Version 2 of the
 protocol adds two kinds for `p2p.relay`. There is one writer task per stream, because two writers of
-more than 64 KiB interleave (guard 6). The lower peer id dials first and the other waits briefly, so
-a pair ends up with one connection (guard 8). A failed dial closes nothing.
+more than 64 KiB interleave. The lower peer id dials first and the other waits briefly, so
+a pair ends up with one connection. A failed dial closes nothing.
 
 The gate (`p2p.gater`) applies admission and rate limits. An envelope is a frame that a third member
-relays. "Guard N" is a fix for py-libp2p, as numbered in docs/reference/wire-protocol.md.
+relays. This module implements the defences "single writer" and "reconnection" of
+docs/reference/wire-protocol.md.
 """
 
 import math
@@ -176,7 +177,7 @@ class Link:
         """Keep the link up until cancelled."""
         back_off = self._limits.back_off_s
         while True:
-            began = trio.current_time()
+            started_at = trio.current_time()
             used: Sequence[INetConn] = ()
             try:
                 await self._connect(dialler, dials_first)
@@ -192,7 +193,7 @@ class Link:
                     self.went_up = trio.Event()
                 self._queue.clear()
                 self._forwarded.clear()
-            if trio.current_time() - began > self._limits.dead_s:
+            if trio.current_time() - started_at > self._limits.dead_s:
                 back_off = self._limits.back_off_s
             self._redial_now = trio.Event()
             with trio.move_on_after(back_off * random.uniform(0.8, 1.2)) as waited:
@@ -309,16 +310,16 @@ class Link:
 async def serve_link(
     stream: INetStream,
     gate: Gate,
-    take: Callable[[bytes, bytes], bool],
-    take_relay: Callable[[bytes, int, bytes], bool] | None = None,
+    on_message: Callable[[bytes, bytes], bool],
+    on_relay_frame: Callable[[bytes, int, bytes], bool] | None = None,
 ) -> None:
-    """Read a peer's link: answer pings, hand messages to `take(peer, body)`.
+    """Read a peer's link: answer pings, hand messages to `on_message(peer, body)`.
 
-    On a link of version 2, `take_relay(peer, kind, body)` gets the two additional kinds.
+    On a link of version 2, `on_relay_frame(peer, kind, body)` gets the two additional kinds.
 
     A member over its rate limit is throttled: its window fills, and the remaining frames wait at
-    the sender. For any other peer over its limit, `take` returns False and the remaining frames
-    of that read are dropped.
+    the sender. For any other peer over its limit, `on_message` returns False and the remaining
+    frames of that read are dropped.
 
     Raises:
         RemoteFault: a frame violated the protocol.
@@ -330,30 +331,30 @@ async def serve_link(
         chunk = await stream.read(READ_BYTES)
         if not chunk:
             return
-        reader.limit = gate.frame_limit(peer) + (HEADER_BYTES if take_relay else 0)
+        reader.limit = gate.frame_limit(peer) + (HEADER_BYTES if on_relay_frame else 0)
         try:
             frames = reader.feed(chunk)
         except ValueError as error:
             raise RemoteFault(peer_id_text(peer), Reason.OVERSIZE, str(error)) from error
         pongs = bytearray()
-        for at, (kind, body) in enumerate(frames):
+        for index, (kind, body) in enumerate(frames):
             while pause := gate.wait(peer, len(body)):
                 await _answer(stream, pongs, limits)
                 await trio.sleep(pause)
             if kind == MESSAGE:
-                kept = take(peer, body)
-            elif kind in (ENVELOPE, CONNECTIONS) and take_relay is not None:
-                kept = take_relay(peer, kind, body)
+                admitted = on_message(peer, body)
+            elif kind in (ENVELOPE, CONNECTIONS) and on_relay_frame is not None:
+                admitted = on_relay_frame(peer, kind, body)
             elif kind == PING and len(body) == PING_BYTES:
-                kept = gate.admit_message(peer, PING_BYTES, PING_BYTES)
-                pongs += frame(PONG, body) if kept else b""
+                admitted = gate.admit_message(peer, PING_BYTES, PING_BYTES)
+                pongs += frame(PONG, body) if admitted else b""
             else:
                 raise RemoteFault(peer_id_text(peer), Reason.MALFORMED, f"frame kind {kind}")
-            if not kept:
-                gate.flooded(peer, len(frames) - at - 1)
+            if not admitted:
+                gate.flooded(peer, len(frames) - index - 1)
                 await trio.sleep(FLOOD_S)
                 break
-            if at % FRAMES_IN_A_ROW == FRAMES_IN_A_ROW - 1:
+            if index % FRAMES_IN_A_ROW == FRAMES_IN_A_ROW - 1:
                 await trio.lowlevel.checkpoint()
         await _answer(stream, pongs, limits)
 

@@ -97,7 +97,7 @@ async def resolved(address: str) -> tuple[str, ...]:
         kind = address.split("/")[1]
         if kind in _NUMBERED:
             return (f"/{kind}/{host}/tcp/{port}",)
-        found = await trio.socket.getaddrinfo(
+        address_infos = await trio.socket.getaddrinfo(
             host, port, family=_NAMED[kind], type=socket.SOCK_STREAM
         )
     except (OSError, ValueError, LocalError):  # ValueError: the name cannot be encoded
@@ -105,7 +105,7 @@ async def resolved(address: str) -> tuple[str, ...]:
     names = {socket.AF_INET: "ip4", socket.AF_INET6: "ip6"}
     return tuple(
         f"/{names[family]}/{sockaddr[0]}/tcp/{sockaddr[1]}"
-        for family, *_, sockaddr in found
+        for family, *_, sockaddr in address_infos
         if family in names
     )
 

@@ -6,7 +6,7 @@ Stock py-libp2p makes two reads per packet through six layers, and yields to the
 every read and write even if it did not block. That is half the cost of a message. It also retries a
 closed socket 100 times, which costs 5 ms for each connection that a peer opens and drops.
 
-This is guard 3 of the fixes for py-libp2p in docs/reference/wire-protocol.md.
+This is part of the defence "handshake slots and socket I/O" in docs/reference/wire-protocol.md.
 """
 
 import os
@@ -56,32 +56,32 @@ class Socket(ReadWriteCloser):
         Raises:
             ConnectionClosedError: the connection closed first.
         """
-        held, size = self._held, LENGTH_BYTES
-        while len(held) < size:
+        buffer, size = self._held, LENGTH_BYTES
+        while len(buffer) < size:
             await self._receive()
-        size += int.from_bytes(held[:LENGTH_BYTES], "big")
-        while len(held) < size:
+        size += int.from_bytes(buffer[:LENGTH_BYTES], "big")
+        while len(buffer) < size:
             await self._receive()
         return self._consume(size)[LENGTH_BYTES:]
 
     def _consume(self, size: int) -> bytes:
-        taken = bytes(self._held[:size])
+        data = bytes(self._held[:size])
         del self._held[:size]
-        return taken
+        return data
 
     async def _receive(self) -> None:
-        got = b""
+        chunk = b""
         with _SocketErrors():
             while True:
                 try:
-                    got = os.read(self._socket.fileno(), READ_BYTES)
+                    chunk = os.read(self._socket.fileno(), READ_BYTES)
                     break
                 except BlockingIOError:
                     await trio.lowlevel.wait_readable(self._socket.fileno())
-        if not got:
+        if not chunk:
             raise ConnectionClosedError("the connection ended")
-        self._held += got
-        if len(got) == READ_BYTES:  # more data is waiting, so yield to other tasks
+        self._held += chunk
+        if len(chunk) == READ_BYTES:  # more data is waiting, so yield to other tasks
             await trio.lowlevel.checkpoint()
 
     async def write(self, data: bytes) -> None:

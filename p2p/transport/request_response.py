@@ -35,9 +35,9 @@ async def read_exactly(stream: INetStream, buffer: bytearray, size: int) -> byte
         if not chunk:
             raise EOFError("the stream ended inside a message")
         buffer += chunk
-    taken = bytes(buffer[:size])
+    data = bytes(buffer[:size])
     del buffer[:size]
-    return taken
+    return data
 
 
 async def read_sized(stream: INetStream, buffer: bytearray, limit: int, culprit: bytes) -> bytes:

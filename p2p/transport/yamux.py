@@ -11,7 +11,7 @@ Stock py-libp2p buffers data beyond the window, accepts unlimited streams, sends
 update for every read, and polls for send capacity. Here an update is sent once half the window has
 been read, and writers wait on an event. Source: hashicorp/yamux spec.md.
 
-This is guard 5 of the fixes for py-libp2p in docs/reference/wire-protocol.md.
+This is part of the defence "bounded muxer and port check" in docs/reference/wire-protocol.md.
 """
 
 import itertools
@@ -111,19 +111,19 @@ def with_lazy_timeout(work: Coroutine[Any, Any, None], seconds: float) -> Genera
         trio.TooSlowError: it took longer.
     """
     try:
-        wanted = work.send(None)
+        trap = work.send(None)
     except StopIteration:
         return
     with trio.fail_after(seconds):
         while True:
             try:
-                got = yield wanted
+                resume_value = yield trap
             except BaseException as error:  # noqa: BLE001  # forward cancellations too
                 step = partial(work.throw, error)
             else:
-                step = partial(work.send, got)
+                step = partial(work.send, resume_value)
             try:
-                wanted = step()
+                trap = step()
             except StopIteration:
                 return
 
@@ -178,19 +178,19 @@ class Stream(IMuxedStream):
                 raise MuxedStreamEOF("stream ended")
             await self.changed.wait()
         if n is None or n < 0 or n >= len(self.buffer):
-            taken = bytes(self.buffer)
+            data = bytes(self.buffer)
             self.buffer.clear()
         else:
-            taken = bytes(self.buffer[:n])
+            data = bytes(self.buffer[:n])
             del self.buffer[:n]
-        self._unacknowledged += len(taken)
+        self._unacknowledged += len(data)
         if self._unacknowledged >= WINDOW_BYTES // 2 and not self.got_fin:
-            grown, self._unacknowledged = self._unacknowledged, 0
-            await self.muxer.write_frame(WINDOW, 0, self.number, grown)
-        return taken
+            window_increment, self._unacknowledged = self._unacknowledged, 0
+            await self.muxer.write_frame(WINDOW, 0, self.number, window_increment)
+        return data
 
     async def write(self, data: bytes) -> None:
-        """Send all of it, as the peer's window allows.
+        """Send all of `data`, as fast as the peer's window allows.
 
         Raises:
             MuxedStreamClosed: we ended the stream.
@@ -289,7 +289,7 @@ class Muxer(IMuxedConn):
     # lifecycle
 
     async def start(self) -> None:
-        """Carry streams until the connection ends; never raises for what the peer does."""
+        """Run the connection until it ends. A peer's misbehaviour never raises."""
         self.event_started.set()
         try:
             with self._scope:
@@ -415,14 +415,14 @@ class Muxer(IMuxedConn):
             raise MuxedStreamReset("connection closed")
         frame = HEADER.pack(0, kind, flags, number, length) + body
         async with self._writing:
-            whole = False
+            completed = False
             try:
                 await with_lazy_timeout(self.secured_conn.write(frame), WRITE_S)
-                whole = True
+                completed = True
             except trio.TooSlowError:
                 raise MuxedStreamReset("the peer does not read") from None
             finally:
-                if not whole:  # half a frame may be on the wire: nothing can follow it
+                if not completed:  # half a frame may be on the wire: nothing can follow it
                     self._scope.cancel()
 
     async def _fill_buffer(self, size: int) -> None:
@@ -434,9 +434,9 @@ class Muxer(IMuxedConn):
             self._buffer += chunk
 
     def _consume(self, size: int) -> bytes:
-        taken = bytes(self._buffer[:size])
+        data = bytes(self._buffer[:size])
         del self._buffer[:size]
-        return taken
+        return data
 
     async def _read(self) -> None:
         for count in itertools.count(1):

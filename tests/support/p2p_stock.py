@@ -53,7 +53,7 @@ async def attacked(address: str) -> Any:
 
 
 async def garbage_gossip() -> None:
-    """Guard 1: one frame that is no protobuf."""
+    """Exception isolation: one frame that is no protobuf."""
     async with stock() as (_, address, _pubsub), attacked(address) as attacker:
         stream = await attacker.stream(MESHSUB)
         await stream.write(prefixed(b"\xff" * 50))
@@ -61,7 +61,7 @@ async def garbage_gossip() -> None:
 
 
 async def bad_key_gossip() -> None:
-    """Guard 1: a message whose key cannot be read."""
+    """Exception isolation: a message whose key cannot be read."""
     message = rpc_pb2.Message(
         data=b"x", topicIDs=["topic"], from_id=b"\x12\x20" + bytes(32), seqno=bytes(8),
         signature=bytes(64), key=b"\xff" * 20,
@@ -73,7 +73,7 @@ async def bad_key_gossip() -> None:
 
 
 async def handler_raises() -> None:
-    """Guard 1: our own stream handler raises."""
+    """Exception isolation: our own stream handler raises."""
 
     async def handler(_stream: Any) -> None:
         raise ValueError("a bug, or a peer's bytes")
@@ -85,7 +85,7 @@ async def handler_raises() -> None:
 
 
 async def gossip_before_service() -> None:
-    """Guard 4: a peer opens the gossip protocol before the service runs."""
+    """Startup order: a peer opens the gossip protocol before the service runs."""
     async with stock(services_first=False) as (_, address, _pubsub), attacked(address) as attacker:
         with trio.move_on_after(2):
             stream = await attacker.stream(MESHSUB)
