@@ -90,7 +90,7 @@ class _Run:
 
 
 async def _serve(
-    spec: PolicySpec, views: Sequence[api.MarketView], state: bytes, step: Callable[[], None]
+    spec: PolicySpec, views: Sequence[api.MarketView], state: bytes, on_view: Callable[[], None]
 ) -> _Run:
     """Return the answers of a fresh child to the views.
 
@@ -114,12 +114,12 @@ async def _serve(
                     times.append(int((trio.current_time() - before) * 1e6))
                     state = answer.state
                     answers.append(answer)
-                    step()
+                    on_view()
             except trio.TooSlowError:
-                late = views[len(answers)].view
-                fault = PolicyFault("slow", f"no answer to view {late} in {TIMEOUT_S:g} s")
-            except PolicyFault as found:
-                fault = found
+                slow_view = views[len(answers)].view
+                fault = PolicyFault("slow", f"no answer to view {slow_view} in {TIMEOUT_S:g} s")
+            except PolicyFault as error:
+                fault = error
             await child.close_input()
             nursery.cancel_scope.deadline = trio.current_time() + EXIT_OUTPUT_S
     finally:
@@ -129,9 +129,9 @@ async def _serve(
     return _Run(tuple(answers), tuple(times), boot_ms, child.ready, child.printed)
 
 
-def first_difference(one: Sequence[api.Answer], other: Sequence[api.Answer]) -> int | None:
+def first_difference(reference: Sequence[api.Answer], other: Sequence[api.Answer]) -> int | None:
     """Return the index of the first answer whose decisions differ, byte for byte."""
-    for index, (left, right) in enumerate(zip(one, other, strict=True)):
+    for index, (left, right) in enumerate(zip(reference, other, strict=True)):
         if decisions_bytes(left.decisions) != decisions_bytes(right.decisions):
             return index
     return None
@@ -203,11 +203,11 @@ def _comparable(decision: api.Decision, shift_ms: int) -> tuple[object, ...]:
             return (decision.task, "defer", decision.until_ms - shift_ms)
 
 
-def _differs(one: _Run, other: _Run, shift_ms: int) -> int | None:
-    for index, (left, right) in enumerate(zip(one.answers, other.answers, strict=True)):
-        here = sorted((_comparable(decision, 0) for decision in left.decisions), key=repr)
-        there = sorted((_comparable(decision, shift_ms) for decision in right.decisions), key=repr)
-        if here != there:
+def _differs(reference: _Run, other: _Run, shift_ms: int) -> int | None:
+    for index, (left, right) in enumerate(zip(reference.answers, other.answers, strict=True)):
+        expected = sorted((_comparable(decision, 0) for decision in left.decisions), key=repr)
+        actual = sorted((_comparable(decision, shift_ms) for decision in right.decisions), key=repr)
+        if expected != actual:
             return index
     return None
 
@@ -235,49 +235,51 @@ def extremes(view: api.MarketView) -> list[api.MarketView]:
 
 
 def impossible(view: api.MarketView, answer: api.Answer, kind: api.Kind) -> str:
-    """Return which action no node could execute and why, or an empty text."""
-    known = {task.task for task in view.tasks} | {order.order for order in view.orders}
+    """Describe the first action that no node could execute, or return an empty string."""
+    open_tasks = {task.task for task in view.tasks} | {order.order for order in view.orders}
     bids = kind in (api.Kind.LIQUIDATION, api.Kind.FILLING)
     for act in answer.decisions:
         if not isinstance(act, api.Act):
             continue
-        wrong = ""
-        if bids and act.task not in known:
-            wrong = "is for a task that is not open"
+        problem = ""
+        if bids and act.task not in open_tasks:
+            problem = "is for a task that is not open"
         elif act.price < 0:
-            wrong = f"bids {act.price} µUSD"
+            problem = f"bids {act.price} µUSD"
         elif act.size <= 0:
-            wrong = f"has a size of {int(act.size)}"
+            problem = f"has a size of {int(act.size)}"
         elif not act.steps:
-            wrong = "has no steps: nothing would be sent"
+            problem = "has no steps: nothing would be sent"
         elif kind is api.Kind.ROUTING and act.ttl_ms <= 0:
-            wrong = f"has a ttl_ms of {act.ttl_ms}, in which no transfer arrives"
+            problem = f"has a ttl_ms of {act.ttl_ms}, in which no transfer arrives"
         else:
-            wrong = missing_number(act.steps)
-        if wrong:
-            return f"view {view.view}: the act on {act.task.hex()[:12]} {wrong}"
+            problem = missing_number(act.steps)
+        if problem:
+            return f"view {view.view}: the act on {act.task.hex()[:12]} {problem}"
     return ""
 
 
 def clocks_in(source: str | bytes) -> list[str]:
     """Return the calls of clocks and random generators in a source text, with their lines."""
     tree = ast.parse(source)
-    known: dict[str, str] = {}
+    imported: dict[str, str] = {}
     """The full name behind each imported name."""
     for node in ast.walk(tree):
         if isinstance(node, ast.Import):
-            known |= {name.asname: name.name for name in node.names if name.asname}
+            imported |= {name.asname: name.name for name in node.names if name.asname}
         elif isinstance(node, ast.ImportFrom):
-            known |= {name.asname or name.name: f"{node.module}.{name.name}" for name in node.names}
-    found = []
+            imported |= {
+                name.asname or name.name: f"{node.module}.{name.name}" for name in node.names
+            }
+    calls = []
     for node in ast.walk(tree):
         if isinstance(node, ast.Call):
-            words = ast.unparse(node.func).split(".")
-            words[:1] = known.get(words[0], words[0]).split(".")
-            name = ".".join(words[-2:])
+            parts = ast.unparse(node.func).split(".")
+            parts[:1] = imported.get(parts[0], parts[0]).split(".")
+            name = ".".join(parts[-2:])
             if name in CLOCKS:
-                found.append(f"{name} in line {node.lineno}")
-    return found
+                calls.append(f"{name} in line {node.lineno}")
+    return calls
 
 
 def schema_gaps(schema: dict[str, Any]) -> list[str]:
@@ -310,17 +312,17 @@ class _Checker:
 
         return await _serve(replace(self.spec, hash_seed=seed), views, b"", step)
 
-    async def judge(self, name: str, question: Callable[[], Any], good: str) -> None:
-        """Add a finding: `question` returns the problem, or an empty string."""
+    async def judge(self, name: str, find_problem: Callable[[], Any], success_detail: str) -> None:
+        """Add a finding: `find_problem` returns the problem, or an empty string."""
         if not self.open:
             self.findings.append(CheckResult(name, None, "not judged: an earlier check failed"))
             return
         try:
-            wrong: str = await question()
+            problem: str = await find_problem()
         except PolicyFault as fault:
-            wrong = str(fault)
-        self.findings.append(CheckResult(name, not wrong, wrong or good))
-        self.open = not wrong
+            problem = str(fault)
+        self.findings.append(CheckResult(name, not problem, problem or success_detail))
+        self.open = not problem
 
 
 async def check_policy(
@@ -334,7 +336,7 @@ async def check_policy(
     Args:
         spec: the policy; its `hash_seed` is not used.
         views: at least two, in the order of a record.
-        schema: of its configuration, where it is known.
+        schema: the JSON schema of its configuration, if known.
         progress: receives (run, views done, views in all).
     """
     checker = _Checker(spec, views, progress)

@@ -69,10 +69,10 @@ def with_inventory(view: MarketView, step: int) -> MarketView:
         ),
         bridges=tuple(
             BridgeQuote(
-                bridge, OTHER, CHAIN, USDC, fee_ppm, fee_fixed, late // 2, late, security,
+                bridge, OTHER, CHAIN, USDC, fee_ppm, fee_fixed, p95_ms // 2, p95_ms, security,
                 Wide(500_000 * USD),
             )
-            for bridge, fee_ppm, fee_fixed, late, security in lanes
+            for bridge, fee_ppm, fee_fixed, p95_ms, security in lanes
         ),
         orders=tuple(_order(view, step, number) for number in range(step % 3)),
     )  # fmt: skip
@@ -80,15 +80,15 @@ def with_inventory(view: MarketView, step: int) -> MarketView:
 
 def _order(view: MarketView, step: int, number: int) -> Order:
     name = f"{step // 5}/{number}".encode()
-    asked = (5_000 + 100 * number) * USD
+    asked_amount = (5_000 + 100 * number) * USD
     return Order(
         order=hashlib.blake2b(name, digest_size=32).digest(),
         origin=OTHER,
         destination=CHAIN,
         settler=b"\x0c" * 20,
         given=USDC,
-        given_amount=Wide(asked + asked // 100),
+        given_amount=Wide(asked_amount + asked_amount // 100),
         asked=USDC,
-        asked_amount=Wide(asked),
+        asked_amount=Wide(asked_amount),
         deadline_ms=view.now_ms + 60_000,
     )

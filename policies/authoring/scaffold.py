@@ -161,7 +161,7 @@ def files_of(name: str, kind: Kind) -> dict[str, str]:
     title = "".join(part.capitalize() for part in name.split("_"))
     if title in _IMPORTED or importlib.util.find_spec(name) is not None:
         raise ValueError(f"{name!r} is a module or class already, which yours would hide")
-    words = {
+    substitutions = {
         "name": name,
         "dist": name.replace("_", "-"),
         "kind": kind.value,
@@ -169,14 +169,17 @@ def files_of(name: str, kind: Kind) -> dict[str, str]:
         "title": title,
         "rival": kind.value if kind in _BUILT_IN else "liquidation",
     }
-    words |= _words(kind)
-    words["body"] = words["body"].format(**words).rstrip()
+    substitutions |= _words(kind)
+    substitutions["body"] = substitutions["body"].format(**substitutions).rstrip()
     return {
-        "pyproject.toml": _PROJECT.format(**words),
-        f"{name}.py": _POLICY.format(**words),
-        "config.json": json.dumps({words["field"]: int(words["default"].replace("_", ""))}) + "\n",
-        f"test_{name}.py": _TEST.format(**words),
-        "README.md": _README.format(**words),
+        "pyproject.toml": _PROJECT.format(**substitutions),
+        f"{name}.py": _POLICY.format(**substitutions),
+        "config.json": json.dumps(
+            {substitutions["field"]: int(substitutions["default"].replace("_", ""))}
+        )
+        + "\n",
+        f"test_{name}.py": _TEST.format(**substitutions),
+        "README.md": _README.format(**substitutions),
     }
 
 
@@ -211,17 +214,17 @@ def _words(kind: Kind) -> dict[str, str]:
             "body": _BIDDING,
         }
     if kind in _BUILT_IN:
-        built = _BUILT_IN[kind]
+        class_name = _BUILT_IN[kind]
         return {
             "imports": "Act, Decision, Kind, Manifest, MarketView, Skip",
-            "more": f"from policies.{kind.value} import {built}, {built}Config\n",
-            "base": f"{built}Config",
+            "more": f"from policies.{kind.value} import {class_name}, {class_name}Config\n",
+            "base": f"{class_name}Config",
             "also": ": all that the built-in policy has, and one more",
             "field": "most_acts",
             "limits": "ge=0",
             "about": "Most acts on one view.",
             "default": "10",
-            "parent": f"({built})",
+            "parent": f"({class_name})",
             "summary": f"Does what `{kind.value}` does, a few acts at a time.",
             "body": _WRAPPING,
         }

@@ -18,28 +18,28 @@ def assumptions_of(record: Path, settings: Settings) -> tuple[str, ...]:
     Raises:
         ValueError: the settings name a chain that is unknown or has no effect on this kind.
     """
-    costs, found = settings.costs(), []
+    costs, sentences = settings.costs(), []
     if settings.kind in WITH_GAS:
-        found.append(_gas(load(record)[0], settings.chain, costs))
+        sentences.append(_gas(load(record)[0], settings.chain, costs))
     elif costs is not None:
         raise ValueError(f"the {settings.kind} simulator has its own fixed fees; omit --chain")
     else:
-        found.append("Fees and delays are the simulator's own, and do not depend on prices.")
+        sentences.append("Fees and delays are the simulator's own, and do not depend on prices.")
     if settings.kind in (Kind.LIQUIDATION, Kind.OBSERVER):
-        found.append(
+        sentences.append(
             "Every sale of collateral meets the same depth, whatever was sold before."
             if costs is None
             else "Sales of collateral consume depth, half of which recovers each minute. A crash"
             " halves the depth. A liquidation whose sale would lose money reverts and pays gas."
         )
     seed = head_of(record).get(PATH_SEED)
-    found.append(
+    sentences.append(
         "The price inside a candle moves straight from open to low to high to close, so its first"
         " tick reveals the low. --path random avoids that."
         if seed is None
         else f"The price inside a candle is a random walk (seed {seed!r}) through its low and high."
     )
-    return tuple(found)
+    return tuple(sentences)
 
 
 def _gas(start: MarketView, chain: str, costs: ChainCosts | None) -> str:
@@ -50,9 +50,9 @@ def _gas(start: MarketView, chain: str, costs: ChainCosts | None) -> str:
         )
         return f"Gas is constant at {prices or 'zero'}. --chain gives realistic costs."
     follows = costs.token == "ETH" and any(price.market == ETH for price in start.prices)
-    worth = "at its replayed price" if follows else f"at {costs.token_price / PRICE_UNIT:g} USD"
+    valuation = "at its replayed price" if follows else f"at {costs.token_price / PRICE_UNIT:g} USD"
     return (
         f"Gas on {chain} costs {costs.calm_wei / GWEI:g} gwei when calm, rising to"
         f" {costs.crash_wei / GWEI:g} gwei when prices move by {CRASH_PPM // 10_000} % within"
-        f" {STRESS_MINUTES} minutes, with {costs.token} {worth}."
+        f" {STRESS_MINUTES} minutes, with {costs.token} {valuation}."
     )

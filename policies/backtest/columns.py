@@ -31,7 +31,7 @@ NEAR_PPM = 200_000
 On a network, the parameter `watch_health_ppm` plays this role.
 """
 BAND_PPM = 5_000
-"""How far prices may move before the choice of accounts is made again."""
+"""Prices may move this far before the watched accounts are selected again."""
 Ints = np.ndarray[Any, np.dtype[np.int64]]
 _QUOTE, _WEIGHT, _MARGIN, _DEBT, _PLACE = range(2 * LIMBS, 2 * LIMBS + 5)
 """Rows of the table below the limbs of the size and of the gross size."""
@@ -60,16 +60,17 @@ class Columns:
         self._places: dict[int, int] = {}
 
     def put(self, account: int, legs: Sequence[tuple[Leg, int, int, int, int]]) -> None:
-        """Write the legs of an account, each with decimals, weight, margin and place of its price.
+        """Write an account's legs, each with its decimals, weight, margin and price index.
 
-        A debt's size is held negative.
+        A debt's size is stored negative.
         """
         start = int(self._starts[account])
-        for at, (leg, decimals, weight, margin, place) in enumerate(legs, start):
+        for column, (leg, decimals, weight, margin, price_index) in enumerate(legs, start):
             size = (-leg.size if leg.kind == DEBT else leg.size) * 10 ** (18 - decimals)
             gross = -abs(size) if leg.kind == PERP else 0
-            self._table[:, at] = (
-                *_limbs(size), *_limbs(gross), leg.quote, weight, margin, leg.kind == DEBT, place
+            self._table[:, column] = (
+                *_limbs(size), *_limbs(gross), leg.quote, weight, margin, leg.kind == DEBT,
+                price_index,
             )  # fmt: skip
         near = self._places.get(account)
         if near is not None:
@@ -80,7 +81,7 @@ class Columns:
         return _sums(self._table, self._starts, prices)
 
     def near_sums(self, prices: Ints) -> Ints:
-        """Return the same of `accounts`, reselected where prices have left their band."""
+        """Return those sums for `accounts`, which are reselected if a price has left its band."""
         if not len(self._low) or np.any(prices < self._low) or np.any(prices > self._high):
             self._choose(prices)
         return _sums(self._near, self._near_starts, prices)
@@ -101,9 +102,11 @@ class Columns:
         self._places = dict(zip(self.accounts.tolist(), self._near_starts.tolist(), strict=True))
 
 
-def is_near(equity: Ints, need: Ints, debt: Ints) -> "np.ndarray[Any, np.dtype[np.bool_]]":
+def is_near(equity: Ints, requirement: Ints, debt: Ints) -> "np.ndarray[Any, np.dtype[np.bool_]]":
     """Return which accounts are watched."""
-    near: np.ndarray[Any, np.dtype[np.bool_]] = PPM // NEAR_PPM * (equity - need) < need + debt
+    near: np.ndarray[Any, np.dtype[np.bool_]] = (
+        PPM // NEAR_PPM * (equity - requirement) < requirement + debt
+    )
     return near
 
 
@@ -118,21 +121,21 @@ def _parts(table: Ints, prices: Ints) -> Ints:
     price = prices[table[_PLACE]]
     value, gross = _floors(table, price)
     weight = table[_WEIGHT]
-    found = np.empty((4, table.shape[1]), dtype=np.int64)
-    np.add(value, table[_QUOTE], out=found[3])
-    found[0] = np.where(weight == PPM, found[3], _part(value, weight))
-    found[1] = -_part(gross, table[_MARGIN])
-    found[2] = -value * table[_DEBT]
-    return found
+    contributions = np.empty((4, table.shape[1]), dtype=np.int64)
+    np.add(value, table[_QUOTE], out=contributions[3])
+    contributions[0] = np.where(weight == PPM, contributions[3], _part(value, weight))
+    contributions[1] = -_part(gross, table[_MARGIN])
+    contributions[2] = -value * table[_DEBT]
+    return contributions
 
 
 def _part(values: Ints, ppm: Ints) -> Ints:
     """Return values · ppm, floored; large ones in two parts, as their product exceeds 64 bits."""
     if not len(values) or max(values.max(), -values.min()) < MAX_INT64_UUSD:
         return values * ppm // PPM
-    whole, rest = np.divmod(values, PPM)
-    found: Ints = whole * ppm + rest * ppm // PPM
-    return found
+    quotient, remainder = np.divmod(values, PPM)
+    scaled: Ints = quotient * ppm + remainder * ppm // PPM
+    return scaled
 
 
 def _limbs(size: int) -> list[int]:

@@ -87,8 +87,8 @@ class Conditions:
 
     def advance(self, at_ms: int, prices: Mapping[bytes, int]) -> None:
         """Move to the next prices."""
-        kept_ppm = round(PPM * 0.5 ** (max(0, at_ms - self._now_ms) / RECOVERY_MS))
-        self._sold = {market: size * kept_ppm // PPM for market, size in self._sold.items()}
+        unrecovered_ppm = round(PPM * 0.5 ** (max(0, at_ms - self._now_ms) / RECOVERY_MS))
+        self._sold = {market: size * unrecovered_ppm // PPM for market, size in self._sold.items()}
         self._now_ms = at_ms
         widest = max(self._range_ppm(market, price) for market, price in prices.items())
         self.stress_ppm = min(PPM, widest * PPM // CRASH_PPM)

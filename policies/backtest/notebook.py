@@ -60,8 +60,8 @@ class Results:
         """One row per policy and seed, as columns; money in µUSD."""
         rows = []
         for seeds in self.scores:
-            for at, one in enumerate(seeds):
-                row = one.table()
+            for at, score in enumerate(seeds):
+                row = score.table()
                 del row["places"]
                 rows.append({"seed": at + (self.settings.seed if self.settings else 0), **row})
         return export.columns_of(rows)
@@ -164,8 +164,8 @@ def run(
     """
     if not 0 < seeds <= MAX_SEEDS:
         raise ValueError(f"{seeds} seeds; 1 to {MAX_SEEDS} are possible")
-    wanted = policies or ("closer",)
-    specs = [one if isinstance(one, PolicySpec) else spec_of(one) for one in wanted]
+    requested = policies or ("closer",)
+    specs = [policy if isinstance(policy, PolicySpec) else spec_of(policy) for policy in requested]
     specs[0] = replace(specs[0], config={**specs[0].config, **(config or {})})
     specs = _distinct(specs)
     settings = settings or Settings()
@@ -176,13 +176,14 @@ def run(
         if recorded.is_recorded(record):
             if settings.costs() is not None:
                 raise ValueError(f"{name} holds the gas prices that its node saw; omit --chain")
-            found = _rerun(specs, record, desk, progress)
-            return Results(name, None, tuple((score,) for score in found))
-        abouts = [describe(spec.target) for spec in specs]
-        kind = kind_of([about["kind"] for about in abouts])
+            rerun_scores = _rerun(specs, record, desk, progress)
+            return Results(name, None, tuple((score,) for score in rerun_scores))
+        descriptions = [describe(spec.target) for spec in specs]
+        kind = kind_of([description["kind"] for description in descriptions])
         check_accounts_apply(accounts, kind)
         specs = [
-            with_accounts(spec, about, record) for spec, about in zip(specs, abouts, strict=True)
+            with_accounts(spec, description, record)
+            for spec, description in zip(specs, descriptions, strict=True)
         ]
         ticks = min(count_ticks(record) - settings.first, settings.ticks or 1 << 62)
         seeded_settings = [
@@ -196,8 +197,8 @@ def run(
             run_on_cluster(on, runs, record, ticks, scores.__setitem__)
         else:
 
-            def on_progress(place: int, done: int) -> None:
-                progress(specs[place // seeds].name, done, ticks)
+            def on_progress(run_index: int, done: int) -> None:
+                progress(specs[run_index // seeds].name, done, ticks)
 
             work = partial(
                 run_local,
@@ -243,13 +244,13 @@ def check_accounts_apply(accounts: int | Path | str, kind: Kind) -> None:
         ValueError: it moves or delivers own funds.
     """
     if str(accounts) != "0" and kind in (Kind.ROUTING, Kind.FILLING, Kind.HEDGING):
-        more = "" if kind is Kind.HEDGING else "; see --funds"
-        raise ValueError(f"{kind} policies use your own funds and see no accounts{more}")
+        hint = "" if kind is Kind.HEDGING else "; see --funds"
+        raise ValueError(f"{kind} policies use your own funds and see no accounts{hint}")
 
 
-def with_accounts(spec: PolicySpec, about: Mapping[str, Any], record: Path) -> PolicySpec:
+def with_accounts(spec: PolicySpec, description: Mapping[str, Any], record: Path) -> PolicySpec:
     """Give a deleverage policy the record's accounts, unless its settings name some."""
-    if about["kind"] != Kind.DELEVERAGE or "accounts" not in fields_of(about["schema"]):
+    if description["kind"] != Kind.DELEVERAGE or "accounts" not in fields_of(description["schema"]):
         return spec
     own = [account.hex() for account in own_accounts(load(record)[0])]
     if not own:
@@ -275,21 +276,21 @@ def in_trio(work: Callable[[], Awaitable[T]]) -> T:
     """Run async work and return its result, even inside another event loop, as in a notebook."""
     if threading.current_thread() is threading.main_thread() and not _has_loop():
         return trio.run(work)
-    found: list[T] = []
-    failed: list[BaseException] = []
+    results: list[T] = []
+    errors: list[BaseException] = []
 
     def inside() -> None:
         try:
-            found.append(trio.run(work))
+            results.append(trio.run(work))
         except BaseException as error:  # noqa: BLE001  raised again where it was asked for
-            failed.append(error)
+            errors.append(error)
 
     thread = threading.Thread(target=inside)
     thread.start()
     thread.join()
-    if failed:
-        raise failed[0]
-    return found[0]
+    if errors:
+        raise errors[0]
+    return results[0]
 
 
 def _has_loop() -> bool:

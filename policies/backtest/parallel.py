@@ -1,7 +1,7 @@
 """Run many backtests in parallel, on this machine's cores or on a Ray cluster.
 
     runs ─▶ a process each, as many as there are cores ─▶ scores, in the order of the runs
-         └▶ `on` an address: Ray carries record and policy there (the extra `cluster`)
+         └▶ with a cluster address: Ray sends the record and policy there (the extra `cluster`)
 
 A score depends only on the record, the policy and the settings, so it is the same on any machine.
 
@@ -52,20 +52,20 @@ async def run_local(
     runs: Sequence[Run],
     record: Path,
     ticks: int,
-    found: Callable[[int, Score], None],
+    on_score: Callable[[int, Score], None],
     *,
     at_once: int = 0,
     progress: Progress = lambda _run, _done: None,
     closes: bool = True,
     decisions: bool = False,
 ) -> None:
-    """Run backtests on this machine, and pass each score to `found` with the index of its run.
+    """Run backtests on this machine, and pass each score to `on_score` with the index of its run.
 
     Args:
         runs: the backtests.
         record: a record converted from prices.
         ticks: its number of ticks.
-        found: receives each score when it is ready, in no fixed order.
+        on_score: receives each score when it is ready, in no fixed order.
         at_once: the number of processes; 0: one per core.
         progress: receives the progress of each run.
         closes: keep every liquidation and the policy's prints, and report progress.
@@ -78,25 +78,25 @@ async def run_local(
     waiting = iter(enumerate(runs))
     fault: list[Exception] = []
 
-    async def whole(place: int, run: Run) -> None:
-        report = partial(_report_progress, progress, place)
+    async def whole(run_index: int, run: Run) -> None:
+        report = partial(_report_progress, progress, run_index)
         score = await run_policy(
             run.policy, record, run.settings, ticks, report, decisions=decisions
         )
-        found(place, score)
+        on_score(run_index, score)
 
     async def work(nursery: trio.Nursery) -> None:
         try:
             if closes:
-                for place, run in waiting:
-                    await whole(place, run)
+                for run_index, run in waiting:
+                    await whole(run_index, run)
             else:
                 await run_sequence(
                     (
-                        (place, run.policy, job_of(run.policy, record, run.settings, ticks))
-                        for place, run in waiting
+                        (run_index, run.policy, job_of(run.policy, record, run.settings, ticks))
+                        for run_index, run in waiting
                     ),
-                    found,
+                    on_score,
                 )
         except Exception as error:  # noqa: BLE001  passed to the caller, without its group
             fault.append(error)
@@ -109,8 +109,8 @@ async def run_local(
         raise fault[0]
 
 
-def _report_progress(progress: Progress, place: int, _name: str, done: int) -> None:
-    progress(place, done)
+def _report_progress(progress: Progress, run_index: int, _name: str, done: int) -> None:
+    progress(run_index, done)
 
 
 def run_on_cluster(
@@ -118,12 +118,12 @@ def run_on_cluster(
     runs: Sequence[Run],
     record: Path,
     ticks: int,
-    found: Callable[[int, Score], None],
+    on_score: Callable[[int, Score], None],
 ) -> None:
-    """Run trials on a Ray cluster; `ray` is one started here, else its address.
+    """Run backtests on the Ray cluster at `address`. The address `ray` starts a local cluster.
 
     Flowkeeper must be installed there, and installed policies too; a policy given as a file is
-    carried along with the Python files beside it.
+    sent along with the Python files beside it.
 
     Raises:
         ValueError: Ray is not installed, or a policy's folder is too large.
@@ -133,29 +133,29 @@ def run_on_cluster(
         ray: Any = import_module("ray")
     except ImportError:
         raise ValueError("a cluster needs Ray; install the extra `cluster`") from None
-    mine = not ray.is_initialized()
-    if mine:
-        place = {} if address == "ray" else {"address": address}
-        ray.init(**place, log_to_driver=False, include_dashboard=False, configure_logging=False)
+    started_here = not ray.is_initialized()
+    if started_here:
+        options = {} if address == "ray" else {"address": address}
+        ray.init(**options, log_to_driver=False, include_dashboard=False, configure_logging=False)
     try:
         raw = ray.put(record.read_bytes())
         files = {run.policy.target: ray.put(_source_of(run.policy.target)) for run in runs}
         task = ray.remote(num_cpus=1)(_run_remote)
         waiting = list(enumerate(runs))[::-1]
-        ahead = 2 * max(1, int(ray.cluster_resources().get("CPU", 1)))
-        under_way: dict[Any, int] = {}
-        while waiting or under_way:
-            while waiting and len(under_way) < ahead:
+        max_in_flight = 2 * max(1, int(ray.cluster_resources().get("CPU", 1)))
+        in_flight: dict[Any, int] = {}
+        while waiting or in_flight:
+            while waiting and len(in_flight) < max_in_flight:
                 at, run = waiting.pop()
                 handle = task.remote(raw, files[run.policy.target], _plain(run), ticks)
-                under_way[handle] = at
-            for done in ray.wait(list(under_way))[0]:
+                in_flight[handle] = at
+            for done in ray.wait(list(in_flight))[0]:
                 reply = msgspec.msgpack.decode(ray.get(done), type=TrialFinished | api.Fault)
                 if isinstance(reply, api.Fault):
                     raise PolicyFault(reply.cause, reply.detail)
-                found(under_way.pop(done), reply.score)
+                on_score(in_flight.pop(done), reply.score)
     finally:
-        if mine:
+        if started_here:
             ray.shutdown()
 
 
@@ -168,15 +168,15 @@ def _source_of(target: str) -> Mapping[str, bytes]:
     path = Path(target.rpartition(":")[0])
     if path.suffix != ".py":
         return {}
-    files = {one.name: one.read_bytes() for one in (path, *sorted(path.parent.glob("*.py")))}
+    files = {file.name: file.read_bytes() for file in (path, *sorted(path.parent.glob("*.py")))}
     if sum(map(len, files.values())) > MAX_SOURCE:
         raise ValueError(f"{path.parent}: more than {MAX_SOURCE >> 20} MiB of Python files")
     return files
 
 
-def _run_remote(raw: bytes, files: Mapping[str, bytes], plain: bytes, ticks: int) -> bytes:
-    """Run one trial on whichever machine this is; return its score as bytes."""
-    run = msgspec.msgpack.decode(plain, type=Run)
+def _run_remote(raw: bytes, files: Mapping[str, bytes], encoded_run: bytes, ticks: int) -> bytes:
+    """Run one backtest on a cluster worker, and return its encoded score."""
+    run = msgspec.msgpack.decode(encoded_run, type=Run)
     with TemporaryDirectory(prefix="flowkeeper-") as folder:
         record = Path(folder) / "record"
         record.write_bytes(raw)

@@ -87,18 +87,18 @@ def length_of(path: Path | str, venue: str) -> tuple[int, int]:
     Raises:
         RecordError: it is damaged, or has no such view.
     """
-    views, entries, others = 0, 0, set[str]()
+    views, entries, venues = 0, 0, set[str]()
     for entry in entries_in(path):
         entries += 1
         if isinstance(entry, Viewed):
             views += entry.desk == venue
-            others.add(entry.desk)
-    if not others:
+            venues.add(entry.desk)
+    if not venues:
         raise RecordError(
             f"{path}: {entries} entries of a node, and no task in any: nothing to judge"
         )
     if not views:
-        known = ", ".join(sorted(repr(other) for other in others))
+        known = ", ".join(sorted(repr(other) for other in venues))
         raise RecordError(f"{path}: has no views of venue {venue!r}; it has {known}")
     return views, entries
 
@@ -111,12 +111,12 @@ def max_profit_of(view: MarketView, account: Account | None, task: Task) -> int:
         return 0
     size = int(task.max_size)
     if account is not None:
-        held = [
+        sizes = [
             abs(leg.size)
             for leg in index.legs_at(account, task)
             if leg.market == task.market and leg.kind >= DEBT
         ]
-        size = min(size, max(held, default=0) * task.close_ppm // PPM)
+        size = min(size, max(sizes, default=0) * task.close_ppm // PPM)
     value = sizing.value_floor(size, price.price, price.decimals)
     return max(0, value * max(term.bonus_ppm for term in task.terms) // PPM - gas)
 
@@ -185,23 +185,25 @@ class RecordedAuctions:
             self._win(act, price)
 
     def _win(self, act: Act, price: int) -> None:
-        score, kept, task = self.score, act.profit - price, self.shown[act.task]
-        known = self.prices.get(task.market)
+        score, net_profit, task = self.score, act.profit - price, self.shown[act.task]
+        market_price = self.prices.get(task.market)
         volume = (
-            0 if known is None else sizing.value_floor(int(act.size), known.price, known.decimals)
+            0
+            if market_price is None
+            else sizing.value_floor(int(act.size), market_price.price, market_price.decimals)
         )
         score.executed += 1
         score.volume += volume
         score.gross += act.profit
         score.paid += price
-        score.predicted += kept
-        score.earn(kept)
-        self.earned[act.task] = self.earned.get(act.task, 0) + kept
+        score.predicted += net_profit
+        score.earn(net_profit)
+        self.earned[act.task] = self.earned.get(act.task, 0) + net_profit
         score.closes.append(
             AwardResult(
                 self.now[0], "executed", kind_of(task), symbol_text(task.market),
                 task.account.hex(), act.task.hex(), score.policy, volume, act.price, price,
-                profit=kept, predicted=kept, why=act.why,
+                profit=net_profit, predicted=net_profit, why=act.why,
             )
         )  # fmt: skip
 
@@ -245,22 +247,22 @@ async def rerun_policy(
     auctions = RecordedAuctions(score, str(head_of(files_in(path)[0]).get("keeper", "")), not venue)
     encode, state, digest = api.encoder().encode, b"", hashlib.blake2b(digest_size=16)
     times: list[int] = []
-    asked, every = 0, max(1, views // MAX_POINTS)
+    current_view, sample_interval = 0, max(1, views // MAX_POINTS)
     child = await ChildProcess.open(spec, spec.mem_mb or 512, TIMEOUT_S, quiet=True)
     try:
         for entry in entries_of(path, venue, entries):
             match entry:
                 case Viewed(view=view):
-                    asked, before = view.view, trio.current_time()
+                    current_view, before = view.view, trio.current_time()
                     with trio.fail_after(TIMEOUT_S):
                         answer = await child.decide(encode(api.Request(view, state)), view.view)
                     times.append(int((trio.current_time() - before) * 1e6))
-                    if why := missing_size(view.view, answer.decisions):
-                        raise PolicyFault("schema", why)
+                    if problem := missing_size(view.view, answer.decisions):
+                        raise PolicyFault("schema", problem)
                     state = answer.state
                     digest.update(decisions_bytes(answer.decisions))
                     auctions.on_view(view, answer.decisions)
-                    if score.ticks % every == 1 or every == 1:
+                    if score.ticks % sample_interval == 1 or sample_interval == 1:
                         auctions.sample()
                         progress(spec.name, score.ticks)
                 case RecordedBid():
@@ -270,7 +272,7 @@ async def rerun_policy(
                 case _:
                     continue
     except trio.TooSlowError:
-        raise PolicyFault("slow", f"no answer to view {asked} in {TIMEOUT_S:g} s") from None
+        raise PolicyFault("slow", f"no answer to view {current_view} in {TIMEOUT_S:g} s") from None
     finally:
         await child.close()
     auctions.sample()

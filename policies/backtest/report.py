@@ -112,12 +112,12 @@ def _rows_of(settings: Settings | None) -> tuple[tuple[str, str, Callable[[int],
     return ROWS if bids else OTHER_ROWS
 
 
-def _cell(values: Sequence[int], shown: Callable[[int], str]) -> str:
+def _cell(values: Sequence[int], format_value: Callable[[int], str]) -> str:
     """Return a value, or the mean over seeds with its standard error."""
     if len(values) == 1:
-        return shown(values[0])
+        return format_value(values[0])
     error = stdev(values) / len(values) ** 0.5
-    return f"{shown(round(mean(values)))} ± {shown(round(error))}"
+    return f"{format_value(round(mean(values)))} ± {format_value(round(error))}"
 
 
 def rows(
@@ -125,8 +125,8 @@ def rows(
 ) -> list[tuple[str, ...]]:
     """Return (label, value per policy) lines; each policy has a score per seed."""
     lines = [
-        (label, *(_cell([getattr(seed, name) for seed in seeds], shown) for seeds in scores))
-        for name, label, shown in _rows_of(settings)
+        (label, *(_cell([getattr(seed, name) for seed in seeds], format_value) for seeds in scores))
+        for name, label, format_value in _rows_of(settings)
     ]
     places = sorted({place for seeds in scores for place in seeds[0].places})
     return lines + [
@@ -135,19 +135,19 @@ def rows(
 
 
 def _of_place(seeds: Sequence[Score], place: str) -> str:
-    found = [seed.places[place] for seed in seeds if place in seed.places]
-    if not found:
+    market_scores = [seed.places[place] for seed in seeds if place in seed.places]
+    if not market_scores:
         return "-"
     net, possible = (
-        _cell([score.net for score in found], money),
-        mean(score.possible for score in found),
+        _cell([score.net for score in market_scores], money),
+        mean(score.possible for score in market_scores),
     )
     return f"{net} of {money(round(possible))}" if possible else net
 
 
 def hints(scores: Sequence[Sequence[Score]], settings: Settings | None) -> list[str]:
     """Return a sentence for each policy whose acts were refused, or that won nothing, and why."""
-    found: list[str] = []
+    sentences: list[str] = []
     if settings is not None and settings.kind is Kind.ROUTING:
         return [
             f"{first.policy} moved no funds. The simulator has its own chain ids and balances,"
@@ -156,25 +156,25 @@ def hints(scores: Sequence[Sequence[Score]], settings: Settings | None) -> list[
             if not first.executed and first.policy != "observer"
         ]
     if _rows_of(settings) is not ROWS:
-        return found
+        return sentences
     for first, *_ in scores:
         if first.refused:
-            found.append(
+            sentences.append(
                 f"{first.policy}: {first.refused:,} acts were refused, as a node would: they repay"
                 " more than the own funds, close nothing, or have no steps"
             )
         if first.executed or first.no_shows:
             continue
         if not first.tasks:
-            found.append(
+            sentences.append(
                 f"{first.policy}: no task opened; the record has no fall that breaks anyone"
             )
         elif first.lost:
-            found.append(
+            sentences.append(
                 f"{first.policy} won nothing: rivals bid more on all {first.lost} closes, or it"
                 " skipped them; --export tells which"
             )
-    return found
+    return sentences
 
 
 def as_json(
@@ -196,8 +196,8 @@ def as_json(
 
 def plot(title: str, curves: Sequence[tuple[str, Sequence[int]]], times: Sequence[int] = ()) -> str:
     """Return one SVG figure of curves in µUSD over the record's times."""
-    every = [value for _, values in curves for value in values] or [0]
-    low, high = min(every), max(every)
+    all_values = [value for _, values in curves for value in values] or [0]
+    low, high = min(all_values), max(all_values)
     chart = LineChart(title, (WIDTH, HEIGHT), (10, 0, FOOT, LEFT))
     chart.level(0, money(low))
     chart.level(1, money(high))
@@ -222,7 +222,7 @@ text{fill:#aaa}}"""
 
 
 def benchmark_text(score: Score, settings: Settings | None) -> str:
-    """Return in a sentence what the policies were measured against."""
+    """Return a sentence that describes the scenario in which the policies ran."""
     if settings is None:
         return f"{score.ticks:,} views of a node, against the bids it heard"
     match settings.kind:
@@ -254,8 +254,8 @@ def page(
     """Return the whole report as one HTML page, with assumptions and notes under the table."""
     firsts = [seeds[0] for seeds in scores]
     head = "".join(
-        f'<th><span class="key" style="background:{colour}"></span>{escape(one.policy)}</th>'
-        for colour, one in zip(cycle(COLOURS), firsts, strict=False)
+        f'<th><span class="key" style="background:{colour}"></span>{escape(score.policy)}</th>'
+        for colour, score in zip(cycle(COLOURS), firsts, strict=False)
     )
     body = "".join(
         "<tr>" + "".join(f"<td>{escape(cell)}</td>" for cell in line) + "</tr>"

@@ -26,14 +26,14 @@ _NonNegative = Annotated[int, msgspec.Meta(ge=0)]
 
 
 class Rival(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """One other keeper.
+    """A simulated competing keeper.
 
     Args:
-        name: as tables show it.
-        share_ppm: mean share of a close's profit that it bids.
-        spread_ppm: most that a bid is above or below that.
-        delay: most ticks until it bids on a task; from none on, each as likely.
-        missed_ppm: how many tasks it never bids on.
+        name: its name in tables.
+        share_ppm: the mean share of a liquidation's profit that it bids.
+        spread_ppm: the maximum deviation of a bid from that share.
+        delay: the maximum ticks until it bids on a task; the delay is uniform from 0.
+        missed_ppm: the share of tasks that it never bids on.
     """
 
     name: str
@@ -66,12 +66,12 @@ def read_rivals(text: str) -> tuple[Rival, ...]:
     if not Path(text).exists():
         raise ValueError(f"there are no rivals {text!r}; name `one`, `crowd`, or a JSON file")
     try:
-        found = msgspec.convert(json_of(read_text(Path(text))), tuple[Rival, ...])
+        rivals = msgspec.convert(json_of(read_text(Path(text))), tuple[Rival, ...])
     except ValueError as error:
         raise ValueError(f"{text}: holds no rivals: {error}") from error
-    if not 0 < len(found) <= MAX_RIVALS:
-        raise ValueError(f"{text}: holds {len(found)} rivals; 1 to {MAX_RIVALS} are possible")
-    return found
+    if not 0 < len(rivals) <= MAX_RIVALS:
+        raise ValueError(f"{text}: holds {len(rivals)} rivals; 1 to {MAX_RIVALS} are possible")
+    return rivals
 
 
 def to_json(rivals: Sequence[Rival]) -> list[dict[str, object]]:
@@ -108,9 +108,15 @@ class RivalBidders:
     def _plan(self, rival: Rival, task: bytes, tick: int) -> tuple[int, int, str]:
         """Return (first tick, share, name) of a rival on a task; one that misses it never bids."""
         raw = hashlib.blake2b(self._seed + rival.name.encode() + task, digest_size=24).digest()
-        seen, late, share = (int.from_bytes(raw[at : at + 8], "big") for at in (0, 8, 16))
-        start = tick + late % (rival.delay + 1) if seen % PPM >= rival.missed_ppm else 1 << 62
-        offset = share % (2 * rival.spread_ppm + 1) - rival.spread_ppm
+        miss_draw, delay_draw, share_draw = (
+            int.from_bytes(raw[at : at + 8], "big") for at in (0, 8, 16)
+        )
+        start = (
+            tick + delay_draw % (rival.delay + 1)
+            if miss_draw % PPM >= rival.missed_ppm
+            else 1 << 62
+        )
+        offset = share_draw % (2 * rival.spread_ppm + 1) - rival.spread_ppm
         return start, min(PPM, max(0, rival.share_ppm + offset)), rival.name
 
 
@@ -137,12 +143,12 @@ def fit(
     return tuple(
         Rival(
             name,
-            sum(found) // len(found),
-            min(PPM, round(pstdev(found) * 3**0.5)),
+            sum(bid_shares) // len(bid_shares),
+            min(PPM, round(pstdev(bid_shares) * 3**0.5)),
             max(waits[name]),
-            max(0, PPM - len(found) * PPM // max(tasks, len(found))),
+            max(0, PPM - len(bid_shares) * PPM // max(tasks, len(bid_shares))),
         )
-        for name, found in sorted(shares.items())[:MAX_RIVALS]
+        for name, bid_shares in sorted(shares.items())[:MAX_RIVALS]
     )
 
 

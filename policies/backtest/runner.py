@@ -67,21 +67,21 @@ async def run_policy(
         async with trio.open_nursery() as nursery:
             nursery.start_soon(child.drain)
             job = job_of(spec, path, settings, ticks, closes=closes, decisions=decisions)
-            found = await _run_job(child, job, lambda done: progress(spec.name, done))
+            outcome = await _run_job(child, job, lambda done: progress(spec.name, done))
             await child.close_input()
             nursery.cancel_scope.deadline = trio.current_time() + EXIT_OUTPUT_S
     finally:
         await child.close()
-    if isinstance(found, Exception):
-        raise found
-    found.prints = child.printed
-    return found
+    if isinstance(outcome, Exception):
+        raise outcome
+    outcome.prints = child.printed
+    return outcome
 
 
 async def run_sequence(
-    jobs: Iterator[tuple[int, PolicySpec, TrialJob]], found: Callable[[int, Score], None]
+    jobs: Iterator[tuple[int, PolicySpec, TrialJob]], on_score: Callable[[int, Score], None]
 ) -> None:
-    """Run backtests in sequence in one process, and pass each score to `found` with its index.
+    """Run backtests in sequence in one process, and pass each score to `on_score` with its index.
 
     Raises:
         PolicyFault: a policy broke its contract.
@@ -89,12 +89,12 @@ async def run_sequence(
     """
     child: ChildProcess | None = None
     try:
-        for place, spec, job in jobs:
+        for run_index, spec, job in jobs:
             child = child or await ChildProcess.stage(spec, quiet=True)
             score = await _run_job(child, job)
             if isinstance(score, Exception):
                 raise score
-            found(place, score)
+            on_score(run_index, score)
     finally:
         if child is not None:
             await child.close()

@@ -83,7 +83,7 @@ def choice_of(text: str) -> SettingRange:
 
 
 def combinations(choices: Sequence[SettingRange], count: int, seed: int) -> list[dict[str, Any]]:
-    """Return every combination of settings, or so many drawn from a seed.
+    """Return every combination of settings, or `count` random ones drawn from a seed.
 
     Raises:
         ValueError: a range without a step in a grid, or too many combinations.
@@ -122,12 +122,12 @@ class Sweep:
         return export.columns_of(self.rows)
 
     def best(self, stretch: int | None = None) -> list[Row]:
-        """Return a row per combination of settings, means over its runs, most earned first."""
+        """Return one row of means per combination of settings, highest net profit first."""
         groups: dict[tuple[Any, ...], list[Row]] = {}
         for row in self.rows:
             if stretch in (None, row["stretch"]):
                 groups.setdefault(tuple(str(row[name]) for name in self.names), []).append(row)
-        found = [
+        means = [
             {
                 **{name: rows[0][name] for name in self.names},
                 "runs": len(rows),
@@ -135,21 +135,26 @@ class Sweep:
             }
             for rows in groups.values()
         ]
-        return sorted(found, key=lambda row: -row["net"])
+        return sorted(means, key=lambda row: -row["net"])
 
     def forward(self) -> list[Row]:
         """Return the profit of each period's best settings in the following period."""
         last = max(row["stretch"] for row in self.rows)
-        found = []
+        results = []
         for stretch in range(last):
             chosen = self.best(stretch)[0]
-            after = self.best(stretch + 1)
+            next_ranking = self.best(stretch + 1)
             settings = {name: chosen[name] for name in self.names}
-            then = next(row for row in after if settings.items() <= row.items())
-            found.append(
-                {"stretch": stretch + 1, **settings, "net": then["net"], "best": after[0]["net"]}
+            next_result = next(row for row in next_ranking if settings.items() <= row.items())
+            results.append(
+                {
+                    "stretch": stretch + 1,
+                    **settings,
+                    "net": next_result["net"],
+                    "best": next_ranking[0]["net"],
+                }
             )
-        return found
+        return results
 
 
 def sweep(
@@ -200,7 +205,7 @@ def sweep(
         RecordError: the record is damaged.
         ValueError: there are no choices, or too many.
     """
-    found = (
+    ranges = (
         [SettingRange(name, tuple(values)) for name, values in choices.items()]
         if isinstance(choices, Mapping)
         else list(choices)
@@ -209,9 +214,9 @@ def sweep(
     if path is not None:
         export.check_path(path)
     spec = spec_of(policy)
-    about = describe(spec.target)
-    known = fields_of(about["schema"])
-    for choice in found:
+    description = describe(spec.target)
+    known = fields_of(description["schema"])
+    for choice in ranges:
         if choice.name not in known:
             raise LookupError(
                 f"{policy} has no setting {choice.name!r} (known: {', '.join(known)})"
@@ -220,9 +225,9 @@ def sweep(
     run_settings = msgspec.structs.replace(
         run_settings,
         rivals=run_settings.rivals or read_rivals(rivals),
-        kind=kind_of([about["kind"]]),
+        kind=kind_of([description["kind"]]),
     )
-    configs = combinations(found, draw, run_settings.seed)
+    configs = combinations(ranges, draw, run_settings.seed)
     if len(configs) * seeds * stretches > MAX_RUNS:
         raise ValueError(f"more than {MAX_RUNS:,} runs; take fewer settings, seeds or stretches")
     check_accounts_apply(accounts, run_settings.kind)
@@ -232,34 +237,36 @@ def sweep(
             raise ValueError(f"{source}: a node's record can be backtested; a sweep needs prices")
         assumed, notes = assumptions_of(record, run_settings), notes_in(record)
         ticks = count_ticks(record)
-        spec = with_accounts(spec, about, record)
+        spec = with_accounts(spec, description, record)
         length = ticks // stretches
         plans: list[tuple[Row, Run]] = []
         for config, stretch, seed in itertools.product(configs, range(stretches), range(seeds)):
-            here = msgspec.structs.replace(run_settings, seed=run_settings.seed + seed)
+            plan_settings = msgspec.structs.replace(run_settings, seed=run_settings.seed + seed)
             if stretches > 1:
-                here = msgspec.structs.replace(here, first=stretch * length, ticks=length)
-            row = {"run": len(plans), **config, "stretch": stretch, "seed": here.seed}
-            plans.append((row, Run(replace(spec, config={**spec.config, **config}), here)))
-        kept = _SavedRows(path, _digest(record, spec.target, plans))
-        rest = [at for at in range(len(plans)) if at not in kept.rows]
+                plan_settings = msgspec.structs.replace(
+                    plan_settings, first=stretch * length, ticks=length
+                )
+            row = {"run": len(plans), **config, "stretch": stretch, "seed": plan_settings.seed}
+            plans.append((row, Run(replace(spec, config={**spec.config, **config}), plan_settings)))
+        saved = _SavedRows(path, _digest(record, spec.target, plans))
+        remaining = [at for at in range(len(plans)) if at not in saved.rows]
 
-        def note(place: int, score: Score) -> None:
-            at = rest[place]
-            kept.add(at, {**plans[at][0], **{name: getattr(score, name) for name in NUMBERS}})
-            progress(len(kept.rows), len(plans))
+        def note(run_index: int, score: Score) -> None:
+            at = remaining[run_index]
+            saved.add(at, {**plans[at][0], **{name: getattr(score, name) for name in NUMBERS}})
+            progress(len(saved.rows), len(plans))
 
-        progress(len(kept.rows), len(plans))
-        runs = [plans[at][1] for at in rest]
+        progress(len(saved.rows), len(plans))
+        runs = [plans[at][1] for at in remaining]
         if on:
             run_on_cluster(on, runs, record, length, note)
         elif runs:
             in_trio(partial(run_local, runs, record, length, note, at_once=at_once, closes=False))
-    rows = tuple(kept.rows[at] for at in range(len(plans)))
+    rows = tuple(saved.rows[at] for at in range(len(plans)))
     if path is not None:
         export.save(export.columns_of(rows), path)
-        kept.close()
-    return Sweep(rows, tuple(choice.name for choice in found), assumed, notes)
+        saved.close()
+    return Sweep(rows, tuple(choice.name for choice in ranges), assumed, notes)
 
 
 def _digest(record: Path, target: str, plans: Sequence[tuple[Row, Run]]) -> str:
@@ -306,6 +313,6 @@ class _SavedRows:
                 file.write(json.dumps(row) + "\n")
 
     def close(self) -> None:
-        """Drop the file: the result is written."""
+        """Delete the .part file, once the result is written."""
         if self._path is not None:
             self._path.unlink(missing_ok=True)

@@ -106,10 +106,10 @@ def load(path: Path | str) -> tuple[MarketView, Iterator[RecordedMarket]]:
 def load_with_settings(
     path: Path | str, settings: Settings
 ) -> tuple[MarketView, Iterator[RecordedMarket]]:
-    """Return where a trial starts and its ticks, as the settings ask.
+    """Return the starting view and the ticks of a backtest, with the settings applied.
 
     Raises:
-        RecordError: the record is damaged, or ends before the trial begins.
+        RecordError: the record is damaged, or ends before the backtest begins.
     """
     start, market = load(path)
     if settings.first:
@@ -183,16 +183,16 @@ class LiquidationSimulator:
 
     def _offer(self, task: Task, profit: int) -> None:
         """Record a task's potential profit, and count the task if it is new."""
-        place = self._places.get(task.task)
-        if place is None:
+        market_score = self._places.get(task.task)
+        if market_score is None:
             name = f"{kind_of(task)} {symbol_text(task.market)}"
-            place = self.score.places.setdefault(name, MarketScore())
-            self._places[task.task] = place
+            market_score = self.score.places.setdefault(name, MarketScore())
+            self._places[task.task] = market_score
             self._best[task.task] = 0
             self.score.tasks += 1
-            place.tasks += 1
+            market_score.tasks += 1
         if profit > self._best[task.task]:
-            place.possible += profit - self._best[task.task]
+            market_score.possible += profit - self._best[task.task]
             self._best[task.task] = profit
 
     def _held(self, holding: api.Holding) -> api.Holding:
@@ -223,34 +223,34 @@ class LiquidationSimulator:
             score.void += act is not None
             self._note(pending, "void")
             return
-        place = self._places[task.task]
+        market_score = self._places[task.task]
         if settled.reverted:
             gas = 0 if act is None else -settled.profit
             score.reverted += act is not None
             score.gas += gas
             score.gross -= gas
             score.earn(-gas)
-            place.net -= gas
+            market_score.net -= gas
             self._note(pending, "reverted", profit=-gas, gas=gas)
             return
         if act is None:
             score.lost += 1
-            place.lost += 1
+            market_score.lost += 1
             self._note(pending, "lost", settled.volume)
             return
-        kept, gas = settled.profit - pending.price, self.simulator.gas_cost(task)
+        net_profit, gas = settled.profit - pending.price, self.simulator.gas_cost(task)
         score.executed += 1
         score.volume += settled.volume
         score.gross += settled.profit
         score.paid += pending.price
         score.gas += gas
         score.predicted += act.profit - pending.price
-        score.earn(kept)
-        place.executed += 1
-        place.volume += settled.volume
-        place.net += kept
-        self._earned[task.task] = self._earned.get(task.task, 0) + kept
-        self._note(pending, "executed", settled.volume, kept, gas)
+        score.earn(net_profit)
+        market_score.executed += 1
+        market_score.volume += settled.volume
+        market_score.net += net_profit
+        self._earned[task.task] = self._earned.get(task.task, 0) + net_profit
+        self._note(pending, "executed", settled.volume, net_profit, gas)
 
     def _execute(self, pending: _Pending) -> ExecutionResult | None:
         """Execute an award. A rival halves its size up to three times to avoid a revert."""
@@ -291,10 +291,10 @@ class LiquidationSimulator:
         due = self.score.ticks + self.settings.delay
         for task in view.tasks:
             act = acts.get(task.task)
-            ours = act.price if act is not None and act.price >= task.reserve else None
+            own_bid = act.price if act is not None and act.price >= task.reserve else None
             rival = self._rivals.bid(task, self._max_profit[task.task], self.score.ticks)
-            bid = 0 if ours is None else ours
-            if act is not None and ours is not None and (rival is None or ours >= rival[0]):
+            bid = 0 if own_bid is None else own_bid
+            if act is not None and own_bid is not None and (rival is None or own_bid >= rival[0]):
                 executes = self._rng.randrange(PPM) >= self.settings.no_show_ppm
                 price = task.reserve if rival is None else rival[0]
                 self._pending[task.task] = _Pending(
@@ -347,15 +347,15 @@ def executable_acts(
     if not decisions:
         return {}, 0
     free = {
-        (held.chain, held.asset): int(held.available) - int(held.reserved)
-        for held in view.inventory
+        (holding.chain, holding.asset): int(holding.available) - int(holding.reserved)
+        for holding in view.inventory
     }
     tasks = {task.task: task for task in view.tasks}
-    found: dict[bytes, Act] = {}
+    acts: dict[bytes, Act] = {}
     refused = 0
     for act in decisions:
         task = tasks.get(act.task)
-        if task is None or not isinstance(act, Act) or act.task in found:
+        if task is None or not isinstance(act, Act) or act.task in acts:
             continue
         fund = (task.chain, task.market)
         repaid = int(act.size) if is_lending(task) and act.size > task.loan else 0
@@ -365,8 +365,8 @@ def executable_acts(
             continue
         if repaid:
             free[fund] -= repaid
-        found[act.task] = act
-    return found, refused
+        acts[act.task] = act
+    return acts, refused
 
 
 def kind_of(task: Task) -> str:

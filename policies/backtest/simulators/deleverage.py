@@ -38,13 +38,17 @@ def own_accounts(start: MarketView) -> list[bytes]:
 
 
 class DeleverageSimulator:
-    """Accounts of this keeper's own, among liquidators."""
+    """Simulates this keeper's own accounts, which liquidators close if the policy is too late."""
 
     def __init__(self, name: str, start: MarketView, delay: int) -> None:
         self.simulator = MarketSimulator(start)
         self._delay = delay
-        mine = set(own_accounts(start))
-        self._own = {holder.id: holder for holder in self.simulator.holders if holder.id in mine}
+        own_ids = set(own_accounts(start))
+        self._own = {
+            simulated_account.id: simulated_account
+            for simulated_account in self.simulator.holders
+            if simulated_account.id in own_ids
+        }
         self._due: dict[bytes, tuple[int, Task]] = {}
         self._place = MarketScore()
         self.score = Score(name, places={"own accounts": self._place})
@@ -79,8 +83,8 @@ class DeleverageSimulator:
         """Apply the policy's reductions at the prices of its view."""
         for act in decisions:
             for step in act.steps if isinstance(act, Act) else ():
-                names, size = dict(step.blobs), int(dict(step.numbers).get("size", 0))
-                account, market = names.get("account", b""), names.get("market", b"")
+                blobs, size = dict(step.blobs), int(dict(step.numbers).get("size", 0))
+                account, market = blobs.get("account", b""), blobs.get("market", b"")
                 if step.kind != "reduce" or account not in self._own or size <= 0:
                     continue
                 closed = self.simulator.reduce(account, step.venue, market, size, COST_PPM)
@@ -114,7 +118,9 @@ class DeleverageSimulator:
         price = next(
             (simulator.prices[market] for market in simulator.markets if market != USDC), 0
         )
-        own = sum(simulator.margin(holder).worth for holder in self._own.values())
+        own = sum(
+            simulator.margin(simulated_account).worth for simulated_account in self._own.values()
+        )
         now = (simulator.now_ms, price, score.net, simulator.bad_debt, -score.net, own)
         for curve, value in zip(score.curves.values(), now, strict=True):
             curve.append(value)

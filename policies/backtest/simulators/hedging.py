@@ -42,7 +42,7 @@ from policies.lib.view_index import INCREASE, REDUCE, STOPPED, WEI_PRICE
 
 USD = 10**6
 OWN = b"own".ljust(32, b"\0")
-"""The margin account that hedges are in."""
+"""The margin account that holds the hedges."""
 BAND = 10_000 * USD
 """The band that the score uses, which equals the built-in policy's default."""
 VENUE_CAPACITY = 200_000 * USD
@@ -54,7 +54,7 @@ MAX_FLOW = 60_000 * USD
 GAS_UNITS, GAS_WEI, START_PRICE = 300_000, 2 * 10**7, 2_000 * PRICE_UNIT
 ORDER_FEE = 20_000
 BUSY = 20
-"""How many times the usual latency and gas a congested chain has."""
+"""The factor by which congestion multiplies a chain's latency and gas price."""
 STOP_MS, BUSY_MS = HOUR_MS, 2 * HOUR_MS
 
 
@@ -94,28 +94,28 @@ class HedgingSimulator:
         self._held = dict.fromkeys(self._coins, 0)
         self._flow_rates = dict.fromkeys(self._coins, MAX_FLOW // 2)
         self._now, self._number = start.now_ms, start.view
-        at = [start.now_ms + HOUR_MS * self._rng.randrange(2, 20) for _ in range(6)]
+        event_times = [start.now_ms + HOUR_MS * self._rng.randrange(2, 20) for _ in range(6)]
         self.places = [
-            _SimulatedVenue(CHAIN, b"\x11" * 20, 500, 20_000, at[0], at[1]),
-            _SimulatedVenue(10, b"\x12" * 20, 400, 45_000, at[2], at[3]),
-            _SimulatedVenue(42161, b"\x13" * 20, 450, 30_000, at[4], at[5]),
+            _SimulatedVenue(CHAIN, b"\x11" * 20, 500, 20_000, event_times[0], event_times[1]),
+            _SimulatedVenue(10, b"\x12" * 20, 400, 45_000, event_times[2], event_times[3]),
+            _SimulatedVenue(42161, b"\x13" * 20, 450, 30_000, event_times[4], event_times[5]),
         ]
-        self._markets = {coin: MarketScore() for coin in self._coins}
+        self._markets = {asset: MarketScore() for asset in self._coins}
         self._inside = self._counted = self._exposure = self._squares = 0
-        places = {symbol_text(coin): one for coin, one in self._markets.items()}
+        places = {symbol_text(asset): market_score for asset, market_score in self._markets.items()}
         self.score = Score(name, places=places)
 
     def net(self) -> dict[bytes, int]:
         """Return the net exposure to each asset in µUSD."""
         return {
-            coin: self._worth(
-                coin, self._held[coin] + sum(place.sizes.get(coin, 0) for place in self.places)
+            asset: self._worth(
+                asset, self._held[asset] + sum(venue.sizes.get(asset, 0) for venue in self.places)
             )
-            for coin in self._coins
+            for asset in self._coins
         }
 
-    def _worth(self, coin: bytes, size: int) -> int:
-        price = self._prices[coin]
+    def _worth(self, asset: bytes, size: int) -> int:
+        price = self._prices[asset]
         return sizing.value_floor(size, price.price, price.decimals)
 
     def view(self, at_ms: int, prices: tuple[tuple[bytes, int], ...]) -> MarketView:
@@ -125,53 +125,53 @@ class HedgingSimulator:
         self._number += 1
         before, span, self._now = self.net(), max(0, at_ms - self._now), at_ms
         for name, price in prices:
-            known = self._prices[name]
-            change = before.get(name, 0) * (price - known.price) // known.price
+            previous = self._prices[name]
+            change = before.get(name, 0) * (price - previous.price) // previous.price
             self._squares += change * change
-            self._prices[name] = msgspec.structs.replace(known, price=price)
-        for coin in self._coins:
-            self._trade(coin, span)
-        for place in self.places:
-            self._advance_venue(place, span)
-        is_any_stopped = any(place.is_stopped(at_ms) for place in self.places)
-        for worth in self.net().values():
-            self._exposure += abs(worth)
+            self._prices[name] = msgspec.structs.replace(previous, price=price)
+        for asset in self._coins:
+            self._trade(asset, span)
+        for venue in self.places:
+            self._advance_venue(venue, span)
+        is_any_stopped = any(venue.is_stopped(at_ms) for venue in self.places)
+        for value in self.net().values():
+            self._exposure += abs(value)
             if not is_any_stopped:
                 self._counted += 1
-                self._inside += abs(worth) <= BAND
+                self._inside += abs(value) <= BAND
         return self._build_view()
 
-    def _trade(self, coin: bytes, span_ms: int) -> None:
+    def _trade(self, asset: bytes, span_ms: int) -> None:
         """Apply the next inflow or outflow of a wave. Holdings never become negative."""
         if self._rng.randrange(WAVE_MS) < span_ms:
-            self._flow_rates[coin] = self._rng.randrange(-MAX_FLOW, MAX_FLOW)
+            self._flow_rates[asset] = self._rng.randrange(-MAX_FLOW, MAX_FLOW)
         if self._rng.randrange(PIECE_MS) < span_ms:
-            worth = self._flow_rates[coin] * max(span_ms, PIECE_MS) // HOUR_MS
-            worth = worth * self._rng.randrange(200) // 100
-            price = self._prices[coin]
-            size = sizing.size_within(abs(worth), price.price, price.decimals)
-            self._held[coin] += size if worth > 0 else -min(size, self._held[coin])
+            value = self._flow_rates[asset] * max(span_ms, PIECE_MS) // HOUR_MS
+            value = value * self._rng.randrange(200) // 100
+            price = self._prices[asset]
+            size = sizing.size_within(abs(value), price.price, price.decimals)
+            self._held[asset] += size if value > 0 else -min(size, self._held[asset])
 
-    def _advance_venue(self, place: _SimulatedVenue, span_ms: int) -> None:
+    def _advance_venue(self, venue: _SimulatedVenue, span_ms: int) -> None:
         """Fill a venue's due orders, charge funding, and update its rate."""
-        for coin, size in place.sizes.items():
-            owed = self._worth(coin, size) * place.funding_ppm * span_ms // (DAY_MS * PPM)
+        for asset, size in venue.sizes.items():
+            owed = self._worth(asset, size) * venue.funding_ppm * span_ms // (DAY_MS * PPM)
             self.score.funding -= owed
-            self._earn(coin, -owed)
-        for order in [order for order in place.orders if order[0] <= self._now]:
-            place.orders.remove(order)
-            place.sizes[order[1]] = place.sizes.get(order[1], 0) + order[2]
+            self._earn(asset, -owed)
+        for order in [order for order in venue.orders if order[0] <= self._now]:
+            venue.orders.remove(order)
+            venue.sizes[order[1]] = venue.sizes.get(order[1], 0) + order[2]
         if self._rng.randrange(HOUR_MS) < span_ms:
-            place.funding_ppm = place.funding_ppm * 9 // 10 + self._rng.randrange(-60, 61)
+            venue.funding_ppm = venue.funding_ppm * 9 // 10 + self._rng.randrange(-60, 61)
 
     def _build_view(self) -> MarketView:
         legs = [
-            Leg(place.chain, place.venue, coin, PERP, size, 0, 0)
-            for place in self.places
-            for coin, size in place.sizes.items()
+            Leg(venue.chain, venue.venue, asset, PERP, size, 0, 0)
+            for venue in self.places
+            for asset, size in venue.sizes.items()
             if size
         ]
-        stopped = [place for place in self.places if place.is_stopped(self._now)]
+        stopped = [venue for venue in self.places if venue.is_stopped(self._now)]
         return msgspec.structs.replace(
             self._start,
             view=self._number,
@@ -182,80 +182,87 @@ class HedgingSimulator:
             depth=(),
             prices=tuple(self._prices[price.market] for price in self._start.prices),
             gas=tuple(
-                Gas(place.chain, GAS_WEI * place.congestion_factor(self._now), START_PRICE)
-                for place in self.places
+                Gas(venue.chain, GAS_WEI * venue.congestion_factor(self._now), START_PRICE)
+                for venue in self.places
             ),
-            inventory=tuple(Holding(CHAIN, coin, Wide(self._held[coin])) for coin in self._coins),
+            inventory=tuple(
+                Holding(CHAIN, asset, Wide(self._held[asset])) for asset in self._coins
+            ),
             breakers=tuple(
-                Breaker(f"chain:{place.chain}".encode().ljust(32, b"\0"), action, STOPPED)
-                for place in stopped
+                Breaker(f"chain:{venue.chain}".encode().ljust(32, b"\0"), action, STOPPED)
+                for venue in stopped
                 for action in (INCREASE, REDUCE)
             ),
-            venues=tuple(self._row(place, coin) for place in self.places for coin in self._coins),
+            venues=tuple(self._row(venue, asset) for venue in self.places for asset in self._coins),
         )
 
-    def _row(self, place: _SimulatedVenue, coin: bytes) -> Venue:
-        waiting = sum(size for _, market, size in place.orders if market == coin)
+    def _row(self, venue: _SimulatedVenue, asset: bytes) -> Venue:
+        waiting = sum(size for _, market, size in venue.orders if market == asset)
         return Venue(
-            OWN, place.chain, place.venue, coin, self._capacity(place), self._now + DAY_MS,
-            place.fee_ppm, ORDER_FEE, place.funding_ppm,
-            place.latency_ms * place.congestion_factor(self._now), Wide(waiting),
+            OWN, venue.chain, venue.venue, asset, self._capacity(venue), self._now + DAY_MS,
+            venue.fee_ppm, ORDER_FEE, venue.funding_ppm,
+            venue.latency_ms * venue.congestion_factor(self._now), Wide(waiting),
         )  # fmt: skip
 
-    def _capacity(self, place: _SimulatedVenue) -> int:
-        used = sum(abs(self._worth(coin, size)) for coin, size in place.sizes.items())
+    def _capacity(self, venue: _SimulatedVenue) -> int:
+        used = sum(abs(self._worth(asset, size)) for asset, size in venue.sizes.items())
         return (
             VENUE_CAPACITY
             - used
-            - sum(abs(self._worth(coin, size)) for _, coin, size in place.orders)
+            - sum(abs(self._worth(asset, size)) for _, asset, size in venue.orders)
         )
 
     def award(self, view: MarketView, decisions: tuple[Decision, ...]) -> None:
-        """Take the orders that a policy asks for, as far as venues do."""
+        """Place the policy's orders. Those that a venue would reject count as void."""
         for act in decisions:
             for step in act.steps if isinstance(act, Act) else ():
                 assert isinstance(act, Act)
                 self._order(act, step)
 
     def _order(self, act: Act, step: PlanStep) -> None:
-        names, size = dict(step.blobs), int(dict(step.numbers).get("size", 0))
-        coin = names.get("market", b"")
-        place = next((place for place in self.places if place.venue == step.venue), None)
-        if place is None or coin not in self._held or names.get("account") != OWN:
+        blobs, size = dict(step.blobs), int(dict(step.numbers).get("size", 0))
+        asset = blobs.get("market", b"")
+        venue = next((venue for venue in self.places if venue.venue == step.venue), None)
+        if venue is None or asset not in self._held or blobs.get("account") != OWN:
             self.score.void += 1
             return
-        held = place.sizes.get(coin, 0)
+        position = venue.sizes.get(asset, 0)
         if step.kind == "reduce":
-            size = min(size, abs(held)) * (-1 if held > 0 else 1)
-        worth = abs(self._worth(coin, size))
-        beyond = step.kind == "open" and worth > self._capacity(place)
-        if not size or beyond or step.kind not in ("open", "reduce") or place.is_stopped(self._now):
+            size = min(size, abs(position)) * (-1 if position > 0 else 1)
+        value = abs(self._worth(asset, size))
+        exceeds_capacity = step.kind == "open" and value > self._capacity(venue)
+        if (
+            not size
+            or exceeds_capacity
+            or step.kind not in ("open", "reduce")
+            or venue.is_stopped(self._now)
+        ):
             self.score.void += 1
             return
-        congestion_factor = place.congestion_factor(self._now)
-        place.orders.append((self._now + place.latency_ms * congestion_factor, coin, size))
+        congestion_factor = venue.congestion_factor(self._now)
+        venue.orders.append((self._now + venue.latency_ms * congestion_factor, asset, size))
         gas = ceil_div(GAS_UNITS * GAS_WEI * congestion_factor * START_PRICE, WEI_PRICE)
-        self._record_trade(act, coin, worth, ceil_div(worth * place.fee_ppm, PPM) + ORDER_FEE, gas)
+        self._record_trade(act, asset, value, ceil_div(value * venue.fee_ppm, PPM) + ORDER_FEE, gas)
 
-    def _record_trade(self, act: Act, coin: bytes, worth: int, fee: int, gas: int) -> None:
-        score, market = self.score, self._markets[coin]
+    def _record_trade(self, act: Act, asset: bytes, value: int, fee: int, gas: int) -> None:
+        score, market = self.score, self._markets[asset]
         score.executed += 1
-        score.volume += worth
+        score.volume += value
         score.paid += fee
         score.gas += gas
         market.executed += 1
-        market.volume += worth
+        market.volume += value
         score.closes.append(
             AwardResult(
-                self._now, "executed", "perp", symbol_text(coin), "own", act.task.hex(),
-                score.policy, worth, 0, fee, gas, -fee - gas, 0, act.why,
+                self._now, "executed", "perp", symbol_text(asset), "own", act.task.hex(),
+                score.policy, value, 0, fee, gas, -fee - gas, 0, act.why,
             )
         )  # fmt: skip
-        self._earn(coin, -fee - gas)
+        self._earn(asset, -fee - gas)
 
-    def _earn(self, coin: bytes, amount: int) -> None:
+    def _earn(self, asset: bytes, amount: int) -> None:
         self.score.earn(amount)
-        self._markets[coin].net += amount
+        self._markets[asset].net += amount
 
     def sample(self) -> None:
         """Add a point to the curves; `equity` is the net of all coins."""

@@ -64,7 +64,7 @@ class InventorySimulator:
         own = sum(int(holding.available) for holding in start.inventory if holding.asset == USDC)
         self._held = {CHAIN: own // 4, OTHER: own - own // 4}
         self._coming: list[tuple[int, int, int, bool]] = []
-        """(when, where, how much, whether this keeper sent it itself)."""
+        """Pending arrivals: (time, chain, amount, whether it is this keeper's own transfer)."""
         self._own = {CHAIN: 0, OTHER: 0}
         self._orders: dict[bytes, _OfferedOrder] = {}
         self._prices = {price.market: price.price for price in start.prices}
@@ -78,7 +78,7 @@ class InventorySimulator:
         self.score.ticks += 1
         self._number += 1
         span, self._now = max(0, at_ms - self._now), at_ms
-        for arrival in [one for one in self._coming if one[0] <= at_ms]:
+        for arrival in [pending for pending in self._coming if pending[0] <= at_ms]:
             self._coming.remove(arrival)
             self._held[arrival[1]] += arrival[2]
             self._own[arrival[1]] += arrival[2] if arrival[3] else 0
@@ -94,7 +94,7 @@ class InventorySimulator:
             Holding(
                 chain,
                 USDC,
-                Wide(held),
+                Wide(balance),
                 Wide(
                     sum(
                         arrival[2] for arrival in self._coming if arrival[1] == chain and arrival[3]
@@ -102,7 +102,7 @@ class InventorySimulator:
                 ),
                 own=Wide(self._own[chain]),
             )
-            for chain, held in sorted(self._held.items())
+            for chain, balance in sorted(self._held.items())
         )
         self._own = {CHAIN: 0, OTHER: 0}
         return msgspec.structs.replace(
@@ -143,24 +143,24 @@ class InventorySimulator:
 
     def _offer(self, span_ms: int) -> None:
         """Remove finished orders and add new ones."""
-        for name, one in list(self._orders.items()):
-            if min(one.taken_ms, one.order.deadline_ms) <= self._now:
-                self.score.lost += one.taken_ms <= self._now
-                self._place.lost += one.taken_ms <= self._now
+        for name, offered in list(self._orders.items()):
+            if min(offered.taken_ms, offered.order.deadline_ms) <= self._now:
+                self.score.lost += offered.taken_ms <= self._now
+                self._place.lost += offered.taken_ms <= self._now
                 del self._orders[name]
         if self._rng.randrange(ORDER_EVERY_MS) >= span_ms:
             return
-        asked = self._rng.randrange(1_000, 20_000) * USD
-        more = asked * self._rng.randrange(6_000) // PPM
+        asked_amount = self._rng.randrange(1_000, 20_000) * USD
+        spread = asked_amount * self._rng.randrange(6_000) // PPM
         name = hashlib.blake2b(self._number.to_bytes(8, "big"), digest_size=32).digest()
         order = Order(
-            name, OTHER, CHAIN, b"\x0c" * 20, USDC, Wide(asked + more), USDC, Wide(asked),
-            self._now + 600_000,
+            name, OTHER, CHAIN, b"\x0c" * 20, USDC, Wide(asked_amount + spread), USDC,
+            Wide(asked_amount), self._now + 600_000,
         )  # fmt: skip
         self._orders[name] = _OfferedOrder(order, self._now + self._rng.randrange(5_000, 300_000))
         self.score.tasks += 1
         self._place.tasks += 1
-        self._place.possible += more
+        self._place.possible += spread
 
     def award(self, view: MarketView, decisions: tuple[Decision, ...]) -> None:
         """Execute the policy's decisions, as far as funds and lanes allow."""
@@ -183,24 +183,24 @@ class InventorySimulator:
         if not fee < amount <= min(self._held[lane.origin], int(lane.capacity)):
             self.score.void += 1
             return
-        late = self._rng.randrange(lane.p50_ms, lane.p95_ms)
+        latency_ms = self._rng.randrange(lane.p50_ms, lane.p95_ms)
         self._held[lane.origin] -= amount
         self._own[lane.origin] -= amount
-        self._coming.append((self._now + late, lane.destination, amount - fee, True))
+        self._coming.append((self._now + latency_ms, lane.destination, amount - fee, True))
         self._done(amount, fee, -fee, act)
 
     def _deliver(self, order: Order, act: Act) -> None:
-        asked, given = int(order.asked_amount), int(order.given_amount)
-        if asked > self._held[order.destination]:
+        asked_amount, given_amount = int(order.asked_amount), int(order.given_amount)
+        if asked_amount > self._held[order.destination]:
             self.score.void += 1
             return
         gas = self._gas[0]
         fee = ceil_div(250_000 * gas.price_wei * gas.coin_price, 10**12 * PRICE_UNIT)
-        fee += ceil_div(given * BACK_PPM, PPM)
-        self._held[order.destination] -= asked
-        back = self._now + PAYMENT_MS + LANES[0].p95_ms
-        self._coming.append((back, order.destination, given - fee, False))
-        self._done(asked, fee, given - asked - fee, act)
+        fee += ceil_div(given_amount * BACK_PPM, PPM)
+        self._held[order.destination] -= asked_amount
+        paid_at_ms = self._now + PAYMENT_MS + LANES[0].p95_ms
+        self._coming.append((paid_at_ms, order.destination, given_amount - fee, False))
+        self._done(asked_amount, fee, given_amount - asked_amount - fee, act)
 
     def _done(self, volume: int, fee: int, profit: int, act: Act) -> None:
         score = self.score

@@ -59,15 +59,20 @@ class Margin:
     worth: int
 
 
-def _health(equity: Ints, need: Ints, debt: Ints) -> list[int]:
+def _health(equity: Ints, requirement: Ints, debt: Ints) -> list[int]:
     """Return equity over requirement, or weighted collateral over debt, in ppm."""
-    above = np.where(need > 0, equity, equity + debt)
-    below = np.where(need > 0, need, debt)
-    if not len(above) or np.abs(above).max() < MAX_INT64_UUSD:
-        safe = np.where(below > 0, above * PPM // np.maximum(below, 1), PPM * PPM)
+    numerators = np.where(requirement > 0, equity, equity + debt)
+    denominators = np.where(requirement > 0, requirement, debt)
+    if not len(numerators) or np.abs(numerators).max() < MAX_INT64_UUSD:
+        safe = np.where(
+            denominators > 0, numerators * PPM // np.maximum(denominators, 1), PPM * PPM
+        )
         return list(safe.tolist())
-    pairs = zip(above.tolist(), below.tolist(), strict=True)
-    return [one * PPM // other if other else PPM * PPM for one, other in pairs]
+    pairs = zip(numerators.tolist(), denominators.tolist(), strict=True)
+    return [
+        numerator * PPM // denominator if denominator else PPM * PPM
+        for numerator, denominator in pairs
+    ]
 
 
 @dataclass(frozen=True, slots=True)
@@ -115,7 +120,7 @@ class MarketSimulator:
             )
             for account in start.accounts
         ]
-        self._index = {one.id: index for index, one in enumerate(self.holders)}
+        self._index = {holder.id: index for index, holder in enumerate(self.holders)}
         self._columns = Columns([len(holder.legs) for holder in self.holders])
         self._busy = np.zeros(len(self.holders), dtype=bool)
         """Accounts with an open task or a negative net worth."""
@@ -185,26 +190,28 @@ class MarketSimulator:
         """Return the view of the same moment after a liquidation."""
         return self._view(0)
 
-    def _view(self, passed: int) -> MarketView:
-        """Return the accounts near their limit and the open tasks, so many ticks after the last."""
+    def _view(self, ticks_passed: int) -> MarketView:
+        """Return the view of accounts near liquidation, `ticks_passed` ticks after the last."""
         sums = self._columns.near_sums(self._price_row())
         near = np.flatnonzero(is_near(*sums[:3]))
         indices, sums = self._columns.accounts[near], sums[:, near]
-        equity, need, debt, worth = sums
-        tasks, gone = self._update_tasks(indices, sums, (equity < need) | (worth < 0), passed)
-        shown = [self.holders[index] for index in indices.tolist()]
+        equity, requirement, debt, worth = sums
+        tasks, taken_over = self._update_tasks(
+            indices, sums, (equity < requirement) | (worth < 0), ticks_passed
+        )
+        watched = [self.holders[index] for index in indices.tolist()]
         accounts: Iterable[Account] = map(
             Account,
-            [task.id for task in shown],
+            [holder.id for holder in watched],
             equity.tolist(),
-            (2 * need).tolist(),
-            need.tolist(),
-            need.tolist(),
-            _health(equity, need, debt),
-            [task.packed for task in shown],
+            (2 * requirement).tolist(),
+            requirement.tolist(),
+            requirement.tolist(),
+            _health(equity, requirement, debt),
+            [holder.packed for holder in watched],
         )
-        if gone:
-            accounts = (one for at, one in enumerate(accounts) if at not in gone)
+        if taken_over:
+            accounts = (account for at, account in enumerate(accounts) if at not in taken_over)
         return msgspec.structs.replace(
             self.start,
             view=self.number,
@@ -223,20 +230,24 @@ class MarketSimulator:
         )
 
     def _update_tasks(
-        self, indices: Ints, sums: Ints, short: "np.ndarray[Any, np.dtype[np.bool_]]", passed: int
+        self,
+        indices: Ints,
+        sums: Ints,
+        unhealthy: "np.ndarray[Any, np.dtype[np.bool_]]",
+        ticks_passed: int,
     ) -> tuple[list[Task], set[int]]:
         """Update tasks and bad debt; return the tasks and the indices of accounts taken over."""
         tasks: list[Task] = []
-        gone: set[int] = set()
+        taken_over: set[int] = set()
         deficit = 0
-        for at in np.flatnonzero(short | self._busy[indices]).tolist():
+        for at in np.flatnonzero(unhealthy | self._busy[indices]).tolist():
             index = int(indices[at])
             holder, margin = self.holders[index], Margin(*sums[:, at].tolist())
             if margin.worth < 0 or holder.broken_ticks:
                 deficit -= min(0, margin.worth)
-                if self._insured(index, margin.worth, passed):
+                if self._insured(index, margin.worth, ticks_passed):
                     deficit += margin.worth
-                    gone.add(at)
+                    taken_over.add(at)
                     self._busy[index] = False
                     continue
             if margin.equity < margin.requirement:
@@ -246,16 +257,16 @@ class MarketSimulator:
                 holder.tasks.clear()
             self._busy[index] = bool(holder.tasks or holder.broken_ticks)
         self.bad_debt = self.insured + deficit
-        return tasks, gone
+        return tasks, taken_over
 
     def worth(self) -> int:
         """Return the total equity of all accounts in µUSD."""
         return int(self._columns.all_sums(self._price_row())[3].sum())
 
-    def _insured(self, index: int, worth: int, passed: int) -> bool:
-        """Let the insurance fund take over an account that owed too much for too long."""
+    def _insured(self, index: int, worth: int, ticks_passed: int) -> bool:
+        """Let the insurance fund take over an account that stayed insolvent for `GRACE_TICKS`."""
         holder = self.holders[index]
-        holder.broken_ticks = holder.broken_ticks + passed if worth < 0 else 0
+        holder.broken_ticks = holder.broken_ticks + ticks_passed if worth < 0 else 0
         if holder.broken_ticks <= GRACE_TICKS:
             return False
         self.insured -= worth
@@ -330,8 +341,8 @@ class MarketSimulator:
             return None
         allowed = min(int(task.max_size), ceil_div(abs(leg.size) * task.close_ppm, PPM))
         size = min(size, abs(leg.size), allowed)
-        act = self._close if kind == PERP else self._seize
-        gross = act(holder, task, leg, size)
+        execute = self._close if kind == PERP else self._seize
+        gross = execute(holder, task, leg, size)
         if gross is None:
             return ExecutionResult(-self.gas_cost(task), 0, healed=False, reverted=True)
         self._sync_account(index)
@@ -376,26 +387,28 @@ class MarketSimulator:
         paid = sizing.value_ceil(size, self.prices[task.market], self.decimals[task.market])
         best: tuple[int, Leg, int] | None = None
         for term in task.terms:
-            held = holder.legs.get((task.venue, term.asset, COLLATERAL))
-            if held is None or not held.size:
+            collateral = holder.legs.get((task.venue, term.asset, COLLATERAL))
+            if collateral is None or not collateral.size:
                 continue
             price, decimals = self.prices[term.asset], self.decimals[term.asset]
             owed = paid * (PPM + term.bonus_ppm) // PPM
-            seized = min(held.size, sizing.size_within(owed, price, decimals))
+            seized = min(collateral.size, sizing.size_within(owed, price, decimals))
             worth = sizing.value_floor(seized, price, decimals)
             gain = worth - ceil_div(worth * self.slippage(term.asset, seized), PPM) - paid
             if best is None or gain > best[0]:
-                best = (gain, held, seized)
+                best = (gain, collateral, seized)
         if self.conditions is not None and (best is None or best[0] < 0):
             return None
         if best is None:
             return -paid
-        gain, held, seized = best
+        gain, collateral, seized = best
         if self.conditions is not None:
-            self.conditions.sell(held.market, seized)
+            self.conditions.sell(collateral.market, seized)
             self.depth = self.conditions.depth()
         change = msgspec.structs.replace
-        holder.legs[held.venue, held.market, COLLATERAL] = change(held, size=held.size - seized)
+        holder.legs[collateral.venue, collateral.market, COLLATERAL] = change(
+            collateral, size=collateral.size - seized
+        )
         holder.legs[leg.venue, leg.market, DEBT] = change(leg, size=leg.size - size)
         return gain
 
@@ -414,12 +427,12 @@ class MarketSimulator:
         best = 0
         for part in (value, value // 2, value // 4, value // 8):
             for term in task.terms:
-                held = holder.legs.get((task.venue, term.asset, COLLATERAL))
-                if held is None:
+                collateral = holder.legs.get((task.venue, term.asset, COLLATERAL))
+                if collateral is None:
                     continue
                 owed = part * (PPM + term.bonus_ppm) // PPM
                 sold = sizing.size_within(owed, self.prices[term.asset], self.decimals[term.asset])
-                sold = min(sold, held.size)
+                sold = min(sold, collateral.size)
                 worth = sizing.value_floor(sold, self.prices[term.asset], self.decimals[term.asset])
                 lost = ceil_div(worth * self.slippage(term.asset, sold), PPM)
                 best = max(best, worth - lost - part)
