@@ -129,17 +129,17 @@ class _Fork:
             aave_v3.source_read(self.market.oracle, reserve.token)
             for reserve in self.market.reserves
         ]
-        found = await outputs(self.chain, reads, at)
+        sources = await outputs(self.chain, reads, at)
         named = {asset for asset, _ in target.tokens}
-        for one, data in zip(self.market.reserves, found, strict=True):
-            self._feeds[one.asset] = aave_v3.decode_price_source(data)
+        for listed, data in zip(self.market.reserves, sources, strict=True):
+            self._feeds[listed.asset] = aave_v3.decode_price_source(data)
             try:
-                await self._fund(one)
+                await self._fund(listed)
             except RemoteFault as fault:
-                if one.asset in named:
+                if listed.asset in named:
                     raise LocalError(
                         f"cannot give the drill's keeper a balance: {fault}",
-                        where=f"token 0x{one.token.hex()} at block {at.number}",
+                        where=f"token 0x{listed.token.hex()} at block {at.number}",
                         remedy="the token keeps balances in an unusual place; leave it out",
                     ) from fault
 
@@ -174,10 +174,10 @@ class _Fork:
     async def healths(self, users: Sequence[bytes]) -> dict[bytes, int]:
         """Return the health factors of many users."""
         reads = [aave_v3.account_data_read(self.market, user) for user in users]
-        found = await outputs(self.chain, reads, await self.head())
+        replies = await outputs(self.chain, reads, await self.head())
         return {
             user: aave_v3.decode_health_factor(data)
-            for user, data in zip(users, found, strict=True)
+            for user, data in zip(users, replies, strict=True)
             if data
         }
 
@@ -202,7 +202,7 @@ class _Session:
         """Let the policy close one account at the present price."""
         before = health = await self.fork.health(user)
         predicted = realised = closes = 0
-        why = "the policy saw no task"
+        reason = "the policy saw no task"
         for _ in range(ROUNDS):
             view = await self.view(user)
             outcome = await self.host.outcome(view)
@@ -211,26 +211,30 @@ class _Session:
                 skips = [
                     decision.why for decision in outcome.decisions if isinstance(decision, Skip)
                 ]
-                why = outcome.fault or "; ".join(skips) or why
+                reason = outcome.fault or "; ".join(skips) or reason
                 break
-            why = act_fault(view, acts[0])
-            if why:
+            reason = act_fault(view, acts[0])
+            if reason:
                 break
             cap = fee_cap_of(max_profit(view, acts[0]), native_price_of(self.venue))
             started = StartedAct(acts[0], view.view, cap)
-            done = await execute(self.executor, self.venue, started, self.fork.keeper, self.acts)
+            execution = await execute(
+                self.executor, self.venue, started, self.fork.keeper, self.acts
+            )
             self.venue.acted(started.act.task)
-            if not done.succeeded:
-                why = f"{done.outcomes[-1].status.value}: {done.outcomes[-1].detail}"
+            if not execution.succeeded:
+                reason = f"{execution.outcomes[-1].status.value}: {execution.outcomes[-1].detail}"
                 break
             closes += 1
-            predicted, realised = predicted + done.predicted, realised + done.realised
-            health, why = await self.fork.health(user), acts[0].why
+            predicted, realised = predicted + execution.predicted, realised + execution.realised
+            health, reason = await self.fork.health(user), acts[0].why
             if health >= PPM:
                 break
         healed = closes > 0 and health > before
         name = "0x" + user.hex()
-        return AccountRow(name, healed, price_ppm, closes, predicted, realised, before, health, why)
+        return AccountRow(
+            name, healed, price_ppm, closes, predicted, realised, before, health, reason
+        )
 
 
 async def drill(
@@ -248,20 +252,20 @@ async def drill(
         LocalError: there is nobody to liquidate, or the copy cannot be made.
     """
     binary = await trio.to_thread.run_sync(ensure_anvil, cache)
-    fork = ("--fork-url", target.url)
-    copy = AnvilSpec(target.chain, block_time_s=None, extra=fork, manual_clock=True)
-    async with run_anvil(binary, copy) as anvil:
+    fork_flags = ("--fork-url", target.url)
+    fork_spec = AnvilSpec(target.chain, block_time_s=None, extra=fork_flags, manual_clock=True)
+    async with run_anvil(binary, fork_spec) as anvil:
         chain = EvmChain(target.chain, [anvil.url], DepthFinality(1), attempt_s=20)
         try:
-            floor = _Fork(anvil, chain, target)
-            await floor.prepare()
-            users = await floor.borrowers()
+            forked = _Fork(anvil, chain, target)
+            await forked.prepare()
+            users = await forked.borrowers()
             if not users:
                 raise LocalError(
                     "nobody owes anything here", where=f"pool 0x{target.market.pool.hex()}",
                     remedy="check --pool and --from-block",
                 )  # fmt: skip
-            lines = await _fall(floor, spec, users, anvil.key(9), progress)
+            lines = await _fall(forked, spec, users, anvil.key(9), progress)
         finally:
             await chain.aclose()
     liquidated = sum(line.liquidated for line in lines)
@@ -276,21 +280,21 @@ async def _fall(
     keys = {(fork.market.chain, SenderRole.URGENT): lambda: key}
     chains = {fork.market.chain: fork.chain}
     executor = Executor(TransactionLedger(store), chains, Mode.LIVE, keys, poll_s=0.02)
-    done: dict[bytes, AccountRow] = {}
+    rows: dict[bytes, AccountRow] = {}
     async with trio.open_nursery() as nursery:
         nursery.start_soon(executor.run)
         await nursery.start(host.run)
         session = _Session(fork, host, executor, store)
         price_ppm = PPM
         for _ in range(MAX_STEPS):
-            left = [user for user in users if user not in done or not done[user].liquidated]
+            left = [user for user in users if user not in rows or not rows[user].liquidated]
             health = await fork.healths(left)
             for user in left:
                 if health[user] >= PPM:
                     continue
-                done[user] = await session.close(user, price_ppm)
-                progress("accounts", sum(line.liquidated for line in done.values()))
-            if all(user in done and done[user].liquidated for user in users):
+                rows[user] = await session.close(user, price_ppm)
+                progress("accounts", sum(line.liquidated for line in rows.values()))
+            if all(user in rows and rows[user].liquidated for user in users):
                 break
             price_ppm = price_ppm * (PPM - FALL_PPM) // PPM
             await fork.fall(price_ppm)
@@ -298,6 +302,6 @@ async def _fall(
     store.close()
     never = "never fell below a health of 1"
     return [
-        done.get(user, AccountRow("0x" + user.hex(), False, price_ppm, 0, 0, 0, 0, 0, never))
+        rows.get(user, AccountRow("0x" + user.hex(), False, price_ppm, 0, 0, 0, 0, 0, never))
         for user in users
     ]
