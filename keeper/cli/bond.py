@@ -225,26 +225,6 @@ def check_posted(home: Path, admin: str, amount: str) -> None:
         typer.echo(f"{notice}, so --bond is ignored. `keeper bond post` adds to it.", err=True)
 
 
-def check_endpoints(home: Path) -> None:
-    """Raise a `ConfigError` if the best endpoint of a chain serves another chain."""
-    settings = config.load(home)
-    for chain in [
-        spec.id for spec in network.load(settings.network_file).chains if not spec.ledger
-    ]:
-        answer = trio.run(
-            over,
-            settings.endpoints[chain],
-            chain,
-            lambda client: client.endpoints.call("eth_chainId"),
-        )
-        if int(answer, 16) != chain:
-            raise ConfigError(
-                f"the endpoint of chain {chain} serves chain {int(answer, 16)}",
-                where=str(home / "keeper.toml"),
-                remedy=f"correct rpc in [chains.{chain}]",
-            )
-
-
 def has_bond(home: Path) -> bool:
     """Return whether the keeper of a home has joined."""
     bonds = _Bonds(home)

@@ -7,6 +7,7 @@ is its record. The founder is the party that deploys the network.
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from decimal import Decimal
+from functools import partial
 from itertools import islice, product
 from pathlib import Path
 from typing import Any
@@ -16,15 +17,13 @@ from eth_utils.address import to_checksum_address
 
 from keeper.chain.evm.client import EvmChain
 from keeper.chain.evm.connect import over
-from keeper.chain.port import Call
 from keeper.common.errors import ConfigError, LocalError
-from keeper.common.units import BlockNumber
-from keeper.contracts import decode_result, encode_call
-from keeper.contracts.records.bonds import PEER_TOPIC, BondStatus
+from keeper.contracts import encode_call
 from keeper.contracts.records.committee import FIRST_EPOCH, committee_of
 from keeper.devnet.deploy import install_committee
 from keeper.devnet.network_plan import NetworkPlan
 from keeper.node.epoch.ceremony import terms_of
+from keeper.node.posted_bonds import Bonds, posted_bonds
 from keeper.settings.network import NetworkSpec
 from keeper.transactions.batch_sender import BatchSender
 from p2p.frost.transcript import Recovery
@@ -35,9 +34,6 @@ MAX_RECORD_BYTES = 1 << 20
 """The record of a ceremony must fit into one answer between peers, which has this limit."""
 MAX_ASSIGNMENTS = 4096
 """Any bond may claim any peer id, so this many assignments of operators to peers are tried."""
-
-Bonds = Mapping[bytes, tuple[int, bytes]]
-"""Operator address → (bond in wei, peer id)."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -60,27 +56,8 @@ class FirstCommittee:
 
 def active_bonds(plan: NetworkPlan, spec: NetworkSpec) -> Bonds:
     """Return the keepers whose bond is at stake at the hub's head."""
-    hub = spec.chain(spec.hub)
-    contract = hub.contract("Bonds") or b""
-
-    async def read(client: EvmChain) -> Bonds:
-        head = (await client.head()).ref
-        logs = await client.history([contract], BlockNumber(hub.start_block), head, [PEER_TOPIC])
-        keepers = sorted({log.topics[1][12:] for log in logs})
-        queries = [(name, keeper) for keeper in keepers for name in ("stake", "peer")]
-        calls = [Call(contract, encode_call("Bonds", name, keeper)) for name, keeper in queries]
-        answers = zip(queries, await client.calls(calls, head), strict=True)
-        results = {
-            query: decode_result("Bonds", query[0], answer.output)[0] for query, answer in answers
-        }
-        return {
-            keeper: (results["stake", keeper][0], results["peer", keeper])
-            for keeper in keepers
-            if BondStatus(results["stake", keeper][-1]).stays
-        }
-
     urls = next(chain.rpc for chain in plan.chains if chain.id == spec.hub)
-    return trio.run(over, urls, spec.hub, read)
+    return trio.run(over, urls, spec.hub, partial(posted_bonds, spec=spec))
 
 
 def of_record(plan: NetworkPlan, spec: NetworkSpec, path: Path) -> FirstCommittee:

@@ -13,13 +13,14 @@ from eth_utils.address import to_checksum_address
 
 from keeper.bridges import known
 from keeper.cli.common.amounts import chain_id
+from keeper.cli.common.endpoints import check_endpoints
 from keeper.cli.common.onchain import read_secret
 from keeper.cli.common.output import JsonFlag, print_json, print_rows
 from keeper.common import endpoint_url
 from keeper.common.errors import ConfigError
 from keeper.common.files import read_password
 from keeper.common.units import ChainId
-from keeper.settings import config
+from keeper.settings import config, network
 from keeper.settings import home as home_folder
 from keeper.settings.config import password_given
 from keeper.transactions.key_derivation import role_address
@@ -41,7 +42,8 @@ NO_PATH = Path()
 """The network of a standalone keeper."""
 
 
-_BETWEEN = re.compile(r",\s*(?=(?:https?|wss?)://|/)")
+_URL = re.compile(r"(?:https?|wss?)://|/")
+_BETWEEN = re.compile(rf",\s*(?={_URL.pattern})")
 """Separates two URLs, each of which may contain a comma."""
 
 
@@ -130,6 +132,9 @@ def init(
 ) -> None:
     """Create a keeper's home: its configuration and encrypted keys. Keys are never overwritten.
 
+    An endpoint that serves another chain is refused. One that does not answer is accepted, so the
+    command works offline.
+
     A standalone keeper with two or more chains that CCTP serves gets that bridge for USDC. A keeper
     in a network needs funded accounts and `keeper bond join` before `keeper run`.
     """
@@ -140,6 +145,7 @@ def init(
             remedy="name the network.json of a network, or use --standalone (--alone) without one",
         )
     home, endpoints = home or home_folder.default_home(), parse_endpoints(rpc)
+    _check_chain_ids(endpoints, None if alone else network_file)
     bridged = known.supported("cctp", "USDC", endpoints) if alone else []
     bridge = ""
     if len(bridged) > 1:
@@ -186,6 +192,18 @@ def init(
     if bridge:
         rows.append(("bridge", f"CCTP for USDC: {', '.join(map(known.chain_name, bridged))}"))
     print_rows("A keeper was made", rows)
+
+
+def _check_chain_ids(endpoints: dict[ChainId, tuple[str, ...]], network_file: Path | None) -> None:
+    """Refuse an endpoint of another chain. A Bitcoin-family daemon has no chain ID to ask for."""
+    chains = network.load(network_file).chains if network_file else ()
+    ledgers = {chain.id for chain in chains if chain.ledger}
+    asked = {
+        chain: urls
+        for chain, urls in endpoints.items()
+        if chain not in ledgers and all(map(_URL.match, urls))  # the settings refuse other URLs
+    }
+    check_endpoints(asked, "--rpc")
 
 
 def _password(password_file: Path | None) -> str:

@@ -18,13 +18,13 @@ from eth_utils.address import to_checksum_address
 from keeper.chain.http import HttpRpc
 from keeper.cli.bond import (
     DEVNET_BOND,
-    check_endpoints,
     check_posted,
     fund_senders,
     has_bond,
     join_bond,
     wei_of,
 )
+from keeper.cli.common.endpoints import check_endpoints
 from keeper.cli.common.output import console, print_rows
 from keeper.cli.init import Address, parse_endpoints
 from keeper.cli.run import run
@@ -168,17 +168,18 @@ def _set_live(home: Path, policy: str) -> None:
 
 def _post_bond(home: Path, descriptor: Path, bond: str, admin: str, gas: str) -> None:
     """Post the bond unless there is one, and fund the other sending accounts."""
-    own = config.load(home).network_file
-    if network.load(own).id != network.load(descriptor).id:
+    settings = config.load(home)
+    spec = network.load(settings.network_file)
+    if spec.id != network.load(descriptor).id:
         raise ConfigError(
             f"this home belongs to another network than {descriptor}",
-            where=str(own),
+            where=str(settings.network_file),
             remedy="make a home for that network: keeper init --network",
         )
     wei_of(bond, "--bond")  # refuse a mistake before anything is sent
     if gas:
         wei_of(gas, "--gas")
-    check_endpoints(home)
+    check_endpoints({one.id: settings.endpoints[one.id] for one in spec.chains if not one.ledger})
     if has_bond(home):
         check_posted(home, admin, bond)
     else:

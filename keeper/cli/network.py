@@ -29,22 +29,22 @@ from keeper.cli.common.onchain import read_secret
 from keeper.cli.common.output import JsonFlag, console, print_json, print_rows
 from keeper.cli.network_contracts import COMPLETE, NO_BOND, SEATS, deployed_rows
 from keeper.cli.network_costs import costs
+from keeper.cli.network_tokens import checked_tokens, existing_contracts
 from keeper.cli.status import fetch
 from keeper.common.errors import ConfigError, LocalError
 from keeper.common.hashing import keccak
-from keeper.common.units import ChainId, symbol, symbol_text
+from keeper.common.units import ChainId, symbol_text
 from keeper.devnet import network_plan
 from keeper.devnet.deploy import (
     Delays,
     DeploymentStart,
-    ExistingContracts,
     NewMarket,
     account_id,
     deploy_chain,
 )
 from keeper.devnet.network_plan import BlockTiming, ChainPlan, NetworkPlan
 from keeper.settings import network as descriptor
-from keeper.settings.network import GENERATION_2, RULE_SETS, ChainSpec, Feed, NetworkSpec, Token
+from keeper.settings.network import GENERATION_2, RULE_SETS, ChainSpec, NetworkSpec
 from keeper.settings.parameters import Parameters
 from keeper.snapshot.seats import describe_takeover, takeover_cost
 from keeper.transactions.batch_sender import BatchSender
@@ -55,8 +55,6 @@ app.command()(costs)
 File = Annotated[Path, typer.Argument(help="The network's TOML file.")]
 Key = Annotated[Path, typer.Option("--key", help="File with the deployer's key, 64 hex digits.")]
 
-ROUND_DATA = ("uint80", "int256", "uint256", "uint256", "uint80")
-"""The results of a Chainlink feed's `latestRoundData`; the second is the price."""
 UNSAFE = (
     "UNSAFE: these contracts have known defects that lose funds, and must not hold real money."
     " Deploy a new network; see docs/how-to/upgrade.md."
@@ -97,8 +95,8 @@ async def _block_timings(plan: NetworkPlan) -> dict[ChainId, BlockTiming]:
     return timings
 
 
-def _checked(plan: NetworkPlan) -> tuple[dict[ChainId, BlockTiming], Parameters]:
-    """Return the chains' measured block timings and the parameter set.
+def _checked(plan: NetworkPlan) -> tuple[dict[ChainId, BlockTiming], Parameters, dict[str, str]]:
+    """Return the chains' measured block timings, the parameter set, and rows about the tokens.
 
     Raises:
         ConfigError: a token, a feed or the parameters do not work on one of the chains.
@@ -109,9 +107,11 @@ def _checked(plan: NetworkPlan) -> tuple[dict[ChainId, BlockTiming], Parameters]
     if wrong:
         remedy = "correct the plan's feeds or parameters, or remove the chain"
         raise ConfigError("; ".join(wrong), remedy=remedy)
+    tokens = {}
     for chain in plan.chains:
-        trio.run(over, chain.rpc, chain.id, partial(_given, plan=chain))
-    return timings, numbers
+        read = partial(checked_tokens, plan=chain, numbers=numbers)
+        tokens[f"tokens on chain {chain.id}"] = trio.run(over, chain.rpc, chain.id, read)
+    return timings, numbers, tokens
 
 
 @app.command()
@@ -121,7 +121,8 @@ def verify(
         bool,
         typer.Option(
             "--strict",
-            help="Exit with status 1 for unsafe or undeployed contracts, or a seat without a bond.",
+            help="Exit with status 1 for a warning, unsafe or undeployed contracts, or a seat"
+            " without a bond.",
         ),
     ] = False,
     as_json: JsonFlag = False,
@@ -131,11 +132,12 @@ def verify(
     After `deploy`, it also identifies the contracts and lists their known defects.
     """
     plan = network_plan.read(path)
-    timings, numbers = _checked(plan)
+    timings, numbers, tokens = _checked(plan)
     rows: dict[str, Any] = {
         f"chain {chain}": f"a block in {timing.block_ms / 1000:g} s, final after {timing.final_s} s"
         for chain, timing in timings.items()
     }
+    rows |= tokens
     rows |= {f"feeds on chain {one.id}": _feed_prices(one, timings[one.id]) for one in plan.chains}
     for ledger in plan.ledgers:
         price = timings[plan.hub].prices_e8.get(ledger.feed.address, 0) / 1e8
@@ -153,13 +155,17 @@ def verify(
         rows["deployment"] = "interrupted: repeat `keeper network deploy` to finish it"
     if _descriptor(path).exists():
         rows |= deployed_rows(plan, descriptor.load(_descriptor(path)))
+    warning = network_plan.bond_value_warning(plan, timings)
     if as_json:
-        print_json(rows)
+        print_json(rows | ({"warning": warning} if warning else {}))
     else:
         print_rows(plan.name, [row for row in rows.items() if row[0] != "unsafe_contracts"])
+    if warning:
+        console(err=as_json).print(f"[bold yellow]WARNING: {warning}[/]", soft_wrap=True)
     if rows["unsafe_contracts"]:
         console(err=as_json).print(f"[bold red]{UNSAFE}[/]", soft_wrap=True)
-    if strict and (rows["unsafe_contracts"] or rows["deployment"] != COMPLETE or NO_BOND in rows):
+    unfit = rows["unsafe_contracts"] or rows["deployment"] != COMPLETE or NO_BOND in rows
+    if strict and (unfit or warning):
         raise typer.Exit(1)
 
 
@@ -195,7 +201,7 @@ def deploy(path: File, key: Key) -> None:
         raise ConfigError(
             "the network is already deployed", where=str(made), remedy="keeper network verify"
         )
-    timings, numbers = _checked(plan)
+    timings, numbers, _ = _checked(plan)
     secret, notes = read_secret(key), _begun(path)
     deployer = BatchSender.account(secret)
     same = {"plan": _digest(plan), "key": deployer.hex()}
@@ -212,6 +218,8 @@ def deploy(path: File, key: Key) -> None:
     if "parameters" in started:  # they depend on measurements, and sent contracts contain some
         numbers = Parameters.decode(bytes.fromhex(started["parameters"]))
     typer.echo(f"bond value: {network_plan.describe_bond_value(plan, timings, numbers)}", err=True)
+    if warning := network_plan.bond_value_warning(plan, timings):
+        typer.echo(f"WARNING: {warning}", err=True)
     typer.echo("If this is interrupted, repeat the command to continue.", err=True)
     spec = trio.run(_deploy, plan, timings, numbers, secret, started)
     made.write_text(json.dumps(spec.to_json(), indent=2) + "\n")
@@ -236,7 +244,7 @@ async def _deploy(
         async def work(
             client: EvmChain, one: ChainPlan = chain, at: DeploymentStart = at
         ) -> ChainSpec:
-            given = await _given(client, one)
+            given = await existing_contracts(client, one)
             wallet = BatchSender(client.endpoints.ranked()[0].rpc, one.id, secret, WAIT_S)
             return await deploy_chain(
                 wallet,
@@ -292,38 +300,6 @@ async def _begin(plan: NetworkPlan, account: bytes) -> dict[str, Any]:
         chains[str(chain.id)], now = {"nonce": nonce, "block": block}, max(now, time)
     network = keccak(plan.id + account + json.dumps(chains).encode()).hex()
     return {"network": network, "genesis_time_ms": 1000 * now, "chains": chains}
-
-
-async def _given(client: EvmChain, plan: ChainPlan) -> ExistingContracts:
-    """Read the decimals and prices of the plan's tokens and feeds.
-
-    Raises:
-        ConfigError: an address is not a token or not a price feed.
-    """
-    from keeper.chain.trio_web3 import plain_web3, read_view  # web3 is slow to import
-
-    w3 = plain_web3(client.endpoints)
-    named = [(symbol(one.symbol), one.feed, one.heartbeat_s) for one in plan.tokens]
-    named += [(one.symbol, one.feed, one.heartbeat_s) for one in plan.markets]
-    feeds = {market: Feed(market, at, heartbeat) for market, at, heartbeat in named}
-    tokens, prices = [], []
-    for token in plan.tokens:
-        decimals = await read_view(w3, token.address, "decimals", "uint8")
-        supply = await read_view(w3, token.address, "totalSupply", "uint256")  # a feed has none
-        if decimals is None or decimals > 36 or supply is None:
-            raise ConfigError(
-                f"{token.symbol} at 0x{token.address.hex()} is not an ERC-20 token",
-                where=str(client.id),
-            )
-        latest = await read_view(w3, token.feed, "latestRoundData", *ROUND_DATA)
-        scale = await read_view(w3, token.feed, "decimals", "uint8")
-        if latest is None or scale is None or latest[1] <= 0:
-            raise ConfigError(
-                f"0x{token.feed.hex()} is not a price feed for {token.symbol}", where=str(client.id)
-            )
-        tokens.append(Token(symbol(token.symbol), token.address, decimals))
-        prices.append(latest[1] * 10**8 // 10**scale)
-    return ExistingContracts(tuple(tokens), tuple(prices), tuple(feeds.values()))
 
 
 @app.command()

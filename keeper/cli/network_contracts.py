@@ -5,7 +5,6 @@ deployment wrote. A seat is one member's place in the committee; a third of the 
 consensus. A "ledger" is a Bitcoin-family chain, which has no contracts.
 """
 
-from collections.abc import Sequence
 from functools import partial
 from typing import Any
 
@@ -14,7 +13,6 @@ from eth_utils.address import to_checksum_address
 
 from keeper.chain.evm.client import EvmChain
 from keeper.chain.evm.connect import over
-from keeper.cli.first_committee import active_bonds
 from keeper.common.errors import ConfigError, LocalError
 from keeper.common.units import symbol
 from keeper.contracts import artifact, releases
@@ -24,6 +22,7 @@ from keeper.devnet.contract_calls import view
 from keeper.devnet.network_plan import NetworkPlan, bond_value
 from keeper.node.doctor.finding import Finding
 from keeper.node.doctor.seats import SEAT_COST_PREFIX, UNBONDED_SEATS, seat_cost
+from keeper.node.posted_bonds import posted_bonds
 from keeper.settings.network import GENERATION_2, ChainSpec, NetworkSpec
 from keeper.settings.parameters import Parameters
 
@@ -69,7 +68,7 @@ async def contract_versions(client: EvmChain, chain: ChainSpec) -> dict[str, int
     return versions
 
 
-async def seat_findings(hub: EvmChain, spec: NetworkSpec, posted: Sequence[int]) -> list[Finding]:
+async def seat_findings(hub: EvmChain, spec: NetworkSpec) -> list[Finding]:
     """Return the price of a third of the seats, and the seats without a bond."""
 
     async def read(address: bytes, name: str, function: str, *args: object) -> tuple[Any, ...]:
@@ -77,7 +76,7 @@ async def seat_findings(hub: EvmChain, spec: NetworkSpec, posted: Sequence[int])
         outputs = artifact(name).entry("function", function)["outputs"]
         return (result,) if len(outputs) == 1 else tuple(result)
 
-    return await seat_cost(spec, read, posted)
+    return await seat_cost(spec, read, partial(posted_bonds, hub, spec))
 
 
 async def is_founded(hub: EvmChain, spec: NetworkSpec) -> bool:
@@ -136,7 +135,6 @@ def deployed_rows(plan: NetworkPlan, spec: NetworkSpec) -> dict[str, Any]:
     on_hub = partial(trio.run, over, urls[spec.hub], spec.hub)
     changed = on_hub(partial(plan_changes, plan=plan, spec=spec))
     founded = on_hub(partial(is_founded, spec=spec))
-    posted = [] if founded else [amount for amount, _ in active_bonds(plan, spec).values()]
     release = releases.describe_versions(v for found in versions.values() for v in found.values())
     rows: dict[str, Any] = {
         "bond value": f"{bond_value(Parameters.decode(spec.parameters))}, as deployed",
@@ -146,7 +144,7 @@ def deployed_rows(plan: NetworkPlan, spec: NetworkSpec) -> dict[str, Any]:
         "release": f"{release}, not audited",
         "unsafe_contracts": False,
     }
-    for one in on_hub(partial(seat_findings, spec=spec, posted=posted)):
+    for one in on_hub(partial(seat_findings, spec=spec)):
         label = SEATS if one.check == "seats" else one.check.replace("_", " ")
         rows[label] = "; ".join(
             filter(None, (one.message.removeprefix(SEAT_COST_PREFIX), one.remedy))

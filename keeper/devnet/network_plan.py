@@ -50,6 +50,8 @@ SLOW_COST, FAST_COST = 500_000, 20_000
 0.06 gwei at 3,000 dollars."""
 MIN_GAS_MULTIPLE = 20
 """A transfer is at least this many times its transaction's cost."""
+MAX_DEVIATION_PERCENT = 25
+"""`native_usd` and the feed may differ by this share of the lower price without a warning."""
 _OPTIONAL = {"min_bond", "payout_s", "timelock_s", "native_usd"}
 _WEI_PER_UNIT_E8 = 10 ** (18 + PRICE_DECIMALS) // PPM
 """Divided by a native token's price in 10**-8 dollars, this gives the wei worth one µUSD."""
@@ -497,6 +499,21 @@ def describe_bond_value(
     else:
         source = "an assumption, because the plan has no feed for it: set native_usd"
     return f"{bond_value(numbers)}, from {source}"
+
+
+def bond_value_warning(plan: NetworkPlan, timings: Mapping[ChainId, BlockTiming]) -> str:
+    """Return a warning if `native_usd` is far from the plan's feed, or else an empty text."""
+    feed_e8 = native_price(dataclasses.replace(plan, native_e8=0), timings)
+    low, high = sorted((plan.native_e8, feed_e8))
+    if plan.set != "main" or not low or 100 * high <= (100 + MAX_DEVIATION_PERCENT) * low:
+        return ""
+    stated, fed = (f"${e8 / 10**PRICE_DECIMALS:,.6g}" for e8 in (plan.native_e8, feed_e8))
+    effect = "small" if plan.native_e8 > feed_e8 else "large"
+    return (
+        f"native_usd is {stated}, but the plan's feed reports {fed}, so fines and bond locks are"
+        f" too {effect}. Before deployment, correct or remove native_usd; afterwards, propose a"
+        " new bond_per_unit."
+    )
 
 
 def bond_value(numbers: Parameters) -> str:

@@ -1,4 +1,4 @@
-"""Detect a price feed that belongs to another asset than the one it is configured for."""
+"""Detect a price feed or a token that belongs to another asset than the configured one."""
 
 import re
 
@@ -10,6 +10,26 @@ DOLLAR_RANGE_E8 = range(10**PRICE_DECIMALS // 2, 2 * 10**PRICE_DECIMALS)
 """A dollar token outside this range has the wrong feed, or is unfit as collateral."""
 
 
+def _underlyings(margin: MarginParameters) -> dict[str, str]:
+    """Return each known symbol in upper case → its underlying."""
+    rows = [(one.symbol, one.symbol) for one in margin.underlyings]
+    rows += [(one.symbol, one.underlying) for one in margin.assets]
+    rows += [(one.symbol, one.underlying) for one in margin.markets]
+    return {symbol_text(own).upper(): symbol_text(base) for own, base in rows}
+
+
+def wrong_token(margin: MarginParameters, name: str, own_symbol: str) -> str:
+    """Return why a token cannot be the named asset, or an empty text.
+
+    An unknown symbol proves nothing, because bridged tokens have symbols such as "USDbC".
+    """
+    underlying = _underlyings(margin)
+    ours, its = underlying.get(name.upper()), underlying.get(own_symbol.upper())
+    if ours is None or its in (None, ours):
+        return ""
+    return f"the token given as {name} has the symbol {own_symbol!r}"
+
+
 def wrong_feed(margin: MarginParameters, name: str, description: str, price_e8: int) -> str:
     """Return why a feed cannot be the dollar price of an asset or market, or an empty text.
 
@@ -19,10 +39,7 @@ def wrong_feed(margin: MarginParameters, name: str, description: str, price_e8: 
         description: the feed's own, such as "ETH / USD". Unknown names in it prove nothing.
         price_e8: its latest price, or 0 if that is unknown.
     """
-    rows = [(one.symbol, one.symbol) for one in margin.underlyings]
-    rows += [(one.symbol, one.underlying) for one in margin.assets]
-    rows += [(one.symbol, one.underlying) for one in margin.markets]
-    underlying = {symbol_text(own).upper(): symbol_text(base) for own, base in rows}
+    underlying = _underlyings(margin)
     ours = underlying.get(name.upper())
     if ours is None:
         return ""

@@ -9,7 +9,7 @@ import pytest
 import trio
 from typer.testing import CliRunner
 
-from keeper.cli.bond import check_endpoints, check_posted
+from keeper.cli.bond import check_posted
 from keeper.cli.main import app
 from keeper.common.errors import ConfigError
 from keeper.common.hashing import keccak
@@ -113,14 +113,6 @@ async def test_a_bond_is_posted_and_withdrawn(anvil_binary: Path, tmp_path: Path
         payee = "0x" + keccak(b"payee")[:20].hex()
         assert "is unbonding until 2" in await operator.refused("withdraw", *key, "--to", payee)
         assert "already unbonding" in await operator.refused("leave", *key)
-        settings = operator.home / "keeper.toml"
-        await trio.to_thread.run_sync(check_endpoints, operator.home)
-        async with chain_of(anvil_binary, ChainId(5)) as other:
-            text = settings.read_text()
-            settings.write_text(text.replace(anvil.url, other.url))
-            with pytest.raises(ConfigError, match="serves chain 5"):
-                await trio.to_thread.run_sync(check_endpoints, operator.home)
-            settings.write_text(text)
         await anvil.rpc.call("evm_increaseTime", [UNBONDING_S])
         await anvil.mine()
         gone = await operator.invoke("withdraw", *key, "--to", payee)

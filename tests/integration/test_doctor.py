@@ -71,11 +71,17 @@ async def test_the_doctor_follows_a_keepers_state(anvil_binary: Path, tmp_path: 
             work=TEST_KDF_COST,
         )
 
+        messages: dict[str, list[str]] = {}
+
         async def look() -> dict[str, Grade]:
             run: Callable[[], list[Finding]] = lambda: list(  # noqa: E731  a thread runs it
                 examine(tmp_path / "home", offline=False)
             )
-            return worst(await trio.to_thread.run_sync(run))
+            found = await trio.to_thread.run_sync(run)
+            messages.clear()
+            for one in found:
+                messages.setdefault(one.check, []).append(one.message)
+            return worst(found)
 
         poor = await look()
         expected: dict[str, Any] = dict.fromkeys(
@@ -96,6 +102,11 @@ async def test_the_doctor_follows_a_keepers_state(anvil_binary: Path, tmp_path: 
         rich = await look()
         assert (rich["bond"], rich[f"chain_{A}_gas"]) == (Grade.OK, Grade.OK)
         assert Grade.FAILURE not in rich.values()
+        assert "the 1 largest bonds, 100 and" in messages["seats"][0]
+        accounts = {text.split()[0] for text in messages[f"chain_{A}_gas"]}
+        assert accounts == {"operator", "settlement", "housekeeping"}
+        await wallet.send(BatchCall(bonds, encode_call("Bonds", "leave", opened.address)))
         await wallet.send(BatchCall(breaker, encode_call("Breaker", "pause", bytes(32))))
         assert (await look())[f"chain_{A}_breaker"] is Grade.WARNING
+        assert "is unbonding until 2" in messages["bond"][0]
     assert (await look())[f"chain_{A}"] is Grade.FAILURE  # the chain is gone

@@ -39,16 +39,18 @@ async def invoke(*words: str, code: int = 0) -> str:
     return result.output if code == 0 else str(result.exception)
 
 
-async def others(anvil: Anvil, name: str = "USDC", dollars: int = 1) -> tuple[str, str]:
+async def others(
+    anvil: Anvil, name: str = "USDC", dollars: int = 1, token: str = "USDC"
+) -> tuple[str, str]:
     """Put a token and a feed on a chain, as somebody else's."""
     wallet = BatchSender(anvil.rpc, anvil.chain, anvil.key(5))
-    token, feed = await wallet.send(
-        BatchCall(None, deploy_data("DevToken", "A dollar", "USDC", 6)),
+    made, feed = await wallet.send(
+        BatchCall(None, deploy_data("DevToken", "A token", token, 6)),
         BatchCall(None, deploy_data("DevFeed", name, dollars * 10**8)),
     )
-    assert token.contract is not None
+    assert made.contract is not None
     assert feed.contract is not None
-    return "0x" + token.contract.hex(), "0x" + feed.contract.hex()
+    return "0x" + made.contract.hex(), "0x" + feed.contract.hex()
 
 
 GENERATED = {
@@ -166,9 +168,11 @@ async def test_a_network_is_deployed_from_one_file(
         text += f'ETH-USD = {{ feed = "{feed}", heartbeat_s = 3_600 }}\n'
         _, coin_feed = await others(hub, "BTC / USD", 90_000)
         text += f'[chains.900]\nledger = "bitcoin-signet"\nfeed = "{coin_feed}"\n'
+        ether, _ = await others(venue, token="WETH")
         for wrong, cause in (
             (text.replace(feed, dollar_feed), "the feed of ETH-USD describes itself as 'USDC'"),
             (text.replace(token, dollar_feed), "is not an ERC-20 token"),
+            (ether.join(text.rsplit(token, 1)), "the token given as USDC has the symbol 'WETH'"),
         ):
             file.write_text(wrong)
             assert cause in await invoke("verify", str(file), code=1)
@@ -192,6 +196,12 @@ async def test_a_network_is_deployed_from_one_file(
         assert "not registered yet" in verified
         assert "bitcoin-signet from block 0, a coin at $90,000" in verified
         assert "USDC $1, ETH-USD $4,000" in verified
+        assert "USDC has the symbol 'USDC' and 6 decimals" in verified
+        assert "WARNING" not in verified
+        file.write_text(text.replace('# native_usd = "3000"', 'native_usd = "3"'))
+        assert "WARNING: native_usd is $3, but" in await invoke("verify", str(file))
+        await invoke("verify", str(file), "--strict", code=1)
+        file.write_text(text)
         await old_contracts_are_unsafe(hub, spec, str(file))
         assert "already deployed" in await invoke("deploy", str(file), "--key", str(key), code=1)
         monkeypatch.setattr(verbs, "fetch", lambda *_: {"generated": None})

@@ -1,21 +1,32 @@
 """Check that a keeper's RPC endpoints serve the chains for which they are configured."""
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
+from functools import partial
 
 import trio
 
 from keeper.bridges.known import chain_name
 from keeper.chain.evm.client import EvmChain
+from keeper.chain.evm.connect import with_chains
 from keeper.chain.rpc import Rpc
-from keeper.common.errors import ConfigError
+from keeper.common.errors import ConfigError, RemoteFault
 from keeper.common.units import ChainId
 
 TIMEOUT_S = 5.0
 
 
-async def check_chain_ids(chains: Mapping[ChainId, EvmChain]) -> None:
+def check_endpoints(endpoints: Mapping[ChainId, Sequence[str]], option: str = "") -> None:
+    """Connect to the endpoints of EVM chains, and run `check_chain_ids`."""
+    trio.run(with_chains, endpoints, partial(check_chain_ids, option=option))
+
+
+async def check_chain_ids(chains: Mapping[ChainId, EvmChain], option: str = "") -> None:
     """Ask every endpoint for its chain ID. A later read reports one that does not answer.
+
+    Args:
+        chains: the clients.
+        option: the command-line option that named the endpoints, if keeper.toml did not.
 
     Raises:
         ConfigError: an endpoint serves another chain.
@@ -24,7 +35,7 @@ async def check_chain_ids(chains: Mapping[ChainId, EvmChain]) -> None:
 
     async def check(chain: ChainId) -> None:
         async def identify(rpc: Rpc) -> None:
-            with suppress(TypeError, ValueError):
+            with suppress(RemoteFault, TypeError, ValueError):
                 if (served := int(await rpc.call("eth_chainId"), 16)) != chain:
                     wrong.append((chain, rpc.name, ChainId(served)))
 
@@ -42,6 +53,8 @@ async def check_chain_ids(chains: Mapping[ChainId, EvmChain]) -> None:
                 f"the endpoint {name} serves {chain_name(served)}, not {chain_name(chain)}"
                 for chain, name, served in wrong
             ),
-            where=f"{' and '.join(sections)} of keeper.toml",
-            remedy="set rpc in each section to an endpoint of that chain",
+            where=option or f"{' and '.join(sections)} of keeper.toml",
+            remedy="give each chain one of its own endpoints"
+            if option
+            else "set rpc in each section to an endpoint of that chain",
         )

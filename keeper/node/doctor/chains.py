@@ -23,6 +23,7 @@ from eth_utils.address import to_checksum_address
 
 from keeper.bridges.known import chain_name
 from keeper.chain.evm import codec
+from keeper.chain.evm.connect import over
 from keeper.chain.gas_estimates import GasEstimates
 from keeper.chain.provider_limits import RESTS
 from keeper.chain.rpc import RpcError
@@ -39,6 +40,8 @@ from keeper.node.doctor.finding import Finding, failure, ok, warning
 from keeper.node.doctor.pinned_call import check_pinned_call
 from keeper.node.doctor.releases import check_releases
 from keeper.node.doctor.seats import seat_cost
+from keeper.node.epoch.waits import date_text
+from keeper.node.posted_bonds import Bonds, posted_bonds
 from keeper.settings.config import Config
 from keeper.settings.keys import Keys
 from keeper.settings.network import ChainSpec, NetworkSpec
@@ -53,6 +56,8 @@ MAX_LAG = 5
 """The maximum difference in height between the endpoints of one chain."""
 MIN_TRANSACTIONS = 20
 """An account should hold gas for this many transactions."""
+POSTED_BONDS_S = 30.0
+"""The time limit for the logs since the deployment, which can take hours on a free plan."""
 
 _MALFORMED = (TypeError, ValueError, KeyError)
 """The errors that parsing a malformed response can raise."""
@@ -184,8 +189,8 @@ def nonces(chain: ChainId, role: str, mined: int, pending: int, running: bool) -
     )
 
 
-def bond(status: BondStatus, amount: int, minimum: int) -> Finding:
-    """Check the keeper's bond on the hub."""
+def bond(status: BondStatus, amount: int, minimum: int, until: int = 0) -> Finding:
+    """Check the keeper's bond on the hub; `until` is the end of unbonding."""
     match status:
         case BondStatus.ACTIVE if amount >= minimum:
             return ok("bond", f"{amount / 10**18:g} at stake")
@@ -200,8 +205,8 @@ def bond(status: BondStatus, amount: int, minimum: int) -> Finding:
         case BondStatus.LEAVING:
             return warning(
                 "bond",
-                "this keeper is leaving",
-                "keep it running while it is a member; `keeper bond status` has the date",
+                f"this keeper is leaving; its bond is unbonding until {date_text(until)}",
+                "keep it running while it is a member; after that date: keeper bond withdraw",
             )
         case BondStatus.JAILED:
             return warning("bond", "the hub jailed this keeper for no-shows", "keeper bond unjail")
@@ -282,9 +287,10 @@ async def _chain(
         findings.found += await _history(chain, responding, rpc)
         roles = tuple(SenderRole) if chain.contracts else roles_of(settings, chain.id)
         live = settings.node.mode == "live"
+        posted = partial(over, (best,), chain.id, partial(posted_bonds, spec=spec))
         estimates = stored_gas_estimates(settings.store_file)
         findings.found += await _check_contracts_and_accounts(
-            spec, chain, keys, roles, live, running, call, estimates
+            spec, chain, keys, roles, live, running, call, estimates, posted
         )
     except (FlowkeeperError, DecodingError, ArithmeticError, *_MALFORMED) as error:
         text = f"{shown(best)} returned a malformed response: {type(error).__name__} {error}"
@@ -456,6 +462,7 @@ async def _check_contracts_and_accounts(
     running: bool,
     call: Call,
     estimates: GasEstimates,
+    posted: Callable[[], Awaitable[Bonds]],
 ) -> list[Finding]:
     codes = {
         name: bytes.fromhex((await call("eth_getCode", to_checksum_address(at), "latest"))[2:])
@@ -477,25 +484,27 @@ async def _check_contracts_and_accounts(
     if chain.contracts:
         found += await check_feeds(spec, chain, partial(_read, call))
     if chain.id == spec.hub and sizes.get("Bonds") and sizes.get("Committee"):
-        found += await seat_cost(spec, partial(_read, call))
+        found += await seat_cost(spec, partial(_read, call), posted, POSTED_BONDS_S)
     if keys is None:
         return found
     estimates.observe(chain.id, amsterdam)
     price, units = int(await call("eth_gasPrice"), 16), estimates.largest(chain.id)
     for role in roles:
-        address = account_of(keys, role)
+        address, name = account_of(keys, role), ACCOUNT_NAMES[role]
+        if role is SenderRole.SETTLEMENT and chain.contracts:
+            name = role.value  # as in `init` and `status`: a member settles with it
         checksummed = to_checksum_address(address)
         balance = int(await call("eth_getBalance", checksummed, "latest"), 16)
-        found.append(gas(chain.id, ACCOUNT_NAMES[role], address, balance, price, live, units))
+        found.append(gas(chain.id, name, address, balance, price, live, units))
         mined, pending = [
             int(await call("eth_getTransactionCount", checksummed, tag), 16)
             for tag in ("latest", "pending")
         ]
-        waiting = nonces(chain.id, ACCOUNT_NAMES[role], mined, pending, running)
+        waiting = nonces(chain.id, name, mined, pending, running)
         found += [waiting] if waiting is not None else []
     bonds = chain.contract("Bonds")
     if chain.id == spec.hub and bonds is not None and sizes["Bonds"]:
-        ((amount, _, _, _, status),) = await _read(call, bonds, "Bonds", "stake", keys.address)
+        ((amount, _, until, _, status),) = await _read(call, bonds, "Bonds", "stake", keys.address)
         minimum = (await _read(call, bonds, "Bonds", "parameters"))[0]
-        found.append(bond(BondStatus(status), amount, minimum))
+        found.append(bond(BondStatus(status), amount, minimum, until))
     return found

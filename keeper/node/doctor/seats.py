@@ -4,12 +4,16 @@ This is a check of `keeper doctor`. A seat is one member's place in the committe
 the seats can halt consensus. An epoch's config is the hash that identifies its committee.
 """
 
+import math
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Any
+
+import trio
 
 from keeper.contracts.records.bonds import BondStatus
 from keeper.contracts.records.committee import Epoch, registered_committee, rule_set_of
 from keeper.node.doctor.finding import Finding, ok, warning
+from keeper.node.posted_bonds import Bonds
 from keeper.settings.network import RULE_SETS, NetworkSpec
 from keeper.settings.parameters import Parameters
 from keeper.snapshot.seats import takeover_cost
@@ -53,7 +57,12 @@ def _vacancies(statuses: Sequence[BondStatus]) -> list[Finding]:
     return [warning("leaving_members", text, remedy)] if leaving else []
 
 
-async def seat_cost(spec: NetworkSpec, read: Read, posted: Sequence[int] = ()) -> list[Finding]:
+async def seat_cost(
+    spec: NetworkSpec,
+    read: Read,
+    posted: Callable[[], Awaitable[Bonds]],
+    timeout_s: float = math.inf,
+) -> list[Finding]:
     """Price a third of the seats by the members' current bonds, and report seats without one.
 
     The rule set is the one in force, and the number of seats is that of network.json.
@@ -61,7 +70,8 @@ async def seat_cost(spec: NetworkSpec, read: Read, posted: Sequence[int] = ()) -
     Args:
         spec: the network.
         read: calls the hub.
-        posted: the bonds of all keepers, if known. They count until a committee is registered.
+        posted: reads the bonds of all keepers. They count until a committee is registered.
+        timeout_s: the time limit of `posted`, which reads the logs since the deployment.
     """
     hub = spec.chain(spec.hub)
     committee, bonds = hub.contract("Committee"), hub.contract("Bonds")
@@ -81,7 +91,12 @@ async def seat_cost(spec: NetworkSpec, read: Read, posted: Sequence[int] = ()) -
         return [warning("seats", text, "do not deposit in this network"), *vacancies]
     members_have = f"the {len(members)} members have {sum(amounts) / 10**18:g} in active bonds"
     if not members:
-        amounts = sorted(posted, reverse=True)[: spec.committee_size]
+        with trio.move_on_after(timeout_s) as reading:
+            amounts = [amount for amount, _ in (await posted()).values()]
+        if reading.cancelled_caught:
+            text = f"the posted bonds were not read within {timeout_s:g} s, so seats have no price"
+            return [warning("seats", text, "`keeper network verify` reads them without a limit")]
+        amounts = sorted(amounts, reverse=True)[: spec.committee_size]
         assumed = spec.committee_size - len(amounts)
         parts = [f"the {len(amounts)} largest bonds, {sum(amounts) / 10**18:g}"] if amounts else []
         parts += (

@@ -10,11 +10,13 @@ member: MemberWork        otherwise: FollowerWork        both end with the epoch
 """
 
 from contextlib import suppress
+from functools import partial
 
 import structlog
 import trio
 
 from keeper.common.errors import ConfigError
+from keeper.contracts.records.bonds import BondStatus
 from keeper.contracts.records.committee import (
     FIRST_EPOCH,
     Epoch,
@@ -42,6 +44,7 @@ from keeper.node.epoch.follower import FollowerWork
 from keeper.node.epoch.member import MemberWork, rules
 from keeper.node.epoch.next_committee import NextCommitteeKeygen
 from keeper.node.epoch.registry import Registry
+from keeper.node.epoch.unbonding import UnbondingEnd
 from keeper.settings.config import Config
 from keeper.settings.keys import Keys
 from keeper.settings.network import RULE_SETS
@@ -74,6 +77,10 @@ class EpochManager:
         self.parts, self._config, self._kdf_cost = parts, config, kdf_cost
         self.registry = Registry(parts.network, parts.watchers, parts.store)
         self.keygen = NextCommitteeKeygen(parts, config.keys, config.password, kdf_cost)
+        me = parts.keys.address
+        self._unbonding = UnbondingEnd(
+            parts.watchers[parts.network.hub], me, partial(self.registry.bond_status, me)
+        )
         self.phase = "starting"
         self.committee: Committee | None = None
         self.work: MemberWork | FollowerWork | None = None
@@ -99,8 +106,7 @@ class EpochManager:
             else []
         )
 
-    def waits(self) -> list[waits.Wait]:
-        """Return everything that this keeper or its committee is waiting for."""
+    def _committee_waits(self) -> list[waits.Wait]:
         parts, tables = self.parts, self.registry.tables()
         if parts.network.hub not in tables:
             return []
@@ -115,6 +121,14 @@ class EpochManager:
         setting = (self.work.session if isinstance(self.work, MemberWork) else self.work).setting
         seat = waits.SeatWaits(setting, newest, tables, parts.keys.address)
         return seat.all(self.keygen.missing(), links)
+
+    def waits(self) -> list[waits.Wait]:
+        """Return everything that this keeper or its committee is waiting for."""
+        found = self._committee_waits()
+        if self.registry.bond_status(self._keys.address) is BondStatus.LEAVING:
+            now = self.parts.watchers[self.parts.network.hub].time
+            found.append(waits.unbonding(self._unbonding.until, now))
+        return found
 
     def member_peers(self) -> frozenset[bytes]:
         """Return the peers to treat as members: of the active, the latest and the next committee.
@@ -137,6 +151,7 @@ class EpochManager:
         """Work through the epochs until cancelled."""
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self.keygen.run)
+            nursery.start_soon(self._unbonding.run)
             while True:
                 epoch = self._next_epoch()
                 if epoch is not None:

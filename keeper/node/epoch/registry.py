@@ -69,6 +69,16 @@ class Registry:
         """Return the peer ids of all keepers that may be seated."""
         return self._cached("bonded", lambda tables: bonded_peers(self._network, tables))
 
+    def bond_status(self, keeper: bytes) -> bonds.BondStatus:
+        """Return the status of a keeper's bond."""
+        hub = self._network.chain(self._network.hub)
+
+        def read(tables: dict[ChainId, Table]) -> bonds.BondStatus:
+            bond = bonds.bonds(hub, tables[hub.id]).get(keeper) if hub.id in tables else None
+            return bonds.BondStatus.NONE if bond is None else bond.status
+
+        return self._cached(("status", keeper), read)
+
     def epoch(self, number: int) -> Epoch | None:
         """Return an epoch that every chain has."""
         return registered_as(self._network, self.tables(), number)

@@ -44,7 +44,21 @@ class Wait:
         """The wait as a clause, with its end."""
         if self.until is None:
             return self.what
-        return f"{self.what} until {datetime.fromtimestamp(self.until, UTC):%Y-%m-%d %H:%M:%S} UTC"
+        return f"{self.what} until {date_text(self.until)}"
+
+
+def date_text(at: int) -> str:
+    """Return Unix seconds as a date and time."""
+    return f"{datetime.fromtimestamp(at, UTC):%Y-%m-%d %H:%M:%S} UTC"
+
+
+def unbonding(until: int | None, now: int) -> Wait:
+    """Return the wait of a leaving keeper; `until` is None while unread, `now` the hub's time."""
+    if until is None:
+        return Wait("unbonding", "this keeper's bond is unbonding; its end is not read yet")
+    if until <= now:
+        return Wait("unbonding", "this keeper's bond has finished unbonding: keeper bond withdraw")
+    return Wait("unbonding", "this keeper's bond is unbonding", until)
 
 
 def _ceremony(what: str, missing: Sequence[bytes], links: Links, until: int | None = None) -> Wait:
@@ -156,8 +170,7 @@ class SeatWaits:
             hub = self._network.chain(self._network.hub)
             own = bond_records(hub, self._tables[hub.id]).get(self._me)
             if own is not None and own.status is BondStatus.LEAVING:
-                what = "this keeper has left; `keeper bond status` shows when it can withdraw"
-                return Wait("unbonding", what)
+                return None  # unbonding is a wait of its own
             return Wait("bond", "this keeper has no final, active bond, so it does not bid")
         barred = {address for address, until in state.excluded if until > self._tick}
         if self._me in barred:

@@ -47,6 +47,19 @@ def test_the_price_comes_from_the_plan_or_its_feed(tmp_path, hub, token, extra, 
     assert source in text
 
 
+@pytest.mark.parametrize(
+    ("dollars", "effect"),
+    [(3, "large"), (3_199, "large"), (3_200, ""), (5_000, ""), (5_001, "small")],
+)
+def test_a_price_far_from_the_feed_is_a_warning(tmp_path, dollars, effect):
+    planned(tmp_path, ETHEREUM, "WETH", f"native_usd = {dollars}")
+    plan = network_plan.read(tmp_path / "plan")
+    timing = BlockTiming(2_000, 60, prices_e8={FEED: 4_000 * 10**8})
+    text = network_plan.bond_value_warning(plan, {ETHEREUM: timing})
+    assert f"are too {effect}." in text if effect else not text
+    assert not network_plan.bond_value_warning(plan, {ETHEREUM: BlockTiming(2_000, 60)})
+
+
 def test_another_native_token_is_never_valued_as_ether(tmp_path):
     (fault,) = planned(tmp_path, POLYGON, "WETH")[2]
     assert "bonds are in POL" in fault

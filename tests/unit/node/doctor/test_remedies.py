@@ -29,7 +29,7 @@ async def test_accounts_have_the_names_that_the_wallet_shows(monkeypatch):
     chain = SimpleNamespace(id=8453, contracts=(), contract=lambda _: None)
     roles = SenderRole.SETTLEMENT, SenderRole.URGENT
     found = await chains._check_contracts_and_accounts(
-        SimpleNamespace(hub=0), chain, "keys", roles, True, False, call, GasEstimates()
+        SimpleNamespace(hub=0), chain, "keys", roles, True, False, call, GasEstimates(), None
     )
     assert [one.check for one in found] == ["chain_8453_gas", "chain_8453_nonces"] * 2
     for one, name in zip(found, ("guard", "guard", "operator", "operator"), strict=True):

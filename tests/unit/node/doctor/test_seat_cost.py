@@ -3,6 +3,7 @@
 from dataclasses import replace
 
 import pytest
+import trio
 
 from keeper.contracts.records.bonds import BondStatus
 from keeper.contracts.records.committee import FIRST_EPOCH, committee_of
@@ -38,7 +39,7 @@ async def test_the_cost_follows_the_members_bonds_and_the_rule_set_in_force(
             return (committee_of(spec, FIRST_EPOCH, seated, in_force).config,)
         return env.call(name, function, *args).values
 
-    (finding,) = await seat_cost(spec, read)
+    (finding,) = await seat_cost(spec, read, trio.sleep_forever)
     assert (finding.grade, f"outsider {ether} in bonds" in finding.message) == (grade, True)
     assert ("a later rule set may be in force" in finding.message) == (peer == b"changed")
 
@@ -53,8 +54,13 @@ async def findings(statuses, posted=()):
         answers = {"current": 1, "members": addresses, "parameters": ETHER}
         return (answers.get(function, b""),)
 
+    async def bonds():
+        if posted is None:
+            await trio.sleep_forever()
+        return {bytes([number]): (amount, b"") for number, amount in enumerate(posted)}
+
     spec = replace(NETWORK, parameters=Parameters.devnet([A, B]).encode(), rule_set=2)
-    found = await seat_cost(replace(spec, committee_size=4), read, posted)
+    found = await seat_cost(replace(spec, committee_size=4), read, bonds, timeout_s=30)
     return {one.check: one.message for one in found}
 
 
@@ -85,3 +91,7 @@ async def test_seats_without_an_active_bond_are_reported(others, check, cost):
     assert found.keys() == {"seats", check}
     assert f"outsider {cost}" in found["seats"]
     assert "of the 4 members" in found[check]
+
+
+async def test_bonds_that_take_too_long_to_read_give_no_price(autojump_clock):
+    assert "not read within 30 s" in (await findings([], None))["seats"]

@@ -46,7 +46,6 @@ def seen(size, *, left=0, bond=100, peers=None, status=ACTIVE, me=ME, **rotation
         (4, {"left": 2}, "committee", False),
         (7, {"left": 2}, "bonds", False),
         (4, {"bond": 0}, "bond", False),
-        (4, {"status": LEAVING}, "unbonding", False),
         (4, {"bond": 49}, "seat_price", False),
         (4, {"peers": {ME: keepers(1)[0]}}, "peer_id", False),
         (4, {"excluded": ((ME, TICK + 1),)}, "barred", False),
@@ -72,3 +71,7 @@ def test_members_see_a_seat_without_a_bond_and_its_holder_must_keep_running():
         (wait,), _ = seen(4, left=1, bond=0, me=me)
         assert (wait.code, "a successor needs a bond of" in wait.text) == ("successor", True)
         assert ("keep this keeper running" in wait.text) == (me == leaver)
+
+
+def test_a_leaving_keeper_does_not_wait_for_a_seat():
+    assert seen(4, status=LEAVING) == ([], False)

@@ -1,0 +1,64 @@
+"""Read the existing tokens and price feeds that a network's plan names."""
+
+from keeper.chain.evm.client import EvmChain
+from keeper.common.errors import ConfigError
+from keeper.common.units import symbol
+from keeper.devnet.deploy import ExistingContracts
+from keeper.devnet.network_plan import ChainPlan
+from keeper.settings.feed_check import wrong_token
+from keeper.settings.network import Feed, Token
+from keeper.settings.parameters import Parameters
+
+ROUND_DATA = ("uint80", "int256", "uint256", "uint256", "uint80")
+"""The results of a Chainlink feed's `latestRoundData`; the second is the price."""
+
+
+async def existing_contracts(client: EvmChain, plan: ChainPlan) -> ExistingContracts:
+    """Read the decimals and prices of the plan's tokens and feeds.
+
+    Raises:
+        ConfigError: an address is not a token or not a price feed.
+    """
+    from keeper.chain.trio_web3 import plain_web3, read_view  # web3 is slow to import
+
+    w3 = plain_web3(client.endpoints)
+    named = [(symbol(one.symbol), one.feed, one.heartbeat_s) for one in plan.tokens]
+    named += [(one.symbol, one.feed, one.heartbeat_s) for one in plan.markets]
+    feeds = {market: Feed(market, at, heartbeat) for market, at, heartbeat in named}
+    tokens, prices = [], []
+    for token in plan.tokens:
+        decimals = await read_view(w3, token.address, "decimals", "uint8")
+        supply = await read_view(w3, token.address, "totalSupply", "uint256")  # a feed has none
+        if decimals is None or decimals > 36 or supply is None:
+            raise ConfigError(
+                f"{token.symbol} at 0x{token.address.hex()} is not an ERC-20 token",
+                where=str(client.id),
+            )
+        latest = await read_view(w3, token.feed, "latestRoundData", *ROUND_DATA)
+        scale = await read_view(w3, token.feed, "decimals", "uint8")
+        if latest is None or scale is None or latest[1] <= 0:
+            raise ConfigError(
+                f"0x{token.feed.hex()} is not a price feed for {token.symbol}", where=str(client.id)
+            )
+        tokens.append(Token(symbol(token.symbol), token.address, decimals))
+        prices.append(latest[1] * 10**8 // 10**scale)
+    return ExistingContracts(tuple(tokens), tuple(prices), tuple(feeds.values()))
+
+
+async def checked_tokens(client: EvmChain, plan: ChainPlan, numbers: Parameters) -> str:
+    """Return each token's name in the plan, with the symbol and decimals that it reports.
+
+    Raises:
+        ConfigError: an address is not a token or not a feed, or a token is another known asset.
+    """
+    from keeper.chain.trio_web3 import plain_web3, read_view  # web3 is slow to import
+
+    w3, parts = plain_web3(client.endpoints), []
+    found = await existing_contracts(client, plan)
+    for planned, token in zip(plan.tokens, found.tokens, strict=True):
+        own = await read_view(w3, token.address, "symbol", "string")  # optional in ERC-20
+        if wrong := wrong_token(numbers.margin, planned.symbol, own or ""):
+            raise ConfigError(wrong, where=f"chain {plan.id}", remedy="correct its address")
+        reported = f"the symbol {own[:40]!r}" if own else "no symbol"
+        parts.append(f"{planned.symbol} has {reported} and {token.decimals} decimals")
+    return "; ".join(parts) or "none"

@@ -1,0 +1,51 @@
+"""Find out when this keeper's bond ends unbonding.
+
+The `Bond` event has no such field, so the chain index lacks it. The contract is asked once for each
+time that the keeper leaves.
+"""
+
+from collections.abc import Callable
+
+import structlog
+import trio
+
+from keeper.chain.index.watcher import Watcher
+from keeper.common.errors import RemoteFault
+from keeper.contracts import decode_result, encode_call
+from keeper.contracts.records.bonds import BondStatus
+
+log = structlog.get_logger(__name__)
+
+RETRY_S = 30.0
+
+
+class UnbondingEnd:
+    """Keeps `until`, the end of unbonding in Unix seconds, or None while it is not known."""
+
+    def __init__(self, hub: Watcher, keeper: bytes, status: Callable[[], BondStatus]) -> None:
+        """Store the hub's watcher, the keeper, and the source of its bond's final status."""
+        self._hub, self._keeper, self._status = hub, keeper, status
+        self.until: int | None = None
+
+    async def run(self) -> None:
+        """Follow the bond until cancelled."""
+        while True:
+            moved = self._hub.moved
+            if self._status() is not BondStatus.LEAVING:
+                self.until = None
+            elif self.until is None:
+                try:
+                    self.until = await self._read()
+                except RemoteFault as fault:
+                    log.warning("unbonding_end_unread", error=str(fault))
+                    await trio.sleep(RETRY_S)
+                    continue
+            await moved.wait()
+
+    async def _read(self) -> int:
+        """Read at the head, because providers prune older state. It is 0 after a withdrawal."""
+        chain, bonds = self._hub.chain, self._hub.spec.contract("Bonds") or b""
+        asked = encode_call("Bonds", "stake", self._keeper)
+        raw = await chain.call(bonds, asked, (await chain.head()).ref)
+        ((_, _, until, _, _),) = decode_result("Bonds", "stake", raw)
+        return int(until)

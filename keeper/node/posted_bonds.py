@@ -1,0 +1,30 @@
+"""Read all keepers' bonds from the hub, for commands that have no chain index."""
+
+from collections.abc import Mapping
+
+from keeper.chain.evm.client import EvmChain
+from keeper.chain.port import Call
+from keeper.common.units import BlockNumber
+from keeper.contracts import decode_result, encode_call
+from keeper.contracts.records.bonds import PEER_TOPIC, BondStatus
+from keeper.settings.network import NetworkSpec
+
+Bonds = Mapping[bytes, tuple[int, bytes]]
+"""Operator address → (bond in wei, peer id)."""
+
+
+async def posted_bonds(client: EvmChain, spec: NetworkSpec) -> Bonds:
+    """Return the keepers whose bond is at stake at the hub's head."""
+    hub = spec.chain(spec.hub)
+    contract, head = hub.contract("Bonds") or b"", (await client.head()).ref
+    logs = await client.history([contract], BlockNumber(hub.start_block), head, [PEER_TOPIC])
+    keepers = sorted({log.topics[1][12:] for log in logs})
+    asked = [(name, keeper) for keeper in keepers for name in ("stake", "peer")]
+    calls = [Call(contract, encode_call("Bonds", name, keeper)) for name, keeper in asked]
+    answers = zip(asked, await client.calls(calls, head), strict=True)
+    got = {one: decode_result("Bonds", one[0], answer.output)[0] for one, answer in answers}
+    return {
+        keeper: (got["stake", keeper][0], got["peer", keeper])
+        for keeper in keepers
+        if BondStatus(got["stake", keeper][-1]).stays
+    }
