@@ -84,13 +84,13 @@ class Deleverage:
     def decide(self, view: MarketView, state: bytes) -> tuple[Sequence[Decision], bytes]:
         """Return one decision per configured account whose health is below the start level."""
         index = ViewIndex(view)
-        found: list[Decision] = [
+        decisions: list[Decision] = [
             self._reduce(index, account)
             for account in sorted(view.accounts, key=lambda account: account.account)
             if account.account in self._mine
             and account.equity * PPM < self.config.start_ppm * account.requirement
         ]
-        return found, state
+        return decisions, state
 
     def _reduce(self, index: ViewIndex, account: Account) -> Decision:
         task = task_of(account.account)
@@ -129,9 +129,9 @@ class Deleverage:
                 )
             )
         names = ", ".join(symbol_text(leg.market) for leg in legs[: len(steps)])
-        why = f"reduce {names}: health {account.health_ppm} ppm, target {self.config.target_ppm}"
+        reason = f"reduce {names}: health {account.health_ppm} ppm, target {self.config.target_ppm}"
         size = sum(int(step.numbers[0][1]) for step in steps)
-        return Act(task, 0, Wide(size), 5_000, why, 0, tuple(steps))
+        return Act(task, 0, Wide(size), 5_000, reason, 0, tuple(steps))
 
 
 def _notional(index: ViewIndex, leg: Leg) -> int:

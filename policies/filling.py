@@ -85,26 +85,39 @@ class Filling:
 
     def decide(self, view: MarketView, state: bytes) -> tuple[Sequence[Decision], bytes]:
         """Return a decision on every order, the most urgent first. The policy keeps no state."""
-        left = {
+        free_funds = {
             (row.chain, row.asset): max(0, int(row.available) - int(row.reserved))
             for row in view.inventory
         }
-        everywhere = [row for row in view.breakers if row.scope == bytes(32) and row.level >= STOP]
+        global_stops = [
+            row for row in view.breakers if row.scope == bytes(32) and row.level >= STOP
+        ]
         profits = {order.order: self._profit(view, order) for order in view.orders}
 
-        def first(one: Order) -> tuple[bool, int, int, bytes]:
-            return (one.needed_ms == 0, one.needed_ms, -(profits[one.order] or 0), one.order)
+        def first(open_order: Order) -> tuple[bool, int, int, bytes]:
+            return (
+                open_order.needed_ms == 0,
+                open_order.needed_ms,
+                -(profits[open_order.order] or 0),
+                open_order.order,
+            )
 
         decisions: list[Decision] = []
-        for one in sorted(view.orders, key=first):
-            if everywhere:
-                decisions.append(Skip(one.order, "a breaker stops everything"))
+        for open_order in sorted(view.orders, key=first):
+            if global_stops:
+                decisions.append(Skip(open_order.order, "a breaker stops everything"))
             else:
-                decisions.append(self._decide_order(view, one, profits[one.order], left))
+                decisions.append(
+                    self._decide_order(view, open_order, profits[open_order.order], free_funds)
+                )
         return decisions, b""
 
     def _decide_order(
-        self, view: MarketView, order: Order, profit: int | None, left: dict[tuple[int, bytes], int]
+        self,
+        view: MarketView,
+        order: Order,
+        profit: int | None,
+        free_funds: dict[tuple[int, bytes], int],
     ) -> Decision:
         name = f"{order.asked_amount} {symbol_text(order.asked)} on chain {order.destination}"
         if profit is None:
@@ -122,11 +135,11 @@ class Filling:
         if profit < min_profit:
             return Skip(order.order, f"{name} would bring {profit} µUSD, less than {min_profit}")
         key = (order.destination, order.asked)
-        if left.get(key, 0) < order.asked_amount:
-            return Skip(order.order, f"{name} is more than the {left.get(key, 0)} held there")
+        if free_funds.get(key, 0) < order.asked_amount:
+            return Skip(order.order, f"{name} is more than the {free_funds.get(key, 0)} held there")
         if order.turn_ms > view.now_ms:
             return Defer(order.order, order.turn_ms, "another keeper's turn")
-        left[key] -= order.asked_amount
+        free_funds[key] -= order.asked_amount
         step = PlanStep(
             "fill",
             order.destination,
@@ -136,45 +149,47 @@ class Filling:
             (("order", order.order), ("asset", order.asked)),
         )
         ttl = order.deadline_ms - view.now_ms
-        why = (
+        reason = (
             f"deliver {name} for {order.given_amount} {symbol_text(order.given)} on {order.origin}"
         )
         if order.needed_ms:
-            why += ", which an account needs"
+            reason += ", which an account needs"
         rebate = min(profit - min_profit, order.max_rebate)
         if rebate < profit - min_profit and order.auctioned:
-            why += f"; its account can pay a rebate of only {rebate} µUSD"
-        return Act(order.order, rebate, Wide(order.asked_amount), ttl, why, profit, (step,))
+            reason += f"; its account can pay a rebate of only {rebate} µUSD"
+        return Act(order.order, rebate, Wide(order.asked_amount), ttl, reason, profit, (step,))
 
     def _value(self, view: MarketView, order: Order) -> int | None:
         """Return the value delivered in µUSD, rounded up, or None without a price."""
-        asked = next((row for row in view.prices if row.market == order.asked), None)
-        if asked is None or asked.price <= 0:
+        asked_price = next((row for row in view.prices if row.market == order.asked), None)
+        if asked_price is None or asked_price.price <= 0:
             return None
-        return sizing.value_ceil(order.asked_amount, asked.price, asked.decimals)
+        return sizing.value_ceil(order.asked_amount, asked_price.price, asked_price.decimals)
 
     def _profit(self, view: MarketView, order: Order) -> int | None:
         """Return the payment in µUSD after all costs, rounded against this keeper."""
-        given = next((row for row in view.prices if row.market == order.given), None)
+        given_price = next((row for row in view.prices if row.market == order.given), None)
         gas = next((row for row in view.gas if row.chain == order.destination), None)
         value = self._value(view, order)
-        if given is None or gas is None or value is None:
+        if given_price is None or gas is None or value is None:
             return None
-        income = sizing.value_floor(order.given_amount, given.price, given.decimals)
+        income = sizing.value_floor(order.given_amount, given_price.price, given_price.decimals)
         gas_units = max(self.config.gas_units, order.gas_units)
         cost = ceil_div(gas_units * gas.price_wei * gas.coin_price, 10**20)
-        back = self._return_cost(view, order, income)
+        return_cost = self._return_cost(view, order, income)
         rate = self.config.holding_ppm_per_day * self.config.settle_ms
-        return income - value - cost - back - ceil_div(value * rate, PPM * DAY_MS)
+        return income - value - cost - return_cost - ceil_div(value * rate, PPM * DAY_MS)
 
     def _return_cost(self, view: MarketView, order: Order, income: int) -> int:
         """Return µUSD that bringing the income back costs over the cheapest lane."""
         if order.origin == order.destination:
             return 0
-        given = next(row for row in view.prices if row.market == order.given)
+        given_price = next(row for row in view.prices if row.market == order.given)
         fees = [
             ceil_div(income * lane.fee_ppm, PPM)
-            + sizing.value_ceil(lane.fee_fixed + lane.coin_cost, given.price, given.decimals)
+            + sizing.value_ceil(
+                lane.fee_fixed + lane.coin_cost, given_price.price, given_price.decimals
+            )
             for lane in view.bridges
             if (lane.origin, lane.destination, lane.asset)
             == (order.origin, order.destination, order.given)

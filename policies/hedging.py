@@ -118,8 +118,8 @@ class Exposure:
             for leg in legs_of(account):
                 self._add(leg.market, -leg.size if leg.kind == DEBT else leg.size)
                 if leg.kind == PERP:
-                    place = (account.account, leg.chain, leg.venue, leg.market)
-                    self.sizes[place] = leg.size
+                    key = (account.account, leg.chain, leg.venue, leg.market)
+                    self.sizes[key] = leg.size
         for venue in view.venues:
             if venue.account in self.counted and venue.waiting:
                 self._add(venue.market, int(venue.waiting))
@@ -127,16 +127,16 @@ class Exposure:
                 self.sizes[place_of(venue)] = self.sizes.get(place_of(venue), 0) + int(
                     venue.waiting
                 )
-        for exposure in view.inventory if inventory else ():
-            self._add(exposure.asset, int(exposure.available) + int(exposure.in_flight))
+        for holding in view.inventory if inventory else ():
+            self._add(holding.asset, int(holding.available) + int(holding.in_flight))
 
     def _add(self, market: bytes, size: int) -> None:
         price = self.prices.get(market)
         if price is None or price.price <= 0:
             self.unknown |= {market} if size else set()
             return
-        coin, worth = underlying_of(price), sizing.value_floor(size, price.price, price.decimals)
-        self.net[coin] = self.net.get(coin, 0) + worth
+        asset, worth = underlying_of(price), sizing.value_floor(size, price.price, price.decimals)
+        self.net[asset] = self.net.get(asset, 0) + worth
 
     def size_at(self, venue: Venue) -> int:
         """Return a position as it will be once its pending orders are filled."""
@@ -144,11 +144,11 @@ class Exposure:
 
     def crossed(self, venue: Venue, side: int) -> bool:
         """Return whether a trade would match a position or order of one of the hedged accounts."""
-        here = place_of(venue)
+        own_key = place_of(venue)
         return any(
-            sizes.get(place, 0) * side < 0 and place[1:] == here[1:] and place != skipped
-            for sizes, skipped in ((self.sizes, here), (self.waiting, b""))
-            for place in sizes
+            sizes.get(key, 0) * side < 0 and key[1:] == own_key[1:] and key != skipped
+            for sizes, skipped in ((self.sizes, own_key), (self.waiting, b""))
+            for key in sizes
         )
 
 
@@ -162,9 +162,9 @@ def underlying_of(price: Price) -> bytes:
     return price.coin or price.market
 
 
-def task_of(coin: bytes) -> bytes:
+def task_of(asset: bytes) -> bytes:
     """Return the task id of an asset's trades. Only one decision is open at a time."""
-    return hashlib.blake2b(b"hedging" + coin, digest_size=32).digest()
+    return hashlib.blake2b(b"hedging" + asset, digest_size=32).digest()
 
 
 def _usd(micro: int) -> str:
@@ -189,58 +189,61 @@ class Hedging:
     def decide(self, view: MarketView, state: bytes) -> tuple[Sequence[Decision], bytes]:
         """Return a decision per asset that some venue trades. The policy keeps no state."""
         index, exposure = ViewIndex(view), Exposure(view, self._accounts, self.config.inventory)
-        coins: dict[bytes, list[Venue]] = {}
+        venues_by_asset: dict[bytes, list[Venue]] = {}
         for venue in view.venues:
             price = index.prices.get(venue.market)
-            coins.setdefault(underlying_of(price) if price else venue.market, []).append(venue)
+            venues_by_asset.setdefault(underlying_of(price) if price else venue.market, []).append(
+                venue
+            )
         return [
-            self._hedge_asset(index, exposure, coin, coins[coin]) for coin in sorted(coins)
+            self._hedge_asset(index, exposure, asset, venues_by_asset[asset])
+            for asset in sorted(venues_by_asset)
         ], state
 
     def _hedge_asset(
-        self, index: ViewIndex, exposure: Exposure, coin: bytes, venues: list[Venue]
+        self, index: ViewIndex, exposure: Exposure, asset: bytes, venues: list[Venue]
     ) -> Decision:
         """Return the trades for an asset, or the reason for making none."""
-        config, task, name = self.config, task_of(coin), symbol_text(coin)
+        config, task, name = self.config, task_of(asset), symbol_text(asset)
         fault = index.price_fault(
             {venue.market for venue in venues} | exposure.unknown, config.max_age_ms
         )
         if fault:
             return Skip(task, fault)
-        net = exposure.net.get(coin, 0)
-        state = f"{name} is {_usd(net)} USD {'short' if net < 0 else 'long'}"
+        net = exposure.net.get(asset, 0)
+        summary = f"{name} is {_usd(net)} USD {'short' if net < 0 else 'long'}"
         if abs(net) * PPM <= config.band * config.start_ppm:
-            return Skip(task, f"{state}, within its band of {_usd(config.band)}")
+            return Skip(task, f"{summary}, within its band of {_usd(config.band)}")
         side, need = (1 if net < 0 else -1), abs(net) - config.band * config.target_ppm // PPM
         choices, faults = self._choices(index, exposure, venues, side, need)
         steps: list[PlanStep] = []
-        words: list[str] = []
+        descriptions: list[str] = []
         for choice in choices[:MAX_TRADES]:
             worth = min(need, choice.max_value)
             step = _step(len(steps), choice, exposure, worth, side)
             if step is not None:
                 need -= worth
                 steps.append(step)
-                words.append(_trade_text(choice, worth, side))
+                descriptions.append(_trade_text(choice, worth, side))
             if need <= 0:
                 break
         if not steps:
-            return Skip(task, f"{state}, and no venue takes a trade: {'; '.join(faults)}")
+            return Skip(task, f"{summary}, and no venue takes a trade: {'; '.join(faults)}")
         size = sum(abs(int(step.numbers[0][1])) for step in steps)
-        why = f"{state} of at most {_usd(config.band)}: {', '.join(words)}"
-        return Act(task, 0, Wide(size), 60_000, why, 0, tuple(steps))
+        reason = f"{summary} of at most {_usd(config.band)}: {', '.join(descriptions)}"
+        return Act(task, 0, Wide(size), 60_000, reason, 0, tuple(steps))
 
     def _choices(
         self, index: ViewIndex, exposure: Exposure, venues: list[Venue], side: int, need: int
     ) -> tuple[list[HedgeOption], list[str]]:
         """Return the possible trades, best first, and the reasons that rule out the others."""
-        found, faults = list[HedgeOption](), list[str]()
+        options, faults = list[HedgeOption](), list[str]()
         sizes = [exposure.size_at(venue) for venue in venues]
-        longs, shorts = (sum(max(0, way * size) for size in sizes) for way in (1, -1))
+        longs, shorts = (sum(max(0, direction * size) for size in sizes) for direction in (1, -1))
         basis = 0 < max(longs, shorts) <= BASIS * min(longs, shorts)
         closable = any(size * side < 0 for size in sizes)
         for venue, size in sorted(
-            zip(venues, sizes, strict=True), key=lambda one: place_of(one[0])
+            zip(venues, sizes, strict=True), key=lambda pair: place_of(pair[0])
         ):
             if venue.account not in exposure.counted:
                 continue
@@ -249,9 +252,11 @@ class Hedging:
             if isinstance(choice, str):
                 faults.append(f"chain {venue.chain}: {choice}")
             else:
-                found.append(choice)
-        found.sort(key=lambda one: (one.cost_ppm, one.closes, -min(one.max_value, need)))
-        return found, faults or ["none is known"]
+                options.append(choice)
+        options.sort(
+            key=lambda option: (option.cost_ppm, option.closes, -min(option.max_value, need))
+        )
+        return options, faults or ["none is known"]
 
     def _choice(
         self,
@@ -266,8 +271,9 @@ class Hedging:
     ) -> HedgeOption | str:
         """Return the possible trade at a venue with its cost, or the reason why there is none.
 
-        The fee counts `twice` where a trade is to be undone one day: a basis that is left, or a
-        position beside one of the other side that could be closed.
+        The fee counts `twice` if the trade must be reversed later: when it closes one side of a
+        basis
+        trade, or opens a position although one on the opposite side could be closed.
         """
         config, view, price = self.config, index.view, index.prices[venue.market]
         closes = size * side < 0
@@ -335,10 +341,10 @@ def _step(
 def _trade_text(choice: HedgeOption, worth: int, side: int) -> str:
     """Describe a trade and the parts of its cost."""
     venue = choice.venue
-    does = "close" if choice.closes else "open"
-    which = "short" if (side < 0) != choice.closes else "long"
+    action = "close" if choice.closes else "open"
+    direction = "short" if (side < 0) != choice.closes else "long"
     return (
-        f"{does} {_usd(worth)} {which} on chain {venue.chain} for {choice.cost_ppm} ppm"
+        f"{action} {_usd(worth)} {direction} on chain {venue.chain} for {choice.cost_ppm} ppm"
         f" (fee {venue.fee_ppm}, funding {side * venue.funding_ppm} a day,"
         f" {venue.latency_ms // 1000} s)"
     )

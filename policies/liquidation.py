@@ -141,8 +141,10 @@ class Liquidation:
         if is_lending(task) and not task.loan:
             key = (task.chain, task.market)
             spending.funds[key] = spending.funds.get(key, 0) + offer.size
-        why = f"{offer.description}; profit {profit} µUSD before the price"
-        return Act(task.task, price, Wide(offer.size), self.config.ttl_ms, why, profit, offer.steps)
+        reason = f"{offer.description}; profit {profit} µUSD before the price"
+        return Act(
+            task.task, price, Wide(offer.size), self.config.ttl_ms, reason, profit, offer.steps
+        )
 
     def _offer(self, index: ViewIndex, task: Task, spending: Spending) -> CloseOffer | str:
         """Return the best offer, or the reason of the first check that fails."""

@@ -157,10 +157,10 @@ class _PolicyCaller:
                     decisions = self._decode(reply).decisions
                 except msgspec.ValidationError as error:
                     return self._type_fault(view.view, reply, error)
-                if why := self._exceeded_limit(reply, decisions):
-                    return api.Fault("oversize", why)
-                if why := missing_size(view.view, decisions):
-                    return api.Fault("schema", why)
+                if problem := self._exceeded_limit(reply, decisions):
+                    return api.Fault("oversize", problem)
+                if problem := missing_size(view.view, decisions):
+                    return api.Fault("schema", problem)
         except BaseException as error:  # noqa: BLE001  a plug-in's call may raise anything
             return sandbox.denied_call_fault(self._hook, view.view) or sandbox.describe_fault(
                 error, view.view
@@ -197,18 +197,20 @@ def main() -> None:
     resource.setrlimit(resource.RLIMIT_CORE, (0, 0))
     gc.freeze()
     jobs = sys.stdin.buffer
-    current = memoryview(mmap.mmap(-1, 8)).cast("q")  # the view in progress, shared with the fork
+    current_view = memoryview(mmap.mmap(-1, 8)).cast(
+        "q"
+    )  # the view in progress, shared with the fork
     while head := jobs.read(4):
         job = msgspec.json.decode(jobs.read(int.from_bytes(head, "big")), type=TrialJob)
-        current[0] = -1
+        current_view[0] = -1
         trial = os.fork()
         if not trial:
-            _run(job, current)
+            _run(job, current_view)
             return
         if code := os.waitstatus_to_exitcode(os.waitpid(trial, 0)[1]):
-            if code == -signal.SIGALRM and current[0] >= 0:
-                late = f"no answer to view {current[0]} in {job.alarm_s:g} s"
-                sandbox.Pipe().send(api.Fault("slow", late))
+            if code == -signal.SIGALRM and current_view[0] >= 0:
+                message = f"no answer to view {current_view[0]} in {job.alarm_s:g} s"
+                sandbox.Pipe().send(api.Fault("slow", message))
                 return
             if code < 0:  # pass the signal on to the host as this process's own
                 os.kill(os.getpid(), -code)
@@ -265,7 +267,7 @@ def _run_ticks(
         digest.update(decisions_bytes(answer))
         simulator.award(view, answer)
         if job.decisions:
-            reported.extend(_reported_decision(view, one) for one in answer)
+            reported.extend(_reported_decision(view, decision) for decision in answer)
         sampled = count % sample_every == 1 or sample_every == 1
         if sampled:
             simulator.sample()

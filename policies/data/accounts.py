@@ -65,24 +65,24 @@ def read_accounts(path: Path, decimal: str = "") -> HoldingsFile:
     """
     try:
         if path.is_dir():
-            found = _recorded(path)
+            all_holdings = _recorded(path)
         else:
             with path.open("rb") as file:
                 magic = file.read(len(MAGIC))
-            found = _recorded(path) if magic == MAGIC else read_holdings(path, decimal)
-        held = [holding for holding in found if holding.size]
-        if not held:
+            all_holdings = _recorded(path) if magic == MAGIC else read_holdings(path, decimal)
+        holdings = [holding for holding in all_holdings if holding.size]
+        if not holdings:
             raise ValueError("holds no account")
-        own = HoldingsFile(path.name, held)
-        if len(own) > MAX_ACCOUNTS:
+        holdings_file = HoldingsFile(path.name, holdings)
+        if len(holdings_file) > MAX_ACCOUNTS:
             raise ValueError(f"more than {MAX_ACCOUNTS:,} accounts; take a part of them")
     except ValueError as error:
         raise ValueError(f"{path}: {error}") from error
-    return own
+    return holdings_file
 
 
 def view_with_accounts(
-    own: HoldingsFile, prices: Mapping[bytes, int], at_ms: int, seed: int
+    holdings_file: HoldingsFile, prices: Mapping[bytes, int], at_ms: int, seed: int
 ) -> tuple[MarketView, list[str]]:
     """Return the accounts at the first prices of a backtest, and the omitted entries.
 
@@ -91,16 +91,18 @@ def view_with_accounts(
     Raises:
         ValueError: none of them can be opened at these prices.
     """
-    known = {USDC: PRICE_UNIT, **prices}
+    all_prices = {USDC: PRICE_UNIT, **prices}
     missing = {
-        holding.account: holding.market for holding in own.held if holding.market not in known
+        holding.account: holding.market
+        for holding in holdings_file.held
+        if holding.market not in all_prices
     }
-    owing = {holding.account for holding in own.held if holding.kind == DEBT}
+    borrowers = {holding.account for holding in holdings_file.held if holding.kind == DEBT}
     accounts: dict[bytes, dict[tuple[bytes, bytes, int], Leg]] = {}
-    for holding in own.held:
+    for holding in holdings_file.held:
         if holding.account in missing:
             continue
-        price = known[holding.market]
+        price = all_prices[holding.market]
         size = (
             holding.size * (holding.price or price) // price
             if holding.market != USDC
@@ -111,12 +113,13 @@ def view_with_accounts(
             quote = -size * price // 10 ** (COIN_DECIMALS + 2) if holding.kind == PERP else 0
         if abs(size) * price // 10 ** (decimals_of(holding.market) + 2) > MAX_LEG_UUSD:
             raise ValueError(
-                f"{own.name}: {name_of(holding.account)} has {symbol_text(holding.market)} worth"
+                f"{holdings_file.name}: {name_of(holding.account)} has"
+                f" {symbol_text(holding.market)} worth"
                 f" more than {MAX_LEG_UUSD // 10**6:,} USD; is it in the asset's smallest unit?"
             )
         venue = (
             POOL
-            if holding.kind == DEBT or (holding.kind != PERP and holding.account in owing)
+            if holding.kind == DEBT or (holding.kind != PERP and holding.account in borrowers)
             else PERPS
         )
         legs = accounts.setdefault(holding.account, {})
@@ -125,7 +128,9 @@ def view_with_accounts(
         legs[key] = Leg(CHAIN, *key, before.size + size, before.quote + quote, 0)
     names = ", ".join(sorted({symbol_text(symbol) for symbol in missing.values()}))
     if not accounts:
-        raise ValueError(f"{own.name}: every account holds {names}, of which there are no prices")
+        raise ValueError(
+            f"{holdings_file.name}: every account holds {names}, of which there are no prices"
+        )
     rows = tuple(
         Account(name, 0, 0, 0, 0, 0, pack_legs([legs[key] for key in sorted(legs)]))
         for name, legs in accounts.items()
@@ -133,10 +138,10 @@ def view_with_accounts(
     owed = {key[1] for legs in accounts.values() for key in legs if key[2] == DEBT} - {USDC}
     start = replace(open_accounts(prices, at_ms, 0, seed), accounts=rows)
     start = with_coin_loans(start, sorted(owed))
-    short = {task.account for task in MarketSimulator(start).tick(at_ms, ()).tasks}
-    notes = [f"{own.name}: left out, as there are no prices of {names}: {_some(missing)}"]
-    more = [f"{own.name}: short from the first price on: {_some(short)}"]
-    return start, notes * bool(missing) + more * bool(short)
+    unhealthy = {task.account for task in MarketSimulator(start).tick(at_ms, ()).tasks}
+    notes = [f"{holdings_file.name}: left out, as there are no prices of {names}: {_some(missing)}"]
+    unhealthy_notes = [f"{holdings_file.name}: short from the first price on: {_some(unhealthy)}"]
+    return start, notes * bool(missing) + unhealthy_notes * bool(unhealthy)
 
 
 def _some(accounts: Collection[bytes]) -> str:
@@ -156,7 +161,7 @@ def _recorded(path: Path) -> Iterator[AccountHolding]:
         for account in entry.view.accounts:
             legs = () if account.account in seen else legs_of(account)
             if not prices.keys() >= {leg.market for leg in legs}:
-                continue  # without one of its holdings it would be another account
+                continue  # a leg without a price would distort the account's health
             seen.add(account.account)
             for leg in legs:
                 price = prices[leg.market]

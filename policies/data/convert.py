@@ -44,9 +44,9 @@ MAX_TICKS = 20_000_000
 
 def _lengths(rows: Rows) -> Rows:
     """Return how long each bar lasts: to the next one, or the usual step before a gap."""
-    apart = np.diff(rows[:, 0])
+    intervals = np.diff(rows[:, 0])
     usual = usual_step(rows)
-    lengths = np.where(apart > usual * 3 // 2, usual, apart)
+    lengths = np.where(intervals > usual * 3 // 2, usual, intervals)
     return np.append(lengths, lengths[-1:])
 
 
@@ -69,9 +69,9 @@ def path_of(
     )
     lengths = _lengths(rows)
     for at in range(0, len(rows), 4_096):
-        part_of = slice(at, at + 4_096)
-        bars_now = zip(rows[part_of].tolist(), lengths[part_of].tolist(), strict=True)
-        for (at_ms, *corners), length in bars_now:
+        window = slice(at, at + 4_096)
+        chunk = zip(rows[window].tolist(), lengths[window].tolist(), strict=True)
+        for (at_ms, *corners), length in chunk:
             times = range(at_ms, at_ms + length, step_ms)
             prices: Iterator[int]
             if seed is None:
@@ -85,24 +85,25 @@ def ticks_of(
     series: Sequence[Series], step_ms: int, seed: int | None = None
 ) -> Iterator[RecordedMarket]:
     """Yield the prices of all markets whenever one of them changes and none is in a gap."""
-    starts, ends = zip(*(_span(one) for one in series), strict=True)
+    starts, ends = zip(*(_span(market_series) for market_series in series), strict=True)
     start, end = max(starts), min(ends)
     paths = [
-        map(_placed, path_of(one, step_ms, seed), repeat(place)) for place, one in enumerate(series)
+        map(_placed, path_of(market_series, step_ms, seed), repeat(index))
+        for index, market_series in enumerate(series)
     ]
-    names = [symbol(one.market) for one in series]
-    now, since = [0] * len(series), [0] * len(series)
+    names = [symbol(market_series.market) for market_series in series]
+    latest, updated_at = [0] * len(series), [0] * len(series)
     last = -1
-    for at_ms, place, price in chain(heapq.merge(*paths), [(-1, 0, 0)]):
-        if at_ms != last and start <= last < end and last - min(since) < step_ms:
-            yield RecordedMarket(last, (*zip(names, now, strict=True), (USDC, PRICE_UNIT)))
-        now[place], since[place] = price, at_ms
+    for at_ms, index, price in chain(heapq.merge(*paths), [(-1, 0, 0)]):
+        if at_ms != last and start <= last < end and last - min(updated_at) < step_ms:
+            yield RecordedMarket(last, (*zip(names, latest, strict=True), (USDC, PRICE_UNIT)))
+        latest[index], updated_at[index] = price, at_ms
         last = at_ms
 
 
-def _placed(tick: tuple[int, int], place: int) -> tuple[int, int, int]:
+def _placed(tick: tuple[int, int], index: int) -> tuple[int, int, int]:
     at_ms, price = tick
-    return at_ms, place, price
+    return at_ms, index, price
 
 
 def _span(series: Series) -> tuple[int, int]:
@@ -115,26 +116,35 @@ def merge_by_market(series: Sequence[Series]) -> list[Series]:
     Raises:
         ValueError: one has a single row, two files of a market overlap, or markets never do.
     """
-    found: dict[str, Series] = {}
-    for one in sorted(series, key=lambda one: (one.market, one.rows[0, 0])):
-        before = found.get(one.market)
+    merged: dict[str, Series] = {}
+    for market_series in sorted(
+        series, key=lambda market_series: (market_series.market, market_series.rows[0, 0])
+    ):
+        before = merged.get(market_series.market)
         if before is None:
-            found[one.market] = one
+            merged[market_series.market] = market_series
             continue
-        if one.rows[0, 0] <= before.rows[-1, 0]:
-            day = _day(int(one.rows[0, 0]))
-            raise ValueError(f"two files of {one.market} cover {day}; name each time once")
-        rows = np.concatenate((before.rows, one.rows))
-        found[one.market] = Series(
-            one.market, rows, before.notes + one.notes, before.straight and one.straight
+        if market_series.rows[0, 0] <= before.rows[-1, 0]:
+            day = _day(int(market_series.rows[0, 0]))
+            raise ValueError(
+                f"two files of {market_series.market} cover {day}; name each time once"
+            )
+        rows = np.concatenate((before.rows, market_series.rows))
+        merged[market_series.market] = Series(
+            market_series.market,
+            rows,
+            before.notes + market_series.notes,
+            before.straight and market_series.straight,
         )
-    for one in found.values():
-        if len(one) < 2:
-            raise ValueError(f"{one.market} needs at least two rows, has {len(one)}")
-    spans = [_span(series) for series in found.values()]
+    for market_series in merged.values():
+        if len(market_series) < 2:
+            raise ValueError(
+                f"{market_series.market} needs at least two rows, has {len(market_series)}"
+            )
+    spans = [_span(series) for series in merged.values()]
     if max(start for start, _ in spans) >= min(end for _, end in spans):
-        raise ValueError(f"{' and '.join(found)} have no time in common")
-    return list(found.values())
+        raise ValueError(f"{' and '.join(merged)} have no time in common")
+    return list(merged.values())
 
 
 def _day(at_ms: int) -> str:
@@ -144,15 +154,16 @@ def _day(at_ms: int) -> str:
 def notes_of(series: Sequence[Series]) -> list[str]:
     """Return the corrections and warnings of the series, and the gaps that are cut out."""
     notes = []
-    for one in series:
-        apart, lengths = np.diff(one.rows[:, 0]), _lengths(one.rows)[:-1]
-        gaps = np.flatnonzero(apart > lengths)
-        notes += [f"{one.market}: {note}" for note in one.notes]
+    for market_series in series:
+        intervals, lengths = np.diff(market_series.rows[:, 0]), _lengths(market_series.rows)[:-1]
+        gaps = np.flatnonzero(intervals > lengths)
+        notes += [f"{market_series.market}: {note}" for note in market_series.notes]
         if len(gaps):
-            longest = gaps[np.argmax(apart[gaps])]
+            longest = gaps[np.argmax(intervals[gaps])]
             notes.append(
-                f"{one.market}: {len(gaps)} gaps cut out, the longest from"
-                f" {_day(int(one.rows[longest, 0]))} to {_day(int(one.rows[longest + 1, 0]))} UTC"
+                f"{market_series.market}: {len(gaps)} gaps cut out, the longest from"
+                f" {_day(int(market_series.rows[longest, 0]))} to"
+                f" {_day(int(market_series.rows[longest + 1, 0]))} UTC"
             )
     return notes
 
@@ -169,10 +180,12 @@ def write(
     """Write the record of series, merged by market, and return its number of ticks.
 
     Raises:
-        ValueError: it would be too long, `out` is something else than a record, or none of the
+        ValueError: it would be too long, `out` exists and is not a record, or none of the
             accounts can be opened.
     """
-    count = max(int(np.sum(-(-_lengths(one.rows) // step_ms))) for one in series)
+    count = max(
+        int(np.sum(-(-_lengths(market_series.rows) // step_ms))) for market_series in series
+    )
     if count > MAX_TICKS:
         min_step_s = -(-step_ms * count // MAX_TICKS // 1000)
         raise ValueError(
@@ -185,7 +198,7 @@ def write(
         except RecordError:
             raise ValueError(f"{out} is no record and would be lost; name another file") from None
     head: dict[str, object] = {"series": name, "seed": seed, "step_ms": step_ms}
-    markets = [symbol(one.market) for one in series]
+    markets = [symbol(market_series.market) for market_series in series]
     if markets != [ETH]:
         head["markets"] = [symbol_text(market) for market in markets]
     if path_seed is not None:
@@ -212,25 +225,25 @@ def write_ticks(
         raise ValueError("there is no time at which all markets have prices")
     prices = {market: price for market, price in first.prices if market != USDC}
     if isinstance(accounts, HoldingsFile):
-        book, more = view_with_accounts(accounts, prices, first.at_ms, head["seed"])
-        head, notes = {**head, ACCOUNTS_SOURCE_KEY: accounts.name}, [*notes, *more]
+        start, account_notes = view_with_accounts(accounts, prices, first.at_ms, head["seed"])
+        head, notes = {**head, ACCOUNTS_SOURCE_KEY: accounts.name}, [*notes, *account_notes]
     else:
-        book = open_accounts(prices, first.at_ms, accounts, head["seed"])
-    if sum(len(account.legs) + ACCOUNT_BYTES for account in book.accounts) > MAX_BODY:
-        raise ValueError(f"{len(book.accounts):,} accounts are too many; take a part of them")
-    head = {**head, "accounts": len(book.accounts)} | ({NOTES_KEY: list(notes)} if notes else {})
-    beside = out.with_name(out.name + ".part")
-    beside.unlink(missing_ok=True)
+        start = open_accounts(prices, first.at_ms, accounts, head["seed"])
+    if sum(len(account.legs) + ACCOUNT_BYTES for account in start.accounts) > MAX_BODY:
+        raise ValueError(f"{len(start.accounts):,} accounts are too many; take a part of them")
+    head = {**head, "accounts": len(start.accounts)} | ({NOTES_KEY: list(notes)} if notes else {})
+    temporary = out.with_name(out.name + ".part")
+    temporary.unlink(missing_ok=True)
     ticks = 0
     try:
-        with RecordWriter(beside, head) as record:
-            record.append(StartingBook(book))
+        with RecordWriter(temporary, head) as record:
+            record.append(StartingBook(start))
             for tick in chain([first], market):
                 record.append(tick)
                 ticks += 1
-        beside.replace(out)
+        temporary.replace(out)
     finally:
-        beside.unlink(missing_ok=True)
+        temporary.unlink(missing_ok=True)
     return ticks
 
 
@@ -242,5 +255,5 @@ def convert(
     Raises:
         ValueError: the file has too few rows, or is no series.
     """
-    found = merge_by_market(read(series, how or ReadOptions()))
-    return write(found, out, accounts, seed, step_ms, series.name)
+    merged = merge_by_market(read(series, how or ReadOptions()))
+    return write(merged, out, accounts, seed, step_ms, series.name)

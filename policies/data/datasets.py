@@ -83,8 +83,8 @@ def series_of(name: str, data: Path | str = "") -> Series:
             path = Path(data) / (file + ending)
             if path.exists():
                 return read(path, ReadOptions(DEFAULT_MARKET))[0]
-    why = f"{name} needs this file of {SOURCE}; save it, and name its folder with --data"
-    raise FileNotFoundError(ENOENT, why, str(Path(data) / files[0]))
+    message = f"{name} needs this file of {SOURCE}; save it, and name its folder with --data"
+    raise FileNotFoundError(ENOENT, message, str(Path(data) / files[0]))
 
 
 _TURNS = ((0, 2_000), (720, 1_990), (728, 1_750), (960, 1_880), (1_440, 1_900))

@@ -16,9 +16,9 @@ Columns = dict[str, list[Any]]
 
 def columns_of(rows: Iterable[Mapping[str, Any]]) -> Columns:
     """Return rows as columns; a row that lacks a name has None there."""
-    held = list(rows)
-    names = dict.fromkeys(name for row in held for name in row)
-    return {name: [row.get(name) for row in held] for name in names}
+    all_rows = list(rows)
+    names = dict.fromkeys(name for row in all_rows for name in row)
+    return {name: [row.get(name) for row in all_rows] for name in names}
 
 
 def closes_of(scores: Sequence[Score]) -> Columns:
@@ -33,14 +33,14 @@ def decisions_of(scores: Sequence[Score]) -> Columns:
 
 def _table(scores: Sequence[Score], kind: type[msgspec.Struct], name: str) -> Columns:
     fields = kind.__struct_fields__
-    found: Columns = {"policy": [], "time": []} | {field: [] for field in fields[1:]}
+    columns: Columns = {"policy": [], "time": []} | {field: [] for field in fields[1:]}
     for score in scores:
         for row in getattr(score, name):
-            found["policy"].append(score.policy)
-            found["time"].append(datetime.fromtimestamp(row.at_ms / 1000, UTC))
+            columns["policy"].append(score.policy)
+            columns["time"].append(datetime.fromtimestamp(row.at_ms / 1000, UTC))
             for field in fields[1:]:
-                found[field].append(getattr(row, field))
-    return found
+                columns[field].append(getattr(row, field))
+    return columns
 
 
 def check_path(path: Path) -> None:

@@ -73,12 +73,12 @@ class AccountHolding:
     """One holding of an account.
 
     Args:
-        account: 32 bytes.
-        market: or asset, 32 bytes.
+        account: the account id, 32 bytes.
+        market: the market or asset, 32 bytes.
         kind: COLLATERAL, DEBT or PERP; only a perp's size is signed.
-        size: 10**-18 of a coin, 10**-6 of dollars.
+        size: in 10**-18 of a volatile asset, or 10**-6 of a dollar.
         quote: µUSD that a perp was opened for, negative for a long; None: it opens now.
-        price: 10**-8 USD that the size was worth where it was read; 0: not known.
+        price: the asset's price in the file, in 10**-8 USD; 0: unknown.
     """
 
     account: bytes
@@ -98,7 +98,7 @@ def id_of(name: str) -> bytes:
         except ValueError:
             pass
     raw = name.encode()
-    if len(raw) > 32:  # no two long names become one
+    if len(raw) > 32:  # a hash suffix keeps long names distinct
         raw = raw[:23].decode(errors="ignore").encode() + b"~" + _short(raw)
     return raw.ljust(32, b"\0")
 
@@ -109,18 +109,18 @@ def _short(raw: bytes) -> bytes:
 
 def market_of(text: str) -> bytes:
     """Return the market of an asset or a pair: WETH, ETH/USDT:USDT and ETH-PERP are ETH-USD."""
-    plain = text.upper().partition(":")[0]
-    plain = "".join(character for character in plain if character.isalnum())
+    base = text.upper().partition(":")[0]
+    base = "".join(character for character in base if character.isalnum())
     for ending in ("PERP", "SWAP", "PERPETUAL"):
-        plain = plain.removesuffix(ending) or plain
-    if plain in _DOLLARS:
+        base = base.removesuffix(ending) or base
+    if base in _DOLLARS:
         return USDC
     for ending in ("USDT", "USDC", "BUSD", "USD"):
-        if plain.endswith(ending):
-            plain = plain.removesuffix(ending)
+        if base.endswith(ending):
+            base = base.removesuffix(ending)
             break
     try:
-        return symbol(f"{_WRAPPED.get(plain, plain)}-USD")
+        return symbol(f"{_WRAPPED.get(base, base)}-USD")
     except ValueError:
         raise ValueError(f"{text[:40]!r} is no asset") from None
 
@@ -139,10 +139,10 @@ def _is_wide(names: set[str]) -> bool:
     return any(_columns_of(names, "collateral") + _columns_of(names, "debt"))
 
 
-def _columns_of(names: Sequence[str] | set[str], what: str) -> tuple[str, str]:
-    """Return the names of the columns with the asset and the amount of `what`, or empty texts."""
-    asset = next((f"{what}{ending}" for ending in _ASSETS if f"{what}{ending}" in names), "")
-    amount = next((f"{what}{ending}" for ending in _AMOUNTS if f"{what}{ending}" in names), "")
+def _columns_of(names: Sequence[str] | set[str], prefix: str) -> tuple[str, str]:
+    """Return the names of the columns with the asset and the amount of `prefix`, or empty texts."""
+    asset = next((f"{prefix}{ending}" for ending in _ASSETS if f"{prefix}{ending}" in names), "")
+    amount = next((f"{prefix}{ending}" for ending in _AMOUNTS if f"{prefix}{ending}" in names), "")
     return (asset, amount) if asset and amount else ("", "")
 
 
@@ -165,11 +165,16 @@ def read_holdings(path: Path, decimal: str = "") -> Iterator[AccountHolding]:
             f"no columns of assets and amounts among {', '.join(table.header)}; name them `asset`"
             " and `amount`"
         )
-    figures = [*_AMOUNTS, *_ENTRIES, *_PRICES, *_MARGINS]
-    figures += [_columns_of(names, what)[1] for what in ("collateral", "debt")]
-    at = [place for place, name in enumerate(names) if name in figures]
+    numeric_names = [*_AMOUNTS, *_ENTRIES, *_PRICES, *_MARGINS]
+    numeric_names += [_columns_of(names, prefix)[1] for prefix in ("collateral", "debt")]
+    numeric_columns = [index for index, name in enumerate(names) if name in numeric_names]
     mark = DECIMAL_MARKS.get(decimal) or decimal_mark(
-        ((line, row[one]) for line, row in table.rows() for one in at if one < len(row)),
+        (
+            (line, row[column])
+            for line, row in table.rows()
+            for column in numeric_columns
+            if column < len(row)
+        ),
         table.separator,
     )
     for line, row in table.rows():
@@ -181,26 +186,26 @@ def read_holdings(path: Path, decimal: str = "") -> Iterator[AccountHolding]:
                 raise ValueError(f"row {line}: {error}") from None
 
 
-def _holdings(row: Mapping[str, str], mark: str, usual: str) -> Iterator[AccountHolding]:
+def _holdings(row: Mapping[str, str], mark: str, default_account: str) -> Iterator[AccountHolding]:
     """Yield a row's holdings: one asset, a loan and its collateral, or a perp and its margin."""
 
     def text(names: Sequence[str]) -> str:
         return next((row[name] for name in names if name in row), "")
 
-    def figure(names: Sequence[str], what: str) -> Decimal:
+    def figure(names: Sequence[str], label: str) -> Decimal:
         cell = text(names)
         try:
             value = number(cell, mark) if cell else Decimal()
         except ValueError as error:
-            raise ValueError(f"its {what} {error}") from None
+            raise ValueError(f"its {label} {error}") from None
         if abs(value) >= MAX_AMOUNT:
-            raise ValueError(f"its {what} is {cell[:40]}; is it in the asset's smallest unit?")
+            raise ValueError(f"its {label} is {cell[:40]}; is it in the asset's smallest unit?")
         return value
 
-    account = id_of(text(_ACCOUNTS) or usual)
+    account = id_of(text(_ACCOUNTS) or default_account)
     if _is_wide(set(row)):
-        for what, kind in (("collateral", COLLATERAL), ("debt", DEBT)):
-            asset, amount = _columns_of(tuple(row), what)
+        for label, kind in (("collateral", COLLATERAL), ("debt", DEBT)):
+            asset, amount = _columns_of(tuple(row), label)
             if size := figure([amount], amount):
                 yield _held(account, market_of(row[asset]), kind, size)
         return
@@ -224,14 +229,14 @@ def _holdings(row: Mapping[str, str], mark: str, usual: str) -> Iterator[Account
 
 def _kind(kind: str, side: str, *, opened: bool) -> tuple[int, int]:
     """Return the kind of a holding, and its sign if the row gives one."""
-    found = [
-        _WORDS.get(_folded(one).removesuffix("s"), _WORDS.get(_folded(one)))
-        for one in (kind, side)
-        if one and _folded(one) != "both"
+    matches = [
+        _WORDS.get(_folded(label).removesuffix("s"), _WORDS.get(_folded(label)))
+        for label in (kind, side)
+        if label and _folded(label) != "both"
     ]
-    if None in found:
+    if None in matches:
         raise ValueError(f"{(kind or side)[:40]!r} is neither perp, collateral nor debt")
-    known = [one for one in found if one is not None]
+    known = [match for match in matches if match is not None]
     if known:
         return known[0][0], next((sign for _, sign in known if sign), 0)
     if not opened:
@@ -253,9 +258,9 @@ def _held(
             raise ValueError("a collateral is above zero; what is owed is a debt")
     if entry < 0 or price < 0:
         raise ValueError("a price is above zero")
-    whole = int(size * 10 ** decimals_of(market))
+    units = int(size * 10 ** decimals_of(market))
     quote = -int(size * entry * 10**DOLLAR_DECIMALS) if entry else None
-    return AccountHolding(account, market, kind, whole, quote, int(price * PRICE_UNIT))
+    return AccountHolding(account, market, kind, units, quote, int(price * PRICE_UNIT))
 
 
 def _json(path: Path) -> TextTable | None:
@@ -268,7 +273,7 @@ def _json(path: Path) -> TextTable | None:
     try:
         value = json_of(text, str)
     except ValueError as error:
-        try:  # an object a line
+        try:  # JSON Lines
             value = [json_of(line, str) for line in text.splitlines() if line.strip()]
         except ValueError:
             raise ValueError(f"cannot be read as JSON: {error}") from None
@@ -282,30 +287,42 @@ def _json(path: Path) -> TextTable | None:
     return TextTable(tuple(cells_of(names)) or ("nothing",), rows)
 
 
-def _flat(value: Any, above: Mapping[str, str]) -> Iterator[dict[str, str]]:
+def _flat(value: Any, inherited: Mapping[str, str]) -> Iterator[dict[str, str]]:
     """Yield the rows of a JSON value. A row inherits the fields of the objects around it."""
     if isinstance(value, list):
-        for one in value:
-            yield from _flat(one, above)
+        for child in value:
+            yield from _flat(child, inherited)
         return
     if not isinstance(value, dict):
         raise ValueError(f"{str(value)[:40]!r} stands where a holding should")
-    own = {name: cell_text(one) for name, one in value.items() if not isinstance(one, dict | list)}
-    check_size(columns=len(own))
-    inner = {name: one for name, one in value.items() if isinstance(one, dict | list)}
-    if not inner:
-        yield {**above, **own}
-    elif titles := [name for name in own if _folded(name) in ("name", "id", "label")]:
-        own["account"] = own.get("account") or own.pop(titles[0])
-    for name, one in inner.items():
-        word = _folded(name).removesuffix("s")
-        here = {**above, **own}
-        if word in _WORDS and word not in ("position", "balance", "holding"):
-            here["kind"] = word
-            one = _by_asset(one)
-        elif word not in ("position", "balance", "holding", "account", "leg", "data", "result"):
-            here["account"] = cell_text(name)
-        yield from _flat(one, here)
+    scalars = {
+        name: cell_text(child)
+        for name, child in value.items()
+        if not isinstance(child, dict | list)
+    }
+    check_size(columns=len(scalars))
+    nested = {name: child for name, child in value.items() if isinstance(child, dict | list)}
+    if not nested:
+        yield {**inherited, **scalars}
+    elif titles := [name for name in scalars if _folded(name) in ("name", "id", "label")]:
+        scalars["account"] = scalars.get("account") or scalars.pop(titles[0])
+    for name, child in nested.items():
+        folded_key = _folded(name).removesuffix("s")
+        fields = {**inherited, **scalars}
+        if folded_key in _WORDS and folded_key not in ("position", "balance", "holding"):
+            fields["kind"] = folded_key
+            child = _by_asset(child)
+        elif folded_key not in (
+            "position",
+            "balance",
+            "holding",
+            "account",
+            "leg",
+            "data",
+            "result",
+        ):
+            fields["account"] = cell_text(name)
+        yield from _flat(child, fields)
 
 
 def _by_asset(value: Any) -> Any:
@@ -313,7 +330,7 @@ def _by_asset(value: Any) -> Any:
     if (
         not isinstance(value, dict)
         or not {_folded(name) for name in value}.isdisjoint([*_ASSETS, *_AMOUNTS])
-        or any(isinstance(one, dict | list) for one in value.values())
+        or any(isinstance(child, dict | list) for child in value.values())
     ):
         return value
     return [{"asset": asset, "amount": amount} for asset, amount in value.items()]

@@ -67,7 +67,8 @@ def open_accounts(prices: Mapping[bytes, int], at_ms: int, accounts: int, seed: 
         size = rng.randrange(5, 500) * _lots(market, prices[market])
         worth = size * prices[market] // 10**20
         if rng.random() < 0.5:
-            # Requirement 5 %: collateral of 6 to 60 % of the notional is 1 to 55 % from the edge.
+            # Requirement 5 %: with collateral of 6 to 60 % of the notional, a price move of 1 to 55
+            # % liquidates.
             side = 1 if rng.random() < 0.7 else -1
             cash = worth * rng.randrange(60_000, 600_000) // 1_000_000
             legs = [
@@ -75,7 +76,8 @@ def open_accounts(prices: Mapping[bytes, int], at_ms: int, accounts: int, seed: 
                 Leg(CHAIN, PERPS, USDC, COLLATERAL, cash, 0, 0),
             ]
         else:
-            # Threshold 82.5 %: a debt of 40 to 80 % of the collateral breaks at 3 to 52 % down.
+            # Threshold 82.5 %: with a debt of 40 to 80 % of the collateral, a price fall of 3 to 52
+            # % liquidates.
             debt = worth * rng.randrange(400_000, 800_000) // 1_000_000
             legs = [
                 Leg(CHAIN, POOL, market, COLLATERAL, size, 0, 0),
@@ -113,12 +115,16 @@ def with_coin_loans(start: MarketView, owed: Sequence[bytes]) -> MarketView:
         return start
     prices = {price.market: price.price for price in start.prices}
     loans, funds = [], []
-    for coin in owed:
-        terms = tuple(Term(price, 50_000, 825_000) for price in sorted(prices) if price != coin)
-        loans.append(
-            Task(b"", b"", CHAIN, POOL, coin, _BY_DEBT, terms, 0, 0, 450_000, close_ppm=500_000)
+    for asset in owed:
+        terms = tuple(
+            Term(collateral, 50_000, 825_000)
+            for collateral in sorted(prices)
+            if collateral != asset
         )
-        funds.append(Holding(CHAIN, coin, Wide(FUNDS * 10**20 // prices[coin])))
+        loans.append(
+            Task(b"", b"", CHAIN, POOL, asset, _BY_DEBT, terms, 0, 0, 450_000, close_ppm=500_000)
+        )
+        funds.append(Holding(CHAIN, asset, Wide(FUNDS * 10**20 // prices[asset])))
     dollars = Depth(CHAIN, DEX, USDC, tuple((Wide(200 * 10**6 * n), ppm) for n, ppm in _DEPTH))
     return msgspec.structs.replace(
         start,

@@ -34,25 +34,25 @@ def is_json(text: str) -> bool:
     return _START.match(text) is not None
 
 
-def read(text: str, is_header: HeaderTest, what: str) -> TextTable:
+def read(text: str, is_header: HeaderTest, content_name: str) -> TextTable:
     """Return the table of a JSON or JSON Lines text.
 
     Raises:
-        ValueError: the text is invalid, exceeds a limit, or has no single table of `what`.
+        ValueError: the text is invalid, exceeds a limit, or has no single table of `content_name`.
     """
     if _is_json_lines(text):
         check_size(rows=text.count("\n") - 1)
-        return _table(lambda: _parsed_lines(text), is_header, what)
+        return _table(lambda: _parsed_lines(text), is_header, content_name)
     if len(text) > MAX_JSON:
         raise ValueError(
             f"more than {MAX_JSON >> 20} MiB of JSON; save it as CSV or JSON Lines, or split it"
         )
-    found = json_of(text, str)
-    if isinstance(found, dict):
-        return _unwrapped(found, is_header, what)
-    if not all(isinstance(row, list | dict) for row in found):
-        found = [found]  # JSON Lines with a single line
-    return _table(_numbered(found), is_header, what)
+    document = json_of(text, str)
+    if isinstance(document, dict):
+        return _unwrapped(document, is_header, content_name)
+    if not all(isinstance(row, list | dict) for row in document):
+        document = [document]  # JSON Lines with a single line
+    return _table(_numbered(document), is_header, content_name)
 
 
 def _is_json_lines(text: str) -> bool:
@@ -79,21 +79,23 @@ def _numbered(rows: Sequence[Any]) -> _Rows:
     return lambda: enumerate(rows, 1)
 
 
-def _unwrapped(document: dict[str, Any], is_header: HeaderTest, what: str) -> TextTable:
-    """Return the only list of `what` inside an object."""
+def _unwrapped(document: dict[str, Any], is_header: HeaderTest, content_name: str) -> TextTable:
+    """Return the only list of `content_name` inside an object."""
     tables: dict[str, TextTable] = {}
     for key, rows, symbol in _lists_in(document):
         if key == "prices" and isinstance(rows[0], list) and len(rows[0]) == 2:
             rows = [["time", "price"], *rows]
         titles = (_KRAKEN_PAIR.sub(r"\1\2", key), symbol)
         with suppress(ValueError):  # another list, such as volumes or errors
-            tables[key] = _table(_numbered(rows), is_header, what, titles)
+            tables[key] = _table(_numbered(rows), is_header, content_name, titles)
     if not tables:
         keys = ", ".join(cells_of(document))[:120]
-        raise ValueError(f"the JSON object has no list of {what}; its keys are {keys!r}")
+        raise ValueError(f"the JSON object has no list of {content_name}; its keys are {keys!r}")
     if len(tables) > 1:
         keys = ", ".join(tables)[:120]
-        raise ValueError(f"the JSON object has several lists of {what} ({keys}); keep one of them")
+        raise ValueError(
+            f"the JSON object has several lists of {content_name} ({keys}); keep one of them"
+        )
     return next(iter(tables.values()))
 
 
@@ -109,7 +111,7 @@ def _lists_in(node: dict[str, Any], symbol: str = "") -> Iterator[tuple[str, lis
 
 
 def _table(
-    parsed: _Rows, is_header: HeaderTest, what: str, titles: tuple[str, ...] = ()
+    parsed: _Rows, is_header: HeaderTest, content_name: str, titles: tuple[str, ...] = ()
 ) -> TextTable:
     """Return rows as a table. The first list is the header; objects take the first one's keys."""
     line, first = next(parsed())
@@ -117,7 +119,7 @@ def _table(
     check_size(columns=len(first))
     header = cells_of(first)
     if not is_header(header, 1):
-        raise ValueError(f"its rows name no columns of {what}: {', '.join(header)[:120]!r}")
+        raise ValueError(f"its rows name no columns of {content_name}: {', '.join(header)[:120]!r}")
 
     def rows() -> Iterator[tuple[int, Sequence[str]]]:
         for number, row in parsed():

@@ -48,10 +48,12 @@ def market_named(text: str) -> str:
     Raises:
         ValueError: it is quoted in something else than dollars.
     """
-    plain = re.sub(r"[^A-Z0-9]", "", text.upper()).replace("XBT", "BTC")
-    base = next((plain.removesuffix(dollar) for dollar in _DOLLARS if plain.endswith(dollar)), "")
-    if plain in _COINS or plain in _DOLLARS:
-        base = plain
+    normalized = re.sub(r"[^A-Z0-9]", "", text.upper()).replace("XBT", "BTC")
+    base = next(
+        (normalized.removesuffix(dollar) for dollar in _DOLLARS if normalized.endswith(dollar)), ""
+    )
+    if normalized in _COINS or normalized in _DOLLARS:
+        base = normalized
     if not base:
         raise ValueError(f"{text!r} names no market in dollars, such as BTC-USD")
     return f"{_WRAPPED.get(base, base)}-USD"
@@ -62,11 +64,11 @@ def is_market(name: str) -> bool:
 
     Other columns are in dollars too: `volume_usd` is not a market.
     """
-    found = re.fullmatch(r"([A-Z0-9]{2,10})[-/_ ]?(USD|USDT|USDC)", name.upper())
-    return found is not None and (name.isupper() or found[1] in _COINS)
+    match = re.fullmatch(r"([A-Z0-9]{2,10})[-/_ ]?(USD|USDT|USDC)", name.upper())
+    return match is not None and (name.isupper() or match[1] in _COINS)
 
 
-def market_in(text: str, wished: str) -> str:
+def market_in(text: str, requested: str) -> str:
     """Return the market of a row. An unknown name is accepted if it is the requested market.
 
     Raises:
@@ -77,10 +79,10 @@ def market_in(text: str, wished: str) -> str:
     try:
         return market_named(text)
     except ValueError as error:
-        if not wished:
+        if not requested:
             raise ValueError(f"{error}; name it with --market") from None
     base = re.sub(r"[^A-Z0-9]", "", text.upper())
-    return market_named(wished) if f"{base}-USD" == market_named(wished) else text
+    return market_named(requested) if f"{base}-USD" == market_named(requested) else text
 
 
 def guess_market(name: str, titles: Sequence[str] = ()) -> str:

@@ -32,7 +32,7 @@ def decimal_mark(cells: Iterable[tuple[int, str]], separator: str) -> str:
     Raises:
         Ambiguous: every cell may be thousands or a fraction.
     """
-    open_case: tuple[int, str] | None = None
+    first_ambiguous: tuple[int, str] | None = None
     for row, cell in cells:
         text = _SPACES.sub("", cell)
         if not _FIGURE.fullmatch(text):  # "n.a." does not reveal the number format
@@ -47,10 +47,10 @@ def decimal_mark(cells: Iterable[tuple[int, str]], separator: str) -> str:
             return mark
         if groups[2]:
             return "." if mark == "," else ","
-        open_case = open_case or (row, cell)
-    if open_case is None or separator == ",":
+        first_ambiguous = first_ambiguous or (row, cell)
+    if first_ambiguous is None or separator == ",":
         return "."
-    row, cell = open_case
+    row, cell = first_ambiguous
     raise Ambiguous(
         f"row {row}: {cell!r} may be thousands or a fraction; say which with --decimal"
         " point or --decimal comma"
@@ -61,16 +61,16 @@ def number(text: str, mark: str) -> Decimal:
     """Return a number written with a decimal mark.
 
     Raises:
-        ValueError: it is none.
+        ValueError: the text is not a number.
     """
     if "€" in text or "£" in text:
         raise ValueError(f"is not in dollars: {text[:40]!r}")
-    plain = _SPACES.sub("", text)
-    plain = plain.replace("." if mark == "," else ",", "").replace(",", ".")
-    if not _NUMBER.fullmatch(plain):
+    normalized = _SPACES.sub("", text)
+    normalized = normalized.replace("." if mark == "," else ",", "").replace(",", ".")
+    if not _NUMBER.fullmatch(normalized):
         raise ValueError("is empty" if not text else f"is no number: {text[:40]!r}")
     try:
-        return Decimal(plain)
+        return Decimal(normalized)
     except InvalidOperation:  # an exponent beyond any range
         raise ValueError(f"is no number: {text[:40]!r}") from None
 
@@ -100,21 +100,21 @@ def day_first(cells: Iterable[tuple[int, str]]) -> bool:
     Raises:
         Ambiguous: every date in the column fits both orders.
     """
-    open_case: tuple[int, str] | None = None
+    first_ambiguous: tuple[int, str] | None = None
     for row, cell in cells:
-        found = _SLASHED.match(cell)
-        if found is None:
+        match = _SLASHED.match(cell)
+        if match is None:
             if _is_moment(cell):
                 return False
             continue
-        if found[2] == "." or int(found[1]) > 12:
+        if match[2] == "." or int(match[1]) > 12:
             return True
-        if int(found[3]) > 12:
+        if int(match[3]) > 12:
             return False
-        open_case = open_case or (row, cell)
-    if open_case is None:
+        first_ambiguous = first_ambiguous or (row, cell)
+    if first_ambiguous is None:
         return False
-    row, cell = open_case
+    row, cell = first_ambiguous
     raise Ambiguous(
         f"row {row}: {cell!r} may begin with the day or the month; say which with --dates"
         " day-first or --dates month-first"
@@ -125,19 +125,19 @@ def parse_time(text: str, days_first: bool) -> int:
     """Return a time in milliseconds since 1970.
 
     Raises:
-        ValueError: it is none between 2000 and 2100.
+        ValueError: the text is not a time between 2000 and 2100.
     """
     if _GROUPED_TIME.fullmatch(text):
         text = re.sub(r"\D", "", text)
     try:
-        found = _numeric(float(text)) if _NUMBER.fullmatch(text) else _written(text, days_first)
+        moment = _numeric(float(text)) if _NUMBER.fullmatch(text) else _written(text, days_first)
     except (ValueError, OverflowError):
-        found = None
-    if found is None and (zone := _ZONE.fullmatch(text)):
+        moment = None
+    if moment is None and (zone := _ZONE.fullmatch(text)):
         raise ValueError(f"has a zone by name, {zone[1]}; write it like +02:00: {text[:40]!r}")
-    if found is None or not FIRST <= found < LAST:
+    if moment is None or not FIRST <= moment < LAST:
         raise ValueError("is empty" if not text else f"is no time from 2000 on: {text[:40]!r}")
-    return round(found.timestamp() * 1000)
+    return round(moment.timestamp() * 1000)
 
 
 def _is_moment(text: str) -> bool:
@@ -164,8 +164,8 @@ def _numeric(value: float) -> datetime | None:
 
 def _written(text: str, days_first: bool) -> datetime | None:
     try:
-        found = datetime.fromisoformat(text)
-        return found if found.tzinfo is not None else found.replace(tzinfo=UTC)
+        moment = datetime.fromisoformat(text)
+        return moment if moment.tzinfo is not None else moment.replace(tzinfo=UTC)
     except ValueError:
         pass
     if year_first := _YEAR_FIRST.fullmatch(text):
@@ -183,16 +183,16 @@ def _written(text: str, days_first: bool) -> datetime | None:
 
 
 def _with_clock(year: int, month: int, day: int, clock: str) -> datetime | None:
-    found = _CLOCK.fullmatch(clock.strip())
-    if found is None:
+    match = _CLOCK.fullmatch(clock.strip())
+    if match is None:
         return None
-    hour, minute, second = (int(found[at] or 0) for at in (1, 2, 3))
-    if found[5]:
-        hour = hour % 12 + (12 if found[5].lower() == "pm" else 0)
+    hour, minute, second = (int(match[at] or 0) for at in (1, 2, 3))
+    if match[5]:
+        hour = hour % 12 + (12 if match[5].lower() == "pm" else 0)
     zone = UTC
-    if found[7]:
-        sign = -1 if found[7][0] == "-" else 1
-        hours, minutes = int(found[7][1:3]), int(found[7][-2:])
+    if match[7]:
+        sign = -1 if match[7][0] == "-" else 1
+        hours, minutes = int(match[7][1:3]), int(match[7][-2:])
         zone = timezone(sign * timedelta(hours=hours, minutes=minutes))
-    micros = int((found[4] or ".0")[1:7].ljust(6, "0"))
+    micros = int((match[4] or ".0")[1:7].ljust(6, "0"))
     return datetime(year, month, day, hour, minute, second, micros, tzinfo=zone)

@@ -131,7 +131,7 @@ class ReadOptions:
     """The user's choices for reading an ambiguous file.
 
     Args:
-        market: its name; of a file with several, the one to take.
+        market: the market's name. If the file has several, only this one is read.
         decimal: `point` or `comma`.
         dates: `day-first` or `month-first`.
         skip_bad: leave rows out that have no price or time, instead of refusing the file.
@@ -191,7 +191,7 @@ class _Layout:
     clock: int | None
     name: int | None
     prices: tuple[tuple[str, tuple[int, ...]], ...]
-    """Per market ("" where a column names it) the columns of open, low, high, close, or of one."""
+    """Per market ("" if a column names it): the four OHLC columns, or its single price column."""
     ticks: bool = False
 
 
@@ -214,20 +214,20 @@ def _layout(header: Sequence[str]) -> _Layout:
     if "closetick" in folded:
         ticks = tuple(folded.index(_TICKS[column]) for column in _NAMES if _TICKS[column] in folded)
         return _Layout(time, clock, None, (("", ticks if len(ticks) == 4 else ticks[-1:]),), True)
-    found = [first(_NAMES[column]) for column in _NAMES]
-    if found[3] is not None:
-        whole = tuple(one for one in found if one is not None)
-        columns = whole if len(whole) == 4 else (found[3],)
+    ohlc = [first(_NAMES[column]) for column in _NAMES]
+    if ohlc[3] is not None:
+        present = tuple(column for column in ohlc if column is not None)
+        columns = present if len(present) == 4 else (ohlc[3],)
         return _Layout(time, clock, first(_MARKETS), (("", columns),))
-    apart: dict[str, int] = {}
+    by_market: dict[str, int] = {}
     for at, name in enumerate(header):
         if is_market(name):
-            other = apart.setdefault(market_named(name), at)
+            other = by_market.setdefault(market_named(name), at)
             if other != at:
                 raise ValueError(f"{header[other]} and {name} are one market; leave one column out")
-    if not apart:
+    if not by_market:
         raise ValueError(f"no column of prices among {', '.join(header)}; name one `price`")
-    return _Layout(time, clock, None, tuple((market, (at,)) for market, at in apart.items()))
+    return _Layout(time, clock, None, tuple((market, (at,)) for market, at in by_market.items()))
 
 
 class _Bars:
@@ -261,19 +261,19 @@ def _read(path: Path, how: ReadOptions) -> tuple[Series, ...]:
         raise ValueError(f"no column of times among {', '.join(header)}; name one `timestamp`")
     bare = _is_bare(header)
     names = [f"column {at + 1}" for at in range(len(header))] if bare else header
-    columns = [at for _, places in layout.prices for at in places]
+    columns = [at for _, price_columns in layout.prices for at in price_columns]
     mark = DECIMAL_MARKS.get(how.decimal) or decimal_mark(
         ((line, row[at]) for line, row in table.rows() for at in columns if at < len(row)),
         table.separator,
     )
     time = layout.time
-    days = how.dates == "day-first" or (
+    days_first = how.dates == "day-first" or (
         not how.dates
         and time is not None
         and day_first((line, row[time]) for line, row in table.rows() if time < len(row))
     )
     bars, skipped, sums = _Bars(), 0, 0
-    named: dict[str, str] = {}
+    market_names: dict[str, str] = {}
     rows = table.rows()
     if bare:
         rows = chain([(table.line, header)], rows)
@@ -284,12 +284,14 @@ def _read(path: Path, how: ReadOptions) -> tuple[Series, ...]:
         try:
             if len(row) > len(header) and any(row[len(header) :]):
                 raise ValueError(f"{len(row)} cells under {len(header)} names")
-            at_ms = line if time is None else _time(row, layout, days)
-            for market, places in layout.prices:
+            at_ms = line if time is None else _time(row, layout, days_first)
+            for market, price_columns in layout.prices:
                 if layout.name is not None:
                     text = row[layout.name] if layout.name < len(row) else ""
-                    market = named.get(text) or named.setdefault(text, market_in(text, how.market))
-                prices = [_price(names, row, at, layout, mark) for at in places]
+                    market = market_names.get(text) or market_names.setdefault(
+                        text, market_in(text, how.market)
+                    )
+                prices = [_price(names, row, at, layout, mark) for at in price_columns]
                 if layout.ticks:
                     prices[1:3] = sorted(prices[1:3])
                 bars.add(market, at_ms, prices)
@@ -309,13 +311,13 @@ def _read(path: Path, how: ReadOptions) -> tuple[Series, ...]:
     )
 
 
-def _time(row: Sequence[str], layout: _Layout, days: bool) -> int:
+def _time(row: Sequence[str], layout: _Layout, days_first: bool) -> int:
     assert layout.time is not None
     text = row[layout.time] if layout.time < len(row) else ""
     if layout.clock is not None and layout.clock < len(row):
         text = f"{text} {row[layout.clock]}"
     try:
-        return parse_time(text, days)
+        return parse_time(text, days_first)
     except ValueError as error:
         raise ValueError(f"its time {error}") from None
 
@@ -340,7 +342,7 @@ def _price(names: Sequence[str], row: Sequence[str], at: int, layout: _Layout, m
 def _of_market(
     default_name: Callable[[], str],
     how: ReadOptions,
-    found: Mapping[str, "array[int]"],
+    bars_by_market: Mapping[str, "array[int]"],
     notes: list[str],
     *,
     single: bool,
@@ -348,18 +350,20 @@ def _of_market(
 ) -> tuple[Series, ...]:
     """Return the series sorted by market, or only the requested market."""
     requested = market_named(how.market) if how.market else ""
-    if not found:
+    if not bars_by_market:
         raise ValueError("no row has a price")
-    if len(found) > 1 and requested:
-        if requested not in found:
-            raise ValueError(f"has no {requested}, but {', '.join(sorted(found))}")
-        found = {requested: found[requested]}
+    if len(bars_by_market) > 1 and requested:
+        if requested not in bars_by_market:
+            raise ValueError(f"has no {requested}, but {', '.join(sorted(bars_by_market))}")
+        bars_by_market = {requested: bars_by_market[requested]}
     series = []
-    for market, flat in sorted(found.items()):
+    for market, flat in sorted(bars_by_market.items()):
         name = requested or market or default_name()
         rows = np.frombuffer(flat, dtype=np.int64).reshape(-1, 5)
-        rows, more = _ordered(_in_order(rows) if bare else rows, single=single)
-        series.append(Series(name, rows, (*notes, *more, *_wick_warnings(rows)), straight=single))
+        rows, order_notes = _ordered(_in_order(rows) if bare else rows, single=single)
+        series.append(
+            Series(name, rows, (*notes, *order_notes, *_wick_warnings(rows)), straight=single)
+        )
     return tuple(series)
 
 
@@ -387,10 +391,10 @@ def _wick_warnings(rows: Rows) -> list[str]:
 
 
 def _in_order(rows: Rows) -> Rows:
-    """Return the bars of a file without a header, whichever of two orders its columns have.
+    """Return the bars of a file without a header, after detecting the order of its columns.
 
     Raises:
-        ValueError: open, high, low, close is as impossible as low, high, open, close.
+        ValueError: neither open, high, low, close nor low, high, open, close fits the values.
     """
     for order in ([0, 1, 2, 3, 4], [0, 2, 1, 3, 4]):
         bars = rows[:, order]
@@ -411,18 +415,23 @@ def _ordered(rows: Rows, *, single: bool) -> tuple[Rows, list[str]]:
     if len(duplicates):
         rows = np.delete(rows, duplicates, axis=0)
         notes.append(f"{len(duplicates)} doubled rows left out")
-    twice = np.flatnonzero(rows[1:, 0] == rows[:-1, 0])
-    if len(twice):
-        at, one, other = rows[twice[0], 0], rows[twice[0], 4], rows[twice[0] + 1, 4]
+    same_time = np.flatnonzero(rows[1:, 0] == rows[:-1, 0])
+    if len(same_time):
+        at, first_close, second_close = (
+            rows[same_time[0], 0],
+            rows[same_time[0], 4],
+            rows[same_time[0] + 1, 4],
+        )
         when = datetime.fromtimestamp(at / 1000, UTC).strftime("%Y-%m-%d %H:%M:%S")
         if not single:
             raise ValueError(
-                f"two rows of {when} UTC close at {one / PRICE_UNIT:g} and {other / PRICE_UNIT:g};"
+                f"two rows of {when} UTC close at {first_close / PRICE_UNIT:g} and"
+                f" {second_close / PRICE_UNIT:g};"
                 " is it a local time at the end of summer, or two markets in one file?"
             )
         last = np.append(rows[1:, 0] != rows[:-1, 0], True)
         starts = np.append(0, np.flatnonzero(last)[:-1] + 1)
-        low, high = (one.reduceat(rows[:, 4], starts) for one in (np.minimum, np.maximum))
+        low, high = (extreme.reduceat(rows[:, 4], starts) for extreme in (np.minimum, np.maximum))
         rows = rows[last].copy()
         rows[:, 2], rows[:, 3] = low, high
     if single:

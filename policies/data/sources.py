@@ -61,7 +61,7 @@ def as_record(
         how: resolves ambiguities of a price file or a file of accounts.
         opening: how its prices become a record.
         data: the folder with the files of real days.
-        accounts: how many to open, or a file with one's own; 0: as `opening` or the record has it.
+        accounts: how many to open, or a file of accounts; 0: those of `opening` or the record.
         path_seed: draws the path inside each candle at random; None: the fixed path.
 
     Raises:
@@ -128,8 +128,8 @@ def own_or_count(accounts: int | Path | str, decimal: str = "") -> int | Holding
 
 def notes_in(record: Path) -> tuple[str, ...]:
     """Return the corrections and warnings about a record's prices and accounts."""
-    found = head_of(record).get(NOTES_KEY)
-    return tuple(map(str, found)) if isinstance(found, list) else ()
+    notes = head_of(record).get(NOTES_KEY)
+    return tuple(map(str, notes)) if isinstance(notes, list) else ()
 
 
 def _open_again(record: Path, out: Path, accounts: int | HoldingsFile) -> None:
@@ -159,7 +159,7 @@ def prices_in(record: Path | str, market: str = "") -> Iterator[tuple[int, int]]
         RecordError: the record is damaged.
         ValueError: it has no such market, or several and none is named.
     """
-    wished = b""
+    selected = b""
     last, prices = -1, dict[bytes, int]()
     for entry in entries_in(record):
         if isinstance(entry, RecordedMarket):
@@ -169,27 +169,30 @@ def prices_in(record: Path | str, market: str = "") -> Iterator[tuple[int, int]]
             prices = {price.market: price.price for price in entry.view.prices}
         else:
             continue
-        wished = wished or (_like(market, prices) if market else _only(prices))
-        if at_ms > last and prices.get(wished, 0) > 0:
+        selected = selected or (_like(market, prices) if market else _only(prices))
+        if at_ms > last and prices.get(selected, 0) > 0:
             last = at_ms
-            yield at_ms // 1000, prices[wished]
+            yield at_ms // 1000, prices[selected]
     if last < 0:
         raise ValueError(f"there are no prices of {market or 'a coin'}, but of {_names(prices)}")
 
 
 def _like(market: str, prices: Mapping[bytes, int]) -> bytes:
     """Return the name under which a record has a market, or nothing where it has none."""
-    names = {symbol_text(price): price for price in prices}
-    same = (price for name, price in names.items() if market_of(name) == market_of(market))
+    names = {symbol_text(market_id): market_id for market_id in prices}
+    same = (market_id for name, market_id in names.items() if market_of(name) == market_of(market))
     return names.get(market) or next(same, b"")
 
 
 def _only(prices: Mapping[bytes, int]) -> bytes:
-    coins = [price for price in prices if price != USDC]
-    if len(coins) > 1:
+    markets = [market_id for market_id in prices if market_id != USDC]
+    if len(markets) > 1:
         raise ValueError(f"there are prices of {_names(prices)}; name one with --market")
-    return coins[0] if coins else b""
+    return markets[0] if markets else b""
 
 
 def _names(prices: Mapping[bytes, int]) -> str:
-    return ", ".join(sorted(symbol_text(price) for price in prices if price != USDC)) or "none"
+    return (
+        ", ".join(sorted(symbol_text(market_id) for market_id in prices if market_id != USDC))
+        or "none"
+    )

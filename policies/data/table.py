@@ -58,7 +58,7 @@ def check_size(rows: int = 0, columns: int = 0) -> None:
     """Refuse a table that has too many rows or columns.
 
     Raises:
-        ValueError: it has.
+        ValueError: a limit is exceeded.
     """
     if rows > MAX_ROWS:
         raise ValueError(f"more than {MAX_ROWS:,} rows; split the file")

@@ -44,13 +44,13 @@ def is_sum(cells: Sequence[str]) -> bool:
     return not _SUMS.isdisjoint(cell.casefold() for cell in cells[:2])
 
 
-def read(path: Path, is_header: HeaderTest, what: str = "prices") -> TextTable:
+def read(path: Path, is_header: HeaderTest, content_name: str = "prices") -> TextTable:
     """Return the table of a file.
 
     Args:
         path: the file.
         is_header: recognises the column names.
-        what: what the columns hold, for error messages.
+        content_name: what the columns hold, for error messages.
 
     Raises:
         OSError: the file cannot be read.
@@ -73,7 +73,7 @@ def read(path: Path, is_header: HeaderTest, what: str = "prices") -> TextTable:
         # A legacy code page differs from UTF-8 only in names and signs, not in digits.
         text = raw.decode("cp1252", "replace")
     del raw
-    return (json_rows.read if json_rows.is_json(text) else _csv)(text, is_header, what)
+    return (json_rows.read if json_rows.is_json(text) else _csv)(text, is_header, content_name)
 
 
 def _decompressed(raw: bytes) -> bytes:
@@ -113,7 +113,7 @@ def _zip_member(raw: bytes) -> bytes:
             return _bounded(file)
 
 
-def _csv(text: str, is_header: HeaderTest, what: str) -> TextTable:
+def _csv(text: str, is_header: HeaderTest, content_name: str) -> TextTable:
     if "\n" not in text:
         text = text.replace("\r", "\n")
     check_size(rows=text.count("\n") - MAX_TITLES)
@@ -121,18 +121,20 @@ def _csv(text: str, is_header: HeaderTest, what: str) -> TextTable:
     for number, line in enumerate(head, 1):
         for separator in SEPARATORS:
             try:
-                found = next(csv.reader([line], delimiter=separator), [])
+                fields = next(csv.reader([line], delimiter=separator), [])
             except csv.Error:  # an unterminated cell: this is not the header or the separator
                 continue
-            check_size(columns=len(found))
-            if is_header(cells := cells_of(found), number):
+            check_size(columns=len(fields))
+            if is_header(cells := cells_of(fields), number):
                 rows = partial(_rows, text, separator, number)
                 titles = tuple(" ".join(title.split()) for title in head[: number - 1])
                 return _one_header(TextTable(tuple(cells), rows, separator, number, titles))
-    shown = next(((at, line) for at, line in enumerate(head, 1) if line.strip()), None)
-    if shown is None:
+    first_line = next(((at, line) for at, line in enumerate(head, 1) if line.strip()), None)
+    if first_line is None:
         raise ValueError("the file is empty")
-    raise ValueError(f"row {shown[0]} names no columns of {what}: {shown[1].strip()[:120]!r}")
+    raise ValueError(
+        f"row {first_line[0]} names no columns of {content_name}: {first_line[1].strip()[:120]!r}"
+    )
 
 
 def _one_header(table: TextTable) -> TextTable:
@@ -147,7 +149,7 @@ def _one_header(table: TextTable) -> TextTable:
     prices, tickers = names["price"], names["ticker"]
     if len(set(tickers)) > 1:
         pairs = zip(prices, tickers, strict=False)
-        prices = [of if price == "Close" else f"{price} of {of}" for price, of in pairs]
+        prices = [ticker if price == "Close" else f"{price} of {ticker}" for price, ticker in pairs]
     return replace(
         table,
         header=("Date", *prices),

@@ -32,14 +32,14 @@ class Demand:
     mean: int = 0
     deviation: int = 0
 
-    def after(self, left: int, span_ms: int, weight_ppm: int) -> "Demand":
-        """Return the estimate after a period with a net outflow of `left`."""
+    def after(self, outflow: int, span_ms: int, weight_ppm: int) -> "Demand":
+        """Return the estimate after a period with a net outflow of `outflow`."""
         if span_ms <= 0:
             return self
-        rate = left * 1000 * SECOND_MS // span_ms
+        rate = outflow * 1000 * SECOND_MS // span_ms
         mean = self.mean + (rate - self.mean) * weight_ppm // PPM
-        away = abs(rate - self.mean)
-        return Demand(mean, self.deviation + (away - self.deviation) * weight_ppm // PPM)
+        deviation = abs(rate - self.mean)
+        return Demand(mean, self.deviation + (deviation - self.deviation) * weight_ppm // PPM)
 
 
 @dataclass(frozen=True, slots=True)
@@ -85,11 +85,11 @@ def levels(
     return Levels(low, low + max(lot, low // 2))
 
 
-def order(stock: Stock, at: Levels) -> int:
+def order(stock: Stock, targets: Levels) -> int:
     """Return how much to bring in: nothing while the position is at `low` or above."""
-    return at.high - stock.position if stock.position < at.low else 0
+    return targets.high - stock.position if stock.position < targets.low else 0
 
 
-def spare(stock: Stock, at: Levels) -> int:
+def spare(stock: Stock, targets: Levels) -> int:
     """Return how much may leave without going below `high`; funds in flight cannot leave."""
-    return max(min(stock.held, stock.position - at.high), 0)
+    return max(min(stock.held, stock.position - targets.high), 0)

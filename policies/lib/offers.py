@@ -45,7 +45,7 @@ class OfferLimits(msgspec.Struct, frozen=True):
         target_ppm: health to restore.
         max_impact_ppm: largest price impact of one sale.
         value: µUSD that may still be closed in this market, or None for no cap.
-        funds: of the debt asset, or None where nothing is repaid.
+        funds: the free balance of the debt asset, or None if nothing is repaid.
         close_most: close the maximum that the venue allows, even beyond the target.
     """
 
@@ -91,8 +91,8 @@ def _liquidate(task: Task, size: int, collateral: bytes | None = None) -> PlanSt
     )
 
 
-def _allowed(task: Task, held: int, price: Price, limits: OfferLimits) -> int:
-    allowed = min(int(task.max_size), ceil_div(held * task.close_ppm, PPM))
+def _allowed(task: Task, position_size: int, price: Price, limits: OfferLimits) -> int:
+    allowed = min(int(task.max_size), ceil_div(position_size * task.close_ppm, PPM))
     if limits.value is not None:
         within = sizing.size_within(max(0, limits.value), price.price, price.decimals)
         allowed = min(allowed, within)
@@ -105,28 +105,28 @@ def _perp(
     leg = next((leg for leg in legs if leg.kind == PERP and leg.market == task.market), None)
     if leg is None or leg.size == 0:
         return "the account holds nothing in this market"
-    price, term, held = index.prices[task.market], task.terms[0], abs(leg.size)
+    price, term, position_size = index.prices[task.market], task.terms[0], abs(leg.size)
     sized = term.threshold_ppm >= PPM
     if not sized and account.equity >= account.requirement:
         return "the account is healthy"
     value = sizing.min_close(
         account.equity,
         account.requirement,
-        sizing.value_ceil(held, price.price, price.decimals),
+        sizing.value_ceil(position_size, price.price, price.decimals),
         term.threshold_ppm,
         term.bonus_ppm,
         limits.target_ppm,
     )
-    allowed = _allowed(task, held, price, limits)
+    allowed = _allowed(task, position_size, price, limits)
     curves = index.depth.get((task.chain, task.market))
     if curves:
         headroom = max(
             sizing.largest_within(curve.points, limits.max_impact_ppm) for curve in curves
         )
         allowed = min(allowed, headroom)
-    wanted = sizing.size_for(value, price.price, price.decimals)
-    size = min(held, held if limits.close_most or sized else wanted, allowed)
-    size = sizing.whole_if_dust(size, held, task.min_left, allowed)
+    target_size = sizing.size_for(value, price.price, price.decimals)
+    size = min(position_size, position_size if limits.close_most or sized else target_size, allowed)
+    size = sizing.whole_if_dust(size, position_size, task.min_left, allowed)
     if size <= 0:
         return "the caps leave nothing to close"
     value = sizing.value_floor(size, price.price, price.decimals)
@@ -135,7 +135,8 @@ def _perp(
         size,
         value * term.bonus_ppm // PPM,
         (_liquidate(task, size),),
-        f"close {size} of {held} {symbol_text(task.market)} at health {account.health_ppm} ppm",
+        f"close {size} of {position_size} {symbol_text(task.market)}"
+        f" at health {account.health_ppm} ppm",
     )
 
 
@@ -162,23 +163,23 @@ def _lending(
         if allowed <= 0:
             return f"no free {symbol_text(task.market)} on chain {task.chain}"
     sums = (debt, weighted, owed, allowed)
-    held = [leg for leg in legs if leg.kind == COLLATERAL and leg.market in terms]
+    collateral = [leg for leg in legs if leg.kind == COLLATERAL and leg.market in terms]
     offers = [
         offer
-        for leg in held
+        for leg in collateral
         for offer in _seizures(index, task, leg, terms[leg.market], limits, sums)
     ]
     if not offers:
-        return _why_none(task, [(leg, terms[leg.market]) for leg in held])
+        return _why_none(task, [(leg, terms[leg.market]) for leg in collateral])
     return max(offers, key=lambda offer: (offer.gross, offer.description))
 
 
-def _why_none(task: Task, held: Sequence[tuple[Leg, Term]]) -> str:
+def _why_none(task: Task, collateral: Sequence[tuple[Leg, Term]]) -> str:
     """Return why nothing can be seized and sold."""
-    names = ", ".join(symbol_text(leg.market) for leg, term in held if term.room == 0)
-    if names and all(term.room == 0 for _, term in held):
+    names = ", ".join(symbol_text(leg.market) for leg, term in collateral if term.room == 0)
+    if names and all(term.room == 0 for _, term in collateral):
         return f"the venue cannot hand out any {names} now"
-    if any(term.min_left for _, term in held):
+    if any(term.min_left for _, term in collateral):
         return "what may be closed would leave dust, or cannot be sold within the caps"
     return "no collateral can be seized and sold within the caps"
 
@@ -193,46 +194,57 @@ def _seizures(
 ) -> list[CloseOffer]:
     """Return offers against one collateral: at the target size, and at each depth point."""
     debt, weighted, owed, allowed = sums
-    paid, sold = index.prices[task.market], index.prices[leg.market]
+    debt_price, collateral_price = index.prices[task.market], index.prices[leg.market]
     value = sizing.min_repay(debt, weighted, term.threshold_ppm, term.bonus_ppm, limits.target_ppm)
 
     def cover(seized: int) -> int:
         """Return the debt to repay for a part of the collateral."""
-        worth = sizing.value_floor(seized, sold.price, sold.decimals)
-        return sizing.size_within(worth * PPM // (PPM + term.bonus_ppm), paid.price, paid.decimals)
+        worth = sizing.value_floor(seized, collateral_price.price, collateral_price.decimals)
+        return sizing.size_within(
+            worth * PPM // (PPM + term.bonus_ppm), debt_price.price, debt_price.decimals
+        )
 
     if term.cover is not None:
         allowed = min(allowed, term.cover)
     if term.room is not None:
         allowed = min(allowed, cover(term.room))
-    whole = min(owed, cover(leg.size))
-    partial = whole
+    full_size = min(owed, cover(leg.size))
+    max_partial = full_size
     if task.min_left or term.min_left:
-        partial = min(owed - task.min_left, cover(max(0, leg.size - term.min_left)))
-    wanted = owed if limits.close_most else sizing.size_for(value, paid.price, paid.decimals)
-    size = sizing.without_dust(min(wanted, allowed, whole), whole, partial, allowed)
+        max_partial = min(owed - task.min_left, cover(max(0, leg.size - term.min_left)))
+    target_size = (
+        owed if limits.close_most else sizing.size_for(value, debt_price.price, debt_price.decimals)
+    )
+    size = sizing.without_dust(
+        min(target_size, allowed, full_size), full_size, max_partial, allowed
+    )
     curves: list[Depth] | list[None] = index.sales(task, leg.market) or [None]
     offers = []
     for curve in curves:
-        for point in _repays(curve, size, paid, sold, term, limits):
-            repay = sizing.without_dust(point, whole, partial, allowed)
-            offer = _sale(task, leg, term, (paid, sold), curve, repay, limits)
+        for point in _repays(curve, size, debt_price, collateral_price, term, limits):
+            repay = sizing.without_dust(point, full_size, max_partial, allowed)
+            offer = _sale(task, leg, term, (debt_price, collateral_price), curve, repay, limits)
             if offer is not None:
                 offers.append(offer)
     return offers
 
 
 def _repays(
-    curve: Depth | None, size: int, paid: Price, sold: Price, term: Term, limits: OfferLimits
+    curve: Depth | None,
+    size: int,
+    debt_price: Price,
+    collateral_price: Price,
+    term: Term,
+    limits: OfferLimits,
 ) -> list[int]:
     if curve is None:
         return [size]
     edge = sizing.largest_within(curve.points, limits.max_impact_ppm)
     repays = {size}
     for seized in {edge, *(int(at) for at, _ in curve.points if at <= edge)}:
-        worth = sizing.value_floor(seized, sold.price, sold.decimals)
+        worth = sizing.value_floor(seized, collateral_price.price, collateral_price.decimals)
         cover = worth * PPM // (PPM + term.bonus_ppm)
-        repays.add(min(size, sizing.size_within(cover, paid.price, paid.decimals)))
+        repays.add(min(size, sizing.size_within(cover, debt_price.price, debt_price.decimals)))
     return sorted(repays)
 
 
@@ -246,15 +258,18 @@ def _sale(
     limits: OfferLimits,
 ) -> CloseOffer | None:
     """Return the offer of one repayment, or None where the sale would move the price too far."""
-    paid, sold = pair
+    debt_price, collateral_price = pair
     if repay <= 0:
         return None
-    cost = sizing.value_ceil(repay, paid.price, paid.decimals)
+    cost = sizing.value_ceil(repay, debt_price.price, debt_price.decimals)
     bonus = term.bonus_ppm * (PPM - term.fee_ppm) // PPM
     max_seized = leg.size * (PPM + bonus) // (PPM + term.bonus_ppm)
-    given = cost * (PPM + bonus) // PPM
-    seized = min(max_seized, sizing.size_within(given, sold.price, sold.decimals))
-    worth = sizing.value_floor(seized, sold.price, sold.decimals)
+    seized_value = cost * (PPM + bonus) // PPM
+    seized = min(
+        max_seized,
+        sizing.size_within(seized_value, collateral_price.price, collateral_price.decimals),
+    )
+    worth = sizing.value_floor(seized, collateral_price.price, collateral_price.decimals)
     steps = [_liquidate(task, repay, leg.market)]
     loss = 0
     if curve is not None:
@@ -262,7 +277,7 @@ def _sale(
         if impact is None or impact > limits.max_impact_ppm:
             return None
         loss = ceil_div(worth * impact, PPM)
-        out = sizing.size_within(worth - loss, paid.price, paid.decimals)
+        out = sizing.size_within(worth - loss, debt_price.price, debt_price.decimals)
         steps.append(
             PlanStep(
                 "swap",
@@ -274,11 +289,11 @@ def _sale(
                 ("liquidate",),
             )
         )
-    lent = ceil_div(cost * task.loan_ppm, PPM) if task.loan else 0
+    flash_loan_fee = ceil_div(cost * task.loan_ppm, PPM) if task.loan else 0
     return CloseOffer(
         cost,
         repay,
-        worth - loss - cost - lent,
+        worth - loss - cost - flash_loan_fee,
         tuple(steps),
         f"repay {repay} {symbol_text(task.market)} for {seized} {symbol_text(leg.market)}",
     )

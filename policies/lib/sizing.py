@@ -68,9 +68,9 @@ def min_close(
     """Return the least µUSD of a perp's notional to close for equity ≥ target · requirement.
 
     Args:
-        equity: of the account, µUSD.
-        requirement: of the account, µUSD.
-        notional: of the leg, µUSD.
+        equity: the account's equity in µUSD.
+        requirement: the account's margin requirement in µUSD.
+        notional: the leg's notional in µUSD.
         margin_ppm: requirement that a unit of the leg's notional adds.
         bonus_ppm: the liquidator's bonus as a share of the closed notional.
         target: wanted equity / requirement in ppm.
@@ -87,55 +87,57 @@ def min_close(
 def impact_ppm(points: Sequence[tuple[int, int]], size: int) -> int | None:
     """Return the price impact of selling `size`, linear between points; None beyond the last."""
     below_size, below_impact = 0, 0
-    for at, impact in points:
-        if size <= at:
-            span = at - below_size
+    for point_size, impact in points:
+        if size <= point_size:
+            span = point_size - below_size
             return below_impact + ceil_div((impact - below_impact) * (size - below_size), span or 1)
-        below_size, below_impact = at, impact
+        below_size, below_impact = point_size, impact
     return None
 
 
 def largest_within(points: Sequence[tuple[int, int]], limit_ppm: int) -> int:
     """Return the largest size whose impact stays within a limit."""
     best, below_size, below_impact = 0, 0, 0
-    for at, impact in points:
+    for point_size, impact in points:
         if impact <= limit_ppm:
-            best = at
+            best = point_size
         elif impact > below_impact:
-            headroom = (at - below_size) * (limit_ppm - below_impact) // (impact - below_impact)
+            headroom = (
+                (point_size - below_size) * (limit_ppm - below_impact) // (impact - below_impact)
+            )
             return max(best, below_size + max(0, headroom))
-        below_size, below_impact = at, impact
+        below_size, below_impact = point_size, impact
     return best
 
 
-def whole_if_dust(size: int, held: int, min_left: int, allowed: int) -> int:
-    """Return `size`, or a size that leaves nothing or at least `min_left` of what is held.
+def whole_if_dust(size: int, position_size: int, min_left: int, allowed: int) -> int:
+    """Return `size`, adjusted so that the rest of the position is zero or at least `min_left`.
 
     Args:
-        size: wanted.
-        held: the position's size.
-        min_left: smallest remainder the venue accepts.
+        size: the desired size.
+        position_size: the position's size.
+        min_left: the smallest remainder that the venue accepts.
         allowed: the maximum that one call may close.
     """
-    left = held - size
-    if left <= 0:
-        return min(held, allowed)
-    if left >= min_left:
+    remainder = position_size - size
+    if remainder <= 0:
+        return min(position_size, allowed)
+    if remainder >= min_left:
         return size
-    if held <= allowed:
-        return held
-    return max(0, held - min_left)
+    if position_size <= allowed:
+        return position_size
+    return max(0, position_size - min_left)
 
 
-def without_dust(size: int, whole: int, partial: int, allowed: int) -> int:
-    """Return the size nearest to the wanted one that leaves no dust, or 0 where none does.
+def without_dust(size: int, full_size: int, max_partial: int, allowed: int) -> int:
+    """Return the size nearest to the desired one that leaves no dust, or 0 if there is none.
 
     Args:
-        size: wanted.
-        whole: takes all of the debt, or all of the collateral.
-        partial: the largest that leaves enough of both.
+        size: the desired size.
+        full_size: the size that repays all of the debt or seizes all of the collateral.
+        max_partial: the largest size that leaves enough of both.
         allowed: the maximum that one call may close.
     """
-    if size <= partial:
+    if size <= max_partial:
         return size
-    return whole if whole <= allowed else max(0, min(partial, allowed))
+    return full_size if full_size <= allowed else max(0, min(max_partial, allowed))

@@ -37,9 +37,11 @@ class ViewIndex:
 
     def __init__(self, view: MarketView) -> None:
         self.view = view
-        wanted = {task.account for task in view.tasks}
+        task_accounts = {task.account for task in view.tasks}
         self.accounts: dict[bytes, Account] = {
-            account.account: account for account in view.accounts if account.account in wanted
+            account.account: account
+            for account in view.accounts
+            if account.account in task_accounts
         }
         """Accounts that tasks are about."""
         self.prices: dict[bytes, Price] = {price.market: price for price in view.prices}
@@ -70,16 +72,16 @@ class ViewIndex:
 
     def legs_at(self, account: Account, task: Task) -> list[Leg]:
         """Return the account's legs in the task's venue."""
-        place = task.chain.to_bytes(8, "big") + task.venue
+        prefix = task.chain.to_bytes(8, "big") + task.venue
         packed = account.legs
         return [
             leg_at(packed, at)
             for at in range(0, len(packed), LEG_BYTES)
-            if packed.startswith(place, at)
+            if packed.startswith(prefix, at)
         ]
 
     def price_fault(self, markets: Collection[bytes], max_age_ms: int) -> str:
-        """Return which of the markets has no usable price, or an empty text."""
+        """Return a message about the first market without a usable price, or an empty string."""
         for market in sorted(markets):
             price = self.prices.get(market)
             if price is None or price.price <= 0:
@@ -100,7 +102,7 @@ class ViewIndex:
         )
 
     def breaker_fault(self, task: Task) -> str:
-        """Return which breaker stops the task, or an empty text."""
+        """Return a message if a circuit breaker stops the task, or an empty string."""
         stopped = self.stopped(LIQUIDATE, task.chain, task.market, task.account)
         return "a breaker stops liquidations" if stopped else ""
 

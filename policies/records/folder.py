@@ -27,14 +27,14 @@ class RecordFolder:
         max_bytes: int = 2 << 20,
         keep: int = 1024,
     ) -> None:
-        """Open the newest record of a folder, or the first.
+        """Open the newest record of a folder, or create the first.
 
         Args:
-            folder: made if it is not there.
-            head: facts for each record's head.
-            max_bytes: a longer record is followed by a new one.
-            keep: how many are kept, the open one included; a file that an earlier release made
-                longer counts for as many as it is long.
+            folder: the folder, which is created if it is missing.
+            head: the fields of each record's header.
+            max_bytes: the size at which a new record is started.
+            keep: the number of files kept, including the open one. A longer file from an earlier
+                release counts once for each `max_bytes`.
 
         If the newest record is damaged before its end, it is kept for inspection and a new one is
         started. `damaged` then describes the damage.

@@ -169,7 +169,7 @@ _ALWAYS = {MarketView: 14, Price: 5, Task: 13, Term: 3}
 
 
 def _brief(entry: Entry) -> Entry:
-    """Return the entry with its rows as short as they can be: readers know the defaults."""
+    """Return the entry without trailing fields that equal their defaults."""
     if not isinstance(entry, Viewed | StartingBook):
         return entry
     return msgspec.structs.replace(entry, view=_brief_view(entry.view))
@@ -184,10 +184,10 @@ def _brief_view(view: MarketView) -> tuple[Any, ...]:
     return _row(msgspec.structs.replace(view, tasks=tasks, prices=prices))
 
 
-def _row(one: MarketView | Price | Task | Term) -> tuple[Any, ...]:
-    row, defaults = msgspec.structs.astuple(one), one.__struct_defaults__
+def _row(struct: MarketView | Price | Task | Term) -> tuple[Any, ...]:
+    row, defaults = msgspec.structs.astuple(struct), struct.__struct_defaults__
     length = len(row)
-    while length > _ALWAYS[type(one)] and row[length - 1] == defaults[length - len(row) - 1]:
+    while length > _ALWAYS[type(struct)] and row[length - 1] == defaults[length - len(row) - 1]:
         length -= 1
     return row[:length]
 
@@ -376,10 +376,10 @@ def files_in(path: Path | str) -> list[Path]:
     path = Path(path)
     if not path.is_dir():
         return [path]
-    found = sorted(path.glob("*.fkrec"))
-    if not found:
+    files = sorted(path.glob("*.fkrec"))
+    if not files:
         raise RecordError(f"{path}: holds no records")
-    return found
+    return files
 
 
 def entries_in(path: Path | str) -> Iterator[Entry]:

@@ -41,7 +41,7 @@ def readable(value: Any) -> Any:
             row["legs"] = [readable(leg) for leg in legs_of(value)]
         return row
     if isinstance(value, (tuple, list)):
-        return [readable(one) for one in value]
+        return [readable(element) for element in value]
     if isinstance(value, bytes):
         name = value.rstrip(b"\0")
         if len(value) == 32 and name and name.isascii() and name.decode().isprintable():
