@@ -80,22 +80,24 @@ class Sample:
 
 def endpoints(chain: ChainId, samples: Sequence[Sample]) -> list[Finding]:
     """Grade each endpoint of one chain."""
-    check, found = f"chain_{chain}", []
+    check, findings = f"chain_{chain}", []
     for sample in samples:
         name = shown(sample.url)
         remedy = f"check its URL and its provider, or replace it in [chains.{chain}]"
         if not sample.why and sample.chain != chain:
             remedy = f"replace it in [chains.{chain}] with an endpoint of {chain_name(chain)}"
-            found.append(failure(check, f"{name} serves chain {sample.chain}, not {chain}", remedy))
+            findings.append(
+                failure(check, f"{name} serves chain {sample.chain}, not {chain}", remedy)
+            )
         elif sample.why:
-            found.append(failure(check, f"{name} does not answer: {sample.why}", remedy))
+            findings.append(failure(check, f"{name} does not answer: {sample.why}", remedy))
         elif sample.took_s > SLOW_S:
             text = f"{name} takes {sample.took_s:.1f} s for an answer"
-            found.append(warning(check, text, "use a closer endpoint"))
+            findings.append(warning(check, text, "use a closer endpoint"))
         else:
             text = f"{name}: block {sample.number}, {sample.took_s * 1000:.0f} ms"
-            found.append(ok(check, text))
-    return found
+            findings.append(ok(check, text))
+    return findings
 
 
 def compare_endpoints(
@@ -106,7 +108,7 @@ def compare_endpoints(
     Args:
         chain: its id.
         hashes: endpoint → hash of one block that all should have.
-        samples: of the endpoints that responded.
+        samples: the responses of the endpoints that answered.
         proven: whether a light client is configured for the chain.
     """
     check = f"chain_{chain}_agreement"
@@ -126,7 +128,7 @@ def compare_endpoints(
             f"endpoints disagree on a block: {rows}",
             "find out which one is wrong, and remove it",
         )
-    lowest, highest = (f(samples, key=lambda one: one.number) for f in (min, max))
+    lowest, highest = (f(samples, key=lambda sample: sample.number) for f in (min, max))
     lag = highest.number - lowest.number
     if lag > MAX_LAG:
         return warning(
@@ -231,12 +233,12 @@ async def examine(
     findings = ChainFindings()
     parts: dict[ChainId, ChainFindings] = {}
 
-    async def one(chain: ChainSpec) -> None:
+    async def check(chain: ChainSpec) -> None:
         parts[chain.id] = await _chain(settings, spec, chain, keys, running, rpc)
 
     async with trio.open_nursery() as nursery:
         for chain in spec.chains:
-            nursery.start_soon(one, chain)
+            nursery.start_soon(check, chain)
     for _, part in sorted(parts.items()):
         findings.found += part.found
         findings.heads += part.heads
@@ -269,7 +271,7 @@ async def _chain(
     if not responding:
         return findings
     findings.heads.append(median_low(endpoint.timestamp for endpoint in responding))
-    best = min(responding, key=lambda one: one.took_s).url
+    best = min(responding, key=lambda endpoint: endpoint.took_s).url
 
     async def call(method: str, *params: Any) -> Any:
         return await rpc(best, method, params)
@@ -322,11 +324,11 @@ async def _sample(url: str, rpc: RpcCall) -> Sample:
 
 async def _hashes(responding: Sequence[Sample], rpc: RpcCall) -> dict[str, str]:
     common = max(0, min(endpoint.number for endpoint in responding) - 1)
-    found = {}
+    hashes = {}
     for endpoint in responding:
         block = await rpc(endpoint.url, "eth_getBlockByNumber", (hex(common), False))
-        found[endpoint.url] = str(block["hash"])
-    return found
+        hashes[endpoint.url] = str(block["hash"])
+    return hashes
 
 
 def _max_state_age(spec: NetworkSpec) -> int:
@@ -352,7 +354,7 @@ async def _history(chain: ChainSpec, responding: Sequence[Sample], rpc: RpcCall)
     addresses = [to_checksum_address(at) for _, at in chain.contracts]
     first = hex(chain.start_block)
     query = {"address": addresses, "fromBlock": first, "toBlock": first}
-    found = []
+    findings = []
     for endpoint in responding if addresses else ():
         try:
             await rpc(endpoint.url, "eth_getLogs", (query,))
@@ -363,42 +365,44 @@ async def _history(chain: ChainSpec, responding: Sequence[Sample], rpc: RpcCall)
                 f"{shown(endpoint.url)} has block {endpoint.number}, and no logs of block"
                 f" {chain.start_block}, where the contracts begin: {fault}"
             )
-            found.append(failure(f"chain_{chain.id}_history", text, "use one that keeps all logs"))
-    return found
+            findings.append(
+                failure(f"chain_{chain.id}_history", text, "use one that keeps all logs")
+            )
+    return findings
 
 
 async def _check_finality_and_forks(
     chain: ChainId, responding: Sequence[Sample], oldest_s: int, before_gloas: bool, rpc: RpcCall
 ) -> list[Finding]:
     """Check the next fork, block finality, and state proofs of finalized blocks."""
-    found = []
+    findings = []
     for endpoint in responding:
         name = shown(endpoint.url)
-        found += await check_pinned_call(chain, endpoint.url, rpc)
+        findings += await check_pinned_call(chain, endpoint.url, rpc)
         final = await rpc(endpoint.url, "eth_getBlockByNumber", ("finalized", False))
         if final is None:
             text = f"{name} knows no final block"
-            found.append(failure(f"chain_{chain}_final", text, "use another endpoint, or wait"))
+            findings.append(failure(f"chain_{chain}_final", text, "use another endpoint, or wait"))
             continue
         lag = endpoint.timestamp - int(final["timestamp"], 16)
-        found.append(finality(chain, name, lag, oldest_s))
+        findings.append(finality(chain, name, lag, oldest_s))
         try:
             await rpc(endpoint.url, "eth_getProof", ("0x" + "00" * 20, [], final["number"]))
         except RemoteFault as fault:
-            found.append(unproven(chain, name, str(fault)))
+            findings.append(unproven(chain, name, str(fault)))
     head = await rpc(responding[0].url, "eth_getBlockByNumber", ("latest", False))
     try:
         config = await rpc(responding[0].url, "eth_config", ())
     except RemoteFault:
         config = None  # older nodes lack eth_config (EIP-7910)
-    return [*found, *forks(chain, head, config, before_gloas)]
+    return [*findings, *forks(chain, head, config, before_gloas)]
 
 
-def unproven(chain: ChainId, name: str, why: str) -> Finding:
+def unproven(chain: ChainId, name: str, reason: str) -> Finding:
     """Report that an endpoint has no state proofs, so an index cannot be verified against it."""
     return warning(
         f"chain_{chain}_proofs",
-        f"{name} proves no state of final blocks: {why}",
+        f"{name} proves no state of final blocks: {reason}",
         "reth: --rpc.eth-proof-window 100000; or use an endpoint with archive state",
     )
 
@@ -434,21 +438,23 @@ def forks(chain: ChainId, head: Any, config: Any, before_gloas: bool) -> Iterato
 Call = Callable[..., Awaitable[Any]]
 
 
-async def _read(call: Call, at: bytes, name: str, function: str, *args: object) -> tuple[Any, ...]:
+async def _read(
+    call: Call, contract: bytes, name: str, function: str, *args: object
+) -> tuple[Any, ...]:
     data = "0x" + encode_call(name, function, *args).hex()
-    raw = await call("eth_call", {"to": to_checksum_address(at), "data": data}, "latest")
+    raw = await call("eth_call", {"to": to_checksum_address(contract), "data": data}, "latest")
     return decode_result(name, function, bytes.fromhex(raw[2:]))
 
 
-async def _newest_vault(call: Call, at: bytes, code: bytes) -> bytes:
+async def _newest_vault(call: Call, vault: bytes, code: bytes) -> bytes:
     """Return the code of the last vault in the line of successors whose delay has passed."""
-    findings = {at}
+    visited = {vault}
     while (release_of("Vault", code) or 0) >= 2:  # version 1 cannot have a successor
-        successor, ready, _ = await _read(call, at, "Vault", "successor")
-        at = bytes.fromhex(successor[2:])
-        if not 0 < ready <= time.time() or at in findings:
+        successor, ready, _ = await _read(call, vault, "Vault", "successor")
+        vault = bytes.fromhex(successor[2:])
+        if not 0 < ready <= time.time() or vault in visited:
             break
-        findings.add(at)
+        visited.add(vault)
         code = bytes.fromhex((await call("eth_getCode", successor, "latest"))[2:])
     return code
 
@@ -465,28 +471,32 @@ async def _check_contracts_and_accounts(
     posted: Callable[[], Awaitable[Bonds]],
 ) -> list[Finding]:
     codes = {
-        name: bytes.fromhex((await call("eth_getCode", to_checksum_address(at), "latest"))[2:])
-        for name, at in chain.contracts
+        name: bytes.fromhex(
+            (await call("eth_getCode", to_checksum_address(contract), "latest"))[2:]
+        )
+        for name, contract in chain.contracts
     }
     sizes = {name: len(code) for name, code in codes.items()}
-    found = [contracts(chain.id, sizes)] if chain.contracts else []
+    findings = [contracts(chain.id, sizes)] if chain.contracts else []
     if chain.contract("Vault") is not None and sizes["Vault"]:
         codes["Vault"] = await _newest_vault(call, chain.vault, codes["Vault"])
     amsterdam = codec.is_amsterdam(dict(await call("eth_getBlockByNumber", "latest", False)))
-    found += check_releases(chain.id, codes, amsterdam)
-    at = chain.contract("Breaker")
-    if at is not None and sizes["Breaker"]:
+    findings += check_releases(chain.id, codes, amsterdam)
+    contract = chain.contract("Breaker")
+    if contract is not None and sizes["Breaker"]:
         levels = {}
         for action in RestrictedAction:
-            (levels[action],) = await _read(call, at, "Breaker", "level", GLOBAL_SCOPE, int(action))
-        (paused,) = await _read(call, at, "Breaker", "paused", GLOBAL_SCOPE)
-        found.append(breakers(chain.id, levels, paused))
+            (levels[action],) = await _read(
+                call, contract, "Breaker", "level", GLOBAL_SCOPE, int(action)
+            )
+        (paused,) = await _read(call, contract, "Breaker", "paused", GLOBAL_SCOPE)
+        findings.append(breakers(chain.id, levels, paused))
     if chain.contracts:
-        found += await check_feeds(spec, chain, partial(_read, call))
+        findings += await check_feeds(spec, chain, partial(_read, call))
     if chain.id == spec.hub and sizes.get("Bonds") and sizes.get("Committee"):
-        found += await seat_cost(spec, partial(_read, call), posted, POSTED_BONDS_S)
+        findings += await seat_cost(spec, partial(_read, call), posted, POSTED_BONDS_S)
     if keys is None:
-        return found
+        return findings
     estimates.observe(chain.id, amsterdam)
     price, units = int(await call("eth_gasPrice"), 16), estimates.largest(chain.id)
     for role in roles:
@@ -495,16 +505,16 @@ async def _check_contracts_and_accounts(
             name = role.value  # as in `init` and `status`: a member settles with it
         checksummed = to_checksum_address(address)
         balance = int(await call("eth_getBalance", checksummed, "latest"), 16)
-        found.append(gas(chain.id, name, address, balance, price, live, units))
+        findings.append(gas(chain.id, name, address, balance, price, live, units))
         mined, pending = [
             int(await call("eth_getTransactionCount", checksummed, tag), 16)
             for tag in ("latest", "pending")
         ]
         waiting = nonces(chain.id, name, mined, pending, running)
-        found += [waiting] if waiting is not None else []
+        findings += [waiting] if waiting is not None else []
     bonds = chain.contract("Bonds")
     if chain.id == spec.hub and bonds is not None and sizes["Bonds"]:
         ((amount, _, until, _, status),) = await _read(call, bonds, "Bonds", "stake", keys.address)
         minimum = (await _read(call, bonds, "Bonds", "parameters"))[0]
-        found.append(bond(BondStatus(status), amount, minimum, until))
-    return found
+        findings.append(bond(BondStatus(status), amount, minimum, until))
+    return findings

@@ -38,11 +38,14 @@ async def _rule_set(
     hub = spec.chain(spec.hub)
     (config,) = await read(hub.contract("Committee"), "Committee", "config", epoch)
     seated = [
-        Member(bytes.fromhex(at[2:]), (await read(hub.contract("Bonds"), "Bonds", "peer", at))[0])
-        for at in members
+        Member(
+            bytes.fromhex(member[2:]),
+            (await read(hub.contract("Bonds"), "Bonds", "peer", member))[0],
+        )
+        for member in members
     ]
-    found = registered_committee(spec, Epoch(epoch, 0, config, ()), tuple(seated))
-    return None if found is None else rule_set_of(spec, found)
+    committee = registered_committee(spec, Epoch(epoch, 0, config, ()), tuple(seated))
+    return None if committee is None else rule_set_of(spec, committee)
 
 
 def _vacancies(statuses: Sequence[BondStatus]) -> list[Finding]:

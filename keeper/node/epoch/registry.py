@@ -51,15 +51,15 @@ class Registry:
 
     def _cached(self, key: object, compute: Callable[[dict[ChainId, Table]], T]) -> T:
         tables = self.tables()
-        known = self._read
-        if tables.keys() != known.keys() or not all(
-            known[chain].events is table.events for chain, table in tables.items()
+        previous = self._read
+        if tables.keys() != previous.keys() or not all(
+            previous[chain].events is table.events for chain, table in tables.items()
         ):
             self._read, self._answers = tables, {}
         if key not in self._answers:
             self._answers[key] = compute(tables)
-        found: T = self._answers[key]
-        return found
+        answer: T = self._answers[key]
+        return answer
 
     def newest(self) -> Epoch | None:
         """Return the newest epoch that every chain has."""
@@ -85,17 +85,17 @@ class Registry:
 
     def committee(self, epoch: Epoch) -> Committee | None:
         """Return the committee of an epoch, or None if its members' peers are not known here."""
-        now = self._cached(epoch, partial(self._of_bonds, epoch))
-        return now if now is not None else self._journal.committee(epoch.config)
+        current = self._cached(epoch, partial(self._of_bonds, epoch))
+        return current if current is not None else self._journal.committee(epoch.config)
 
     def _of_bonds(self, epoch: Epoch, tables: dict[ChainId, Table]) -> Committee | None:
         hub = self._network.hub
         peers = bonds.peers(self._network.chain(hub), tables[hub])
         members = tuple(Member(address, peers.get(address, b"")) for address in epoch.members)
-        found = registered_committee(self._network, epoch, members)
-        if found is not None and self._journal.committee(found.config) is None:
-            self._journal.remember(found)
-        return found
+        committee = registered_committee(self._network, epoch, members)
+        if committee is not None and self._journal.committee(committee.config) is None:
+            self._journal.remember(committee)
+        return committee
 
     def newest_committee(self) -> Committee | None:
         """Return the committee of the newest epoch, or None where it is not known here."""

@@ -61,10 +61,10 @@ def unbonding(until: int | None, now: int) -> Wait:
     return Wait("unbonding", "this keeper's bond is unbonding", until)
 
 
-def _ceremony(what: str, missing: Sequence[bytes], links: Links, until: int | None = None) -> Wait:
+def _ceremony(text: str, missing: Sequence[bytes], links: Links, until: int | None = None) -> Wait:
     names = "; ".join(_link_text(peer, links) for peer in missing) or "its members"
     unlinked = any(peer not in links or not links[peer].reachable for peer in missing)
-    return Wait("ceremony", f"{what} {names}", until, unlinked)
+    return Wait("ceremony", f"{text} {names}", until, unlinked)
 
 
 def _link_text(peer: bytes, links: Links) -> str:
@@ -74,10 +74,10 @@ def _link_text(peer: bytes, links: Links) -> str:
         return f"{name} (linked)"
     if row is None or not row.addresses:
         alone = not any(link.reachable for link in links.values())
-        who = "every keeper but the first needs" if alone else "its operator should check for"
+        advice = "every keeper but the first needs" if alone else "its operator should check for"
         return (
             f"{name} (no address is known: it has not connected yet, and may still be reading"
-            f" the chains; {who} a running keeper in p2p.bootstrap)"
+            f" the chains; {advice} a running keeper in p2p.bootstrap)"
         )
     return f"{name} (no link: {', '.join(row.addresses)} does not answer, and no member relays)"
 
@@ -163,7 +163,7 @@ class SeatWaits:
     def _seat(self, state: Rotation) -> Wait | None:
         """Return why this keeper is neither a member nor selected, or None if it is either."""
         members = self._setting.members
-        if self._me in members or any(one.address == self._me for one in state.selected):
+        if self._me in members or any(member.address == self._me for member in state.selected):
             return None
         bonds = bonded(self._network, self._tables)
         if self._me not in bonds:
@@ -174,15 +174,15 @@ class SeatWaits:
             return Wait("bond", "this keeper has no final, active bond, so it does not bid")
         barred = {address for address, until in state.excluded if until > self._tick}
         if self._me in barred:
-            return None  # the bar is a wait of its own
+            return None  # the exclusion is reported as a separate wait
         member_bonds = [bonds[member][0] for member in members if member in bonds]
         price = needed = seat_price(member_bonds, self._setting.rule_set)
         if len(member_bonds) >= max(self._rules.seats, self._network.committee_size):
             needed = max(price, min(member_bonds) + 1)
         if bonds[self._me][0] < needed:
-            required, held = (Decimal(wei) / 10**18 for wei in (needed, bonds[self._me][0]))
+            required, posted = (Decimal(wei) / 10**18 for wei in (needed, bonds[self._me][0]))
             return Wait(
-                "seat_price", f"a seat needs a bond of {required:f}; this keeper has {held:f}"
+                "seat_price", f"a seat needs a bond of {required:f}; this keeper has {posted:f}"
             )
         eligible = {
             keeper: bond
@@ -197,16 +197,16 @@ class SeatWaits:
         gone = [member for member in members if member not in bonds]
         if not gone or self._me not in members:
             return None
-        what = f"no active bond backs the seat of {', '.join(map(self._name, gone))}"
+        text = f"no active bond backs the seat of {', '.join(map(self._name, gone))}"
         if state.selected:
-            what += "; the next committee is selected"
+            text += "; the next committee is selected"
         else:
             staying = [bonds[member][0] for member in members if member in bonds]
             price = Decimal(seat_price(staying, self._setting.rule_set)) / 10**18
-            what += "; a successor needs a bond" + (f" of at least {price:f}" if price else "")
+            text += "; a successor needs a bond" + (f" of at least {price:f}" if price else "")
         if self._me in gone:
-            what += "; keep this keeper running while it is a member"
-        return Wait("successor", what)
+            text += "; keep this keeper running while it is a member"
+        return Wait("successor", text)
 
     def _obstacle(self, eligible: Collection[bytes]) -> Wait | None:
         """Return why no committee with this keeper can be formed from the eligible keepers."""
@@ -256,6 +256,6 @@ class SeatWaits:
             and self._time(self._tick) < began + COIN_WAIT_S
             and has_unmoved_coins(chains, began)
         ):
-            what = f"{start}: coins must first move to the current key, at most"
-            return Wait("coins", what, began + COIN_WAIT_S)
+            text = f"{start}: coins must first move to the current key, at most"
+            return Wait("coins", text, began + COIN_WAIT_S)
         return Wait("selection", f"{start}: the members have not agreed on its bond's block yet")
