@@ -53,7 +53,7 @@ def parse_endpoints(values: list[str]) -> dict[ChainId, tuple[str, ...]]:
     Raises:
         ConfigError: a value has another form, or a URL is malformed.
     """
-    found: dict[ChainId, tuple[str, ...]] = {}
+    endpoints: dict[ChainId, tuple[str, ...]] = {}
     for value in values:
         name, _, url = value.partition("=")
         chain = chain_id(name)
@@ -64,12 +64,12 @@ def parse_endpoints(values: list[str]) -> dict[ChainId, tuple[str, ...]]:
                 remedy="write CHAIN=URL[,URL…], for instance 31501=http://127.0.0.1:8545;"
                 f" CHAIN is an ID or one of {', '.join(known.chain_ids())}",
             )
-        several = [part.strip() for part in _BETWEEN.split(url)]
-        for one in several:
-            if re.match(r"(https?|wss?)://", one):
-                endpoint_url.parse(one)
-        found[chain] = (*found.get(chain, ()), *several)
-    return found
+        urls = [part.strip() for part in _BETWEEN.split(url)]
+        for endpoint in urls:
+            if re.match(r"(https?|wss?)://", endpoint):
+                endpoint_url.parse(endpoint)
+        endpoints[chain] = (*endpoints.get(chain, ()), *urls)
+    return endpoints
 
 
 def _without_secrets(value: str) -> str:
@@ -151,7 +151,7 @@ def init(
     if len(bridged) > 1:
         row = known.section("cctp", "USDC", bridged)
         bridge = known.section_text(known.section_name("cctp", "USDC"), row)
-    made = home_folder.make(
+    new_keys = home_folder.make(
         home,
         None if alone else network_file,
         endpoints,
@@ -168,17 +168,17 @@ def init(
     )
     value: dict[str, Any] = {
         "home": str(home.expanduser()),
-        "address": to_checksum_address(made.address),
+        "address": to_checksum_address(new_keys.address),
     }
     if not alone:
-        value["peer"] = peer_id_text(made.peer_id)
+        value["peer"] = peer_id_text(new_keys.peer_id)
         p2p = config.load(home.expanduser()).p2p
         announced = p2p.announce[0] if p2p.announce else p2p.listen
         value["bootstrap"] = f"{announced}/p2p/{value['peer']}"
         if not address and not as_json:
             typer.echo("Without --address, keepers on other machines cannot connect.", err=True)
         value["lanes"] = {
-            role.value: to_checksum_address(role_address(made.operator, role))
+            role.value: to_checksum_address(role_address(new_keys.operator, role))
             for role in SenderRole
         }
     if as_json:
@@ -187,7 +187,7 @@ def init(
     accounts = value.pop("lanes", {}).items()
     rows = [*value.items(), *((f"{role} account", account) for role, account in accounts)]
     if alone:
-        guard = role_address(made.operator, SenderRole.SETTLEMENT)
+        guard = role_address(new_keys.operator, SenderRole.SETTLEMENT)
         rows.append(("guard account", to_checksum_address(guard)))
     if bridge:
         rows.append(("bridge", f"CCTP for USDC: {', '.join(map(known.chain_name, bridged))}"))
@@ -209,7 +209,7 @@ def _check_chain_ids(endpoints: dict[ChainId, tuple[str, ...]], network_file: Pa
 def _password(password_file: Path | None) -> str:
     if password_file is not None:
         return read_password(password_file.expanduser())
-    given = password_given(None)
-    if given is not None:
-        return given
+    password = password_given(None)
+    if password is not None:
+        return password
     return str(typer.prompt("Password for the keys", hide_input=True, confirmation_prompt=True))

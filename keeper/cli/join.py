@@ -106,9 +106,9 @@ def join(
         home = lone.expanduser().resolve()
         descriptor = folder / "network.json" if folder.is_dir() else folder
         if not bond or not config.load(home).network_file.exists():
-            chains, known = parse_endpoints(rpc or []), tuple(bootstrap or ())
+            chains, peers = parse_endpoints(rpc or []), tuple(bootstrap or ())
             home_folder.enrol(
-                home, descriptor, chains, p2p_port=p2p_port, bootstrap=known, address=address
+                home, descriptor, chains, p2p_port=p2p_port, bootstrap=peers, address=address
             )
         elif rpc or bootstrap or address:
             raise ConfigError(
@@ -133,10 +133,12 @@ def join(
     running.require_network()
     home = folder / name
     if not (home / "keeper.toml").exists():
-        given = getattr(context.get_parameter_source("p2p_port"), "name", "DEFAULT") != "DEFAULT"
-        _make(running, home, p2p_port if given else free_port())
-    for one in policy or ():
-        _set_live(home, one)
+        port_given = (
+            getattr(context.get_parameter_source("p2p_port"), "name", "DEFAULT") != "DEFAULT"
+        )
+        _make(running, home, p2p_port if port_given else free_port())
+    for policy_name in policy or ():
+        _set_live(home, policy_name)
     if not has_bond(home):  # an earlier attempt may have stopped before bonding
         keys = load(home / "keys", PASSWORD)
         trio.run(_fund, running, keys)

@@ -88,8 +88,11 @@ def new(
 async def _block_timings(plan: NetworkPlan) -> dict[ChainId, BlockTiming]:
     timings = {}
     for chain in plan.chains:
-        feeds = [*(one.feed for one in chain.tokens), *(one.feed for one in chain.markets)]
-        feeds += [one.address for one in plan.ledger_feeds(chain.id)]
+        feeds = [
+            *(token.feed for token in chain.tokens),
+            *(market.feed for market in chain.markets),
+        ]
+        feeds += [feed.address for feed in plan.ledger_feeds(chain.id)]
         measure = partial(network_plan.measure, feeds=feeds)
         timings[chain.id] = await over(chain.rpc, chain.id, measure)
     return timings
@@ -102,16 +105,16 @@ def _checked(plan: NetworkPlan) -> tuple[dict[ChainId, BlockTiming], Parameters,
         ConfigError: a token, a feed or the parameters do not work on one of the chains.
     """
     timings = trio.run(_block_timings, plan)
-    numbers = network_plan.parameters(plan, timings)
-    wrong = list(network_plan.faults(plan, timings, numbers))
-    if wrong:
+    parameters = network_plan.parameters(plan, timings)
+    faults = list(network_plan.faults(plan, timings, parameters))
+    if faults:
         remedy = "correct the plan's feeds or parameters, or remove the chain"
-        raise ConfigError("; ".join(wrong), remedy=remedy)
+        raise ConfigError("; ".join(faults), remedy=remedy)
     tokens = {}
     for chain in plan.chains:
-        read = partial(checked_tokens, plan=chain, numbers=numbers)
+        read = partial(checked_tokens, plan=chain, numbers=parameters)
         tokens[f"tokens on chain {chain.id}"] = trio.run(over, chain.rpc, chain.id, read)
-    return timings, numbers, tokens
+    return timings, parameters, tokens
 
 
 @app.command()
@@ -132,13 +135,16 @@ def verify(
     After `deploy`, it also identifies the contracts and lists their known defects.
     """
     plan = network_plan.read(path)
-    timings, numbers, tokens = _checked(plan)
+    timings, parameters, tokens = _checked(plan)
     rows: dict[str, Any] = {
         f"chain {chain}": f"a block in {timing.block_ms / 1000:g} s, final after {timing.final_s} s"
         for chain, timing in timings.items()
     }
     rows |= tokens
-    rows |= {f"feeds on chain {one.id}": _feed_prices(one, timings[one.id]) for one in plan.chains}
+    rows |= {
+        f"feeds on chain {chain_plan.id}": _feed_prices(chain_plan, timings[chain_plan.id])
+        for chain_plan in plan.chains
+    }
     for ledger in plan.ledgers:
         price = timings[plan.hub].prices_e8.get(ledger.feed.address, 0) / 1e8
         rows[f"chain {ledger.spec.id}"] = (
@@ -147,9 +153,9 @@ def verify(
         )
     rows["waits"] = f"a timelock of {plan.timelock_s:,} s for a new committee, as planned"
     rows[SEATS] = describe_takeover(
-        plan.committee_size, numbers.rotation.seats, plan.min_bond, descriptor.RULE_SETS[-1]
+        plan.committee_size, parameters.rotation.seats, plan.min_bond, descriptor.RULE_SETS[-1]
     )
-    rows["bond value"] = network_plan.describe_bond_value(plan, timings, numbers)
+    rows["bond value"] = network_plan.describe_bond_value(plan, timings, parameters)
     rows |= {"deployment": "not deployed yet", "unsafe_contracts": None}
     if _begun(path).exists():
         rows["deployment"] = "interrupted: repeat `keeper network deploy` to finish it"
@@ -170,9 +176,9 @@ def verify(
 
 
 def _feed_prices(chain: ChainPlan, timing: BlockTiming) -> str:
-    named = [(one.symbol, one.feed) for one in chain.tokens]
-    named += [(symbol_text(one.symbol), one.feed) for one in chain.markets]
-    prices = (f"{name} ${timing.prices_e8.get(feed, 0) / 1e8:,.6g}" for name, feed in named)
+    feeds = [(token.symbol, token.feed) for token in chain.tokens]
+    feeds += [(symbol_text(market.symbol), market.feed) for market in chain.markets]
+    prices = (f"{name} ${timing.prices_e8.get(feed, 0) / 1e8:,.6g}" for name, feed in feeds)
     return ", ".join(prices) or "none"
 
 
@@ -196,41 +202,47 @@ def deploy(path: File, key: Key) -> None:
 
     The deployer pays for the deployment and becomes the breaker's governor. It has no other role.
     """
-    plan, made = network_plan.read(path), _descriptor(path)
-    if made.exists():
+    plan, descriptor_file = network_plan.read(path), _descriptor(path)
+    if descriptor_file.exists():
         raise ConfigError(
-            "the network is already deployed", where=str(made), remedy="keeper network verify"
+            "the network is already deployed",
+            where=str(descriptor_file),
+            remedy="keeper network verify",
         )
-    timings, numbers, _ = _checked(plan)
-    secret, notes = read_secret(key), _begun(path)
+    timings, parameters, _ = _checked(plan)
+    secret, progress_file = read_secret(key), _begun(path)
     deployer = BatchSender.account(secret)
-    same = {"plan": _digest(plan), "key": deployer.hex()}
-    if not notes.exists():
-        start = trio.run(_begin, plan, deployer) | {"parameters": numbers.encode().hex()}
-        notes.write_text(json.dumps(start | same) + "\n")
-    started = json.loads(notes.read_text())
-    if other := [name for name, value in same.items() if started.get(name, value) != value]:
+    fingerprint = {"plan": _digest(plan), "key": deployer.hex()}
+    if not progress_file.exists():
+        start = trio.run(_begin, plan, deployer) | {"parameters": parameters.encode().hex()}
+        progress_file.write_text(json.dumps(start | fingerprint) + "\n")
+    started = json.loads(progress_file.read_text())
+    if changed := [
+        name for name, value in fingerprint.items() if started.get(name, value) != value
+    ]:
         raise ConfigError(
-            f"the interrupted deployment had another {' and '.join(other)}",
-            where=str(notes),
+            f"the interrupted deployment had another {' and '.join(changed)}",
+            where=str(progress_file),
             remedy="restore it, or delete this file to pay for a new deployment",
         )
     if "parameters" in started:  # they depend on measurements, and sent contracts contain some
-        numbers = Parameters.decode(bytes.fromhex(started["parameters"]))
-    typer.echo(f"bond value: {network_plan.describe_bond_value(plan, timings, numbers)}", err=True)
+        parameters = Parameters.decode(bytes.fromhex(started["parameters"]))
+    typer.echo(
+        f"bond value: {network_plan.describe_bond_value(plan, timings, parameters)}", err=True
+    )
     if warning := network_plan.bond_value_warning(plan, timings):
         typer.echo(f"WARNING: {warning}", err=True)
     typer.echo("If this is interrupted, repeat the command to continue.", err=True)
-    spec = trio.run(_deploy, plan, timings, numbers, secret, started)
-    made.write_text(json.dumps(spec.to_json(), indent=2) + "\n")
-    notes.unlink()
-    typer.echo(f"{made}: give it to keepers (keeper init --network) and traders")
+    spec = trio.run(_deploy, plan, timings, parameters, secret, started)
+    descriptor_file.write_text(json.dumps(spec.to_json(), indent=2) + "\n")
+    progress_file.unlink()
+    typer.echo(f"{descriptor_file}: give it to keepers (keeper init --network) and traders")
 
 
 async def _deploy(
     plan: NetworkPlan,
     timings: Mapping[ChainId, BlockTiming],
-    numbers: Parameters,
+    parameters: Parameters,
     secret: bytes,
     started: Mapping[str, Any],
 ) -> NetworkSpec:
@@ -242,36 +254,38 @@ async def _deploy(
         at = DeploymentStart(**started["chains"][str(chain.id)])
 
         async def work(
-            client: EvmChain, one: ChainPlan = chain, at: DeploymentStart = at
+            client: EvmChain, chain_plan: ChainPlan = chain, at: DeploymentStart = at
         ) -> ChainSpec:
-            given = await existing_contracts(client, one)
-            wallet = BatchSender(client.endpoints.ranked()[0].rpc, one.id, secret, WAIT_S)
+            existing = await existing_contracts(client, chain_plan)
+            wallet = BatchSender(client.endpoints.ranked()[0].rpc, chain_plan.id, secret, WAIT_S)
             return await deploy_chain(
                 wallet,
                 network,
-                numbers,
-                hub=one.id == plan.hub,
-                venue=bool(one.markets),
+                parameters,
+                hub=chain_plan.id == plan.hub,
+                venue=bool(chain_plan.markets),
                 markets=[
                     NewMarket(
                         market.symbol, 0, market.threshold_ppm, market.gap_ppm, market.heartbeat_s
                     )
-                    for market in one.markets
+                    for market in chain_plan.markets
                 ],
                 assets=(),
                 receivers=receivers,
                 delays=replace(Delays.production(), timelock=plan.timelock_s),
                 min_bond=plan.min_bond,
-                given=given,
+                given=existing,
                 started=at,
-                finality_depth=max(2, 1000 * timings[one.id].final_s // timings[one.id].block_ms),
-                sequencer=one.sequencer,
-                fill_fee=one.fill_fee,
+                finality_depth=max(
+                    2, 1000 * timings[chain_plan.id].final_s // timings[chain_plan.id].block_ms
+                ),
+                sequencer=chain_plan.sequencer,
+                fill_fee=chain_plan.fill_fee,
             )
 
         typer.echo(f"chain {chain.id}: deploying; this takes several blocks", err=True)
         spec = await over(chain.rpc, chain.id, work)
-        feeds = sorted((*spec.feeds, *plan.ledger_feeds(chain.id)), key=lambda one: one.market)
+        feeds = sorted((*spec.feeds, *plan.ledger_feeds(chain.id)), key=lambda feed: feed.market)
         specs.append(replace(spec, feeds=tuple(feeds)))
         typer.echo(f"chain {chain.id}: {len(specs[-1].contracts)} contracts are mined", err=True)
     return NetworkSpec(
@@ -279,8 +293,13 @@ async def _deploy(
         started["genesis_time_ms"],
         plan.tick_ms,
         plan.hub,
-        tuple(sorted((*specs, *(one.spec for one in plan.ledgers)), key=lambda one: one.id)),
-        numbers.encode(),
+        tuple(
+            sorted(
+                (*specs, *(ledger.spec for ledger in plan.ledgers)),
+                key=lambda chain_spec: chain_spec.id,
+            )
+        ),
+        parameters.encode(),
         plan.committee_size,
         rule_set=RULE_SETS[-1],
         generation=GENERATION_2,
@@ -331,12 +350,12 @@ def found(
     if record is not None:
         first = first_committee.of_record(plan, spec, record)
     else:
-        made = fetch(host, int(port)).get("generated")
-        if not made:
+        generated = fetch(host, int(port)).get("generated")
+        if not generated:
             raise LocalError(
                 "that keeper has generated no key yet", where=http, remedy="keeper status"
             )
-        first = first_committee.of_status(plan, spec, made)
+        first = first_committee.of_status(plan, spec, generated)
         typer.echo("The key comes from one keeper. Use --record to verify it.", err=True)
     bonds = [first.bonds[member.address][0] for member in first.committee.members]
     seats = max(Parameters.decode(spec.parameters).rotation.seats, spec.committee_size)

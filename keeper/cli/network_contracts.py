@@ -45,10 +45,12 @@ async def contract_versions(client: EvmChain, chain: ChainSpec) -> dict[str, int
     from keeper.chain.trio_web3 import plain_web3  # web3 is slow to import
 
     eth, where = plain_web3(client.endpoints).eth, f"chain {chain.id}"
-    addresses = {name: to_checksum_address(at) for name, at in chain.contracts}
-    found = {name: release_of(name, await eth.get_code(at)) for name, at in addresses.items()}
-    versions = {name: version for name, version in found.items() if version is not None}
-    if unknown := sorted(found.keys() - versions.keys()):
+    addresses = {name: to_checksum_address(address) for name, address in chain.contracts}
+    detected = {
+        name: release_of(name, await eth.get_code(address)) for name, address in addresses.items()
+    }
+    versions = {name: version for name, version in detected.items() if version is not None}
+    if unknown := sorted(detected.keys() - versions.keys()):
         raise LocalError(
             f"the code of {', '.join(f'{name} on {where}' for name in unknown)} belongs to no"
             " known release",
@@ -102,18 +104,24 @@ async def plan_changes(hub: EvmChain, plan: NetworkPlan, spec: NetworkSpec) -> l
         ticks = Parameters.decode(spec.parameters).competition.reward_ticks
         if ticks != 1000 * plan.payout_s // spec.tick_ms:
             pairs["payout_s"] = plan.payout_s, ticks * spec.tick_ms // 1000
-    changes = [f"{key} is {real}, not {own}" for key, (own, real) in pairs.items() if own != real]
+    changes = [
+        f"{key} is {actual}, not {planned}"
+        for key, (planned, actual) in pairs.items()
+        if planned != actual
+    ]
     for chain in plan.chains:
         deployed = spec.chain(chain.id)
-        tokens = {(symbol(one.symbol), one.address) for one in chain.tokens}
-        feeds = {(symbol(one.symbol), one.feed) for one in chain.tokens}
-        feeds |= {(one.symbol, one.feed) for one in chain.markets}
-        feeds |= {(one.market, one.address) for one in plan.ledger_feeds(chain.id)}
-        if tokens != {(one.asset, one.address) for one in deployed.tokens}:
+        tokens = {(symbol(token.symbol), token.address) for token in chain.tokens}
+        feeds = {(symbol(token.symbol), token.feed) for token in chain.tokens}
+        feeds |= {(market.symbol, market.feed) for market in chain.markets}
+        feeds |= {(feed.market, feed.address) for feed in plan.ledger_feeds(chain.id)}
+        if tokens != {(token.asset, token.address) for token in deployed.tokens}:
             changes.append(f"chain {chain.id} has other tokens")
-        if feeds != {(one.market, one.address) for one in deployed.feeds}:
+        if feeds != {(feed.market, feed.address) for feed in deployed.feeds}:
             changes.append(f"chain {chain.id} has other feeds")
-    if {one.spec for one in plan.ledgers} != {one for one in spec.chains if one.ledger}:
+    if {ledger.spec for ledger in plan.ledgers} != {
+        chain_spec for chain_spec in spec.chains if chain_spec.ledger
+    }:
         changes.append("it has other Bitcoin chains")
     return changes
 
@@ -129,13 +137,17 @@ def deployed_rows(plan: NetworkPlan, spec: NetworkSpec) -> dict[str, Any]:
     if urls.keys() != {chain.id for chain in chains}:
         raise ConfigError("the plan names other chains than the descriptor beside it")
     versions = {
-        one.id: trio.run(over, urls[one.id], one.id, partial(contract_versions, chain=one))
-        for one in chains
+        chain_spec.id: trio.run(
+            over, urls[chain_spec.id], chain_spec.id, partial(contract_versions, chain=chain_spec)
+        )
+        for chain_spec in chains
     }
     on_hub = partial(trio.run, over, urls[spec.hub], spec.hub)
     changed = on_hub(partial(plan_changes, plan=plan, spec=spec))
     founded = on_hub(partial(is_founded, spec=spec))
-    release = releases.describe_versions(v for found in versions.values() for v in found.values())
+    release = releases.describe_versions(
+        v for chain_versions in versions.values() for v in chain_versions.values()
+    )
     rows: dict[str, Any] = {
         "bond value": f"{bond_value(Parameters.decode(spec.parameters))}, as deployed",
         "deployment": f"differs from the plan: {'; '.join(changed)}" if changed else COMPLETE,
@@ -144,13 +156,13 @@ def deployed_rows(plan: NetworkPlan, spec: NetworkSpec) -> dict[str, Any]:
         "release": f"{release}, not audited",
         "unsafe_contracts": False,
     }
-    for one in on_hub(partial(seat_findings, spec=spec)):
-        label = SEATS if one.check == "seats" else one.check.replace("_", " ")
+    for finding in on_hub(partial(seat_findings, spec=spec)):
+        label = SEATS if finding.check == "seats" else finding.check.replace("_", " ")
         rows[label] = "; ".join(
-            filter(None, (one.message.removeprefix(SEAT_COST_PREFIX), one.remedy))
+            filter(None, (finding.message.removeprefix(SEAT_COST_PREFIX), finding.remedy))
         )
-    for chain, found in versions.items():
-        if known := releases.defects(found):
-            rows[f"defects on chain {chain}"] = releases.describe(known)
-            rows["unsafe_contracts"] |= any(one.loses_funds for one in known)
+    for chain, chain_versions in versions.items():
+        if defects := releases.defects(chain_versions):
+            rows[f"defects on chain {chain}"] = releases.describe(defects)
+            rows["unsafe_contracts"] |= any(defect.loses_funds for defect in defects)
     return rows

@@ -170,7 +170,7 @@ class NetworkPlan:
 
     def ledger_feeds(self, chain: ChainId) -> list[Feed]:
         """Return the feeds on a chain that price the coins of the Bitcoin chains."""
-        return [one.feed for one in self.ledgers] if chain == self.hub else []
+        return [ledger.feed for ledger in self.ledgers] if chain == self.hub else []
 
     @property
     def id(self) -> bytes:
@@ -195,11 +195,11 @@ class BlockTiming:
     """The name that each feed gives itself, if it has one."""
 
 
-def _address(text: object, what: str) -> bytes:
+def _address(text: object, label: str) -> bytes:
     try:
         return read_address(text)
     except ValueError as error:
-        raise ValueError(f"{what}: {error}") from None
+        raise ValueError(f"{label}: {error}") from None
 
 
 def _token(name: str, row: Any) -> TokenPlan:
@@ -213,9 +213,9 @@ def _token(name: str, row: Any) -> TokenPlan:
     )
 
 
-def _whole(value: object, what: str) -> int:
+def _whole(value: object, label: str) -> int:
     if type(value) is not int or not 0 <= value <= 100 * PPM:
-        raise ValueError(f"{what} {value!r} is no number from 0 to {100 * PPM}")
+        raise ValueError(f"{label} {value!r} is no number from 0 to {100 * PPM}")
     return value
 
 
@@ -231,23 +231,23 @@ def _amount(raw: Mapping[str, Any], key: str, decimals: int, default: int) -> in
 
 
 def _heartbeat(row: Mapping[str, Any], name: str) -> int:
-    found = _whole(row.get("heartbeat_s", HEARTBEAT_S), f"heartbeat_s of {name}")
-    if found > MAX_HEARTBEAT_S:
-        raise ValueError(f"heartbeat_s of {name} is {found}: at most {MAX_HEARTBEAT_S}")
-    return found
+    seconds = _whole(row.get("heartbeat_s", HEARTBEAT_S), f"heartbeat_s of {name}")
+    if seconds > MAX_HEARTBEAT_S:
+        raise ValueError(f"heartbeat_s of {name} is {seconds}: at most {MAX_HEARTBEAT_S}")
+    return seconds
 
 
 def _market(name: str, row: object) -> MarketPlan:
     """Return a market; an address alone is a feed with the usual threshold."""
-    given = row if isinstance(row, Mapping) else {"feed": row}
-    if unknown_keys := set(given) - {"feed", "heartbeat_s", "threshold_ppm", "gap_ppm"}:
+    fields = row if isinstance(row, Mapping) else {"feed": row}
+    if unknown_keys := set(fields) - {"feed", "heartbeat_s", "threshold_ppm", "gap_ppm"}:
         raise ValueError(f"unknown key {min(unknown_keys)!r} of market {name}")
-    threshold = _whole(given.get("threshold_ppm", THRESHOLD_PPM), f"threshold_ppm of {name}")
-    gap = _whole(given.get("gap_ppm", GAP_PPM), f"gap_ppm of {name}")
+    threshold = _whole(fields.get("threshold_ppm", THRESHOLD_PPM), f"threshold_ppm of {name}")
+    gap = _whole(fields.get("gap_ppm", GAP_PPM), f"gap_ppm of {name}")
     if not 0 < gap <= MAX_GAP_PPM:
         raise ValueError(f"gap_ppm of {name} is {gap}: a jump is from 1 to {MAX_GAP_PPM}")
-    feed = _address(given.get("feed"), f"feed of {name}")
-    return MarketPlan(symbol(name), feed, _heartbeat(given, name), threshold, gap)
+    feed = _address(fields.get("feed"), f"feed of {name}")
+    return MarketPlan(symbol(name), feed, _heartbeat(fields, name), threshold, gap)
 
 
 def _chain(chain: str, row: Mapping[str, Any]) -> ChainPlan:
@@ -260,8 +260,8 @@ def _chain(chain: str, row: Mapping[str, Any]) -> ChainPlan:
     return ChainPlan(
         ChainId(int(chain)),
         tuple(map(str, rpc)),
-        tuple(_token(name, one) for name, one in sorted(row.get("tokens", {}).items())),
-        tuple(_market(name, one) for name, one in sorted(row.get("markets", {}).items())),
+        tuple(_token(name, entry) for name, entry in sorted(row.get("tokens", {}).items())),
+        tuple(_market(name, entry) for name, entry in sorted(row.get("markets", {}).items())),
         _address(row["sequencer"], "sequencer") if "sequencer" in row else bytes(20),
         _whole(row.get("fill_fee", FILL_FEE), "fill_fee"),
         _whole(row.get("transaction_cost", 0), "transaction_cost"),
@@ -290,7 +290,7 @@ def read(path: Path) -> NetworkPlan:
             for chain, row in rows
             if "ledger" in row
         )
-        if len({one.feed.market for one in ledgers}) < len(ledgers):
+        if len({ledger.feed.market for ledger in ledgers}) < len(ledgers):
             raise ValueError("two Bitcoin chains have the same coin")
         plan = NetworkPlan(
             str(raw["name"]),
@@ -298,7 +298,7 @@ def read(path: Path) -> NetworkPlan:
             int(raw["tick_ms"]),
             int(raw["committee_size"]),
             ChainId(int(raw["hub"])),
-            tuple(sorted(chains, key=lambda one: one.id)),
+            tuple(sorted(chains, key=lambda chain_plan: chain_plan.id)),
             path.parent,
             _amount(raw, "min_bond", 18, MIN_BOND_WEI),
             _whole(raw.get("payout_s", DAY_S), "payout_s"),
@@ -348,22 +348,22 @@ async def measure(chain: EvmChain, feeds: Sequence[bytes] = ()) -> BlockTiming:
     answers = await chain.calls(reads, head.ref) if feeds else ()
     rounds, scales = answers[::3], answers[1::3]
     silent_s = {
-        feed: head.timestamp - int.from_bytes(one.output[96:128], "big")
-        if one.ok and len(one.output) == 160
+        feed: head.timestamp - int.from_bytes(reply.output[96:128], "big")
+        if reply.ok and len(reply.output) == 160
         else None
-        for feed, one in zip(feeds, rounds, strict=True)
+        for feed, reply in zip(feeds, rounds, strict=True)
     }
     prices = {
         feed: price
-        for feed, one, scale in zip(feeds, rounds, scales, strict=True)
+        for feed, reply, scale in zip(feeds, rounds, scales, strict=True)
         if silent_s[feed] is not None and scale.ok and len(scale.output) == 32
-        for answer in (int.from_bytes(one.output[32:64], "big", signed=True),)
+        for answer in (int.from_bytes(reply.output[32:64], "big", signed=True),)
         if (price := answer * 10**PRICE_DECIMALS // 10 ** scale.output[31]) > 0
     }
     names = {
-        feed: one.output[64:128].rstrip(b"\0").decode(errors="replace")  # after offset and length
-        for feed, one in zip(feeds, answers[2::3], strict=True)
-        if one.ok
+        feed: reply.output[64:128].rstrip(b"\0").decode(errors="replace")  # after offset and length
+        for feed, reply in zip(feeds, answers[2::3], strict=True)
+        if reply.ok
     }
     final_s = head.timestamp - final.timestamp
     return BlockTiming(max(1, block_ms), final_s, has_history, silent_s, prices, names)
@@ -371,11 +371,11 @@ async def measure(chain: EvmChain, feeds: Sequence[bytes] = ()) -> BlockTiming:
 
 async def _reports_block_hashes(chain: EvmChain, number: int, block_hash: bytes) -> bool:
     """Return whether contracts on the chain read the same block hash that keepers see."""
-    ask = chain.endpoints.call
-    if await ask("eth_getCode", [_HISTORY, "latest"]) == "0x":
-        return bool(await ask("eth_getCode", [_ARB_SYS, "latest"]) == "0x")
-    asked = {"to": _HISTORY, "data": "0x" + number.to_bytes(32, "big").hex()}
-    return bool(await ask("eth_call", [asked, "latest"]) == "0x" + block_hash.hex())
+    call = chain.endpoints.call
+    if await call("eth_getCode", [_HISTORY, "latest"]) == "0x":
+        return bool(await call("eth_getCode", [_ARB_SYS, "latest"]) == "0x")
+    request = {"to": _HISTORY, "data": "0x" + number.to_bytes(32, "big").hex()}
+    return bool(await call("eth_call", [request, "latest"]) == "0x" + block_hash.hex())
 
 
 def parameters(plan: NetworkPlan, timings: Mapping[ChainId, BlockTiming]) -> Parameters:
@@ -401,8 +401,8 @@ def _named_set(plan: NetworkPlan, timings: Mapping[ChainId, BlockTiming]) -> Par
 
 
 def _json(path: Path) -> Any:
-    found = json_of(read_text(path), any_figure)
-    return found.get("set", found) if isinstance(found, dict) else found
+    content = json_of(read_text(path), any_figure)
+    return content.get("set", content) if isinstance(content, dict) else content
 
 
 def main_set(base: Parameters, timings: Mapping[ChainId, BlockTiming]) -> Parameters:
@@ -448,11 +448,11 @@ def _with_costs(
     }
     chains = tuple(
         dataclasses.replace(
-            one,
-            transaction_cost=costs[one.chain],
-            transfer_minimum=MIN_GAS_MULTIPLE * costs[one.chain],
+            entry,
+            transaction_cost=costs[entry.chain],
+            transfer_minimum=MIN_GAS_MULTIPLE * costs[entry.chain],
         )
-        for one in base.margin.chains
+        for entry in base.margin.chains
     )
     reward_ticks = 1000 * plan.payout_s // plan.tick_ms
     price = native_price(plan, timings)
@@ -477,15 +477,15 @@ def native_price(plan: NetworkPlan, timings: Mapping[ChainId, BlockTiming]) -> i
         timings[chain.id].prices_e8.get(feed, 0)
         for chain in plan.chains
         for feed in (
-            *(one.feed for one in chain.tokens if one.symbol == f"W{name}"),
-            *(one.feed for one in chain.markets if one.symbol == symbol(f"{name}-USD")),
+            *(token.feed for token in chain.tokens if token.symbol == f"W{name}"),
+            *(market.feed for market in chain.markets if market.symbol == symbol(f"{name}-USD")),
         )
     ]
     return plan.native_e8 or min(filter(None, prices), default=0)
 
 
 def describe_bond_value(
-    plan: NetworkPlan, timings: Mapping[ChainId, BlockTiming], numbers: Parameters
+    plan: NetworkPlan, timings: Mapping[ChainId, BlockTiming], parameter_set: Parameters
 ) -> str:
     """Return the price at which a parameter set values bonds, and the source of that price."""
     if plan.set != "main":
@@ -498,7 +498,7 @@ def describe_bond_value(
         source = "the plan's feed"
     else:
         source = "an assumption, because the plan has no feed for it: set native_usd"
-    return f"{bond_value(numbers)}, from {source}"
+    return f"{bond_value(parameter_set)}, from {source}"
 
 
 def bond_value_warning(plan: NetworkPlan, timings: Mapping[ChainId, BlockTiming]) -> str:
@@ -516,17 +516,17 @@ def bond_value_warning(plan: NetworkPlan, timings: Mapping[ChainId, BlockTiming]
     )
 
 
-def bond_value(numbers: Parameters) -> str:
+def bond_value(parameter_set: Parameters) -> str:
     """Return the price at which a parameter set values bonds."""
-    dollars = 10**18 / PPM / numbers.competition.bond_per_unit
+    dollars = 10**18 / PPM / parameter_set.competition.bond_per_unit
     return f"${dollars:,.6g} for one native token of the hub"
 
 
 def faults(
-    plan: NetworkPlan, timings: Mapping[ChainId, BlockTiming], numbers: Parameters
+    plan: NetworkPlan, timings: Mapping[ChainId, BlockTiming], parameter_set: Parameters
 ) -> Iterator[str]:
     """Yield each reason why the plan cannot work, with the two conflicting values."""
-    limits, clearing = numbers.breakers, numbers.clearing
+    limits, clearing = parameter_set.breakers, parameter_set.clearing
     native = native_symbol(plan.hub)
     if plan.set == "main" and native not in ("", "ETH") and not native_price(plan, timings):
         yield f"bonds are in {native}, for which the plan has no feed: set native_usd to its price"
@@ -545,26 +545,29 @@ def faults(
                 yield f"{where}: a {name} lives {lifetime} s, and {final}"
         if limits.state_soft_age_s < timing.final_s + _MARGIN_S:
             yield f"{where}: state is old after {limits.state_soft_age_s} s, and {final}"
-        declared = numbers.margin.chain_of[chain.id].finality_s
+        declared = parameter_set.margin.chain_of[chain.id].finality_s
         if declared < timing.final_s:
             yield f"{where}: margins count with finality after {declared} s, and {final}"
-        known = numbers.margin.asset_of
+        assets = parameter_set.margin.asset_of
         for token in chain.tokens:
-            if symbol(token.symbol) not in known:
+            if symbol(token.symbol) not in assets:
                 yield f"{where}: the set has no collateral {token.symbol}"
         for market in chain.markets:
-            if market.symbol not in numbers.margin.market_of:
+            if market.symbol not in parameter_set.margin.market_of:
                 yield f"{where}: the set has no market {symbol_text(market.symbol)}"
-        feeds = [(one.symbol, one.feed, one.heartbeat_s) for one in chain.tokens]
-        feeds += [(symbol_text(one.symbol), one.feed, one.heartbeat_s) for one in chain.markets]
+        feeds = [(listed.symbol, listed.feed, listed.heartbeat_s) for listed in chain.tokens]
+        feeds += [
+            (symbol_text(listed.symbol), listed.feed, listed.heartbeat_s)
+            for listed in chain.markets
+        ]
         for coin in plan.ledger_feeds(chain.id):
             feeds.append((symbol_text(coin.market), coin.address, coin.heartbeat_s))
-            if coin.market not in known:
+            if coin.market not in assets:
                 yield f"the set has no collateral {symbol_text(coin.market)}: use a file as `set`"
         for name, feed, heartbeat in feeds:
             reported = timing.descriptions.get(feed, ""), timing.prices_e8.get(feed, 0)
-            if wrong := wrong_feed(numbers.margin, name, *reported):
-                yield f"{where}: {wrong}"
+            if mismatch := wrong_feed(parameter_set.margin, name, *reported):
+                yield f"{where}: {mismatch}"
             silent = timing.silent_s.get(feed, 0)
             if silent is None:
                 yield f"{where}: 0x{feed.hex()} is no feed of {name}"
