@@ -117,28 +117,28 @@ class Routing:
         holdings = {(row.chain, row.asset): row for row in view.inventory}
         demand, used = self._demand(view, holdings, _decode_state(state))
         rules = {key: self._levels(key, demand[key], key in used, view) for key in holdings}
-        left = {key: spare(_stock(row), rules[key]) for key, row in holdings.items()}
+        spare_funds = {key: spare(_stock(row), rules[key]) for key, row in holdings.items()}
         decisions: list[Decision] = []
         for key in sorted(holdings):
-            wanted = order(_stock(holdings[key]), rules[key])
-            if wanted > 0:
+            shortfall = order(_stock(holdings[key]), rules[key])
+            if shortfall > 0:
                 lasts_ms = _lasts_ms(holdings[key], demand[key]) if key in used else _MAX_WIDE
-                decisions.append(self._fill(key, wanted, lasts_ms, view, left))
+                decisions.append(self._fill(key, shortfall, lasts_ms, view, spare_funds))
         return decisions, _pack(view, demand, used, holdings, decisions)
 
     def _levels(self, key: Key, demand: Demand, in_use: bool, view: MarketView) -> Levels:
         lanes = [lane for lane in self._lanes(view) if (lane.destination, lane.asset) == key]
         lead = min((lane.p95_ms for lane in lanes), default=0)
         fixed = min((lane.fee_fixed + lane.coin_cost for lane in lanes), default=0)
-        found = levels(demand, lead, fixed, self.config.holding_ppm_per_day)
-        lift = max(self.config.floor - found.low, 0)
-        found = Levels(found.low + lift, found.high + lift)
+        base_levels = levels(demand, lead, fixed, self.config.holding_ppm_per_day)
+        lift = max(self.config.floor - base_levels.low, 0)
+        base_levels = Levels(base_levels.low + lift, base_levels.high + lift)
         if not in_use:
-            return found
+            return base_levels
         funds = [_stock(row).position for row in view.inventory if row.asset == key[1]]
         even = sum(funds) // len(funds)
         reserve = even * self.config.reserve_ppm // PPM
-        return Levels(max(found.low, reserve), max(found.high, min(2 * reserve, even)))
+        return Levels(max(base_levels.low, reserve), max(base_levels.high, min(2 * reserve, even)))
 
     def _lanes(self, view: MarketView) -> list[BridgeQuote]:
         """Return the usable lanes. A full lane is included, because its latency is still known."""
@@ -153,15 +153,15 @@ class Routing:
         ]
 
     def _fill(
-        self, key: Key, wanted: int, lasts_ms: int, view: MarketView, left: dict[Key, int]
+        self, key: Key, shortfall: int, lasts_ms: int, view: MarketView, spare_funds: dict[Key, int]
     ) -> Decision:
         """Return the best transfer to a short place. Any remainder waits for the next view."""
         best: tuple[int, int, int, bytes, int, BridgeQuote] | None = None
         for lane in self._lanes(view):
             if (lane.destination, lane.asset) != key:
                 continue
-            free = min(left.get((lane.origin, lane.asset), 0), int(lane.capacity))
-            amount = min(ceil_div((wanted + lane.fee_fixed) * PPM, PPM - lane.fee_ppm), free)
+            free = min(spare_funds.get((lane.origin, lane.asset), 0), int(lane.capacity))
+            amount = min(ceil_div((shortfall + lane.fee_fixed) * PPM, PPM - lane.fee_ppm), free)
             if lane.fee_ppm >= PPM or amount <= lane.fee_fixed:
                 continue
             cost = ceil_div(amount * lane.fee_ppm, PPM) + lane.fee_fixed + lane.coin_cost
@@ -172,11 +172,13 @@ class Routing:
             offer = (late_ms, rate, lane.p95_ms, lane.bridge, amount, lane)
             best = offer if best is None or offer[:4] < best[:4] else best
         name = f"{symbol_text(key[1])} on chain {key[0]}"
-        mark = hashlib.sha256(b"routing" + key[0].to_bytes(8, "big") + key[1]).digest()
+        task_id = hashlib.sha256(b"routing" + key[0].to_bytes(8, "big") + key[1]).digest()
         if best is None:
-            return Skip(mark, f"{name} is {wanted} short and no lane brings it within the limits")
+            return Skip(
+                task_id, f"{name} is {shortfall} short and no lane brings it within the limits"
+            )
         _, rate, _, _, amount, lane = best
-        left[(lane.origin, lane.asset)] -= amount
+        spare_funds[(lane.origin, lane.asset)] -= amount
         min_out = amount - ceil_div(amount * lane.fee_ppm, PPM) - lane.fee_fixed
         step = PlanStep(
             "move",
@@ -190,8 +192,8 @@ class Routing:
             ),
             (("asset", lane.asset),),
         )
-        why = f"{name} is {wanted} short; {amount} from chain {lane.origin} at {rate} ppm"
-        return Act(mark, 0, Wide(amount), self.config.deadline_ms, why, 0, (step,))
+        reason = f"{name} is {shortfall} short; {amount} from chain {lane.origin} at {rate} ppm"
+        return Act(task_id, 0, Wide(amount), self.config.deadline_ms, reason, 0, (step,))
 
     def _demand(
         self, view: MarketView, holdings: dict[Key, Holding], memory: RoutingMemory | None
@@ -208,11 +210,11 @@ class Routing:
             if row is not None:
                 arrived = max(int(before.in_flight) - int(row.in_flight), 0)
                 own = arrived - moved.get(key, 0) if row.own is None else int(row.own)
-                out = int(before.held) + own - int(row.available)
-                known = Demand(int(before.mean), int(before.deviation))
+                outflow = int(before.held) + own - int(row.available)
+                previous = Demand(int(before.mean), int(before.deviation))
                 span = view.now_ms - memory.now_ms
-                demand[key] = known.after(out, span, self.config.weight_ppm)
-                used_ms = view.now_ms if out > 0 else before.used_ms
+                demand[key] = previous.after(outflow, span, self.config.weight_ppm)
+                used_ms = view.now_ms if outflow > 0 else before.used_ms
                 if used_ms is not None and view.now_ms - used_ms < IN_USE_MS:
                     used[key] = used_ms
         return demand, used
@@ -226,14 +228,14 @@ def _lasts_ms(row: Holding, demand: Demand) -> int:
 
 def _own_moves(memory: RoutingMemory, holdings: dict[Key, Holding]) -> dict[Key, int]:
     """Estimate the keeper's own outflows from the proposed moves that now appear in flight."""
-    coming = {(seen.chain, seen.asset): int(seen.in_flight) for seen in memory.seen}
+    was_in_flight = {(seen.chain, seen.asset): int(seen.in_flight) for seen in memory.seen}
     moved: dict[Key, int] = {}
-    for sending in memory.sent:
-        target = (sending.destination, sending.asset)
+    for move in memory.sent:
+        target = (move.destination, move.asset)
         row = holdings.get(target)
-        if row is not None and int(row.in_flight) > coming.get(target, 0):
-            origin = (sending.origin, sending.asset)
-            moved[origin] = moved.get(origin, 0) + int(sending.amount)
+        if row is not None and int(row.in_flight) > was_in_flight.get(target, 0):
+            origin = (move.origin, move.asset)
+            moved[origin] = moved.get(origin, 0) + int(move.amount)
     return moved
 
 
@@ -260,11 +262,11 @@ def _pack(
             *key,
             holdings[key].available,
             holdings[key].in_flight,
-            _clamp(known.mean),
-            _clamp(known.deviation),
+            _clamp(forecast.mean),
+            _clamp(forecast.deviation),
             used.get(key),
         )
-        for key, known in sorted(demand.items())
+        for key, forecast in sorted(demand.items())
     )
     sent = []
     for decision in decisions:

@@ -176,8 +176,8 @@ class Config(Section, frozen=True, kw_only=True):
     @property
     def policy_modes(self) -> dict[str, dict[str, str]]:
         """The name and mode of each of this node's policies, by kind."""
-        named = {LIQUIDATION: LIQUIDATION, **self.policies}
-        return {kind: {"policy": name, "mode": self.mode_of(kind)} for kind, name in named.items()}
+        names = {LIQUIDATION: LIQUIDATION, **self.policies}
+        return {kind: {"policy": name, "mode": self.mode_of(kind)} for kind, name in names.items()}
 
     @property
     def modes_text(self) -> str:
@@ -221,16 +221,16 @@ class Config(Section, frozen=True, kw_only=True):
         Raises:
             ConfigError: no password is configured and there is no terminal.
         """
-        found = password_given(self.password_file)
-        if found is None:
-            found = _prompt_password(self.keys)
-        if found is None:
+        password = password_given(self.password_file)
+        if password is None:
+            password = _prompt_password(self.keys)
+        if password is None:
             raise ConfigError(
                 "no password to open the keys",
                 where=str(self.password_file or self.home / "keeper.toml"),
                 remedy="set node.password_file to an existing file, or set KEEPER_PASSWORD",
             )
-        return found
+        return password
 
 
 def password_given(path: Path | None) -> str | None:
@@ -243,8 +243,8 @@ def password_given(path: Path | None) -> str | None:
     credential = Path(os.environ.get("CREDENTIALS_DIRECTORY", ""), SYSTEMD_CREDENTIAL)
     if credential.is_absolute() and credential.exists():
         return read_password(credential)
-    found = os.environ.get("KEEPER_PASSWORD")
-    return None if found is None else found.rstrip("\r\n")
+    password = os.environ.get("KEEPER_PASSWORD")
+    return None if password is None else password.rstrip("\r\n")
 
 
 @cache

@@ -36,17 +36,17 @@ def wrong_feed(margin: MarginParameters, name: str, description: str, price_e8: 
     Args:
         margin: names the known assets and their underlyings.
         name: the symbol for which the feed is used.
-        description: the feed's own, such as "ETH / USD". Unknown names in it prove nothing.
+        description: the feed's description, such as "ETH / USD". Unknown names in it prove nothing.
         price_e8: its latest price, or 0 if that is unknown.
     """
     underlying = _underlyings(margin)
-    ours = underlying.get(name.upper())
-    if ours is None:
+    expected = underlying.get(name.upper())
+    if expected is None:
         return ""
     base, quote, *_ = [*re.findall(r"[A-Z0-9]+", description.upper()), "", ""]
-    other_base = base != DOLLAR and underlying.get(base, ours) != ours
+    other_base = base != DOLLAR and underlying.get(base, expected) != expected
     if other_base or underlying.get(quote, DOLLAR) != DOLLAR:
         return f"the feed of {name} describes itself as {description[:40]!r}"
-    if ours == DOLLAR and price_e8 and price_e8 not in DOLLAR_RANGE_E8:
+    if expected == DOLLAR and price_e8 and price_e8 not in DOLLAR_RANGE_E8:
         return f"the feed of the dollar token {name} reports ${price_e8 / 10**PRICE_DECIMALS:,.6g}"
     return ""

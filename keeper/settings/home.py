@@ -107,11 +107,11 @@ def make(
         address=address,
     )
     home.mkdir(parents=True, exist_ok=True)
-    made = keys.create(home / "keys", password, work, operator)
+    new_keys = keys.create(home / "keys", password, work, operator)
     if network_file is not None:
         shutil.copyfile(network_file, home / "network.json")
     write_settings(home / "keeper.toml", text + sections)
-    return made
+    return new_keys
 
 
 def write_settings(path: Path, text: str) -> None:

@@ -79,9 +79,9 @@ def read_secret(path: Path, password: Callable[[], str]) -> bytes:
             raise ValueError("the key does not have 64 hex digits")
         PrivateKey(raw)
     except (OSError, ValueError, KeyError, TypeError) as error:
-        why = error.strerror if isinstance(error, OSError) else "invalid format or wrong password"
+        cause = error.strerror if isinstance(error, OSError) else "invalid format or wrong password"
         raise KeyFileError(
-            f"cannot read the key: {why}",
+            f"cannot read the key: {cause}",
             where=str(path),
             remedy="give 64 hex digits, or an Ethereum keystore (version 3) and its password",
         ) from None  # the cause may quote the key
@@ -95,13 +95,13 @@ def read_api_key(path: Path) -> dict[str, str]:
         KeyFileError: it is missing, other users can read it, or it has other content.
     """
     try:
-        found = toml_of(text_of(read_private(path.expanduser())))
+        credentials = toml_of(text_of(read_private(path.expanduser())))
     except ValueError:
-        found = {}  # the parser's message could quote the secret
-    if found.keys() - {"password"} != {"api_key", "secret"}:
+        credentials = {}  # the parser's message could quote the secret
+    if credentials.keys() - {"password"} != {"api_key", "secret"}:
         remedy = 'write the lines api_key = "…" and secret = "…", and for OKX password = "…"'
         raise KeyFileError("this is not an API key file", where=str(path), remedy=remedy)
-    return {name: str(value).strip() for name, value in found.items()}
+    return {name: str(value).strip() for name, value in credentials.items()}
 
 
 def _decrypt_keystore(keystore: Any, password: str) -> bytes:
@@ -162,11 +162,11 @@ def load(folder: Path, password: str) -> Keys:
     decrypted = []
     for name in (OPERATOR_KEY_FILE, IDENTITY_KEY_FILE):
         path = folder / name
-        plain, tag = decrypt(read_private(path), password.encode(), str(path))
-        if tag != name.encode() or len(plain) != 32:
+        plaintext, tag = decrypt(read_private(path), password.encode(), str(path))
+        if tag != name.encode() or len(plaintext) != 32:
             raise KeyFileError(
                 f"this file is not an {name}", where=str(path), remedy="restore it from a backup"
             )
-        decrypted.append(plain)
+        decrypted.append(plaintext)
     operator, identity = decrypted
     return Keys(operator, identity)

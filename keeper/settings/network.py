@@ -138,7 +138,7 @@ class NetworkSpec:
         parameters: the encoded governance parameters (keeper.settings.parameters).
         committee_size: bonded keepers that make up the first committee.
         rule_set: the version of the rules that the first committee applies.
-        generation: of the contracts, `GENERATION_1` or `GENERATION_2`.
+        generation: the contracts' generation, `GENERATION_1` or `GENERATION_2`.
     """
 
     id: bytes
@@ -195,7 +195,7 @@ class NetworkSpec:
             "chains": [
                 {
                     "id": chain.id,
-                    "contracts": {name: "0x" + at.hex() for name, at in chain.contracts},
+                    "contracts": {name: "0x" + address.hex() for name, address in chain.contracts},
                     "tokens": [
                         {
                             "asset": symbol_text(token.asset),
@@ -224,8 +224,10 @@ class NetworkSpec:
 
 def _heartbeats(chain: ChainSpec) -> dict[str, dict[str, int]]:
     """Return the heartbeats of the feeds that have one. The first release had no such field."""
-    found = {symbol_text(one.market): one.heartbeat_s for one in chain.feeds if one.heartbeat_s}
-    return {"heartbeats": found} if found else {}
+    heartbeats = {
+        symbol_text(feed.market): feed.heartbeat_s for feed in chain.feeds if feed.heartbeat_s
+    }
+    return {"heartbeats": heartbeats} if heartbeats else {}
 
 
 def _added_fields(part: "ChainSpec | NetworkSpec") -> dict[str, Any]:
@@ -260,11 +262,13 @@ def _chain_from_json(row: dict[str, Any]) -> ChainSpec:
     if unknown:
         raise ValueError(f"unknown contracts {sorted(unknown)}")
     heartbeats = row.get("heartbeats", {})
-    if odd := heartbeats.keys() - row["feeds"].keys():
-        raise ValueError(f"a heartbeat of {min(odd)}, which has no feed")
+    if without_feed := heartbeats.keys() - row["feeds"].keys():
+        raise ValueError(f"a heartbeat of {min(without_feed)}, which has no feed")
     return ChainSpec(
         ChainId(int(row["id"])),
-        tuple(sorted((name, read_bytes(at, 20)) for name, at in row["contracts"].items())),
+        tuple(
+            sorted((name, read_bytes(address, 20)) for name, address in row["contracts"].items())
+        ),
         tuple(
             sorted(
                 (
@@ -277,8 +281,8 @@ def _chain_from_json(row: dict[str, Any]) -> ChainSpec:
         tuple(
             sorted(
                 (
-                    Feed(symbol(market), read_bytes(at, 20), int(heartbeats.get(market, 0)))
-                    for market, at in row["feeds"].items()
+                    Feed(symbol(market), read_bytes(address, 20), int(heartbeats.get(market, 0)))
+                    for market, address in row["feeds"].items()
                 ),
                 key=lambda feed: feed.market,
             )
@@ -293,7 +297,7 @@ def from_json(value: dict[str, Any], where: str = "network descriptor") -> Netwo
     """Return the descriptor that `to_json` wrote.
 
     Raises:
-        ConfigError: a field is missing, of the wrong type, or unknown.
+        ConfigError: a field is missing or of the wrong type, or a contract is unknown.
     """
     try:
         spec = NetworkSpec(

@@ -69,10 +69,10 @@ class Address(Hex):
         """
         from eth_utils.address import is_checksum_address, is_checksum_formatted_address
 
-        found, plain = super().parse(text), str(text).strip()
-        if is_checksum_formatted_address(plain) and not is_checksum_address(plain):
-            raise ValueError(f"{plain} has a typo: its ERC-55 checksum is wrong")
-        return found
+        address, stripped = super().parse(text), str(text).strip()
+        if is_checksum_formatted_address(stripped) and not is_checksum_address(stripped):
+            raise ValueError(f"{stripped} has a typo: its ERC-55 checksum is wrong")
+        return address
 
 
 class NodeSection(Section, frozen=True):

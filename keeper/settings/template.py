@@ -52,11 +52,11 @@ def section_text(name: str, section: Section, *, comments: bool = True) -> str:
         lines = [*_comment(_first_line(type(section))), *lines]
     for row in msgspec.structs.fields(section):
         value = getattr(section, row.name)
-        given = row.required or value != _default(row)
+        is_explicit = row.required or value != _default(row)
         if comments:
             lines += _comment(_description(row.type))
-        if given or comments:
-            lines.append(f"{'' if given else '# '}{row.name} = {value_text(value)}")
+        if is_explicit or comments:
+            lines.append(f"{'' if is_explicit else '# '}{row.name} = {value_text(value)}")
     return "\n".join(lines) + "\n"
 
 

@@ -55,14 +55,14 @@ class TaskHistory:
 def tasks_like(path: Path, prefix: bytes | str) -> list[bytes]:
     """Return the tasks of a record whose hex starts with `prefix`."""
     text = prefix.hex() if isinstance(prefix, bytes) else prefix.lower().removeprefix("0x")
-    found = {
+    tasks = {
         decision.task
         for entry in entries_in(path)
         if isinstance(entry, Decided)
         for decision in entry.decisions
         if decision.task.hex().startswith(text)
     }
-    return sorted(found)
+    return sorted(tasks)
 
 
 @dataclass(frozen=True, slots=True)
@@ -88,24 +88,24 @@ def tasks_of(path: Path) -> list[TaskSummary]:
         RecordError: the record is damaged, or holds no decisions.
     """
     require_decisions(path)
-    found: dict[bytes, TaskSummary] = {}
+    summaries: dict[bytes, TaskSummary] = {}
     for entry in entries_in(path):
         if isinstance(entry, Decided):
             for decision in entry.decisions:
-                row = found.get(decision.task) or TaskSummary(
+                row = summaries.get(decision.task) or TaskSummary(
                     decision.task, entry.desk, entry.view, 0, "", 0, None, None
                 )
                 bid = decision.price if isinstance(decision, Act) else row.bid
                 if isinstance(decision, Act):
                     row = replace(row, highest_bid=max(bid, row.highest_bid or 0))
-                found[decision.task] = replace(
+                summaries[decision.task] = replace(
                     row, decisions=row.decisions + 1, last=describe_decision(decision), bid=bid
                 )
-        elif isinstance(entry, Awarded) and entry.task in found:
-            found[entry.task] = replace(found[entry.task], price=entry.price)
-        elif isinstance(entry, Received) and entry.task in found and entry.realised:
-            found[entry.task] = replace(found[entry.task], realised=entry.realised)
-    return list(found.values())
+        elif isinstance(entry, Awarded) and entry.task in summaries:
+            summaries[entry.task] = replace(summaries[entry.task], price=entry.price)
+        elif isinstance(entry, Received) and entry.task in summaries and entry.realised:
+            summaries[entry.task] = replace(summaries[entry.task], realised=entry.realised)
+    return list(summaries.values())
 
 
 def history_of(path: Path, task: bytes) -> TaskHistory:
@@ -137,7 +137,9 @@ def history_of(path: Path, task: bytes) -> TaskHistory:
                 received.append(entry)
             case _:
                 continue
-    views = tuple((one.view, hashes.get((one.desk, one.view), b"")) for one, _ in decisions)
+    views = tuple(
+        (decided.view, hashes.get((decided.desk, decided.view), b"")) for decided, _ in decisions
+    )
     return TaskHistory(
         task,
         tuple(decisions),
@@ -187,37 +189,42 @@ def describe_decision(decision: Decision | None) -> str:
     """Return a decision in words, followed by its reason."""
     if decision is None:
         return "nothing"
-    why = printable(decision.why)
+    reason = printable(decision.why)
     match decision:
         case Act():
-            return f"bid {decision.price / 10**6:,.2f} USD: {why}"
+            return f"bid {decision.price / 10**6:,.2f} USD: {reason}"
         case api.Defer():
-            return f"wait until {decision.until_ms}: {why}"
+            return f"wait until {decision.until_ms}: {reason}"
         case _:
-            return f"left it: {why}"
+            return f"left it: {reason}"
 
 
 def _without_reasons(decisions: Iterable[Decision]) -> tuple[Decision, ...]:
     return tuple(msgspec.structs.replace(decision, why="") for decision in decisions)
 
 
-def _changes(view: int, then: tuple[Decision, ...], now: tuple[Decision, ...]) -> Iterator[Change]:
-    before, after = {bid.task: bid for bid in then}, {bid.task: bid for bid in now}
+def _changes(
+    view: int, recorded: tuple[Decision, ...], replayed: tuple[Decision, ...]
+) -> Iterator[Change]:
+    before, after = (
+        {decision.task: decision for decision in recorded},
+        {decision.task: decision for decision in replayed},
+    )
     changed = False
     for task in sorted(before.keys() | after.keys()):
         old, new = before.get(task), after.get(task)
         if old and new and _without_reasons([old]) == _without_reasons([new]):
             continue
         changed = True
-        words = describe_decision(old), describe_decision(new)
-        if words[0] == words[1]:
+        descriptions = describe_decision(old), describe_decision(new)
+        if descriptions[0] == descriptions[1]:
             names = [
                 name
                 for name in getattr(old, "__struct_fields__", ())
                 if getattr(old, name) != getattr(new, name, None)
             ]
-            words = words[0], f"the same, with another {' and '.join(names)}"
-        yield Change(view, task, *words)
+            descriptions = descriptions[0], f"the same, with another {' and '.join(names)}"
+        yield Change(view, task, *descriptions)
     if not changed:
         yield Change(view, b"", "the same decisions", "in another order")
 
@@ -253,16 +260,16 @@ async def replay(
     different: list[int] = []
     changes: list[Change] = []
     digest, count, reworded = hashlib.blake2b(digest_size=16), 0, 0
-    async with _PolicyReplayer(spec) as asker:
+    async with _PolicyReplayer(spec) as replayer:
         view: MarketView | None = None
         for entry in entries_in(path):
             if isinstance(entry, Viewed) and entry.desk == venue:
                 view = entry.view
-                asker.carry(entry.state)
+                replayer.carry(entry.state)
             elif isinstance(entry, Decided) and entry.desk == venue and view is not None:
                 if entry.view != view.view or entry.source == "fallback":
                     continue
-                decisions = await asker.decide(view)
+                decisions = await replayer.decide(view)
                 digest.update(decisions_bytes(decisions))
                 count += 1
                 if _without_reasons(decisions) == _without_reasons(entry.decisions):
@@ -270,7 +277,7 @@ async def replay(
                 else:
                     different.append(view.view)
                     changed = _changes(view.view, entry.decisions, decisions)
-                    changes += (one for one in changed if task in (None, one.task))
+                    changes += (change for change in changed if task in (None, change.task))
                     del changes[MAX_CHANGES:]
     return Replay(count, tuple(different), digest.hexdigest(), tuple(changes), reworded)
 
@@ -289,7 +296,7 @@ class Shadow:
 
 
 async def compare(spec: PolicySpec, entries: Iterator[Entry]) -> Shadow:
-    """Return how a policy that sends nothing does beside the real winners of the network's tasks.
+    """Compare a shadow policy's bids with the real awards of the network's tasks.
 
     The policy keeps its own state. The recorded state belongs to the policy that decided then.
 
@@ -298,11 +305,11 @@ async def compare(spec: PolicySpec, entries: Iterator[Entry]) -> Shadow:
     """
     best: dict[bytes, Act] = {}
     views = awarded = win = lose = unseen = profit = 0
-    async with _PolicyReplayer(spec) as asker:
+    async with _PolicyReplayer(spec) as replayer:
         for entry in entries:
             if isinstance(entry, Viewed) and not entry.desk:
                 views += 1
-                for decision in await asker.decide(entry.view):
+                for decision in await replayer.decide(entry.view):
                     if isinstance(decision, Act):
                         best[decision.task] = decision
             elif isinstance(entry, Awarded) and not entry.desk:
@@ -319,7 +326,7 @@ async def compare(spec: PolicySpec, entries: Iterator[Entry]) -> Shadow:
 
 
 class _PolicyReplayer:
-    """A child that is asked one view after the other, with its state carried along."""
+    """Passes views to a policy's child process in order, and keeps the policy's state."""
 
     def __init__(self, spec: PolicySpec) -> None:
         self._spec, self._state = spec, b""

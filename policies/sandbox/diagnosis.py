@@ -23,25 +23,25 @@ SIZES = ("size", "amount")
 
 
 def missing_number(steps: Iterable[api.PlanStep], only: Container[str] | None = None) -> str:
-    """Return the first required number that a step lacks, or an empty text."""
+    """Return a message about the first required number that a step lacks, or an empty string."""
     for step in steps:
-        given = [name for name, _ in step.numbers]
+        present = [name for name, _ in step.numbers]
         for name in NUMBERS.get(step.kind, ()):
-            if name not in given and (only is None or name in only):
-                return f"lacks the number {name!r} in step {step.id!r}, which has {given}"
+            if name not in present and (only is None or name in only):
+                return f"lacks the number {name!r} in step {step.id!r}, which has {present}"
     return ""
 
 
 def missing_size(view: int, decisions: Iterable[api.Decision]) -> str:
-    """Return which act has a step without its size or amount, or an empty text."""
+    """Return a message about the first step without its size or amount, or an empty string."""
     for act in decisions:
-        if isinstance(act, api.Act) and (wrong := missing_number(act.steps, SIZES)):
-            return f"{_place(view, act.task)}: the act {wrong}"
+        if isinstance(act, api.Act) and (problem := missing_number(act.steps, SIZES)):
+            return f"{_place(view, act.task)}: the act {problem}"
     return ""
 
 
 def invalid_field(view: int, decisions: Iterable[object]) -> str:
-    """Return which field of the decisions cannot be encoded and why, or an empty text."""
+    """Return a message about the first field that cannot be encoded, or an empty string."""
     for decision in decisions:
         for problem in _problems(decision, type(decision).__name__):
             return f"{_place(view, getattr(decision, 'task', None))}: {problem}"
@@ -61,9 +61,9 @@ def rejected(view: int, decision: msgspec.Raw, error: Exception) -> str:
     return f"{_place(view, task)}: {_STEP_FIELD.sub(_step_field, str(error))}"
 
 
-def _step_field(found: re.Match[str]) -> str:
+def _step_field(match: re.Match[str]) -> str:
     """Name a step's field. Steps are encoded as arrays, so the decoder reports a position."""
-    return f"{found[1]}.{api.PlanStep.__struct_fields__[int(found[2])]}"
+    return f"{match[1]}.{api.PlanStep.__struct_fields__[int(match[2])]}"
 
 
 def _place(view: int, task: object) -> str:

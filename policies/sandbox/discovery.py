@@ -40,10 +40,10 @@ class InstalledPolicy:
 
 def installed() -> tuple[InstalledPolicy, ...]:
     """Return the installed policies by name, without importing any."""
-    found = []
+    policies = []
     for point in entry_points(group=GROUP):
         dist = point.dist
-        found.append(
+        policies.append(
             InstalledPolicy(
                 point.name,
                 point.value,
@@ -51,7 +51,7 @@ def installed() -> tuple[InstalledPolicy, ...]:
                 dist.version if dist is not None else "",
             )
         )
-    return tuple(sorted(found, key=lambda one: one.name))
+    return tuple(sorted(policies, key=lambda policy: policy.name))
 
 
 def resolve(name: str) -> tuple[str, str]:
@@ -60,17 +60,17 @@ def resolve(name: str) -> tuple[str, str]:
     Raises:
         LookupError: nothing of that name is installed, and it is not a path.
     """
-    place, colon, kind = name.rpartition(":")
-    if colon and place.endswith(".py"):
-        path = Path(place).resolve()
+    location, colon, class_name = name.rpartition(":")
+    if colon and location.endswith(".py"):
+        path = Path(location).resolve()
         if not path.is_file():
             raise LookupError(f"there is no file {path}")
-        return kind.lower(), f"{path}:{kind}"
+        return class_name.lower(), f"{path}:{class_name}"
     if colon:
-        return kind.lower(), name
+        return class_name.lower(), name
     if name.endswith(".py"):
         raise LookupError(f"name the class in it, too: {name}:Class")
-    known = {finding.name: finding.target for finding in installed()}
+    known = {policy.name: policy.target for policy in installed()}
     if name not in known:
         raise LookupError(
             f"no policy {name!r} is installed (known: {', '.join(known)});"
@@ -81,10 +81,10 @@ def resolve(name: str) -> tuple[str, str]:
 
 def source_of(target: str) -> Path | None:
     """Return the file of a target without importing it."""
-    place = target.rpartition(":")[0]
-    if place.endswith(".py"):
-        return Path(place)
-    names = place.split(".")
+    location = target.rpartition(":")[0]
+    if location.endswith(".py"):
+        return Path(location)
+    names = location.split(".")
     spec = importlib.util.find_spec(names[0])
     for depth in range(2, len(names) + 1):  # find_spec would import the packages above
         if spec is None or spec.submodule_search_locations is None:
@@ -101,14 +101,14 @@ def spec_of(
     `name@close_most=true,min_profit=0` and `name@FILE` supply settings that `config` omits.
 
     Raises:
-        LookupError: there is none.
+        LookupError: there is no such policy.
         OSError: a file of settings cannot be read.
         ValueError: its settings are invalid.
     """
-    plain, own = with_settings(name)
-    label, target = resolve(plain)
-    label += name[len(plain) :]
-    return PolicySpec(label, target, {**own, **(config or {})}, budget_ms, mem_mb)
+    bare_name, inline_settings = with_settings(name)
+    label, target = resolve(bare_name)
+    label += name[len(bare_name) :]
+    return PolicySpec(label, target, {**inline_settings, **(config or {})}, budget_ms, mem_mb)
 
 
 def with_settings(name: str) -> tuple[str, dict[str, Any]]:
@@ -116,15 +116,15 @@ def with_settings(name: str) -> tuple[str, dict[str, Any]]:
 
     Raises:
         OSError: a file of settings cannot be read.
-        ValueError: they are none.
+        ValueError: the file does not hold valid settings.
     """
-    plain, _, text = name.rpartition("@")
-    if plain and text.endswith((".json", ".toml")):
-        return plain, read_settings(Path(text))
-    if not plain or "=" not in text:
+    bare_name, _, text = name.rpartition("@")
+    if bare_name and text.endswith((".json", ".toml")):
+        return bare_name, read_settings(Path(text))
+    if not bare_name or "=" not in text:
         return name, {}
     pairs = (part.partition("=") for part in text.split(","))
-    return plain, {key.strip(): value_of(value) for key, _, value in pairs}
+    return bare_name, {key.strip(): value_of(value) for key, _, value in pairs}
 
 
 def value_of(text: str) -> Any:
@@ -150,12 +150,12 @@ def read_settings(path: Path) -> dict[str, Any]:
         if not text.strip():
             raise ValueError("the file is empty")
         is_json = text.lstrip()[0] == "{" or path.suffix.lower() == ".json"
-        found = json_of(text, any_figure) if is_json else toml_of(text)
+        settings = json_of(text, any_figure) if is_json else toml_of(text)
     except ValueError as error:
         raise ValueError(f"{path}: no settings in JSON or TOML: {error}") from error
-    if not isinstance(found, dict):
+    if not isinstance(settings, dict):
         raise ValueError(f"{path}: settings are names with values, not a list")
-    return found
+    return settings
 
 
 def describe(target: str) -> dict[str, Any]:
@@ -165,8 +165,8 @@ def describe(target: str) -> dict[str, Any]:
         PolicyFault: the policy cannot be loaded.
     """
     code = "from policies.sandbox.worker import describe;describe(sys.argv[2])"
-    found: dict[str, Any] = json.loads(_output_of(child_command(target, code, target)))
-    return found
+    description: dict[str, Any] = json.loads(_output_of(child_command(target, code, target)))
+    return description
 
 
 def isolation() -> Isolation:
@@ -200,13 +200,13 @@ def _output_of(command: list[str]) -> bytes:
 
 def fields_of(schema: Mapping[str, Any]) -> Mapping[str, Any]:
     """Return a configuration schema's fields: name → default, range, description, updatable."""
-    found: Mapping[str, Any] = body_of(schema).get("properties", {})
-    return found
+    properties: Mapping[str, Any] = body_of(schema).get("properties", {})
+    return properties
 
 
 def body_of(schema: Mapping[str, Any]) -> Mapping[str, Any]:
     """Return the object a schema describes, behind its reference."""
     if "$ref" not in schema:
         return schema
-    found: Mapping[str, Any] = schema["$defs"][schema["$ref"].rpartition("/")[2]]
-    return found
+    definition: Mapping[str, Any] = schema["$defs"][schema["$ref"].rpartition("/")[2]]
+    return definition

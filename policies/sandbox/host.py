@@ -111,9 +111,9 @@ class PolicyHost:
         """When the policy is asked again after a fault, on trio's clock."""
         return self._quiet_until
 
-    async def kill(self, why: str) -> None:
+    async def kill(self, reason: str) -> None:
         """Kill the child at the operator's request, and count it as a fault."""
-        await self._record_fault(PolicyFault("killed", why))
+        await self._record_fault(PolicyFault("killed", reason))
 
     @property
     def budget_s(self) -> float:
@@ -124,7 +124,7 @@ class PolicyHost:
 
     @property
     def broken(self) -> bool:
-        """Whether the circuit breaker holds the policy off."""
+        """Whether the circuit breaker is open, so that only the fallback decides."""
         return (
             len(self._fault_times) == BREAK_AFTER
             and self._fault_times[-1] - self._fault_times[0] <= WINDOW_S
@@ -181,8 +181,8 @@ class PolicyHost:
             raise PolicyFault("oversize", f"a view of {len(view.accounts)} accounts")
         now = trio.current_time()
         if now < self._quiet_until:
-            why = "circuit broken" if self.broken else "backing off"
-            raise PolicyFault("quiet", f"{why} after {self.last_fault}")
+            reason = "circuit broken" if self.broken else "backing off"
+            raise PolicyFault("quiet", f"{reason} after {self.last_fault}")
         try:
             body = self._encode(api.Request(view, self._state))
         except OverflowError as error:  # a chain's number, not the policy's fault

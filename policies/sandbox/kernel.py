@@ -104,9 +104,9 @@ def confine(search_path: Iterable[str]) -> Isolation:
     return Isolation(landlock, seccomp, namespace)
 
 
-def _checked(result: int, what: str) -> int:
+def _checked(result: int, call_name: str) -> int:
     if result < 0:
-        raise OSError(ctypes.get_errno(), f"cannot set up the policy sandbox: {what} failed")
+        raise OSError(ctypes.get_errno(), f"cannot set up the policy sandbox: {call_name} failed")
     return result
 
 
@@ -114,8 +114,11 @@ def _restrict_files(libc: ctypes.CDLL, search_path: list[str]) -> int:
     """Apply Landlock and return its version, or 0 if the kernel does not offer it."""
 
     def call(*arguments: int | bytes | None) -> int:
-        words = (ctypes.c_long(one) if isinstance(one, int) else one for one in arguments)
-        return int(libc.syscall(*words))
+        c_arguments = (
+            ctypes.c_long(argument) if isinstance(argument, int) else argument
+            for argument in arguments
+        )
+        return int(libc.syscall(*c_arguments))
 
     version = call(_CREATE_RULESET, None, 0, 1)
     if version < 1:

@@ -35,7 +35,7 @@ BOOT_S = 10.0
 MAX_FRAME = 8 << 20
 """Longest answer: 25,000 decisions of 300 bytes."""
 MIN_READ = 64 << 10
-"""Bytes asked of the pipe at least. A much larger buffer is mapped anew for every read."""
+"""Minimum size of a read from the pipe. A much larger buffer is mapped anew for every read."""
 AT_ONCE = 16 << 10
 """Bytes of decisions that are decoded before yielding to the event loop."""
 
@@ -85,7 +85,7 @@ class PolicySpec:
         target: `module:Class` or `path/to/file.py:Class`.
         config: the values of the policy's config struct.
         budget_ms: time for one view; 0: the manifest's.
-        mem_mb: address space of the child; 0: the manifest's.
+        mem_mb: address space of the child; 0: 512 MB.
         hash_seed: PYTHONHASHSEED, fixed so that every keeper iterates in the same order.
     """
 
@@ -101,9 +101,9 @@ def search_path(target: str) -> str:
     """Return sys.path for a child without site hooks, including the plug-in's directory."""
     paths = [path for path in sys.path if path]
     names = ["policies", "keeper"]
-    place = target.rpartition(":")[0]
-    if not place.endswith(".py"):
-        names.append(place.partition(".")[0])
+    location = target.rpartition(":")[0]
+    if not location.endswith(".py"):
+        names.append(location.partition(".")[0])
     for name in names:
         spec = importlib.util.find_spec(name)
         if spec is None:
@@ -127,9 +127,19 @@ _ASKED = (
 _STAGE = "from policies.backtest.worker import main;main()"
 
 
-def child_command(target: str, code: str, *words: str) -> list[str]:
+def child_command(target: str, code: str, *arguments: str) -> list[str]:
     """Return the command line of a child that can import `target` and runs `code`."""
-    return [sys.executable, "-S", "-s", "-P", "-B", "-c", _BOOT + code, search_path(target), *words]
+    return [
+        sys.executable,
+        "-S",
+        "-s",
+        "-P",
+        "-B",
+        "-c",
+        _BOOT + code,
+        search_path(target),
+        *arguments,
+    ]
 
 
 def _widen(process: trio.Process) -> None:
@@ -141,7 +151,7 @@ def _widen(process: trio.Process) -> None:
 
 
 class ChildProcess:
-    """One running child: frames in, frames out, killed with everything it started."""
+    """A policy's running child process, with which this process exchanges frames."""
 
     def __init__(self, process: trio.Process, ready: api.Ready | None = None) -> None:
         self.process = process
@@ -162,9 +172,9 @@ class ChildProcess:
 
         Args:
             spec: the policy.
-            mem_mb: its address space.
-            alarm_s: after which it ends itself, should this process be gone.
-            quiet: throw its prints away; otherwise `drain` must run.
+            mem_mb: the child's address space limit.
+            alarm_s: the time per view after which the child exits, even if this process has died.
+            quiet: discard its prints; otherwise `drain` must run.
 
         Raises:
             PolicyFault: it did not load.
@@ -186,9 +196,11 @@ class ChildProcess:
         return await cls._start(spec, _STAGE, quiet=quiet)
 
     @classmethod
-    async def _start(cls, spec: PolicySpec, does: str, *words: str, quiet: bool) -> "ChildProcess":
+    async def _start(
+        cls, spec: PolicySpec, code: str, *arguments: str, quiet: bool
+    ) -> "ChildProcess":
         process = await trio.lowlevel.open_process(
-            child_command(spec.target, does, *words),
+            child_command(spec.target, code, *arguments),
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
             stderr=subprocess.DEVNULL if quiet else subprocess.PIPE,
@@ -240,7 +252,7 @@ class ChildProcess:
         """Send a request and return its answer.
 
         Raises:
-            PolicyFault: it took longer, broke off, sent noise, or reported a fault.
+            PolicyFault: the child timed out, exited, sent an invalid frame, or reported a fault.
         """
         self._unsent = _framed(body)
         reply = self._read(await self._in_time(budget_s))
@@ -257,16 +269,16 @@ class ChildProcess:
 
         Time that the child spent waiting for a CPU does not count against the budget.
         """
-        until, excused = trio.current_time() + budget_s, 0.0
+        until, extension_s = trio.current_time() + budget_s, 0.0
         waited = 0.0 if budget_s == math.inf else self._waited_s()
         while True:
-            with trio.move_on_at(until + excused):
+            with trio.move_on_at(until + extension_s):
                 await self._flush()
                 return await self.frame()
-            more = min(self._waited_s() - waited, (PATIENT - 1) * budget_s)
-            if more - excused < budget_s / 10:
+            cpu_wait_s = min(self._waited_s() - waited, (PATIENT - 1) * budget_s)
+            if cpu_wait_s - extension_s < budget_s / 10:
                 raise PolicyFault("slow", f"no answer within {budget_s * 1000:.0f} ms")
-            excused = more
+            extension_s = cpu_wait_s
 
     def _waited_s(self) -> float:
         """Return how long the child has waited for a CPU, or 0 if the kernel does not report it."""
@@ -283,15 +295,15 @@ class ChildProcess:
         self, view: int, raws: tuple[msgspec.Raw, ...]
     ) -> tuple[api.Decision, ...]:
         """Decode the decisions a few at a time, so that the event loop stays responsive."""
-        found: list[api.Decision] = []
-        done = steps = 0
+        decisions: list[api.Decision] = []
+        decoded_bytes = steps = 0
         for raw in raws:
             size = len(memoryview(raw))
             if size > api.MAX_DECISION_BYTES:
                 raise PolicyFault("oversize", f"a decision of {size} bytes")
-            done += size
-            if done > AT_ONCE:
-                done = size
+            decoded_bytes += size
+            if decoded_bytes > AT_ONCE:
+                decoded_bytes = size
                 await trio.lowlevel.checkpoint()
             try:
                 decision: api.Decision = self._decision(raw)
@@ -300,8 +312,8 @@ class ChildProcess:
             steps += len(decision.steps) if isinstance(decision, api.Act) else 0
             if steps > api.MAX_ALL_STEPS:
                 raise PolicyFault("oversize", f"more than {api.MAX_ALL_STEPS} steps")
-            found.append(decision)
-        return tuple(found)
+            decisions.append(decision)
+        return tuple(decisions)
 
     async def frame(self) -> bytes:
         """Return the next frame, undecoded.

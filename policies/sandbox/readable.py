@@ -26,7 +26,7 @@ _SYSTEM = (
 def readable(search_path: Iterable[str]) -> Iterator[str]:
     """Yield the files and whole directories that a policy needs to import its modules."""
     source = os.path.dirname(os.path.dirname(os.path.dirname(os.path.abspath(__file__))))
-    whole = {
+    trees = {
         *_SYSTEM,
         os.path.dirname(os.__file__),
         os.path.join(sys.base_prefix, "lib"),
@@ -37,17 +37,17 @@ def readable(search_path: Iterable[str]) -> Iterator[str]:
     for entry in dict.fromkeys(search_path):
         installed = os.path.basename(entry) in ("site-packages", "dist-packages", "lib-dynload")
         if installed or entry.endswith((".zip", ".egg", ".whl")):
-            whole.add(entry)
+            trees.add(entry)
         else:
             roots.append(entry)
-    yield from whole
+    yield from trees
     for root in roots:
-        if root not in whole:
-            yield from _modules_below(root, whole)
+        if root not in trees:
+            yield from _modules_below(root, trees)
 
 
 def _modules_below(root: str, skipped: set[str]) -> Iterator[str]:
-    folders, plain = deque([root]), 0
+    folders, non_packages = deque([root]), 0
     while folders:
         try:
             entries = list(os.scandir(folders.popleft()))
@@ -66,6 +66,6 @@ def _modules_below(root: str, skipped: set[str]) -> Iterator[str]:
                     yield entry.path
             elif not entry.is_symlink() and os.path.exists(f"{entry.path}/__init__.py"):
                 folders.append(entry.path)
-            elif plain < MAX_PLAIN_FOLDERS and os.path.isdir(entry.path):
-                plain += 1
+            elif non_packages < MAX_PLAIN_FOLDERS and os.path.isdir(entry.path):
+                non_packages += 1
                 folders.append(entry.path)

@@ -82,15 +82,15 @@ class AuditHook:
             return
         self._refuse("file", f"open {path!r} mode {mode!r}")
 
-    def _refuse(self, cause: str, what: str) -> None:
+    def _refuse(self, cause: str, operation: str) -> None:
         if self.first_denial is None:
             line, importing = _caller()
             if self.loading:
                 hint = "; a policy may import numpy and plain Python"
             else:
                 hint = "; import modules at the top of the file" if importing else ""
-            self.first_denial = (cause, what[:MAX_DETAIL] + line + hint)
-        raise PermissionError(f"a policy may not use this: {what[:MAX_DETAIL]}")
+            self.first_denial = (cause, operation[:MAX_DETAIL] + line + hint)
+        raise PermissionError(f"a policy may not use this: {operation[:MAX_DETAIL]}")
 
 
 def _caller() -> tuple[str, bool]:
@@ -133,32 +133,32 @@ class NumpyFinder:
 
 def load(target: str, hook: AuditHook) -> type[Any]:
     """Enter the sandbox, then import the class named `module:Class` or `file.py:Class`."""
-    place, _, name = target.rpartition(":")
-    if place.endswith(".py"):
-        sys.path.insert(0, os.path.dirname(os.path.abspath(place)))
+    location, _, name = target.rpartition(":")
+    if location.endswith(".py"):
+        sys.path.insert(0, os.path.dirname(os.path.abspath(location)))
     confine(sys.path)
     sys.addaudithook(hook)
     sys.meta_path.insert(0, NumpyFinder(hook))
-    if place.endswith(".py"):
+    if location.endswith(".py"):
         from importlib import util
 
-        spec = util.spec_from_file_location("flowkeeper_policy", place)
+        spec = util.spec_from_file_location("flowkeeper_policy", location)
         if spec is None or spec.loader is None:
-            raise ImportError(f"{place} is not a Python file")
+            raise ImportError(f"{location} is not a Python file")
         module: ModuleType = util.module_from_spec(spec)
         sys.modules["flowkeeper_policy"] = module
         spec.loader.exec_module(module)
     else:
-        module = importlib.import_module(place)
-    found: type[Any] | None = getattr(module, name, None)
-    if found is None:
-        raise ImportError(f"{os.path.basename(place)} has no class {name!r}")
-    return found
+        module = importlib.import_module(location)
+    policy_class: type[Any] | None = getattr(module, name, None)
+    if policy_class is None:
+        raise ImportError(f"{os.path.basename(location)} has no class {name!r}")
+    return policy_class
 
 
-def configure(kind: type[Any], raw: bytes) -> Any:
+def configure(policy_class: type[Any], raw: bytes) -> Any:
     """Return the policy made from its class and a JSON configuration, checked by its schema."""
-    return kind(msgspec.json.decode(raw, type=kind.manifest.config))
+    return policy_class(msgspec.json.decode(raw, type=policy_class.manifest.config))
 
 
 def address_space() -> int:
@@ -250,19 +250,19 @@ def decide(policy: Any, view: api.MarketView, state: bytes) -> tuple[tuple[Any, 
     result = policy.decide(view, state)
     try:
         decisions, state = result
-        state, each = bytes(state), iter(decisions)
+        state, iterator = bytes(state), iter(decisions)
     except (TypeError, ValueError):
         raise TypeError(
             f"decide must return (a list of decisions, state as bytes), not {result!r:.80}"
         ) from None
-    return tuple(each), state
+    return tuple(iterator), state
 
 
 def start(pipe: Pipe, target: str, raw: bytes, hook: AuditHook) -> Any:
     """Load the policy in the sandbox and report to the host. Return None if loading failed."""
     try:
-        kind = load(target, hook)
-        policy = configure(kind, raw)
+        policy_class = load(target, hook)
+        policy = configure(policy_class, raw)
     except BaseException as error:  # noqa: BLE001  a plug-in's import may raise anything
         pipe.send(denied_call_fault(hook) or describe_fault(error))
         return None
@@ -271,7 +271,7 @@ def start(pipe: Pipe, target: str, raw: bytes, hook: AuditHook) -> Any:
     if fault is not None:
         pipe.send(fault)
         return None
-    manifest: api.Manifest = kind.manifest
+    manifest: api.Manifest = policy_class.manifest
     pipe.send(api.Ready(manifest.api, manifest.kind, manifest.budget_ms, manifest.mem_mb))
     return policy
 
@@ -333,8 +333,8 @@ def describe(target: str) -> None:
     limit(1 << 30)
     hook = AuditHook()
     try:
-        kind = load(target, hook)
-        manifest: api.Manifest = kind.manifest
+        policy_class = load(target, hook)
+        manifest: api.Manifest = policy_class.manifest
     except BaseException as error:  # noqa: BLE001  a plug-in's import may raise anything
         sys.exit((denied_call_fault(hook) or describe_fault(error)).detail)
     out.write(
@@ -345,7 +345,7 @@ def describe(target: str) -> None:
                 "budget_ms": manifest.budget_ms,
                 "mem_mb": manifest.mem_mb,
                 "wants": manifest.wants,
-                "summary": (kind.__doc__ or "").strip().partition("\n")[0],
+                "summary": (policy_class.__doc__ or "").strip().partition("\n")[0],
                 "schema": msgspec.json.schema(manifest.config),
             }
         )

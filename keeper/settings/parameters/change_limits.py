@@ -59,11 +59,11 @@ def refused_change(old: Parameters, new: Parameters) -> str | None:
 
 def _refusals(name: str, old: object, new: object, limits: BreakerParameters) -> Iterator[str]:
     if dataclasses.is_dataclass(old):
-        for one in dataclasses.fields(old):
-            if one.init:
-                inner = f"{name}.{one.name}".lstrip(".")
-                before, after = getattr(old, one.name), getattr(new, one.name)
-                if not (is_optional(one) and before == 0 and after <= FIRST_VALUE):
+        for parameter in dataclasses.fields(old):
+            if parameter.init:
+                inner = f"{name}.{parameter.name}".lstrip(".")
+                before, after = getattr(old, parameter.name), getattr(new, parameter.name)
+                if not (is_optional(parameter) and before == 0 and after <= FIRST_VALUE):
                     yield from _refusals(inner, before, after, limits)
     elif isinstance(old, tuple) and isinstance(new, tuple):
         grows = name.rpartition(".")[2] in GROWING

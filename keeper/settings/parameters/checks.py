@@ -39,7 +39,7 @@ def faults(
     rotation: RotationParameters,
 ) -> tuple[str, ...]:
     """Return one message for each violated constraint. A valid set has none."""
-    found = [
+    out_of_range = [
         f"{name} is {value}"
         for section in (margin, liquidation, breakers, clearing, competition, rotation)
         for name, value in _numbers(section)
@@ -53,7 +53,7 @@ def faults(
         *_competition(competition),
         *_rotation(rotation),
     )
-    return (*found, *(text for holds, text in checks if not holds))
+    return (*out_of_range, *(text for holds, text in checks if not holds))
 
 
 def _numbers(value: object, name: str = "") -> Iterator[tuple[str, int]]:
@@ -72,8 +72,8 @@ def _numbers(value: object, name: str = "") -> Iterator[tuple[str, int]]:
 Check = tuple[bool, str]
 
 
-def _distinct(rows: Sequence[object], what: str) -> Check:
-    return len(set(rows)) == len(rows) <= MAX_ROWS, f"{what}: repeated, or more than {MAX_ROWS}"
+def _distinct(rows: Sequence[object], table: str) -> Check:
+    return len(set(rows)) == len(rows) <= MAX_ROWS, f"{table}: repeated, or more than {MAX_ROWS}"
 
 
 def _positive(section: object, names: Iterable[str]) -> Iterator[Check]:
@@ -103,9 +103,9 @@ def _margin(m: MarginParameters) -> Iterator[Check]:
     for u in m.underlyings:
         yield u.group in set(RiskGroup), "an underlying is of no risk group"
         yield len(u.jump_ppm) == len(buckets), "an underlying needs one jump per latency bucket"
-    held = [(asset.underlying, asset.decimals) for asset in m.assets]
-    held += [(market.underlying, market.decimals) for market in m.markets]
-    for underlying, decimals in held:
+    instruments = [(asset.underlying, asset.decimals) for asset in m.assets]
+    instruments += [(market.underlying, market.decimals) for market in m.markets]
+    for underlying, decimals in instruments:
         yield underlying in m.underlying_of, "an asset or a market names no underlying"
         yield decimals <= MAX_DECIMALS, f"more than {MAX_DECIMALS} decimals"
     yield all(a.haircut_ppm <= PPM for a in m.assets), "a haircut is above one"

@@ -28,7 +28,7 @@ class CompetitionParameters:
         open_awards: exclusive awards one keeper may hold at once.
         recent_awards, share_ppm, rival_ppm: a keeper that won more than the share of the last
             awards yields to a rival whose bid is within this distance of its own.
-        standing_health_ppm: accounts below may be bid for before they are liquidatable.
+        standing_health_ppm: accounts below this health take bids before they are liquidatable.
         insurance_ppm, committee_ppm, consistency_ppm, protocol_ppm: split of a task's price.
         reward_ticks: ticks between two payments of rewards.
         gas_allowance: µUSD of gas that one execution may cost; half of what is saved is kept.

@@ -1,6 +1,6 @@
 """The editable form of a parameter set: JSON with field names, and symbols as text.
 
-    Parameters ── plain ──▶ {"margin": {"markets": [{"symbol": "ETH-USD", …}]}, …}
+    Parameters ─ to_json ─▶ {"margin": {"markets": [{"symbol": "ETH-USD", …}]}, …}
                ◀─ parse ──  no unknown field; only optional fields may be left out
 
 The JSON is for reading and editing only. Consensus uses the canonical bytes (parameter_set.py).
@@ -32,8 +32,8 @@ def parse(value: Any) -> Parameters:
     Raises:
         ValueError: a field is missing, unknown, of the wrong type, or invalid.
     """
-    made = _typed(Parameters, value, "parameters")
-    return Parameters.decode(made.encode())
+    parameters = _typed(Parameters, value, "parameters")
+    return Parameters.decode(parameters.encode())
 
 
 def differences(old: Any, new: Any, name: str = "") -> Iterator[tuple[str, Any, Any]]:
@@ -70,16 +70,16 @@ def _typed(kind: Any, value: Any, name: str) -> Any:
     if dataclasses.is_dataclass(kind) and isinstance(kind, type):
         hints = get_type_hints(kind)
         names = [f.name for f in dataclasses.fields(kind) if f.init]
-        given = set(value) if isinstance(value, dict) else set()
+        present = set(value) if isinstance(value, dict) else set()
         optional = {f.name for f in dataclasses.fields(kind) if is_optional(f)}
-        if odd := (given - set(names)) | (set(names) - given - optional):
-            raise ValueError(f"{name}: {min(odd)} is missing or unknown")
-        return kind(**{n: _typed(hints[n], value[n], f"{name}.{n}") for n in names if n in given})
+        if mismatched := (present - set(names)) | (set(names) - present - optional):
+            raise ValueError(f"{name}: {min(mismatched)} is missing or unknown")
+        return kind(**{n: _typed(hints[n], value[n], f"{name}.{n}") for n in names if n in present})
     if isinstance(kind, GenericAlias):
         if not isinstance(value, list):
             raise ValueError(f"{name} is not a list")
         item = get_args(kind)[0]
-        return tuple(_typed(item, one, f"{name}[{at}]") for at, one in enumerate(value))
+        return tuple(_typed(item, element, f"{name}[{at}]") for at, element in enumerate(value))
     base = getattr(kind, "__supertype__", kind)
     if base is bytes:
         return _raw(value, name)

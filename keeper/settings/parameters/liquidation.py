@@ -9,7 +9,7 @@ class LiquidationParameters:
 
     Args:
         target_health_ppm: a partial liquidation ends here (2 % above healthy).
-        close_factor_ppm, full_health_ppm: largest share closed at once while health is above.
+        close_factor_ppm: the largest share closed at once while health is above `full_health_ppm`.
         full_value: µUSD; a smaller position is closed whole.
         dust_value: µUSD; a smaller remainder is closed too.
         bonus_ppm, bonus_slope_ppm, bonus_max_ppm: bonus at health 1, its growth per unit of

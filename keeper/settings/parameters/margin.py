@@ -82,8 +82,8 @@ class MarketParameters:
     """A perpetual market.
 
     Args:
-        initial_ppm: to open (IMR).
-        maintenance_ppm: to keep (MMR).
+        initial_ppm: the margin ratio to open a position (IMR).
+        maintenance_ppm: the margin ratio to keep it open (MMR).
         concentration: 10**-6 ppm per square root of a size unit.
     """
 

@@ -53,7 +53,7 @@ class Parameters:
             _, value = _CODEC.decode(raw)
         except ValueError:
             raise ValueError("parameters do not decode") from None
-        wrong = faults(
+        violations = faults(
             value.margin,
             value.liquidation,
             value.breakers,
@@ -61,8 +61,8 @@ class Parameters:
             value.competition,
             value.rotation,
         )
-        if wrong:
-            raise ValueError(f"parameters are impossible: {wrong[0]}")
+        if violations:
+            raise ValueError(f"parameters are impossible: {violations[0]}")
         return value
 
     @property
