@@ -39,7 +39,7 @@ Address = Annotated[
 ]
 
 NO_PATH = Path()
-"""The network of a standalone keeper."""
+"""The value of `--network` for a standalone keeper, which has no network file."""
 
 
 _URL = re.compile(r"(?:https?|wss?)://|/")
@@ -198,12 +198,12 @@ def _check_chain_ids(endpoints: dict[ChainId, tuple[str, ...]], network_file: Pa
     """Refuse an endpoint of another chain. A Bitcoin-family daemon has no chain ID to ask for."""
     chains = network.load(network_file).chains if network_file else ()
     ledgers = {chain.id for chain in chains if chain.ledger}
-    asked = {
+    to_check = {
         chain: urls
         for chain, urls in endpoints.items()
         if chain not in ledgers and all(map(_URL.match, urls))  # the settings refuse other URLs
     }
-    check_endpoints(asked, "--rpc")
+    check_endpoints(to_check, "--rpc")
 
 
 def _password(password_file: Path | None) -> str:

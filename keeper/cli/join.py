@@ -181,7 +181,9 @@ def _post_bond(home: Path, descriptor: Path, bond: str, admin: str, gas: str) ->
     wei_of(bond, "--bond")  # refuse a mistake before anything is sent
     if gas:
         wei_of(gas, "--gas")
-    check_endpoints({one.id: settings.endpoints[one.id] for one in spec.chains if not one.ledger})
+    check_endpoints(
+        {chain.id: settings.endpoints[chain.id] for chain in spec.chains if not chain.ledger}
+    )
     if has_bond(home):
         check_posted(home, admin, bond)
     else:

@@ -22,9 +22,9 @@ async def existing_contracts(client: EvmChain, plan: ChainPlan) -> ExistingContr
     from keeper.chain.trio_web3 import plain_web3, read_view  # web3 is slow to import
 
     w3 = plain_web3(client.endpoints)
-    named = [(symbol(one.symbol), one.feed, one.heartbeat_s) for one in plan.tokens]
-    named += [(one.symbol, one.feed, one.heartbeat_s) for one in plan.markets]
-    feeds = {market: Feed(market, at, heartbeat) for market, at, heartbeat in named}
+    feed_rows = [(symbol(token.symbol), token.feed, token.heartbeat_s) for token in plan.tokens]
+    feed_rows += [(market.symbol, market.feed, market.heartbeat_s) for market in plan.markets]
+    feeds = {market: Feed(market, at, heartbeat) for market, at, heartbeat in feed_rows}
     tokens, prices = [], []
     for token in plan.tokens:
         decimals = await read_view(w3, token.address, "decimals", "uint8")
@@ -54,8 +54,8 @@ async def checked_tokens(client: EvmChain, plan: ChainPlan, numbers: Parameters)
     from keeper.chain.trio_web3 import plain_web3, read_view  # web3 is slow to import
 
     w3, parts = plain_web3(client.endpoints), []
-    found = await existing_contracts(client, plan)
-    for planned, token in zip(plan.tokens, found.tokens, strict=True):
+    existing = await existing_contracts(client, plan)
+    for planned, token in zip(plan.tokens, existing.tokens, strict=True):
         own = await read_view(w3, token.address, "symbol", "string")  # optional in ERC-20
         if wrong := wrong_token(numbers.margin, planned.symbol, own or ""):
             raise ConfigError(wrong, where=f"chain {plan.id}", remedy="correct its address")

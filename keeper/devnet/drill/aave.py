@@ -60,15 +60,15 @@ FUNDS = 10**15
 
 @dataclass(frozen=True, slots=True)
 class DrillTarget:
-    """What to drill.
+    """The Aave pool on which a drill runs.
 
     Args:
-        url: endpoint of the chain to copy.
+        url: endpoint of the chain to fork.
         chain: its id.
-        market: the pool without reserves; they are read.
-        tokens: (32-byte symbol, token address) of the reserves to look at.
+        market: the deployment without its reserves, which are read from the fork.
+        tokens: (32-byte symbol, token address) of the reserves to include.
         collateral: the asset whose price falls.
-        first_block: where to look for borrowers from.
+        first_block: the first block that is scanned for borrowers.
     """
 
     url: str
@@ -87,10 +87,11 @@ def target_of(
     falls: str,
     first_block: int,
 ) -> DrillTarget:
-    """Return a target from text.
+    """Build a target from command-line values.
 
     Raises:
-        ValueError: an address has not 20 bytes, or the falling collateral is none of the tokens.
+        ValueError: an address is not 20 bytes long, or the falling collateral is not among the
+            tokens.
     """
     pool, data, oracle = (address_of(text) for text in contracts)
     if falls not in tokens:
@@ -240,16 +241,16 @@ class _Session:
 async def drill(
     target: DrillTarget, spec: PolicySpec, cache: Path, progress: Progress = silent
 ) -> Drill:
-    """Return the report of a drill on a copy of a chain.
+    """Run a drill on a fork of a chain, and return its report.
 
     Args:
-        target: what to copy and whom to liquidate.
-        spec: the policy; it needs no swap to act, seized collateral is counted at the price.
-        cache: where the local chain's binary is kept.
+        target: the chain to fork and the pool whose borrowers are liquidated.
+        spec: the policy. It needs no swap, because seized collateral is valued at the oracle price.
+        cache: the directory of the anvil binary.
         progress: called with a label and the number of accounts done.
 
     Raises:
-        LocalError: there is nobody to liquidate, or the copy cannot be made.
+        LocalError: the pool has no borrower with debt, or the chain cannot be forked.
     """
     binary = await trio.to_thread.run_sync(ensure_anvil, cache)
     fork_flags = ("--fork-url", target.url)
