@@ -19,12 +19,14 @@ async def posted_bonds(client: EvmChain, spec: NetworkSpec) -> Bonds:
     contract, head = hub.contract("Bonds") or b"", (await client.head()).ref
     logs = await client.history([contract], BlockNumber(hub.start_block), head, [PEER_TOPIC])
     keepers = sorted({log.topics[1][12:] for log in logs})
-    asked = [(name, keeper) for keeper in keepers for name in ("stake", "peer")]
-    calls = [Call(contract, encode_call("Bonds", name, keeper)) for name, keeper in asked]
-    answers = zip(asked, await client.calls(calls, head), strict=True)
-    got = {one: decode_result("Bonds", one[0], answer.output)[0] for one, answer in answers}
+    queries = [(name, keeper) for keeper in keepers for name in ("stake", "peer")]
+    calls = [Call(contract, encode_call("Bonds", name, keeper)) for name, keeper in queries]
+    answers = zip(queries, await client.calls(calls, head), strict=True)
+    results = {
+        query: decode_result("Bonds", query[0], answer.output)[0] for query, answer in answers
+    }
     return {
-        keeper: (got["stake", keeper][0], got["peer", keeper])
+        keeper: (results["stake", keeper][0], results["peer", keeper])
         for keeper in keepers
-        if BondStatus(got["stake", keeper][-1]).stays
+        if BondStatus(results["stake", keeper][-1]).stays
     }

@@ -124,11 +124,11 @@ class EpochManager:
 
     def waits(self) -> list[waits.Wait]:
         """Return everything that this keeper or its committee is waiting for."""
-        found = self._committee_waits()
+        current = self._committee_waits()
         if self.registry.bond_status(self._keys.address) is BondStatus.LEAVING:
             now = self.parts.watchers[self.parts.network.hub].time
-            found.append(waits.unbonding(self._unbonding.until, now))
-        return found
+            current.append(waits.unbonding(self._unbonding.until, now))
+        return current
 
     def member_peers(self) -> frozenset[bytes]:
         """Return the peers to treat as members: of the active, the latest and the next committee.

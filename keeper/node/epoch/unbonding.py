@@ -45,7 +45,7 @@ class UnbondingEnd:
     async def _read(self) -> int:
         """Read at the head, because providers prune older state. It is 0 after a withdrawal."""
         chain, bonds = self._hub.chain, self._hub.spec.contract("Bonds") or b""
-        asked = encode_call("Bonds", "stake", self._keeper)
-        raw = await chain.call(bonds, asked, (await chain.head()).ref)
+        data = encode_call("Bonds", "stake", self._keeper)
+        raw = await chain.call(bonds, data, (await chain.head()).ref)
         ((_, _, until, _, _),) = decode_result("Bonds", "stake", raw)
         return int(until)
