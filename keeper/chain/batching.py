@@ -32,7 +32,7 @@ MAX_BATCH = 100
 _LEARNED_S = 3600.0
 """A permanent size limit costs one refused batch in this period."""
 _SETTLED_S = 300.0
-"""The start of a keeper makes many calls, so no daily figure is reported before this time."""
+"""No daily figure is reported before this time, because a keeper makes many calls at startup."""
 
 request_timeout_s: ContextVar[float] = ContextVar("rpc_request_timeout_s", default=math.inf)
 """Timeout of each request of the running task. Time spent in the rate limiter does not count."""
@@ -50,7 +50,7 @@ class AdaptiveBatcher:
         """Calls sent, by method."""
         self._since: float | None = None
         self._learned = 0.0
-        """When `max_batch` was last changed."""
+        """The time at which `max_batch` was last changed."""
 
     @property
     def calls_a_day(self) -> int:
@@ -82,24 +82,24 @@ class AdaptiveBatcher:
         """
         if self.max_batch < MAX_BATCH and trio.current_time() >= self._learned + _LEARNED_S:
             self._learn(2 * self.max_batch)
-        known = size = self.max_batch
+        initial_size = size = self.max_batch
         while True:
             jobs = [
                 partial(self._send_rate_limited, requests[at : at + size], self.inner.batch)
                 for at in range(0, len(requests), size)
             ]
             try:
-                return [one for part in await gather(jobs) for one in part]
+                return [result for part in await gather(jobs) for result in part]
             except RpcError as error:
                 if size == 1 and len(requests) > 1:
-                    self._learn(known)  # the size was not the cause
+                    self._learn(initial_size)  # the size was not the cause
                 if size == 1 or len(requests) == 1 or error.refusal in RESTS:
                     raise
                 size = max(1, min(size, len(requests)) // 2)
                 self._learn(min(size, self.max_batch))
 
-    def _learn(self, most: int) -> None:
-        self.max_batch, self._learned = min(most, MAX_BATCH), trio.current_time()
+    def _learn(self, max_batch: int) -> None:
+        self.max_batch, self._learned = min(max_batch, MAX_BATCH), trio.current_time()
 
     async def _send_rate_limited(
         self,
@@ -108,27 +108,29 @@ class AdaptiveBatcher:
     ) -> list[Any]:
         """Send requests at the learned rate, and repeat those that hit the rate limit."""
         results: list[Any] = [None] * len(requests)
-        waiting, failures, most = list(range(len(requests))), 0, len(requests)
+        waiting, failures, max_size = list(range(len(requests))), 0, len(requests)
         while waiting:
             # Some providers refuse a whole batch that exceeds what is left of their limit.
-            size = min(len(waiting), most)
-            if current_priority() > Priority.GUARD:  # one second's worth leaves capacity for others
+            size = min(len(waiting), max_size)
+            if (
+                current_priority() > Priority.GUARD
+            ):  # send at most one second's calls, to leave capacity for others
                 size = int(min(size, self.limiter.rate))
             sent, waiting = waiting[:size], waiting[size:]
             try:
-                answers = await self._send([requests[at] for at in sent], send)
+                answers = await self._send([requests[index] for index in sent], send)
             except RpcError as error:
                 if not _rate_limited(error):
                     raise
                 answers = [error] * len(sent)
-            for at, answer in zip(sent, answers, strict=True):
-                results[at] = answer
-            refused = [at for at in sent if _rate_limited(results[at])]
+            for index, answer in zip(sent, answers, strict=True):
+                results[index] = answer
+            refused = [index for index in sent if _rate_limited(results[index])]
             self.limiter.accepted(len(sent) - len(refused))
             if refused:
                 last: RpcError = results[refused[-1]]
                 failures = failures + 1 if len(refused) == len(sent) else 0
-                most = (len(sent) + 1) // 2 if failures else most
+                max_size = (len(sent) + 1) // 2 if failures else max_size
                 was_paced, last_resort = self.limiter.rate < math.inf, self.is_last_resort()
                 if not self.limiter.refused(last.rest_s, failures, last_resort=last_resort):
                     raise last

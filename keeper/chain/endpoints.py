@@ -66,7 +66,7 @@ class TooFewAnswers(RemoteFault):
 
 @dataclass(slots=True)
 class EndpointHealth:
-    """Measurements of one endpoint. Its cooldown ("rest") ends at `backoff_until`."""
+    """Measurements of one endpoint. Its cooldown ends at `backoff_until`."""
 
     rpc: AdaptiveBatcher
     latency_s: float = 0.05
@@ -127,35 +127,36 @@ class Endpoints:
         """Return how many equal answers are needed now."""
         if not self.failover:
             return self._quorum
-        return max(1, min(self._quorum, sum(not each.problem for each in self.health)))
+        return max(1, min(self._quorum, sum(not endpoint.problem for endpoint in self.health)))
 
     def warnings(self) -> list[str]:
         """Return one sentence for each endpoint that is unusable now."""
         return [
-            f"endpoint {each.rpc.name} is not usable: {problem.removeprefix(each.rpc.name + ': ')}"
-            for each in self.health
-            if (problem := each.problem)
+            f"endpoint {endpoint.rpc.name} is not usable: "
+            f"{problem.removeprefix(endpoint.rpc.name + ': ')}"
+            for endpoint in self.health
+            if (problem := endpoint.problem)
         ]
 
     def bottlenecks(self) -> list[str]:
         """Return one clause for each endpoint that is rate limited, unusable or slow now."""
         causes = []
-        for each in self.health:
-            name = each.rpc.name
-            if each.rpc.limiter.is_limiting or (
-                each.rests_s and each.rest_for is EndpointRefusal.RATE
+        for endpoint in self.health:
+            name = endpoint.rpc.name
+            if endpoint.rpc.limiter.is_limiting or (
+                endpoint.rests_s and endpoint.rest_for is EndpointRefusal.RATE
             ):
                 causes.append(f"the provider {name} is rate-limiting")
-            elif each.problem:
-                causes.append(f"{name} fails: {each.problem.removeprefix(name + ': ')}")
-            elif each.latency_s >= _SLOW_S:
-                causes.append(f"{name} takes {each.latency_s:.1f} s to answer")
+            elif endpoint.problem:
+                causes.append(f"{name} fails: {endpoint.problem.removeprefix(name + ': ')}")
+            elif endpoint.latency_s >= _SLOW_S:
+                causes.append(f"{name} takes {endpoint.latency_s:.1f} s to answer")
         return causes
 
     def wait_for_rate_limits(self) -> None:
         """Let the last usable endpoint wait out its rate limit, for callers that do not retry."""
-        for each in self.health:
-            each.rpc.is_last_resort = partial(self._is_last_usable, each)
+        for endpoint in self.health:
+            endpoint.rpc.is_last_resort = partial(self._is_last_usable, endpoint)
 
     def _is_last_usable(self, endpoint: EndpointHealth) -> bool:
         others = [other for other in self.health if other is not endpoint]
@@ -163,7 +164,7 @@ class Endpoints:
 
     @property
     def batch_size(self) -> int:
-        """Return how many calls every endpoint takes at once, as far as that is known."""
+        """Return the largest batch that every endpoint accepts, as far as that is known."""
         return min(endpoint.rpc.max_batch for endpoint in self.health)
 
     async def run(self) -> None:
@@ -174,12 +175,12 @@ class Endpoints:
                 if self.failover and len(self.health) > 1:
                     nursery.start_soon(self._probe, endpoint)
 
-    async def _probe(self, each: EndpointHealth) -> None:
+    async def _probe(self, endpoint: EndpointHealth) -> None:
         while True:
             await trio.sleep(_PROBE_S)
-            if each.failures or trio.current_time() - each.answered_at > _UNUSED_S:
+            if endpoint.failures or trio.current_time() - endpoint.answered_at > _UNUSED_S:
                 with suppress(RemoteFault):
-                    await self._attempt(each, lambda rpc: rpc.call("eth_blockNumber"))
+                    await self._attempt(endpoint, lambda rpc: rpc.call("eth_blockNumber"))
 
     async def aclose(self) -> None:
         """Close all connections."""
@@ -191,90 +192,101 @@ class Endpoints:
         now = trio.current_time()
         return sorted(
             self.health,
-            key=lambda each: (max(each.open_until, now), each.latency_s * (1 + each.failures)),
+            key=lambda endpoint: (
+                max(endpoint.open_until, now),
+                endpoint.latency_s * (1 + endpoint.failures),
+            ),
         )
 
     async def _attempt(
         self,
-        each: EndpointHealth,
+        endpoint: EndpointHealth,
         action: Callable[[Rpc], Awaitable[T]],
         attempt_s: float | None = None,
     ) -> T:
         """Ask one endpoint, and update its health."""
-        urgent = each.rest_for is EndpointRefusal.RATE and current_priority() is Priority.EXECUTOR
-        if each.rests_s and not urgent:
-            detail = f"rests for {each.rests_s:.0f} s: {each.backoff_reason}"
-            raise RemoteFault(each.rpc.name, Reason.ENDPOINT_DOWN, detail)
+        urgent = (
+            endpoint.rest_for is EndpointRefusal.RATE and current_priority() is Priority.EXECUTOR
+        )
+        if endpoint.rests_s and not urgent:
+            detail = f"rests for {endpoint.rests_s:.0f} s: {endpoint.backoff_reason}"
+            raise RemoteFault(endpoint.rpc.name, Reason.ENDPOINT_DOWN, detail)
         started = trio.current_time()
-        each.requests += 1
+        endpoint.requests += 1
         token = request_timeout_s.set(attempt_s or self._attempt_s)
         try:
-            answer = await action(each.rpc)
+            answer = await action(endpoint.rpc)
         except RpcError as error:
-            each.failures = 0
+            endpoint.failures = 0
             if error.refusal in RESTS:
-                self._back_off(each, error)
+                self._back_off(endpoint, error)
             raise
         except RemoteFault as error:
             if error.reason is not Reason.MISSING_BLOCK:
-                self.failed(each, str(error))
+                self.failed(endpoint, str(error))
             raise
         finally:
             request_timeout_s.reset(token)
-        each.failures = each.backoffs = 0
-        each.answered_at = trio.current_time()
-        each.latency_s += _LATENCY_EWMA_WEIGHT * (trio.current_time() - started - each.latency_s)
+        endpoint.failures = endpoint.backoffs = 0
+        endpoint.answered_at = trio.current_time()
+        endpoint.latency_s += _LATENCY_EWMA_WEIGHT * (
+            trio.current_time() - started - endpoint.latency_s
+        )
         return answer
 
-    def failed(self, each: EndpointHealth, why: str) -> None:
+    def failed(self, endpoint: EndpointHealth, reason: str) -> None:
         """Count a failure of an endpoint, and open its circuit after several in a row."""
-        if self.failover and len(self.health) > 1 and not each.failures:
-            log.warning("endpoint_failover", endpoint=each.rpc.name, error=why)
-        each.failures += 1
-        each.failed += 1
-        each.last_error = why
-        if each.failures >= _OPEN_AFTER:
-            each.open_until = trio.current_time() + _OPEN_S
+        if self.failover and len(self.health) > 1 and not endpoint.failures:
+            log.warning("endpoint_failover", endpoint=endpoint.rpc.name, error=reason)
+        endpoint.failures += 1
+        endpoint.failed += 1
+        endpoint.last_error = reason
+        if endpoint.failures >= _OPEN_AFTER:
+            endpoint.open_until = trio.current_time() + _OPEN_S
 
-    def _back_off(self, each: EndpointHealth, error: RpcError) -> None:
+    def _back_off(self, endpoint: EndpointHealth, error: RpcError) -> None:
         """Start a cooldown: the Retry-After, or an exponential backoff."""
-        if error.refusal is None or each.rests_s:
+        if error.refusal is None or endpoint.rests_s:
             return
         pause = (
-            _BACKOFF_S[error.refusal] * 2**each.backoffs if error.rest_s is None else error.rest_s
+            _BACKOFF_S[error.refusal] * 2**endpoint.backoffs
+            if error.rest_s is None
+            else error.rest_s
         )
-        each.backoffs, each.backoff_reason = min(each.backoffs + 1, 12), error.detail
-        each.rest_for = error.refusal
-        each.backoff_until = trio.current_time() + min(pause, _MAX_BACKOFF_S)
+        endpoint.backoffs, endpoint.backoff_reason = min(endpoint.backoffs + 1, 12), error.detail
+        endpoint.rest_for = error.refusal
+        endpoint.backoff_until = trio.current_time() + min(pause, _MAX_BACKOFF_S)
 
-    def mark_dishonest(self, each: EndpointHealth, why: str) -> None:
+    def mark_dishonest(self, endpoint: EndpointHealth, reason: str) -> None:
         """Count an endpoint whose answer was disproven or outvoted, and ask it last."""
-        each.lies += 1
-        each.last_error = why
-        each.open_until = trio.current_time() + _OPEN_S
+        endpoint.lies += 1
+        endpoint.last_error = reason
+        endpoint.open_until = trio.current_time() + _OPEN_S
 
     async def first_answer(
         self, action: Callable[[Rpc], Awaitable[T]], attempt_s: float | None = None
     ) -> T:
-        """Return the first good answer; the next endpoint joins when one fails or is late.
+        """Return the first good answer; the next endpoint is also asked if one fails or is late.
 
-        Safe where the answer proves itself (a header by its hash, a state proof) or is a hint.
+        Use this only for answers that are verifiable (a header by its hash, a state proof) or are
+        hints.
 
         Args:
-            action: what to ask.
-            attempt_s: how long one endpoint may take, where that is more than usual.
+            action: the request to make on an endpoint.
+            attempt_s: the timeout per endpoint, if it differs from the default.
 
         Raises:
-            RemoteFault: all failed; the fault is the last one, an execution that reverted first.
+            RemoteFault: all endpoints failed. This is a revert if there was one, else the last
+                fault.
         """
         answers: list[T] = []
         faults: list[RemoteFault] = []
         progress = trio.Event()
 
-        async def one(each: EndpointHealth, scope: trio.CancelScope) -> None:
+        async def ask(endpoint: EndpointHealth, scope: trio.CancelScope) -> None:
             nonlocal progress
             try:
-                answers.append(await self._attempt(each, action, attempt_s))
+                answers.append(await self._attempt(endpoint, action, attempt_s))
                 scope.cancel()
             except RemoteFault as fault:
                 faults.append(fault)
@@ -286,10 +298,13 @@ class Endpoints:
         if len(self.health) == 1:  # a nursery would be most of the CPU time of a call
             return await self._attempt(self.health[0], action, attempt_s)
         async with trio.open_nursery() as nursery:
-            for each in self.ranked():
-                failed_before, late = progress, max(_HEDGE_FLOOR_S, _HEDGE_FACTOR * each.latency_s)
-                nursery.start_soon(one, each, nursery.cancel_scope)
-                with trio.move_on_after(late):
+            for endpoint in self.ranked():
+                failed_before, hedge_delay_s = (
+                    progress,
+                    max(_HEDGE_FLOOR_S, _HEDGE_FACTOR * endpoint.latency_s),
+                )
+                nursery.start_soon(ask, endpoint, nursery.cancel_scope)
+                with trio.move_on_after(hedge_delay_s):
                     await failed_before.wait()
         if answers:
             return answers[0]
@@ -303,38 +318,38 @@ class Endpoints:
     ) -> T:
         """Return the answer that a quorum of endpoints gives.
 
-        An error about the request counts as an answer by its reason: a quorum of "reverted" is a
-        revert. One about the endpoint's own limits does not count.
+        An error about the request counts as a vote for its reason, so a quorum of "reverted" is a
+        revert. An error about the endpoint's own limits is not a vote.
 
         Args:
-            action: what to ask.
-            merge: makes one of two equal answers that may differ in what `==` leaves out.
-            attempt_s: how long one endpoint may take, where that is more than usual.
+            action: the request to make on an endpoint.
+            merge: combines two equal answers, which may differ in fields that `==` ignores.
+            attempt_s: the timeout per endpoint, if it differs from the default.
 
         Raises:
-            RemoteFault: NO_QUORUM, or the fault a quorum agreed on; `TooFewAnswers` where limits of
-                endpoints stand in the way.
+            RemoteFault: NO_QUORUM, or the fault that a quorum agreed on. It is `TooFewAnswers` if
+                endpoints refused because of their limits.
         """
         votes: dict[Any, list[EndpointHealth]] = {}
         values: dict[Any, T] = {}
         errors: dict[Any, RpcError] = {}
         faults: list[RemoteFault] = []
-        won: list[Any] = []
+        winners: list[Any] = []
         refusals: set[EndpointRefusal] = set()
 
-        async def one(each: EndpointHealth, scope: trio.CancelScope) -> None:
-            await vote(each)
+        async def ask(endpoint: EndpointHealth, scope: trio.CancelScope) -> None:
+            await vote(endpoint)
             needed = self.quorum  # with failover, this endpoint's failure may have lowered it
             if len(votes) > 1:
                 needed = self._quorum
-            won.extend(key for key, voters in votes.items() if len(voters) >= needed)
-            if won:
+            winners.extend(key for key, voters in votes.items() if len(voters) >= needed)
+            if winners:
                 scope.cancel()
 
-        async def vote(each: EndpointHealth) -> None:
+        async def vote(endpoint: EndpointHealth) -> None:
             key: Any
             try:
-                key = value = await self._attempt(each, action, attempt_s)
+                key = value = await self._attempt(endpoint, action, attempt_s)
                 values[key] = merge(values[key], value) if key in values else value
             except RpcError as error:
                 if error.refusal is not None:
@@ -344,33 +359,33 @@ class Endpoints:
                 key = error.reason, error.code
                 errors.setdefault(key, error)
             except RemoteFault as fault:
-                if each.rests_s and each.rest_for is not None:
-                    refusals.add(each.rest_for)
+                if endpoint.rests_s and endpoint.rest_for is not None:
+                    refusals.add(endpoint.rest_for)
                 faults.append(fault)
                 return
-            votes.setdefault(key, []).append(each)
+            votes.setdefault(key, []).append(endpoint)
 
-        asked = self.ranked()
-        if len(asked) == 1:
-            await one(asked[0], trio.CancelScope())
+        ranked = self.ranked()
+        if len(ranked) == 1:
+            await ask(ranked[0], trio.CancelScope())
         else:
             async with trio.open_nursery() as nursery:
-                for each in asked:
-                    nursery.start_soon(one, each, nursery.cancel_scope)
-        if not won and self.failover and len(votes) == 1:  # the others lag or lack that state
-            won.extend(votes)
-        if not won:
+                for endpoint in ranked:
+                    nursery.start_soon(ask, endpoint, nursery.cancel_scope)
+        if not winners and self.failover and len(votes) == 1:  # the others lag or lack that state
+            winners.extend(votes)
+        if not winners:
             seen = [f"{len(voters)}×{_short(key)}" for key, voters in votes.items()]
             detail = f"need {self._quorum}: {', '.join(seen + [str(fault) for fault in faults])}"
             if refusals:
                 raise TooFewAnswers(detail, frozenset(refusals))
             raise RemoteFault("endpoints", Reason.NO_QUORUM, detail)
         for key, voters in votes.items():
-            for each in voters if key != won[0] else ():
-                self.mark_dishonest(each, f"outvoted: said {_short(key)}")
-        if won[0] in errors:
-            raise errors[won[0]]
-        return values[won[0]]
+            for endpoint in voters if key != winners[0] else ():
+                self.mark_dishonest(endpoint, f"outvoted: said {_short(key)}")
+        if winners[0] in errors:
+            raise errors[winners[0]]
+        return values[winners[0]]
 
     async def poll(
         self,
@@ -382,52 +397,53 @@ class Endpoints:
         """Return the answers of all endpoints, or `enough` of them and any that follow soon.
 
         Args:
-            action: what to ask.
-            enough: answers after which the others get only the delay of a hedged request.
-            skip_open: endpoints whose circuit is open are not waited for even so long.
+            action: the request to make on an endpoint.
+            enough: after this many answers, the other endpoints get only the hedging delay.
+            skip_open: do not wait even that long for endpoints whose circuit is open.
         """
         answers: list[tuple[EndpointHealth, T]] = []
         now = trio.current_time()
-        waited = {
+        pending = {
             id(endpoint) for endpoint in self.health if endpoint.open_until <= now or not skip_open
         }
         needed = len(self.health) if enough is None else enough
-        full, all_in = trio.Event(), trio.Event()
+        has_enough, all_answered = trio.Event(), trio.Event()
 
-        async def one(each: EndpointHealth) -> None:
+        async def ask(endpoint: EndpointHealth) -> None:
             try:
-                answers.append((each, await self._attempt(each, action)))
+                answers.append((endpoint, await self._attempt(endpoint, action)))
             except RemoteFault as fault:
-                each.last_error = str(fault)
-            waited.discard(id(each))
+                endpoint.last_error = str(fault)
+            pending.discard(id(endpoint))
             if len(answers) >= (min(needed, self.quorum) if self.failover and enough else needed):
-                full.set()
-                if not waited:
-                    all_in.set()
+                has_enough.set()
+                if not pending:
+                    all_answered.set()
 
-        async def hurry(scope: trio.CancelScope) -> None:
-            await full.wait()
-            slowest = max(each.latency_s for each, _ in answers)
+        async def cancel_stragglers(scope: trio.CancelScope) -> None:
+            await has_enough.wait()
+            slowest = max(endpoint.latency_s for endpoint, _ in answers)
             with trio.move_on_after(max(_HEDGE_FLOOR_S, _HEDGE_FACTOR * slowest)):
-                await all_in.wait()
+                await all_answered.wait()
             scope.cancel()
 
         if len(self.health) == 1:
-            await one(self.health[0])
+            await ask(self.health[0])
             return answers
-        async with trio.open_nursery() as hurried:
-            hurried.start_soon(hurry, hurried.cancel_scope)
-            async with trio.open_nursery() as asked:
-                for each in self.health:
-                    asked.start_soon(one, each)
-            hurried.cancel_scope.cancel()
-        for each in self.health:
-            if id(each) not in waited:
+        async with trio.open_nursery() as outer:
+            outer.start_soon(cancel_stragglers, outer.cancel_scope)
+            async with trio.open_nursery() as requests:
+                for endpoint in self.health:
+                    requests.start_soon(ask, endpoint)
+            outer.cancel_scope.cancel()
+        for endpoint in self.health:
+            if id(endpoint) not in pending:
                 continue
-            if self.failover and not each.failures:
-                each.answered_at = -math.inf  # slow is not unusable; the next probe decides
+            if self.failover and not endpoint.failures:
+                # A slow endpoint does not count as failed; the next probe decides.
+                endpoint.answered_at = -math.inf
             else:
-                self.failed(each, "answers later than the others")
+                self.failed(endpoint, "answers later than the others")
         return answers
 
     async def all_answers(
@@ -448,7 +464,7 @@ class Endpoints:
     @property
     def last_errors(self) -> str:
         """The last error of each endpoint."""
-        return "; ".join(each.last_error for each in self.health if each.last_error)
+        return "; ".join(endpoint.last_error for endpoint in self.health if endpoint.last_error)
 
     async def broadcast(self, method: str, params: Sequence[Any]) -> list[Any]:
         """Send a call to every endpoint; return each one's result or fault.
@@ -458,14 +474,14 @@ class Endpoints:
         """
         faults: list[RemoteFault] = []
 
-        async def one(rpc: Rpc) -> Any:
+        async def ask(rpc: Rpc) -> Any:
             try:
                 return await rpc.call(method, params)
             except RemoteFault as fault:
                 faults.append(fault)
                 raise
 
-        answers = await self.poll(one, enough=1, skip_open=False)
+        answers = await self.poll(ask, enough=1, skip_open=False)
         return [answer for _, answer in answers] + faults
 
     async def call(self, method: str, params: Sequence[Any] = ()) -> Any:

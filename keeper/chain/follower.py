@@ -30,7 +30,7 @@ from keeper.common.errors import RemoteFault
 from keeper.common.units import ChainId
 
 _STRIDE = 64
-"""Blocks taken at once when catching up."""
+"""The number of blocks fetched at once when catching up."""
 _MIN_POLL_S = 0.1
 """The minimum time between polls, so that one endpoint's false head notifications cannot cause
 unlimited requests to the others.
@@ -59,7 +59,7 @@ _SAMPLES_TO_FINALITY = 100
 
 
 class HeaderSource(Protocol):
-    """Where headers come from: agreed upon, or proven by their hash."""
+    """A source of headers that are agreed by a quorum or verified by their hash."""
 
     async def head(self, level: Level = Level.UNSAFE) -> Header:
         """Return the newest block of a level."""
@@ -108,14 +108,15 @@ class ChainFollower:
         self._window, self._poll_s, self._stall_s = window, poll_s, stall_s
         self._hint = trio.Event()
         self._moved = self._lacked = self._came = 0.0
-        """When a poll last found a new block, when a later poll last found none, and the
-        earliest time at which that block may have appeared.
+        """The times at which a poll last found a new block, at which a later poll last found none,
+        and
+        at which that block may have appeared at the earliest.
         """
         self._spacing: deque[float] = deque(maxlen=8)
         self._back = b"", 0
         self._final_due = 0.0
         self._finals: float | None = None
-        """When finality stalled, or None while it advances."""
+        """The time at which finality stalled, or None while it advances."""
 
     def allow_sampling(self) -> None:
         """Sample the head instead of fetching every block, if the chain's finality is slow."""
@@ -156,7 +157,7 @@ class ChainFollower:
     async def run(self, emit: Emit) -> None:
         """Follow until cancelled; return only after a DeepReorg beyond the window."""
         self._moved = self._lacked = self._came = trio.current_time()
-        stalled, why, failing = False, "", math.inf
+        stalled, reason, failing_since = False, "", math.inf
         while True:
             self._hint, began = trio.Event(), trio.current_time()
             try:
@@ -168,17 +169,17 @@ class ChainFollower:
                     self._lacked = began
                 if self.tracker.head is None:
                     return
-                why, failing = "no new block", math.inf
+                reason, failing_since = "no new block", math.inf
                 await self._settle(emit)
             except RemoteFault as fault:
-                why, failing = str(fault), min(failing, trio.current_time())
-            quiet = trio.current_time() - self._moved
-            halted = quiet >= max(self._stall_s, 5 * self.block_s)
-            unanswered = trio.current_time() - failing >= UNANSWERED_S
+                reason, failing_since = str(fault), min(failing_since, trio.current_time())
+            idle_s = trio.current_time() - self._moved
+            halted = idle_s >= max(self._stall_s, 5 * self.block_s)
+            unanswered = trio.current_time() - failing_since >= UNANSWERED_S
             if (halted or unanswered) and not stalled:
                 stalled = True
-                await emit(Stalled(self._chain, int(quiet), why))
-            if self.sample_s and failing == math.inf:
+                await emit(Stalled(self._chain, int(idle_s), reason))
+            if self.sample_s and failing_since == math.inf:
                 await trio.sleep(self.sample_s)
                 continue
             with trio.move_on_after(self._pause()):
@@ -193,9 +194,9 @@ class ChainFollower:
         """
         now, head = trio.current_time(), self.tracker.head
         if before is not None and head is not None and head.ref.number > before.ref.number:
-            least, most = self._lacked - self._moved, now - self._came
-            passed = min(max(head.timestamp - before.timestamp, least), most)
-            self._spacing.append(passed / (head.ref.number - before.ref.number))
+            min_elapsed, max_elapsed = self._lacked - self._moved, now - self._came
+            elapsed = min(max(head.timestamp - before.timestamp, min_elapsed), max_elapsed)
+            self._spacing.append(elapsed / (head.ref.number - before.ref.number))
         self._came, self._moved, self._lacked = self._lacked, now, now
 
     def _pause(self) -> float:
@@ -209,20 +210,24 @@ class ChainFollower:
         if self._may_sample:
             await self._consider_sampling(head)
         if self.sample_s:
-            at = self.tracker.head
-            is_new = at is None or (head.ref.number >= at.ref.number and head.ref != at.ref)
+            tracked_head = self.tracker.head
+            is_new = tracked_head is None or (
+                head.ref.number >= tracked_head.ref.number and head.ref != tracked_head.ref
+            )
             return is_new and await self._emit(emit, self.tracker.jump(head))
         if self.tracker.head is None:
             moved = await self._emit(emit, await self._offer(await self._start(head)))
         if self._lags(head):
             return moved
-        while (at := self.tracker.head) is not None and at.ref.hash != head.ref.hash:
+        while (
+            tracked_head := self.tracker.head
+        ) is not None and tracked_head.ref.hash != head.ref.hash:
             ahead: Sequence[Header] = [head]
-            if head.ref.number > at.ref.number + 1:
+            if head.ref.number > tracked_head.ref.number + 1:
                 last = head
-                if head.ref.number > at.ref.number + _STRIDE:
-                    (last,) = await self._source.by_number([at.ref.number + _STRIDE])
-                ahead = await self._source.ancestors(last.ref, at.ref.number + 1)
+                if head.ref.number > tracked_head.ref.number + _STRIDE:
+                    (last,) = await self._source.by_number([tracked_head.ref.number + _STRIDE])
+                ahead = await self._source.ancestors(last.ref, tracked_head.ref.number + 1)
             for header in ahead:
                 events = await self._offer(header)
                 if events is None:
@@ -233,7 +238,7 @@ class ChainFollower:
         return moved
 
     async def _consider_sampling(self, head: Header) -> None:
-        """Decide from the distance of the first final block that can be read."""
+        """Decide whether to sample, from the lag of the first final block that can be read."""
         final = self.tracker.final
         if final is None and self.tracker.head is None:
             with suppress(RemoteFault):  # heads are followed anyway, and `_settle` reports why
@@ -247,12 +252,16 @@ class ChainFollower:
 
     def _lags(self, head: Header) -> bool:
         """Return whether a head that is older than ours may come from a lagging node."""
-        at = self.tracker.head
-        if at is None or at.ref == head.ref or self.tracker.get(head.ref.hash) is None:
+        tracked_head = self.tracker.head
+        if (
+            tracked_head is None
+            or tracked_head.ref == head.ref
+            or self.tracker.get(head.ref.hash) is None
+        ):
             self._back = b"", 0
             return False
-        known, count = self._back
-        self._back = head.ref.hash, count + 1 if known == head.ref.hash else 1
+        previous_hash, count = self._back
+        self._back = head.ref.hash, count + 1 if previous_hash == head.ref.hash else 1
         return self._back[1] < _BACKS
 
     @staticmethod
@@ -272,7 +281,7 @@ class ChainFollower:
         return answer
 
     async def _start(self, head: Header) -> Header:
-        """Return where to begin: at the final block if the window reaches it."""
+        """Return the first block to track: the final block, if the window reaches it."""
         depth = (
             self._finality.blocks if isinstance(self._finality, DepthFinality) else self._window - 1
         )
@@ -293,18 +302,18 @@ class ChainFollower:
         now, head = trio.current_time(), self.tracker.head
         if now < self._final_due or head is None:
             return
-        why = "no block is final yet"
+        reason = "no block is final yet"
         try:
             final = await self._final()
         except RemoteFault as fault:
-            final, why = None, str(fault)
+            final, reason = None, str(fault)
         if final is not None:
             await self._emit(emit, self.tracker.finalize(final))
             lag = head.timestamp - final.timestamp
             # Count blocks, because timestamps are misleading after a chain has halted.
-            apart = (head.ref.number - final.ref.number) * self.block_s
-            self._final_due = now + (apart / _FINAL_LAG if isinstance(self._finality, Tag) else 0)
-            why = f"the newest final block is {lag} s older than the head"
+            lag_s = (head.ref.number - final.ref.number) * self.block_s
+            self._final_due = now + (lag_s / _FINAL_LAG if isinstance(self._finality, Tag) else 0)
+            reason = f"the newest final block is {lag} s older than the head"
             if lag < FINAL_OLD_S:
                 self._finals = None
                 return
@@ -312,7 +321,7 @@ class ChainFollower:
             self._finals = now
         elif now - self._finals >= self._stall_s:
             self._finals = float("inf")  # reported once, until a block is final again
-            await emit(Unfinal(self._chain, why))
+            await emit(Unfinal(self._chain, reason))
 
     async def _final(self) -> Header | None:
         match self._finality:

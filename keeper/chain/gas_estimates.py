@@ -104,10 +104,10 @@ class GasEstimates:
         return self.units(chain, CallKind.APPROVAL) + self.units(chain, kind, bridge)
 
     def largest(self, chain: ChainId, kind: CallKind | None = None) -> int:
-        """Return the highest recent receipt of a kind over all bridges, and at least its figure.
+        """Return the highest recent gas of a kind over all bridges, and at least its default.
 
-        Without a kind, return the highest of all kinds and at least a liquidation's figure. Alerts
-        count how many such transactions a balance pays for.
+        Without a kind, return the highest of all kinds, and at least the default of a liquidation.
+        Alerts count how many such transactions a balance pays for.
         """
         prefix = self._schedule(chain) + ("/" if kind is None else f"/{kind}/")
         labels = [label for _, label in self._receipts() if label.startswith(prefix)]
@@ -115,7 +115,7 @@ class GasEstimates:
         return max([assumed, *(self._highest(chain, label) for label in labels)])
 
     def _highest(self, chain: ChainId, label: str) -> int:
-        """Return the highest recent figure, so that one receipt shows a rise; 0 without any."""
+        """Return the highest recent gas, so that one receipt raises it; 0 without receipts."""
         receipts, since = self._receipts().get((chain, label), ()), time.time() - MAX_AGE_S
         return max((gas for at, gas in receipts if at >= since), default=0)
 

@@ -31,8 +31,8 @@ class ChainHealth:
         heard: called after each event has been applied.
     """
 
-    def __init__(self, chain: Chain, heard: Callable[[ChainEvent], None]) -> None:
-        self.chain, self._last_event_at = chain, heard
+    def __init__(self, chain: Chain, on_event: Callable[[ChainEvent], None]) -> None:
+        self.chain, self._last_event_at = chain, on_event
         self.head: BlockRef | None = None
         """The newest block, as long as it is part of the chain."""
         self.time = 0
@@ -53,12 +53,12 @@ class ChainHealth:
         match event:
             case FinalizedBlock(ref):
                 self.final, self.unfinal = ref, ""
-            case Unfinal(_, why):
-                self.unfinal = f"nothing becomes final: {why}"
-                log.warning("nothing_final", chain=self.chain.id, why=why)
-            case Stalled(_, seconds, why):
-                self.stopped = f"no new block for {seconds} s: {why}"
-                log.warning("chain_stalled", chain=self.chain.id, seconds=seconds, why=why)
+            case Unfinal(_, reason):
+                self.unfinal = f"nothing becomes final: {reason}"
+                log.warning("nothing_final", chain=self.chain.id, why=reason)
+            case Stalled(_, seconds, reason):
+                self.stopped = f"no new block for {seconds} s: {reason}"
+                log.warning("chain_stalled", chain=self.chain.id, seconds=seconds, why=reason)
             case DeepReorg(ref):
                 self.stopped = f"reorg below finality at {ref}"
                 log.error("deep_reorg", chain=self.chain.id, block=ref.number)

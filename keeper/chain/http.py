@@ -87,8 +87,8 @@ class HttpRpc:
         ]
         again = all(rpc.retryable(method) for method, _ in requests)
         answer = await self._exchange(rpc.encode(frames), again)
-        found = self._decoded(answer)
-        return rpc.outcomes(self.name, found, 0, len(requests), self._context(answer))
+        responses = self._decoded(answer)
+        return rpc.outcomes(self.name, responses, 0, len(requests), self._context(answer))
 
     def _context(self, answer: _HttpResponse) -> rpc.ResponseContext:
         return rpc.ResponseContext(answer.status, answer.rest_s, self._at.hide)
@@ -170,21 +170,21 @@ class HttpRpc:
         if not received:
             raise _StaleConnection
         http.receive_data(received)
-        status, rest, size, pieces = 0, None, 0, []
+        status, retry_after, size, pieces = 0, None, 0, []
         while True:
             event = http.next_event()
             if event is h11.NEED_DATA:
                 http.receive_data(await stream.receive_some(65536))
             elif isinstance(event, h11.Response):
                 status = event.status_code
-                rest = retry_after_s(dict(event.headers).get(b"retry-after", b""))
+                retry_after = retry_after_s(dict(event.headers).get(b"retry-after", b""))
             elif isinstance(event, h11.Data):
                 size += len(event.data)
                 if size > rpc.MAX_BODY:
                     raise rpc.malformed(self.name, f"answer is larger than {rpc.MAX_BODY} bytes")
                 pieces.append(bytes(event.data))
             elif isinstance(event, h11.EndOfMessage):
-                return _HttpResponse(status, b"".join(pieces), rest)
+                return _HttpResponse(status, b"".join(pieces), retry_after)
             elif isinstance(event, h11.ConnectionClosed):
                 raise trio.BrokenResourceError("connection closed")
 

@@ -31,7 +31,7 @@ class PassiveChainHealth:
         self.chain = chain
         self.final: BlockRef | None = None
         self.unreached = ""
-        """Why no endpoint answered at the start, or an empty string."""
+        """The error if no endpoint answered at startup, or an empty string."""
         self._unfinal, self._suspect, self._final_due = "", False, -math.inf
 
     @property
@@ -81,10 +81,12 @@ class PassiveChainHealth:
         try:
             final = await self.chain.head(Level.FINAL)
         except RemoteFault as fault:
-            why = str(fault)
+            problem = str(fault)
         else:
             self.final, lag = final.ref, self.chain.latest.timestamp - final.timestamp
-            why = f"the newest final block is {lag} s older than the head" * (lag >= FINAL_OLD_S)
-        self._unfinal = f"nothing becomes final: {why}" if why and self._suspect else ""
-        self._suspect = bool(why)
-        self._final_due = trio.current_time() + (_MAX_RETRY_S if why else _FINAL_S)
+            problem = f"the newest final block is {lag} s older than the head" * (
+                lag >= FINAL_OLD_S
+            )
+        self._unfinal = f"nothing becomes final: {problem}" if problem and self._suspect else ""
+        self._suspect = bool(problem)
+        self._final_due = trio.current_time() + (_MAX_RETRY_S if problem else _FINAL_S)

@@ -223,7 +223,7 @@ class Chain(Protocol):
 
     @property
     def calls_a_day(self) -> int:
-        """How many calls a day the busiest endpoint gets, 0 before that is known."""
+        """The number of calls per day to the busiest endpoint; 0 before that is known."""
         ...
 
     @property
@@ -264,7 +264,7 @@ class Chain(Protocol):
     async def stretch(
         self, addresses: Sequence[bytes], headers: Sequence[Header]
     ) -> tuple[Log, ...]:
-        """Return the logs of some blocks in order, each the parent of the next."""
+        """Return the logs of consecutive blocks in order; each header is the parent of the next."""
         ...
 
     async def span(
@@ -303,7 +303,7 @@ class Chain(Protocol):
         ...
 
     async def simulate(self, call: Call, at: BlockRef | None = None) -> Simulation:
-        """Run a would-be transaction on a block, or on the newest one, and estimate its gas."""
+        """Simulate a transaction on a block, or on the newest one, and estimate its gas."""
         ...
 
     async def proof(self, address: bytes, slots: Sequence[int], at: Header) -> AccountProof:
@@ -331,11 +331,11 @@ class Chain(Protocol):
         ...
 
     async def known(self, transactions: Sequence[bytes]) -> tuple[bool, ...]:
-        """Return for each whether some endpoint has it, mined or not."""
+        """Return for each transaction whether some endpoint has it, mined or pending."""
         ...
 
     async def receipts(self, transactions: Sequence[bytes]) -> tuple[Receipt | None, ...]:
-        """Return the receipt of each on the present chain, or None."""
+        """Return each transaction's receipt on the current chain, or None."""
         ...
 
     async def receipt(self, transaction: bytes) -> Receipt | None:
@@ -343,5 +343,5 @@ class Chain(Protocol):
         ...
 
     async def signers(self, transactions: Sequence[bytes]) -> tuple[bytes | None, ...]:
-        """Return the public key that signed each, from one endpoint. The caller must verify it."""
+        """Return each transaction's public key from one endpoint. The caller must verify it."""
         ...

@@ -99,5 +99,5 @@ async def preflight_at_head(
         chain.fees, partial(chain.nonce, sender, head.ref), pending, read_views,
         *(partial(simulate, call) for call in transactions),
     ]  # fmt: skip
-    fees, nonce, waiting, shown, *simulations = await gather(jobs)
-    return Preflight(head, fees, nonce, max(nonce, waiting), tuple(simulations), shown)
+    fees, nonce, pending_count, view_results, *simulations = await gather(jobs)
+    return Preflight(head, fees, nonce, max(nonce, pending_count), tuple(simulations), view_results)

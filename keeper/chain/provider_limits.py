@@ -93,7 +93,7 @@ def refusal_of(code: int, text: str, status: int = 200) -> EndpointRefusal | Non
         status: the HTTP status, if any. The message takes precedence, because some providers
             send 400 with every error.
     """
-    found = next((refusal for refusal, words in _PATTERNS if words.search(text)), None)
-    if status == 429 and found not in RESTS:
+    matched = next((refusal for refusal, pattern in _PATTERNS if pattern.search(text)), None)
+    if status == 429 and matched not in RESTS:
         return EndpointRefusal.RATE
-    return found or _CODES.get(status) or _CODES.get(code)
+    return matched or _CODES.get(status) or _CODES.get(code)

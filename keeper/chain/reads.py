@@ -74,5 +74,7 @@ async def read(
     if header is None:
         raise RemoteFault(f"chain {chain.id}", Reason.MISSING_BLOCK, str(at))
     results = await chain.calls(calls, header.ref) if calls else ()
-    held = await chain.balances(balances) if balances else ()
-    return ReadResults(header.ref.number, header.timestamp, header.base_fee, results, held)
+    native_balances = await chain.balances(balances) if balances else ()
+    return ReadResults(
+        header.ref.number, header.timestamp, header.base_fee, results, native_balances
+    )

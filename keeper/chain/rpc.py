@@ -58,8 +58,8 @@ class RpcError(RemoteFault):
         reverted = code == _REVERTED or _EVM_FAILURE.search(message) is not None
         reason = Reason.REVERTED if reverted else Reason.RPC_ERROR
         refusal = None if reverted else refusal_of(code, message, status)
-        why = f"{refusal.value}: " if refusal else ""
-        super().__init__(endpoint, reason, f"{why}{code}: {message}")
+        prefix = f"{refusal.value}: " if refusal else ""
+        super().__init__(endpoint, reason, f"{prefix}{code}: {message}")
         self.code, self.message, self.data = code, message, data
         self.status, self.rest_s = status, rest_s
         self.refusal: EndpointRefusal | None = refusal
@@ -86,7 +86,7 @@ class Rpc(Protocol):
         ...
 
     async def aclose(self) -> None:
-        """Close what is open."""
+        """Close open connections."""
         ...
 
 
@@ -98,14 +98,14 @@ class Poke(Protocol):
         ...
 
 
-def endpoint_down(endpoint: str, why: str) -> RemoteFault:
+def endpoint_down(endpoint: str, detail: str) -> RemoteFault:
     """Return the fault of an endpoint that does not answer."""
-    return RemoteFault(endpoint, Reason.ENDPOINT_DOWN, why)
+    return RemoteFault(endpoint, Reason.ENDPOINT_DOWN, detail)
 
 
-def malformed(endpoint: str, why: str) -> RemoteFault:
+def malformed(endpoint: str, detail: str) -> RemoteFault:
     """Return the fault of an endpoint whose response is malformed."""
-    return RemoteFault(endpoint, Reason.MALFORMED, why)
+    return RemoteFault(endpoint, Reason.MALFORMED, detail)
 
 
 def frame(number: int, method: str, params: Sequence[Any]) -> dict[str, Any]:
@@ -148,10 +148,10 @@ PLAIN = ResponseContext()
 
 def refused(endpoint: str, code: int, text: str, data: Any, context: ResponseContext) -> RpcError:
     """Return an endpoint's error with its text redacted and safe to display."""
-    rpc_error = printable(
+    message = printable(
         context.hide(text)[:500]
-    )  # hide first: a cut-off key would not be recognised
-    return RpcError(endpoint, code, rpc_error, data, status=context.status, rest_s=context.rest_s)
+    )  # redact first, because a truncated key would not be recognised
+    return RpcError(endpoint, code, message, data, status=context.status, rest_s=context.rest_s)
 
 
 def outcome(endpoint: str, answer: Any, context: ResponseContext = PLAIN) -> Any:
@@ -187,10 +187,10 @@ def result(endpoint: str, answer: Any, context: ResponseContext = PLAIN) -> Any:
         RpcError: the endpoint reports an error.
         RemoteFault: it is not a JSON-RPC response.
     """
-    found = outcome(endpoint, answer, context)
-    if isinstance(found, RpcError):
-        raise found
-    return found
+    value = outcome(endpoint, answer, context)
+    if isinstance(value, RpcError):
+        raise value
+    return value
 
 
 def outcomes(
@@ -205,15 +205,15 @@ def outcomes(
         result(endpoint, answers, context)
     if not isinstance(answers, list) or len(answers) != count:
         raise malformed(endpoint, "the batch's answers do not match its requests")
-    found: dict[int, Any] = {}
+    by_id: dict[int, Any] = {}
     for answer in answers:
         value = outcome(endpoint, answer, context)
         number = answer.get("id")
-        if not isinstance(number, int) or number in found:
+        if not isinstance(number, int) or number in by_id:
             raise malformed(endpoint, f"unexpected answer id {context.hide(repr(number)):.80}")
-        found[number] = value
+        by_id[number] = value
     try:
-        return [found[first + index] for index in range(count)]
+        return [by_id[first + index] for index in range(count)]
     except KeyError as error:
         raise malformed(endpoint, f"no answer with id {error}") from error
 

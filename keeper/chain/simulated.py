@@ -137,8 +137,8 @@ class SimulatedChain(SimulatedNode):
     async def block(self, block_hash: bytes) -> Header | None:
         """Return the header with this hash, or None."""
         await self._begin_request()
-        found = self._all.get(block_hash)
-        return None if found is None else found.header
+        block = self._all.get(block_hash)
+        return None if block is None else block.header
 
     async def by_number(self, numbers: Sequence[int]) -> list[Header]:
         """Return the headers at these heights."""
@@ -148,17 +148,17 @@ class SimulatedChain(SimulatedNode):
     async def ancestors(self, last: BlockRef, first: int) -> tuple[Header, ...]:
         """Return the headers from a height up to a block, each the parent of the next."""
         headers: list[Header] = []
-        wanted = last.hash
+        block_hash = last.hash
         for number in range(last.number, first - 1, -1):
-            header = await self.block(wanted)
+            header = await self.block(block_hash)
             if header is None:
-                raise RemoteFault("simulated", Reason.MISSING_BLOCK, wanted.hex())
+                raise RemoteFault("simulated", Reason.MISSING_BLOCK, block_hash.hex())
             if header.ref.number != number:
                 raise RemoteFault(
                     "simulated", Reason.MALFORMED, f"{header.ref} is not block {number}"
                 )
             headers.append(header)
-            wanted = header.parent
+            block_hash = header.parent
         return tuple(headers[::-1])
 
     async def stretch(
@@ -215,13 +215,13 @@ class SimulatedChain(SimulatedNode):
 
     async def call(self, to: bytes, data: bytes, at: BlockRef) -> bytes:
         """Return the result of a contract call at a block; a revert raises REVERTED."""
-        (found,) = await self.calls([Call(to, data)], at)
-        if not found.ok:
-            raise RemoteFault("0x" + to.hex(), Reason.REVERTED, found.reason)
-        return found.output
+        (result,) = await self.calls([Call(to, data)], at)
+        if not result.ok:
+            raise RemoteFault("0x" + to.hex(), Reason.REVERTED, result.reason)
+        return result.output
 
     async def simulate(self, call: Call, at: BlockRef | None = None) -> Simulation:
-        """Run a would-be transaction."""
+        """Simulate a transaction."""
         await self._begin_request()
         return self._simulated(call, at)
 
@@ -252,26 +252,26 @@ class SimulatedChain(SimulatedNode):
     async def balances(self, accounts: Sequence[bytes]) -> tuple[Wei, ...]:
         """Return each account's native token balance at the head."""
         await self._begin_request()
-        held = self._blocks[-1].state.balances
-        return tuple([Wei(held.get(account, 0)) for account in accounts])
+        balances = self._blocks[-1].state.balances
+        return tuple([Wei(balances.get(account, 0)) for account in accounts])
 
     async def submit(self, raw: bytes) -> bytes:
-        """Take a signed transaction into the mempool, as a node would."""
+        """Add a signed transaction to the mempool, as a node would."""
         await self._begin_request()
         return self._admit(raw)
 
     async def known(self, transactions: Sequence[bytes]) -> tuple[bool, ...]:
-        """Return for each whether it is pending or mined."""
-        found = await self.receipts(transactions)
+        """Return for each transaction whether it is pending or mined."""
+        receipts = await self.receipts(transactions)
         return tuple(
             [
                 receipt is not None or transaction in self._pool
-                for transaction, receipt in zip(transactions, found, strict=True)
+                for transaction, receipt in zip(transactions, receipts, strict=True)
             ]
         )
 
     async def receipts(self, transactions: Sequence[bytes]) -> tuple[Receipt | None, ...]:
-        """Return the receipt of each on the present chain, or None."""
+        """Return each transaction's receipt on the current chain, or None."""
         await self._begin_request()
         mined: dict[bytes, Receipt] = {}
         for block in self._blocks:

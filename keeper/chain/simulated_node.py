@@ -133,7 +133,7 @@ class SimulatedNode:
         self._moved = trio.Event()
 
     def mine(self, blocks: int = 1, *, empty: bool = False) -> BlockRef:
-        """Append blocks; the first takes what the mempool offers, unless `empty`."""
+        """Append blocks. The first includes the mempool's transactions, unless `empty`."""
         for _ in range(blocks):
             self._mine(() if empty else self._next_transactions())
             empty = True

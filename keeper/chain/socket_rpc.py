@@ -192,7 +192,7 @@ class SocketRpc:
         self._early: set[str] = set()
         self._why = "not connected"
         self._asked = math.inf
-        """When the first request after the last received message was sent."""
+        """The time of the first request that was sent after the last received message."""
 
     async def run(self) -> None:
         """Stay connected until cancelled."""
@@ -224,7 +224,7 @@ class SocketRpc:
         self._waiting.clear()
 
     async def _next(self, link: MessageSocket) -> bytes:
-        """Return the next message, however late, unless it is overdue."""
+        """Return the next message; fail if a request has had no response for the read timeout."""
         while (now := trio.current_time()) < self._asked + _SILENT_S:
             with trio.move_on_at(min(self._asked, now) + _SILENT_S):
                 message = await link.receive()
@@ -258,8 +258,8 @@ class SocketRpc:
         The refusal of a whole batch has no id. Batches that it did not concern are retried.
         """
         for number in self._batches & self._waiting.keys():
-            event, box = self._waiting.pop(number)
-            box.append(message)
+            event, responses = self._waiting.pop(number)
+            responses.append(message)
             event.set()
 
     def _notified(self, message: dict[str, Any]) -> None:
@@ -275,8 +275,8 @@ class SocketRpc:
     async def _exchange(self, number: int, body: bytes) -> Any:
         while self._link is None:
             await self._connected.wait()
-        event, box = trio.Event(), list[Any]()
-        self._waiting[number] = (event, box)
+        event, responses = trio.Event(), list[Any]()
+        self._waiting[number] = (event, responses)
         self._asked = min(self._asked, trio.current_time())
         try:
             await self._link.send(body)
@@ -287,16 +287,16 @@ class SocketRpc:
             ) from error
         finally:
             self._waiting.pop(number, None)
-        if not box:
+        if not responses:
             raise rpc.endpoint_down(self.name, self._why)
-        return box[0]
+        return responses[0]
 
     async def call(self, method: str, params: Sequence[Any] = ()) -> Any:
         """Return the result of one call."""
         number = next(self._ids)
         body = rpc.encode(rpc.frame(number, method, params))
-        about = rpc.ResponseContext(hide=self._hide)
-        return rpc.result(self.name, await self._exchange(number, body), about)
+        context = rpc.ResponseContext(hide=self._hide)
+        return rpc.result(self.name, await self._exchange(number, body), context)
 
     async def batch(self, requests: Sequence[Request]) -> list[Any]:
         """Return results in order; a failed one is its RpcError."""
@@ -309,8 +309,8 @@ class SocketRpc:
             answers = await self._exchange(numbers[0], rpc.encode(frames))
         finally:
             self._batches.discard(numbers[0])
-        about = rpc.ResponseContext(hide=self._hide)
-        return rpc.outcomes(self.name, answers, numbers[0], len(requests), about)
+        context = rpc.ResponseContext(hide=self._hide)
+        return rpc.outcomes(self.name, answers, numbers[0], len(requests), context)
 
     async def follow_heads(self, poke: Poke) -> None:
         """Call `poke` at every new head, across reconnects; return if that is not supported."""
@@ -333,13 +333,13 @@ class SocketRpc:
             await closed.wait()
 
     async def aclose(self) -> None:
-        """Nothing is open outside `run`."""
+        """Do nothing, because `run` closes its own connection."""
 
 
 def _number(message: dict[str, Any]) -> int:
     """Return the id of a response. A non-integer id maps to a number that no call uses."""
-    found = message.get("id")
-    return found if isinstance(found, int) else -1
+    response_id = message.get("id")
+    return response_id if isinstance(response_id, int) else -1
 
 
 def is_socket_url(url: str) -> bool:

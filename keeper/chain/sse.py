@@ -12,7 +12,7 @@ from keeper.common import endpoint_url
 from keeper.web.client import read_body, stream
 
 MAX_EVENT = 1 << 20
-"""Bytes: more than any transaction that a node passes on, with its logs."""
+"""The size limit of an event, above that of any relayed transaction with its logs."""
 SILENT_S = 60.0
 """The idle timeout. Servers send a keep-alive about every 15 s."""
 
@@ -30,7 +30,7 @@ class EventReader:
             ValueError: an event is larger than `MAX_EVENT`.
         """
         *lines, self._rest = (self._rest + piece).split(b"\n")
-        found = []
+        events = []
         for line in lines:
             name, _, value = line.removesuffix(b"\r").partition(b":")
             if name == b"data":
@@ -38,13 +38,13 @@ class EventReader:
                 self._size += len(line)
             elif line in (b"", b"\r"):
                 if self._data:
-                    found.append(b"\n".join(self._data))
+                    events.append(b"\n".join(self._data))
                 self._data, self._size = [], 0
             if self._size > MAX_EVENT:
                 break
         if self._size + len(self._rest) > MAX_EVENT:
             raise ValueError(f"an event is larger than {MAX_EVENT} bytes")
-        return found
+        return events
 
 
 class EventStream:
@@ -62,8 +62,8 @@ class EventStream:
         self._tls, self._silent_s = tls, silent_s
         self.name = self._at.name
 
-    async def follow(self, opened: Callable[[], None], take: Callable[[bytes], None]) -> None:
-        """Call `opened` when the server accepts the request, then `take` for every event.
+    async def follow(self, on_open: Callable[[], None], on_event: Callable[[bytes], None]) -> None:
+        """Call `on_open` when the server accepts the request, then `on_event` for every event.
 
         Raises:
             RemoteFault: always, when the stream fails, is malformed, is silent or ends.
@@ -72,14 +72,14 @@ class EventStream:
 
         def feed(piece: bytes) -> None:
             for data in reader.feed(piece):
-                take(data)
+                on_event(data)
 
         events = stream("GET", self._at, headers=headers, tls=self._tls, silent_s=self._silent_s)
         try:
             async with events as response:
                 if response.status_code != 200:
                     raise rpc.endpoint_down(self.name, f"HTTP status {response.status_code}")
-                opened()
+                on_open()
                 await read_body(response, feed)
         except ValueError as error:
             raise rpc.malformed(self.name, str(error)) from error

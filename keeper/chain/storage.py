@@ -61,12 +61,12 @@ async def audit(
         RemoteFault: no endpoint returns a valid proof.
     """
     slots = sorted(expected)
-    found: list[ProofMismatch] = []
+    mismatches: list[ProofMismatch] = []
     for start in range(0, len(slots), MAX_SLOTS):
         proof = await chain.proof(contract, slots[start : start + MAX_SLOTS], at)
-        found += [
+        mismatches += [
             ProofMismatch(slot, expected[slot], value)
             for slot, value in proof.slots
             if value != expected[slot]
         ]
-    return tuple(found)
+    return tuple(mismatches)

@@ -63,8 +63,8 @@ class Tracker:
         """Return the tracked header at a height that is final."""
         if self.final is None or not self._offset <= number <= self.final.ref.number:
             return None
-        place = number - self._offset
-        return self._chain[place] if place < len(self._chain) else None
+        index = number - self._offset
+        return self._chain[index] if index < len(self._chain) else None
 
     @property
     def _offset(self) -> int:
@@ -111,7 +111,7 @@ class Tracker:
             raise RemoteFault(f"chain {child.ref.chain}", Reason.MALFORMED, detail)
 
     def _lost(self) -> tuple[Event, ...]:
-        """Forget everything: the fork lies below the window."""
+        """Clear the window, because the fork point lies below it."""
         ref = self._branch[0].ref
         self._chain, self._branch, self._index = [], [], {}
         return (DeepReorg(ref, tracked=False),)
@@ -119,11 +119,11 @@ class Tracker:
     def _apply(self, keep: int) -> tuple[Event, ...]:
         """Keep the first `keep` headers, retract the rest, and append the new branch."""
         events: list[Event] = []
-        gone, branch = self._chain[keep:], self._branch[::-1]
-        if self.final is not None and any(h.ref.hash == self.final.ref.hash for h in gone):
+        retracted, branch = self._chain[keep:], self._branch[::-1]
+        if self.final is not None and any(h.ref.hash == self.final.ref.hash for h in retracted):
             head = branch[-1] if branch else self._chain[keep - 1]
             events.append(DeepReorg(head.ref, tracked=True))
-        for depth, header in enumerate(reversed(gone), 1):
+        for depth, header in enumerate(reversed(retracted), 1):
             del self._index[header.ref.hash]
             events.append(Retract(header.ref, depth))
         self._chain = self._chain[:keep] + branch

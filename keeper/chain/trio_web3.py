@@ -35,12 +35,12 @@ from keeper.chain.rpc import Rpc, RpcError
 from keeper.common.reasons import Reason
 
 
-def _response(found: Any) -> RPCResponse:
+def _response(result: Any) -> RPCResponse:
     answer: dict[str, Any] = {"jsonrpc": "2.0", "id": 1}
-    if isinstance(found, RpcError):
-        answer["error"] = {"code": found.code, "message": found.message, "data": found.data}
+    if isinstance(result, RpcError):
+        answer["error"] = {"code": result.code, "message": result.message, "data": result.data}
     else:
-        answer["result"] = found
+        answer["result"] = result
     return cast(RPCResponse, answer)
 
 
@@ -117,11 +117,11 @@ class TrioEth(AsyncEth):
         with trio.move_on_after(limit):
             while True:
                 try:
-                    found: TxReceipt | None = await self._transaction_receipt(transaction_hash)  # type: ignore[arg-type]  # web3 narrows the union
-                    if found is not None:
-                        return found
+                    receipt: TxReceipt | None = await self._transaction_receipt(transaction_hash)  # type: ignore[arg-type]  # web3 narrows the union
+                    if receipt is not None:
+                        return receipt
                 except (TransactionNotFound, TransactionIndexingInProgress):
-                    found = None
+                    receipt = None
                 await trio.sleep(poll_latency)
         raise TimeExhausted(f"{transaction_hash!r} is not mined after {timeout} s")
 

@@ -113,9 +113,9 @@ class BitcoinChain:
         hub_spec: ChainSpec,
         clock: Callable[[], float] = time.time,
     ) -> None:
-        fresh = new_ledger(spec)
-        self.id, self.spec, self.network = spec.id, spec, fresh.network
-        self.vault, self.token = fresh.vault, fresh.token
+        ledger = new_ledger(spec)
+        self.id, self.spec, self.network = spec.id, spec, ledger.network
+        self.vault, self.token = ledger.vault, ledger.token
         self._urls, self._clock = urls, clock
         self.daemons: Daemons | None = None
         depth = spec.finality_depth
@@ -138,7 +138,7 @@ class BitcoinChain:
 
     @property
     def calls_a_day(self) -> int:
-        """Return how many calls a day the busiest daemon gets."""
+        """Return the number of calls per day to the busiest daemon."""
         health = () if self.daemons is None else self.daemons.endpoints.health
         return max((endpoint.rpc.calls_a_day for endpoint in health), default=0)
 
@@ -216,21 +216,21 @@ class BitcoinChain:
     async def by_number(self, numbers: Sequence[int]) -> list[Header]:
         """Return the headers at these heights of the present branch."""
         branch = (await self._open()).branch
-        found = []
+        headers = []
         for height in numbers:
             if height > branch.height:
                 raise RemoteFault(f"chain {self.id}", Reason.MISSING_BLOCK, f"block {height}")
             old = height < branch.first
             header = self.scan.header(height) if old else branch.at(height)
-            found.append(self._as_header(height, header))
-        return found
+            headers.append(self._as_header(height, header))
+        return headers
 
     async def ancestors(self, last: BlockRef, first: int) -> tuple[Header, ...]:
         """Return the headers from a height up to a block."""
-        found = await self.by_number(range(first, last.number + 1))
-        if found[-1].ref != last:
+        headers = await self.by_number(range(first, last.number + 1))
+        if headers[-1].ref != last:
             raise RemoteFault(f"chain {self.id}", Reason.MISSING_BLOCK, str(last))
-        return tuple(found)
+        return tuple(headers)
 
     # the vault's records ---------------------------------------------------------------------
 
@@ -273,10 +273,10 @@ class BitcoinChain:
         """Return the vault's records of final blocks, each the parent of the next."""
         await self._read_to(headers[-1].ref)
         refs = {int(header.ref.number): header.ref for header in headers}
-        found: list[ChainLog] = []
+        logs: list[ChainLog] = []
         for height, records in self.scan.records(min(refs), max(refs)):
-            found += self._logs(refs[height], records)
-        return tuple(found)
+            logs += self._logs(refs[height], records)
+        return tuple(logs)
 
     def _logs(self, ref: BlockRef, records: Sequence[Record]) -> list[ChainLog]:
         return [
@@ -332,9 +332,9 @@ class BitcoinChain:
 
     # unsupported EVM operations ---
 
-    def _refuse(self, why: str) -> NoReturn:
+    def _refuse(self, reason: str) -> NoReturn:
         raise RemoteFault(
-            f"chain {self.id}", Reason.REVERTED, f"unsupported on a UTXO chain: {why}"
+            f"chain {self.id}", Reason.REVERTED, f"unsupported on a UTXO chain: {reason}"
         )
 
     async def calls(self, calls: Sequence[Call], at: BlockRef) -> tuple[Simulation, ...]:

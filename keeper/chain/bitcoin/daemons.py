@@ -100,21 +100,28 @@ class Daemons:
             best = _bytes(rpc, await rpc.call("getbestblockhash"))[::-1]
             if best in self._heights:
                 return
-            top = await rpc.call("getblockcount")
-            if type(top) is not int:
+            daemon_height = await rpc.call("getblockcount")
+            if type(daemon_height) is not int:
                 raise malformed(rpc.name, "getblockcount did not return an integer")
-        fork = await self._fork_point(rpc, min(top, self.branch.height))
-        other = self.branch.fork(fork)
-        while other.height < top:
-            heights = range(other.height + 1, min(top, other.height + HEADERS_PER_BATCH) + 1)
-            self.catching_up_to = top if heights[-1] < top else None
+        fork = await self._fork_point(rpc, min(daemon_height, self.branch.height))
+        candidate = self.branch.fork(fork)
+        while candidate.height < daemon_height:
+            heights = range(
+                candidate.height + 1, min(daemon_height, candidate.height + HEADERS_PER_BATCH) + 1
+            )
+            self.catching_up_to = daemon_height if heights[-1] < daemon_height else None
             raws = await self._headers(rpc, heights)
-            await trio.to_thread.run_sync(self._extend, rpc, other, raws)
-            if other.work_since(fork) > self.branch.work_since(fork):
-                self._adopt(other, fork)
-                fork = other.height
-            if other.height < top and other.height // HEADERS_PER_BATCH % 20 == 0:
-                log.info("bitcoin_headers", ledger=self.network.name, height=other.height, of=top)
+            await trio.to_thread.run_sync(self._extend, rpc, candidate, raws)
+            if candidate.work_since(fork) > self.branch.work_since(fork):
+                self._adopt(candidate, fork)
+                fork = candidate.height
+            if candidate.height < daemon_height and candidate.height // HEADERS_PER_BATCH % 20 == 0:
+                log.info(
+                    "bitcoin_headers",
+                    ledger=self.network.name,
+                    height=candidate.height,
+                    of=daemon_height,
+                )
 
     def _adopt(self, other: Branch, fork: int) -> None:
         """Switch to a copy of a branch that has more work above the fork point."""
@@ -138,11 +145,11 @@ class Daemons:
         step = 1
         while True:
             with trio.fail_after(ATTEMPT_S):
-                found = _bytes(rpc, await rpc.call("getblockhash", [height]))[::-1]
-            if self._heights.get(found) == height:
+                block_id = _bytes(rpc, await rpc.call("getblockhash", [height]))[::-1]
+            if self._heights.get(block_id) == height:
                 return height
             if height == self.branch.first:
-                detail = f"its block {height} is 0x{found[::-1].hex()}: another ledger"
+                detail = f"its block {height} is 0x{block_id[::-1].hex()}: another ledger"
                 raise RemoteFault(rpc.name, Reason.UNTRUSTED_ROOT, detail)
             height, step = max(self.branch.first, height - step), 2 * step
 
@@ -186,7 +193,7 @@ class Daemons:
             RemoteFault: no daemon responds.
         """
 
-        async def look(rpc: Rpc) -> bool:
+        async def fetch(rpc: Rpc) -> bool:
             try:
                 await rpc.call("getmempoolentry", [txid[::-1].hex()])
             except RpcError as error:
@@ -195,7 +202,7 @@ class Daemons:
                 return False
             return True
 
-        return await self.endpoints.first_answer(look)
+        return await self.endpoints.first_answer(fetch)
 
     async def is_spent(self, coin: Outpoint) -> bool:
         """Return whether a mined transaction has spent an output that is known to have existed.
@@ -204,10 +211,10 @@ class Daemons:
             RemoteFault: no daemon answers.
         """
 
-        async def look(rpc: Rpc) -> bool:
+        async def fetch(rpc: Rpc) -> bool:
             return await rpc.call("gettxout", [coin.txid[::-1].hex(), coin.index, False]) is None
 
-        return await self.endpoints.first_answer(look)
+        return await self.endpoints.first_answer(fetch)
 
     async def send(self, raw: bytes) -> None:
         """Broadcast a transaction to every daemon.
@@ -231,11 +238,11 @@ class Daemons:
 
 async def _all(rpc: Rpc, requests: Sequence[tuple[str, Sequence[Any]]]) -> list[Any]:
     with trio.fail_after(ATTEMPT_S):
-        found = await rpc.batch(requests)
-    for one in found:
-        if isinstance(one, RpcError):
-            raise one
-    return found
+        results = await rpc.batch(requests)
+    for result in results:
+        if isinstance(result, RpcError):
+            raise result
+    return results
 
 
 def checked_pin(height: int, pin: str) -> str:
@@ -246,12 +253,12 @@ def checked_pin(height: int, pin: str) -> str:
     """
     if height % RETARGET_BLOCKS:
         raise ValueError(f"start block {height} is not a multiple of {RETARGET_BLOCKS}")
-    plain = pin.strip().lower().removeprefix("0x")
-    if not re.fullmatch("[0-9a-f]{64}", plain):
+    block_id = pin.strip().lower().removeprefix("0x")
+    if not re.fullmatch("[0-9a-f]{64}", block_id):
         raise ValueError(
             f"pin must be the id of start block {height} in 64 hex digits, not {pin!r}"
         )
-    return plain
+    return block_id
 
 
 async def trusted_headers(
@@ -272,10 +279,10 @@ async def trusted_headers(
         raw = _bytes(rpc, await rpc.call("getblockheader", [pin, False]))
         last = BitcoinHeader.of(raw[:80])
         before = _bytes(rpc, await rpc.call("getblockheader", [last.parent[::-1].hex(), False]))
-        found = [BitcoinHeader.of(before[:80]), last]
-        if last.id[::-1].hex() != pin or found[0].id != last.parent:
+        headers = [BitcoinHeader.of(before[:80]), last]
+        if last.id[::-1].hex() != pin or headers[0].id != last.parent:
             raise RemoteFault(rpc.name, Reason.UNTRUSTED_ROOT, "another block than the pinned one")
-        return found
+        return headers
 
     try:
         return height - 1, await endpoints.first_answer(fetch)

@@ -14,7 +14,7 @@ OP_RETURN = 0x6A
 class Reader:
     """Reads a byte string from the front.
 
-    Every method raises ValueError where the bytes end too early.
+    Every method raises ValueError if the bytes end too early.
     """
 
     def __init__(self, raw: bytes, at: int = 0) -> None:
@@ -25,8 +25,8 @@ class Reader:
         end = self.at + size
         if end > len(self.raw):
             raise ValueError("it ends too early")
-        found, self.at = self.raw[self.at : end], end
-        return found
+        chunk, self.at = self.raw[self.at : end], end
+        return chunk
 
     def number(self, size: int) -> int:
         """Return a little-endian integer."""

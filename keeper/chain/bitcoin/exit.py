@@ -53,22 +53,22 @@ def parse_descriptor(text: str) -> ExitPath:
     Raises:
         ValueError: the text is not such a descriptor.
     """
-    found = _LINE.fullmatch("".join(text.lower().replace("'", "").replace('"', "").split()))
-    if found is None or int(found[3]) != EXIT_AFTER:
+    match = _LINE.fullmatch("".join(text.lower().replace("'", "").replace('"', "").split()))
+    if match is None or int(match[3]) != EXIT_AFTER:
         raise ValueError("not the descriptor of a deposit address: expected tr(… older(…))")
-    inner, owner = bytes.fromhex(found[1]), bytes.fromhex(found[2])
+    inner, owner = bytes.fromhex(match[1]), bytes.fromhex(match[2])
     tweak = tap_tweak(inner, leaf_hash(exit_script(owner)))
     output = tweaked_key(TAPROOT_SUITE, SECP256K1_GROUP.decode(b"\x02" + inner), (tweak,))
     return ExitPath(inner, owner, output.raw)
 
 
 def exit_transaction(
-    way: ExitPath, coins: Sequence[tuple[Outpoint, int]], secret: bytes, to: bytes, rate: int
+    exit_path: ExitPath, coins: Sequence[tuple[Outpoint, int]], secret: bytes, to: bytes, rate: int
 ) -> Transaction:
     """Return the signed exit transaction.
 
     Args:
-        way: the exit path of the address.
+        exit_path: the exit path of the address.
         coins: (output, amount) pairs.
         secret: the owner's key, 32 bytes.
         to: the locking script that receives everything but the fee.
@@ -78,22 +78,22 @@ def exit_transaction(
         ValueError: the key is not the owner's, or the outputs are not worth the fee.
     """
     key = PrivateKey(secret)
-    if key.public_key.format()[1:] != way.owner:
+    if key.public_key.format()[1:] != exit_path.owner:
         raise ValueError("this key is not the owner's key in the descriptor")
     if not 0 < len(coins) <= MAX_COINS:
         raise ValueError(f"{len(coins)} coins; one transaction takes out 1 to {MAX_COINS}")
-    script = exit_script(way.owner)
-    control = bytes([LEAF_VERSION | way.output[0] & 1]) + way.inner
+    script = exit_script(exit_path.owner)
+    control = bytes([LEAF_VERSION | exit_path.output[0] & 1]) + exit_path.inner
     inputs = tuple(Input(outpoint, EXIT_AFTER) for outpoint, _ in coins)
     total = sum(value for _, value in coins)
 
-    def made(value: int) -> Transaction:
+    def paying(value: int) -> Transaction:
         return Transaction(inputs, (BitcoinOutput(value, to),))
 
-    fee = made(total).signed([(bytes(64), script, control)] * len(coins)).vsize * rate
+    fee = paying(total).signed([(bytes(64), script, control)] * len(coins)).vsize * rate
     if total - fee < fee:
         raise ValueError(f"the coins are worth {total} units, and the fee would be {fee}")
-    spent = [BitcoinOutput(value, way.locking) for _, value in coins]
-    whole = made(total - fee)
-    digests = whole.sighashes(spent, leaf_hash(script))
-    return whole.signed([(key.sign_schnorr(digest), script, control) for digest in digests])
+    spent = [BitcoinOutput(value, exit_path.locking) for _, value in coins]
+    unsigned = paying(total - fee)
+    digests = unsigned.sighashes(spent, leaf_hash(script))
+    return unsigned.signed([(key.sign_schnorr(digest), script, control) for digest in digests])

@@ -26,7 +26,7 @@ class HeaderStore:
             )
             rows.executemany(
                 "INSERT INTO bitcoin_headers VALUES (?, ?, ?)",
-                [(self._chain, height, one.raw) for height, one in enumerate(headers, first)],
+                [(self._chain, height, header.raw) for height, header in enumerate(headers, first)],
             )
 
     def prune(self, scanned: int) -> None:
@@ -43,10 +43,10 @@ class HeaderStore:
             "SELECT header FROM bitcoin_headers WHERE chain = ? AND height > ? ORDER BY height",
             (self._chain, height),
         )
-        found = [tip]
+        headers = [tip]
         for (raw,) in rows:
             header = BitcoinHeader.of(raw)
-            if header.parent != found[-1].id:
+            if header.parent != headers[-1].id:
                 break
-            found.append(header)
-        return found[1:]
+            headers.append(header)
+        return headers[1:]

@@ -27,8 +27,8 @@ def target_of(bits: int) -> int:
     Raises:
         ValueError: it is negative or zero.
     """
-    size, word = bits >> 24, bits & 0x7FFFFF
-    target = word << 8 * (size - 3) if size > 3 else word >> 8 * (3 - size)
+    size, mantissa = bits >> 24, bits & 0x7FFFFF
+    target = mantissa << 8 * (size - 3) if size > 3 else mantissa >> 8 * (3 - size)
     if bits & 0x800000 or not target or target >> 256:
         raise ValueError("the target is impossible")
     return target
@@ -37,10 +37,10 @@ def target_of(bits: int) -> int:
 def bits_of(target: int) -> int:
     """Return the compact encoding of a target, which keeps its first three bytes."""
     size = (target.bit_length() + 7) // 8
-    word = target >> 8 * (size - 3) if size > 3 else target << 8 * (3 - size)
-    if word & 0x800000:
-        word, size = word >> 8, size + 1
-    return size << 24 | word
+    mantissa = target >> 8 * (size - 3) if size > 3 else target << 8 * (3 - size)
+    if mantissa & 0x800000:
+        mantissa, size = mantissa >> 8, size + 1
+    return size << 24 | mantissa
 
 
 def retarget(network: BitcoinNetwork, bits: int, elapsed_s: int) -> int:
@@ -186,10 +186,10 @@ class Branch:
 
     def fork(self, height: int) -> "Branch":
         """Return a copy of the branch up to a height."""
-        found = Branch.__new__(Branch)
-        found.network, found.first = self.network, self.first
-        found.headers = self.headers[: height - self.first + 1]
-        return found
+        copy = Branch.__new__(Branch)
+        copy.network, copy.first = self.network, self.first
+        copy.headers = self.headers[: height - self.first + 1]
+        return copy
 
     def work_since(self, height: int) -> int:
         """Return the work of all headers above a height."""
@@ -200,6 +200,6 @@ class Branch:
         keep = (height // RETARGET_BLOCKS - 1) * RETARGET_BLOCKS - 1
         if keep <= self.first:
             return []
-        gone, self.headers = self.headers[: keep - self.first], self.headers[keep - self.first :]
+        dropped, self.headers = self.headers[: keep - self.first], self.headers[keep - self.first :]
         self.first = keep
-        return gone
+        return dropped

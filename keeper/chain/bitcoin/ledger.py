@@ -76,7 +76,7 @@ class Coin:
     time: int
 
     def encode(self) -> bytes:
-        """Return 116 bytes."""
+        """Return the 116-byte encoding."""
         numbers = self.value.to_bytes(8, "big") + self.time.to_bytes(8, "big")
         return self.outpoint.encode() + numbers + self.committee + self.owner
 
@@ -86,13 +86,13 @@ COIN_BYTES: Final = 116
 
 def decode_coins(data: bytes) -> tuple[Coin, ...]:
     """Return the coins of a `Coins` record, by outpoint."""
-    found = []
+    coins = []
     for at in range(0, len(data) - COIN_BYTES + 1, COIN_BYTES):
         row = data[at : at + COIN_BYTES]
         outpoint = Outpoint(row[:32], int.from_bytes(row[32:36], "little"))
         value, time = int.from_bytes(row[36:44], "big"), int.from_bytes(row[44:52], "big")
-        found.append(Coin(outpoint, value, row[52:84], row[84:], time))
-    return tuple(found)
+        coins.append(Coin(outpoint, value, row[52:84], row[84:], time))
+    return tuple(coins)
 
 
 # ---- events on the hub
@@ -142,7 +142,7 @@ class Remark:
     nonce: int = 0
 
     def encode(self) -> bytes:
-        """Return 72 bytes."""
+        """Return the 72-byte encoding."""
         return self.leaf + self.to + self.nonce.to_bytes(8, "big")
 
     @classmethod
@@ -200,14 +200,14 @@ class BitcoinLedger:
     @property
     def total(self) -> int:
         """The sum of all coins of the vault."""
-        return sum(held.coin.value for held in self._coins.values())
+        return sum(utxo.coin.value for utxo in self._coins.values())
 
     def take(
         self,
         height: int,
         time: int,
         rate: int,
-        asked: Sequence[HubEvent],
+        hub_events: Sequence[HubEvent],
         transactions: Iterable[tuple[bytes, Transaction]],
     ) -> tuple[list[Record], list[tuple[bytes, Transaction]]]:
         """Apply the next block.
@@ -216,7 +216,7 @@ class BitcoinLedger:
             height: the block's height.
             time: the block's timestamp in unix seconds.
             rate: the block's average fee rate, in base units per 1,000 virtual bytes.
-            asked: the hub's events since the previous block, in order.
+            hub_events: the hub's events since the previous block, in order.
             transactions: IDs and transactions without the coinbase. Those that do not touch the
                 vault change nothing.
 
@@ -224,27 +224,29 @@ class BitcoinLedger:
             The records, and the transactions that touched the vault.
         """
         records: list[Record] = []
-        for one in asked:
-            records += self._apply_hub_event(one)
+        for event in hub_events:
+            records += self._apply_hub_event(event)
         records += self._rate(rate)
-        touched, concerned = set[bytes](), []
+        touched, relevant = set[bytes](), []
         for txid, transaction in transactions:
             changed = self._spend(height, time, txid, transaction, records)
             if changed:
                 touched |= changed
-                concerned.append((txid, transaction))
+                relevant.append((txid, transaction))
         records += self._count(height, time, touched)
-        return records, concerned
+        return records, relevant
 
     # ---- the hub
 
-    def _apply_hub_event(self, asked: HubEvent) -> Iterator[Record]:
-        match asked:
+    def _apply_hub_event(self, event: HubEvent) -> Iterator[Record]:
+        match event:
             case NewKey(epoch, key):
                 if is_key(key) and key not in self.keys:
                     self.keys = [*self.keys, key][-KEYS_KEPT:]
                     self._addresses = {
-                        at: one for at, one in self._addresses.items() if one[0] in self.keys
+                        locking: derivation
+                        for locking, derivation in self._addresses.items()
+                        if derivation[0] in self.keys
                     }
                     for account in self.owners:
                         self._watch(key, account)
@@ -256,14 +258,14 @@ class BitcoinLedger:
                         self._watch(committee, account)
                     yield b"", (EXIT_KEY_TOPIC, account), key
             case WithdrawalRequest(account, amount, to, nonce):
-                self._requests[account] = asked
+                self._requests[account] = event
                 data = amount.to_bytes(32, "big") + word(to) + nonce.to_bytes(32, "big")
                 yield b"", (WITHDRAW_REQUESTED_TOPIC, account, word(self.token)), data
 
     def _watch(self, committee: bytes, account: bytes) -> None:
         owner = self.owners[account]
-        made = vault_address(self.network, committee, account, owner)
-        self._addresses[made.locking] = (committee, account, owner)
+        address = vault_address(self.network, committee, account, owner)
+        self._addresses[address.locking] = (committee, account, owner)
 
     def _rate(self, rate: int) -> Iterator[Record]:
         self._rates = [*self._rates, rate][-RATES:]
@@ -278,37 +280,41 @@ class BitcoinLedger:
     ) -> set[bytes]:
         """Apply a transaction, and return the accounts whose UTXOs it changed."""
         spent = [
-            (held, input_.sequence)
+            (utxo, input_.sequence)
             for input_ in transaction.inputs
-            if (held := self._coins.pop(input_.outpoint, None)) is not None
+            if (utxo := self._coins.pop(input_.outpoint, None)) is not None
         ]
-        for held, _ in spent:
-            del self._of[held.account][held.coin.outpoint]
-        touched = {held.account for held, _ in spent}
-        ours = bool(spent) and all(sequence == RBF_SEQUENCE for _, sequence in spent)
-        marked = ours and transaction.lock_time == RULES_2
-        for held, _ in spent if marked else ():
-            if held.deposited is not None and held.deposited in self._deposits:
-                immature = self._immature.setdefault(held.deposited, Counter())
-                immature[held.account] += held.coin.value
-        remark = Remark.of(transaction) if ours else None
-        receivers = set(touched) if ours else set()
+        for utxo, _ in spent:
+            del self._of[utxo.account][utxo.coin.outpoint]
+        touched = {utxo.account for utxo, _ in spent}
+        is_vault_payment = bool(spent) and all(sequence == RBF_SEQUENCE for _, sequence in spent)
+        uses_rules_2 = is_vault_payment and transaction.lock_time == RULES_2
+        for utxo, _ in spent if uses_rules_2 else ():
+            if utxo.deposited is not None and utxo.deposited in self._deposits:
+                immature = self._immature.setdefault(utxo.deposited, Counter())
+                immature[utxo.account] += utxo.coin.value
+        remark = Remark.of(transaction) if is_vault_payment else None
+        receivers = set(touched) if is_vault_payment else set()
         if remark is not None:
             records.append((txid, (LEAF_USED_TOPIC, remark.leaf), b""))
             receivers.update({remark.to} - {NO_EXIT_KEY})
             records += self._served(touched, remark, txid)
-        own = self._addresses_of(receivers)
+        receiver_addresses = self._addresses_of(receivers)
         for index, output in enumerate(transaction.outputs):
-            found = own.get(output.locking) or self._addresses.get(output.locking)
-            if found is None or (not ours and output.value < self.network.min_deposit):
+            derivation = receiver_addresses.get(output.locking) or self._addresses.get(
+                output.locking
+            )
+            if derivation is None or (
+                not is_vault_payment and output.value < self.network.min_deposit
+            ):
                 continue
-            committee, account, owner = found
+            committee, account, owner = derivation
             coin = Coin(Outpoint(txid, index), output.value, committee, owner, time)
-            counts = marked or committee == self.keys[-1]
-            held = _AccountUtxo(coin, account, None if ours else height, counts)
-            self._coins[coin.outpoint] = held
-            self._of.setdefault(account, {})[coin.outpoint] = held
-            if not ours:
+            counts = uses_rules_2 or committee == self.keys[-1]
+            utxo = _AccountUtxo(coin, account, None if is_vault_payment else height, counts)
+            self._coins[coin.outpoint] = utxo
+            self._of.setdefault(account, {})[coin.outpoint] = utxo
+            if not is_vault_payment:
                 self._deposits[height] = self._deposits.get(height, 0) + output.value
                 self._depositors.setdefault(height, set()).add(account)
             touched.add(account)
@@ -341,29 +347,29 @@ class BitcoinLedger:
     def _count(self, height: int, time: int, touched: set[bytes]) -> Iterator[Record]:
         """Yield the records of changed UTXOs and balances."""
         for account in sorted(touched):
-            coins = sorted((held.coin for held in self._of.get(account, {}).values()), key=_place)
+            coins = sorted((utxo.coin for utxo in self._of.get(account, {}).values()), key=_place)
             yield b"", (COINS_TOPIC, account), b"".join([coin.encode() for coin in coins])
         if touched:
             yield b"", (HELD_TOPIC,), self.total.to_bytes(32, "big")
-        again = set(touched)
-        for held in self._coins.values():
-            if time - held.coin.time < AGED_S:
+        to_recompute = set(touched)
+        for utxo in self._coins.values():
+            if time - utxo.coin.time < AGED_S:
                 break
-            again.add(held.account)
-        for account in sorted(again | self._waiting(height)):
+            to_recompute.add(utxo.account)
+        for account in sorted(to_recompute | self._waiting(height)):
             balance = self._balance(height, time, account)
             if balance != self._balances.get(account, 0):
                 self._balances[account] = balance
                 yield b"", (BALANCE_TOPIC, account, word(self.token)), balance.to_bytes(32, "big")
 
     def _waiting(self, height: int) -> set[bytes]:
-        """Return accounts with deposits that did not count in full until now."""
-        waits = set[bytes]().union(*self._depositors.values())
-        for at, total in list(self._deposits.items()):
-            if self._matured(height, at) >= total:
-                del self._deposits[at], self._depositors[at]
-                self._immature.pop(at, None)
-        return waits
+        """Return the accounts with maturing deposits, and drop the blocks that have now matured."""
+        accounts = set[bytes]().union(*self._depositors.values())
+        for deposit_height, total in list(self._deposits.items()):
+            if self._matured(height, deposit_height) >= total:
+                del self._deposits[deposit_height], self._depositors[deposit_height]
+                self._immature.pop(deposit_height, None)
+        return accounts
 
     def _matured(self, height: int, deposited: int) -> int:
         """Return how much of a block's deposits has matured by now."""
@@ -373,15 +379,15 @@ class BitcoinLedger:
         return depth * self.network.credit_step(deposited)
 
     def _balance(self, height: int, time: int, account: bytes) -> int:
-        held, rate = self._of.get(account, {}).values(), self.network.stress_rate
+        utxos, rate = self._of.get(account, {}).values(), self.network.stress_rate
         worth = 0
-        for token in held:
-            if not token.counts or time - token.coin.time >= AGED_S:
+        for utxo in utxos:
+            if not utxo.counts or time - utxo.coin.time >= AGED_S:
                 continue
-            value = token.coin.value
-            total = self._deposits.get(token.deposited or 0, 0)
-            if token.deposited is not None and total:
-                value = value * min(total, self._matured(height, token.deposited)) // total
+            value = utxo.coin.value
+            total = self._deposits.get(utxo.deposited or 0, 0)
+            if utxo.deposited is not None and total:
+                value = value * min(total, self._matured(height, utxo.deposited)) // total
             worth += max(0, value - INPUT_VSIZE * rate)
         for at, spent in self._immature.items():
             total = self._deposits[at]

@@ -25,7 +25,8 @@ from keeper.common.codec import OmitDefault
 MAX_COINS: Final = 32
 """The input limit of one payment. All inputs are signed in one session."""
 MAX_RAISES: Final = 12
-"""The limit on fee bumps: 1.5¹² is 130, which raises the minimum rate above that of the worst day.
+"""The limit on fee bumps. Twelve bumps multiply the rate by 1.5¹² = 130, which raises the minimum
+rate above that of the most congested day.
 """
 _SIGNATURE: Final = (bytes(64),)
 
@@ -117,15 +118,15 @@ def spends(network: BitcoinNetwork, payment: BitcoinPayment) -> tuple[Spend, ...
     first = _payment(network, payment, rate_of(network, payment.rate, raised, payment.rule_set))
     if first is None:
         return ()
-    made = [first]
+    package = [first]
     for raises in range(1, payment.raised - raised + 1):
         child = _child(
-            network, payment, made, rate_of(network, payment.rate, raises, payment.rule_set)
+            network, payment, package, rate_of(network, payment.rate, raises, payment.rule_set)
         )
         if child is None:
             break
-        made.append(child)
-    return tuple(made)
+        package.append(child)
+    return tuple(package)
 
 
 def _size(inputs: Sequence[Input], outputs: Sequence[BitcoinOutput]) -> int:
@@ -146,12 +147,16 @@ def _payment(network: BitcoinNetwork, payment: BitcoinPayment, rate: int) -> Spe
     inputs = tuple(Input(coin.outpoint) for coin in payment.coins)
     paid = [] if payment.payout is None else [payment.payout]
     data_outputs = [BitcoinOutput(0, op_return_script(payment.remark))] if payment.remark else []
-    back = vault_address(network, payment.committee, payment.account, payment.owner).locking
-    left = sum(coin.value for coin in payment.coins) - sum(output.value for output in paid)
-    change = left - _fee(_size(inputs, [*paid, BitcoinOutput(0, back), *data_outputs]), rate)
+    change_script = vault_address(
+        network, payment.committee, payment.account, payment.owner
+    ).locking
+    remainder = sum(coin.value for coin in payment.coins) - sum(output.value for output in paid)
+    change = remainder - _fee(
+        _size(inputs, [*paid, BitcoinOutput(0, change_script), *data_outputs]), rate
+    )
     if change >= max(network.dust, _fee(INPUT_VSIZE, rate)):
-        outputs = [*paid, BitcoinOutput(change, back), *data_outputs]
-    elif paid and left >= _fee(_size(inputs, [*paid, *data_outputs]), rate):
+        outputs = [*paid, BitcoinOutput(change, change_script), *data_outputs]
+    elif paid and remainder >= _fee(_size(inputs, [*paid, *data_outputs]), rate):
         outputs = [*paid, *data_outputs]  # uneconomical change goes to the fee
     else:
         return None
@@ -162,22 +167,30 @@ def _child(
     network: BitcoinNetwork, payment: BitcoinPayment, before: Sequence[Spend], rate: int
 ) -> Spend | None:
     """Return a child that spends the last change output and pays the fee of the whole package."""
-    at = vault_address(network, payment.committee, payment.account, payment.owner)
+    change_address = vault_address(network, payment.committee, payment.account, payment.owner)
     parent = before[-1].transaction
-    places = [place for place, one in enumerate(parent.outputs) if one.locking == at.locking]
-    if not places:
+    change_indices = [
+        index
+        for index, output in enumerate(parent.outputs)
+        if output.locking == change_address.locking
+    ]
+    if not change_indices:
         return None
-    value = parent.outputs[places[-1]].value
-    inputs = (Input(Outpoint(parent.txid, places[-1])),)
-    size = _size(inputs, [BitcoinOutput(0, at.locking)])
-    whole = size + sum(
+    value = parent.outputs[change_indices[-1]].value
+    inputs = (Input(Outpoint(parent.txid, change_indices[-1])),)
+    size = _size(inputs, [BitcoinOutput(0, change_address.locking)])
+    package_size = size + sum(
         _size(spend.transaction.inputs, spend.transaction.outputs) for spend in before
     )
-    change = value - max(_fee(size, 1000), _fee(whole, rate) - sum(spend.fee for spend in before))
+    change = value - max(
+        _fee(size, 1000), _fee(package_size, rate) - sum(spend.fee for spend in before)
+    )
     if change < network.dust:
         return None
-    child = Transaction(inputs, (BitcoinOutput(change, at.locking),), lock_time=payment.lock_time)
-    return Spend(child, ((at, value),))
+    child = Transaction(
+        inputs, (BitcoinOutput(change, change_address.locking),), lock_time=payment.lock_time
+    )
+    return Spend(child, ((change_address, value),))
 
 
 def select_inputs(coins: Sequence[Coin], rate: int) -> tuple[Coin, ...]:
@@ -185,6 +198,6 @@ def select_inputs(coins: Sequence[Coin], rate: int) -> tuple[Coin, ...]:
 
     This consolidates small UTXOs. If there are more than `MAX_COINS`, the largest are selected.
     """
-    worth = [coin for coin in coins if coin.value > _fee(INPUT_VSIZE, rate)]
-    largest = sorted(worth, key=lambda coin: (-coin.value, coin.outpoint))[:MAX_COINS]
+    economical = [coin for coin in coins if coin.value > _fee(INPUT_VSIZE, rate)]
+    largest = sorted(economical, key=lambda coin: (-coin.value, coin.outpoint))[:MAX_COINS]
     return tuple(sorted(largest, key=lambda coin: coin.outpoint))

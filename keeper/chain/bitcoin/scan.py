@@ -72,8 +72,8 @@ class Scan:
             (self._chain,),
         )
         for height, header, seen in rows:
-            rate, asked, raws = msgpack.unpackb(seen)
-            events = [_EVENT_TYPES[kind](*fields) for kind, *fields in asked]
+            rate, event_rows, raws = msgpack.unpackb(seen)
+            events = [_EVENT_TYPES[kind](*fields) for kind, *fields in event_rows]
             transactions = [_read(raw) for raw in raws]
             time = BitcoinHeader.of(header).time
             records, _ = state.take(height, time, rate, events, transactions)
@@ -87,7 +87,7 @@ class Scan:
 
     @property
     def hub(self) -> int | None:
-        """The hub's block to read from now on, or None before the first block."""
+        """The hub block from which to resume reading, or None before the first scanned block."""
         rows = self._store.read(
             "SELECT hub FROM coin_blocks WHERE chain = ? AND height = ?",
             (self._chain, self.height),
@@ -117,14 +117,16 @@ class Scan:
         return rows[0][0] if rows else None
 
     def take(
-        self, height: int, block: BitcoinBlock, rate: int, asked: Sequence[HubEvent], hub: int
+        self, height: int, block: BitcoinBlock, rate: int, hub_events: Sequence[HubEvent], hub: int
     ) -> None:
         """Apply and store the next block. If the write is lost, the block is scanned again."""
-        events = [[_EVENT_TYPES.index(type(one)), *_fields(one)] for one in asked]
-        records, seen = self.state.take(
-            height, block.header.time, rate, asked, block.transactions[1:]
+        events = [[_EVENT_TYPES.index(type(event)), *_fields(event)] for event in hub_events]
+        records, relevant = self.state.take(
+            height, block.header.time, rate, hub_events, block.transactions[1:]
         )
-        packed = msgpack.packb([rate, events, [one.encode(witness=False) for _, one in seen]])
+        packed = msgpack.packb(
+            [rate, events, [transaction.encode(witness=False) for _, transaction in relevant]]
+        )
         with self._store.cached() as rows:
             rows.execute(
                 "INSERT INTO coin_blocks VALUES (?, ?, ?, ?, ?, ?)",
@@ -152,8 +154,8 @@ class Scan:
 
     def total(self, height: int) -> int | None:
         """Return the sum of all coins of the vault after a recent block."""
-        found = self._recent.get(height)
-        return None if found is None else found[1]
+        cached = self._recent.get(height)
+        return None if cached is None else cached[1]
 
 
 def _fields(event: HubEvent) -> list[object]:

@@ -115,8 +115,8 @@ class Transaction:
             raw += hashlib.sha256(part).digest()
         tail = leaf + b"\0" + b"\xff" * 4 if leaf else b""
         raw += bytes([2 if leaf else 0])
-        places = range(len(self.inputs))
-        return [tagged("TapSighash", raw + at.to_bytes(4, "little") + tail) for at in places]
+        indices = range(len(self.inputs))
+        return [tagged("TapSighash", raw + at.to_bytes(4, "little") + tail) for at in indices]
 
 
 def read_transaction(reader: Reader) -> tuple[Transaction, bytes, int]:
@@ -148,12 +148,12 @@ def read_transaction(reader: Reader) -> tuple[Transaction, bytes, int]:
         raise ValueError("a transaction of the extension block among the others")
     tail = reader.take(4)
     raw = reader.raw
-    whole = raw[begin : reader.at] if not flags else head + raw[body:end] + tail
+    stripped = raw[begin : reader.at] if not flags else head + raw[body:end] + tail
     version, lock_time = struct.unpack("<i", head)[0], int.from_bytes(tail, "little")
     return (
         Transaction(inputs, outputs, witnesses, version, lock_time),
-        sha256d(whole),
-        len(whole),
+        sha256d(stripped),
+        len(stripped),
     )
 
 

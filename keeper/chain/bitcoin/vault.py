@@ -106,11 +106,11 @@ def vault_address(
         ValueError: `committee` is not a valid key.
     """
     order = SECP256K1_GROUP.order
-    about = network.genesis_id + committee + account
-    first = int.from_bytes(tagged("flowkeeper/deposit/1", about), "big") % order
+    tweak_input = network.genesis_id + committee + account
+    account_tweak = int.from_bytes(tagged("flowkeeper/deposit/1", tweak_input), "big") % order
     key = SECP256K1_GROUP.decode(b"\x02" + committee)
-    inner = tweaked_key(TAPROOT_SUITE, key, (first,)).raw[1:]
+    inner = tweaked_key(TAPROOT_SUITE, key, (account_tweak,)).raw[1:]
     root = b"" if owner == NO_EXIT_KEY else leaf_hash(exit_script(owner))
-    second = tap_tweak(inner, root)
-    output = tweaked_key(TAPROOT_SUITE, key, (first, second))
-    return VaultAddress(committee, account, owner, inner, output.raw, (first, second))
+    script_tweak = tap_tweak(inner, root)
+    output = tweaked_key(TAPROOT_SUITE, key, (account_tweak, script_tweak))
+    return VaultAddress(committee, account, owner, inner, output.raw, (account_tweak, script_tweak))

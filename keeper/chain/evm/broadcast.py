@@ -40,7 +40,7 @@ class Broadcaster:
     def __init__(self, endpoints: Endpoints, relays: Endpoints | None) -> None:
         self._endpoints, self._relays = endpoints, relays
         self._relayed: dict[bytes, float] = {}
-        """Transaction → when a relay accepted it."""
+        """Transaction hash → the time at which a relay accepted it."""
 
     @property
     def has_relays(self) -> bool:
@@ -80,11 +80,15 @@ class Broadcaster:
     def _record_relayed(self, transaction: bytes) -> None:
         """Record a transaction that a relay accepted; endpoints cannot see it until it is mined."""
         now = trio.current_time()
-        self._relayed = {one: at for one, at in self._relayed.items() if now - at < RELAYED_S}
+        self._relayed = {
+            relayed: relayed_at
+            for relayed, relayed_at in self._relayed.items()
+            if now - relayed_at < RELAYED_S
+        }
         self._relayed[transaction] = now
 
     async def known(self, transactions: Sequence[bytes]) -> tuple[bool, ...]:
-        """Return for each whether some endpoint has it, mined or not."""
+        """Return for each transaction whether some endpoint has it, mined or pending."""
         if not transactions:
             return ()
         requests = [
@@ -98,7 +102,7 @@ class Broadcaster:
         now = trio.current_time()
         return tuple(
             [
-                any(_exists(each) for each in column)
+                any(_exists(result) for result in column)
                 or now - self._relayed.get(transaction, -math.inf) < RELAYED_S
                 for transaction, column in zip(transactions, zip(*rows, strict=True), strict=True)
             ]
@@ -110,5 +114,5 @@ class Broadcaster:
             await self._relays.aclose()
 
 
-def _exists(found: Any) -> bool:
-    return found is not None and not isinstance(found, RpcError)
+def _exists(result: Any) -> bool:
+    return result is not None and not isinstance(result, RpcError)

@@ -150,14 +150,14 @@ def logs(chain: ChainId, entries: Any) -> tuple[Log, ...]:
             raise ValueError(f"expected {length} bytes, got {len(raw)}")
         return raw
 
-    def one(entry: dict[str, Any]) -> Log:
+    def decode_log(entry: dict[str, Any]) -> Log:
         if entry.get("removed"):
             raise ValueError("log is marked as removed")
-        place = entry["blockHash"], entry["blockNumber"]
-        block = blocks.get(place)
+        block_key = entry["blockHash"], entry["blockNumber"]
+        block = blocks.get(block_key)
         if block is None:
-            number = BlockNumber(count(place[1]))
-            block = blocks[place] = BlockRef(chain, number, fixed(place[0], 32))
+            number = BlockNumber(count(block_key[1]))
+            block = blocks[block_key] = BlockRef(chain, number, fixed(block_key[0], 32))
         return Log(
             block,
             count(entry["logIndex"]),
@@ -170,10 +170,10 @@ def logs(chain: ChainId, entries: Any) -> tuple[Log, ...]:
     if not isinstance(entries, list):
         raise ValueError("logs are no list")
     try:
-        found = [one(entry) for entry in entries]
+        decoded = [decode_log(entry) for entry in entries]
     except (KeyError, TypeError, AttributeError) as error:
         raise ValueError(f"log lacks a field: {error}") from error
-    return tuple(sorted(found, key=lambda log: (log.block.number, log.position)))
+    return tuple(sorted(decoded, key=lambda log: (log.block.number, log.position)))
 
 
 def receipt(chain: ChainId, entry: Any) -> Receipt:
@@ -199,7 +199,7 @@ def receipt(chain: ChainId, entry: Any) -> Receipt:
         raise ValueError(f"receipt lacks a field: {error}") from error
 
 
-def account_proof(at: Header, address: bytes, slots: Sequence[int], found: Any) -> AccountProof:
+def account_proof(at: Header, address: bytes, slots: Sequence[int], result: Any) -> AccountProof:
     """Return an `eth_getProof` result, verified against the header's state root.
 
     Only the proof nodes are used: the account's fields are read from the proven leaf.
@@ -209,8 +209,8 @@ def account_proof(at: Header, address: bytes, slots: Sequence[int], found: Any) 
         ValueError: malformed.
     """
     try:
-        nodes = [data(node) for node in found["accountProof"]]
-        entries = found["storageProof"]
+        nodes = [data(node) for node in result["accountProof"]]
+        entries = result["storageProof"]
         if len(entries) != len(slots):
             raise ValueError(f"{len(entries)} storage proofs for {len(slots)} slots")
         slot_nodes = [[data(node) for node in entry["proof"]] for entry in entries]

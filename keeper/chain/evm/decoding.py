@@ -12,11 +12,11 @@ from keeper.common.reasons import Reason
 T = TypeVar("T")
 
 
-def result_or_raise(found: Any) -> Any:
+def result_or_raise(result: Any) -> Any:
     """Return one result of a batch, or raise its error."""
-    if isinstance(found, RpcError):
-        raise found
-    return found
+    if isinstance(result, RpcError):
+        raise result
+    return result
 
 
 def decoded(rpc: Rpc, read: Callable[[], T]) -> T:
@@ -27,14 +27,16 @@ def decoded(rpc: Rpc, read: Callable[[], T]) -> T:
         raise RemoteFault(rpc.name, Reason.MALFORMED, str(error)) from error
 
 
-def simulation(rpc: Rpc, found: Any) -> Simulation:
+def simulation(rpc: Rpc, result: Any) -> Simulation:
     """Return the result of an `eth_call`. An error other than an EVM failure is raised."""
-    if not isinstance(found, RpcError):
-        return Simulation(True, decoded(rpc, lambda: codec.data(found)))
-    if found.reason is not Reason.REVERTED:
-        raise found
-    shown = found.data if isinstance(found.data, str) and found.data.startswith("0x") else "0x"
-    return Simulation(False, decoded(rpc, lambda: codec.data(shown)), 0, found.message)
+    if not isinstance(result, RpcError):
+        return Simulation(True, decoded(rpc, lambda: codec.data(result)))
+    if result.reason is not Reason.REVERTED:
+        raise result
+    revert_data = (
+        result.data if isinstance(result.data, str) and result.data.startswith("0x") else "0x"
+    )
+    return Simulation(False, decoded(rpc, lambda: codec.data(revert_data)), 0, result.message)
 
 
 def estimated(rpc: Rpc, output: Any, gas: Any) -> Simulation:

@@ -44,9 +44,9 @@ class HeaderCache:
 
         A cached header is not verified again, since heads are polled more often than they change.
         """
-        known = self._known.get(codec.claimed_hash(block))
-        if known is not None:
-            return known
+        cached = self._known.get(codec.claimed_hash(block))
+        if cached is not None:
+            return cached
         header = decoded(rpc, lambda: codec.header(self._chain, block))
         self._known[header.ref.hash] = header
         oldest = next(iter(self._known.values()))
@@ -57,15 +57,15 @@ class HeaderCache:
 
     async def block(self, block_hash: bytes) -> Header | None:
         """Return the header with this hash, or None where no endpoint has it."""
-        known = self._known.get(block_hash)
-        if known is not None:
-            return known
+        cached = self._known.get(block_hash)
+        if cached is not None:
+            return cached
 
         async def fetch(rpc: Rpc) -> Header:
-            found = await rpc.call("eth_getBlockByHash", [codec.to_hex(block_hash), False])
-            if found is None:
+            raw_block = await rpc.call("eth_getBlockByHash", [codec.to_hex(block_hash), False])
+            if raw_block is None:
                 raise missing_block(rpc, codec.to_hex(block_hash))
-            header = self.read(rpc, found)
+            header = self.read(rpc, raw_block)
             if header.ref.hash != block_hash:
                 raise RemoteFault(rpc.name, Reason.ENDPOINT_LIED, "another block's header")
             return header
@@ -86,27 +86,27 @@ class HeaderCache:
         return list(await self._endpoints.agree(fetch))
 
     async def _by_number(self, rpc: Rpc, numbers: Sequence[int]) -> tuple[Header, ...]:
-        found = await rpc.batch([("eth_getBlockByNumber", [hex(n), False]) for n in numbers])
-        if None in found:
-            raise missing_block(rpc, numbers[found.index(None)])
-        return tuple([self.read(rpc, result_or_raise(block)) for block in found])
+        blocks = await rpc.batch([("eth_getBlockByNumber", [hex(n), False]) for n in numbers])
+        if None in blocks:
+            raise missing_block(rpc, numbers[blocks.index(None)])
+        return tuple([self.read(rpc, result_or_raise(block)) for block in blocks])
 
     async def ancestors(self, last: BlockRef, first: int) -> tuple[Header, ...]:
         """Return the headers from a height up to a block, each the parent of the next."""
-        wanted, number = last.hash, int(last.number)
+        expected_hash, number = last.hash, int(last.number)
         headers: list[Header] = []
         while number >= first:
-            known = self._known.get(wanted)
-            if known is None:
+            cached = self._known.get(expected_hash)
+            if cached is None:
                 # One request per batch, so that earlier batches stay cached if one fails.
                 low = max(first, number - min(_BATCH, self._endpoints.batch_size) + 1)
-                below = await self._linked(wanted, range(low, number + 1))
-            elif known.ref.number != number:
-                raise _misnumbered(self._chain, known, number)
+                below = await self._linked(expected_hash, range(low, number + 1))
+            elif cached.ref.number != number:
+                raise _misnumbered(self._chain, cached, number)
             else:
-                below = (known,)
+                below = (cached,)
             headers += below
-            wanted, number = below[-1].parent, number - len(below)
+            expected_hash, number = below[-1].parent, number - len(below)
         headers.reverse()
         return tuple(headers)
 
@@ -115,12 +115,12 @@ class HeaderCache:
 
         async def fetch(rpc: Rpc) -> tuple[Header, ...]:
             headers = (await self._by_number(rpc, numbers))[::-1]
-            wanted = top
+            expected_hash = top
             for header, number in zip(headers, reversed(numbers), strict=True):
-                if header.ref.hash != wanted or header.ref.number != number:
+                if header.ref.hash != expected_hash or header.ref.number != number:
                     detail = f"block {number} is not on the branch of 0x{top.hex()}"
                     raise RemoteFault(rpc.name, Reason.MISSING_BLOCK, detail)
-                wanted = header.parent
+                expected_hash = header.parent
             return headers
 
         return await self._endpoints.first_answer(fetch, HEAVY_S if len(numbers) > _FEW else None)

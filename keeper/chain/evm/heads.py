@@ -41,22 +41,22 @@ class QuorumHeads:
         tag = _TAGS[level]
 
         async def newest(rpc: Rpc) -> Header:
-            found = self._finals.pop(rpc, None) if level is Level.FINAL else None
+            block = self._finals.pop(rpc, None) if level is Level.FINAL else None
             if level is Level.UNSAFE and with_final():
-                found, final = await rpc.batch([_tagged(tag), _tagged(_TAGS[Level.FINAL])])
-                if result_or_raise(found) is not None and not isinstance(final, RpcError):
+                block, final = await rpc.batch([_tagged(tag), _tagged(_TAGS[Level.FINAL])])
+                if result_or_raise(block) is not None and not isinstance(final, RpcError):
                     self._finals[rpc] = final
-            elif found is None:
-                found = await rpc.call(*_tagged(tag))
-            if found is None:
+            elif block is None:
+                block = await rpc.call(*_tagged(tag))
+            if block is None:
                 raise RemoteFault(rpc.name, Reason.MISSING_BLOCK, f"it knows no {tag} block")
-            return self._headers.read(rpc, found)
+            return self._headers.read(rpc, block)
 
         answers = await self._endpoints.poll(newest, enough=self._endpoints.quorum)
         quorum = self._endpoints.quorum
         if len(answers) < quorum:
-            why = f"{len(answers)} of {quorum} answer: {self._endpoints.last_errors}"
-            raise RemoteFault("endpoints", Reason.NO_QUORUM, why)
+            detail = f"{len(answers)} of {quorum} answer: {self._endpoints.last_errors}"
+            raise RemoteFault("endpoints", Reason.NO_QUORUM, detail)
         heads = sorted((header for _, header in answers), key=lambda h: -h.ref.number)
         if self._endpoints.failover and len(heads) > 1:
             heads = self._latest.without_stale(answers, heads)
@@ -71,7 +71,7 @@ class QuorumHeads:
         return await self._endpoints.agree(lambda rpc: self._numbered(rpc, number))
 
     async def _numbered(self, rpc: Rpc, number: int) -> Header:
-        found = await rpc.call("eth_getBlockByNumber", [hex(number), False])
-        if found is None:
+        block = await rpc.call("eth_getBlockByNumber", [hex(number), False])
+        if block is None:
             raise missing_block(rpc, number)
-        return self._headers.read(rpc, found)
+        return self._headers.read(rpc, block)

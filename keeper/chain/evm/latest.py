@@ -30,7 +30,7 @@ class LatestBlock:
         self.timestamp = 0
         self.seen_at = self.advanced_at = self._compared_at = -math.inf
         self.error, self.failing_since = "", math.inf
-        """Why the last request for the newest block failed, and since when they have failed."""
+        """The error of the last request for the newest block, and the time of the first failure."""
 
     def observe(self, number: int, timestamp: int) -> None:
         """Record a block that an endpoint reported as its newest."""
@@ -40,7 +40,7 @@ class LatestBlock:
 
     @contextmanager
     def watching(self) -> Iterator[None]:
-        """Record a failure of the request inside the block."""
+        """Record a failure of the request that is made inside this context."""
         try:
             yield
         except RemoteFault as fault:
@@ -61,9 +61,11 @@ class LatestBlock:
         if due and len(self._endpoints.health) > 1:
             self._compared_at = now
             answers = await self._endpoints.poll(fetch, enough=self._endpoints.quorum)
-            reading = max([reading, *(each for _, each in answers)], key=lambda each: each.number)
-            for endpoint, each in answers:
-                self._is_stale(endpoint, each.timestamp, reading.timestamp)
+            reading = max(
+                [reading, *(answer for _, answer in answers)], key=lambda answer: answer.number
+            )
+            for endpoint, answer in answers:
+                self._is_stale(endpoint, answer.timestamp, reading.timestamp)
         self.observe(reading.number, reading.timestamp)
         return reading
 
@@ -72,7 +74,11 @@ class LatestBlock:
     ) -> list[Header]:
         """Return the heads, newest first, that are not stale compared with the upper median."""
         reference = heads[(len(heads) - 1) // 2].timestamp
-        stale = [head for each, head in answers if self._is_stale(each, head.timestamp, reference)]
+        stale = [
+            head
+            for endpoint, head in answers
+            if self._is_stale(endpoint, head.timestamp, reference)
+        ]
         return [head for head in heads if head not in stale]
 
     def _is_stale(self, endpoint: EndpointHealth, timestamp: int, reference: int) -> bool:

@@ -48,14 +48,14 @@ def prove(root: bytes, key: bytes, proof: Sequence[bytes]) -> bytes | None:
             raise BadProof("nodes under the empty root")
         return None
     used, path = 0, nibbles(key)
-    want: rlp.Item = root
+    reference: rlp.Item = root
     value: rlp.Item = b""
     while True:
-        if isinstance(want, bytes):
+        if isinstance(reference, bytes):
             if used >= len(proof):
                 raise BadProof("proof ends too early")
             raw = proof[used]
-            if keccak(raw) != want:
+            if keccak(raw) != reference:
                 raise BadProof(f"node {used} does not hash to what its parent says")
             used += 1
             try:
@@ -63,12 +63,12 @@ def prove(root: bytes, key: bytes, proof: Sequence[bytes]) -> bytes | None:
             except ValueError as error:
                 raise BadProof(f"node {used - 1}: {error}") from error
         else:
-            node = want
-        found, child, path = _descend(node, path)
+            node = reference
+        terminal_value, child, path = _descend(node, path)
         if child is None:
-            value = found
+            value = terminal_value
             break
-        want = child
+        reference = child
     if used != len(proof):
         raise BadProof("nodes after the end of the path")
     if not isinstance(value, bytes):
@@ -138,9 +138,9 @@ def prove_account(
 
 
 def prove_slot(storage_root: bytes, slot: int, proof: Sequence[bytes]) -> int:
-    """Return the value of a storage slot; an absent one is 0, and so is one that stores a zero.
+    """Return the value of a storage slot, which is 0 if the slot is absent or stores a zero.
 
-    Ethereum deletes what becomes zero, anvil stores it. Under one root only one of them is true.
+    Ethereum deletes a slot that becomes zero, and anvil stores it. A root proves only one form.
 
     Raises:
         BadProof: the nodes do not prove it.

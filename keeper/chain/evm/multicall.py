@@ -77,7 +77,7 @@ class _Job:
         return [index for index in range(len(self.targets)) if index not in self.results]
 
     def accepts(self, number: int, timestamp: int, base_fee: int) -> bool:
-        """Fix the block with the first answer; return whether an answer is from that block."""
+        """Pin the block to the first answer's; return whether an answer is from that block."""
         if max(number, timestamp) >= 1 << 63:
             raise ValueError(f"block number {number} or timestamp {timestamp} is too large")
         if self.block is None:
@@ -91,7 +91,7 @@ class Multicaller:
 
     def __init__(self) -> None:
         self._skipped: dict[tuple[Rpc, str], tuple[float, float]] = {}
-        """Endpoint and method → until when it is skipped, and the length of that pause."""
+        """(endpoint, method) → (end of the time in which it is skipped, length of that time)."""
         self._gas_caps: dict[Rpc, int] = {}
         self._costs: dict[bytes, int] = {}
         """Mode, contract and selector → average gas used, for sizing the requests."""
@@ -112,7 +112,7 @@ class Multicaller:
             await _read_block(job)
         assert job.block is not None
         results = [job.results[index] for index in range(len(job.targets))]
-        balances = tuple([Wei(int.from_bytes(each.output)) for each in results[len(calls) :]])
+        balances = tuple([Wei(int.from_bytes(result.output)) for result in results[len(calls) :]])
         number, timestamp, base_fee = job.block
         block = BlockNumber(number), Timestamp(timestamp), Wei(base_fee)
         return ReadResults(*block, tuple(results[: len(calls)]), balances)
@@ -120,24 +120,24 @@ class Multicaller:
     async def calls(
         self, rpc: Rpc, calls: Sequence[Call], at: BlockRef, gas: int
     ) -> tuple[Simulation, ...]:
-        """Return what each call would do if it ran alone on a block."""
+        """Return the result of each call, run in isolation on the state of a block."""
         job = _job(rpc, calls, at, AggregationMode.ISOLATED, gas)
         await self._run(job, calls)
         return tuple([job.results[index] for index in range(len(calls))])
 
     async def _run(self, job: _Job, calls: Sequence[Call]) -> None:
-        alone = {at for at, call in enumerate(calls) if call != Call(call.to, call.data)}
+        not_aggregable = {at for at, call in enumerate(calls) if call != Call(call.to, call.data)}
         methods = [("deployless", self._deployless)]
         if job.mode is AggregationMode.STATIC:
             methods.append(("multicall3", _multicall3))
-        elif len(calls) - len(alone) < 2:
+        elif len(calls) - len(not_aggregable) < 2:
             methods = []
         for name, method in methods:
             until, pause_s = self._skipped.get((job.rpc, name), (-math.inf, 0.0))
             if trio.current_time() < until:
                 continue
             try:
-                await method(job, [index for index in job.missing() if index not in alone])
+                await method(job, [index for index in job.missing() if index not in not_aggregable])
                 self._skipped.pop((job.rpc, name), None)
                 break
             except (_Unsupported, ValueError) as error:
@@ -156,7 +156,7 @@ class Multicaller:
         while True:
             chunks = self._chunks(job, waiting)
             requests = [_deployless_call(job, prefix + [job.targets[i] for i in c]) for c in chunks]
-            left: list[int] = []
+            remaining: list[int] = []
             for chunk, answer in zip(chunks, await _send(job.rpc, requests), strict=True):
                 output = aggregator.decode(codec.data(answer))
                 self._gas_caps[job.rpc] = output.available_gas
@@ -166,14 +166,16 @@ class Multicaller:
                 number = _own_number(output.number, output.rows[0][2]) if prefix else output.number
                 if not job.accepts(number, output.timestamp, output.base_fee):
                     rows = []
-                left += chunk[len(rows) :]
+                remaining += chunk[len(rows) :]
                 for index, (status, used, data) in zip(chunk, rows, strict=False):
                     self._measured(job, index, used)
                     if status is not CallStatus.TOO_LARGE:
                         job.results[index] = _result(status is CallStatus.SUCCEEDED, data)
-            if not left or len(left) == len(waiting):  # no progress: the gas cap is too low
+            if not remaining or len(remaining) == len(
+                waiting
+            ):  # no progress: the gas cap is too low
                 return
-            waiting = left
+            waiting = remaining
 
     def _chunks(self, job: _Job, indexes: Sequence[int]) -> list[list[int]]:
         """Split targets into groups that are expected to fit into one `eth_call` each."""

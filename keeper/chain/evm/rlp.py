@@ -25,7 +25,7 @@ def encode(item: "bytes | Sequence[Item]") -> bytes:
         if len(item) == 1 and item[0] < 0x80:
             return item
         return _prefix(len(item), 0x80) + item
-    payload = b"".join([encode(each) for each in item])
+    payload = b"".join([encode(child) for child in item])
     return _prefix(len(payload), 0xC0) + payload
 
 

@@ -26,7 +26,7 @@ class TransactionReader:
         self._chain, self._endpoints, self._final_at = chain, endpoints, final_at
 
     async def receipts(self, transactions: Sequence[bytes]) -> tuple[Receipt | None, ...]:
-        """Return the receipt of each as a quorum has them, or None."""
+        """Return each transaction's receipt according to a quorum, or None if it is not mined."""
         if not transactions:
             return ()
         requests = [
@@ -35,17 +35,17 @@ class TransactionReader:
         ]
 
         async def fetch(rpc: Rpc) -> tuple[Receipt | None, ...]:
-            found = [result_or_raise(answer) for answer in await rpc.batch(requests)]
+            results = [result_or_raise(answer) for answer in await rpc.batch(requests)]
             return tuple(
-                [self._receipt(rpc, *pair) for pair in zip(transactions, found, strict=True)]
+                [self._receipt(rpc, *pair) for pair in zip(transactions, results, strict=True)]
             )
 
         return await self._endpoints.agree(fetch)
 
-    def _receipt(self, rpc: Rpc, transaction: bytes, found: Any) -> Receipt | None:
-        if found is None or (isinstance(found, dict) and found.get("blockHash") is None):
+    def _receipt(self, rpc: Rpc, transaction: bytes, result: Any) -> Receipt | None:
+        if result is None or (isinstance(result, dict) and result.get("blockHash") is None):
             return None
-        receipt = decoded(rpc, lambda: codec.receipt(self._chain, found))
+        receipt = decoded(rpc, lambda: codec.receipt(self._chain, result))
         if receipt.transaction != transaction:
             raise RemoteFault(rpc.name, Reason.ENDPOINT_LIED, "another transaction's receipt")
         final = self._final_at(receipt.block.number)
@@ -54,7 +54,7 @@ class TransactionReader:
         return receipt
 
     async def signers(self, transactions: Sequence[bytes]) -> tuple[bytes | None, ...]:
-        """Return the public key that signed each, from any endpoint. The caller must verify it."""
+        """Return each transaction's public key from any endpoint. The caller must verify it."""
         if not transactions:
             return ()
         requests = [
@@ -63,9 +63,9 @@ class TransactionReader:
         ]
 
         async def fetch(rpc: Rpc) -> tuple[bytes | None, ...]:
-            found = [result_or_raise(answer) for answer in await rpc.batch(requests)]
+            results = [result_or_raise(answer) for answer in await rpc.batch(requests)]
             return decoded(
-                rpc, lambda: tuple([None if row is None else signer_key(row) for row in found])
+                rpc, lambda: tuple([None if row is None else signer_key(row) for row in results])
             )
 
         answers = await self._endpoints.all_answers(

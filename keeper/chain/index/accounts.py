@@ -49,7 +49,7 @@ class IndexedBlock:
 class AccountIndex:
     """The index of one chain.
 
-    Invariants: blocks are in the order of the chain; the newest is the highest final block taken.
+    Invariants: blocks are in the order of the chain; the newest is the highest final block added.
     """
 
     def __init__(self, chain: ChainId, *, folds: bool = False) -> None:
@@ -67,7 +67,7 @@ class AccountIndex:
 
     @property
     def newest(self) -> IndexedBlock | None:
-        """The highest block taken, or None before the first."""
+        """The highest block added, or None before the first."""
         return next(reversed(self._blocks.values())) if self._blocks else None
 
     def begin(self, number: int, block_hash: bytes, timestamp: int, table: Table) -> None:
@@ -101,9 +101,9 @@ class AccountIndex:
     def _take(self, block: IndexedBlock) -> None:
         self._blocks[block.number] = block
         while len(self._blocks) > RETAINED_BLOCKS:
-            old, gone = self._blocks.popitem(last=False)
+            old, evicted = self._blocks.popitem(last=False)
             if self._cut <= old < self._cut + PINNED_BLOCKS:
-                self._old[old] = gone
+                self._old[old] = evicted
 
     def agree(self, number: int) -> None:
         """Record that an agreed state includes this block."""
@@ -112,11 +112,11 @@ class AccountIndex:
             del self._old[old]
 
     def _find(self, number: int) -> IndexedBlock | None:
-        found = self._blocks.get(number) or self._old.get(number)
-        if found is not None and not found.hash:
+        block = self._blocks.get(number) or self._old.get(number)
+        if block is not None and not block.hash:
             self.wanted.add(number)
             return None
-        return found
+        return block
 
     def identify(self, number: int, block_hash: bytes, timestamp: int) -> None:
         """Add the hash and the time of a block that entered without them."""
@@ -127,15 +127,15 @@ class AccountIndex:
 
     def at(self, number: int, block_hash: bytes, account_root: bytes) -> Table | None:
         """Return the table after a block, or None unless its hash and root match the index."""
-        found = None if self.distrusted else self._find(number)
-        if found is None or found.hash != block_hash or found.root != account_root:
+        block = None if self.distrusted else self._find(number)
+        if block is None or block.hash != block_hash or block.root != account_root:
             return None
-        return found.table
+        return block.table
 
     def hash_at(self, number: int) -> bytes | None:
         """Return the hash of a final block, or None if it is not in the index."""
-        found = self._find(number)
-        return None if found is None else found.hash
+        block = self._find(number)
+        return None if block is None else block.hash
 
     def recent(self) -> tuple[SeenHead, ...]:
         """Return the newest blocks for this keeper's signed observation, oldest first."""

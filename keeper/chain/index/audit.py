@@ -72,39 +72,40 @@ class Auditor:
         batch = list(islice(self._entries(records), self._turn, self._turn + MAX_SLOTS))
         if self._turn == 0:
             self._round = records.events
-        wrong: list[str] = []
+        mismatches: list[str] = []
         for contract in sorted({entry.contract for entry in batch}):
             entries = {entry.slot: entry for entry in batch if entry.contract == contract}
             expected = {slot: entry.value for slot, entry in entries.items()}
             for mismatch in await audit(self.chain, contract, expected, at):
-                what = entries[mismatch.slot].what
-                wrong.append(
-                    f"{what} is {mismatch.proven:#x} by proof, {mismatch.expected:#x} by logs"
+                description = entries[mismatch.slot].what
+                mismatches.append(
+                    f"{description} is {mismatch.proven:#x} by proof,"
+                    f" {mismatch.expected:#x} by logs"
                 )
         # Advance only now, so that a batch whose proof failed is retried.
         self._turn = self._turn + len(batch) if len(batch) == MAX_SLOTS else 0
         if self._turn == 0 and self._round is records.events:
             self._proven = records.events
-        return tuple(wrong)
+        return tuple(mismatches)
 
     async def _learn_places(self, records: Records, at: Header) -> None:
         """Fetch and verify each market's storage index in the venue, which never changes."""
         venue = self.spec.contract("Perps")
-        held = {market for (_, market), _ in rows(records, venue, POSITION_TOPIC, 2, 3)}
-        unknown = sorted(held - self._places.keys())[:MAX_SLOTS]
+        markets = {market for (_, market), _ in rows(records, venue, POSITION_TOPIC, 2, 3)}
+        unknown = sorted(markets - self._places.keys())[:MAX_SLOTS]
         if venue is not None and unknown:
             slots = [vyper_slot(PERPS_PLACE, market) for market in unknown]
             proof = await self.chain.proof(venue, slots, at)
-            for market, (_, place) in zip(unknown, proof.slots, strict=True):
-                self._places[market] = place
+            for market, (_, market_index) in zip(unknown, proof.slots, strict=True):
+                self._places[market] = market_index
 
     def _entries(self, records: Records) -> Iterator[AuditEntry]:
         venue = self.spec.contract("Perps")
         for vault in vaults(self.spec, records):
             for (account, token), data in rows(records, vault.vault, BALANCE_TOPIC, 2, 1):
                 slot = vyper_slot(VAULT_BALANCES, account, address(token))
-                what = f"the balance of 0x{account.hex()}"
-                yield AuditEntry(what, vault.vault, slot, unsigned(data, 0))
+                description = f"the balance of 0x{account.hex()}"
+                yield AuditEntry(description, vault.vault, slot, unsigned(data, 0))
         for (account,), data in rows(records, venue, REALISED_TOPIC, 1, 1):
             assert venue is not None
             slot = vyper_slot(PERPS_REALISED, account)

@@ -13,9 +13,9 @@ GRACE_S = 2.0
 BEHIND_S = 15.0
 """The late time at which the lag is reported. It exceeds the 12 s between two reads of Ethereum."""
 _RECOVERY = 2.0
-"""A second of being current cancels this many late ones. The report ends when none is left."""
+"""One second without lag cancels this many late seconds. The report ends when none is left."""
 _MAX_PENDING = 1024
-"""Cuts remembered with their times: minutes' worth. Further ones replace the newest."""
+"""The limit on pending cuts, enough for several minutes. Further cuts replace the newest."""
 
 
 class CutLag:

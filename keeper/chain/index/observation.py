@@ -28,7 +28,7 @@ HEADS_PER_CHAIN = 4
 MAX_HEADS = 64 * HEADS_PER_CHAIN
 MAX_PRICES = 256
 MAX_SEEN = 128
-"""Commitments or reveals one observation may list: four rounds of 31 bidders, and a spare."""
+"""The limit on an observation's commitments, and on its reveals: over four rounds of 31 bidders."""
 SEEN_BYTES = 102
 """The maximum encoded size of one commitment and one reveal."""
 
@@ -64,7 +64,7 @@ class SeenHead:
 
 @dataclass(frozen=True, slots=True, order=True)
 class SeenPrice:
-    """A feed's answer: market id, 10**-8 USD, unix seconds it was published."""
+    """A price feed's reading: the market ID, the price in 10**-8 USD, and its Unix time."""
 
     market: bytes
     price_e8: int

@@ -23,7 +23,7 @@ from keeper.contracts.records.terminal_events import ENDED_TOPIC_BY_TOPIC, TERMI
 from keeper.settings.network import ChainSpec
 
 EVERY_BLOCKS = 600
-"""Blocks between two foldings."""
+"""The number of blocks between two folds."""
 QUIET_BLOCKS = 64
 """Progress is not written for up to this many blocks without events.
 
@@ -57,13 +57,13 @@ class IndexStore:
             " PRIMARY KEY (chain, block, position)) WITHOUT ROWID",
             "CREATE INDEX index_keys ON index_logs (chain, key, block, position)",
         )
-        held = store.read(
+        progress = store.read(
             "SELECT block, hash, folded, folded_to FROM index_until"
             " WHERE chain = ? AND made_of = ?",
             (self._chain, self._made_of),
         )
-        if held:
-            self.until, self.hash, self._folded, self.folded_to = held[0]
+        if progress:
+            self.until, self.hash, self._folded, self.folded_to = progress[0]
             self._noted = self.until
         else:
             self.forget(self._first)
@@ -121,7 +121,7 @@ class IndexStore:
             (self._chain, self.folded_to, number),
         )
         replaced: dict[tuple[bytes, bytes], tuple[int, int]] = {}
-        """(first key, key after the last one) → place before which their records are dropped."""
+        """Key range → the (block, position) before which its records are deleted."""
         endings: list[IndexedLog] = []
         for block, position, key, data in rows:
             log, place = _log(block, key, data), (block, position)

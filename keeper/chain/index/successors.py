@@ -37,20 +37,20 @@ async def take_up(
     if first is None:
         return until, logs, known
     at, before = first.block, list[Log]()
-    kept = [log for log in logs if log.block.number <= at.number]
-    found = [successor for log in kept if (successor := _successor(log)) is not None]
-    while found:
-        successor = found.pop()
+    merged = [log for log in logs if log.block.number <= at.number]
+    pending = [successor for log in merged if (successor := _successor(log)) is not None]
+    while pending:
+        successor = pending.pop()
         if successor in known:
             continue
         known = (*known, successor)
         for log in await past(successor, at):
-            (before if log.block.number < at.number else kept).append(log)
-            if (next_one := _successor(log)) is not None:
-                found.append(next_one)
+            (before if log.block.number < at.number else merged).append(log)
+            if (next_successor := _successor(log)) is not None:
+                pending.append(next_successor)
     before.sort(key=_place)
-    kept += [replace(log, block=at, position=n - len(before)) for n, log in enumerate(before)]
-    return at.number, sorted(kept, key=_place), known
+    merged += [replace(log, block=at, position=n - len(before)) for n, log in enumerate(before)]
+    return at.number, sorted(merged, key=_place), known
 
 
 def _successor(log: Log) -> bytes | None:

@@ -120,7 +120,7 @@ class Table:
         """Return the table after these logs, in order."""
         changes: _Changes = {}
         begun: dict[bytes, list[Topics]] = {}
-        over: dict[bytes, dict[Topics, tuple[int, bytes]]] = {}
+        finished: dict[bytes, dict[Topics, tuple[int, bytes]]] = {}
         folded = self.folded
         for log in logs:
             topic, topics = log.topics[:1], log.topics[1:]
@@ -131,16 +131,16 @@ class Table:
                 continue
             folded = keccak(folded + _leaf(log.key, log.data))
             if topic[0] not in HEADER_TOPICS:
-                over.setdefault(log.event, {})[topics] = log.block, log.data
+                finished.setdefault(log.event, {})[topics] = log.block, log.data
             if topics and topic[0] in ENDED_TOPIC_BY_TOPIC:
                 event = log.address + ENDED_TOPIC_BY_TOPIC[topic[0]]
                 for ended, data in self._ended(event, topics, changes, begun):
-                    over.setdefault(event, {})[ended] = log.block, data
+                    finished.setdefault(event, {})[ended] = log.block, data
                     changes.setdefault(event, {})[ended] = None
         after = self._changed(changes)
         if folded == self.folded:
             return after
-        known = {event: {**self.over.get(event, {}), **rows} for event, rows in over.items()}
+        known = {event: {**self.over.get(event, {}), **rows} for event, rows in finished.items()}
         return replace(after, folded=folded, over={**self.over, **known})
 
     def _ended(
@@ -156,7 +156,7 @@ class Table:
         for row in (*rows, *begun.get(event + first[0], ())):
             if row in now and row[: len(first)] == first:
                 rows[row] = now[row]
-        return [(one, data) for one, data in rows.items() if data is not None]
+        return [(topics, data) for topics, data in rows.items() if data is not None]
 
     def forget(self, number: int) -> "Table":
         """Return the table with the records that finished up to a block pruned."""
@@ -167,11 +167,11 @@ class Table:
         """Return the table with only those finished records that finished after a block."""
         if all(block > number for rows in self.over.values() for block, _ in rows.values()):
             return self
-        left = {
-            event: {topics: one for topics, one in rows.items() if one[0] > number}
+        remaining = {
+            event: {topics: record for topics, record in rows.items() if record[0] > number}
             for event, rows in self.over.items()
         }
-        return replace(self, over={event: rows for event, rows in left.items() if rows})
+        return replace(self, over={event: rows for event, rows in remaining.items() if rows})
 
     def with_folded(self, folded: bytes, number: int) -> "Table":
         """Return the table with this fold hash, treating records up to a block as pruned."""
@@ -197,24 +197,24 @@ class Table:
         """Return the data of the last event with exactly these topics, or None."""
         if not self.folded or topics[0] not in TERMINAL_EVENTS:
             key = address + b"".join(topics)
-            found = self.buckets[keccak(key)[0]].get(key)
-            if found is not None:
-                return found[0]
-        known = self.over.get(address + topics[0], {}).get(topics[1:]) if self.over else None
-        return None if known is None else known[1]
+            entry = self.buckets[keccak(key)[0]].get(key)
+            if entry is not None:
+                return entry[0]
+        finished = self.over.get(address + topics[0], {}).get(topics[1:]) if self.over else None
+        return None if finished is None else finished[1]
 
     def records(self, address: bytes, topic: bytes) -> Iterator[Row]:
         """Yield (indexed topics after the first, data) of one event of one contract, sorted."""
         event = address + topic
-        rows, over = self.events.get(event, _NONE), self.over.get(event)
-        if not over:
+        rows, finished = self.events.get(event, _NONE), self.over.get(event)
+        if not finished:
             return iter(rows)
-        return merge(rows, sorted((topics, data) for topics, (_, data) in over.items()))
+        return merge(rows, sorted((topics, data) for topics, (_, data) in finished.items()))
 
     def pieces(self, address: bytes, topic: bytes) -> Iterable[Sequence[Row]]:
         """Return `records` in pieces that versions share, so results can be cached per piece."""
-        rows, over = self.events.get(address + topic, _NONE), self.over.get(address + topic)
-        return (tuple(self.records(address, topic)),) if over else rows.pieces
+        rows, finished = self.events.get(address + topic, _NONE), self.over.get(address + topic)
+        return (tuple(self.records(address, topic)),) if finished else rows.pieces
 
     def starting(self, address: bytes, topic: bytes, first: Topics) -> Iterator[Row]:
         """Yield the unfinished records of one event whose arguments start with this prefix."""

@@ -209,8 +209,8 @@ class LightClient:
         """Return a committee's decoded keys, cached for the current and the next committee."""
         keys = self._keys.get(committee.raw)
         if keys is None:
-            kept = {self.current.raw, self.next.raw if self.next else b""}
-            self._keys = {raw: points for raw, points in self._keys.items() if raw in kept}
+            in_use = {self.current.raw, self.next.raw if self.next else b""}
+            self._keys = {raw: points for raw, points in self._keys.items() if raw in in_use}
             keys = self._keys[committee.raw] = DecodedKeys(committee.keys())
         return keys
 

@@ -47,7 +47,7 @@ class DecodedKeys:
                 if not bit:
                     signers = signers - point
         else:
-            signers = _sum([one for one, bit in zip(self._points, bits, strict=True) if bit])
+            signers = _sum([signer for signer, bit in zip(self._points, bits, strict=True) if bit])
         try:
             signed = G2Point.from_compressed_bytes(signature)
         except ValueError:

@@ -5,7 +5,7 @@ from collections.abc import Sequence
 
 
 def sha256(raw: bytes) -> bytes:
-    """Return the hash function of SSZ."""
+    """Return the SHA-256 hash, which SSZ uses."""
     return hashlib.sha256(raw).digest()
 
 
@@ -15,10 +15,10 @@ def uint(number: int, size: int = 32) -> bytes:
 
 
 def _zeros() -> list[bytes]:
-    found = [bytes(32)]
+    roots = [bytes(32)]
     for _ in range(16):
-        found.append(sha256(found[-1] * 2))
-    return found
+        roots.append(sha256(roots[-1] * 2))
+    return roots
 
 
 ZERO = _zeros()

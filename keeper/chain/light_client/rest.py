@@ -75,17 +75,17 @@ class BeaconRest:
             RemoteFault: the request failed, or the data is malformed.
         """
         body = await self._get(f"{_LIGHT}/updates?start_period={first}&count={count}")
-        found: list[Update] = []
+        updates: list[Update] = []
         try:
             while body:
                 end = 8 + int.from_bytes(body[:8], "little")
-                if len(body) < end or len(found) >= count:
+                if len(body) < end or len(updates) >= count:
                     raise ValueError("updates: length")
-                found.append(decode_update(body[8 + _CONTEXT : end], size))
+                updates.append(decode_update(body[8 + _CONTEXT : end], size))
                 body = body[end:]
         except ValueError as error:
             raise self._malformed(error) from error
-        return found
+        return updates
 
     async def finality_update(self, size: int) -> Update:
         """Return the newest finality update.

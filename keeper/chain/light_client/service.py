@@ -274,12 +274,12 @@ class LightClientService:
 
     async def _keep(self, state: TrustedState) -> None:
         """Store the state when a committee changes or the header has advanced by an epoch."""
-        kept = self._kept
+        stored = self._kept
         if (
-            kept is None
-            or (state.current, state.next) != (kept.current, kept.next)
-            or state.equivocation != kept.equivocation
-            or state.finalized.beacon.slot >= kept.finalized.beacon.slot + _KEEP_SLOTS
+            stored is None
+            or (state.current, state.next) != (stored.current, stored.next)
+            or state.equivocation != stored.equivocation
+            or state.finalized.beacon.slot >= stored.finalized.beacon.slot + _KEEP_SLOTS
         ):
             await trio.to_thread.run_sync(self._store.keep, state)
             self._kept = state

@@ -353,28 +353,28 @@ def _fields(raw: bytes, size: int, *names: str) -> tuple[Layout, dict[str, bytes
         return [known[name] for name in names]
 
     layout = GLOAS if len(raw) == sum(sizes(GLOAS)) else ELECTRA
-    found, end = {}, 0
+    fields, end = {}, 0
     for name, length in zip(names, sizes(layout), strict=True):
-        found[name], end = raw[end : end + length], end + length
+        fields[name], end = raw[end : end + length], end + length
     if layout is ELECTRA:
         headers = [name for name in names if name in ("header", "finalized")]
-        bounds = [*(_number(found[name]) for name in headers), len(raw)]
+        bounds = [*(_number(fields[name]) for name in headers), len(raw)]
         for name, (start, stop) in zip(headers, pairwise(bounds), strict=True):
             if bounds[0] != end or stop - start < HEADER_SIZE + EXECUTION_SIZE:
                 raise BadEncoding(f"a container of {len(raw)} bytes has a wrong length or offset")
-            found[name] = raw[start:stop]
-    return layout, found
+            fields[name] = raw[start:stop]
+    return layout, fields
 
 
 def _update(raw: bytes, size: int, *optional: str) -> Update:
-    layout, found = _fields(raw, size, "header", *optional, "signature")
-    signature = found["signature"]
+    layout, fields = _fields(raw, size, "header", *optional, "signature")
+    signature = fields["signature"]
     return Update(
-        decode_header(found["header"]),
-        SyncCommittee(found["committee"]) if "committee" in found else no_committee(size),
-        _nodes(found.get("committee_branch", b"")) or layout.no_committee_branch,
-        decode_header(found["finalized"]) if "finalized" in found else layout.no_header,
-        _nodes(found.get("finality_branch", b"")) or layout.no_finality_branch,
+        decode_header(fields["header"]),
+        SyncCommittee(fields["committee"]) if "committee" in fields else no_committee(size),
+        _nodes(fields.get("committee_branch", b"")) or layout.no_committee_branch,
+        decode_header(fields["finalized"]) if "finalized" in fields else layout.no_header,
+        _nodes(fields.get("finality_branch", b"")) or layout.no_finality_branch,
         _aggregate(signature[:-8], size),
         _number(signature[-8:]),
     )
@@ -382,9 +382,9 @@ def _update(raw: bytes, size: int, *optional: str) -> Update:
 
 def decode_bootstrap(raw: bytes, size: int) -> Bootstrap:
     """Decode a LightClientBootstrap for committees of `size` members, or raise `BadEncoding`."""
-    _, found = _fields(raw, size, "header", "committee", "committee_branch")
-    header, branch = decode_header(found["header"]), _nodes(found["committee_branch"])
-    return Bootstrap(header, SyncCommittee(found["committee"]), branch)
+    _, fields = _fields(raw, size, "header", "committee", "committee_branch")
+    header, branch = decode_header(fields["header"]), _nodes(fields["committee_branch"])
+    return Bootstrap(header, SyncCommittee(fields["committee"]), branch)
 
 
 def decode_update(raw: bytes, size: int) -> Update:

@@ -104,14 +104,18 @@ class TrustStore:
 
     def keep(self, state: TrustedState) -> None:
         """Store the state. Only an equivocation is synced to disk; the rest can be proven again."""
-        found = state.equivocation
-        with self._store.durable() if found else self._store.cached() as rows:
+        equivocation = state.equivocation
+        with self._store.durable() if equivocation else self._store.cached() as rows:
             rows.execute(
                 "INSERT OR REPLACE INTO light_client VALUES (?, ?, ?, ?, ?, ?, ?)",
                 (
                     *(self._chain, self._source, state.finalized.encode(), state.current.raw),
                     b"" if state.next is None else state.next.raw,
-                    *((found.first.encode(), found.second.encode()) if found else (b"", b"")),
+                    *(
+                        (equivocation.first.encode(), equivocation.second.encode())
+                        if equivocation
+                        else (b"", b"")
+                    ),
                 ),
             )
 
@@ -121,22 +125,22 @@ class TrustStore:
         Raises:
             BadEncoding: the row is corrupt.
         """
-        found = self._store.read(
+        rows = self._store.read(
             "SELECT header, current, next, first, second FROM light_client"
             " WHERE chain = ? AND source = ?",
             (self._chain, self._source),
         )
-        return self._state(found[0]) if found else None
+        return self._state(rows[0]) if rows else None
 
     def _state(self, row: Sequence[bytes]) -> TrustedState:
         header, current, following, first, second = row
         finalized, size = decode_header(header), self._spec.committee_size
-        wanted = PUBKEY_SIZE * (size + 1)
+        committee_bytes = PUBKEY_SIZE * (size + 1)
         try:
             self._spec.validate_header(finalized, "stored header")
         except ForbiddenUpdate as error:
             raise BadEncoding(error.detail) from error
-        if len(current) != wanted or len(following) not in (0, wanted):
+        if len(current) != committee_bytes or len(following) not in (0, committee_bytes):
             raise BadEncoding(f"a stored committee does not have {size} members")
         return TrustedState(
             finalized,
