@@ -32,9 +32,9 @@ def sender_for(keys: Keys, role: SenderRole) -> Sender:
     Raises:
         ConfigError: the signing service's URL is invalid.
     """
-    elsewhere = keys.signer.accounts.get(role.value)
-    if elsewhere is not None:
-        return RemoteSigner(keys.signer.url, elsewhere)
+    remote_address = keys.signer.accounts.get(role.value)
+    if remote_address is not None:
+        return RemoteSigner(keys.signer.url, remote_address)
     return Signer(role_key(keys.operator, role))
 
 
@@ -42,5 +42,5 @@ def senders(
     keys: Keys, chains: Iterable[ChainId], roles: Iterable[SenderRole] = SenderRole
 ) -> dict[tuple[ChainId, SenderRole], Callable[[], Sender]]:
     """Return a signer factory for each chain and role. Each role's signer is created on demand."""
-    made = {role: cache(partial(sender_for, keys, role)) for role in roles}
-    return {(chain, role): made[role] for chain in chains for role in made}
+    factories = {role: cache(partial(sender_for, keys, role)) for role in roles}
+    return {(chain, role): factories[role] for chain in chains for role in factories}

@@ -36,7 +36,7 @@ POLL_S, PART = 0.1, 8
 RECEIPT_S = 30.0
 """The default timeout, which suits a local chain."""
 A_SECOND = 50
-"""Transactions that a local chain certainly mines in a second; a large batch gets more time."""
+"""A lower bound on the transactions that a local chain mines per second; it extends the timeout."""
 _RESEND_S = 2.0
 """Unmined transactions are sent again after this time, and then each time it has doubled."""
 _ERROR = keccak(b"Error(string)")[:4]
@@ -102,7 +102,7 @@ class BatchSender:
         return address_of(secret)
 
     async def nonce(self) -> int:
-        """Return the next nonce, pending transactions counted."""
+        """Return the next nonce, including pending transactions."""
         return await self._eth.get_transaction_count(to_checksum_address(self.address), "pending")
 
     async def sign(self, sends: Sequence[BatchCall]) -> list[str]:
@@ -153,8 +153,8 @@ class BatchSender:
                     break
                 if isinstance(error, RpcError):  # the endpoint failed, not the call
                     raise
-                what = f"a transaction reverted in simulation: {error.message}"
-                raise LocalError(what, where=self.rpc.name) from error
+                description = f"a transaction reverted in simulation: {error.message}"
+                raise LocalError(description, where=self.rpc.name) from error
             # The unmined transactions before a call may make it dearer. Unused gas costs nothing.
             gas = max(send.least, 2 * estimate if ready and send.to else estimate * 5 // 4)
             gas = gas_limit(estimate, gas)
@@ -163,8 +163,8 @@ class BatchSender:
 
     async def _signed(self, sends: Sequence[BatchCall]) -> list[str]:
         first = await self.nonce()
-        asked = [("eth_gasPrice", ()), ("eth_maxPriorityFeePerGas", ())]
-        price, tip = await self.rpc.batch(asked)
+        requests = [("eth_gasPrice", ()), ("eth_maxPriorityFeePerGas", ())]
+        price, tip = await self.rpc.batch(requests)
         if isinstance(price, RpcError):
             raise price
         tip = 10**9 if isinstance(tip, RpcError) else max(1, int(tip, 16))
@@ -221,14 +221,16 @@ async def broadcast(
         while len(mined) < len(hashes):
             missing = [hash_ for hash_ in hashes if hash_ not in mined]
             with suppress(RemoteFault):  # a provider's fault does not stop the transactions
-                asked = [("eth_getTransactionReceipt", [each]) for each in missing]
-                for each, receipt in zip(missing, await rpc.batch(asked), strict=True):
+                requests = [("eth_getTransactionReceipt", [tx_hash]) for tx_hash in missing]
+                for tx_hash, receipt in zip(missing, await rpc.batch(requests), strict=True):
                     if isinstance(receipt, dict):
-                        mined[each] = _sent(each, receipt)
-                again = [raw for raw, each in zip(raws, hashes, strict=True) if each not in mined]
-                if again and trio.current_time() - began >= resend_s:
+                        mined[tx_hash] = _sent(tx_hash, receipt)
+                unmined = [
+                    raw for raw, tx_hash in zip(raws, hashes, strict=True) if tx_hash not in mined
+                ]
+                if unmined and trio.current_time() - began >= resend_s:
                     resend_s *= 2
-                    await _resend(rpc, again)
+                    await _resend(rpc, unmined)
             if len(mined) < len(hashes):
                 await trio.sleep(max(POLL_S, (trio.current_time() - began) / PART))
     if len(mined) < len(hashes):
@@ -239,8 +241,8 @@ async def broadcast(
         )
     for sent in mined.values():
         if must_succeed and not sent.succeeded:
-            why = await revert_reason(rpc, sent.transaction)
-            raise LocalError(f"transaction {sent.transaction} reverted: {why}", where=rpc.name)
+            reason = await revert_reason(rpc, sent.transaction)
+            raise LocalError(f"transaction {sent.transaction} reverted: {reason}", where=rpc.name)
     return [mined[hash_] for hash_ in hashes]
 
 
@@ -253,18 +255,22 @@ async def _resend(rpc: Rpc, raws: Sequence[str]) -> None:
     """
     requests = [("eth_sendRawTransaction", [raw]) for raw in raws]
     answers = await rpc.batch(requests)
-    if not any(isinstance(one, RpcError) and "already imported" in one.message for one in answers):
+    if not any(
+        isinstance(answer, RpcError) and "already imported" in answer.message for answer in answers
+    ):
         return
     pool = await rpc.call("txpool_content")
-    ours = {_hex(keccak(bytes.fromhex(raw[2:]))) for raw in raws}
+    hashes = {_hex(keccak(bytes.fromhex(raw[2:]))) for raw in raws}
     for sender, queued in pool["queued"].items():
-        if sender not in pool["pending"] and all(one["hash"] in ours for one in queued.values()):
+        if sender not in pool["pending"] and all(
+            transaction["hash"] in hashes for transaction in queued.values()
+        ):
             await rpc.call("anvil_removePoolTransactions", [sender])
     await rpc.batch(requests)
 
 
 async def revert_reason(rpc: Rpc, transaction: str) -> str:
-    """Return why a mined transaction failed, in the contract's words where it gives any."""
+    """Return why a mined transaction failed: the contract's revert message, if it has one."""
     try:
         trace = await rpc.call("debug_traceTransaction", [transaction, {"tracer": "callTracer"}])
         output = bytes.fromhex((trace.get("output") or "0x")[2:])

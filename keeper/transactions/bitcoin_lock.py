@@ -60,17 +60,17 @@ class BitcoinLock:
         )
         self._began = bool(store.read("SELECT one FROM coin_lock_began"))
 
-    def acquire(self, wanted: Sequence[Claim], unspent: Collection[bytes]) -> tuple[bool, ...]:
+    def acquire(self, claims: Sequence[Claim], unspent: Collection[bytes]) -> tuple[bool, ...]:
         """Lock UTXOs to decisions; return for each claim whether its payment may be signed.
 
         Args:
-            wanted: the payments of one view, which are stored in one disk write.
+            claims: the payments of one view, which are stored in one disk write.
             unspent: all UTXOs in the agreed state, on any ledger.
         """
         if not self._began:
             self._begin(unspent)
         with self._store.durable() as rows:
-            return tuple([_lock(rows, claim, unspent) for claim in wanted])
+            return tuple([_lock(rows, claim, unspent) for claim in claims])
 
     def _begin(self, unspent: Collection[bytes]) -> None:
         """Initialise the lock. If an earlier one was lost, freeze all UTXOs it may have held."""
@@ -94,25 +94,25 @@ class BitcoinLock:
         Args:
             unspent: all UTXOs in the agreed state, on any ledger.
         """
-        held = self._store.read("SELECT coin, decision FROM coin_lock")
-        gone = {coin: decision for coin, decision in held if coin not in unspent}
-        if not gone:
+        locks = self._store.read("SELECT coin, decision FROM coin_lock")
+        spent = {coin: decision for coin, decision in locks if coin not in unspent}
+        if not spent:
             return
-        over = {(decision,) for decision in gone.values() if decision}
+        paid_decisions = {(decision,) for decision in spent.values() if decision}
         with self._store.durable() as rows:
-            rows.executemany("DELETE FROM coin_lock WHERE coin = ?", [(coin,) for coin in gone])
-            rows.executemany("DELETE FROM coin_lock WHERE decision = ?", over)
+            rows.executemany("DELETE FROM coin_lock WHERE coin = ?", [(coin,) for coin in spent])
+            rows.executemany("DELETE FROM coin_lock WHERE decision = ?", paid_decisions)
             rows.execute(
                 "DELETE FROM coin_payment WHERE decision NOT IN (SELECT decision FROM coin_lock)"
             )
 
 
 def _lock(rows: sqlite3.Connection, claim: Claim, unspent: Collection[bytes]) -> bool:
-    what = keccak(b"".join(claim.coins) + b"|" + claim.payout)
-    held = rows.execute(
+    digest = keccak(b"".join(claim.coins) + b"|" + claim.payout)
+    stored = rows.execute(
         "SELECT what FROM coin_payment WHERE decision = ?", (claim.decision,)
     ).fetchone()
-    if held is not None and held[0] != what:
+    if stored is not None and stored[0] != digest:
         old = rows.execute("SELECT coin FROM coin_lock WHERE decision = ?", (claim.decision,))
         if all(coin in unspent for (coin,) in old.fetchall()):
             return False
@@ -125,5 +125,5 @@ def _lock(rows: sqlite3.Connection, claim: Claim, unspent: Collection[bytes]) ->
         "INSERT OR REPLACE INTO coin_lock VALUES (?, ?)",
         [(coin, claim.decision) for coin in claim.coins],
     )
-    rows.execute("INSERT OR REPLACE INTO coin_payment VALUES (?, ?)", (claim.decision, what))
+    rows.execute("INSERT OR REPLACE INTO coin_payment VALUES (?, ?)", (claim.decision, digest))
     return True

@@ -63,8 +63,8 @@ class BidStore:
     def open(self) -> list[BundleBid]:
         """Return all open bids."""
         query = "SELECT hash, raw, last, tip FROM price_bids WHERE venue = ?"
-        found = self._store.read(query, (self._venue,))
-        return [BundleBid(name, raw, last, int(tip)) for name, raw, last, tip in found]
+        rows = self._store.read(query, (self._venue,))
+        return [BundleBid(tx_hash, raw, last, int(tip)) for tx_hash, raw, last, tip in rows]
 
     def end(self, bid: BundleBid) -> None:
         """Delete a bid whose outcome is known."""
@@ -82,21 +82,21 @@ def relay_of(url: str, signer: Signer) -> HttpRpc:
     def seal(body: bytes) -> tuple[str, str]:
         """Return the HTTP header that authenticates a request."""
         signature = signer.sign_text("0x" + keccak(body).hex())
-        who = to_checksum_address(signer.address)
-        return "X-Flashbots-Signature", f"{who}:0x{signature.hex()}"
+        address = to_checksum_address(signer.address)
+        return "X-Flashbots-Signature", f"{address}:0x{signature.hex()}"
 
     relay = HttpRpc(url)
     relay.seal = seal
     return relay
 
 
-def bundle(behind: bytes, bid: BundleBid) -> dict[str, Any]:
+def bundle(target_hash: bytes, bid: BundleBid) -> dict[str, Any]:
     """Return the bundle that places a bid directly after the transaction with the given hash."""
     return {
         "version": "v0.1",
         "inclusion": {"block": hex(bid.last - BID_VALID_BLOCKS + 1), "maxBlock": hex(bid.last)},
         "body": [
-            {"hash": "0x" + behind.hex()},
+            {"hash": "0x" + target_hash.hex()},
             {"tx": "0x" + bid.raw.hex(), "canRevert": False},
         ],
     }

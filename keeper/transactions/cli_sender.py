@@ -32,7 +32,7 @@ from keeper.transactions.fees import Schedule
 from keeper.transactions.signer import Sender, UnsignedTransaction, call_of, nonce_of
 
 WAIT_S = 90.0
-"""Seven blocks of the slowest chain."""
+"""The time to wait for receipts: seven blocks of the slowest chain."""
 POLL_S = 1.0
 REPORT_S = 3600
 """For this long after a transaction was mined, repeating its command only reports it."""
@@ -53,37 +53,37 @@ class Notes:
 
     def _read(self) -> dict[str, str]:
         try:
-            found = json.loads(read_text(self._path))
+            content = json.loads(read_text(self._path))
         except (OSError, ValueError):
             return {}
-        return found if isinstance(found, dict) else {}
+        return content if isinstance(content, dict) else {}
 
     def _write(self, rows: dict[str, str]) -> None:
-        fresh = self._path.with_suffix(".new")
-        fresh.write_text(json.dumps(rows, indent=2) + "\n")
-        fresh.replace(self._path)
+        temporary = self._path.with_suffix(".new")
+        temporary.write_text(json.dumps(rows, indent=2) + "\n")
+        temporary.replace(self._path)
 
-    def find(self, what: str) -> bytes | None:
-        """Return the signed bytes of a call that is under way."""
-        raw = self._read().get(what)
+    def find(self, name: str) -> bytes | None:
+        """Return the signed bytes of a pending call, or None."""
+        raw = self._read().get(name)
         return None if raw is None else bytes.fromhex(raw)
 
     def names(self, raws: Sequence[bytes]) -> list[str]:
-        """Return the names under which these transactions are noted."""
+        """Return the keys under which these transactions are stored."""
         return [name for name, raw in self._read().items() if bytes.fromhex(raw) in raws]
 
     def calls(self) -> list[tuple[bytes, bytes]]:
-        """Return target and data of every call that is under way."""
+        """Return the target and data of every pending call."""
         return [call_of(bytes.fromhex(raw)) for raw in self._read().values()]
 
-    def put(self, what: str, raw: bytes) -> None:
-        """Note a call before it is sent."""
-        self._write(self._read() | {what: raw.hex()})
+    def put(self, name: str, raw: bytes) -> None:
+        """Store a call before it is sent."""
+        self._write(self._read() | {name: raw.hex()})
 
-    def drop(self, what: str) -> None:
-        """Forget a call that has ended."""
+    def drop(self, name: str) -> None:
+        """Remove a call that has ended."""
         rows = self._read()
-        if rows.pop(what, None) is not None:
+        if rows.pop(name, None) is not None:
             self._write(rows)
 
 
@@ -113,20 +113,20 @@ class CliSender:
         raws = [raw for name in names if (raw := self.notes.find(name)) is not None]
         if not raws:
             return False
-        found = await self.chain.receipts([keccak(raw) for raw in raws])
-        mined = [receipt for receipt in found if receipt is not None]
-        if len(mined) < len(found):
+        receipts = await self.chain.receipts([keccak(raw) for raw in raws])
+        mined = [receipt for receipt in receipts if receipt is not None]
+        if len(mined) < len(receipts):
             return True
         head = await self.chain.head()
         if self.notes.find(names[-1]) is None:  # an approval, which another command may have used
-            counts = (await self._try(sends[-1], head)).ok
+            is_resumed = (await self._try(sends[-1], head)).ok
         else:
             block = await self.chain.block(mined[-1].block.hash)
-            counts = block is None or head.timestamp < block.timestamp + REPORT_S
-        if not counts:
+            is_resumed = block is None or head.timestamp < block.timestamp + REPORT_S
+        if not is_resumed:
             for name in names:
                 self.notes.drop(name)
-        return counts
+        return is_resumed
 
     async def send(self, sends: Sequence[BatchCall]) -> list[str]:
         """Send calls in order, wait until they are mined, and return their hashes.
@@ -166,14 +166,16 @@ class CliSender:
         """Estimate, sign and send a call. If it depends on the earlier ones, wait for them."""
         assert send.to is not None, "a command creates no contract directly"
         head = await self.chain.head()
-        ran = await self._try(send, head)
-        if not ran.ok and earlier:
+        simulation = await self._try(send, head)
+        if not simulation.ok and earlier:
             await self._confirm(earlier)
             head = await self.chain.head()
-            ran = await self._try(send, head)
-        if not ran.ok:
-            raise LocalError(f"it would revert: {ran.reason}")
-        gas = fees.gas_limit(ran.gas, max(send.least, ppm_ceil(ran.gas, _EAGER.gas_ppm)))
+            simulation = await self._try(send, head)
+        if not simulation.ok:
+            raise LocalError(f"it would revert: {simulation.reason}")
+        gas = fees.gas_limit(
+            simulation.gas, max(send.least, ppm_ceil(simulation.gas, _EAGER.gas_ppm))
+        )
         offer = fees.first_offer(_EAGER, fees.cautious_fees(await self.chain.fees(), head.base_fee))
         tries = 0
         while True:
@@ -207,7 +209,7 @@ class CliSender:
             raise
 
     async def _confirm(self, raws: Sequence[bytes]) -> None:
-        """Wait until the transactions are mined; if one reverted, forget all and raise."""
+        """Wait until the transactions are mined; if one reverted, drop all notes and raise."""
         for receipt in await self._mined(raws):
             if not receipt.succeeded:
                 for name in self.notes.names(raws):
@@ -216,24 +218,24 @@ class CliSender:
 
     def _name(self, send: BatchCall) -> str:
         """Return the key of a call in the notes file."""
-        what = f"{self.chain.id}|{send.value}|".encode() + self.signer.address
-        return keccak(what + (send.to or b"") + send.data).hex()
+        prefix = f"{self.chain.id}|{send.value}|".encode() + self.signer.address
+        return keccak(prefix + (send.to or b"") + send.data).hex()
 
-    def _check_not_taken(self, taken: Sequence[bytes]) -> None:
-        if taken:
-            for name in self.notes.names(taken):
+    def _check_not_taken(self, displaced: Sequence[bytes]) -> None:
+        if displaced:
+            for name in self.notes.names(displaced):
                 self.notes.drop(name)
             raise LocalError(
-                f"another transaction of this account used nonce {nonce_of(taken[0])}, probably"
+                f"another transaction of this account used nonce {nonce_of(displaced[0])}, probably"
                 " one of a running keeper, so this one was not executed",
-                where=f"0x{keccak(taken[0]).hex()}",
+                where=f"0x{keccak(displaced[0]).hex()}",
                 remedy="repeat the command",
             )
 
-    async def _try(self, one: BatchCall, head: Header) -> Simulation:
+    async def _try(self, send: BatchCall, head: Header) -> Simulation:
         """Simulate a call at the head."""
-        assert one.to is not None, "an owner deploys nothing"
-        call = Call(one.to, one.data, self.signer.address, one.value)
+        assert send.to is not None, "an owner deploys nothing"
+        call = Call(send.to, send.data, self.signer.address, send.value)
         try:
             return await self.chain.simulate(call, head.ref)
         except RemoteFault as fault:
@@ -251,18 +253,20 @@ class CliSender:
 
     async def _mined(self, raws: Sequence[bytes]) -> list[Receipt]:
         hashes = [keccak(raw) for raw in raws]
-        taken, check_at = set[bytes](), trio.current_time() + _TAKEN_S
+        displaced, check_at = set[bytes](), trio.current_time() + _TAKEN_S
         with trio.move_on_after(WAIT_S):
             while True:
                 with suppress(RemoteFault):  # a new block reaches the endpoints at different times
-                    found = await self.chain.receipts(hashes)
-                    unmined = [raw for raw, one in zip(raws, found, strict=True) if one is None]
+                    receipts = await self.chain.receipts(hashes)
+                    unmined = [
+                        raw for raw, receipt in zip(raws, receipts, strict=True) if receipt is None
+                    ]
                     if not unmined:
-                        return [receipt for receipt in found if receipt is not None]
+                        return [receipt for receipt in receipts if receipt is not None]
                     if trio.current_time() >= check_at:
-                        self._check_not_taken([raw for raw in unmined if raw in taken])
+                        self._check_not_taken([raw for raw in unmined if raw in displaced])
                         nonce = await self.chain.nonce(self.signer.address)
-                        taken = {raw for raw in unmined if nonce_of(raw) < nonce}
+                        displaced = {raw for raw in unmined if nonce_of(raw) < nonce}
                         check_at = trio.current_time() + _TAKEN_S
                 await trio.sleep(POLL_S)
         raise LocalError(

@@ -72,10 +72,17 @@ class Executor:
         self.gas = ledger.gas
         self._capabilities = capabilities_for(mode, keys)
         self._journal = GroupCommit(ledger, clock)
-        tally = SenderMetrics(metrics or Metrics())
+        sender_metrics = SenderMetrics(metrics or Metrics())
         self._workers = {
             (chain, role): SenderWorker(
-                chains[chain], role, signer, schedules[role], ledger, self._journal, tally, poll_s
+                chains[chain],
+                role,
+                signer,
+                schedules[role],
+                ledger,
+                self._journal,
+                sender_metrics,
+                poll_s,
             )
             for (chain, role), signer in self._capabilities.signers.items()
         }
@@ -91,8 +98,8 @@ class Executor:
 
     def address(self, chain: ChainId, role: SenderRole) -> bytes | None:
         """Return the account of a sender, in live mode."""
-        found = self._workers.get((chain, role))
-        return None if found is None else found.signer.address
+        worker = self._workers.get((chain, role))
+        return None if worker is None else worker.signer.address
 
     def _signers(self) -> set[Sender]:
         """Return the signers; one account can sign on several chains."""
@@ -105,7 +112,7 @@ class Executor:
         }
 
     async def run(self) -> None:
-        """Recover what was open and work until cancelled."""
+        """Resume the open tasks, and execute new ones until cancelled."""
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._journal.run)
             for signer in self._signers():
@@ -115,8 +122,8 @@ class Executor:
 
     def poke(self, chain: ChainId) -> None:
         """Wake the senders of a chain, so that they do not wait for their next poll."""
-        for (each, _), worker in self._workers.items():
-            if each == chain:
+        for (worker_chain, _), worker in self._workers.items():
+            if worker_chain == chain:
                 worker.wake.set()
 
     # submitting ------------------------------------------------------------------------------
@@ -181,26 +188,30 @@ class Executor:
             with priority(Priority.EXECUTOR):
                 if worker is not None and certified is None:
                     prepared = await worker.preparer.one(first, intents[1:])
-                ran = await self._simulation(first, certified, prepared)
+                simulation = await self._simulation(first, certified, prepared)
                 if on_simulated is not None:
                     chain = self._chains[first.chain]
-                    on_simulated(ran, prepared.state.fees if prepared else await chain.fees())
-            if not ran.ok:
+                    on_simulated(
+                        simulation, prepared.state.fees if prepared else await chain.fees()
+                    )
+            if not simulation.ok:
                 return [
-                    TaskOutcome(intent.key, Status.REFUSED, Reason.REVERTED, detail=ran.reason)
+                    TaskOutcome(
+                        intent.key, Status.REFUSED, Reason.REVERTED, detail=simulation.reason
+                    )
                     for intent in intents
                 ]
         if not self._capabilities.sends:
             return [self._not_sent(intent, Status.REHEARSED) for intent in intents]
         if worker is None:
             raise ConfigError(f"no account for role {first.role.value} on chain {first.chain}")
-        for index, (each, task) in enumerate(zip(intents, stored, strict=True)):
+        for index, (submitted, task) in enumerate(zip(intents, stored, strict=True)):
             if task is None or task.open:
-                schedule = self._urgent if each.urgent else worker.schedule
-                if each.exclusive:
+                schedule = self._urgent if submitted.urgent else worker.schedule
+                if submitted.exclusive:
                     schedule = replace(schedule, races=False)
                 gas = dependent_gas(schedule, prepared.sequence_gas if prepared else 0)
-                worker.hints[each.key] = (
+                worker.hints[submitted.key] = (
                     Hints(schedule, after=intents[index - 1].key, gas=gas)
                     if index
                     else Hints(schedule, prepared)
@@ -221,7 +232,7 @@ class Executor:
         return replace(intent, fee_cap=Wei(intent.cap_usd * 10 ** (18 + PRICE_DECIMALS) // price))
 
     def _not_sent(self, intent: Intent, status: Status) -> TaskOutcome:
-        """Log what would have been sent in another mode."""
+        """Log an intent that this mode does not send."""
         log.info(
             "intent_not_sent",
             mode=self.mode.value,
@@ -233,7 +244,7 @@ class Executor:
         return TaskOutcome(intent.key, status, Reason.MODE_OFF)
 
     async def find_task(self, key: bytes) -> LedgerTask | None:
-        """Return a task as the ledger has it, in whatever mode, or None if it was never planned."""
+        """Return a task from the ledger, in any mode, or None if it was never planned."""
         return await self._journal.find_task(key)
 
     async def wait(self, key: bytes, *, settled: bool = True) -> TaskOutcome:

@@ -59,9 +59,9 @@ class Schedule:
             )
 
 
-def gas_limit(estimate: int, wanted: int) -> int:
+def gas_limit(estimate: int, requested: int) -> int:
     """Return the wanted gas limit, above `MAX_GAS` only if the chain's estimate is too."""
-    return min(wanted, MAX_GAS) if estimate <= MAX_GAS else wanted
+    return min(requested, MAX_GAS) if estimate <= MAX_GAS else requested
 
 
 def dependent_gas(schedule: Schedule, sequence_gas: int) -> int:

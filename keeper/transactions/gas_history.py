@@ -29,29 +29,29 @@ def expect(rows: sqlite3.Connection, key: bytes, chain: ChainId, label: str, at:
 
 def update(rows: sqlite3.Connection, key: bytes, used: int | None, closed: bool) -> bool:
     """Store the gas of a task's successful receipt, or None; return whether the table changed."""
-    found = rows.execute("SELECT chain, label, used FROM tx_gas WHERE key = ?", (key,)).fetchone()
-    if found is None:
+    row = rows.execute("SELECT chain, label, used FROM tx_gas WHERE key = ?", (key,)).fetchone()
+    if row is None:
         return False
     if used is not None:  # a receipt may be one endpoint's claim, but the gas limit is known
         limit = rows.execute("SELECT MAX(gas) FROM tx_attempt WHERE key = ?", (key,)).fetchone()
         used = min(used, limit[0])
     if used is None and closed:
         rows.execute("DELETE FROM tx_gas WHERE key = ?", (key,))
-    elif used != found[2]:
+    elif used != row[2]:
         rows.execute("UPDATE tx_gas SET used = ? WHERE key = ?", (used, key))
         rows.execute(
             "DELETE FROM tx_gas WHERE id IN (SELECT id FROM tx_gas WHERE chain = ? AND label = ?"
             " AND used IS NOT NULL ORDER BY id DESC LIMIT -1 OFFSET ?)",
-            (*found[:2], RECENT),
+            (*row[:2], RECENT),
         )
-    return bool(used != found[2])
+    return bool(used != row[2])
 
 
 def recent(store: Store) -> Receipts:
     """Return all stored figures."""
-    found: dict[tuple[ChainId, str], list[tuple[int, int]]] = {}
+    receipts: dict[tuple[ChainId, str], list[tuple[int, int]]] = {}
     for chain, label, at, used in store.read(
         "SELECT chain, label, at, used FROM tx_gas WHERE used"
     ):
-        found.setdefault((ChainId(chain), label), []).append((at, used))
-    return found
+        receipts.setdefault((ChainId(chain), label), []).append((at, used))
+    return receipts

@@ -116,19 +116,19 @@ class GroupCommit:
             await self.write(NewTask(task.intent))
         return task
 
-    async def until(self, key: bytes, holds: Callable[[LedgerTask], bool]) -> LedgerTask:
+    async def until(self, key: bytes, predicate: Callable[[LedgerTask], bool]) -> LedgerTask:
         """Return a task once it satisfies a predicate, which is checked after every change.
 
         Raises:
             LocalError: there is no such task.
         """
-        waiter = _TaskWaiter(holds)
+        waiter = _TaskWaiter(predicate)
         self._waiters.setdefault(key, []).append(waiter)
         try:
             task = await self.task(key)
             if task is None:
                 raise LocalError("no such task", where=key.hex())
-            if not holds(task):
+            if not predicate(task):
                 await waiter.done.wait()
             return waiter.task or task
         finally:

@@ -276,8 +276,8 @@ class TransactionLedger:
             " AND NOT EXISTS (SELECT 1 FROM tx_event WHERE key = ?2 AND at > ?1 - ?3)",
             (at, intent.key, LOOKUP_INTERVAL_S),
         )
-        found = rows.execute("SELECT digest FROM tx_task WHERE key = ?", (intent.key,)).fetchone()
-        if found[0] != intent.digest:
+        row = rows.execute("SELECT digest FROM tx_task WHERE key = ?", (intent.key,)).fetchone()
+        if row[0] != intent.digest:
             raise LocalError(
                 "another intent has this key",
                 where=intent.key.hex(),
@@ -286,16 +286,16 @@ class TransactionLedger:
 
     @staticmethod
     def _prune(rows: sqlite3.Connection, before: int) -> None:
-        asked = {"before": before, "first_time": MIN_TIMESTAMP, "most": PRUNE_BATCH}
-        found = rows.execute(_PRUNABLE, asked).fetchall()
+        parameters = {"before": before, "first_time": MIN_TIMESTAMP, "most": PRUNE_BATCH}
+        keys = rows.execute(_PRUNABLE, parameters).fetchall()
         rows.executemany(
             f"INSERT INTO tx_paid SELECT chain, 1, {_GWEI} FROM tx_task"  # noqa: S608 constant text
             " WHERE key = ? AND fee IS NOT NULL ON CONFLICT (chain) DO UPDATE"
             " SET times = times + 1, gwei = gwei + excluded.gwei",
-            found,
+            keys,
         )
         for table in ("tx_event", "tx_attempt", "tx_task"):
-            rows.executemany(f"DELETE FROM {table} WHERE key = ?", found)  # noqa: S608 - our own table names
+            rows.executemany(f"DELETE FROM {table} WHERE key = ?", keys)  # noqa: S608 - our own table names
 
     def _sign(self, rows: sqlite3.Connection, change: SignedTransaction, at: int) -> None:
         self._check(rows, change.key, TaskState.SIGNED)
@@ -314,9 +314,9 @@ class TransactionLedger:
                 *(str(attempt.offer.tip), str(attempt.offer.max_fee), attempt.gas, attempt.block),
             ),
         )
-        what = "cancellation " if attempt.cancels else ""
+        prefix = "cancellation " if attempt.cancels else ""
         text = (
-            f"{what}{attempt.hash.hex()} nonce {change.nonce} tip {attempt.offer.tip}"
+            f"{prefix}{attempt.hash.hex()} nonce {change.nonce} tip {attempt.offer.tip}"
             f" max fee {attempt.offer.max_fee} at block {attempt.block}"
         )
         self._record_event(rows, change.key, at, TaskState.SIGNED, text)
@@ -328,12 +328,12 @@ class TransactionLedger:
 
     def _move(self, rows: sqlite3.Connection, change: StateChange, at: int) -> None:
         self._check(rows, change.key, change.state)
-        seen = change.receipt
-        if change.state in (TaskState.MINED, TaskState.FINAL) or seen is not None:
-            assert seen is not None, "mined and final come with their receipt"
+        receipt = change.receipt
+        if change.state in (TaskState.MINED, TaskState.FINAL) or receipt is not None:
+            assert receipt is not None, "mined and final come with their receipt"
             mined: tuple[object, ...] = (
-                *(seen.transaction, seen.block.number, seen.block.hash, seen.succeeded),
-                str(seen.fee),
+                *(receipt.transaction, receipt.block.number, receipt.block.hash, receipt.succeeded),
+                str(receipt.fee),
             )
         else:
             mined = (None,) * 5
@@ -346,22 +346,23 @@ class TransactionLedger:
             ),
         )
         succeeded = _status(change.state, mined[3], change.reason) is Status.SUCCEEDED
-        used = seen.gas_used if seen is not None and succeeded else None
+        used = receipt.gas_used if receipt is not None and succeeded else None
         self._gas_changed |= gas_history.update(
             rows, change.key, used, change.state in CLOSED_STATES
         )
         text = change.detail or (change.reason.value if change.reason else "")
-        if seen is not None:
-            how = "succeeded" if seen.succeeded else "reverted"
-            text = f"{seen.transaction.hex()} {how} in {seen.block} fee {seen.fee} {text}".strip()
+        if receipt is not None:
+            result = "succeeded" if receipt.succeeded else "reverted"
+            summary = f"{receipt.transaction.hex()} {result} in {receipt.block} fee {receipt.fee}"
+            text = f"{summary} {text}".strip()
         self._record_event(rows, change.key, at, change.state, text)
 
     @staticmethod
     def _check(rows: sqlite3.Connection, key: bytes, state: TaskState) -> None:
-        found = rows.execute("SELECT state FROM tx_task WHERE key = ?", (key,)).fetchone()
-        if found is None or state not in _TRANSITIONS[TaskState(found[0])]:
+        row = rows.execute("SELECT state FROM tx_task WHERE key = ?", (key,)).fetchone()
+        if row is None or state not in _TRANSITIONS[TaskState(row[0])]:
             raise LocalError(
-                f"a task cannot go from {found and found[0]} to {state.value}", where=key.hex()
+                f"a task cannot go from {row and row[0]} to {state.value}", where=key.hex()
             )
 
     @staticmethod

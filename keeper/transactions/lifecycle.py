@@ -29,20 +29,20 @@ MAX_IN_FLIGHT = 16
 
 @dataclass(frozen=True, slots=True)
 class ChainObservation:
-    """What the chain shows about one task now.
+    """The chain's current state as it concerns one task.
 
     Args:
-        head: newest agreed block number.
-        time: that block's unix seconds.
-        final: newest final block number.
-        nonce: transactions of the account mined at the head.
-        nonce_final: how many of those are final, as far as that is known.
-        receipt: of whichever attempt is mined on the present chain.
-        known: whether some node holds the newest attempt.
-        market: present fees.
-        block_ms: time from block to block.
-        accepted: whether the newest attempt was taken when it was sent last. Not every endpoint
-            shows what waits: behind one address stand several nodes, and rollups have no pool.
+        head: the newest agreed block number.
+        time: that block's timestamp in unix seconds.
+        final: the newest final block number.
+        nonce: the number of the account's transactions that are mined at the head.
+        nonce_final: how many of those are known to be final.
+        receipt: the receipt of the attempt that is mined on the current chain, if any.
+        known: whether some node has the newest attempt.
+        market: the current fees.
+        block_ms: the block time.
+        accepted: whether the last broadcast of the newest attempt was accepted. An endpoint may not
+            show pending transactions: it may balance several nodes, and rollups have no mempool.
         would_revert: why it would now revert, if a private relay holds it; otherwise empty.
         held: the nonces of the account's open tasks, except released ones.
     """
@@ -99,7 +99,7 @@ Action = NoAction | RecordChange | Resend | Replace | Cancel
 
 
 def decide(task: LedgerTask, observed: ChainObservation, schedule: Schedule) -> Action:
-    """Return what to do about a signed task."""
+    """Return the next action for a signed task."""
     if observed.receipt is not None:
         return _mined(task, observed.receipt, observed)
     if task.state is TaskState.MINED:
@@ -147,15 +147,15 @@ def _mined(task: LedgerTask, receipt: Receipt, observed: ChainObservation) -> Ac
 def _pending(task: LedgerTask, observed: ChainObservation, schedule: Schedule) -> Action:
     last = task.attempts[-1]
     age = observed.head - last.block
-    line = observed.nonce == task.nonce
+    is_next = observed.nonce == task.nonce
     if deadline_passed(task.intent.deadline, observed.head, observed.time) and not last.cancels:
         return Cancel(bump(schedule, observed.market, last.offer))
     if not (observed.known or observed.accepted) and last.offer.max_fee >= observed.market.base:
         return Resend(last)
     replace_after = max(schedule.replace_after, schedule.replace_after * 1000 // observed.block_ms)
-    if age >= replace_after and (line or last.offer.max_fee < observed.market.base):
-        higher = _outbid_cancel if last.cancels else _outbid
-        action = higher(task, observed, schedule)
+    if age >= replace_after and (is_next or last.offer.max_fee < observed.market.base):
+        outbid = _outbid_cancel if last.cancels else _outbid
+        action = outbid(task, observed, schedule)
         if action is not None:
             return action
     return Resend(last) if not observed.known else NoAction()
@@ -166,8 +166,8 @@ def _outbid(task: LedgerTask, observed: ChainObservation, schedule: Schedule) ->
     last = task.attempts[-1]
     offer = bump(schedule, observed.market, last.offer)
     affordable = within_cap(offer, last.gas, task.intent.fee_cap, observed.market)
-    least = min_bump(schedule, last.offer)
-    if affordable is None or affordable.max_fee < least.max_fee:
+    minimum = min_bump(schedule, last.offer)
+    if affordable is None or affordable.max_fee < minimum.max_fee:
         return None
     return Replace(affordable, last.gas)
 

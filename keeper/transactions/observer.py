@@ -49,7 +49,7 @@ class SenderObserver:
     async def observe(
         self, tasks: Sequence[LedgerTask], head: Header, final: Header, accepted: Collection[bytes]
     ) -> list[ChainObservation]:
-        """Return the facts of each signed task.
+        """Return the observation of each signed task.
 
         Args:
             tasks: all open tasks of the account that are signed.
@@ -61,34 +61,38 @@ class SenderObserver:
             return []
         chain = self._chain
         hashes = [attempt.hash for task in tasks for attempt in task.attempts]
-        found = dict(zip(hashes, await chain.receipts(hashes), strict=True))
-        receipts = [_receipt(task, found) for task in tasks]
+        receipt_by_hash = dict(zip(hashes, await chain.receipts(hashes), strict=True))
+        receipts = [_receipt(task, receipt_by_hash) for task in tasks]
         unmined = [task for task, receipt in zip(tasks, receipts, strict=True) if receipt is None]
         nonce = await chain.nonce(self._address, head.ref) if unmined else 0
         used = [task.intent.key for task in unmined if (task.nonce or 0) < nonce]
-        taken = await self._taken(used, head, final)
+        displaced = await self._taken(used, head, final)
         pending = [task for task in unmined if task.intent.key not in used]
         known, market = set[bytes](), Fees(head.base_fee, Wei(0))
         if pending:
             newest = [task.attempts[-1].hash for task in pending]
-            known = {one for one, has in zip(newest, await chain.known(newest), strict=True) if has}
+            known = {
+                tx_hash
+                for tx_hash, is_known in zip(newest, await chain.known(newest), strict=True)
+                if is_known
+            }
             market = fees.cautious_fees(await chain.fees(), head.base_fee)
         failing = await self._failing(pending, nonce, head)
-        held = {task.nonce or 0 for task in tasks if not task.released}
+        held_nonces = {task.nonce or 0 for task in tasks if not task.released}
         return [
             ChainObservation(
                 head.ref.number,
                 head.timestamp,
                 final.ref.number,
                 nonce,
-                nonce if task.intent.key in taken else 0,
+                nonce if task.intent.key in displaced else 0,
                 receipt,
                 task.attempts[-1].hash in known,
                 market,
                 self._block_ms(head),
                 task.attempts[-1].hash in accepted,
                 failing.get(task.intent.key, ""),
-                frozenset(held),
+                frozenset(held_nonces),
             )
             for task, receipt in zip(tasks, receipts, strict=True)
         ]
@@ -106,9 +110,9 @@ class SenderObserver:
             if task.nonce == nonce and not task.released and not task.attempts[-1].cancels:
                 intent = task.intent
                 call = Call(intent.to, intent.data, self._address, intent.value)
-                ran = await self._chain.simulate(call, head.ref)
-                if not ran.ok and head.ref.number > task.attempts[0].block:
-                    return {intent.key: ran.reason or "execution reverted"}
+                simulation = await self._chain.simulate(call, head.ref)
+                if not simulation.ok and head.ref.number > task.attempts[0].block:
+                    return {intent.key: simulation.reason or "execution reverted"}
         return {}
 
     async def _taken(self, used: Sequence[bytes], head: Header, final: Header) -> set[bytes]:
@@ -120,17 +124,17 @@ class SenderObserver:
         """
         self._used = {key: self._used.get(key, head) for key in used}
         due = {
-            key: found.ref
-            for key, found in self._used.items()
-            if found.ref.number <= final.ref.number and found.timestamp + _LAG_S <= head.timestamp
+            key: header.ref
+            for key, header in self._used.items()
+            if header.ref.number <= final.ref.number and header.timestamp + _LAG_S <= head.timestamp
         }
         if not due:
             return set()
         numbers = sorted({ref.number for ref in due.values()})
         canonical = {header.ref for header in await self._chain.by_number(numbers)}
-        taken = {key for key, ref in due.items() if ref in canonical}
-        self._used |= dict.fromkeys(due.keys() - taken, head)  # a reorg has replaced that block
-        return taken
+        displaced = {key for key, ref in due.items() if ref in canonical}
+        self._used |= dict.fromkeys(due.keys() - displaced, head)  # a reorg has replaced that block
+        return displaced
 
     def _block_ms(self, head: Header) -> int:
         """Return the mean block time since the first block seen."""
@@ -139,7 +143,7 @@ class SenderObserver:
         return max(1, 1000 * (head.timestamp - first.timestamp) // blocks) if blocks > 0 else 1000
 
 
-def _receipt(task: LedgerTask, found: Mapping[bytes, Receipt | None]) -> Receipt | None:
+def _receipt(task: LedgerTask, receipt_by_hash: Mapping[bytes, Receipt | None]) -> Receipt | None:
     """Return the receipt of whichever attempt is mined."""
-    mined = (found[attempt.hash] for attempt in task.attempts)
+    mined = (receipt_by_hash[attempt.hash] for attempt in task.attempts)
     return next((receipt for receipt in mined if receipt is not None), None)

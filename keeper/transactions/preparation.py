@@ -16,16 +16,16 @@ from keeper.transactions.lifecycle import MAX_IN_FLIGHT
 from keeper.transactions.request import Intent
 
 _CONCURRENT = 2
-"""Preflights of one account at a time. Later callers gather meanwhile and share the next one."""
+"""The limit on one account's concurrent preflights. Later callers queue and share the next one."""
 
 
 @dataclass(frozen=True, slots=True)
 class PreparedTransaction:
-    """What one intent needs to be signed.
+    """The data that is needed to sign one intent.
 
     Args:
         state: the head, the fees and the nonce.
-        simulation: of the intent, or the fault that prevented it.
+        simulation: the intent's simulation, or the fault that prevented it.
         done: the intent's `effect` is already on the chain.
         at: the trio time at which this was read.
         sequence_gas: the estimate for the intent and its dependent calls together; 0 if it has
@@ -73,29 +73,29 @@ class Preparer:
         views = [Call(effect.to, effect.data) for effect in effects.values()]
         state = await preflight(self._chain, self._sender, calls, views)
         gas = {
-            key: ran.gas
-            for key, ran in zip(sequences, state.simulations[len(intents) :], strict=True)
-            if isinstance(ran, Simulation) and ran.ok and any(ran.output)
+            key: estimate.gas
+            for key, estimate in zip(sequences, state.simulations[len(intents) :], strict=True)
+            if isinstance(estimate, Simulation) and estimate.ok and any(estimate.output)
         }
         state = replace(state, simulations=state.simulations[: len(intents)])
         done = {
             key
-            for (key, effect), shown in zip(effects.items(), state.views, strict=True)
-            if shown.ok and shown.output == effect.expect
+            for (key, effect), view in zip(effects.items(), state.views, strict=True)
+            if view.ok and view.output == effect.expect
         }
         now = trio.current_time()
         return state, {
-            each.key: PreparedTransaction(
-                state, simulation, each.key in done, now, gas.get(each.key, 0)
+            intent.key: PreparedTransaction(
+                state, simulation, intent.key in done, now, gas.get(intent.key, 0)
             )
-            for each, simulation in zip(intents, state.simulations, strict=True)
+            for intent, simulation in zip(intents, state.simulations, strict=True)
         }
 
     def _call(self, intent: Intent) -> Call:
         return Call(intent.to, intent.data, self._sender, intent.value)
 
     async def one(self, intent: Intent, dependents: Sequence[Intent] = ()) -> PreparedTransaction:
-        """Prepare an intent together with those that other tasks bring at the same time.
+        """Prepare an intent in one preflight with those of concurrent callers.
 
         Raises:
             RemoteFault: the chain cannot be read.

@@ -35,7 +35,7 @@ class Sender:
     """An account that signs transactions, wherever its key is; its repr shows the address only."""
 
     last_error = ""
-    """Why it cannot sign now; empty while it can."""
+    """The error that prevents signing now, or an empty string."""
 
     def __init__(self, address: bytes) -> None:
         self.address = address
@@ -82,8 +82,8 @@ def sender_of(key: bytes | Sender) -> Sender:
 
 def text_preimage(text: str) -> bytes:
     """Return the signing preimage of a text (EIP-191)."""
-    plain = text.encode()
-    return f"\x19Ethereum Signed Message:\n{len(plain)}".encode() + plain
+    encoded = text.encode()
+    return f"\x19Ethereum Signed Message:\n{len(encoded)}".encode() + encoded
 
 
 def preimage(envelope: UnsignedTransaction) -> bytes:
@@ -91,11 +91,11 @@ def preimage(envelope: UnsignedTransaction) -> bytes:
     return TYPE + rlp.encode(_fields(envelope))
 
 
-def with_signature(envelope: UnsignedTransaction, seal: bytes) -> tuple[bytes, bytes]:
+def with_signature(envelope: UnsignedTransaction, signature: bytes) -> tuple[bytes, bytes]:
     """Return (hash, bytes) of a transaction with its signature r ‖ s ‖ v."""
-    halves = (int.from_bytes(half, "big") for half in (seal[:32], seal[32:64]))
-    signature = (rlp.integer(number) for number in (seal[64] - 27, *halves))
-    raw = TYPE + rlp.encode([*_fields(envelope), *signature])
+    halves = (int.from_bytes(half, "big") for half in (signature[:32], signature[32:64]))
+    signature_fields = (rlp.integer(number) for number in (signature[64] - 27, *halves))
+    raw = TYPE + rlp.encode([*_fields(envelope), *signature_fields])
     return keccak(raw), raw
 
 

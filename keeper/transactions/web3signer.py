@@ -52,8 +52,8 @@ class NotSigned(RemoteFault):
         remedy: how the operator can fix it.
     """
 
-    def __init__(self, name: str, why: str, remedy: str) -> None:
-        super().__init__(name, Reason.NOT_SIGNED, why)
+    def __init__(self, name: str, cause: str, remedy: str) -> None:
+        super().__init__(name, Reason.NOT_SIGNED, cause)
         self.remedy = remedy
 
 
@@ -104,21 +104,21 @@ class RemoteSigner(Sender):
         """Return the verified ECDSA signature r ‖ s ‖ v of a message's hash."""
         with self._noted():
             key = self._key or await self._find()
-            asked = {"data": "0x" + message.hex()}
-            status, answer = await self._request("POST", SIGN + key, asked)
+            body = {"data": "0x" + message.hex()}
+            status, answer = await self._request("POST", SIGN + key, body)
             if status == 404:  # the key was removed after it was listed
                 self._key = ""
                 raise self._fault(f"it has no key of {self._who} any more", _LOAD)
             if status != 200:
                 raise self._refusal(status, answer)
-            seal = _canonical(answer)
-            if signer_of(keccak(message), seal) != self.address:
+            signature = _canonical(answer)
+            if signer_of(keccak(message), signature) != self.address:
                 raise self._fault(
                     f"its signature is not that of {self._who}",
                     "it must sign the hash of what it is sent, as web3signer does in mode eth1",
                 )
         self.last_error = ""
-        return seal
+        return signature
 
     async def _find(self) -> str:
         """Return the service's identifier for the key."""
@@ -163,8 +163,8 @@ class RemoteSigner(Sender):
             self.last_error = f"{fault.culprit}: {fault.detail}"
             raise
 
-    def _fault(self, why: str, remedy: str) -> NotSigned:
-        return NotSigned(self._at.name, why, remedy)
+    def _fault(self, cause: str, remedy: str) -> NotSigned:
+        return NotSigned(self._at.name, cause, remedy)
 
     def _refusal(self, status: int, answer: bytes) -> NotSigned:
         message = printable(
