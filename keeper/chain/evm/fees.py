@@ -111,10 +111,13 @@ class FeeReader:
             tip = self._median_of_others(tips)
             if not tip and isinstance(suggested, str):
                 tip = self._median_of_others([codec.quantity(suggested)])
-            known = isinstance(data, str) and len(data) == 2 + 64
+            has_data_fee = isinstance(data, str) and len(data) == 2 + 64
             has_space = all(isinstance(share, int | float) and share < _FULL for share in used)
             return Fees(
-                Wei(base), Wei(tip), Wei(int(data, 16) if known else 0), congested=not has_space
+                Wei(base),
+                Wei(tip),
+                Wei(int(data, 16) if has_data_fee else 0),
+                congested=not has_space,
             )
 
         return decoded(rpc, read)

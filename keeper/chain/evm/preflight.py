@@ -46,22 +46,28 @@ async def preflight_at_latest(
         if result_or_raise(block) is None:
             raise missing_block(rpc, "latest")
         nonce = decoded(rpc, lambda: codec.count(result_or_raise(mined)))
-        waiting = decoded(rpc, lambda: codec.count(pending)) if isinstance(pending, str) else nonce
+        pending_nonce = (
+            decoded(rpc, lambda: codec.count(pending)) if isinstance(pending, str) else nonce
+        )
         market = fee_reader.decode(rpc, rest[: len(fees.REQUESTS)])
         rest = rest[len(fees.REQUESTS) :]
-        shown, rest = (
-            tuple(simulation(rpc, each) for each in rest[: len(views)]),
+        view_results, rest = (
+            tuple(simulation(rpc, result) for result in rest[: len(views)]),
             rest[len(views) :],
         )
-        ran = tuple(_estimated(rpc, *pair) for pair in zip(rest[::2], rest[1::2], strict=True))
-        return Preflight(headers.read(rpc, block), market, nonce, waiting, ran, shown)
+        simulations = tuple(
+            _estimated(rpc, *pair) for pair in zip(rest[::2], rest[1::2], strict=True)
+        )
+        return Preflight(
+            headers.read(rpc, block), market, nonce, pending_nonce, simulations, view_results
+        )
 
-    found = [each for _, each in await endpoints.all_answers(fetch, endpoints.quorum)]
-    best = max(found, key=lambda each: each.head.ref.number)
+    states = [state for _, state in await endpoints.all_answers(fetch, endpoints.quorum)]
+    best = max(states, key=lambda state: state.head.ref.number)
     # A nonce that is too high would block the account for good, so a quorum must have reached it.
-    nonces = sorted((each.nonce for each in found), reverse=True)
+    nonces = sorted((state.nonce for state in states), reverse=True)
     nonce = nonces[min(endpoints.quorum, len(nonces)) - 1]
-    return replace(best, fees=fee_reader.combine([each.fees for each in found]), nonce=nonce)
+    return replace(best, fees=fee_reader.combine([state.fees for state in states]), nonce=nonce)
 
 
 def _estimated(rpc: Rpc, output: Any, gas: Any) -> Simulation | RemoteFault:
