@@ -12,9 +12,9 @@ DOLLAR_RANGE_E8 = range(10**PRICE_DECIMALS // 2, 2 * 10**PRICE_DECIMALS)
 
 def _underlyings(margin: MarginParameters) -> dict[str, str]:
     """Return each known symbol in upper case → its underlying."""
-    rows = [(one.symbol, one.symbol) for one in margin.underlyings]
-    rows += [(one.symbol, one.underlying) for one in margin.assets]
-    rows += [(one.symbol, one.underlying) for one in margin.markets]
+    rows = [(underlying.symbol, underlying.symbol) for underlying in margin.underlyings]
+    rows += [(asset.symbol, asset.underlying) for asset in margin.assets]
+    rows += [(market.symbol, market.underlying) for market in margin.markets]
     return {symbol_text(own).upper(): symbol_text(base) for own, base in rows}
 
 
@@ -24,8 +24,8 @@ def wrong_token(margin: MarginParameters, name: str, own_symbol: str) -> str:
     An unknown symbol proves nothing, because bridged tokens have symbols such as "USDbC".
     """
     underlying = _underlyings(margin)
-    ours, its = underlying.get(name.upper()), underlying.get(own_symbol.upper())
-    if ours is None or its in (None, ours):
+    expected, actual = underlying.get(name.upper()), underlying.get(own_symbol.upper())
+    if expected is None or actual in (None, expected):
         return ""
     return f"the token given as {name} has the symbol {own_symbol!r}"
 
