@@ -25,6 +25,7 @@ from keeper.chain.evm.connect import over
 from keeper.chain.index.store import IndexStore
 from keeper.chain.index.successors import take_up
 from keeper.chain.index.table import IndexedLog, Table, first_table
+from keeper.chain.log_ranges import raw_logs
 from keeper.chain.port import BlockRef, Log
 from keeper.common.errors import ConfigError, StoreError
 from keeper.common.hex_input import read_address, read_bytes
@@ -33,7 +34,6 @@ from keeper.common.store import Store
 from keeper.common.units import BlockNumber, ChainId, ceil_div
 from keeper.contracts.records.positions import funding
 from keeper.contracts.records.vault import vaults
-from keeper.flows.log_ranges import raw_logs
 from keeper.margin.engine import AccountMargin, Engine
 from keeper.margin.marks import Marks, Unpriced
 from keeper.settings import config, network

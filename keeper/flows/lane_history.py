@@ -17,6 +17,7 @@ import trio
 from keeper.chain.endpoints import Endpoints
 from keeper.chain.evm.client import EvmChain
 from keeper.chain.evm.connect import over
+from keeper.chain.log_ranges import raw_logs
 from keeper.common.errors import RemoteFault
 from keeper.common.reasons import Reason
 from keeper.common.units import ChainId
@@ -24,7 +25,6 @@ from keeper.contracts.records.escrow import PREPARED_TOPIC, SETTLED_TOPIC
 from keeper.flows.certified_state import LOG_SPAN, CertifiedState
 from keeper.flows.lane_statistics import Block, deliveries, flows_by_lane
 from keeper.flows.lanes import MakerOffer
-from keeper.flows.log_ranges import raw_logs
 from keeper.route.congestion import ObservedDelivery
 from keeper.settings import config
 from keeper.settings.network import ChainSpec

@@ -1,9 +1,9 @@
 """Read the logs of one block, of a range of blocks, or of the whole history in spans.
 
     first ──────── span ──────── span ──────── last       one eth_getLogs each, a quorum agrees
-                     └▶ refused as too wide or too large ─▶ halved    └▶ accepted ─▶ doubled
 
-A span is the block range of one query. A stretch is a run of blocks whose headers are known.
+A span is the block range of one query (`keeper.chain.log_ranges`). A stretch is a run of blocks
+whose headers are known.
 
 With proven logs, a block's receipts are verified against its header's root (`receipts.py`). This
 covers the blocks that an index follows; older history relies on the endpoints' quorum.
@@ -15,8 +15,9 @@ from keeper.chain.endpoints import HEAVY_S, Endpoints, TooFewAnswers
 from keeper.chain.evm import codec, mpt, receipts
 from keeper.chain.evm.decoding import decoded, missing_block, result_or_raise
 from keeper.chain.evm.headers import HeaderCache
+from keeper.chain.log_ranges import LogSpan
 from keeper.chain.port import BlockRef, Header, Log
-from keeper.chain.provider_limits import NEEDS_SMALLER_RANGE, TRANSIENT_REFUSALS, EndpointRefusal
+from keeper.chain.provider_limits import NEEDS_SMALLER_RANGE, TRANSIENT_REFUSALS
 from keeper.chain.rpc import Request, Rpc
 from keeper.common.errors import RemoteFault
 from keeper.common.reasons import Reason
@@ -24,9 +25,6 @@ from keeper.common.units import ChainId
 
 FIRST_SPAN = 1_000
 """Blocks in the first query. The range then grows until the provider refuses it."""
-_WIDEST_SPAN = 1 << 32
-_ROUND_SPANS = tuple(digit * 10**power for power in range(9) for digit in (1, 2, 3, 5))
-"""Providers use round limits, so these are tried after a refusal."""
 _PROVEN = 8
 """Blocks whose receipts are read at once: a full block's are a few MB."""
 
@@ -45,12 +43,12 @@ class Logs:
         self, chain: ChainId, endpoints: Endpoints, headers: HeaderCache, prove: bool
     ) -> None:
         self._chain, self._endpoints, self._headers, self._prove = chain, endpoints, headers, prove
-        self._span, self._widest = FIRST_SPAN, _WIDEST_SPAN
+        self._span = LogSpan(FIRST_SPAN)
 
     @property
     def blocks_per_query(self) -> int:
         """Return the current width of a query."""
-        return self._span
+        return self._span.blocks
 
     async def of_block(
         self, addresses: Sequence[bytes], at: BlockRef, topics: Sequence[bytes] = ()
@@ -87,31 +85,24 @@ class Logs:
     ) -> tuple[int, tuple[Log, ...]]:
         """Return (end, logs of first..end); `last` must be canonical where the end is reached."""
         while True:
-            end = min(first + self._span - 1, int(last.number))
+            end = self._span.end(first, last.number)
             try:
                 at = last if end == last.number else None
                 found = await self._range(addresses, first, end, topics, at)
             except TooFewAnswers as fault:
                 if fault.refusals & NEEDS_SMALLER_RANGE and end > first:
-                    self._narrow(end - first + 1, fault.refusals)
+                    self._span.narrow(end - first + 1, fault.refusals)
                     continue
                 if not fault.refusals & TRANSIENT_REFUSALS:  # a long outage is not the cause here
-                    self._narrow(end - first + 1, frozenset())
+                    self._span.narrow(end - first + 1)
                 raise
             except RemoteFault as fault:
                 # A timeout or an unknown error may also mean that the range is too large.
                 if fault.reason in (Reason.NO_QUORUM, Reason.RPC_ERROR):
-                    self._narrow(end - first + 1, frozenset())
+                    self._span.narrow(end - first + 1)
                 raise
-            if end - first + 1 == self._span:
-                self._span = min(2 * self._span, self._widest)
+            self._span.accepted(end - first + 1)
             return end, found
-
-    def _narrow(self, blocks: int, refusals: frozenset[EndpointRefusal]) -> None:
-        """Halve the range. If its width was refused, stay at the next lower round number."""
-        self._span = max(1, blocks // 2)
-        if EndpointRefusal.RANGE in refusals:
-            self._span = self._widest = max(span for span in _ROUND_SPANS if span < blocks)
 
     async def _range(
         self,

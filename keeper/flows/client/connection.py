@@ -10,13 +10,13 @@ from eth_abi.exceptions import DecodingError
 from eth_utils.address import to_checksum_address
 
 from keeper.chain.evm import codec
+from keeper.chain.log_ranges import LogSpan
 from keeper.chain.port import Log
-from keeper.chain.provider_limits import NEEDS_SMALLER_RANGE, refusal_of
+from keeper.chain.provider_limits import NEEDS_SMALLER_RANGE, EndpointRefusal, refusal_of
 from keeper.common.errors import ConfigError, UnreachableError
 from keeper.common.units import ChainId, symbol_text
 from keeper.contracts import decode_result, encode_call
 from keeper.flows.client.errors import RefusedError, StillPendingError, refusal
-from keeper.flows.log_ranges import narrower
 from keeper.settings.network import ChainSpec, NetworkSpec, Token
 
 if TYPE_CHECKING:
@@ -234,14 +234,14 @@ class Connection:
         Each call reads only new blocks and the last few, which may have been reorganised.
         """
         known_logs: list[Log] = []
-        start, width = max(0, first), LOG_SPAN
+        start, span = max(0, first), LogSpan(LOG_SPAN, max_blocks=LOG_SPAN)
 
         def poll() -> list[Log]:
-            nonlocal start, width
+            nonlocal start
             last = int(self.request(chain, "eth_blockNumber"), 16)
             logs, begin = [log for log in known_logs if log.block.number < start], start
             while begin <= last:
-                end = min(last, begin + width - 1)
+                end = span.end(begin, last)
                 query = {
                     "address": hex_of(address),
                     "topics": [hex_of(topic) for topic in topics],
@@ -251,14 +251,15 @@ class Connection:
                 try:
                     logs += codec.logs(chain, self.request(chain, "eth_getLogs", query))
                 except UnreachableError as error:
+                    cause = refusal_of(0, str(error))
                     # web3 drops the message of an HTTP 400, with which some providers refuse.
-                    too_wide = refusal_of(
-                        0, str(error)
-                    ) in NEEDS_SMALLER_RANGE or "HTTP 400" in str(error)
-                    if not too_wide or end == begin:
+                    if cause not in NEEDS_SMALLER_RANGE and "HTTP 400" in str(error):
+                        cause = EndpointRefusal.RANGE
+                    if cause not in NEEDS_SMALLER_RANGE or end == begin:
                         raise
-                    width = narrower(end - begin + 1)
+                    span.narrow(end - begin + 1, {cause})
                 else:
+                    span.accepted(end - begin + 1)
                     begin = end + 1
             known_logs[:], start = logs, max(start, last - 64)
             return logs

@@ -4,10 +4,10 @@ from types import SimpleNamespace
 
 import pytest
 
+from keeper.chain.log_ranges import raw_logs
 from keeper.chain.rpc import RpcError
 from keeper.common.errors import UnreachableError
 from keeper.flows.client.connection import Connection
-from keeper.flows.log_ranges import raw_logs
 
 REFUSAL = "eth_getLogs is limited to a 10 block range"
 
@@ -16,7 +16,7 @@ def blocks_of(query):
     return range(int(query["fromBlock"], 16), int(query["toBlock"], 16) + 1)
 
 
-@pytest.mark.parametrize(("limit", "most_calls"), [(5_000, 1), (10, 105), (1, 1_010)])
+@pytest.mark.parametrize(("limit", "most_calls"), [(5_000, 1), (200, 9), (10, 108), (1, 1_012)])
 async def test_every_block_is_read_once(limit, most_calls):
     calls = []
 
@@ -28,6 +28,20 @@ async def test_every_block_is_read_once(limit, most_calls):
 
     assert await raw_logs(SimpleNamespace(call=call), {}, 7, 1_006) == list(range(7, 1_007))
     assert len(calls) <= most_calls
+
+
+async def test_the_range_grows_again_after_a_block_with_many_logs():
+    widths = []
+
+    async def call(method, params):
+        blocks = blocks_of(params[0])
+        if 0 in blocks and len(blocks) > 1:
+            raise RpcError("node", -32005, "query returned more than 10000 results")
+        widths.append(len(blocks))
+        return []
+
+    await raw_logs(SimpleNamespace(call=call), {}, 0, 30)
+    assert widths == [1, 2, 4, 8, 16]
 
 
 @pytest.mark.parametrize("message", [REFUSAL, "internal error"])

@@ -1,0 +1,64 @@
+"""Read logs in block ranges that a provider accepts.
+
+    accepted ─▶ doubled     too many results ─▶ halved     too wide ─▶ the next lower round number
+
+The index, the commands and the traders' client all size their queries with `LogSpan`.
+"""
+
+from collections.abc import Collection, Mapping
+from dataclasses import dataclass
+from typing import Any
+
+from keeper.chain.endpoints import Endpoints
+from keeper.chain.provider_limits import NEEDS_SMALLER_RANGE, EndpointRefusal
+from keeper.chain.rpc import RpcError
+
+_ROUND_SPANS = tuple(digit * 10**power for power in range(9) for digit in (1, 2, 3, 5))
+"""Providers use round limits, so these are tried after a refusal."""
+
+
+@dataclass(slots=True)
+class LogSpan:
+    """The number of blocks in the next log query, and the limit to which it may grow."""
+
+    blocks: int
+    max_blocks: int = 1 << 32
+
+    def end(self, first: int, last: int) -> int:
+        """Return the last block of the next query for first..last."""
+        return min(first + self.blocks - 1, last)
+
+    def accepted(self, blocks: int) -> None:
+        """Double the span after a successful query of its full width."""
+        if blocks == self.blocks:
+            self.blocks = min(2 * blocks, self.max_blocks)
+
+    def narrow(self, blocks: int, refusals: Collection[EndpointRefusal] = ()) -> None:
+        """Halve a failed query. If its width was refused, stay at the next lower round number."""
+        self.blocks = max(1, blocks // 2)
+        if EndpointRefusal.RANGE in refusals:
+            self.blocks = self.max_blocks = max(span for span in _ROUND_SPANS if span < blocks)
+
+
+async def raw_logs(rpc: Endpoints, query: Mapping[str, Any], first: int, last: int) -> list[Any]:
+    """Return any one endpoint's JSON logs of first..last that match a filter without a range.
+
+    The callers check the result against a certified root or use it as a hint, so no quorum is
+    needed.
+    """
+    rows: list[Any] = []
+    span = LogSpan(last - first + 1)
+    while first <= last:
+        end = span.end(first, last)
+        where = {"fromBlock": hex(first), "toBlock": hex(end)}
+        try:
+            answer = await rpc.call("eth_getLogs", [{**query, **where}])
+        except RpcError as error:
+            if error.refusal not in NEEDS_SMALLER_RANGE or end == first:
+                raise
+            span.narrow(end - first + 1, {error.refusal})
+            continue
+        span.accepted(end - first + 1)
+        rows += answer if isinstance(answer, list) else [answer]  # the caller rejects a non-log
+        first = end + 1
+    return rows
