@@ -14,10 +14,10 @@ import trio
 from eth_typing import HexStr
 from eth_utils.address import to_checksum_address
 
+from keeper.chain.web3_contracts import checksummed, entries
 from keeper.common.errors import LocalError
 from keeper.contracts import artifact
 from keeper.devnet.chains import Anvil
-from keeper.devnet.contract_calls import checksummed, entries
 from keeper.settings.keys import address_of
 
 if TYPE_CHECKING:

@@ -20,10 +20,10 @@ from typing import Any
 
 import trio
 
+from keeper.chain.web3_contracts import call_data
 from keeper.common.abi import balance_of
 from keeper.common.errors import LocalError
 from keeper.common.units import PPM, ChainId
-from keeper.contracts import encode_call
 from keeper.contracts.records.positions import SystemAccount, system_account
 from keeper.contracts.records.vault import balances, queued_leaves
 from keeper.devnet.cluster import Cluster, KeeperProcess, keeper_command
@@ -276,7 +276,7 @@ async def _owned(
                 holdings[chain, account, token] = holdings.get((chain, account, token), 0) + amount
     for spec in cluster.contracts:
         token = spec.tokens[0].address
-        calls = [encode_call("DevToken", "balanceOf", trader.owner).hex() for trader in traders]
+        calls = [call_data("DevToken", "balanceOf", trader.owner).hex() for trader in traders]
         answers = await cluster.chains[spec.id].rpc.batch(
             [("eth_call", [{"to": "0x" + token.hex(), "data": "0x" + c}, "latest"]) for c in calls]
         )

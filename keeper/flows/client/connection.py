@@ -13,9 +13,10 @@ from keeper.chain.evm import codec
 from keeper.chain.log_ranges import LogSpan
 from keeper.chain.port import Log
 from keeper.chain.provider_limits import NEEDS_SMALLER_RANGE, EndpointRefusal, refusal_of
+from keeper.chain.web3_contracts import call_data
 from keeper.common.errors import ConfigError, UnreachableError
 from keeper.common.units import ChainId, symbol_text
-from keeper.contracts import decode_result, encode_call
+from keeper.contracts import decode_result
 from keeper.flows.client.errors import RefusedError, StillPendingError, refusal
 from keeper.settings.network import ChainSpec, NetworkSpec, Token
 
@@ -194,7 +195,7 @@ class Connection:
         Raises:
             ConfigError: the address does not hold such a contract.
         """
-        raw = self.call(chain, to, encode_call(contract, function, *args))
+        raw = self.call(chain, to, call_data(contract, function, *args))
         try:
             return decode_result(contract, function, raw)
         except DecodingError:
@@ -275,7 +276,7 @@ class Connection:
             return []
         amounts = (0, amount) if allowed else (amount,)  # USDT changes an allowance only from 0
         return [
-            ContractCall(token.address, encode_call("DevToken", "approve", spender, value))
+            ContractCall(token.address, call_data("DevToken", "approve", spender, value))
             for value in amounts
         ]
 
@@ -310,7 +311,7 @@ class Connection:
             "to": to_checksum_address(call.to),
             "data": hex_of(call.data),
         }
-        is_approval = call.data[:4] == encode_call("DevToken", "approve", bytes(20), 0)[:4]
+        is_approval = call.data[:4] == call_data("DevToken", "approve", bytes(20), 0)[:4]
         sent = wallet(
             request, f"set the token allowance to {description}" if is_approval else description
         )

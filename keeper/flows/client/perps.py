@@ -9,11 +9,12 @@ account's collateral on all chains.
 import time
 from dataclasses import dataclass, replace
 
+from keeper.chain.web3_contracts import call_data
 from keeper.common.amounts import dollars, format_units
 from keeper.common.errors import ConfigError
 from keeper.common.plan import Step, StepKind
 from keeper.common.units import PPM, ChainId, ceil_div, ppm_ceil, symbol, symbol_text
-from keeper.contracts import encode_call, topic
+from keeper.contracts import topic
 from keeper.contracts.calls import step_call
 from keeper.contracts.records.events import signed, unsigned
 from keeper.flows.client.account import pending_orders, read_account, read_venue
@@ -145,7 +146,7 @@ def check_collateral(connection: Connection, chain: ChainSpec, limit: int) -> No
 def request_credit(connection: Connection, chain: ChainSpec, limit: int) -> Credit:
     """Request a credit limit in µUSD, and wait until the keepers have granted it."""
     venue, account = connection.address(chain, "Perps"), connection.account
-    call = ContractCall(venue, encode_call("Perps", "request_credit", connection.index, limit))
+    call = ContractCall(venue, call_data("Perps", "request_credit", connection.index, limit))
     receipt = connection.send(chain.id, [call], f"request a credit of {dollars(limit)}")
     event = topic("Perps", "CreditRequested")
     nonce = next(unsigned(log.data, 1) for log in receipt.logs if log.topics[0] == event)
@@ -236,7 +237,7 @@ def _credit_is_tight(connection: Connection, market: Market, size: int) -> bool:
 
 def fill_oldest(connection: Connection, chain: ChainSpec) -> str:
     """Fill the account's oldest order, keep the fill fee, and return the transaction's hash."""
-    data = encode_call("Perps", "fill", connection.account, connection.account)
+    data = call_data("Perps", "fill", connection.account, connection.account)
     call = ContractCall(connection.address(chain, "Perps"), data)
     return connection.send(chain.id, [call], "fill the oldest pending order").transaction
 

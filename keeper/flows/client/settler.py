@@ -7,10 +7,11 @@ delivers the output on the destination chain from its own funds, and then receiv
 from dataclasses import dataclass
 
 from keeper.chain.gas_estimates import CallKind
+from keeper.chain.web3_contracts import call_data
 from keeper.common.abi import word
 from keeper.common.hashing import keccak
 from keeper.common.units import ceil_div, ppm_ceil, symbol
-from keeper.contracts import encode_call, topic
+from keeper.contracts import topic
 from keeper.contracts.order import OnchainOrder, Order, resolve
 from keeper.contracts.records.events import address
 from keeper.flows.client.account import vaults
@@ -118,7 +119,7 @@ def open_order(
     token = connection.token(origin, "0x" + order.input_token.hex())
     check_wallet(connection, origin, token, order.input_amount)
     settler, opened = connection.address(origin, "Intents"), OnchainOrder(deadline, order.encode())
-    data = encode_call("Intents", "open", (deadline, opened.order_data_type, opened.order_data))
+    data = call_data("Intents", "open", (deadline, opened.order_data_type, opened.order_data))
     approval = connection.approval(origin.id, token, settler, order.input_amount)
     description = f"lock {amount_text(order.input_amount, token)} in an order"
     receipt = connection.send(origin.id, [*approval, ContractCall(settler, data)], description)

@@ -5,10 +5,11 @@ from dataclasses import dataclass, replace
 
 from eth_utils.address import to_checksum_address
 
+from keeper.chain.web3_contracts import call_data
 from keeper.common.abi import word
 from keeper.common.amounts import dollars, format_units
 from keeper.common.units import PPM, ChainId, ppm_ceil, symbol_text
-from keeper.contracts import encode_call, topic
+from keeper.contracts import topic
 from keeper.contracts.records.events import unsigned
 from keeper.flows.client.account import read_account, vaults
 from keeper.flows.client.connection import Connection, ContractCall, hex_of
@@ -57,7 +58,7 @@ def deposit(connection: Connection, chain: ChainSpec, token: Token, amount: int)
     """Approve and deposit tokens, and return the deposit's transaction hash."""
     check_wallet(connection, chain, token, amount)
     vault = vaults(connection, chain)[-1]
-    data = encode_call("Vault", "deposit", connection.index, token.address, amount)
+    data = call_data("Vault", "deposit", connection.index, token.address, amount)
     calls = [*connection.approval(chain.id, token, vault, amount), ContractCall(vault, data)]
     return connection.send(chain.id, calls, f"deposit {amount_text(amount, token)}").transaction
 
@@ -133,7 +134,7 @@ def request_withdrawal(
     for venue, limit in credits_to_lower(connection, [(chain, token, amount)], check=check).items():
         connection.progress(f"unused credit on chain {venue} blocks the withdrawal; lowering it")
         request_credit(connection, connection.chain(venue), limit)
-    data = encode_call("Vault", "request_withdraw", connection.index, token.address, amount, to)
+    data = call_data("Vault", "request_withdraw", connection.index, token.address, amount, to)
     description = f"request a withdrawal of {amount_text(amount, token)}"
     receipt = connection.send(chain.id, [ContractCall(vault, data)], description)
     event = topic("Vault", "WithdrawRequested")
@@ -146,7 +147,7 @@ def request_withdrawal(
 
 def cancel_withdrawal(connection: Connection, chain: ChainSpec, token: Token) -> str:
     """Cancel the pending withdrawal of a token, and return the transaction's hash."""
-    data = encode_call("Vault", "cancel_withdraw", connection.index, token.address)
+    data = call_data("Vault", "cancel_withdraw", connection.index, token.address)
     call = ContractCall(largest_balance(connection, chain, token)[1], data)
     return connection.send(chain.id, [call], "cancel the withdrawal").transaction
 
