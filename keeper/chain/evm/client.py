@@ -183,7 +183,6 @@ class EvmChain:
         """Take the hint that a block is final, and check it with the next poll."""
         self._follower.expect_final(number)
 
-    @property
     def bottleneck(self) -> str:
         """Return the limits and faults of the endpoints that slow down reading; or nothing."""
         causes = self.endpoints.bottlenecks()

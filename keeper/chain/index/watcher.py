@@ -86,9 +86,11 @@ class SampledChain(Protocol):
 
 @runtime_checkable
 class PolledChain(Protocol):
-    """A chain that is polled through RPC providers."""
+    """A chain that is polled through RPC providers.
 
-    @property
+    It has no properties, because `isinstance` evaluates them in Python 3.11.
+    """
+
     def bottleneck(self) -> str:
         """Return what slows down reading, or an empty string."""
         ...
@@ -167,7 +169,7 @@ class Watcher:
         lag = self._lag.report(trio.current_time()) if self.index.newest else ""
         if not lag:
             return ""
-        cause, final = self._polled.bottleneck if self._polled else "", self._health.final
+        cause, final = self._polled.bottleneck() if self._polled else "", self._health.final
         if not cause and self._lag.indexed < self._lag.target:
             cause = "this keeper is still indexing those blocks"
             if final is not None and final.number < self._lag.target:
@@ -384,7 +386,7 @@ class Watcher:
         The cut waits for this keeper when a quorum needs it, and then shows no lag. Others often
         see finality earlier, so this counts only while something slows down the endpoints.
         """
-        if self._polled is not None and self._polled.bottleneck:
+        if self._polled is not None and self._polled.bottleneck():
             self._lag.on_others(number, trio.current_time())
 
     async def _fold(self) -> None:

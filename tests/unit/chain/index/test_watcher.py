@@ -11,6 +11,8 @@ import trio
 import trio.testing
 from structlog.testing import capture_logs
 
+from keeper.chain.endpoints import Endpoints
+from keeper.chain.evm.client import EvmChain
 from keeper.chain.finality import DepthFinality
 from keeper.chain.index.observation import ObservationBody, SeenHead, SeenPrice, decode
 from keeper.chain.index.store import IndexStore
@@ -307,3 +309,8 @@ async def test_an_endpoint_without_old_state_is_audited_once_a_minute(autojump_c
     assert asked == [10, 70, 130, 190]
     assert "attempt 4" in watcher.unproven
     assert [line["event"] for line in logged].count("index_unproven") == 1
+
+
+def test_creating_a_watcher_does_not_query_the_rate_limiter(monkeypatch):
+    monkeypatch.setattr(Endpoints, "bottlenecks", lambda _: pytest.fail("it needs trio's clock"))
+    assert Watcher(SPEC, EvmChain(CHAIN, ["http://127.0.0.1:1"]))._polled is not None
