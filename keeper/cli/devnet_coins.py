@@ -64,6 +64,7 @@ def mine(
     address = _call(folder, "decodescript", _OP_TRUE)["p2sh"]
 
     async def mine_batches() -> int:
+        height = 0
         async with aclosing(_connect(folder)) as rpc:
             for mined in range(0, blocks, _BATCH):
                 if mined:
