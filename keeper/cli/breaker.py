@@ -17,7 +17,7 @@ from keeper.margin.breaker import LEVELS_BY_RULE, Board, TripRule, explain, next
 from keeper.margin.readings import AgeReading, ExposureReading, Reading
 from keeper.margin.report import cascade_reading
 
-app = typer.Typer(no_args_is_help=True, help="Show the open circuit breakers and their causes.")
+app = typer.Typer(no_args_is_help=True, help="Show the tripped circuit breakers and their causes.")
 
 
 def judged(tick: dump.TickFile, depth: int | None, insurance: int | None) -> Board:
@@ -46,7 +46,7 @@ def list_(
     ] = None,
     as_json: JsonFlag = False,
 ) -> None:
-    """List the breakers that are open."""
+    """List the circuit breakers that have tripped."""
     fund = None if insurance is None else insurance * PPM
     board = judged(dump.read(tick), depth, fund)
     if as_json:

@@ -58,7 +58,7 @@ SECTIONS: dict[str, dict[str, Command]] = {
     "Audit and debug a network": {
         "snapshot": Command("snapshot.app", "Inspect certified snapshots and verify their proofs."),
         "risk": Command("risk", "Report liquidation risk, stress tests and exposure."),
-        "breaker": Command("breaker", "Show the open circuit breakers and their causes."),
+        "breaker": Command("breaker", "Show the tripped circuit breakers and their causes."),
         "challenge": Command("challenge", "Challenge a large decision with its chain's history."),
         "evidence": Command("evidence", "Show and verify evidence of equivocation."),
         "explain": Command("explain", "Explain why a view was finalized, skipped or late."),

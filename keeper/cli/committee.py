@@ -80,7 +80,7 @@ def join(
     ],
     out: Out = Path("card.json"),
 ) -> None:
-    """Write this operator's card, from which `create` builds the committee file."""
+    """Write this operator's card (its signed address), which `create` needs from each member."""
     multiaddr = address.strip().partition("/p2p/")[0]
     endpoint(multiaddr)
     settings, own_keys = _opened(home)

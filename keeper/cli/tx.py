@@ -108,7 +108,7 @@ def list_tasks(
     limit: Annotated[int, typer.Option(min=1, max=10_000, help="How many.")] = 20,
     as_json: JsonFlag = False,
 ) -> None:
-    """Show the newest tasks."""
+    """Show the newest tasks. A task is one request, with all transactions signed for it."""
     store, ledger = _ledger(home)
     try:
         tasks = ledger.recent(limit, state)

@@ -84,7 +84,7 @@ TEXTS: dict[Reason, tuple[str, str]] = {
     Reason.BELOW_QUORUM: ("below quorum", "A certificate carries fewer signatures than a quorum."),
     Reason.STALE: ("stale", "The message is about a view or tick that is already decided."),
     Reason.DUPLICATE: ("duplicate", "The same message was already received."),
-    Reason.TOO_FAR_AHEAD: ("too far ahead", "The message is about a view beyond the window."),
+    Reason.TOO_FAR_AHEAD: ("too far ahead", "The message is about a view too far in the future."),
     Reason.UNKNOWN_PARENT: (
         "unknown parent",
         "The proposal builds on a block that this node has not seen.",
@@ -140,10 +140,13 @@ TEXTS: dict[Reason, tuple[str, str]] = {
     ),
     Reason.MISSING_BLOCK: (
         "missing block",
-        "This node's chain view does not yet include an agreed block.",
+        "This node has not yet read a block that the committee agreed on.",
     ),
     Reason.MISSING_PARENT: ("missing parent", "The state of the parent is not known here yet."),
-    Reason.MISSING_BODY: ("missing body", "A body named by its hash has not arrived yet."),
+    Reason.MISSING_BODY: (
+        "missing body",
+        "Data that is known only by its hash has not arrived yet.",
+    ),
     Reason.ENDPOINT_DOWN: ("endpoint down", "The RPC endpoint does not respond in time."),
     Reason.ENDPOINT_LIED: (
         "endpoint lied",

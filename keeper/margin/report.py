@@ -202,30 +202,54 @@ def export(risk: Report, metrics: Metrics) -> None:
         ("keeper_risk_equity_usd", "Sum of equity over accounts.", risk.equity),
         ("keeper_risk_imr_usd", "Sum of initial margin requirements.", risk.imr),
         ("keeper_risk_mmr_usd", "Sum of maintenance margin requirements.", risk.mmr),
-        ("keeper_risk_var_usd", "Bad debt at the 99 % quantile of returns.", risk.var),
-        ("keeper_risk_shortfall_usd", "Mean bad debt beyond that quantile.", risk.shortfall),
-        ("keeper_risk_depth_usd", "Depth of the market as it is traded.", risk.depth),
-        ("keeper_risk_probe_bad_debt_usd", "Bad debt at the probed fall.", risk.probe_bad_debt),
+        (
+            "keeper_risk_var_usd",
+            "Value at risk: bad debt at the 99 % quantile of price moves.",
+            risk.var,
+        ),
+        (
+            "keeper_risk_shortfall_usd",
+            "Mean bad debt in the worst 1 % of price moves.",
+            risk.shortfall,
+        ),
+        ("keeper_risk_depth_usd", "Market depth, weighted by open interest.", risk.depth),
+        (
+            "keeper_risk_probe_bad_debt_usd",
+            "Bad debt after the breaker's test price fall.",
+            risk.probe_bad_debt,
+        ),
     ]
     for name, text, value in dollars:
         metrics.gauge(name, text).set(value / PPM)
     numbers = [
         ("keeper_risk_accounts", "Accounts in the snapshot.", risk.count),
         ("keeper_risk_unhealthy_accounts", "Accounts that may be liquidated.", risk.unhealthy),
-        ("keeper_risk_watched_accounts", "Accounts below the watch line.", risk.watched),
-        ("keeper_risk_cascade_ratio", "Largest LaR'/depth.", risk.multiplier_ppm / PPM),
+        ("keeper_risk_watched_accounts", "Accounts that are near liquidation.", risk.watched),
+        (
+            "keeper_risk_cascade_ratio",
+            "Cascade multiplier; above 1, liquidations cause as many again.",
+            risk.multiplier_ppm / PPM,
+        ),
         ("keeper_risk_concentration_hhi", "Herfindahl index of notional, 0 to 10000.", risk.hhi),
     ]
     for name, text, number in numbers:
         metrics.gauge(name, text).set(number)
-    health = metrics.gauge("keeper_risk_health_accounts", "Accounts by health below.", ["below"])
+    health = metrics.gauge(
+        "keeper_risk_health_accounts", "Histogram of the accounts' health factors.", ["below"]
+    )
     names = [f"{edge / PPM:g}" for edge in HEALTH_EDGES] + ["inf"]
     for label, count in zip(names, risk.histogram, strict=True):
         health.labels(label).set(count)
-    curve = metrics.gauge("keeper_risk_liquidated_usd", "Liquidation-at-risk by fall.", ["fall"])
+    curve = metrics.gauge(
+        "keeper_risk_liquidated_usd", "Value that a price fall would liquidate.", ["fall"]
+    )
     for point in risk.points:
         curve.labels(f"{point.fall_ppm / PPM:g}").set(point.liquidated / PPM)
-    bridges = metrics.gauge("keeper_risk_exposure_usd", "Collateral by bridge class.", ["class"])
+    bridges = metrics.gauge(
+        "keeper_risk_exposure_usd",
+        "Collateral by the trust model of its chain's bridge.",
+        ["class"],
+    )
     for bridge_class, value in zip(BridgeClass, risk.exposure, strict=True):
         bridges.labels(bridge_class.name.lower()).set(value / PPM)
     age = metrics.gauge("keeper_risk_state_age_seconds", "Age of the agreed state.", ["chain"])

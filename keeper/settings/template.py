@@ -168,7 +168,7 @@ def reference(named: Mapping[str, tuple[type[Section], Mapping[str, type[Section
         for name, kind in kinds.items():
             own = f"{table}.NAME", kind, f" of kind {name}", common.__struct_fields__
             lines += _reference_table(*own)
-    lines += ["## Other sections", "", "| section | |", "|---|---|", *free, ""]
+    lines += ["## Other sections", "", "| section | meaning |", "|---|---|", *free, ""]
     lines += ["Without a password file, the keeper reads the password from `KEEPER_PASSWORD`.", ""]
     return "\n".join(lines)
 
@@ -178,7 +178,7 @@ def _reference_table(
 ) -> list[str]:
     """Return the table of a section's keys, followed by the tables of its subsections."""
     lines = [f"{'###' if suffix else '##'} [{title}]{suffix}", "", _first_line(kind), ""]
-    lines += ["| key | | default |", "|---|---|---|"]
+    lines += ["| key | meaning | default |", "|---|---|---|"]
     subsections = []
     for field in msgspec.structs.fields(kind):
         if inner := _section_in(field.type):

@@ -68,10 +68,14 @@ class SenderMetrics:
 
     def __init__(self, metrics: Metrics) -> None:
         self.closed = metrics.counter(
-            "keeper_transactions_closed_total", "Tasks by how they ended.", ("lane", "status")
+            "keeper_transactions_closed_total",
+            "Transaction requests, by outcome.",
+            ("lane", "status"),
         )
         self.faults = metrics.counter(
-            "keeper_lane_faults_total", "Rounds of a sender that a chain fault ended.", ("reason",)
+            "keeper_lane_faults_total",
+            "Chain errors that interrupted a sending account.",
+            ("reason",),
         )
 
 

@@ -1,6 +1,7 @@
 """Pages of docs/ that are made from the code: commands, reasons and metrics."""
 
 import ast
+from collections import Counter
 from collections.abc import Iterable, Iterator
 from functools import cache
 from pathlib import Path
@@ -17,34 +18,60 @@ EVERYWHERE = ("help", "home", "as_json", "install_completion", "show_completion"
 
 
 def commands() -> str:
-    """Return docs/reference/cli.md: every verb with its arguments and options."""
-    root = typer.main.get_command(app)
+    """Return docs/reference/cli.md: every command with its arguments and options."""
+    found = dict(below(typer.main.get_command(app), "keeper"))
+    options = {name: _options(command) for name, command in found.items()}
+    shared = _shared(options.values())
     lines = [
         "# Commands",
         "",
         "This page is generated from `keeper COMMAND --help`. Every command that prints data takes",
-        "`--json`, and `--home` selects the keeper's home.",
+        "`--json`, and `--home` selects the keeper's *home*, the directory with its settings, keys",
+        "and databases. The [glossary](glossary.md) defines the other terms.",
+        "",
+        "## Shared options",
+        "",
+        "These options have the same meaning in every command that lists them after \\"Shared\\".",
+        "",
+        *sorted(shared),
         "",
     ]
-    for name, command in below(root, "keeper"):
+    for name, command in found.items():
         if hasattr(command, "list_commands"):
             lines += [f"## {name}", "", _line(command.short_help or command.help), ""]
             continue
+        if name.count(" ") == 1:
+            lines += [f"## {name}", ""]
         arguments = [p for p in command.params if p.param_type_name == "argument"]
         shown = " ".join([name, *(_argument(p) for p in arguments)])
         lines += [f"**`{shown}`** — {_line(command.help)}", ""]
-        options = [p for p in command.params if p.param_type_name == "option" and not p.hidden]
-        rows = [
-            f"- `{_option(p)}` {_line(p.help)}".rstrip()
-            for p in options
-            if p.name not in EVERYWHERE
-        ]
+        rows = [row for _, row in options[name] if row not in shared]
+        if flags := [f"`{flag}`" for flag, row in options[name] if row in shared]:
+            rows.append(f"- Shared: {', '.join(flags)}")
         lines += [*rows, ""] if rows else []
     return "\n".join(lines)
 
 
+def _options(command: Any) -> list[tuple[str, str]]:
+    """Return the flag and the page's row for each of a command's options."""
+    return [
+        (p.opts[0], f"- `{_option(p)}` {_line(p.help)}".rstrip())
+        for p in command.params
+        if p.param_type_name == "option" and not p.hidden and p.name not in EVERYWHERE
+    ]
+
+
+def _shared(options: Iterable[list[tuple[str, str]]]) -> set[str]:
+    """Return the rows that five or more commands repeat, at most one for each flag."""
+    rows: dict[str, str] = {}
+    for (flag, row), count in Counter(one for each in options for one in each).most_common():
+        if count >= 5:
+            rows.setdefault(flag, row)
+    return set(rows.values())
+
+
 def below(group: Any, name: str) -> Iterator[tuple[str, Any]]:
-    """Return every verb below a group with its whole name; typer has click under its own name."""
+    """Return every command below a group with its whole name; typer has click under its own name."""
     context = typer.Context(group)
     for verb in group.list_commands(context):
         command = group.get_command(context, verb)
@@ -71,7 +98,8 @@ def _option(option: Any) -> str:
         return names
     value = option.default
     plain = value in (None, "", (), []) or callable(value) or str(value) == "."
-    return f"{names} {option.name.upper()}" + ("" if plain else f" = {value}")
+    placeholder = max(option.opts, key=len).lstrip("-").replace("-", "_").upper()
+    return f"{names} {placeholder}" + ("" if plain else f" = {value}")
 
 
 def reasons() -> str:
@@ -79,10 +107,13 @@ def reasons() -> str:
     lines = [
         "# Reasons",
         "",
-        "Everything a keeper drops, refuses or stops is counted under one of these codes: in",
-        "logs, in `/status`, in metrics and in `keeper explain`.",
+        "A keeper reports one of these codes whenever it drops a message, rejects an answer or",
+        "abandons a transaction: in logs, `/status`, metrics and `keeper explain`. The terms come",
+        "from [consensus](../explanation/consensus.md),",
+        "[threshold signing](../explanation/threshold-signing.md) and",
+        "[light clients](../explanation/light-clients.md).",
         "",
-        "| code | what it means, and what to do |",
+        "| code | meaning and remedy |",
         "|---|---|",
         *(f"| `{code.value}` | {TEXTS[code][1]} |" for code in TEXTS),
         "",
@@ -128,20 +159,22 @@ def metrics() -> str:
     lines = [
         "# Metrics and alerts",
         "",
-        "`GET /metrics` of a keeper is for Prometheus; `scripts/deploy/` has its settings, alert",
-        "rules and a Grafana dashboard. Alerts say what the keeper's page says.",
+        "A keeper serves Prometheus metrics at `GET /metrics`. `scripts/deploy/` has the settings,",
+        "the alert rules and a Grafana dashboard. In names and labels, `desk` means a third-party",
+        "venue, `lane` a sending account, and `road` a libp2p protocol. The",
+        "[glossary](glossary.md) defines the other terms.",
         "",
-        "| metric | kind | labels | what it tells |",
+        "| metric | kind | labels | meaning |",
         "|---|---|---|---|",
         *(f"| `{n}` | {k} | {la} | {text} |" for n, (k, la, text) in sorted(declared().items())),
         "",
-        "## What is told, and when it is over",
+        "## Alerts",
         "",
-        "The `kind` of `keeper_trouble`, of alerts and of messages. *act* is critical, *soon* a",
-        "warning. What comes and goes must stay away longer each time, up to the quiet time, until",
-        "it is over.",
+        "The dashboard, notifications and the metric `keeper_trouble` report the same alerts. The",
+        "level *act* is critical, and *soon* is a warning. An alert that flaps must stay clear for",
+        "longer each time before it counts as resolved, up to the time in the last column.",
         "",
-        "| kind | level | it begins | it is over | quiet, s |",
+        "| kind | level | message | message when resolved | longest wait, s |",
         "|---|---|---|---|---|",
         *(
             f"| `{name}` | {kind.state} | {kind.title} | {kind.resolved} | {kind.quiet_s:.0f} |"

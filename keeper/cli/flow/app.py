@@ -262,7 +262,7 @@ def status(
     home: Home = Path(),
     as_json: JsonFlag = False,
 ) -> None:
-    """Show the flows in the latest certified cut."""
+    """Show the flows in the latest sealed snapshot."""
     state = load_state(home)
     flows = [_find(state, name)] if name else flows_of(state)
     if as_json:

@@ -102,7 +102,7 @@ def backtest(
         int, typer.Option(min=2, max=25, help="Leverage of each leg of a pair.")
     ] = DEFAULT_LEVERAGE,
     reserve: Annotated[
-        str, typer.Option(help="A pair's reserve, of one leg's value.")
+        str, typer.Option(help="A pair's spare funds, as a share of one leg's value.")
     ] = DEFAULT_RESERVE,
     as_json: JsonFlag = False,
 ) -> None:

@@ -81,7 +81,8 @@ def deliver(
     token: TokenName = USDC,
     to: Annotated[str, typer.Option(help="An address or a margin account; you by default.")] = "",
     source: Annotated[
-        str | None, typer.Option("--from", help="The chain that pays; by default the richest.")
+        str | None,
+        typer.Option("--from", help="The chain that pays; by default where you hold most."),
     ] = None,
     within: Within = "1h",
     fee: Fee = None,

@@ -114,23 +114,30 @@ def backtest(
     path: PathOption = CandlePath.FIXED,
     delay: Annotated[int, typer.Option(min=1, help="Ticks from a bid to its execution.")] = 2,
     rival_ppm: Annotated[
-        int, typer.Option(min=0, max=1_000_000, help="Share the rival bids.")
+        int,
+        typer.Option(min=0, max=1_000_000, help="Share of the profit that the rival bids, in ppm."),
     ] = 500_000,
     others: Annotated[str, typer.Option("--rivals", help="one, crowd, or a JSON file.")] = "one",
-    no_show_ppm: Annotated[int, typer.Option(min=0, max=1_000_000, help="Awards missed.")] = 0,
+    no_show_ppm: Annotated[
+        int,
+        typer.Option(
+            min=0, max=1_000_000, help="Share of won auctions that are not executed, in ppm."
+        ),
+    ] = 0,
     seed: Annotated[int, typer.Option(help="Seed of rivals, missed awards and a random path.")] = 1,
     seeds: Annotated[
         int, typer.Option(min=1, help="Runs with other seeds; the mean is shown with its error.")
     ] = 1,
     funds: Annotated[int, typer.Option(min=0, help="Own funds in USD; 0: the record's.")] = 0,
     desk: Annotated[
-        str, typer.Option(help="Venue of a node's record; none: the network's own tasks.")
+        str,
+        typer.Option(help="Third-party venue in a node's record; default: the network's tasks."),
     ] = "",
     html: Annotated[Path | None, typer.Option(help="Write the report as one HTML page.")] = None,
     export: Annotated[
         Path | None,
         typer.Option(
-            help="Export the closes, and the decisions to a second file: .csv or .parquet."
+            help="Export the liquidations, and the decisions to a second file: .csv or .parquet."
         ),
     ] = None,
     as_json: JsonFlag = False,

@@ -195,7 +195,9 @@ def replay_(
         str, typer.Option(help="Policy that decided, if not the one that the record names.")
     ] = "liquidation",
     config: ConfigFile = None,
-    desk: Annotated[str, typer.Option(help="Venue; none: the network's own tasks.")] = "",
+    desk: Annotated[
+        str, typer.Option(help="Third-party venue; default: the network's tasks.")
+    ] = "",
     as_json: JsonFlag = False,
 ) -> None:
     """Show a policy the views of a record again, and compare its decisions with the recorded ones.

@@ -218,7 +218,7 @@ class Session:
         HistoryServer(self._log, lambda: committee.epoch).attach(parts.p2p)
         self._gauges = ViewGauges(parts.metrics)
         self._refused = parts.metrics.counter(
-            "keeper_peer_refusals_total", "Messages of members refused.", ("reason",)
+            "keeper_peer_refusals_total", "Rejected messages of committee members.", ("reason",)
         )
         self._noted = parts.metrics.counter(
             "keeper_views_noted_total",

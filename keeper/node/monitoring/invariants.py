@@ -50,9 +50,11 @@ class Conservation:
         self._read: dict[tuple[ChainId, bytes], tuple[BlockRef, int]] = {}
         """The last balance read of each token, with its block. A cut may stay for many minutes."""
         self._faults = metrics.gauge(
-            "keeper_clearing_faults", "Sums that do not add up in the newest checked view."
+            "keeper_clearing_faults", "Failed accounting checks in the newest checked view."
         )
-        self._view = metrics.gauge("keeper_clearing_checked_view", "Newest view that was summed.")
+        self._view = metrics.gauge(
+            "keeper_clearing_checked_view", "Newest view with checked accounting."
+        )
         self._unread = metrics.counter(
             "keeper_clearing_unread_total", "Vault balances that could not be read.", ("chain",)
         )

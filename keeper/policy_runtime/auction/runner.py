@@ -100,7 +100,7 @@ class AuctionRunner:
         self._followed = False
         self.bids = 0
         self._bids_total = node.metrics.counter(
-            "keeper_bids_total", "Commitments this keeper made."
+            "keeper_bids_total", "Sealed bids that this keeper committed to."
         )
         self.uncertified = self.unfunded = 0
         self.recent = deque[bool](maxlen=RECENT_BIDS)

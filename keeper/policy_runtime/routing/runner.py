@@ -131,7 +131,7 @@ class RoutingRunner(PolicyLoop):
         self._refused_tasks: set[bytes] = set()
         self._unsent: set[bytes] = set()
         self._refused = metrics.counter(
-            "keeper_routing_refused_total", "Acts of the routing policy that were not permitted."
+            "keeper_routing_refused_total", "Routing policy transfers that the node refused."
         )
 
     async def _poll(self, nursery: trio.Nursery) -> None:

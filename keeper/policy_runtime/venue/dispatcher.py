@@ -95,12 +95,12 @@ class ActDispatcher:
         self.caveat = ""
         self._acts_total = services.metrics.counter(
             "keeper_desk_acts_total",
-            "Acts on venues outside the network, by how they ended.",
+            "Liquidations on third-party venues, by outcome.",
             ("venue", "status"),
         )
         self._gauge = services.metrics.gauge(
             "keeper_desk_realised_micro_usd",
-            "What receipts of acts brought, since start.",
+            "Profit from liquidations since the start, according to their receipts.",
             ("venue",),
         )
 
