@@ -31,7 +31,7 @@ def commands() -> str:
         "",
         "## Shared options",
         "",
-        "These options have the same meaning in every command that lists them after \\"Shared\\".",
+        "These options have the same meaning in every command that lists them after *Shared*.",
         "",
         *sorted(shared),
         "",
@@ -71,7 +71,7 @@ def _shared(options: Iterable[list[tuple[str, str]]]) -> set[str]:
 
 
 def below(group: Any, name: str) -> Iterator[tuple[str, Any]]:
-    """Return every command below a group with its whole name; typer has click under its own name."""
+    """Return every command below a group with its full name. `Any`, because typer bundles click."""
     context = typer.Context(group)
     for verb in group.list_commands(context):
         command = group.get_command(context, verb)
