@@ -191,7 +191,9 @@ class ConsensusService:
         wait = math.inf if due is None else max(0.0, due - self._clock())
         deadline = min(trio.current_time() + wait, self._rebroadcaster.deadline)
         with trio.CancelScope(deadline=deadline) as self._idle:
-            return self._process_batch(await self._network.inbox.receive())
+            inbound = await self._network.inbox.receive()
+        if not self._idle.cancelled_caught:
+            return self._process_batch(inbound)
         if rebroadcasts := self._rebroadcaster.due(trio.current_time()):
             return rebroadcasts
         return () if due is None or due > self._clock() else self._core.tick(self._clock())

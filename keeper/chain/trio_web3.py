@@ -94,7 +94,6 @@ class TrioRequestManager(RequestManager):
         response = await request([(method, params) for (method, params), _ in unpacked])
         if not isinstance(response, list):
             raise_error_for_batch_response(response, self.logger)
-            return []
         pairs = zip(unpacked, response, strict=True)
         return [self._format_batched_response(info, answer) for info, answer in pairs]
 

@@ -32,7 +32,7 @@ from keeper.chain.http import HttpRpc
 from keeper.common.errors import ConfigError, RemoteFault, UnreachableError
 from keeper.common.units import ChainId
 from keeper.devnet.packages import npm
-from keeper.devnet.reaper import Guard
+from keeper.devnet.reaper import Guard, stop_process
 
 ANVIL_VERSION = "1.7.1"
 _PINNED = {
@@ -200,12 +200,7 @@ class Anvil:
 
     async def stop(self) -> None:
         """Terminate the process, and kill it if it does not exit in time."""
-        self.process.terminate()
-        with trio.move_on_after(_STOP_S):
-            await self.process.wait()
-            return
-        self.process.kill()
-        await self.process.wait()
+        await stop_process(self.process, _STOP_S)
 
 
 _seed = lru_cache(maxsize=4)(seed_from_mnemonic)

@@ -12,6 +12,7 @@ import signal
 import subprocess
 import sys
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
@@ -22,7 +23,7 @@ from keeper.common.errors import LocalError
 from keeper.common.units import ChainId
 from keeper.devnet.chains import Anvil
 from keeper.devnet.litecoind import Litecoind
-from keeper.devnet.reaper import Guard
+from keeper.devnet.reaper import Guard, stop_process
 from keeper.settings.keys import Keys
 from keeper.settings.network import ChainSpec, NetworkSpec
 from keeper.settings.parameters import Parameters
@@ -86,16 +87,9 @@ class KeeperProcess:
 
     async def stop(self) -> None:
         """Terminate the process, and kill it if it does not exit in time."""
-        if self.process is None:
-            return
-        self.process.terminate()
-        with trio.move_on_after(STOP_S):
-            await self.process.wait()
+        if self.process is not None:
+            await stop_process(self.process, STOP_S)
             self.process = None
-            return
-        self.process.kill()
-        await self.process.wait()
-        self.process = None
 
     async def status(self) -> dict[str, Any] | None:
         """Return /status, or None while the node does not answer."""
@@ -166,7 +160,7 @@ class Cluster:
         chosen = self.keepers if keepers is None else keepers
         statuses: dict[int, dict[str, Any]] = {}
         seconds = scaled_timeout(seconds)
-        with trio.move_on_after(seconds):
+        with suppress(trio.TooSlowError), trio.fail_after(seconds):
             while True:
                 statuses = {}
                 for keeper in chosen:

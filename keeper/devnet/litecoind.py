@@ -29,7 +29,7 @@ from keeper.common.errors import RemoteFault, UnreachableError
 from keeper.common.hashing import keccak
 from keeper.common.units import ChainId, symbol
 from keeper.devnet.chains import free_port
-from keeper.devnet.reaper import Guard
+from keeper.devnet.reaper import Guard, stop_process
 from keeper.settings.network import ChainSpec, Token
 from keeper.settings.parameters import Parameters
 from keeper.settings.parameters.margin import (
@@ -107,12 +107,7 @@ class Litecoind:
 
     async def stop(self) -> None:
         """Terminate the process, and kill it if it does not exit in time."""
-        self.process.terminate()
-        with trio.move_on_after(_STOP_S):
-            await self.process.wait()
-            return
-        self.process.kill()
-        await self.process.wait()
+        await stop_process(self.process, _STOP_S)
 
 
 async def mine_blocks(rpc: HttpRpc, blocks: int, address: str) -> int:

@@ -25,6 +25,16 @@ KILL_TIMEOUT_S = 10.0
 """Time between SIGTERM and SIGKILL, enough for a keeper to close its database."""
 
 
+async def stop_process(process: trio.Process, timeout_s: float) -> None:
+    """Terminate a process, and kill it if it does not exit in time."""
+    process.terminate()
+    with trio.move_on_after(timeout_s) as waiting:
+        await process.wait()
+    if waiting.cancelled_caught:
+        process.kill()
+        await process.wait()
+
+
 @asynccontextmanager
 async def run_reaper() -> AsyncIterator[Guard]:
     """Run the reaper inside the context, and yield the function that registers a child."""

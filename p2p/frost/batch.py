@@ -104,6 +104,11 @@ class _CoordinatedJob:
     excluded: set[Identifier] = field(default_factory=set)
     timed_out: set[Identifier] = field(default_factory=set)
 
+    def next_attempt(self, now: Instant, offers: dict[Identifier, Points]) -> None:
+        """Discard the last attempt's sessions and shares, and start again from these offers."""
+        self.attempt, self.deadline = self.attempt + 1, Instant(now + self.timeout_s)
+        self.offers, self.sessions, self.shares = offers, (), {}
+
 
 class BatchSigner:
     """One member's side of signing under derived keys.
@@ -286,10 +291,7 @@ class BatchSigner:
 
     def _start_attempt(self, now: Instant, name: bytes) -> list[Effect]:
         job_state = self._coordinated[name]
-        job_state.attempt, job_state.sessions = job_state.attempt + 1, ()
-        job_state.deadline = Instant(now + job_state.timeout_s)
-        job_state.shares.clear()
-        job_state.offers = self._early_offers.pop(name, {})
+        job_state.next_attempt(now, self._early_offers.pop(name, {}))
         job_state.offers[self._share.identifier] = self._commit_nonces(
             self.me, name, job_state.attempt
         )

@@ -6,6 +6,7 @@ The peer dials only the IP address that the request came from, and only exchange
 greeting there, so it cannot be used to reach or scan other hosts.
 """
 
+from contextlib import suppress
 from dataclasses import dataclass
 from ipaddress import IPv6Address, ip_address
 
@@ -62,10 +63,7 @@ async def answer(peer: bytes, host: str, request: bytes) -> bytes:
 
 async def ask(network: Network, peer: bytes, port: int) -> DialBack | None:
     """Ask a connected peer to dial back; return None if it gives no usable answer."""
-    with trio.move_on_after(ANSWER_S):
-        try:
-            raw = await network.request(peer, StreamProtocol.DIAL_BACK, port.to_bytes(2, "big"))
-            return DialBack(peer, plain_host(raw[1:].decode()), raw[:1] == b"\x01")
-        except (RemoteFault, ValueError):
-            return None
+    with suppress(trio.TooSlowError, RemoteFault, ValueError), trio.fail_after(ANSWER_S):
+        raw = await network.request(peer, StreamProtocol.DIAL_BACK, port.to_bytes(2, "big"))
+        return DialBack(peer, plain_host(raw[1:].decode()), raw[:1] == b"\x01")
     return None

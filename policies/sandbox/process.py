@@ -272,7 +272,7 @@ class ChildProcess:
         until, extension_s = trio.current_time() + budget_s, 0.0
         waited = 0.0 if budget_s == math.inf else self._waited_s()
         while True:
-            with trio.move_on_at(until + extension_s):
+            with contextlib.suppress(trio.TooSlowError), trio.fail_at(until + extension_s):
                 await self._flush()
                 return await self.frame()
             cpu_wait_s = min(self._waited_s() - waited, (PATIENT - 1) * budget_s)
@@ -373,11 +373,11 @@ class ChildProcess:
 
     async def _ending(self) -> str:
         with trio.move_on_after(1):
-            code = await self.process.wait()
-            if code < 0:
-                return f"killed by {signal.Signals(-code).name}"
-            return f"exit status {code}"
-        return "closed its pipe"
+            await self.process.wait()
+        code = self.process.returncode
+        if code is None:
+            return "closed its pipe"
+        return f"killed by {signal.Signals(-code).name}" if code < 0 else f"exit status {code}"
 
     async def close(self) -> None:
         """Kill the child and every process in its session, and reap it."""

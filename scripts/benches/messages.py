@@ -13,7 +13,7 @@ import sys
 import tempfile
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable
-from contextlib import AsyncExitStack, asynccontextmanager
+from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
@@ -101,7 +101,7 @@ async def play(faults: list[Fault], receiver: Receiver) -> bool:
 
 async def _received_at(receiver: Receiver, since: int, title: str) -> float:
     """Return when a message with this title came, or infinity."""
-    with trio.move_on_after(TIMEOUT_S):
+    with suppress(trio.TooSlowError), trio.fail_after(TIMEOUT_S):
         while True:
             for at, message in receiver.came[since:]:
                 if message.endswith(f": {title}"):

@@ -82,11 +82,10 @@ class Attacker:
 
     async def cut_off(self, within: float = 5.0) -> bool:
         """Return whether the victim hangs up in time."""
-        with trio.move_on_after(within):
+        with trio.move_on_after(within) as waiting:
             while self.connections():  # noqa: ASYNC110  # no event tells
                 await trio.sleep(0.01)
-            return True
-        return False
+        return not waiting.cancelled_caught
 
 
 async def answer_pings(stream: Any) -> None:

@@ -194,7 +194,7 @@ async def generate_key(
 
     async with trio.open_nursery() as racing:
         racing.start_soon(ask, racing.cancel_scope)
-        while True:
+        while not generated:
             ceremony = KeyCeremony(committee, keys, network, hello_number(spec, committee))
             on_start(ceremony)
             nursery.start_soon(attempt, ceremony)
