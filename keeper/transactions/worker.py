@@ -59,8 +59,9 @@ _FOREIGN_BLOCKS = 2
 """How long signing waits for a pending transaction that a command sent from the same account.
 Using the nonce after it instead would leave a gap for good if that transaction were dropped."""
 _MAX_POLL_S, _MAX_SETTLING_POLL_S = 2.0, 60.0
-"""Polling slows down while nothing changes: this far while a transaction is pending, and this far
-while all of them only wait for a slow chain's finality."""
+"""Polling slows down while nothing changes. The first limit applies while a transaction is
+pending, and the second while all of them only wait for a slow chain's finality.
+"""
 
 
 class SenderMetrics:
@@ -81,7 +82,7 @@ class SenderMetrics:
 
 @dataclass(frozen=True, slots=True)
 class Hints:
-    """What the submitter knows about a task beyond the ledger. A restart loses it safely.
+    """The submitter's data about a task that is not in the ledger. A restart may safely lose it.
 
     Args:
         schedule: its fee schedule.
@@ -129,7 +130,7 @@ class SenderWorker:
         self._accepted: set[bytes] = set()
         """Transactions whose last broadcast succeeded and that are not mined."""
         self._refusal = ""
-        """Why broadcasts have failed since the last accepted one, without the numbers."""
+        """The cause of failed broadcasts since the last accepted one, with its numbers removed."""
         self._foreign = -1, 0
         """A pending nonce above ours, and the block at which it was first seen."""
 
@@ -189,7 +190,7 @@ class SenderWorker:
     async def _round(self) -> None:
         tasks = await self._open_tasks()
         if prepared := self._take_prepared(tasks):
-            newest = max(prepared.values(), key=lambda each: each.at)
+            newest = max(prepared.values(), key=lambda transaction: transaction.at)
             await self._start(tasks, newest.state, prepared)
             if not any(task.attempts for task in tasks):
                 return
@@ -203,13 +204,13 @@ class SenderWorker:
             if now == self._seen:
                 self._interrupted = False
                 return
-            facts = await self._observer.observe(signed, head, final, self._accepted)
+            observations = await self._observer.observe(signed, head, final, self._accepted)
         self._interrupted = self._reading.cancelled_caught
         if self._interrupted:
             return
-        await self._advance(signed, facts, head)
+        await self._advance(signed, observations, head)
         complete = len(signed) == len(tasks) or await self._start_planned()
-        if any(each.would_revert for each in facts):
+        if any(observation.would_revert for observation in observations):
             self.wake.set()  # a nonce that no task has taken may have to be cancelled
         elif complete:
             self._seen = now
@@ -217,27 +218,30 @@ class SenderWorker:
     # signed tasks ----------------------------------------------------------------------------
 
     async def _advance(
-        self, tasks: Sequence[LedgerTask], facts: Sequence[lifecycle.ChainObservation], head: Header
+        self,
+        tasks: Sequence[LedgerTask],
+        observations: Sequence[lifecycle.ChainObservation],
+        head: Header,
     ) -> None:
-        pairs = list(zip(tasks, facts, strict=True))
+        pairs = list(zip(tasks, observations, strict=True))
         pending = {
             task.attempts[-1].hash
-            for task, known in pairs
-            if known.receipt is None and known.nonce <= (task.nonce or 0)
+            for task, observation in pairs
+            if observation.receipt is None and observation.nonce <= (task.nonce or 0)
         }
         self._accepted &= pending
         self._settling = not pending and len(tasks) == len(self._states)
         reclaimed = frozenset[int]()
         actions = []
-        for task, known in pairs:
-            current = replace(known, held=known.held | reclaimed)
+        for task, observation in pairs:
+            current = replace(observation, held=observation.held | reclaimed)
             action = lifecycle.decide(task, current, self._hints(task).schedule)
             if isinstance(action, lifecycle.Cancel):
                 reclaimed |= {task.nonce or 0}
             actions.append((task, action))
         # One commit for all: a commit for each would take longer than a block in a backlog.
         await self._move(
-            *(one.change for _, one in actions if isinstance(one, lifecycle.RecordChange))
+            *(action.change for _, action in actions if isinstance(action, lifecycle.RecordChange))
         )
         for task, action in actions:
             await self._act(task, action, head)
@@ -258,12 +262,14 @@ class SenderWorker:
 
     async def _cancel_gas(self) -> int:
         """Return the gas of a self-transfer; a rollup may charge its data as gas."""
-        ran = await self.chain.simulate(Call(self.signer.address, sender=self.signer.address))
-        if not ran.ok:
+        simulation = await self.chain.simulate(
+            Call(self.signer.address, sender=self.signer.address)
+        )
+        if not simulation.ok:
             raise RemoteFault(f"chain {self.chain.id}", Reason.REVERTED, "a plain self-transfer")
-        if ran.gas <= _PLAIN_GAS:
+        if simulation.gas <= _PLAIN_GAS:
             return _PLAIN_GAS
-        return ppm_ceil(ran.gas, self.schedule.gas_ppm)
+        return ppm_ceil(simulation.gas, self.schedule.gas_ppm)
 
     async def _move(self, *changes: StateChange | NonceReleased) -> None:
         for task in await self.journal.write(*changes) if changes else ():
@@ -338,7 +344,7 @@ class SenderWorker:
         chosen = [task.intent for task in planned[: _capacity(tasks)]]
         state, prepared = await self.preparer.all(chosen)
         await self._start(tasks, state, prepared)
-        faults = [each for each in state.simulations if isinstance(each, RemoteFault)]
+        faults = [result for result in state.simulations if isinstance(result, RemoteFault)]
         for fault in faults:
             self.tally.faults.labels(fault.reason.value).inc()
         return not faults
@@ -361,10 +367,12 @@ class SenderWorker:
         head, market = state.head, fees.cautious_fees(state.fees, state.head.base_fee)
         released = {task.nonce or 0: task.attempts[-1].offer for task in tasks if task.released}
         first = max(state.nonce, self.ledger.next_nonce(self.chain.id, self.signer.address))
-        held = {task.nonce for task in tasks if not task.released}
-        nonces = _nonces(sorted(n for n in released.keys() - held if n >= state.nonce), first)
-        own = max([first, *(nonce + 1 for nonce in released)])
-        capacity = 0 if self._foreign_pending(state, own) else _capacity(tasks)
+        held_nonces = {task.nonce for task in tasks if not task.released}
+        nonces = _nonces(
+            sorted(n for n in released.keys() - held_nonces if n >= state.nonce), first
+        )
+        next_own_nonce = max([first, *(nonce + 1 for nonce in released)])
+        capacity = 0 if self._foreign_pending(state, next_own_nonce) else _capacity(tasks)
         signed: dict[bytes, SignedTransaction] = {}
         nonce = next(nonces)
         for task in tasks:
@@ -405,7 +413,7 @@ class SenderWorker:
         prepared: PreparedTransaction | None,
         signed: Mapping[bytes, SignedTransaction],
     ) -> Simulation | None:
-        """Return whether a task is expected to succeed, or None if that is not known yet."""
+        """Return a task's simulation or its assumed result, or None if neither is known yet."""
         if hints.after and hints.after not in signed:
             before = await self.journal.task(hints.after)
             if before is not None and not before.outcome.succeeded:
@@ -417,8 +425,8 @@ class SenderWorker:
                     return None
         if hints.gas:
             return Simulation(True, b"")
-        found = prepared and prepared.simulation
-        return found if isinstance(found, Simulation) else None
+        simulation = prepared and prepared.simulation
+        return simulation if isinstance(simulation, Simulation) else None
 
     async def _sign(
         self,
@@ -467,7 +475,7 @@ def _offer(
 def _refusal(
     intent: Intent, simulation: Simulation | None, offer: FeeOffer | None, done: bool, head: Header
 ) -> StateChange | None:
-    """Return why a task will never be signed. Fees above its cap are no reason: they may fall."""
+    """Return the change that closes a task unsigned, or None. High fees wait for the deadline."""
     if deadline_passed(intent.deadline, head.ref.number, head.timestamp):
         too_expensive = simulation is not None and simulation.ok and offer is None
         reason = Reason.OVER_CAP if too_expensive else Reason.PAST_DEADLINE

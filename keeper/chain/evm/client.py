@@ -87,14 +87,14 @@ class EvmChain:
 
     Args:
         chain: the id that every endpoint must have.
-        endpoints: addresses or transports.
-        finality: when a block counts as final.
+        endpoints: URLs or transports.
+        finality: the rule by which a block counts as final.
         quorum: endpoints that must agree; a majority by default.
         poll_s: the polling interval when no subscription announces a new block.
         stall_s: without a new block for so long, the chain counts as stalled.
-        attempt_s: how long one endpoint may take for one answer.
+        attempt_s: the timeout of one request to one endpoint.
         window: the number of recent headers kept to detect reorgs.
-        prove_logs: rebuild the receipts trie of every block read, so that `logs` believes no
+        prove_logs: rebuild the receipts trie of every block read, so that `logs` trusts no
             endpoint at all; for chains whose receipts are encoded as Ethereum's.
         send: private relays that receive transactions instead of the endpoints.
         failover: keep working with fewer endpoints than the quorum, as a standalone keeper does.
@@ -180,11 +180,11 @@ class EvmChain:
         return self._follower.sample_s > 0
 
     def expect_final(self, number: int) -> None:
-        """Take the hint that a block is final, and check it with the next poll."""
+        """Record a hint that a block is final; the next poll checks it."""
         self._follower.expect_final(number)
 
     def bottleneck(self) -> str:
-        """Return the limits and faults of the endpoints that slow down reading; or nothing."""
+        """Describe the endpoints' limits and faults that slow down reading; empty if none."""
         causes = self.endpoints.bottlenecks()
         if causes and self.blocks_per_log_query < _NARROW_SPAN:
             causes.append(f"log queries are limited to {self.blocks_per_log_query} blocks")
@@ -221,10 +221,10 @@ class EvmChain:
                 head = await self.head()
                 return (await self.by_number([max(head.ref.number - blocks, 0)]))[0]
             case LightClientFinality(anchor):
-                found = anchor()
-                if found is None:
+                header = anchor()
+                if header is None:
                     raise RemoteFault("light client", Reason.MISSING_BLOCK, "nothing is final yet")
-                return found
+                return header
             case Tag():
                 raise AssertionError("a tag is asked of the endpoints")
 
@@ -259,7 +259,7 @@ class EvmChain:
     async def span(
         self, addresses: Sequence[bytes], first: int, last: BlockRef, topics: Sequence[bytes] = ()
     ) -> tuple[int, tuple[Log, ...]]:
-        """Return the logs from `first` on as far as one answer goes, and that block."""
+        """Return the last block that one query from `first` covers, and that query's logs."""
         with _as_missing_block(last), priority(current_priority(Priority.HISTORY)):
             return await self._logs.span(addresses, first, last, topics)
 
@@ -270,29 +270,29 @@ class EvmChain:
         last: BlockRef,
         topics: Sequence[bytes] = (),
     ) -> tuple[Log, ...]:
-        """Return the logs of first..last in order; MISSING_BLOCK if `last` is not canonical.
+        """Return the logs of first..last in order; raise MISSING_BLOCK if `last` is not canonical.
 
-        A span that fails is asked for again, a few times; the others are kept.
+        A range that fails is retried a few times, without reading the earlier ranges again.
         """
         logs: list[Log] = []
         start, tries = int(first), 0
         while start <= last.number:
             try:
-                end, found = await self.span(addresses, start, last, topics)
+                end, span_logs = await self.span(addresses, start, last, topics)
             except RemoteFault as fault:
                 tries += 1
                 if fault.reason is Reason.MISSING_BLOCK or tries > _TRIES:
                     raise
                 await trio.sleep(_RETRY_S * tries)
                 continue
-            start, logs, tries = end + 1, logs + list(found), 0
+            start, logs, tries = end + 1, logs + list(span_logs), 0
         return tuple(logs)
 
     # reads at a block ------------------------------------------------------------------------
 
     async def _check_canonical(self, at: BlockRef) -> None:
-        found = await self._heads.at_height(at.number)
-        if found.ref.hash != at.hash:
+        canonical = await self._heads.at_height(at.number)
+        if canonical.ref.hash != at.hash:
             raise RemoteFault("endpoints", Reason.MISSING_BLOCK, str(at))
 
     async def _read_at(
@@ -302,7 +302,7 @@ class EvmChain:
         merge: Callable[[Any, Any], Any] = lambda first, _: first,
         timeout_s: float | None = None,
     ) -> Any:
-        """Agree on a read at a block; an error of a block that is gone is MISSING_BLOCK."""
+        """Read at a block by quorum; raise MISSING_BLOCK if it fails because of a reorg."""
         try:
             return await self.endpoints.agree(action, merge, timeout_s)
         except (RpcError, TooFewAnswers) as error:
@@ -336,13 +336,13 @@ class EvmChain:
 
     async def call(self, to: bytes, data: bytes, at: BlockRef) -> bytes:
         """Return the result of a contract call at a block; a revert raises REVERTED."""
-        (found,) = await self.calls([Call(to, data)], at)
-        if not found.ok:
-            raise RemoteFault(codec.to_hex(to), Reason.REVERTED, found.reason)
-        return found.output
+        (result,) = await self.calls([Call(to, data)], at)
+        if not result.ok:
+            raise RemoteFault(codec.to_hex(to), Reason.REVERTED, result.reason)
+        return result.output
 
     async def simulate(self, call: Call, at: BlockRef | None = None) -> Simulation:
-        """Run a would-be transaction and estimate its gas."""
+        """Simulate a transaction and estimate its gas."""
         ref = (await self.head()).ref if at is None else at
         params = codec.execution(call, codec.block_parameter(ref))
 
@@ -365,9 +365,9 @@ class EvmChain:
         ]
 
         async def fetch(rpc: Rpc) -> AccountProof:
-            found = await rpc.call("eth_getProof", params)
+            result = await rpc.call("eth_getProof", params)
             try:
-                return codec.account_proof(at, address, slots, found)
+                return codec.account_proof(at, address, slots, result)
             except mpt.BadProof as error:
                 raise RemoteFault(rpc.name, Reason.BAD_PROOF, str(error)) from error
             except ValueError as error:
@@ -381,8 +381,8 @@ class EvmChain:
         params = [codec.to_hex(account), codec.block_parameter(ref)]
 
         async def fetch(rpc: Rpc) -> int:
-            found = await rpc.call("eth_getTransactionCount", params)
-            return decoded(rpc, lambda: codec.count(found))
+            result = await rpc.call("eth_getTransactionCount", params)
+            return decoded(rpc, lambda: codec.count(result))
 
         answer: int = await self._read_at(ref, fetch)
         return answer
@@ -396,8 +396,8 @@ class EvmChain:
         ]
 
         async def fetch(rpc: Rpc) -> tuple[Wei, ...]:
-            found = [result_or_raise(one) for one in await rpc.batch(requests)]
-            return decoded(rpc, lambda: tuple([Wei(codec.quantity(one)) for one in found]))
+            results = [result_or_raise(result) for result in await rpc.batch(requests)]
+            return decoded(rpc, lambda: tuple([Wei(codec.quantity(result)) for result in results]))
 
         answer: tuple[Wei, ...] = await self._read_at(ref, fetch)
         return answer
@@ -408,12 +408,12 @@ class EvmChain:
         answers = await self.endpoints.all_answers(
             lambda rpc: rpc.call("eth_getTransactionCount", params), self.endpoints.quorum
         )
-        return max(decoded(each.rpc, lambda n=n: codec.count(n)) for each, n in answers)  # type: ignore[misc]
+        return max(decoded(endpoint.rpc, lambda n=n: codec.count(n)) for endpoint, n in answers)  # type: ignore[misc]
 
     # transactions ----------------------------------------------------------------------------
 
     async def fees(self) -> Fees:
-        """Return the next block's base fee and the usual tip: hints, each the endpoints' median."""
+        """Return the next block's base fee and the usual tip, as unverified endpoint medians."""
         return await self._fees.read()
 
     async def submit(self, raw: bytes) -> bytes:
@@ -447,7 +447,7 @@ class EvmChain:
                 return state
 
     async def known(self, transactions: Sequence[bytes]) -> tuple[bool, ...]:
-        """Return for each whether some endpoint has it, mined or not."""
+        """Return for each transaction whether some endpoint has it, mined or pending."""
         return await self._broadcast.known(transactions)
 
     async def receipts(self, transactions: Sequence[bytes]) -> tuple[Receipt | None, ...]:
@@ -468,9 +468,9 @@ class EvmChain:
         await self._broadcast.aclose()
 
 
-def _with_more_gas(one: Simulation, other: Simulation) -> Simulation:
-    """Return the one with more gas: unused gas is free, but running out of gas is paid for."""
-    return max(one, other, key=lambda each: each.gas)
+def _with_more_gas(first: Simulation, second: Simulation) -> Simulation:
+    """Return the simulation with more gas: unused gas is free, but running out is paid for."""
+    return max(first, second, key=lambda simulation: simulation.gas)
 
 
 @contextmanager

@@ -74,21 +74,21 @@ class Logs:
         logs: list[Log] = []
         first, last = int(headers[0].ref.number), headers[-1].ref
         while first <= last.number:
-            end, found = await self.span(addresses, first, last)
-            if any(log.block not in known for log in found):
+            end, span_logs = await self.span(addresses, first, last)
+            if any(log.block not in known for log in span_logs):
                 raise RemoteFault("endpoints", Reason.ENDPOINT_LIED, "logs of another branch")
-            first, logs = end + 1, logs + list(found)
+            first, logs = end + 1, logs + list(span_logs)
         return tuple(logs)
 
     async def span(
         self, addresses: Sequence[bytes], first: int, last: BlockRef, topics: Sequence[bytes] = ()
     ) -> tuple[int, tuple[Log, ...]]:
-        """Return (end, logs of first..end); `last` must be canonical where the end is reached."""
+        """Return (end, logs of first..end). If `end` is `last`, that block must be canonical."""
         while True:
             end = self._span.end(first, last.number)
             try:
                 at = last if end == last.number else None
-                found = await self._range(addresses, first, end, topics, at)
+                logs = await self._range(addresses, first, end, topics, at)
             except TooFewAnswers as fault:
                 if fault.refusals & NEEDS_SMALLER_RANGE and end > first:
                     self._span.narrow(end - first + 1, fault.refusals)
@@ -102,7 +102,7 @@ class Logs:
                     self._span.narrow(end - first + 1)
                 raise
             self._span.accepted(end - first + 1)
-            return end, found
+            return end, logs
 
     async def _range(
         self,
@@ -113,22 +113,22 @@ class Logs:
         at: BlockRef | None,
     ) -> tuple[Log, ...]:
         """Return a quorum's logs of first..end. Each endpoint must have block `at`, if given."""
-        where: dict[str, str] = {"fromBlock": hex(first), "toBlock": hex(end)}
+        block_filter: dict[str, str] = {"fromBlock": hex(first), "toBlock": hex(end)}
         check: list[Request] = []
         if at is not None:
             check = [("eth_getBlockByNumber", [hex(at.number), False])]
         if at is not None and first == end:
-            where = {"blockHash": codec.to_hex(at.hash)}
+            block_filter = {"blockHash": codec.to_hex(at.hash)}
             check = [("eth_getBlockByHash", [codec.to_hex(at.hash), False])]
-        query: Request = ("eth_getLogs", [{**codec.log_filter(addresses, topics), **where}])
+        query: Request = ("eth_getLogs", [{**codec.log_filter(addresses, topics), **block_filter}])
 
         async def fetch(rpc: Rpc) -> tuple[Log, ...]:
-            *blocks, found = await rpc.batch([*check, query])
+            *blocks, result = await rpc.batch([*check, query])
             for block in blocks:
                 if result_or_raise(block) is None or self._headers.read(rpc, block).ref != at:
                     raise missing_block(rpc, at)
-            result_or_raise(found)
-            logs = decoded(rpc, lambda: codec.logs(self._chain, found))
+            result_or_raise(result)
+            logs = decoded(rpc, lambda: codec.logs(self._chain, result))
             if any(not first <= log.block.number <= end for log in logs):
                 raise RemoteFault(rpc.name, Reason.ENDPOINT_LIED, "logs of other blocks")
             if at is not None and any(log.block != at for log in logs if log.block.number == end):
@@ -141,24 +141,25 @@ class Logs:
         self, addresses: Sequence[bytes], headers: Sequence[Header], topics: Sequence[bytes]
     ) -> tuple[Log, ...]:
         """Return the logs of these blocks from their verified receipts."""
-        wanted, first = frozenset(addresses), frozenset(topics)
+        address_set, topic_set = frozenset(addresses), frozenset(topics)
         logs: list[Log] = []
         at, size = 0, _PROVEN
         while at < len(headers):
-            some = headers[at : at + size]
+            batch = headers[at : at + size]
             try:
-                logs += await self._receipts(some)
+                logs += await self._receipts(batch)
             except RemoteFault:
-                if len(some) == 1:
+                if len(batch) == 1:
                     raise
-                size = len(some) // 2  # the receipts may exceed the response size limit
+                size = len(batch) // 2  # the receipts may exceed the response size limit
                 continue
-            at += len(some)
+            at += len(batch)
         return tuple(
             [
                 log
                 for log in logs
-                if log.address in wanted and (not first or first.intersection(log.topics[:1]))
+                if log.address in address_set
+                and (not topic_set or topic_set.intersection(log.topics[:1]))
             ]
         )
 
@@ -167,13 +168,13 @@ class Logs:
         requests = [("eth_getBlockReceipts", [codec.to_hex(header.ref.hash)]) for header in headers]
 
         async def fetch(rpc: Rpc) -> list[Log]:
-            found = await rpc.batch(requests)
-            if None in found:
-                raise missing_block(rpc, headers[found.index(None)].ref)
+            results = await rpc.batch(requests)
+            if None in results:
+                raise missing_block(rpc, headers[results.index(None)].ref)
             try:
                 return [
                     log
-                    for header, entries in zip(headers, found, strict=True)
+                    for header, entries in zip(headers, results, strict=True)
                     for log in receipts.proven_logs(header, result_or_raise(entries))
                 ]
             except mpt.BadProof as error:

@@ -92,11 +92,11 @@ class PolledChain(Protocol):
     """
 
     def bottleneck(self) -> str:
-        """Return what slows down reading, or an empty string."""
+        """Describe the cause of slow reading, or return an empty string."""
         ...
 
     def expect_final(self, number: int) -> None:
-        """Take the hint that a block is final."""
+        """Record a hint that a block is final."""
         ...
 
 
@@ -176,9 +176,9 @@ class Watcher:
                 cause = f"its endpoints report only block {final.number:,} as final"
         return f"{lag}: {cause}" if cause else lag
 
-    def report_unreachable(self, why: str) -> None:
+    def report_unreachable(self, reason: str) -> None:
         """Record why the chain cannot be followed yet. An empty string clears the error."""
-        self._health.stopped = why
+        self._health.stopped = reason
 
     async def run(self) -> None:
         """Follow the chain and its feeds until cancelled."""
@@ -213,9 +213,9 @@ class Watcher:
             if isinstance(self.chain, SampledChain) and self.chain.is_sampled:
                 self._sampled.set()
                 while 2 * HEADS_PER_CHAIN < ref.number - newest.number <= _FAR:
-                    (now,) = await self.chain.by_number([newest.number])
-                    if now.ref.hash != newest.hash:
-                        await self._contradicted(newest, now)
+                    (current,) = await self.chain.by_number([newest.number])
+                    if current.ref.hash != newest.hash:
+                        await self._contradicted(newest, current)
                         return True
                     newest = await self._append_without_headers(newest, ref)
             if ref.number - newest.number > _FAR:
@@ -277,12 +277,12 @@ class Watcher:
 
     async def _check_store(self, ref: BlockRef) -> None:
         """Delete the stored events if they belong to a different branch."""
-        kept = self._store
-        if kept.hash and kept.until <= ref.number:
-            (now,) = await self.chain.by_number([kept.until])
-            if now.ref.hash != kept.hash:
-                log.warning("index_read_again", chain=self.spec.id, block=kept.until)
-                kept.forget(self.spec.start_block)
+        store = self._store
+        if store.hash and store.until <= ref.number:
+            (current,) = await self.chain.by_number([store.until])
+            if current.ref.hash != store.hash:
+                log.warning("index_read_again", chain=self.spec.id, block=store.until)
+                store.forget(self.spec.start_block)
 
     async def _skip_ahead(self, newest: IndexedBlock, ref: BlockRef) -> IndexedBlock:
         """After a long downtime, skip the blocks at which no view will be cut.
@@ -311,14 +311,14 @@ class Watcher:
         while headers:
             stretch = headers[:_STRETCH]
             read = await self.chain.stretch(self._addresses, stretch)
-            until, found = await self._with_successors(stretch[-1].ref.number, read)
-            logs = _by_block(found)
-            taken = until + 1 - headers[0].ref.number
-            self._store.add(until, found, headers[taken - 1].ref.hash)
-            for header in headers[:taken]:
+            until, new_logs = await self._with_successors(stretch[-1].ref.number, read)
+            logs = _by_block(new_logs)
+            block_count = until + 1 - headers[0].ref.number
+            self._store.add(until, new_logs, headers[block_count - 1].ref.hash)
+            for header in headers[:block_count]:
                 ref = header.ref
                 index.append(ref.number, ref.hash, header.timestamp, logs.get(ref.number, ()))
-            headers = headers[taken:]
+            headers = headers[block_count:]
             self._notify()
 
     async def _append_without_headers(self, newest: IndexedBlock, ref: BlockRef) -> IndexedBlock:
@@ -329,15 +329,17 @@ class Watcher:
         addresses, first = self._addresses, BlockNumber(newest.number + 1)
         try:
             read = await self.chain.history(addresses, first, ref)
-            until, found = await self._with_successors(ref.number, read)
+            until, new_logs = await self._with_successors(ref.number, read)
             last = ref if until == ref.number else (await self.chain.by_number([until]))[0].ref
-            named = await self.chain.ancestors(last, max(first, until - HEADS_PER_CHAIN + 1))
+            headers = await self.chain.ancestors(last, max(first, until - HEADS_PER_CHAIN + 1))
         except RemoteFault:
             self._addresses = addresses
             raise
-        logs = _by_block(found)
-        known = {int(each.ref.number): (each.ref.hash, int(each.timestamp)) for each in named}
-        self._store.add(until, found, last.hash)
+        logs = _by_block(new_logs)
+        known = {
+            int(header.ref.number): (header.ref.hash, int(header.timestamp)) for header in headers
+        }
+        self._store.add(until, new_logs, last.hash)
         for number in range(first, until + 1):
             self.index.append(number, *known.get(number, (b"", 0)), logs.get(number, ()))
         self._notify()
@@ -351,7 +353,7 @@ class Watcher:
             await trio.sleep(RETRY_S)
             index = self.index
             if numbers := sorted(index.wanted.copy(), reverse=True)[:_WANTED_AT_ONCE]:
-                with suppress(RemoteFault):  # they stay wanted
+                with suppress(RemoteFault):  # a later round requests them again
                     for header in await self.chain.by_number(numbers):
                         index.identify(header.ref.number, header.ref.hash, header.timestamp)
                     self._notify()
@@ -399,14 +401,14 @@ class Watcher:
         self.moved.set()
         self.moved = trio.Event()
 
-    async def _contradicted(self, newest: IndexedBlock, now: Header) -> None:
+    async def _contradicted(self, newest: IndexedBlock, current: Header) -> None:
         """Handle a finality violation: index the conflicting blocks, then stop following.
 
         Keepers that report the conflict make the network curse the chain (`margin/breaker.py`):
-        a halt that only governance lifts. `now` is the block at the height of `newest`.
+        a halt that only governance lifts. `current` is the block at the height of `newest`.
         """
         indexed = {head.number: head.hash for head in self.index.recent()}
-        changed = [now]
+        changed = [current]
         while indexed.get(changed[0].ref.number - 1, changed[0].parent) != changed[0].parent:
             changed.insert(0, await self._header(changed[0].parent))
         known = indexed.get(changed[0].ref.number - 1) is not None
@@ -419,7 +421,7 @@ class Watcher:
         self.index = index
         self._broken = (
             f"the chain broke its finality: block {newest.number} was 0x{newest.hash.hex()}"
-            f" and is 0x{now.ref.hash.hex()}; restart the keeper once one of them is canonical"
+            f" and is 0x{current.ref.hash.hex()}; restart the keeper once one of them is canonical"
         )
         log.error("finality_broken", chain=self.spec.id, block=newest.number)
 
@@ -431,18 +433,18 @@ class Watcher:
 
     async def _audit(self) -> None:
         """Audit a batch of the index periodically, and distrust the index after a mismatch."""
-        asked, proven_at = -math.inf, b""
+        audited_at, proven_at = -math.inf, b""
         while not self._wrong and not self.spec.ledger:  # UTXO blocks are verified in full
             await aligned_sleep(AUDIT_S)
             newest = self.index.newest
             if newest is None:
                 continue
-            too_soon = newest.hash == proven_at or trio.current_time() < asked + AGAIN_S
+            too_soon = newest.hash == proven_at or trio.current_time() < audited_at + AGAIN_S
             if self._auditor.has_proven(newest.table) and too_soon:
                 continue
-            if self.unproven and trio.current_time() < asked + AGAIN_S:
+            if self.unproven and trio.current_time() < audited_at + AGAIN_S:
                 continue
-            asked = trio.current_time()
+            audited_at = trio.current_time()
             try:
                 header = await self._header(newest.hash)
                 wrong = await self._auditor.check(newest.table, header)
@@ -528,8 +530,8 @@ class Watcher:
 
 
 def _by_block(logs: Sequence[Log]) -> dict[int, list[IndexedLog]]:
-    found: dict[int, list[IndexedLog]] = {}
+    by_block: dict[int, list[IndexedLog]] = {}
     for log in logs:
         row = IndexedLog(log.address, log.topics, log.data, log.block.number)
-        found.setdefault(log.block.number, []).append(row)
-    return found
+        by_block.setdefault(log.block.number, []).append(row)
+    return by_block
