@@ -19,8 +19,6 @@ from eth_abi.abi import encode
 from keeper.common.hashing import keccak
 
 HYPERLANE_VERSION = 3
-HYPERLANE_HEAD = 77
-"""Bytes before the body."""
 CCIP_VERSION = 1
 
 EXTRA_ARGS_V1 = bytes.fromhex("97a657c9")

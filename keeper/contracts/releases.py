@@ -76,7 +76,7 @@ def _unsigned(data: bytes, at: int) -> tuple[int, int]:
     return int.from_bytes(data[at + 1 : end], "big"), end
 
 
-def _layout(creation: bytes) -> tuple[bytes, int]:
+def runtime_layout(creation: bytes) -> tuple[bytes, int]:
     """Return the runtime code in Vyper creation code, and the size of its immutables.
 
     The compiler ends creation code with the CBOR list (source hash, code size, sizes of the data
@@ -93,14 +93,8 @@ def _layout(creation: bytes) -> tuple[bytes, int]:
 
 def fingerprint(creation: bytes) -> Fingerprint:
     """Return the fingerprint of the code that this creation code deploys."""
-    runtime, immutables = _layout(creation)
+    runtime, immutables = runtime_layout(creation)
     return Fingerprint(len(runtime), keccak(runtime).hex(), immutables)
-
-
-def sample_code(creation: bytes) -> bytes:
-    """Return the code that this creation code deploys, with all immutables zero."""
-    runtime, immutables = _layout(creation)
-    return runtime + bytes(immutables)
 
 
 @cache

@@ -9,7 +9,7 @@ The sources are those of npm's `@aave-dao/aave-v3-origin`, compiled here with it
 first time takes half a minute. They are licensed for such use only, and never shipped.
 """
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -99,21 +99,6 @@ class Aave:
         await configurator.tx("setReserveBorrowing", asset, True)
         await configurator.tx("setReserveFlashLoaning", asset, True)
         await configurator.tx("setLiquidationProtocolFee", asset, fee_bps)
-
-    async def emode(
-        self,
-        category: int,
-        bps: tuple[int, int, int],
-        collateral: Sequence[Contract],
-        debt: Sequence[Contract],
-    ) -> None:
-        """Open an eMode category with (loan to value, threshold, 10,000 + bonus)."""
-        configurator = self.configurator
-        await configurator.tx("setEModeCategory", category, *bps, f"category {category}")
-        for token in collateral:
-            await configurator.tx("setAssetCollateralInEMode", token.address, category, True)
-        for token in debt:
-            await configurator.tx("setAssetBorrowableInEMode", token.address, category, True)
 
     async def lend(self, token: Contract, amount: int, lender: str | None = None) -> None:
         """Mint and supply an amount."""

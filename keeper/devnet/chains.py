@@ -183,11 +183,6 @@ class Anvil:
         """Return the HTTP address; a websocket is served on the same port."""
         return f"http://127.0.0.1:{self.port}"
 
-    @property
-    def ws_url(self) -> str:
-        """Return the websocket address."""
-        return f"ws://127.0.0.1:{self.port}"
-
     def key(self, index: int) -> bytes:
         """Return the private key of a funded account."""
         while len(self._keys) <= index:

@@ -11,7 +11,7 @@ is a fixed time step. A block carries a quorum's observations, their signed repo
 
 Keep two things apart when changing it. Input handlers only record facts: a vote, a certificate, a
 block or a timeout. All reactions to facts are in `RULES`. After each input, the first applicable
-rule runs, until none applies. docs/explanation/consensus.md contains the output of `rules_table`.
+rule runs, until none applies. docs/explanation/consensus.md lists `RULES` as a table.
 
 It follows Simplex (Chan, Pass, eprint 2023/463) and Commonware's specification of it. Usage:
 
@@ -999,10 +999,3 @@ RULES = (
     ),
 )
 """In priority order. After every input the first applicable rule runs, until none applies."""
-
-
-def rules_table() -> str:
-    """Return the rules as a Markdown table."""
-    rows = ["| | when | then |", "|---|---|---|"]
-    rows += [f"| {rule.name} | {rule.when} | {rule.then} |" for rule in RULES]
-    return "\n".join(rows) + "\n"

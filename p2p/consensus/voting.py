@@ -8,7 +8,7 @@ number of Byzantine members tolerated, and `config` is the hash of the committee
                    └─ two conflicting votes ─▶ Evidence   slashes the signer's bond
 
 In each view a keeper signs at most one digest over {N, F}, and never both Z and F. `AFTER` encodes
-that rule, and docs/explanation/consensus.md contains the output of `voting_table`. The contract
+that rule, and docs/explanation/consensus.md shows it as a table. The contract
 slashes exactly these violations, so a safety failure exposes at least f + 1 members, with two
 messages each.
 
@@ -92,15 +92,6 @@ def in_conflict(kind_a: Kind, digest_a: bytes, kind_b: Kind, digest_b: bytes) ->
     if kind_a is kind_b or rule is MayFollow.SAME:
         return digest_a != digest_b
     return rule is MayFollow.NEVER
-
-
-def voting_table() -> str:
-    """Return `AFTER` as a Markdown table."""
-    rows = ["| signed | then N | then Z | then F |", "|---|---|---|---|"]
-    for signed in (N, Z, F):
-        cells = " | ".join(AFTER[signed, kind].value for kind in (N, Z, F))
-        rows.append(f"| {signed.name.lower()} | {cells} |")
-    return "\n".join(rows) + "\n"
 
 
 # counting

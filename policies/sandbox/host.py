@@ -87,7 +87,8 @@ class PolicyHost:
         self._encode = api.encoder().encode
         self._recent: deque[tuple[api.MarketView, bytes]] = deque(maxlen=REPLAY_VIEWS)
         self._fault_times: deque[float] = deque(maxlen=BREAK_AFTER)
-        self._quiet_until = 0.0
+        self.quiet_until = 0.0
+        """When the policy is asked again after a fault, on trio's clock."""
         self._busy = trio.Lock()
         self._up = trio.Event()
 
@@ -106,11 +107,6 @@ class PolicyHost:
         """The tail of the running child's output."""
         return b"" if self._child is None else self._child.prints
 
-    @property
-    def quiet_until(self) -> float:
-        """When the policy is asked again after a fault, on trio's clock."""
-        return self._quiet_until
-
     async def kill(self, reason: str) -> None:
         """Kill the child at the operator's request, and count it as a fault."""
         await self._record_fault(PolicyFault("killed", reason))
@@ -128,7 +124,7 @@ class PolicyHost:
         return (
             len(self._fault_times) == BREAK_AFTER
             and self._fault_times[-1] - self._fault_times[0] <= WINDOW_S
-            and trio.current_time() < self._quiet_until
+            and trio.current_time() < self.quiet_until
         )
 
     async def run(self, *, task_status: Any = trio.TASK_STATUS_IGNORED) -> None:
@@ -180,7 +176,7 @@ class PolicyHost:
         if len(view.accounts) > api.MAX_ACCOUNTS:
             raise PolicyFault("oversize", f"a view of {len(view.accounts)} accounts")
         now = trio.current_time()
-        if now < self._quiet_until:
+        if now < self.quiet_until:
             reason = "circuit broken" if self.broken else "backing off"
             raise PolicyFault("quiet", f"{reason} after {self.last_fault}")
         try:
@@ -216,7 +212,7 @@ class PolicyHost:
         self._fault_times.append(now)
         recent = sum(1 for time in self._fault_times if now - time <= WINDOW_S)
         step = min(self.restarts, len(BACKOFF_S) - 1)
-        self._quiet_until = now + (OPEN_S if recent >= BREAK_AFTER else BACKOFF_S[step])
+        self.quiet_until = now + (OPEN_S if recent >= BREAK_AFTER else BACKOFF_S[step])
         self.restarts += 1
 
     def _fall_back(self, view: api.MarketView, started: float, fault: str) -> Outcome:
@@ -250,7 +246,7 @@ class PolicyHost:
                 return Reload(len(self._recent), differ, False, f"replay: {fault}", boot_ms)
             old_child, self._child, self.spec = self._child, child, spec
             self._nursery.start_soon(child.drain)
-            self._quiet_until = 0.0
+            self.quiet_until = 0.0
             self._fault_times.clear()
             self.last = None
         if old_child is not None:

@@ -35,7 +35,6 @@ from keeper.devnet.cluster import KeeperProcess
 from keeper.devnet.contract_harness import MAX_UINT
 from keeper.devnet.flaky_rpc.profile import load
 from keeper.devnet.flaky_rpc.provider import Provider, serve
-from keeper.devnet.morpho import Morpho, deploy_morpho
 from keeper.policy_runtime.venue.borrowers import BorrowerSet
 from keeper.policy_runtime.venue.position_store import PositionStore
 from keeper.settings import config
@@ -49,6 +48,7 @@ from keeper.venues.settings import open_venue, venues_of
 from scripts.benches._figure import at_most, figure
 from tests.support.anvil import CACHE
 from tests.support.lending import E8, ETHER, USD, Lending, lending
+from tests.support.morpho import Morpho, deploy_morpho
 from tests.support.newcomer import PASSWORD, PLACE, Newcomer
 from tests.support.private_relay import PrivateRelay
 

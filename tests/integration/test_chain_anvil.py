@@ -18,7 +18,7 @@ pytestmark = pytest.mark.anvil
 
 async def test_reads_agree_with_the_chain(anvil_binary: Path) -> None:
     async with chain_of(anvil_binary) as anvil:
-        for url in (anvil.url, anvil.ws_url):
+        for url in (anvil.url, f"ws://127.0.0.1:{anvil.port}"):
             chain = EvmChain(ChainId(31501), [url])
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(chain.endpoints.run)
@@ -61,7 +61,7 @@ async def test_a_subscription_wakes_the_tracker(
 ) -> None:
     socket = f"{tmp_path}/anvil.ipc"
     async with chain_of(anvil_binary, no_mining=True, extra=("--ipc", socket)) as anvil:
-        url = anvil.ws_url if kind == "websocket" else socket
+        url = f"ws://127.0.0.1:{anvil.port}" if kind == "websocket" else socket
         chain = EvmChain(ChainId(31501), [url], DepthFinality(3), poll_s=60)
         watcher = Watcher()
         async with trio.open_nursery() as nursery:

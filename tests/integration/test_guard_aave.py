@@ -34,7 +34,7 @@ from tests.support.guard_chains import (
     signed_by,
     until,
 )
-from tests.support.lending import E8, ETHER, USD, lending
+from tests.support.lending import E8, ETHER, USD, lending, open_emode
 
 pytestmark = [pytest.mark.anvil, pytest.mark.npm]
 OWNER, RELAYER = 1, 5
@@ -98,7 +98,7 @@ async def test_an_emode_loop_is_unwound_despite_donated_dust_collateral(
         speck = await harness.token("DUST", 18)
         await aave.list_reserve(staked, feed, (0, 0, 0))  # collateral in the eMode only
         await aave.list_reserve(speck, await harness.feed(E8), (5_000, 6_000, 10_500))
-        await aave.emode(1, (9_300, 9_500, 10_100), [staked], [env.weth])
+        await open_emode(aave, 1, (9_300, 9_500, 10_100), [staked], [env.weth])
         await env.dex.add_pool((staked, env.weth), (50_000 * ETHER, 60_000 * ETHER))
         await aave.pool.tx("setUserEMode", 1, sender=owner)
         await aave.borrow(owner, staked, 100 * ETHER, env.weth, 108 * ETHER)

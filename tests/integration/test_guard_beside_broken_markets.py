@@ -6,11 +6,11 @@ import pytest
 import trio
 
 from keeper.devnet.cluster import KeeperProcess
-from keeper.devnet.morpho import deploy_morpho
 from keeper.venues.deployments import section_of
 from tests.integration.test_venue_morpho import BROKEN_ORACLES, another_market
 from tests.support.anvil import anvil_binary
 from tests.support.lending import CACHE, E8, ETHER, USD
+from tests.support.morpho import deploy_morpho
 from tests.support.newcomer import PASSWORD, PLACE, newcomer
 from tests.support.waiting import fail_after
 

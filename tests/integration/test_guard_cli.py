@@ -45,8 +45,8 @@ def made(env: Lending, home: Path) -> Path:
     """Return a home that works alone beside the lending market."""
     anvil = env.harness.anvil
     home_folder.make(
-        home, None, {anvil.chain: (anvil.ws_url,)}, "guard", mode="shadow", p2p_port=None,
-        http_port=9640, work=TEST_KDF_COST,
+        home, None, {anvil.chain: (f"ws://127.0.0.1:{anvil.port}",)}, "guard",
+        mode="shadow", p2p_port=None, http_port=9640, work=TEST_KDF_COST,
     )  # fmt: skip
     aave, dex = env.aave, env.dex
     section = f"""

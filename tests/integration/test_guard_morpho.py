@@ -6,7 +6,6 @@ import pytest
 import trio
 
 from keeper.common.store import Store
-from keeper.devnet.morpho import deploy_morpho
 from keeper.guard.adapters.morpho_blue import MorphoMarket
 from keeper.guard.market import read_position
 from keeper.guard.rescue import GuardedAccount, GuardSettings, RescueMethod, RescueState
@@ -16,6 +15,7 @@ from keeper.venues.morpho_blue.section import MorphoSpec
 from tests.support.anvil import anvil_binary
 from tests.support.guard_chains import KEEPER, closed, guard_of, mine, until
 from tests.support.lending import CACHE, ETHER, USD, lending
+from tests.support.morpho import deploy_morpho
 
 pytestmark = [pytest.mark.anvil, pytest.mark.npm]
 __all__ = ["anvil_binary"]

@@ -13,12 +13,12 @@ from keeper.common.errors import LocalError
 from keeper.common.units import symbol
 from keeper.contracts import topic
 from keeper.devnet.contract_harness import MAX_UINT, ContractHarness
-from keeper.devnet.morpho import deploy_morpho
 from keeper.guard import repay_helper
 from keeper.venues.port import outputs
 from tests.support.across_contracts import fill, make, spoke
 from tests.support.anvil import chain_of
 from tests.support.lending import CACHE, ETHER, USD, lending
+from tests.support.morpho import deploy_morpho
 
 pytestmark = [pytest.mark.anvil, pytest.mark.npm]
 BOUND = 1_250_000

@@ -3,10 +3,10 @@
 import pytest
 
 from keeper.devnet.hyperliquid.server import serve
-from keeper.devnet.morpho import deploy_morpho
 from keeper.guard.portfolio import PortfolioOptions, fetch_portfolio, loans
 from tests.support.anvil import anvil_binary
 from tests.support.lending import CACHE, ETHER, USD, lending
+from tests.support.morpho import deploy_morpho
 
 pytestmark = [pytest.mark.anvil, pytest.mark.npm]
 __all__ = ["anvil_binary"]

@@ -16,7 +16,7 @@ from keeper.venues.candidates import CANDIDATE_HEALTH_FACTOR
 from keeper.venues.port import outputs
 from tests.support.aave_crowd import Crowd, action, compiled
 from tests.support.anvil import anvil_binary
-from tests.support.lending import E8, ETHER, USD
+from tests.support.lending import E8, ETHER, USD, open_emode
 from tests.support.venue_runner import CHAIN, keeper_at
 
 pytestmark = [pytest.mark.anvil, pytest.mark.npm]
@@ -48,7 +48,7 @@ class Env:
         self.staked = await harness.token("wstETH", 18)
         feed = await harness.deploy(*compiled(DERIVED), made.feed.address)
         await made.aave.list_reserve(self.staked, feed, (7_000, 7_500, 10_600))
-        await made.aave.emode(1, (9_300, 9_500, 10_100), [self.staked], [made.weth])
+        await open_emode(made.aave, 1, (9_300, 9_500, 10_100), [self.staked], [made.weth])
         self.crowd, self.pool = await Crowd.deploy(harness), made.aave.pool
         self.shares = [await made.aave.share(token) for token in (made.weth, self.staked)]
         for token in (made.weth, self.staked, made.usdc):

@@ -12,14 +12,14 @@ from keeper.chain.port import Call as Read
 from keeper.chain.rpc import RpcError
 from keeper.common.store import Store
 from keeper.common.units import PPM
-from keeper.devnet.morpho import deploy_morpho
 from keeper.transactions.request import Mode
 from keeper.venues import close_contract
 from keeper.venues.aave_v3.tasks import TWO_STEP_GAS
 from policies.api import Act, Skip
 from policies.records.format import Received
 from tests.support.anvil import anvil_binary
-from tests.support.lending import CACHE, E8, ETHER, USD
+from tests.support.lending import CACHE, E8, ETHER, USD, open_emode
+from tests.support.morpho import deploy_morpho
 from tests.support.venue_runner import CHAIN, Keeper, keeper_at
 
 pytestmark = [pytest.mark.anvil, pytest.mark.npm]
@@ -79,7 +79,7 @@ async def test_a_loop_in_an_emode_earns_what_was_predicted_at_60_gwei(anvil_bina
         made, harness = keeper.made, keeper.made.harness
         staked, feed = await harness.token("wstETH", 18), await harness.feed(2_400 * E8)
         await made.aave.list_reserve(staked, feed, (0, 0, 0))  # collateral in the eMode only
-        await made.aave.emode(1, (9_300, 9_500, 10_100), [staked], [made.weth])
+        await open_emode(made.aave, 1, (9_300, 9_500, 10_100), [staked], [made.weth])
         await made.dex.add_pool((staked, made.weth), (50_000 * ETHER, 60_000 * ETHER))
         await keeper.helper()
         user, pool = harness.people[2], made.aave.pool

@@ -1,6 +1,6 @@
 """One lending market on a local chain: WETH and USDC on Aave v3.6 and Uniswap v3."""
 
-from collections.abc import AsyncIterator, Iterator, Mapping
+from collections.abc import AsyncIterator, Iterator, Mapping, Sequence
 from contextlib import asynccontextmanager, contextmanager
 from dataclasses import dataclass
 from pathlib import Path
@@ -72,3 +72,19 @@ async def lending(
             dex.quoter = await harness.copied(dex.quoter, at["quoter"])
         await dex.add_pool((usdc, weth), (20_000_000 * USD, 20_000_000 * ETHER // PRICE))
         yield Lending(harness, aave, dex, weth, usdc, feed)
+
+
+async def open_emode(
+    aave: Aave,
+    category: int,
+    bps: tuple[int, int, int],
+    collateral: Sequence[Contract],
+    debt: Sequence[Contract],
+) -> None:
+    """Open an eMode category with (loan to value, threshold, 10,000 + bonus)."""
+    configurator = aave.configurator
+    await configurator.tx("setEModeCategory", category, *bps, f"category {category}")
+    for token in collateral:
+        await configurator.tx("setAssetCollateralInEMode", token.address, category, True)
+    for token in debt:
+        await configurator.tx("setAssetBorrowableInEMode", token.address, category, True)

@@ -7,10 +7,16 @@ from pathlib import Path
 
 import pytest
 
-from keeper.contracts.releases import sample_code
+from keeper.contracts.releases import runtime_layout
 
 ROOT = Path(__file__).resolve().parents[2]
 COMMITS = {1: "e64771d", 2: "57c5806"}
+
+
+def sample_code(creation: bytes) -> bytes:
+    """Return the code that this creation code deploys, with all immutables zero."""
+    runtime, immutables = runtime_layout(creation)
+    return runtime + bytes(immutables)
 
 
 @cache

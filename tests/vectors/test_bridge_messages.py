@@ -10,7 +10,6 @@ from hypothesis import strategies as st
 from keeper.bridges.message import (
     EXTRA_ARGS_V1,
     EXTRA_ARGS_V2,
-    HYPERLANE_HEAD,
     CcipMessage,
     CcipTokens,
     HyperlaneMessage,
@@ -23,6 +22,8 @@ from keeper.bridges.message import (
 from keeper.common.hashing import keccak, type_hash
 
 WORD = keccak(b"word")
+HYPERLANE_HEAD = 77
+"""Bytes before the body."""
 HYPERLANE = HyperlaneMessage(7, 31_501, WORD, 31_502, keccak(b"to"), b"hello")
 CCIP = CcipMessage(
     *(1, 2, 3, 400_000, 200_000, b"\0\0\0\x01", WORD),

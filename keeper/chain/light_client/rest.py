@@ -1,6 +1,6 @@
-"""A client for the four light client routes of a beacon node's REST API, which return SSZ.
+"""A client for three light client routes of a beacon node's REST API, which return SSZ.
 
-    /eth/v1/beacon/light_client/bootstrap/{root}   updates   finality_update   optimistic_update
+    /eth/v1/beacon/light_client/bootstrap/{root}   updates   finality_update
 
 It also reads the node's fork schedule and genesis, which are JSON and are not verified.
 Each request opens a connection, because a light client makes only a few per epoch. The caller
@@ -18,7 +18,6 @@ from keeper.chain.light_client.ssz import (
     Update,
     decode_bootstrap,
     decode_finality_update,
-    decode_optimistic_update,
     decode_update,
 )
 from keeper.common.endpoint_url import parse
@@ -96,18 +95,6 @@ class BeaconRest:
         body = await self._get(f"{_LIGHT}/finality_update")
         try:
             return decode_finality_update(body, size)
-        except ValueError as error:
-            raise self._malformed(error) from error
-
-    async def optimistic_update(self, size: int) -> Update:
-        """Return the newest optimistic update.
-
-        Raises:
-            RemoteFault: the request failed, the node has no update, or the data is malformed.
-        """
-        body = await self._get(f"{_LIGHT}/optimistic_update")
-        try:
-            return decode_optimistic_update(body, size)
         except ValueError as error:
             raise self._malformed(error) from error
 

@@ -38,10 +38,6 @@ from policies.data import export as tabular
 from policies.sandbox.discovery import spec_of
 
 UUSD_PER_USD = 1_000_000
-RivalsOption = Annotated[
-    str,
-    typer.Option(help="one: bids --rival-ppm; crowd: a spread of three; or a JSON file of them."),
-]
 ClusterOption = Annotated[
     str,
     typer.Option("--on", help="Ray cluster to run on, ray://HOST:10001; `ray` starts one here."),

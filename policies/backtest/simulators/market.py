@@ -168,11 +168,6 @@ class MarketSimulator:
                 debt, equity, worth = debt + value, equity - value, worth - value
         return Margin(equity, requirement, debt, worth)
 
-    def margins_now(self) -> list[Margin]:
-        """Return every account's numbers at the current prices, from the columns."""
-        rows = self._columns.all_sums(self._price_row()).tolist()
-        return [Margin(*row) for row in zip(*rows, strict=True)]
-
     def _price_row(self) -> Ints:
         return np.array([self.prices[market] for market in self.markets], dtype=np.int64)
 

@@ -3,8 +3,8 @@
 import pytest
 
 from keeper.contracts import artifact
-from keeper.contracts.releases import CURRENT_VERSION, defects, describe, release_of, sample_code
-from tests.support.released_contracts import released_code
+from keeper.contracts.releases import CURRENT_VERSION, defects, describe, release_of
+from tests.support.released_contracts import released_code, sample_code
 
 
 @pytest.mark.parametrize("version", [1, 2])

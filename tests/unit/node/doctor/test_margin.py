@@ -17,7 +17,6 @@ from keeper.common.reasons import Reason
 from keeper.common.units import ChainId
 from keeper.contracts import artifact, encode_call
 from keeper.contracts.records.bonds import BondStatus
-from keeper.contracts.releases import sample_code
 from keeper.margin.breaker import RestrictedAction
 from keeper.node.doctor import chains, machine
 from keeper.node.doctor import home as homes
@@ -28,7 +27,7 @@ from keeper.settings.network import ChainSpec, NetworkSpec
 from keeper.settings.parameters import Parameters
 from p2p.frost.keyfile import TEST_KDF_COST
 from tests.support.light_client import execution_block
-from tests.support.released_contracts import released_code
+from tests.support.released_contracts import released_code, sample_code
 from tests.support.shared import shared_path
 
 A = ChainId(31501)

@@ -6,14 +6,29 @@ from pathlib import Path
 
 import pytest
 
-from p2p.consensus import core, voting
+from p2p.consensus.core import RULES
+from p2p.consensus.voting import AFTER, F, N, Z
 
 PAGE = Path(__file__).parents[4] / "docs" / "explanation/consensus.md"
 
 
-@pytest.mark.parametrize(
-    ("name", "draw"), [("rules", core.rules_table), ("votes", voting.voting_table)]
-)
+def rules_table() -> str:
+    """Return the rules as a Markdown table."""
+    rows = ["| | when | then |", "|---|---|---|"]
+    rows += [f"| {rule.name} | {rule.when} | {rule.then} |" for rule in RULES]
+    return "\n".join(rows) + "\n"
+
+
+def voting_table() -> str:
+    """Return `AFTER` as a Markdown table."""
+    rows = ["| signed | then N | then Z | then F |", "|---|---|---|---|"]
+    for signed in (N, Z, F):
+        cells = " | ".join(AFTER[signed, kind].value for kind in (N, Z, F))
+        rows.append(f"| {signed.name.lower()} | {cells} |")
+    return "\n".join(rows) + "\n"
+
+
+@pytest.mark.parametrize(("name", "draw"), [("rules", rules_table), ("votes", voting_table)])
 def test_the_page_shows_the_rules_of_the_code(
     name: str, draw: Callable[[], str], request: pytest.FixtureRequest
 ) -> None:

@@ -28,7 +28,7 @@ from policies.backtest.runner import MAX_POINTS, Score, Settings, load
 from policies.backtest.score import CURVES
 from policies.backtest.simulators.deleverage import DeleverageSimulator
 from policies.backtest.simulators.inventory import InventorySimulator
-from policies.backtest.simulators.market import MarketSimulator
+from policies.backtest.simulators.market import Margin, MarketSimulator
 from policies.backtest.trial import LiquidationSimulator
 from policies.closer import Closer
 from policies.data import convert
@@ -61,12 +61,17 @@ def fall(
     return [env.tick(n * 1_000, prices_at(start - step * n)) for n in range(1, ticks + 1)]
 
 
+def margins_from_columns(env: MarketSimulator) -> list[Margin]:
+    rows = env._columns.all_sums(env._price_row()).tolist()
+    return [Margin(*row) for row in zip(*rows, strict=True)]
+
+
 def test_columns_equal_python_integers_to_the_bit() -> None:
     rng = random.Random(3)
     for seed in range(20):
         env = MarketSimulator(generate_view(rng.randrange(10**8, 10**12), 0, 60, seed))
         env.prices.update({ETH: rng.randrange(1, 10**13)})
-        assert env.margins_now() == [env.margin(holder) for holder in env.holders]
+        assert margins_from_columns(env) == [env.margin(holder) for holder in env.holders]
 
 
 def test_extreme_legs_are_exact_too() -> None:
@@ -77,7 +82,7 @@ def test_extreme_legs_are_exact_too() -> None:
     start = generate_view(1_999 * PRICE_UNIT + 7, 0, 1, 1)
     row = Account(b"a" * 32, 0, 0, 0, 0, 0, pack_legs(legs))
     env = MarketSimulator(msgspec.structs.replace(start, accounts=(row,)))
-    assert env.margins_now() == [env.margin(env.holders[0])]
+    assert margins_from_columns(env) == [env.margin(env.holders[0])]
 
 
 def test_a_view_shows_who_is_near_and_opens_tasks_below() -> None:
