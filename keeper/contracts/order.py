@@ -56,7 +56,7 @@ def _types(type_string: str) -> tuple[str, ...]:
 
 
 @dataclass(frozen=True, slots=True)
-class Order:
+class OrderTerms:
     """An order's input, output and destination, with the fields of the order type."""
 
     input_token: bytes
@@ -83,7 +83,7 @@ class Order:
         return encode(_ORIGIN_DATA_TYPES, (*values, fill_deadline))
 
 
-def decode_order(data: bytes) -> Order:
+def decode_order(data: bytes) -> OrderTerms:
     """Return the order of order data.
 
     Raises:
@@ -93,7 +93,7 @@ def decode_order(data: bytes) -> Order:
         token, *rest = decode(_types(ORDER), data)
     except (DecodingError, OverflowError) as error:
         raise ValueError(f"order data of {len(data)} bytes is not an Order") from error
-    return Order(bytes.fromhex(token[2:]), *rest)
+    return OrderTerms(bytes.fromhex(token[2:]), *rest)
 
 
 @lru_cache(maxsize=1 << 14)  # a filler reads all open orders again in every view

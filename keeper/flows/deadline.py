@@ -16,7 +16,7 @@ from dataclasses import dataclass
 
 from keeper.common.abi import word
 from keeper.common.units import PPM
-from keeper.contracts.order import OnchainOrder, Order
+from keeper.contracts.order import OnchainOrder, OrderTerms
 
 
 @dataclass(frozen=True, slots=True)
@@ -73,7 +73,7 @@ def make_order(
         raise ValueError("no time is left before the health floor: reduce the position instead")
     if required.amount <= 0 or input_amount <= 0:
         raise ValueError("an order's input and output must be positive")
-    order = Order(
+    order = OrderTerms(
         input_token=input_token,
         input_amount=input_amount,
         output_token=word(required.token),
@@ -86,7 +86,9 @@ def make_order(
     return OnchainOrder(now + seconds, order.encode())
 
 
-def covers_deposit(order: Order, fill_deadline: int, required: RequiredDeposit, until: int) -> bool:
+def covers_deposit(
+    order: OrderTerms, fill_deadline: int, required: RequiredDeposit, until: int
+) -> bool:
     """Return whether filling an order delivers the required deposit by a given time."""
     return (
         order.recipient == required.account

@@ -36,7 +36,7 @@ from policies.records.format import (
     Awarded,
     Decided,
     Entry,
-    Received,
+    ReceiptEntry,
     RecordedBid,
     Sealed,
     Sent,
@@ -213,7 +213,7 @@ class CompetitionRecorder:
             return  # without a price, the gas would be recorded as free
         price = award.price if rank == 0 else 0
         self.put(
-            Received(
+            ReceiptEntry(
                 *place,
                 int(receipt.succeeded),
                 receipt.gas_used,

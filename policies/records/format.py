@@ -122,7 +122,7 @@ class Sent(msgspec.Struct, frozen=True, tag="sent"):
     hash: bytes
 
 
-class Received(msgspec.Struct, frozen=True, tag="received"):
+class ReceiptEntry(msgspec.Struct, frozen=True, tag="received"):
     """A receipt. In a task's last one, `predicted` and `realised` are the net profit in µUSD."""
 
     task: bytes
@@ -157,7 +157,7 @@ Entry = (
     | UncertifiedBid
     | Awarded
     | Sent
-    | Received
+    | ReceiptEntry
     | RecordedMarket
     | StartingBook
 )

@@ -24,7 +24,7 @@ from policies.records.format import (
     Awarded,
     Decided,
     Entry,
-    Received,
+    ReceiptEntry,
     RecordedBid,
     Sent,
     UncertifiedBid,
@@ -48,7 +48,7 @@ class TaskHistory:
     bids: tuple[RecordedBid, ...]
     awards: tuple[Awarded, ...]
     sent: tuple[Sent, ...]
-    received: tuple[Received, ...]
+    received: tuple[ReceiptEntry, ...]
     uncertified: tuple[UncertifiedBid, ...] = ()
 
 
@@ -103,7 +103,7 @@ def tasks_of(path: Path) -> list[TaskSummary]:
                 )
         elif isinstance(entry, Awarded) and entry.task in summaries:
             summaries[entry.task] = replace(summaries[entry.task], price=entry.price)
-        elif isinstance(entry, Received) and entry.task in summaries and entry.realised:
+        elif isinstance(entry, ReceiptEntry) and entry.task in summaries and entry.realised:
             summaries[entry.task] = replace(summaries[entry.task], realised=entry.realised)
     return list(summaries.values())
 
@@ -133,7 +133,7 @@ def history_of(path: Path, task: bytes) -> TaskHistory:
                 awards.append(entry)
             case Sent() if entry.task == task:
                 sent.append(entry)
-            case Received() if entry.task == task:
+            case ReceiptEntry() if entry.task == task:
                 received.append(entry)
             case _:
                 continue

@@ -21,7 +21,7 @@ from keeper.common.abi import word
 from keeper.common.errors import ConfigError, KeyFileError
 from keeper.common.store import Store
 from keeper.common.units import ChainId, symbol
-from keeper.contracts.order import OnchainOrder, Order
+from keeper.contracts.order import OnchainOrder, OrderTerms
 from keeper.contracts.port import Call
 from keeper.contracts.records.escrow import Flow
 from keeper.contracts.records.ledger import LossLedger
@@ -510,7 +510,7 @@ def test_an_intent_is_opened_and_followed(home: Home) -> None:
         to_address=hexed(call.to or b""), sender=hexed(here.actor("alice")), data=call.data
     )
     assert not receipt.is_error
-    wanted = Order(
+    wanted = OrderTerms(
         here.at["DevToken"],
         *(100, word(there.at["DevToken"]), 90, word(there.actor("carol")), bytes(32)),
         *(there.chain, word(there.at["Intents"])),

@@ -9,7 +9,7 @@ from eth_account import Account
 
 from keeper.common.abi import word
 from keeper.common.hashing import keccak
-from keeper.contracts.order import GaslessOrder, OnchainOrder, Order, ResolvedOrder, resolve
+from keeper.contracts.order import GaslessOrder, OnchainOrder, OrderTerms, ResolvedOrder, resolve
 from keeper.contracts.records.intents import orders
 from keeper.margin.breaker import BreakerLevel
 from keeper.snapshot.bounds import IN_FLIGHT
@@ -31,10 +31,10 @@ def net(deployed: list[ContractEnv]) -> Iterator[Net]:
         yield Net(deployed)
 
 
-def wanted(net: Net, **changes: Any) -> Order:
+def wanted(net: Net, **changes: Any) -> OrderTerms:
     """Alice gives 100 on the first chain for 90 to carol on the second."""
     here, there = net.envs[0], net.envs[1]
-    order = Order(
+    order = OrderTerms(
         input_token=here.at["DevToken"],
         input_amount=100,
         output_token=word(there.at["DevToken"]),
@@ -47,7 +47,7 @@ def wanted(net: Net, **changes: Any) -> Order:
     return replace(order, **changes)
 
 
-def opened(net: Net, order: Order, nonce: int = 0) -> ResolvedOrder:
+def opened(net: Net, order: OrderTerms, nonce: int = 0) -> ResolvedOrder:
     """Open an order as alice; the id is what Python computes, and the contract agrees."""
     here = net.envs[0]
     asked = OnchainOrder(here.now + LIFE_S, order.encode())

@@ -18,7 +18,7 @@ from policies.liquidation import Liquidation
 from policies.records.format import (
     Awarded,
     Decided,
-    Received,
+    ReceiptEntry,
     RecordedBid,
     RecordWriter,
     Sent,
@@ -153,7 +153,7 @@ def node_record(tmp_path_factory: pytest.TempPathFactory) -> tuple[Path, Act]:
         record.append(RecordedBid(1, act.task, act.price))
         record.append(Awarded(1, act.task, (b"\x01" * 20,), act.price - 1))
         record.append(Sent(act.task, "liquidate", 31337, b"\x02" * 32))
-        record.append(Received(act.task, "liquidate", 31337, b"\x02" * 32, 1, 9, 9, 100, 99))
+        record.append(ReceiptEntry(act.task, "liquidate", 31337, b"\x02" * 32, 1, 9, 9, 100, 99))
         record.append(Awarded(1, b"\x09" * 32, (b"\x01" * 20,), 1))
     return path, act
 

@@ -32,7 +32,7 @@ from keeper.transactions.request import Mode, SenderRole
 from keeper.venues.perpetual_v2.calls import LIQUIDATION_GAS
 from keeper.venues.settings import open_venue, venues_of
 from policies.api import Act, MarketView
-from policies.records.format import Decided, Entry, Received, RecordReader, Sealed, Viewed
+from policies.records.format import Decided, Entry, ReceiptEntry, RecordReader, Sealed, Viewed
 from policies.sandbox.host import PolicySpec
 from tests.support.anvil import CACHE, anvil_binary, chain_of
 from tests.support.policy_contracts import (
@@ -368,7 +368,7 @@ def recorded(keeper: KeeperProcess) -> list[Entry]:
     return list(RecordReader(file))
 
 
-def viewed_for(entries: Sequence[Entry], result: Received) -> Viewed:
+def viewed_for(entries: Sequence[Entry], result: ReceiptEntry) -> Viewed:
     """Return the view on which the policy predicted a result's profit."""
     views = {(one.desk, one.view.view): one for one in entries if isinstance(one, Viewed)}
     return next(
@@ -380,7 +380,7 @@ def viewed_for(entries: Sequence[Entry], result: Received) -> Viewed:
     )
 
 
-def check_prediction(entries: Sequence[Entry], result: Received, view: MarketView) -> None:
+def check_prediction(entries: Sequence[Entry], result: ReceiptEntry, view: MarketView) -> None:
     """Compare the profit before gas, and the gas units, with the policy's prediction.
 
     The gas price is left out. The keeper offers twice the usual tip, and on this chain its own
@@ -389,7 +389,7 @@ def check_prediction(entries: Sequence[Entry], result: Received, view: MarketVie
     """
     (gas,) = view.gas
     units = next(task.gas_units for task in view.tasks if task.task == result.task)
-    receipts = [one for one in entries if isinstance(one, Received) and one.task == result.task]
+    receipts = [one for one in entries if isinstance(one, ReceiptEntry) and one.task == result.task]
     paid = sum(one.gas_used * one.gas_price for one in receipts) * gas.coin_price // 10**20
     expected = units * gas.price_wei * gas.coin_price // 10**20
     assert result.status == 1
@@ -445,7 +445,7 @@ async def works_on_venues(cluster: Cluster) -> None:
     assert left < await perp.balance.call("getTakerPositionSize", me, perp.base.address) * 2
     await keeper.stop()
     entries = recorded(keeper)
-    results = [one for one in entries if isinstance(one, Received) and one.realised]
+    results = [one for one in entries if isinstance(one, ReceiptEntry) and one.realised]
     views = {one.task: viewed_for(entries, one) for one in results}
     for result in results:
         check_prediction(entries, result, views[result.task].view)

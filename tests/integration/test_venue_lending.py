@@ -16,7 +16,7 @@ from keeper.transactions.request import Mode
 from keeper.venues import close_contract
 from keeper.venues.aave_v3.tasks import TWO_STEP_GAS
 from policies.api import Act, Skip
-from policies.records.format import Received
+from policies.records.format import ReceiptEntry
 from tests.support.anvil import anvil_binary
 from tests.support.lending import CACHE, E8, ETHER, USD, open_emode
 from tests.support.morpho import deploy_morpho
@@ -323,7 +323,9 @@ async def test_without_the_helper_a_failed_sale_stays_open_until_it_is_sold(
             assert runner.ended == {"succeeded": 1}
             assert runner.realised > 0
             assert "sold" not in runner.status()["trouble"]
-            used = sum(entry.gas_used for entry in keeper.entries if isinstance(entry, Received))
+            used = sum(
+                entry.gas_used for entry in keeper.entries if isinstance(entry, ReceiptEntry)
+            )
             assert runner.venue.separate_gas_units == used > 0, "receipts price the next task"
             assert used == pytest.approx(TWO_STEP_GAS, rel=0.1)
         assert await made.weth.call("balanceOf", me) == 0

@@ -20,7 +20,7 @@ from keeper.common.abi import word
 from keeper.common.hashing import keccak, type_hash
 from keeper.common.merkle import merkle_proof
 from keeper.contracts.calls import BY_VOTES, SealTuple, decision_call, decision_call_by_votes
-from keeper.contracts.order import ORDER, Order
+from keeper.contracts.order import ORDER, OrderTerms
 from keeper.contracts.port import Call
 from keeper.contracts.records.events import leaf_used, rows, unsigned
 from keeper.contracts.records.positions import SystemAccount, pool_account, system_account
@@ -466,6 +466,8 @@ class Campaign:
         self.send(at, "DevToken", "mint", env.actor("user"), amount)
         self.send(at, "DevToken", "approve", env.at["Intents"], amount, sender="user")
         output = (word(other.at["DevToken"]), amount, word(other.actor("user")), bytes(32))
-        order = Order(env.at["DevToken"], amount, *output, other.chain, word(other.at["Intents"]))
+        order = OrderTerms(
+            env.at["DevToken"], amount, *output, other.chain, word(other.at["Intents"])
+        )
         call = (env.now + 96 * HOUR, type_hash(ORDER), order.encode())
         self.counts["intents"] += not self.send(at, "Intents", "open", call, sender="user")

@@ -5,7 +5,7 @@ from typing import TYPE_CHECKING
 
 from keeper.chain.index.observation import SeenCommitment
 from keeper.common.abi import word
-from keeper.contracts.order import OnchainOrder, Order, resolve
+from keeper.contracts.order import OnchainOrder, OrderTerms, resolve
 from keeper.snapshot.competition.bids import PAYEE_PREFIX, Bid, BidVector, make_vector
 from keeper.snapshot.competition.order_state import OrderAward
 from keeper.snapshot.competition.state import AwardState, decode
@@ -101,7 +101,9 @@ class Orders:
         run.send(at, "DevToken", "mint", env.actor(USER), given)
         run.send(at, "DevToken", "approve", env.at["Intents"], given, sender=USER)
         output = (word(other.at["DevToken"]), asked, word(other.actor(USER)), bytes(32))
-        order = Order(env.at["DevToken"], given, *output, other.chain, word(other.at["Intents"]))
+        order = OrderTerms(
+            env.at["DevToken"], given, *output, other.chain, word(other.at["Intents"])
+        )
         call = OnchainOrder(env.now + 6 * HOUR, order.encode())
         nonce = env.call("Intents", "nonces", env.actor(USER)).value
         place = (NETWORK, env.chain, env.at["Intents"])

@@ -5,7 +5,7 @@ from typing import Any
 
 from keeper.common.abi import word
 from keeper.common.hashing import keccak
-from keeper.contracts.order import Order
+from keeper.contracts.order import OrderTerms
 from keeper.contracts.records.intents import RESOLVED
 from keeper.snapshot.competition.bids import PAYEE_PREFIX
 from keeper.snapshot.competition.order_state import OrderAuctions
@@ -58,7 +58,7 @@ class OrderEnv(ClearingEnv):
     ) -> bytes:
         """Open an order and return its id."""
         settler, token = word(address(B, "Intents")), word(self.token(B))
-        order = Order(self.token(A), gives, token, asks, word(user), bytes(32), B, settler)
+        order = OrderTerms(self.token(A), gives, token, asks, word(user), bytes(32), B, settler)
         order, deadline = replace(order, **changes), self.chains[A].now + life_s
         id_ = keccak(b"order %d" % len(self.origin_data))
         data = self.origin_data[id_] = order.origin_data(deadline)

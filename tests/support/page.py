@@ -43,7 +43,7 @@ from p2p.consensus.wal import StoreLog
 from p2p.port import PeerView, Role
 from p2p.scoring import PeerStanding
 from p2p.types import Certificate, Committee, Kind, Member
-from policies.records.format import Received
+from policies.records.format import ReceiptEntry
 from tests.support.clearing_model import (
     ETH,
     NETWORK,
@@ -228,7 +228,7 @@ class DashboardFixture:
         self.poll()
         earned = 31_250_000
         self.parts.recorder.on_entry(
-            Received(subject, "execute", B, b"\xab" * 32, 1, 210_000, 10**9, 30_000_000, earned)
+            ReceiptEntry(subject, "execute", B, b"\xab" * 32, 1, 210_000, 10**9, 30_000_000, earned)
         )
         env.close(who, bonus=earned)
         self.view()

@@ -12,7 +12,7 @@ from keeper.contracts.order import (
     FillInstruction,
     GaslessOrder,
     OnchainOrder,
-    Order,
+    OrderTerms,
     Output,
     ResolvedOrder,
     decode_order,
@@ -22,7 +22,7 @@ from keeper.contracts.records.intents import OPEN_TOPIC, RESOLVED
 
 A, B = b"\xaa" * 20, b"\xbb" * 20
 W = tuple(keccak(bytes([at])) for at in range(6))
-ORDER = Order(A, 100, W[0], 90, W[1], W[2], 31_502, W[3])
+ORDER = OrderTerms(A, 100, W[0], 90, W[1], W[2], 31_502, W[3])
 TYPES: dict[str, str] = {
     # as specified in the ERC
     "GaslessCrossChainOrder": (

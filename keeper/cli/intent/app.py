@@ -35,7 +35,7 @@ from keeper.common.errors import ConfigError
 from keeper.common.hex_input import read_address
 from keeper.common.units import ChainId
 from keeper.contracts import encode_call
-from keeper.contracts.order import OnchainOrder, Order, resolve
+from keeper.contracts.order import OnchainOrder, OrderTerms, resolve
 from keeper.contracts.records.intents import OpenOrder, fills, orders
 from keeper.flows.certified_state import CertifiedState, load_state
 from keeper.flows.client.planning import Planner, order_fee_note
@@ -138,7 +138,7 @@ def open_order(
 def _warn_of_low_fee(
     spec: network.NetworkSpec,
     origin: network.ChainSpec,
-    order: Order,
+    order: OrderTerms,
     planner: Planner | None = None,
 ) -> None:
     destination = spec.chain(ChainId(order.destination_chain))
@@ -147,7 +147,7 @@ def _warn_of_low_fee(
 
 
 def _unconfirmed_order(
-    settings: config.Config, settler: bytes, order: Order, now: int
+    settings: config.Config, settler: bytes, order: OrderTerms, now: int
 ) -> OnchainOrder | None:
     """Return this order with its deadline if an earlier attempt left it unconfirmed."""
     for to, data in notes_of(settings).calls():
@@ -163,7 +163,7 @@ def _opening(onchain_order: OnchainOrder) -> bytes:
     return encode_call("Intents", "open", struct)
 
 
-def _calls(settler: bytes, order: Order, onchain_order: OnchainOrder) -> list[BatchCall]:
+def _calls(settler: bytes, order: OrderTerms, onchain_order: OnchainOrder) -> list[BatchCall]:
     return [
         BatchCall(
             order.input_token,

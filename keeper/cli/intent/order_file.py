@@ -19,7 +19,7 @@ from keeper.common.durations import parse_duration
 from keeper.common.errors import ConfigError
 from keeper.common.files import read_json
 from keeper.common.hex_input import read_address, read_bytes
-from keeper.contracts.order import OnchainOrder, Order, ResolvedOrder
+from keeper.contracts.order import OnchainOrder, OrderTerms, ResolvedOrder
 from keeper.contracts.records.events import address
 from keeper.contracts.records.positions import accounts
 from keeper.flows.certified_state import load_state
@@ -117,7 +117,9 @@ def _check_names(row: Mapping[str, Any], where: str) -> None:
         )
 
 
-def read_order(spec: NetworkSpec, row: Mapping[str, Any], where: str) -> tuple[ChainSpec, Order]:
+def read_order(
+    spec: NetworkSpec, row: Mapping[str, Any], where: str
+) -> tuple[ChainSpec, OrderTerms]:
     """Return the origin and the order of a JSON object.
 
     Raises:
@@ -137,7 +139,7 @@ def read_order(spec: NetworkSpec, row: Mapping[str, Any], where: str) -> tuple[C
     field("fill_within_s", lambda _: within_s(row))
     if "health_ppm" in row:
         field("health_ppm", partial(_integer, bits=62))
-    return origin, Order(
+    return origin, OrderTerms(
         input_token=field("input_token", partial(read_token, origin)),
         input_amount=field("input_amount", partial(_integer, bits=256)),
         output_token=word(field("output_token", partial(read_token, destination))),
@@ -149,7 +151,7 @@ def read_order(spec: NetworkSpec, row: Mapping[str, Any], where: str) -> tuple[C
     )
 
 
-def asked(home: Path, row: Mapping[str, Any], order: Order, now: int) -> OnchainOrder:
+def asked(home: Path, row: Mapping[str, Any], order: OrderTerms, now: int) -> OnchainOrder:
     """Return an order with its deadline.
 
     Raises:
@@ -165,7 +167,7 @@ def asked(home: Path, row: Mapping[str, Any], order: Order, now: int) -> Onchain
     return make_order(need, order.input_token, order.input_amount, now, seconds)
 
 
-def _need(order: Order, health_ppm: int) -> RequiredDeposit:
+def _need(order: OrderTerms, health_ppm: int) -> RequiredDeposit:
     """Return an order's output as the deposit that the receiving margin account requires."""
     if not any(order.vault):
         raise ConfigError(

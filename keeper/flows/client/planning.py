@@ -17,7 +17,7 @@ from keeper.common.amounts import (
 )
 from keeper.common.errors import ConfigError, UnreachableError
 from keeper.common.units import PPM, ceil_div, ppm_ceil, symbol, symbol_text
-from keeper.contracts.order import Order
+from keeper.contracts.order import OrderTerms
 from keeper.contracts.records.positions import pool_account
 from keeper.flows.client import account, perps, settler, vault
 from keeper.flows.client.connection import LOG_SPAN, Connection, find_token, hex_of
@@ -40,7 +40,7 @@ def _low_fee_note(offered: int, usual: int, input_token: Token) -> str:
 
 
 def order_fee_note(
-    origin: ChainSpec, destination: ChainSpec, order: Order, planner: "Planner | None" = None
+    origin: ChainSpec, destination: ChainSpec, order: OrderTerms, planner: "Planner | None" = None
 ) -> str:
     """Return a warning if an order that is not a swap offers a low fee, or an empty text.
 
@@ -126,7 +126,7 @@ class Planner:
             self.notes.append(note)
         return base_amount + offered
 
-    def _add_order(self, origin: ChainSpec, order: Order, within_s: int) -> None:
+    def _add_order(self, origin: ChainSpec, order: OrderTerms, within_s: int) -> None:
         if not MIN_WITHIN_S <= within_s <= MAX_WITHIN_S:
             raise ConfigError(f"a deadline in {within_s} s is not between 10 seconds and 30 days")
         destination = self.connection.chain(order.destination_chain)
@@ -150,7 +150,7 @@ class Planner:
                 f" had no fill in its last {LOG_SPAN} blocks"
             )
 
-    def order(self, origin: ChainSpec, order: Order, within_s: int) -> TraderIntent:
+    def order(self, origin: ChainSpec, order: OrderTerms, within_s: int) -> TraderIntent:
         """Plan an order whose amounts are given."""
         token = self.connection.token(origin, hex_of(order.input_token))
         vault.check_wallet(self.connection, origin, token, order.input_amount)

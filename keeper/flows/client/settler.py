@@ -12,7 +12,7 @@ from keeper.common.abi import word
 from keeper.common.hashing import keccak
 from keeper.common.units import ceil_div, ppm_ceil, symbol
 from keeper.contracts import topic
-from keeper.contracts.order import OnchainOrder, Order, resolve
+from keeper.contracts.order import OnchainOrder, OrderTerms, resolve
 from keeper.contracts.records.events import address
 from keeper.flows.client.account import vaults
 from keeper.flows.client.connection import LOG_SPAN, Connection, ContractCall
@@ -84,13 +84,13 @@ def make_order(
     destination: ChainSpec,
     requested: tuple[Token, int],
     recipient: bytes,
-) -> Order:
+) -> OrderTerms:
     """Return an order to an address (20 bytes) or to a margin account (32 bytes).
 
     A margin account is credited in the destination's newest vault.
     """
     vault = vaults(connection, destination)[-1] if len(recipient) == 32 else b""
-    return Order(
+    return OrderTerms(
         input_token=offered[0].address,
         input_amount=offered[1],
         output_token=word(requested[0].address),
@@ -102,7 +102,9 @@ def make_order(
     )
 
 
-def next_order_id(connection: Connection, origin: ChainSpec, order: Order, deadline: int) -> bytes:
+def next_order_id(
+    connection: Connection, origin: ChainSpec, order: OrderTerms, deadline: int
+) -> bytes:
     """Return the id that an order gets if it is the owner's next one on its origin."""
     settler = connection.address(origin, "Intents")
     (nonce,) = connection.read(origin.id, settler, "Intents", "nonces", connection.owner)
@@ -113,7 +115,7 @@ def next_order_id(connection: Connection, origin: ChainSpec, order: Order, deadl
 
 
 def open_order(
-    connection: Connection, origin: ChainSpec, order: Order, deadline: int
+    connection: Connection, origin: ChainSpec, order: OrderTerms, deadline: int
 ) -> tuple[bytes, str]:
     """Lock an order's input, and return the order's id and the transaction's hash."""
     token = connection.token(origin, "0x" + order.input_token.hex())

@@ -4,7 +4,7 @@ archive ─ decisions since the last poll ─▶ Award, Penalty ──┐
 recorder ─ receipts ─▶ liquidations, other transactions ────┴─▶ EventLog
 
 The archive stores the finalized views. The recorder logs this keeper's bids and transactions, and
-`Received` is its entry for a receipt. An award's target is the position to liquidate.
+`ReceiptEntry` is its entry for a receipt. An award's target is the position to liquidate.
 """
 
 import time
@@ -21,7 +21,7 @@ from keeper.snapshot.archive import Archive, ArchivedView
 from keeper.snapshot.competition.task import Target
 from keeper.snapshot.decisions import Decision
 from policies.lib.view_index import WEI_PRICE
-from policies.records.format import Entry, Received
+from policies.records.format import Entry, ReceiptEntry
 
 LOOK_BACK = 500
 """Views that are read again at startup, to log events that were missed."""
@@ -136,7 +136,7 @@ class NetworkEvents:
 
     def on_record_entry(self, entry: Entry) -> None:
         """Log a record entry if it is a receipt, and record its earnings."""
-        if not isinstance(entry, Received):
+        if not isinstance(entry, ReceiptEntry):
             return
         if entry.step != "execute":
             record_receipt(self._event_log, entry, EarningKind.OTHER_WORK)

@@ -1,9 +1,10 @@
 """Record the earnings of this keeper's receipts, and log its liquidations at venues.
 
-venue runner ─▶ record ─▶ Received ─┬▶ earnings, net of gas
-                                    └▶ one event per liquidation, at its last receipt
+venue runner ─▶ record ─▶ ReceiptEntry ─┬▶ earnings, net of gas
+                                        └▶ one event per liquidation, at its last receipt
 
-The record is the keeper's log of decisions and transactions. `Received` is its entry for a receipt.
+The record is the keeper's log of decisions and transactions. `ReceiptEntry` is its entry for a
+receipt.
 """
 
 import time
@@ -13,18 +14,18 @@ from keeper.node.dashboard.event_log import DashboardEvent, EarningKind, EventLo
 from keeper.node.dashboard.formatting import chain_name, dollars, title
 from keeper.node.monitoring.alerts import Urgency
 from keeper.node.monitoring.gas_balance import GWEI
-from policies.records.format import Received
+from policies.records.format import ReceiptEntry
 
 
 def record_receipt(
-    event_log: EventLog, entry: Received, kind: EarningKind = EarningKind.LIQUIDATIONS
+    event_log: EventLog, entry: ReceiptEntry, kind: EarningKind = EarningKind.LIQUIDATIONS
 ) -> None:
     """Record a transaction's profit and its gas cost."""
     paid = ceil_div(entry.gas_used * entry.gas_price, GWEI)
     event_log.record_earning(entry.hash, kind, entry.realised, entry.chain, paid)
 
 
-def record_liquidation(event_log: EventLog, entry: Received) -> None:
+def record_liquidation(event_log: EventLog, entry: ReceiptEntry) -> None:
     """Log a liquidation at a venue. Receipts of its preparatory steps are ignored."""
     if not entry.predicted and not entry.realised:
         return

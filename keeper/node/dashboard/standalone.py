@@ -22,7 +22,7 @@ from keeper.node.monitoring.network_checks import chain_alert, disk_alerts, venu
 from keeper.policy_runtime.venue.runner import NOT_SENT
 from keeper.settings.config import Config
 from keeper.transactions.ledger import TransactionLedger
-from policies.records.format import Entry, Received
+from policies.records.format import Entry, ReceiptEntry
 
 FIRST_ANSWER_S = 15.0
 """How long a chain may take to answer for the first time."""
@@ -89,7 +89,7 @@ class StandaloneDashboard:
 
     def on_record_entry(self, entry: Entry) -> None:
         """Log a record entry if it is a receipt, and record its earnings."""
-        if isinstance(entry, Received):
+        if isinstance(entry, ReceiptEntry):
             record_receipt(self._event_log, entry)
             record_liquidation(self._event_log, entry)
 

@@ -36,7 +36,7 @@ from keeper.policy_runtime.venue.services import RunnerServices
 from keeper.transactions.request import Intent, Mode, SenderRole, Status
 from keeper.venues.port import Venue, outputs
 from policies.api import Act, Decision, MarketView, Skip
-from policies.records.format import Received, Sent
+from policies.records.format import ReceiptEntry, Sent
 
 log = structlog.get_logger(__name__)
 
@@ -253,7 +253,7 @@ class ActDispatcher:
             profits = (result.predicted, result.realised) if at == last else (0, 0)
             gas = receipt.gas_used, receipt.gas_price
             record(Sent(*place))
-            record(Received(*place, int(receipt.succeeded), *gas, *profits))
+            record(ReceiptEntry(*place, int(receipt.succeeded), *gas, *profits))
 
     def _remember(self, task: bytes) -> None:
         if len(self._reported) >= _MAX_REPORTED:

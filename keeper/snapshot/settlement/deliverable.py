@@ -11,7 +11,7 @@ from functools import lru_cache
 
 from keeper.common.abi import calldata, word
 from keeper.common.units import ChainId
-from keeper.contracts.order import Order, decode_delivery
+from keeper.contracts.order import OrderTerms, decode_delivery
 from keeper.contracts.port import Call, Tables
 from keeper.contracts.records.events import address
 from keeper.contracts.records.intents import ORDER_CACHE_SIZE, OpenOrder, fills, orders
@@ -28,7 +28,7 @@ class Deliverable:
     """An open order with its decoded terms, and the asset and decimals of its input and output."""
 
     open: OpenOrder
-    order: Order
+    order: OrderTerms
     input_asset: bytes
     output_asset: bytes
     settler: bytes
@@ -93,7 +93,7 @@ def _decoded(
         return None
     if not (vault in known_vaults if any(vault) else recipient == word(address(recipient))):
         return None
-    order = Order(
+    order = OrderTerms(
         input_token=open_order.input_token,
         input_amount=open_order.input_amount,
         output_token=token,

@@ -13,7 +13,7 @@ from keeper.node.dashboard.venues import venue_summary
 from keeper.settings.config import Config
 from keeper.settings.sections import Http, NodeSection
 from keeper.transactions.ledger import TransactionLedger
-from policies.records.format import Received
+from policies.records.format import ReceiptEntry
 
 READ = {"head": 7, "final": 5, "trouble": ""}
 DESK = {"venue": "here", "trouble": "", "notes": "", "predicted_uusd": 154_790_000}
@@ -57,8 +57,8 @@ def test_liquidation_earnings_are_recorded_and_shown() -> None:
     )  # fmt: skip
     gas = (1, 200_000, 10**9)
     for entry in (
-        Received(b"t", "liquidate", 8453, b"\1" * 32, *gas, 0, 0),
-        Received(b"t", "swap", 8453, b"\2" * 32, *gas, 90_000_000, 85_000_000),
+        ReceiptEntry(b"t", "liquidate", 8453, b"\1" * 32, *gas, 0, 0),
+        ReceiptEntry(b"t", "swap", 8453, b"\2" * 32, *gas, 90_000_000, 85_000_000),
     ):
         owner.on_record_entry(entry)
         owner.on_record_entry(entry)  # as after a restart

@@ -10,7 +10,7 @@ from policies.records.folder import RecordFolder
 from policies.records.format import (
     Decided,
     Entry,
-    Received,
+    ReceiptEntry,
     RecordedBid,
     RecordedMarket,
     RecordError,
@@ -28,7 +28,7 @@ ENTRIES: list[Entry] = [
     Decided(1, "liquidation", "liquidation", (), state_hash(b"")),
     RecordedBid(1, b"t" * 32, 5),
     RecordedMarket(1000, ((b"ETH", 2 * 10**11),)),
-    Received(b"t" * 32, "liquidate", 1, b"h" * 32, 1, 324_494, 10**9, 100, 99),
+    ReceiptEntry(b"t" * 32, "liquidate", 1, b"h" * 32, 1, 324_494, 10**9, 100, 99),
 ]
 
 
