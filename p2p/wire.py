@@ -17,6 +17,7 @@ from keeper.common.errors import RemoteFault
 from keeper.common.hashing import keccak
 from keeper.common.memoize import memoize_by_identity
 from keeper.common.reasons import Reason
+from p2p.fields import MalformedField, as_bytes, as_list, as_uint
 from p2p.types import (
     VERSION,
     Certificate,
@@ -56,37 +57,15 @@ SMALL_FRAME = 1024
 """Upper bound on the encoded size of a vote, need, sync or heartbeat."""
 
 
-class _Bad(Exception):
-    """A field has the wrong shape."""
-
-
-def _uint(value: Any, bits: int) -> int:
-    if type(value) is not int or not 0 <= value < 1 << bits:
-        raise _Bad
-    return value
-
-
-def _bytes(value: Any, size: int) -> bytes:
-    if type(value) is not bytes or len(value) != size:
-        raise _Bad
-    return value
-
-
 def _blob(value: Any, limit: int) -> bytes:
     if type(value) is not bytes or len(value) > limit:
-        raise _Bad
-    return value
-
-
-def _list(value: Any, limit: int) -> list[Any]:
-    if type(value) is not list or len(value) > limit:
-        raise _Bad
+        raise MalformedField
     return value
 
 
 def _fields(value: Any, count: int) -> list[Any]:
     if type(value) is not list or len(value) != count:
-        raise _Bad
+        raise MalformedField
     return value
 
 
@@ -98,15 +77,15 @@ def _pack_observation(o: SignedObservation) -> list[Any]:
 def _observation(value: Any) -> SignedObservation:
     epoch, config, tick, heads, prices, rest, body, signer, signature = _fields(value, 9)
     return SignedObservation(
-        _uint(epoch, 32),
-        _bytes(config, 32),
-        _uint(tick, 64),
-        _bytes(heads, 32),
-        _bytes(prices, 32),
-        _bytes(rest, 32),
+        as_uint(epoch, 32),
+        as_bytes(config, 32),
+        as_uint(tick, 64),
+        as_bytes(heads, 32),
+        as_bytes(prices, 32),
+        as_bytes(rest, 32),
         _blob(body, MAX_BODY),
-        _uint(signer, 8),
-        _bytes(signature, 64),
+        as_uint(signer, 8),
+        as_bytes(signature, 64),
     )
 
 
@@ -116,20 +95,20 @@ def _pack_vote(v: Vote) -> list[Any]:
 
 def _kind(value: Any) -> Kind:
     if type(value) is not int or value not in (1, 2, 3):
-        raise _Bad
+        raise MalformedField
     return Kind(value)
 
 
 def _digest(kind: Kind, value: Any) -> bytes:
-    digest = _bytes(value, 32)
+    digest = as_bytes(value, 32)
     if (kind is Kind.NULLIFY) != (digest == bytes(32)):
-        raise _Bad
+        raise MalformedField
     return digest
 
 
 def _view(value: Any) -> int:
-    if _uint(value, VIEW_BITS) == 0:
-        raise _Bad
+    if as_uint(value, VIEW_BITS) == 0:
+        raise MalformedField
     return int(value)
 
 
@@ -137,12 +116,12 @@ def _vote(value: Any) -> Vote:
     epoch, kind_number, view, digest, signer, signature = _fields(value, 6)
     kind = _kind(kind_number)
     return Vote(
-        _uint(epoch, 32),
+        as_uint(epoch, 32),
         kind,
         _view(view),
         _digest(kind, digest),
-        _uint(signer, 8),
-        _bytes(signature, 64),
+        as_uint(signer, 8),
+        as_bytes(signature, 64),
     )
 
 
@@ -156,12 +135,12 @@ def _certificate(value: Any) -> Certificate:
     kind = _kind(kind_number)
     raw = _blob(bitmap, MAX_MEMBERS // 8)
     if raw[:1] == b"\0":
-        raise _Bad
+        raise MalformedField
     bits = int.from_bytes(raw, "big")
-    signed = tuple(_bytes(signature, 64) for signature in _list(signatures, MAX_MEMBERS))
+    signed = tuple(as_bytes(signature, 64) for signature in as_list(signatures, 0, MAX_MEMBERS))
     if bits.bit_count() != len(signed):
-        raise _Bad
-    return Certificate(_uint(epoch, 32), kind, _view(view), _digest(kind, digest), bits, signed)
+        raise MalformedField
+    return Certificate(as_uint(epoch, 32), kind, _view(view), _digest(kind, digest), bits, signed)
 
 
 def _pack_proposal(p: Proposal) -> list[Any]:
@@ -177,17 +156,19 @@ def _proposal(value: Any) -> Proposal:
         observations, certificates, signer, signature,
     ) = _fields(value, 11)  # fmt: skip
     return Proposal(
-        _uint(epoch, 32),
+        as_uint(epoch, 32),
         _view(view),
-        _uint(parent_view, 64),
-        _bytes(parent, 32),
-        _uint(tick, 64),
+        as_uint(parent_view, 64),
+        as_bytes(parent, 32),
+        as_uint(tick, 64),
         _blob(payload, MAX_PAYLOAD),
-        _bytes(root, 32),
-        tuple(_observation(observation) for observation in _list(observations, MAX_MEMBERS)),
-        tuple(_certificate(certificate) for certificate in _list(certificates, MAX_CERTIFICATES)),
-        _uint(signer, 8),
-        _bytes(signature, 64),
+        as_bytes(root, 32),
+        tuple(_observation(observation) for observation in as_list(observations, 0, MAX_MEMBERS)),
+        tuple(
+            _certificate(certificate) for certificate in as_list(certificates, 0, MAX_CERTIFICATES)
+        ),
+        as_uint(signer, 8),
+        as_bytes(signature, 64),
     )
 
 
@@ -198,7 +179,8 @@ def _pack_history(h: History) -> list[Any]:
 def _history(value: Any) -> History:
     blocks, certificate = _fields(value, 2)
     return History(
-        tuple(_proposal(block) for block in _list(blocks, MAX_BLOCKS)), _certificate(certificate)
+        tuple(_proposal(block) for block in as_list(blocks, 0, MAX_BLOCKS)),
+        _certificate(certificate),
     )
 
 
@@ -210,22 +192,22 @@ def _pack_heartbeat(h: Heartbeat) -> list[Any]:
 
 def _heartbeat(value: Any) -> Heartbeat:
     epoch, config, view, final_view, final_digest, heads, version, clock_ms = _fields(value, 8)
-    pairs = [_fields(head, 2) for head in _list(heads, MAX_HEADS)]
+    pairs = [_fields(head, 2) for head in as_list(heads, 0, MAX_HEADS)]
     return Heartbeat(
-        _uint(epoch, 32),
-        _bytes(config, 32),
-        _uint(view, 64),
-        _uint(final_view, 64),
-        _bytes(final_digest, 32),
-        tuple((_uint(chain, 64), _uint(height, 64)) for chain, height in pairs),
-        _uint(version, 32),
-        _uint(clock_ms, 64),
+        as_uint(epoch, 32),
+        as_bytes(config, 32),
+        as_uint(view, 64),
+        as_uint(final_view, 64),
+        as_bytes(final_digest, 32),
+        tuple((as_uint(chain, 64), as_uint(height, 64)) for chain, height in pairs),
+        as_uint(version, 32),
+        as_uint(clock_ms, 64),
     )
 
 
 def _sync(value: Any) -> Sync:
     epoch, from_view = _fields(value, 2)
-    return Sync(_uint(epoch, 32), _uint(from_view, VIEW_BITS))
+    return Sync(as_uint(epoch, 32), as_uint(from_view, VIEW_BITS))
 
 
 _Codec = tuple[int, type, int, Callable[[Any], list[Any]], Callable[[Any], Message]]
@@ -286,15 +268,15 @@ def decode(raw: bytes, culprit: str = "peer") -> Message:
     try:
         value = _unpack(raw)
         if type(value) is not list or len(value) < 3 or value[0] != VERSION:
-            raise _Bad
+            raise MalformedField
         codec = _BY_TAG.get(value[1]) if type(value[1]) is int else None
         if codec is None:
-            raise _Bad
+            raise MalformedField
         _, kind, limit, _, unpack = codec
         if len(raw) > limit:
             raise RemoteFault(culprit, Reason.OVERSIZE, f"{kind.__name__} of {len(raw)} bytes")
         message = unpack(value[2:])
-    except _Bad as error:
+    except MalformedField as error:
         raise RemoteFault(culprit, Reason.MALFORMED, f"{len(raw)} bytes") from error
     return message
 
@@ -306,9 +288,9 @@ def _unpack(raw: bytes) -> Any:
         )
         canonical = msgpack.packb(value) == raw
     except (ValueError, TypeError, OverflowError, RecursionError, msgpack.UnpackException) as error:
-        raise _Bad from error
+        raise MalformedField from error
     if not canonical:
-        raise _Bad
+        raise MalformedField
     return value
 
 

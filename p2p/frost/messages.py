@@ -25,6 +25,7 @@ import msgpack
 
 from keeper.common.errors import RemoteFault
 from keeper.common.reasons import Reason
+from p2p.fields import MalformedField, as_bytes, as_list, as_uint
 from p2p.frost.aggregate import Signature
 from p2p.frost.group import Element
 from p2p.frost.keys import MAX_SIGNERS
@@ -112,30 +113,8 @@ class Seal:
 SigningMessage = Nonces | SignRequest | Share | SigningRefusal | WantNonces | Seal
 
 
-class _Bad(Exception):
-    """A field has the wrong shape."""
-
-
-def _uint(value: Any, bits: int = 64) -> int:
-    if type(value) is not int or not 0 <= value < 1 << bits:
-        raise _Bad
-    return value
-
-
-def _bytes(value: Any, size: int) -> bytes:
-    if type(value) is not bytes or len(value) != size:
-        raise _Bad
-    return value
-
-
-def _list(value: Any, minimum: int, maximum: int) -> list[Any]:
-    if type(value) is not list or not minimum <= len(value) <= maximum:
-        raise _Bad
-    return value
-
-
 def _element(suite: Suite, value: Any) -> Element:
-    return suite.group.decode(_bytes(value, suite.group.element_size))
+    return suite.group.decode(as_bytes(value, suite.group.element_size))
 
 
 def _pack_nonces(suite: Suite, m: Nonces) -> list[Any]:
@@ -143,12 +122,12 @@ def _pack_nonces(suite: Suite, m: Nonces) -> list[Any]:
 
 
 def _nonces(suite: Suite, value: Any) -> Nonces:
-    epoch, boot, first, points = _list(value, 4, 4)
-    pairs = (_list(pair, 2, 2) for pair in _list(points, 0, MAX_AHEAD))
+    epoch, boot, first, points = as_list(value, 4, 4)
+    pairs = (as_list(pair, 2, 2) for pair in as_list(points, 0, MAX_AHEAD))
     return Nonces(
-        _uint(epoch, 32),
-        _uint(boot),
-        _uint(first, 62),
+        as_uint(epoch, 32),
+        as_uint(boot),
+        as_uint(first, 62),
         tuple((_element(suite, d), _element(suite, e)) for d, e in pairs),
     )
 
@@ -168,21 +147,21 @@ def _pack_request(suite: Suite, m: SignRequest) -> list[Any]:
 
 
 def _entry(suite: Suite, value: Any) -> PublishedNonce:
-    identifier, boot, counter, hiding, binding = _list(value, 5, 5)
+    identifier, boot, counter, hiding, binding = as_list(value, 5, 5)
     commitments = SigningCommitments(
-        Identifier(_uint(identifier, 16)), _element(suite, hiding), _element(suite, binding)
+        Identifier(as_uint(identifier, 16)), _element(suite, hiding), _element(suite, binding)
     )
-    return PublishedNonce(NonceHandle(_uint(boot), _uint(counter)), commitments)
+    return PublishedNonce(NonceHandle(as_uint(boot), as_uint(counter)), commitments)
 
 
 def _request(suite: Suite, value: Any) -> SignRequest:
-    epoch, view, root, attempt, entries = _list(value, 5, 5)
+    epoch, view, root, attempt, entries = as_list(value, 5, 5)
     return SignRequest(
-        _uint(epoch, 32),
-        _uint(view),
-        _bytes(root, 32),
-        _uint(attempt, 16),
-        tuple(_entry(suite, entry) for entry in _list(entries, 1, MAX_SIGNERS)),
+        as_uint(epoch, 32),
+        as_uint(view),
+        as_bytes(root, 32),
+        as_uint(attempt, 16),
+        tuple(_entry(suite, entry) for entry in as_list(entries, 1, MAX_SIGNERS)),
     )
 
 
@@ -192,10 +171,10 @@ def _pack_share(suite: Suite, m: Share) -> list[Any]:
 
 
 def _share(suite: Suite, value: Any) -> Share:
-    epoch, view, attempt, z, fresh = _list(value, 5, 5)
-    scalar = suite.group.decode_scalar(_bytes(z, suite.group.scalar_size))
+    epoch, view, attempt, z, fresh = as_list(value, 5, 5)
+    scalar = suite.group.decode_scalar(as_bytes(z, suite.group.scalar_size))
     nonces = _nonces(suite, fresh)
-    return Share(_uint(epoch, 32), _uint(view), _uint(attempt, 16), scalar, nonces)
+    return Share(as_uint(epoch, 32), as_uint(view), as_uint(attempt, 16), scalar, nonces)
 
 
 def _pack_refusal(suite: Suite, m: SigningRefusal) -> list[Any]:
@@ -203,8 +182,10 @@ def _pack_refusal(suite: Suite, m: SigningRefusal) -> list[Any]:
 
 
 def _refusal(suite: Suite, value: Any) -> SigningRefusal:
-    epoch, view, attempt, fresh = _list(value, 4, 4)
-    return SigningRefusal(_uint(epoch, 32), _uint(view), _uint(attempt, 16), _nonces(suite, fresh))
+    epoch, view, attempt, fresh = as_list(value, 4, 4)
+    return SigningRefusal(
+        as_uint(epoch, 32), as_uint(view), as_uint(attempt, 16), _nonces(suite, fresh)
+    )
 
 
 def _pack_seal(suite: Suite, m: Seal) -> list[Any]:
@@ -212,11 +193,11 @@ def _pack_seal(suite: Suite, m: Seal) -> list[Any]:
 
 
 def _seal(suite: Suite, value: Any) -> Seal:
-    epoch, view, root, raw = _list(value, 4, 4)
+    epoch, view, root, raw = as_list(value, 4, 4)
     if type(raw) is not bytes:
-        raise _Bad
+        raise MalformedField
     signature = Signature.decode(suite, raw)
-    return Seal(_uint(epoch, 32), _uint(view), _bytes(root, 32), signature)
+    return Seal(as_uint(epoch, 32), as_uint(view), as_bytes(root, 32), signature)
 
 
 def _pack_want(suite: Suite, m: WantNonces) -> list[Any]:
@@ -224,7 +205,7 @@ def _pack_want(suite: Suite, m: WantNonces) -> list[Any]:
 
 
 def _want(suite: Suite, value: Any) -> WantNonces:
-    return WantNonces(_uint(_list(value, 1, 1)[0], 32))
+    return WantNonces(as_uint(as_list(value, 1, 1)[0], 32))
 
 
 _Codec = tuple[int, type, Callable[[Suite, Any], list[Any]], Callable[[Suite, Any], SigningMessage]]
@@ -257,9 +238,9 @@ def decode(suite: Suite, raw: bytes, culprit: str = "peer") -> SigningMessage:
     try:
         value = msgpack.unpackb(raw, raw=False, max_map_len=0, max_ext_len=0)
         if msgpack.packb(value) != raw or type(value) is not list or value[:1] != [VERSION]:
-            raise _Bad
+            raise MalformedField
         if len(value) < 2 or type(value[1]) is not int or value[1] not in _BY_TAG:
-            raise _Bad
+            raise MalformedField
         return _BY_TAG[value[1]](suite, value[2:])
-    except (_Bad, ValueError, TypeError, OverflowError, msgpack.UnpackException) as error:
+    except (MalformedField, ValueError, TypeError, OverflowError, msgpack.UnpackException) as error:
         raise RemoteFault(culprit, Reason.MALFORMED, f"{len(raw)} bytes") from error
