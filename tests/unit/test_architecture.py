@@ -1,13 +1,33 @@
-"""The architecture page lists the packages in the order that the import rules enforce."""
+"""The layout: the order of packages, import cycles, class names and the place of unit tests."""
 
 import re
 import tomllib
+from collections import Counter
+from graphlib import TopologicalSorter
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[2]
 MAX_PACKAGES = 17
 MAX_PAIRS = 135
 """The number of import edges between packages that a newcomer can still draw."""
+SHARED_CLASS_NAMES = {
+    # Both classes are released under this name.
+    "Call": 2, "Price": 2, "Venue": 2,
+    # Two are released, and released flight records hash the name of the third.
+    "Kind": 3,
+    # One meaning: an account's holding, and the effects of each state machine.
+    "Leg": 2, "Broadcast": 3, "Send": 3, "Refused": 2,
+}  # fmt: skip
+
+
+def _sources() -> dict[str, str]:
+    paths = (path for top in ("keeper", "p2p", "policies") for path in ROOT.glob(f"{top}/**/*.py"))
+    return {
+        ".".join(path.relative_to(ROOT).with_suffix("").parts).removesuffix(
+            ".__init__"
+        ): path.read_text()
+        for path in paths
+    }
 
 
 def _layers() -> list[set[str]]:
@@ -47,3 +67,33 @@ def test_the_number_of_import_edges_is_bounded() -> None:
             pairs.add((here, there))
     pairs = {(here, there) for here, there in pairs if here != there}
     assert 40 < len(pairs) <= MAX_PAIRS, len(pairs)
+
+
+def test_no_modules_import_each_other_in_a_cycle() -> None:
+    sources, imports = _sources(), {}
+    for module, text in sources.items():
+        imports[module] = {
+            f"{origin}.{name}" if f"{origin}.{name}" in sources else origin
+            for origin, names in re.findall(
+                r"^from ([\w.]+) import (\([^)]*|.*)", text, re.MULTILINE
+            )
+            for name in re.findall(r"\w+", names)
+        }
+    assert "keeper.venues.aave_v3.section" in imports["keeper.venues.kinds"]
+    TopologicalSorter(imports).prepare()  # raises CycleError with the modules
+
+
+def test_a_class_name_has_one_meaning() -> None:
+    without_templates = (re.sub(r"(?s)'''.*?'''", "", text) for text in _sources().values())
+    names = Counter(
+        name
+        for text in without_templates
+        for name in re.findall(r"^class (\w+)", text, re.MULTILINE)
+    )
+    assert {name: count for name, count in names.items() if count > 1} == SHARED_CLASS_NAMES
+
+
+def test_every_folder_of_unit_tests_mirrors_a_package() -> None:
+    unit = ROOT / "tests" / "unit"
+    for folder in {path.parent.relative_to(unit) for path in unit.glob("*/**/test_*.py")}:
+        assert any((top / folder / "__init__.py").exists() for top in (ROOT, ROOT / "keeper"))
