@@ -90,10 +90,15 @@ def deploy_data(name: str, *args: object) -> bytes:
     return compiled.bytecode + encode(types, args)
 
 
+def selector(name: str, function: str) -> bytes:
+    """Return the four bytes with which a call of a function begins."""
+    return _function(name, function)[0]
+
+
 def encode_call(name: str, function: str, *args: object) -> bytes:
     """Return selector and encoded arguments of a call; structs are tuples in field order."""
-    selector, types, _ = _function(name, function)
-    return selector + encode(types, args)
+    prefix, types, _ = _function(name, function)
+    return prefix + encode(types, args)
 
 
 _GROWN = {("Perps", "market")}

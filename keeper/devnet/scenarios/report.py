@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from keeper.common.units import ChainId
-from keeper.contracts import topic
+from keeper.contracts import selector, topic
 from keeper.contracts.records.awards import VOIDED_TOPIC
 from keeper.contracts.records.ledger import decode as decode_ledger
 from keeper.contracts.records.positions import accounts, funding, system_accounts, unsettled
@@ -32,6 +32,7 @@ from keeper.snapshot.archive import ArchivedView
 from keeper.snapshot.clearing.conservation import clearing_sums
 
 HEADED_TOPIC = topic("Snapshots", "Headed")
+_VOID_SELECTOR = selector("Awards", "void")
 AGES_S = 5
 """The state age, a few blocks, that the scenario assumes when it computes health itself."""
 
@@ -254,7 +255,8 @@ def extra_transactions(venue: ChainFacts) -> list[str]:
                 if log.topics[1] in data:
                     order = "had been" if log.block <= block else "was later"
                     cause = f"its task {order} {ended} by {log.transaction} in block {log.block}"
-        causes.append(f"{transaction}: reverted in block {block}; {cause}")
+        call = "a void " if data[:4] == _VOID_SELECTOR else ""
+        causes.append(f"{transaction}: {call}reverted in block {block}; {cause}")
     return causes
 
 

@@ -8,6 +8,9 @@ Contracts accept it once it is sealed, that is, threshold-signed by the committe
     rank 0   [start, start + exclusive)
     rank i   from start + exclusive + (i − 1) · step to the award's end, if still unexecuted
 
+An award is skipped once a final view has voided it. The account is healthy then, the winner is no
+longer liable, and an execution would race with the void, so that one of them reverts.
+
 The call names this keeper's own margin account, and the contract checks the sender, so another
 account cannot reuse the calldata.
 
@@ -97,7 +100,7 @@ class AwardRunner:
         ranked = [
             (award, award.ranks.index(self._address))
             for award in state.awards
-            if self._address in award.ranks
+            if self._address in award.ranks and not award.void_until
         ]
         ranked.sort(key=lambda entry: (entry[1], entry[0].start))
         self._open = {award.task.id: (award, rank) for award, rank in ranked}

@@ -39,7 +39,8 @@ from keeper.contracts import encode_call
 from keeper.contracts.calls import NEEDS_VOTES
 from keeper.contracts.port import Call
 from keeper.node.duties.authorization import Authorizations, call_of, task_key
-from keeper.settings.network import NetworkSpec
+from keeper.settings.network import GENERATION_2, NetworkSpec
+from keeper.snapshot.competition.state import decode as decode_awards
 from keeper.snapshot.decisions import Decision
 from keeper.snapshot.derive import Snapshot
 from keeper.snapshot.seals import SealedView
@@ -58,6 +59,8 @@ MAX_PAUSE_S = 300.0
 """A member pauses for half of a decision's age between attempts, up to this long. A decision that
 another member relayed stays outstanding until it is final, and every attempt costs RPC calls.
 """
+CLOCK_SLACK_S = 1
+"""A view is final at the winner a little after the view's time, which is also rounded down."""
 FAILED = (Status.REFUSED, Status.REVERTED, Status.DROPPED)
 ALREADY_RELAYED = ": decision used"
 """Ends the revert reason of a decision that another member relayed and that awaits finality."""
@@ -78,6 +81,8 @@ RELAYED_KINDS = frozenset(
 class _Item:
     decision: Decision
     since: float
+    delay_s: float = 0.0
+    """The time by which all members' turns are postponed."""
     busy: bool = False
     refusal: str = ""
     """The cause of the last attempt's failure."""
@@ -151,12 +156,25 @@ class DecisionRelayer:
         }
         now = self._clock()
         self._items = {
-            leaf: self._items.get(leaf) or _Item(decision, now)
+            leaf: self._items.get(leaf) or _Item(decision, now, self._delay_s(decision, snapshot))
             for leaf, decision in current.items()
         }
         self._turns.keep(self._items, now)
         self._waiting.set(len(self._items))
         self._wake.set()
+
+    def _delay_s(self, decision: Decision, snapshot: Snapshot) -> float:
+        """Return how long a void waits for an execution that may be on its way already.
+
+        If both were in one block, the later one would revert at its sender's cost. After the wait,
+        the void's simulation fails at no cost. Before the winner's window, a void does not wait.
+        """
+        if decision.kind != "Attestation" or self._network.generation < GENERATION_2:
+            return 0.0  # generation 1 counts its windows in blocks
+        now_s = _time_s(self._network, snapshot.header.tick) + CLOCK_SLACK_S
+        awards = decode_awards(snapshot.state.rules["award"]).awards
+        begun = (one for one in awards if one.task.id == decision.key and one.start <= now_s)
+        return next((one.step for one in begun), 0.0)
 
     def on_seal(self, view: int) -> None:
         """Record that a view is sealed and archived."""
@@ -198,7 +216,8 @@ class DecisionRelayer:
 
     def _due_at(self, item: _Item) -> float:
         leaf = item.decision.leaf
-        return self._turns.at(leaf, turn_of(self._me, self._size, int.from_bytes(leaf[:4], "big")))
+        turn = turn_of(self._me, self._size, int.from_bytes(leaf[:4], "big"))
+        return self._turns.at(leaf, turn) + item.delay_s
 
     async def _relay(self, item: _Item, view: SealedView) -> None:
         try:
@@ -295,5 +314,8 @@ def _deadline(network: NetworkSpec, view: SealedView) -> int:
     It counts from the view's time, not from the cut, because a finalized block may be 30 minutes
     old.
     """
-    present_ms = network.genesis_time_ms + view.archived.header.tick * network.tick_ms
-    return present_ms // 1000 + SETTLEMENT_PROFILE.life_s
+    return _time_s(network, view.archived.header.tick) + SETTLEMENT_PROFILE.life_s
+
+
+def _time_s(network: NetworkSpec, tick: int) -> int:
+    return (network.genesis_time_ms + tick * network.tick_ms) // 1000

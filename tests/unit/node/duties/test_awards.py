@@ -1,5 +1,6 @@
 """The order and the pace in which a keeper executes many awards."""
 
+from dataclasses import replace
 from types import SimpleNamespace
 from unittest.mock import AsyncMock, Mock
 
@@ -100,3 +101,13 @@ async def test_only_the_winner_repeats_a_reverted_simulation_and_only_in_its_win
         await runner.run()
     assert len(submitted) == attempts
     assert [call.args[2].status for call in reported.call_args_list] == [status]
+
+
+async def test_an_award_that_a_final_view_has_voided_is_not_executed(autojump_clock):
+    submit = AsyncMock(return_value=TaskOutcome(b"", Status.REFUSED))
+    runner, _ = runner_of(submit, None, chain_at(100))
+    voided = replace(award(1, (ME,), 100), liable=False, void_until=174)
+    runner.on_state(AwardState(awards=(voided, award(2, (ME,), 100))))
+    with trio.move_on_after(60):
+        await runner.run()
+    assert [call.args[0].key[0] for call in submit.call_args_list] == [2]

@@ -17,7 +17,10 @@ from keeper.contracts.calls import NEEDS_VOTES, decision_call
 from keeper.node.duties import authorization
 from keeper.node.duties.authorization import Authorizations
 from keeper.node.duties.relayer import DecisionRelayer
+from keeper.settings.network import GENERATION_2
 from keeper.snapshot.archive import Archive, ArchivedView
+from keeper.snapshot.competition.state import AwardState, OpenAward
+from keeper.snapshot.competition.task import LiquidationTask, Target
 from keeper.snapshot.decisions import Decision
 from keeper.snapshot.derive import Snapshot, genesis
 from keeper.snapshot.seals import SealedView
@@ -282,3 +285,28 @@ async def test_a_repeated_refusal_is_logged_once_per_cause(autojump_clock):
         await relayer.run()
     logged = [(row["kind"], row["cause"]) for row in logs if row["event"] == "decision_refused"]
     assert logged == [("Attestation", "vault: paused"), ("Attestation", "vault: token refused")]
+
+
+@pytest.mark.parametrize(("starts_in_s", "sent_after_s"), [(-3, 4), (1, 4), (2, 0)])
+async def test_a_void_waits_one_turn_if_the_winner_may_have_sent_its_execution(
+    autojump_clock, starts_in_s, sent_after_s
+):
+    archive, (snapshot,) = env(1, 1)
+    archive.add_seal(1, (1, 2, 3), 0)
+    spec, sent = replace(SPEC, generation=GENERATION_2), []
+    start = (spec.genesis_time_ms + snapshot.header.tick * spec.tick_ms) // 1000 + starts_in_s
+    task = LiquidationTask(made(1, 1)[0].key, Target(CHAIN, bytes(32), VAULT, bytes(32)), *[1] * 6)
+    award = OpenAward(task, task.id, (VAULT,), 1, 1, start, 10, 4, start + 10, start + 70)
+    rules = {"award": AwardState(awards=(award,)).encode()}
+
+    async def submit(intent, *, settled):
+        sent.append(trio.current_time())
+        return TaskOutcome(intent.key, Status.SUCCEEDED)
+
+    chain = SimpleNamespace(submit=submit)
+    authorizations = Authorizations(spec, archive, MemoryLog(), {}, chain)
+    relayer = DecisionRelayer(spec, authorizations, chain, 0, 1, Metrics(), trio.current_time)
+    relayer.on_final(replace(snapshot, state=replace(snapshot.state, rules=rules)))
+    with trio.move_on_after(10):
+        await relayer.run()
+    assert sent[0] == sent_after_s
