@@ -62,8 +62,10 @@ another member relayed stays outstanding until it is final, and every attempt co
 CLOCK_SLACK_S = 1
 """A view is final at the winner a little after the view's time, which is also rounded down."""
 FAILED = (Status.REFUSED, Status.REVERTED, Status.DROPPED)
-ALREADY_RELAYED = ": decision used"
-"""Ends the revert reason of a decision that another member relayed and that awaits finality."""
+ALREADY_DONE = (": decision used", "awards: task is done")
+"""These end the revert reason of a decision that another member relayed and that awaits finality,
+and of a void whose award was executed or voided first.
+"""
 CAUSES_KEPT = 256
 """Failure causes remembered as logged: more than the contracts have revert reasons for decisions.
 """
@@ -245,7 +247,7 @@ class DecisionRelayer:
         decision, before = item.decision, item.refusal
         failed = outcome.status in FAILED and outcome.reason is not Reason.MODE_OFF
         item.refusal = (outcome.detail or outcome.reason or outcome.status) if failed else ""
-        if not failed or item.refusal != before or item.refusal.endswith(ALREADY_RELAYED):
+        if not failed or item.refusal != before or item.refusal.endswith(ALREADY_DONE):
             return
         cause = (decision.chain, decision.kind, item.refusal)
         if cause not in self._logged:

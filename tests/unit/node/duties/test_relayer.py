@@ -273,6 +273,7 @@ async def test_a_repeated_refusal_is_logged_once_per_cause(autojump_clock):
     archive.add_seal(1, (1, 2, 3), 0)
     attempts = Counter()
     causes = ["only once", *["vault: paused"] * 3, *["vault: decision used"] * 2]
+    causes += ["awards: task is done"] * 2
 
     async def submit(intent, *, settled=True):
         cause = dict(enumerate(causes)).get(attempts[intent.key], "vault: token refused")
